@@ -1,6 +1,6 @@
 //! range: lists keys in order, page by page.
 
-use clap::builder::{PossibleValuesParser, RangedU64ValueParser, TypedValueParser};
+use clap::builder::RangedU64ValueParser;
 use serde_json::{Value, json};
 
 use super::cluster::ClusterArgs;
@@ -62,8 +62,8 @@ pub(super) struct Args {
     #[arg(long, conflicts_with_all = ["limit", "keys_only", "sort", "reverse"])]
     count: bool,
     /// Sort by this field, and equal ones by key; for created and modified, the keys must be in one shard
-    #[arg(long, value_name = "FIELD", value_parser = order_parser())]
-    sort: Option<Order>,
+    #[arg(long, value_name = "FIELD", value_enum)]
+    sort: Option<Field>,
     /// List the highest first
     #[arg(long)]
     reverse: bool,
@@ -76,16 +76,25 @@ pub(super) struct Args {
     pub(super) cluster: ClusterArgs,
 }
 
-fn order_parser() -> impl TypedValueParser<Value = Order> {
-    const FIELDS: [(&str, Order); 5] = [
-        ("key", Order::Key),
-        ("value", Order::Value),
-        ("version", Order::Version),
-        ("created", Order::Created),
-        ("modified", Order::Modified),
-    ];
-    let order_of = |name: String| FIELDS.iter().find(|(field, _)| *field == name).expect("it is listed").1;
-    PossibleValuesParser::new(FIELDS.map(|(field, _)| field)).map(order_of)
+#[derive(Clone, Copy, Debug, clap::ValueEnum)]
+enum Field {
+    Key,
+    Value,
+    Version,
+    Created,
+    Modified,
+}
+
+impl From<Field> for Order {
+    fn from(field: Field) -> Order {
+        match field {
+            Field::Key => Order::Key,
+            Field::Value => Order::Value,
+            Field::Version => Order::Version,
+            Field::Created => Order::Created,
+            Field::Modified => Order::Modified,
+        }
+    }
 }
 
 impl Args {
@@ -119,7 +128,7 @@ impl Args {
             Ok(remaining > 0)
         };
         let at = self.at.unwrap_or(0);
-        let order = self.sort.unwrap_or(Order::Key);
+        let order = self.sort.map_or(Order::Key, Order::from);
         if at != 0 || order != Order::Key || self.reverse {
             let mut selection = client.select(Select { at, order, reverse: self.reverse, ..range.into() });
             while print_page(selection.next().await.map_err(ClerkError::from)?)? {}

@@ -178,7 +178,7 @@ impl Access {
     /// # Errors
     /// The missing permission, as the end of a sentence: `write "a/b"`.
     pub fn check_command(&self, command: &Command) -> Result<(), String> {
-        Permissions::of(self, Arc::default()).check_command(command).map_err(|missing| missing.0)
+        Permissions::of(self, Arc::default()).check_command(command).map_err(|missing| missing.to_string())
     }
 
     /// Checks whether the user may execute an operation.
@@ -186,7 +186,7 @@ impl Access {
     /// # Errors
     /// See [`check_command`](Self::check_command).
     pub fn check_op(&self, op: &Op) -> Result<(), String> {
-        Permissions::of(self, Arc::default()).check_op(op).map_err(|missing| missing.0)
+        Permissions::of(self, Arc::default()).check_op(op).map_err(|missing| missing.to_string())
     }
 }
 

@@ -18,7 +18,7 @@ use crate::logic::features::NEWEST;
 use crate::logic::mapreduce::failure::{Cause, TaskFailure};
 use crate::logic::mapreduce::job::Setup;
 use crate::logic::mapreduce::record::{JobId, WorkerIncarnation};
-use crate::logic::mapreduce::report::{Ending, Report, Work};
+use crate::logic::mapreduce::report::{Ending, Report, Work, WorkerReport};
 use crate::mapreduce::shared_output::SharedOutput;
 use crate::mapreduce::task::CancelOnDrop;
 use crate::messages::mapreduce::{MapReduceReply, MapReduceRequest, Order, TaskInput, TaskOrders};
@@ -150,7 +150,7 @@ impl<E: Executor> WorkerActor<E> {
             return self.report_after(REPORT_INTERVAL, ctx);
         }
         let reported: Vec<Work> = self.ended.keys().copied().collect();
-        let report = Report {
+        let state = Report {
             incarnation: self.incarnation,
             address,
             slots: self.spec.slots,
@@ -160,7 +160,8 @@ impl<E: Executor> WorkerActor<E> {
             keeps: self.keeps.iter().copied().collect(),
             knows: self.setups.keys().copied().collect(),
         };
-        let reply = (self.spec.call)(MapReduceRequest::Report(Box::new(report.with_level(NEWEST))));
+        let report = WorkerReport { state, level: NEWEST };
+        let reply = (self.spec.call)(MapReduceRequest::Report(Box::new(report.encode())));
         let handle = ctx.spawn(reply.into_actor(self).map(move |reply, worker, ctx| {
             match reply {
                 Ok(MapReduceReply::Orders(orders)) if orders.token < worker.token.max(1) => {

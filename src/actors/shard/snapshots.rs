@@ -99,12 +99,12 @@ impl SnapshotIo {
     }
 
     /// Stores a chunk of a snapshot that the leader sends.
-    pub(crate) fn store(&self, generation: u64, StoreChunk { transfer, chunk }: StoreChunk) {
+    pub(crate) fn store(&self, generation: u64, received: StoreChunk) {
         let io = self.clone();
         self.thread.run(move || {
-            let number = chunk.number;
-            let snapshot = chunk.meta.last;
-            let stored = io.store_now((generation, transfer), chunk).map_err(|error| error.to_string());
+            let StoreChunk { transfer, chunk: Chunk { number, .. } } = received;
+            let snapshot = received.chunk.meta.last;
+            let stored = io.store_now(generation, received).map_err(|error| error.to_string());
             // The snapshot replaces the log only after it was restored in memory. So a replica that cannot decode it
             // keeps its old state, and one that can is ready to serve.
             let restored = stored.and_then(|mark| mark.map(|mark| io.restore(mark)).transpose());
@@ -121,8 +121,13 @@ impl SnapshotIo {
         });
     }
 
-    fn store_now(&self, key: StoreKey, chunk: Chunk) -> Result<Option<SnapshotMark>, StorageError> {
+    fn store_now(
+        &self,
+        generation: u64,
+        StoreChunk { transfer, chunk }: StoreChunk,
+    ) -> Result<Option<SnapshotMark>, StorageError> {
         let mut open = self.open.lock();
+        let key = (generation, transfer);
         if chunk.number == 0 {
             // Delete the old file first, because the new one may have the same name.
             open.incoming = None;
@@ -226,15 +231,18 @@ mod tests {
         };
         let ignore = ActorSlot::<Ignore>::new("ignore");
         let io = SnapshotIo::new(store, Background::queue(|_| {}), ignore.port());
-        let chunk = |number, last| Chunk {
-            meta: meta.clone(),
-            number,
-            last,
-            data: bytes::Bytes::from_static(b"not a chunk"),
+        let chunk = |number, last| StoreChunk {
+            transfer: 1,
+            chunk: Chunk {
+                meta: meta.clone(),
+                number,
+                last,
+                data: bytes::Bytes::from_static(b"not a chunk"),
+            },
         };
-        assert!(matches!(io.store_now((1, 1), chunk(0, false)), Err(StorageError::Refused(_))));
+        assert!(matches!(io.store_now(1, chunk(0, false)), Err(StorageError::Refused(_))));
         io.open.lock().incoming = None;
-        assert!(matches!(io.store_now((1, 1), chunk(1, true)), Err(StorageError::Refused(_))));
+        assert!(matches!(io.store_now(1, chunk(1, true)), Err(StorageError::Refused(_))));
     }
 
     /// Both transfers use the same file name.
@@ -255,15 +263,18 @@ mod tests {
         let ignore = ActorSlot::<Ignore>::new("ignore");
         let store = SnapshotStore::open(to, None).expect("an empty disk");
         let io = SnapshotIo::new(store, Background::queue(|_| {}), ignore.port());
-        let chunk = |number| Chunk {
-            meta: meta.clone(),
-            number,
-            last: number == 1,
-            data: reader.stored_chunk(number).expect("verified"),
+        let chunk = |transfer, number| StoreChunk {
+            transfer,
+            chunk: Chunk {
+                meta: meta.clone(),
+                number,
+                last: number == 1,
+                data: reader.stored_chunk(number).expect("verified"),
+            },
         };
-        assert_eq!(io.store_now((1, 1), chunk(0)).expect("good"), None);
-        assert_eq!(io.store_now((1, 2), chunk(0)).expect("good"), None);
-        assert_eq!(io.store_now((1, 2), chunk(1)).expect("good"), Some(mark));
+        assert_eq!(io.store_now(1, chunk(1, 0)).expect("good"), None);
+        assert_eq!(io.store_now(1, chunk(2, 0)).expect("good"), None);
+        assert_eq!(io.store_now(1, chunk(2, 1)).expect("good"), Some(mark));
     }
 
     /// Records the results of stored chunks.

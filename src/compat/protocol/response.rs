@@ -39,7 +39,9 @@ impl Expected {
                 admin::AdminReply::Done => Some(Answer::Admin(AdminReply::Done)),
                 _ => None,
             },
-            _ => None,
+            client::Answer::MapReduce(_) | client::Answer::Rejected(_) | client::Answer::ReadIndex { .. } => {
+                None
+            }
         };
         let text = "the reply belongs to another request; use each ID and each sequence number only once";
         answer.ok_or_else(|| ServerError::Invalid(text.to_owned()))

@@ -1,30 +1,25 @@
 //! The released enums. They cannot gain variants, and those of the crate can.
 
+use std::fmt;
+
 use actix_supervision as engine;
 
 /// Why an incarnation ended.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Exit {
     /// The actor stopped itself.
-    #[error("stopped itself")]
     Normal,
     /// Its supervisor stopped it.
-    #[error("stopped by its supervisor")]
     Stopped,
     /// It was killed: on request, because it did not stop in time, or because it hung. Its hooks did not run.
-    #[error("killed")]
     Killed,
     /// It panicked in a handler, hook, timer, future, factory or destructor.
-    #[error("panicked: {0}")]
     Panicked(String),
     /// Its factory returned this error, or it failed with it.
-    #[error("failed to start: {0}")]
     Failed(String),
     /// Its thread, arbiter or task set terminated.
-    #[error("its thread terminated")]
     Lost,
     /// A supervisor reached its restart limit.
-    #[error("restart limit reached: {0}")]
     GaveUp(String),
 }
 
@@ -48,6 +43,24 @@ impl Exit {
         }
     }
 }
+
+impl fmt::Display for Exit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let exit = match self.clone() {
+            Self::Normal => engine::Exit::Normal,
+            Self::Stopped => engine::Exit::Stopped,
+            Self::Killed => engine::Exit::Killed,
+            Self::Panicked(text) => engine::Exit::Panicked(text),
+            Self::Failed(text) => engine::Exit::StartFailed(text),
+            Self::Lost => engine::Exit::Lost,
+            Self::GaveUp(text) => engine::Exit::GaveUp(text),
+        };
+        fmt::Display::fmt(&exit, f)
+    }
+}
+
+/// So that `?` works with [`SupervisorRef::ready`](super::SupervisorRef::ready).
+impl std::error::Error for Exit {}
 
 /// Why a request to a supervisor failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

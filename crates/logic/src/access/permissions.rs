@@ -9,10 +9,18 @@ use crate::kv::op::{Command, Compare, Op, Range, Target, Txn};
 use crate::kv::quoted;
 
 /// A permission that a user lacks. Its text is the end of a sentence: `write "a/b"`.
-#[derive(Debug)]
-pub(super) struct Missing(pub(super) String);
-
-pub(super) const ADMINISTER: &str = "administer the cluster";
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Missing {
+    #[error("administer the cluster")]
+    Administer,
+    #[error("list the leases")]
+    ListLeases,
+    #[error("write")]
+    WriteAny,
+    /// A verb, and a key or a range.
+    #[error("{0} {1}")]
+    Keys(&'static str, String),
+}
 
 /// What a user may do.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,7 +83,7 @@ impl Permissions {
             | Command::Restricted { .. }
             | Command::Step(_)
             | Command::SetReadOnly { .. }
-            | Command::RequireRights { .. } => Err(Missing(ADMINISTER.to_owned())),
+            | Command::RequireRights { .. } => Err(Missing::Administer),
         }
     }
 
@@ -103,13 +111,13 @@ impl Permissions {
             Op::DeleteRange { start, end } => self.check_range(&self.write, "delete", start, end),
             Op::Txn(txn) => self.check_txn(txn),
             Op::Lease { keys: None, .. } => self.check_leases(),
-            Op::Leases { .. } => Err(Missing("list the leases".to_owned())),
-            Op::LoadStatus => Err(Missing(ADMINISTER.to_owned())),
+            Op::Leases { .. } => Err(Missing::ListLeases),
+            Op::LoadStatus => Err(Missing::Administer),
         }
     }
 
     fn check_leases(&self) -> Result<(), Missing> {
-        if self.may_have_leases() { Ok(()) } else { Err(Missing("write".to_owned())) }
+        if self.may_have_leases() { Ok(()) } else { Err(Missing::WriteAny) }
     }
 
     fn check_txn(&self, txn: &Txn) -> Result<(), Missing> {
@@ -129,11 +137,11 @@ impl Permissions {
     }
 
     fn check_read(&self, key: &[u8]) -> Result<(), Missing> {
-        if self.has_key(&self.read, key) { Ok(()) } else { Err(Missing(format!("read {}", quoted(key)))) }
+        if self.has_key(&self.read, key) { Ok(()) } else { Err(Missing::Keys("read", quoted(key))) }
     }
 
     fn check_write(&self, key: &[u8]) -> Result<(), Missing> {
-        if self.has_key(&self.write, key) { Ok(()) } else { Err(Missing(format!("write {}", quoted(key)))) }
+        if self.has_key(&self.write, key) { Ok(()) } else { Err(Missing::Keys("write", quoted(key))) }
     }
 
     fn has_key(&self, allowed: &KeyRanges, key: &[u8]) -> bool {
@@ -142,7 +150,13 @@ impl Permissions {
     }
 
     /// Checks the keys from `start` to before `end`. An empty `end` means all keys from `start` on.
-    fn check_range(&self, allowed: &KeyRanges, verb: &str, start: &[u8], end: &[u8]) -> Result<(), Missing> {
+    fn check_range(
+        &self,
+        allowed: &KeyRanges,
+        verb: &'static str,
+        start: &[u8],
+        end: &[u8],
+    ) -> Result<(), Missing> {
         if allowed.covers(start, end) || self.covers_queue(allowed, start, end) {
             return Ok(());
         }
@@ -150,7 +164,7 @@ impl Permissions {
             [] => format!("all keys from {}", quoted(start)),
             _ => format!("the keys from {} to {}", quoted(start), quoted(end)),
         };
-        Err(Missing(format!("{verb} {keys}")))
+        Err(Missing::Keys(verb, keys))
     }
 
     /// Whether a range lies within the queue of one lock, and is allowed without the braces.

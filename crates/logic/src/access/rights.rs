@@ -11,7 +11,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use super::login::TokenKey;
-use super::permissions::{ADMINISTER, Missing};
+use super::permissions::Missing;
 use super::{ON_BEHALF, Permissions, Secret, Token, Users};
 use crate::cluster::Catalog;
 use crate::kv::op::{Command, Op};
@@ -139,6 +139,7 @@ impl Rights {
         let allow_if = |is_allowed: bool, what: &str| {
             if is_allowed { Ok(()) } else { Err(Denial::Lacks(what.to_owned())) }
         };
+        const ADMINISTER: &str = "administer the cluster";
         let (login, user) = match (principal, need) {
             (_, Need::Nothing) | (Principal::Node, _) => return Ok(()),
             (Principal::Anonymous, _) if self.has_logins() == Some(false) => return Ok(()),
@@ -161,7 +162,7 @@ impl Rights {
             ) => return Ok(()),
             (Principal::User(login), _) => (login, self.permissions(login).ok_or(Denial::LoginEnded)?),
         };
-        let lacks = |Missing(what)| Denial::Lacks(what);
+        let lacks = |missing: Missing| Denial::Lacks(missing.to_string());
         match need {
             Need::Nothing | Need::Map | Need::Status | Need::Keys => Ok(()),
             Need::Op(op) => user.check_op(op).map_err(lacks),

@@ -31,7 +31,7 @@ const KEPT_PER_MS: u64 = 100;
 /// The replicated store of one shard. It is deterministic: the same commands at the same indices give the same state
 /// and the same outcomes.
 pub struct Machine {
-    pub(super) state: ShardState,
+    pub(super) state: Scalars,
     pub(super) rows: Rows,
     pub(super) leases: Leases,
     pub(super) history: History,
@@ -60,7 +60,7 @@ pub struct Machine {
 
 /// The part of the replicated state that has a fixed size. A frozen store has a copy of it.
 #[derive(Clone, Copy, Default)]
-pub(super) struct ShardState {
+pub(super) struct Scalars {
     pub(super) shard: ShardId,
     pub(super) applied: Index,
     pub(super) revision: Revision,
@@ -134,7 +134,7 @@ impl Machine {
     /// Creates the empty store of a shard.
     pub fn new(shard: ShardId) -> Machine {
         Machine {
-            state: ShardState { shard, ..ShardState::default() },
+            state: Scalars { shard, ..Scalars::default() },
             rows: Rows::default(),
             leases: Leases::default(),
             history: History::default(),

@@ -1,7 +1,7 @@
 //! Builds a store from records and leases that no log of this shard has written.
 
 use super::lease::Lease;
-use super::machine::{Machine, ShardState};
+use super::machine::{Machine, Scalars};
 use super::op::{LeaseId, Outcome, Record, Revision};
 use super::row::Row;
 use crate::ids::{Index, ShardId};
@@ -23,7 +23,7 @@ impl Seed {
     /// Starts an empty store with this applied index, revision and log time.
     pub fn new(shard: ShardId, applied: Index, revision: Revision, time_ms: u64) -> Seed {
         let mut machine = Machine::new(shard);
-        machine.state = ShardState { applied, revision, time_ms, ..machine.state };
+        machine.state = Scalars { applied, revision, time_ms, ..machine.state };
         machine.forget_history();
         Seed(machine)
     }

@@ -7,7 +7,7 @@ use super::job::{Attempt, Job, Phase, Setup};
 use super::key_fields::KeyFields;
 use super::options::JobOptions;
 use super::record::JobId;
-use super::report::Report;
+use super::report::{Report, WorkerReport};
 use super::shipped::Archive;
 use super::split::Split;
 use quorate_logic::features::{FIRST, JOB_OPTIONS, Level, REPLICAS};
@@ -195,19 +195,20 @@ fn decode_archives(text: &str) -> Result<Vec<Archive>, String> {
     archives.ok_or_else(|| "the job has an invalid list of archives".to_owned())
 }
 
-impl Report {
-    /// Adds the feature level of the worker's program.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn with_level(mut self, level: Level) -> Self {
-        self.knows.push(JobId(LEVEL_MARK + u64::from(level)));
-        self
+impl WorkerReport {
+    /// Returns the report as it is sent.
+    pub fn encode(self) -> Report {
+        let WorkerReport { mut state, level } = self;
+        state.knows.push(JobId(LEVEL_MARK + u64::from(level)));
+        state
     }
 
-    /// Returns the feature level of the worker's program. A worker that is too old to report a level has the first one.
-    pub(super) fn level(&self) -> Level {
+    /// Reads a report that was sent. A worker that is too old to report a level has the first one.
+    pub fn decode(mut state: Report) -> Self {
         let level = |job: &JobId| Level::try_from(job.0.checked_sub(LEVEL_MARK)?).ok();
-        self.knows.iter().find_map(level).unwrap_or(FIRST)
+        let level = state.knows.iter().find_map(level).unwrap_or(FIRST);
+        state.knows.retain(|job| job.0 < LEVEL_MARK);
+        WorkerReport { state, level }
     }
 }
 
@@ -320,10 +321,14 @@ mod tests {
             knows: knows.iter().copied().map(JobId).collect(),
         };
         let released = report(&[3, 0x8000_0000_0000_0006]);
-        assert_eq!(released.level(), 6);
-        assert_eq!(report(&[3]).with_level(6), released);
+        let decoded = WorkerReport { state: report(&[3]), level: 6 };
+        assert_eq!(WorkerReport::decode(released.clone()), decoded);
+        assert_eq!(decoded.encode(), released);
         for knows in [&[3][..], &[3, u64::MAX]] {
-            assert_eq!(report(knows).level(), FIRST);
+            assert_eq!(
+                WorkerReport::decode(report(knows)),
+                WorkerReport { state: report(&[3]), level: FIRST }
+            );
         }
     }
 }

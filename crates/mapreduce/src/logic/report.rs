@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 use super::failure::{Cause, TaskFailure};
 use super::job::{Attempt, TaskId};
 use super::record::{JobId, TaskResult, WorkerId, WorkerIncarnation};
+use quorate_logic::features::Level;
 
 /// Identifies an attempt among those of all jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -93,6 +94,16 @@ pub struct Report {
     /// Jobs whose setup it has, so that the response can omit it. Also the feature level of its program, as the number
     /// 2<sup>63</sup> + level, which no job has.
     pub knows: Vec<JobId>,
+}
+
+/// A report as workers and the coordinator use it. Programs build a [`Report`] from its fields, so new ones go here.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct WorkerReport {
+    /// The state of the worker. Its `knows` has only jobs.
+    pub state: Report,
+    /// The feature level of the worker's program.
+    pub level: Level,
 }
 
 /// The location of a task's output.

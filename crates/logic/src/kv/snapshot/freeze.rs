@@ -14,7 +14,7 @@ use crate::kv::history::History;
 use crate::kv::journal::{Change, State};
 use crate::kv::lease::{Lease, LeaseTable};
 use crate::kv::load::LastLoad;
-use crate::kv::machine::{Machine, ShardState};
+use crate::kv::machine::{Machine, Scalars};
 use crate::kv::op::{KvError, LeaseId, Outcome, Range, Reply, Revision, Select};
 use crate::kv::read::{list_leases, read_range};
 use crate::kv::row::Row;
@@ -28,7 +28,7 @@ use crate::kv::two_phase::Transactions;
 /// it. Dropping the last copy of a large state takes a while, so drop it on the thread that writes it.
 #[derive(Clone)]
 pub struct Frozen {
-    state: ShardState,
+    state: Scalars,
     rows: Tree,
     rows_digest: u128,
     leases: LeaseTable,

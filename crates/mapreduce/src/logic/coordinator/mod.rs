@@ -39,7 +39,7 @@ pub use self::waits::Wait;
 use super::failure::Cause;
 use super::job::{Attempt, Phase, Plan, TaskId};
 use super::record::{InvalidEvent, JobEvent, JobId, STDERR_BYTES, WorkerId, WorkerIncarnation, keep_end};
-use super::report::{Ending, Orders, OutputLocation, OutputPart, Report, Work, WorkerOutputs};
+use super::report::{Ending, Orders, OutputLocation, OutputPart, Report, Work, WorkerOutputs, WorkerReport};
 use super::table::{Done, Table};
 use quorate_logic::features::{FIRST, Level};
 
@@ -246,7 +246,7 @@ impl Coordinator {
                 let state = if cancelled { JobState::Cancelled } else { JobState::Unreadable { why } };
                 self.unreadable.insert(job, state);
             }
-            Input::Report(report) => self.receive_report(report),
+            Input::Report(report) => self.receive_report(WorkerReport::decode(report)),
             Input::Cancel(job) => self.cancel(job),
             Input::Collected(job) => drop(self.apply(job, JobEvent::Collected)),
             Input::Missing { work, mut why } => {
@@ -483,9 +483,8 @@ impl Coordinator {
         Ok(())
     }
 
-    fn receive_report(&mut self, report: Report) {
-        let level = report.level();
-        let Report { incarnation, address, slots, running, waiting, ended, keeps, knows: _ } = report;
+    fn receive_report(&mut self, WorkerReport { state, level }: WorkerReport) {
+        let Report { incarnation, address, slots, running, waiting, ended, keeps, knows: _ } = state;
         let known = self.workers.get(&incarnation.worker);
         if known.is_none_or(|known| known.boot != incarnation.boot) {
             self.lose_attempts(incarnation.worker, Some(incarnation.boot), "its worker was restarted");

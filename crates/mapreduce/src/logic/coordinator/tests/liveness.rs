@@ -151,7 +151,7 @@ fn a_worker_that_keeps_losing_a_task_does_not_fail_the_job_while_another_is_busy
 
 #[test]
 fn a_job_with_options_runs_only_on_workers_that_understand_them() {
-    let of_new_worker = |report: Report| Input::Report(report.with_level(JOB_OPTIONS));
+    let of_new_worker = |state| Input::Report(WorkerReport { state, level: JOB_OPTIONS }.encode());
     let mut test = TestCoordinator::new(2, 0);
     let job = Job::new("t", vec!["s".into()], Function::command("m"), Function::command("r"), "out");
     let setup = Setup::new("1".into(), job, 2, 0);
