@@ -11,7 +11,7 @@ use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
 use super::examples::{example, has_msgpack};
-use crate::common::wait::{block_until, with_details};
+use crate::common::wait::{block_until, wait_until, with_details};
 use crate::common::{Cluster, Reserved, project_file, signal, tail};
 use quorate::logic::ids::NodeId;
 use quorate::node::config::Config;
@@ -206,11 +206,15 @@ fn shell(stage: &Stage, line: &str) -> Vec<String> {
 /// Makes n1 the leader, as at the start of the tutorial.
 async fn make_node_1_leader(cluster: &Cluster) {
     let client = cluster.client().await;
-    while cluster.leader(&client).await != NodeId(1) {
+    wait_until("n1 to lead", async || {
+        if cluster.leader(&client).await == NodeId(1) {
+            return true;
+        }
         // Refused while another transfer is under way.
         let _ = client.transfer_leader(Some(NodeId(1))).await;
-        tokio::time::sleep(Duration::from_millis(100)).await;
-    }
+        false
+    })
+    .await;
     client.close().await.expect("the session ends");
 }
 

@@ -6,11 +6,9 @@ use std::time::{Duration, Instant};
 
 use quorate::logic::kv::op::{Lifetime, Op, Range};
 
+use crate::common::wait::{wait_until, with_details};
 use crate::common::writers::Writers;
 use crate::common::{Cluster, tail};
-
-/// The time limit for the deletion of all expired keys.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test]
 async fn many_keys_expire_at_once_while_other_clients_write() {
@@ -33,10 +31,10 @@ async fn many_keys_expire_at_once_while_other_clients_write() {
     let due = began + lifetime;
     tokio::time::sleep_until((due - Duration::from_millis(100)).into()).await;
     let one = Range { max_keys: 1, ..Range::prefix("expiring/") };
-    while !client.range(one.clone()).await.expect("the read succeeds").records.is_empty() {
-        assert!(due.elapsed() < TIMEOUT, "some keys did not expire\n{}", tail(&cluster.log(), 20));
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+    wait_until(with_details("all keys to expire", || tail(&cluster.log(), 20)), async || {
+        client.range(one.clone()).await.expect("the read succeeds").records.is_empty()
+    })
+    .await;
     let deleted = Instant::now();
     println!(
         "all keys deleted {:.2?} after their expiry; slowest write {:.1?}",

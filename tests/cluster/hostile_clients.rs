@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::common::wait::wait_for;
+use crate::common::wait::{wait_for, wait_until};
 use crate::common::{Cluster, cluster_id, tail};
 use crate::raw_connection::*;
 use bytes::{BufMut, Bytes};
@@ -157,10 +157,11 @@ async fn attacks_on_all_ports_do_not_disturb_a_cluster() {
     let (stop, served) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
     let normal_client = tokio::spawn(run_normal_client(client.clone(), stop.clone(), served.clone()));
     // Wait until normal use has filled the buffers, so that they do not count as growth.
-    while served.load(Ordering::Relaxed) < 500 {
+    wait_until("500 answers to the normal client", async || {
         assert!(!normal_client.is_finished(), "the normal client failed");
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
+        served.load(Ordering::Relaxed) >= 500
+    })
+    .await;
     let pids = AttackedCluster::pids(&cluster);
     let before = pids.iter().map(|pid| memory(*pid, "VmRSS:")).collect();
     println!("seed {seed}, {rounds} rounds, memory before {before:?} KiB");

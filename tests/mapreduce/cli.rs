@@ -7,14 +7,12 @@ use std::fs;
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use crate::common::skip::skip_without;
+use crate::common::wait::block_until;
 use crate::processes::{FileSystems, JobTest};
 use serde_json::Value;
-
-/// The time limit for every wait.
-const TIMEOUT: Duration = Duration::from_secs(60);
 
 struct TestDir(tempfile::TempDir);
 
@@ -346,11 +344,7 @@ fn background_processes_end_with_their_command() {
 /// Waits until the process whose id is in the file `sleeper` has ended.
 fn assert_process_ends(dir: &TestDir) {
     let process = fs::read_to_string(dir.path("sleeper")).expect("it was started");
-    let start = Instant::now();
-    while is_alive(process.trim()) {
-        assert!(start.elapsed() < TIMEOUT, "process {process} is still running");
-        std::thread::sleep(Duration::from_millis(10));
-    }
+    block_until(format!("process {process} to end"), || !is_alive(process.trim()));
 }
 
 fn is_alive(process: &str) -> bool {
@@ -379,11 +373,7 @@ fn signals_cancel_the_job_and_remove_its_output() {
             });
         }
         let child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().expect("it runs");
-        let start = Instant::now();
-        while !dir.path("sleeper").exists() {
-            assert!(start.elapsed() < TIMEOUT, "the mapper does not start");
-            std::thread::sleep(Duration::from_millis(5));
-        }
+        block_until("the mapper to start", || dir.path("sleeper").exists());
         send(&child, signal);
         let run = Finished::new(child.wait_with_output().expect("it ends"));
         assert_eq!(run.code, Some(130));

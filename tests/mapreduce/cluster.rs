@@ -227,9 +227,10 @@ fn a_reducer_survives_the_loss_of_a_node_with_map_output() {
         std::fs::write(&resume, "").expect("written");
 
         let is_reopened = |(_, record): &(u64, JobEvent)| matches!(record, JobEvent::Reopened { .. });
-        while !client.job_history(job).await.expect("the job exists").iter().any(is_reopened) {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+        wait_until("a task to be reopened", async || {
+            client.job_history(job).await.expect("the job exists").iter().any(is_reopened)
+        })
+        .await;
         // If the reducer fetched this output again, more map tasks would run again.
         let fetched = maps_of(&|worker| worker != last && worker != lost_worker);
         fetched.iter().for_each(|map| cluster.delete_map_output(job, *map));
@@ -353,10 +354,14 @@ fn attempts_continue_when_the_coordinator_fails_repeatedly() {
             coordinator.expect("it is there").restarts
         };
         // One restart is allowed. After the next crash, the supervisor gives up, and the root restarts it.
-        while restarts().await == 0 {
+        wait_until("the root to restart the supervisor", async || {
+            if restarts().await > 0 {
+                return true;
+            }
             cluster.crash_coordinator(&client).await;
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+            false
+        })
+        .await;
         std::fs::write(resume, "").expect("written");
         let wait_until_ended = cluster.wait_until_ended(&client, job).await;
         assert_eq!(wait_until_ended, JobState::Succeeded);

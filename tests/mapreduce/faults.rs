@@ -232,10 +232,11 @@ impl FaultTest<'_> {
         // On a busy machine, the process may take some time to exit.
         wait_until(format!("{node} to exit"), async || self.cluster.pid(node).is_none()).await;
         // Its command line disappears before its last thread has ended, and only then can it be reaped.
-        while self.cluster.pid(node).is_none() {
+        wait_until(format!("{node} to restart"), async || {
             self.cluster.restart_exited_nodes();
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
+            self.cluster.pid(node).is_some()
+        })
+        .await;
     }
 
     async fn isolate(&self, node: NodeId, time: Duration) {

@@ -2,11 +2,11 @@
 
 use std::fs;
 use std::path::Path;
-use std::time::{Duration, Instant};
 
 use quorate::cli::{check_words, parse_batch};
 use serde_json::{Value, json};
 
+use crate::common::wait::block_until;
 use crate::common::{self, Cluster};
 
 const CONFIG: &str =
@@ -187,11 +187,7 @@ fn fences(shell: &Shell) {
 }
 
 fn jobs(shell: &Shell, workplace: &Path) {
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while shell.json("mr workers --group 1") == json!([]) {
-        assert!(Instant::now() < deadline, "no worker has started");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    block_until("a worker to start", || shell.json("mr workers --group 1") != json!([]));
     shell.write("in", "b\na\n");
     // Nothing is shipped: the worker runs its own copy of the script.
     shell.write("m.sh", "exit 1");
