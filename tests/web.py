@@ -26,14 +26,17 @@ from typing import Any
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 SIZES = {"desktop": (1280, 900), "phone": (390, 844)}
+RESERVED = []
 
 
 def free_ports(count):
-    sockets = [socket.create_server(("127.0.0.1", 0)) for _ in range(count)]
-    ports = [s.getsockname()[1] for s in sockets]
+    """Other tests do not get these ports, but a server with SO_REUSEADDR can listen on them."""
+    sockets = [socket.socket() for _ in range(count)]
     for s in sockets:
-        s.close()
-    return ports
+        s.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        s.bind(("127.0.0.1", 0))
+    RESERVED.extend(sockets)
+    return [s.getsockname()[1] for s in sockets]
 
 
 def get(url):
