@@ -59,10 +59,9 @@ jobs:
           path: |
             /usr/local/cargo/registry
             target/debug
-            target/idle
             target/lint
             target/releases/*/quick
       - name: Run the checks
         run: xargs .ci/run <<<"$STEPS"
       - name: Keep the crates of the workspace out of the cache, because each run compiles them again
-        run: for directory in target target/idle target/lint; do cargo clean --workspace --target-dir "$directory"; done
+        run: cargo clean --workspace && cargo clean --workspace --target-dir target/lint
