@@ -36,6 +36,8 @@ struct Endpoint {
     failures: u32,
     /// The reason of the last of these failures.
     failure: Option<String>,
+    /// Whether that failure was the end of an open connection, as opposed to an attempt to connect.
+    was_up: bool,
     /// The number of requests without a response.
     in_flight: usize,
     /// The time of the last response.
@@ -228,6 +230,7 @@ impl Endpoints {
         rng: &mut fastrand::Rng,
     ) {
         let Some(endpoint) = self.table.get_mut(&id) else { return };
+        endpoint.was_up = endpoint.link == Link::Up;
         endpoint.link = Link::Down { dial_at: now + backoff::pause(endpoint.failures, rng) };
         endpoint.failures = endpoint.failures.saturating_add(1);
         if is_rejection {
@@ -270,12 +273,13 @@ impl Endpoints {
     }
 
     /// Returns why the node, or any node if `None`, cannot be reached at present. Returns `None` while an address at
-    /// which it may be was not tried yet, and after a rejection, which may be temporary.
+    /// which it may be was not tried yet, and after a rejection, which may be temporary. A lost connection does not
+    /// count as a try, because a healthy node closes connections, too.
     pub(super) fn unreachable(&self, node: Option<NodeId>) -> Option<&str> {
         let may_be_at = |e: &&Endpoint| node.is_none() || e.node.is_none() || e.node == node;
         let mut reason = None;
         for endpoint in self.table.values().filter(may_be_at) {
-            reason = Some(endpoint.failure.as_deref()?);
+            reason = Some(endpoint.failure.as_deref().filter(|_| !endpoint.was_up)?);
         }
         if self.rejected.is_none() { reason } else { None }
     }

@@ -142,6 +142,7 @@ def add_strangers(cluster: Cluster, program: Program, ports: Sequence[Port]) -> 
 def wait_for_highest_level(cluster: Cluster, program: Program) -> None:
     """Waits until all nodes use the highest feature level that they support."""
     nodes = json.loads(cluster.attempt(program, "status", "--json").stdout)["nodes"]
+    expect([node["error"] for node in nodes if not node["up"]], [], "errors in `status` while the level rises")
     highest = min(node["status"]["level"] for node in nodes)
 
     def is_used(address: str) -> bool:

@@ -413,6 +413,8 @@ fn a_request_that_fails_fast_does_not_wait_for_a_node_that_is_down() {
     assert_eq!(rig.results(), [(3, unreachable())]);
     rig.down(1);
     rig.wait(ms(60));
+    assert_eq!(rig.results(), [], "node 1 may accept a new connection");
+    rig.down(1);
     assert_eq!(rig.results(), [(2, unreachable())]);
 
     // The node at each address is unknown.
@@ -422,6 +424,23 @@ fn a_request_that_fails_fast_does_not_wait_for_a_node_that_is_down() {
     assert_eq!(rig.results(), []);
     rig.down(3);
     assert_eq!(rig.results(), [(1, unreachable())]);
+}
+
+/// A node closes the connections of users when the cluster begins to sign tokens.
+#[test]
+fn a_request_that_fails_fast_outlasts_a_closed_connection() {
+    let mut rig = Rig::new(ClerkOptions { stateless: true, ..Default::default() });
+    (1..=3).for_each(|node| rig.up(node));
+    let action = Action::Admin { request: AdminRequest::Status, node: Some(NodeId(2)) };
+    rig.step(Input::Call(Call { id: CallId(1), shard: None, action, deadline: None, fail_fast: true }));
+    assert_eq!(rig.sent1().0, 2);
+    rig.down(2);
+    rig.wait(ms(60));
+    assert_eq!(rig.results(), []);
+    rig.up(2);
+    let request = rig.sent1();
+    rig.answer(&request, Ok(Answer::Admin(Box::new(AdminReply::Done))));
+    assert!(rig.result().is_ok());
 }
 
 #[test]
