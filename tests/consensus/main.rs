@@ -7,3 +7,6 @@ mod random;
 #[path = "../common/seeds.rs"]
 mod seeds;
 mod show;
+
+// It is faster than the allocator of the system.
+use counting as _;

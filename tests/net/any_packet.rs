@@ -19,7 +19,9 @@ use quorate::messages::wire::{Hello, Packet, Visitor, Welcome};
 
 fn blob(rng: &mut Rng) -> Bytes {
     let length = if rng.u8(0..8) == 0 { rng.usize(0..70_000) } else { rng.usize(0..40) };
-    std::iter::repeat_with(|| rng.u8(..)).take(length).collect()
+    let mut bytes = vec![0; length];
+    rng.fill(&mut bytes);
+    bytes.into()
 }
 
 /// Returns a random number, with all encoded lengths equally likely.

@@ -1,8 +1,8 @@
 //! Frames survive encoding and decoding, and no input makes the decoder panic or allocate without bound.
 
 use crate::any_packet::{list, packet};
-use crate::counting::peak_of;
 use bytes::{BufMut, Bytes, BytesMut};
+use counting::peak_of;
 use fastrand::Rng;
 use proptest::prelude::*;
 use quorate::logic::ids::{LogPosition, NodeId, ShardId};

@@ -45,7 +45,7 @@ fn fuzz(name: &str, share: u64, valid: impl Fn(&mut Rng) -> Vec<u8>) {
         }
         let length = data.len();
         let mut outcome = Ok(());
-        let peak = crate::counting::peak_of(|| outcome = std::panic::catch_unwind(|| body(&data)));
+        let peak = counting::peak_of(|| outcome = std::panic::catch_unwind(|| body(&data)));
         if let Err(cause) = outcome {
             eprintln!("{name}: QUORATE_FUZZ_SEED={seed}: \"{}\"", data.escape_ascii());
             std::panic::resume_unwind(cause);
@@ -239,7 +239,16 @@ fn logs_of_etcd() {
     // The records of a member of etcd 3.4 with a user, a lease and transactions, as `etcd_segment` takes them.
     let records = include_bytes!("../cluster/etcd/log.records");
     assert!(quorate::node::takeover_fuzz::log(&bodies::etcd_segment(records)));
-    fuzz("etcd_log", 1, |rng| if rng.bool() { records.to_vec() } else { bodies::etcd_segment(records) });
+    // Hashing the password takes far longer than the rest, so most cases have the option `no_password` in its place.
+    let user = b"\x0a\x04root\x12\x01p\x1a\x00";
+    let at = records.windows(user.len()).position(|bytes| bytes == user).expect("the log adds root");
+    let mut without_password = *records;
+    without_password[at..at + user.len()].copy_from_slice(b"\x0a\x04root\x1a\x03\x08\x81\x00");
+    assert!(quorate::node::takeover_fuzz::log(&bodies::etcd_segment(&without_password)));
+    fuzz("etcd_log", 1, |rng| {
+        let records = if rng.u8(0..8) == 0 { records } else { &without_password };
+        if rng.bool() { records.to_vec() } else { bodies::etcd_segment(records) }
+    });
 }
 
 #[test]

@@ -2,7 +2,6 @@
 
 mod any_packet;
 mod codec;
-mod counting;
 mod engine;
 mod fuzz;
 mod wire_page;

@@ -5,8 +5,6 @@ mod common;
 
 mod closures;
 mod coordinator;
-#[path = "../net/counting.rs"]
-mod counting;
 mod embedded;
 mod failover;
 mod jobs;

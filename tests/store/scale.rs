@@ -29,7 +29,6 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::coordinator::{Coordinator, Store, call, call_patiently};
-use crate::counting;
 
 const TERABYTE: u64 = 1 << 40;
 const WORKERS: usize = 100;

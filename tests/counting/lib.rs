@@ -1,4 +1,6 @@
-//! An allocator that counts, to measure peak memory use.
+//! An allocator that counts, to measure peak memory use. A test program that names this crate uses it.
+//!
+//! It is a crate of its own because the code of tests is not optimized, and simulations allocate often.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
@@ -36,13 +38,11 @@ unsafe impl GlobalAlloc for Counting {
 static ALLOCATOR: Counting = Counting;
 
 /// Returns the bytes that the current thread has allocated and not freed.
-#[allow(dead_code, reason = "not all test programs need it")]
 pub fn held() -> isize {
     HELD.get()
 }
 
 /// Returns the peak memory that `work` allocated, in bytes.
-#[allow(dead_code, reason = "not all test programs need it")]
 pub fn peak_of<T>(work: impl FnOnce() -> T) -> usize {
     let before = HELD.get();
     PEAK.set(before);
