@@ -279,7 +279,10 @@ impl Endpoints {
         let may_be_at = |e: &&Endpoint| node.is_none() || e.node.is_none() || e.node == node;
         let mut reason = None;
         for endpoint in self.table.values().filter(may_be_at) {
-            reason = Some(endpoint.failure.as_deref().filter(|_| !endpoint.was_up)?);
+            if endpoint.was_up {
+                return None;
+            }
+            reason = Some(endpoint.failure.as_deref()?);
         }
         if self.rejected.is_none() { reason } else { None }
     }
