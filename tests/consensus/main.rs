@@ -8,5 +8,5 @@ mod random;
 mod seeds;
 mod show;
 
-// It is faster than the allocator of the system.
+// Makes the tests allocate with mimalloc, as the program does.
 use counting as _;

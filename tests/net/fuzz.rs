@@ -243,6 +243,7 @@ fn logs_of_etcd() {
     let user = b"\x0a\x04root\x12\x01p\x1a\x00";
     let at = records.windows(user.len()).position(|bytes| bytes == user).expect("the log adds root");
     let mut without_password = *records;
+    // `true` is written as a varint of two bytes, so that the record keeps its length.
     without_password[at..at + user.len()].copy_from_slice(b"\x0a\x04root\x1a\x03\x08\x81\x00");
     assert!(quorate::node::takeover_fuzz::log(&bodies::etcd_segment(&without_password)));
     fuzz("etcd_log", 1, |rng| {
