@@ -26,6 +26,7 @@ use super::budget::Memory;
 use super::handshake::Identity;
 use super::outbound::Outbound;
 use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::integrity::Integrity;
 use crate::logic::raft::message::Envelope;
 use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Request, RequestBody, Response, ServerError};
@@ -44,6 +45,7 @@ pub struct Router {
     services: RwLock<BTreeMap<Service, Sink<Ask>>>,
     asked: Mutex<Asked>,
     undelivered: AtomicU64,
+    integrity: Mutex<Integrity>,
     /// Whether clients may have certificates that pass for those of nodes, as with etcd's.
     pub(crate) shares_authority: AtomicBool,
     /// Whether clients of etcd need a certificate, so that those without one must not get in at another port.
@@ -77,6 +79,7 @@ impl Router {
             services: RwLock::default(),
             asked: Mutex::default(),
             undelivered: AtomicU64::new(0),
+            integrity: Mutex::default(),
             shares_authority: AtomicBool::new(false),
             needs_certificates: AtomicBool::new(false),
             memory: OnceLock::new(),
@@ -88,6 +91,18 @@ impl Router {
     /// Returns the identity of this node.
     pub fn me(&self) -> &Identity {
         &self.me
+    }
+
+    /// Returns what this node knows about the integrity of its data.
+    #[doc(hidden)]
+    pub fn integrity(&self) -> Integrity {
+        self.integrity.lock().clone()
+    }
+
+    /// Changes the record of integrity. `change` runs under a lock, and must not call the router.
+    #[doc(hidden)]
+    pub fn update_integrity<T>(&self, change: impl FnOnce(&mut Integrity) -> T) -> T {
+        change(&mut self.integrity.lock())
     }
 
     /// Registers the Raft peer of a shard. Replaces an earlier one.

@@ -19,6 +19,7 @@
 //! * `watch`: polls that wait for changes of the store.
 //! * [`clerk_error`]: the errors of the client, which recorded histories contain.
 //! * [`capacity`]: how much data a node may store on its machine.
+//! * `integrity`: the alarms of a node, damage to its files, and its healing.
 //! * [`verify`]: the linearizability checker.
 //!
 //! Invariants:
@@ -58,6 +59,8 @@ pub mod features;
 pub mod founding;
 pub mod hex;
 pub mod ids;
+#[doc(hidden)]
+pub mod integrity;
 pub mod kv;
 pub mod messagepack;
 #[cfg(feature = "mutants")]

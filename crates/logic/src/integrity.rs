@@ -1,0 +1,54 @@
+//! What a node knows about the integrity of its data: alarms, damage, healing and scrubs.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+/// The integrity of the data of one node. The counters start at zero with each process.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Integrity {
+    /// The raised alarms. Each text says what happened and what to do.
+    pub alarms: BTreeMap<Alarm, String>,
+    /// The cause, while this node is refilled by its peers.
+    pub healing: Option<String>,
+    /// The number of times that this node has healed.
+    pub heals: u64,
+    /// Damage that the scrub has found, and that is not repaired yet.
+    pub damage: Option<String>,
+    /// The number of times that damage was found.
+    pub damage_found: u64,
+    /// The number of times that damage was repaired from memory.
+    pub repairs: u64,
+    /// The number of complete scrubs.
+    pub scrubs: u64,
+    /// The end of the last complete scrub.
+    pub last_scrub_unix_ms: Option<u64>,
+}
+
+/// A condition that needs an operator.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum Alarm {
+    /// Replicas had different data at the same index.
+    Corrupt,
+    /// A cluster has met a node that was recovered from a copy of its data.
+    RecoveredCopy,
+    /// Two processes run with the identity of one node.
+    ClonedNode,
+}
+
+impl Alarm {
+    /// All alarms.
+    pub const ALL: [Alarm; 3] = [Alarm::Corrupt, Alarm::RecoveredCopy, Alarm::ClonedNode];
+
+    /// Returns the name of the alarm in JSON and in metrics.
+    pub fn name(self) -> &'static str {
+        match self {
+            Alarm::Corrupt => "corrupt",
+            Alarm::RecoveredCopy => "recovered_copy",
+            Alarm::ClonedNode => "cloned_node",
+        }
+    }
+}
