@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Smoke test of `quorate up`: starts a cluster, writes and reads a key, counts words on the cluster, stops it, and checks
+# Smoke test of `quorate up`: starts a cluster, writes and reads a key, takes a lock, runs jobs, stops it, and checks
 # that no process or listening port is left. Needs bash and coreutils, and cargo unless PROGRAM is given.
 #
 # Usage: tests/smoke.sh [PROGRAM [HOST]]. HOST is `localhost` or a loopback address, for the addresses of the nodes.
@@ -73,12 +73,18 @@ output=$(quorate put greeting hello)
 output=$(quorate get greeting)
 [[ $output == "hello" ]] || fail "get printed: $output"
 quorate status >"$dir/status" || fail "status failed: $(cat "$dir/status")"
+output=$(quorate lock smoke -- echo held)
+[[ $output == "held" ]] || fail "the command under a lock printed: $output"
 
 echo 'to be or not to be' >"$dir/words"
 quorate mr run wc --input "$dir/words" --output "$dir/counts" --cluster >"$dir/job" 2>&1 ||
     fail "the word count failed: $(cat "$dir/job")"
 output=$(sort "$dir"/counts/part-*)
 [[ $output == $'be\t2\nnot\t1\nor\t1\nto\t2' ]] || fail "the word count wrote: $output"
+quorate mr run --mapper 'tr a-z A-Z' --reducers 0 --input "$dir/words" --output "$dir/upper" >"$dir/job" 2>&1 ||
+    fail "the job with a command failed: $(cat "$dir/job")"
+output=$(cat "$dir"/upper/part-*)
+[[ $output == 'TO BE OR NOT TO BE' ]] || fail "the job with a command wrote: $output"
 
 kill -TERM "$up"
 code=0
@@ -89,6 +95,9 @@ for line in /proc/[0-9]*/cmdline; do
     words=$(tr '\0' ' ' 2>/dev/null <"$line" || true)
     [[ $words != *"$dir/data"* ]] || fail "a process is still running: $words"
 done
+if [[ ! -d /proc ]]; then
+    [[ $(ps -A -ww -o args=) != *"$dir/data"* ]] || fail "a process is still running"
+fi
 for port in "${ports[@]}"; do
     ! is_listening "$port" || fail "port $port is still in use"
 done

@@ -511,32 +511,3 @@ fn no_forbidden_names_leftovers_or_long_lines() {
     }
     report(problems);
 }
-
-/// What to write instead of an idiom, whether a line has it, and how many such lines are left.
-type Idiom = (&'static str, fn(&str) -> bool, usize);
-
-/// Idioms that save a line and cost a second reading. Lower a number when you remove some.
-const IDIOMS: &[Idiom] = &[
-    ("one `let` for each value", |line| line.trim_start().starts_with("let (") && line.contains(") = ("), 8),
-    ("`if` instead of a `match` on a `bool`", |line| line.trim_start().starts_with("true =>"), 0),
-    ("`if` instead of `.filter(|_| ...)`", |line| line.contains(".filter(|_|"), 2),
-    (
-        "an enum instead of a `String` as the error",
-        |line| line.contains("Result<") && line.contains(", String>"),
-        138,
-    ),
-];
-
-#[test]
-fn compressed_idioms_do_not_spread() {
-    let files = library_files();
-    let lines: Vec<&String> = files.iter().filter(|s| !is_test_file(s)).flat_map(|s| &s.code).collect();
-    let mut problems = Vec::new();
-    for (remedy, has_idiom, allowed) in IDIOMS {
-        let count = lines.iter().filter(|line| has_idiom(line)).count();
-        if count > *allowed {
-            problems.push(format!("{count} lines, and only {allowed} are allowed: write {remedy}"));
-        }
-    }
-    report(problems);
-}

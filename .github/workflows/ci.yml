@@ -24,7 +24,7 @@ concurrency:
 jobs:
   check:
     runs-on: ubuntu-24.04
-    timeout-minutes: 120
+    timeout-minutes: 180
     container:
       # Debian 12 has the versions of Python, etcd and Chromium that the checks expect.
       image: rust:1.95-bookworm
@@ -59,9 +59,25 @@ jobs:
           path: |
             /usr/local/cargo/registry
             target/debug
-            target/lint
             target/releases/*/quick
       - name: Run the checks
         run: xargs .ci/run <<<"$STEPS"
       - name: Keep the crates of the workspace out of the cache, because each run compiles them again
-        run: cargo clean --workspace && cargo clean --workspace --target-dir target/lint
+        run: cargo clean --workspace
+
+  # The tests of the root crate need Linux, because they read /proc and use many loopback addresses.
+  macos:
+    runs-on: macos-15
+    timeout-minutes: 60
+    env:
+      CARGO_INCREMENTAL: "0"
+    steps:
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
+        with:
+          persist-credentials: false
+      - name: Install the toolchain that rust-toolchain.toml names
+        run: rustup toolchain install
+      - name: Run a cluster, a put, a lock and two jobs
+        run: cargo build --locked --profile quick && bash tests/smoke.sh target/quick/quorate
+      - name: Test the cores, the log and supervision
+        run: cargo test --locked --no-fail-fast -p quorate-logic -p quorate-storage -p actix-supervision

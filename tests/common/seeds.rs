@@ -20,6 +20,7 @@ pub fn run_seeds(name: &str, default_count: u64, play: impl FnMut(u64) -> Durati
     );
 }
 
-fn number(name: &str) -> Option<u64> {
+/// Returns the number in an environment variable, if the variable is set.
+pub fn number(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
 }

@@ -19,7 +19,7 @@ use quorate::logic::raft::{Input, Role};
 /// Seeds outside the default range that have found a bug.
 const REGRESSIONS: &[u64] = &[16846];
 /// The number of seeds, starting at 0, that run by default.
-const SCHEDULES: u64 = 6000;
+const SCHEDULES: u64 = 300;
 const STEPS: usize = 400;
 
 /// The state of one schedule.

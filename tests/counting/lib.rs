@@ -1,6 +1,4 @@
 //! An allocator that counts, to measure peak memory use. A test program that names this crate uses it.
-//!
-//! It is a crate of its own because the code of tests is not optimized, and simulations allocate often.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;

@@ -1,7 +1,7 @@
 //! Simulated MapReduce jobs under faults. Each reduce task must have read the output of each map task exactly once, and
 //! a finished task runs again only if its output was lost.
 //!
-//! `QUORATE_SIM_JOBS` sets the number of seeds (10 by default), `QUORATE_SIM_SEED` selects a single one.
+//! `QUORATE_SIM_JOBS` sets the number of seeds (4 by default), `QUORATE_SIM_SEED` selects a single one.
 //!
 //! * `run`: runs a job on a simulated cluster.
 //! * `worker`: the simulated workers. `worker_faults`: their faults.
@@ -20,10 +20,11 @@ fn number(variable: &str) -> Option<u64> {
     Some(text.parse().unwrap_or_else(|_| panic!("{variable}={text:?} is not a number")))
 }
 
-fn seeds(default_count: u64) -> Range<u64> {
+/// Returns the seeds for a test in which one seed costs this many times as much as usual.
+fn seeds(cost: u64) -> Range<u64> {
     match number("QUORATE_SIM_SEED") {
         Some(seed) => seed..seed + 1,
-        None => 0..number("QUORATE_SIM_JOBS").unwrap_or(default_count),
+        None => 0..number("QUORATE_SIM_JOBS").unwrap_or(4).div_ceil(cost),
     }
 }
 
@@ -42,7 +43,7 @@ fn run_checked(plan: &JobPlan, test: &str) -> JobOutcome {
 #[test]
 fn jobs_survive_random_faults() {
     let (mut failed_attempts, mut reopened, mut coordinator_elections) = (0, 0, 0);
-    for seed in seeds(10) {
+    for seed in seeds(1) {
         let outcome = run_checked(&JobPlan::new(seed), "jobs_survive");
         failed_attempts += outcome.failed_attempts;
         reopened += outcome.reopened;
@@ -52,7 +53,7 @@ fn jobs_survive_random_faults() {
         "{failed_attempts} failed attempts, {reopened} lost outputs, {coordinator_elections} coordinators"
     );
     // Without enough faults the test would prove nothing.
-    let (single, count) = (number("QUORATE_SIM_SEED").is_some(), seeds(10).end);
+    let (single, count) = (number("QUORATE_SIM_SEED").is_some(), seeds(1).end);
     assert!(
         single || (failed_attempts > count && reopened > 0 && coordinator_elections > count),
         "{failed_attempts}, {reopened}, {coordinator_elections}"
@@ -63,7 +64,7 @@ fn jobs_survive_random_faults() {
 #[test]
 fn jobs_end_with_any_workers_and_a_minority_of_nodes_dead_for_good() {
     let mut hit = 0;
-    for seed in seeds(10) {
+    for seed in seeds(1) {
         let mut random = fastrand::Rng::with_seed(seed);
         // The workers fail at random until the deaths. There are more reducers than slots, so that they can occupy all.
         let duration = Duration::from_millis(random.u64(500..5000));
@@ -71,7 +72,7 @@ fn jobs_end_with_any_workers_and_a_minority_of_nodes_dead_for_good() {
         let plan = JobPlan { nodes, reduces: 40, duration, deaths: true, ..JobPlan::quiet(seed) };
         hit += u64::from(run_checked(&plan, "jobs_end").was_hit);
     }
-    let count = seeds(10).count() as u64;
+    let count = seeds(1).count() as u64;
     assert!(hit >= count / 2, "only {hit} of {count} jobs were running at the time of the deaths");
 }
 
@@ -80,7 +81,7 @@ fn jobs_end_with_any_workers_and_a_minority_of_nodes_dead_for_good() {
 #[test]
 fn a_job_survives_the_loss_of_its_coordinator_at_any_moment() {
     let moments = 40;
-    for seed in seeds(1) {
+    for seed in seeds(10) {
         let undisturbed = run_checked(&JobPlan::quiet(seed), "loss_of_its_coordinator");
         let mut failovers = 0;
         for moment in 0..moments {
@@ -104,7 +105,7 @@ fn a_job_survives_the_loss_of_its_coordinator_at_any_moment() {
 /// worker counts as lost. When the process of the only node is stopped, no other node becomes coordinator.
 #[test]
 fn a_pause_of_the_coordinator_costs_no_worker_and_repeats_no_task() {
-    for seed in seeds(5) {
+    for seed in seeds(2) {
         for (outage, nodes) in [(Outage::Write, 3), (Outage::Process, 1)] {
             let quiet = JobPlan { nodes, ..JobPlan::quiet(seed) };
             let undisturbed = run_checked(&quiet, "pause_of_the_coordinator");

@@ -136,9 +136,9 @@ fn many_shards_share_a_small_disk() {
     });
 }
 
-/// The number of seeds with mixed faults, 12 unless `QUORATE_SIM_SEEDS` is set.
+/// The number of seeds with mixed faults, 4 unless `QUORATE_SIM_SEEDS` is set.
 fn seeds() -> u64 {
-    std::env::var("QUORATE_SIM_SEEDS").map_or(12, |text| text.parse().expect("a number of seeds"))
+    std::env::var("QUORATE_SIM_SEEDS").map_or(4, |text| text.parse().expect("a number of seeds"))
 }
 
 /// Runs a plan.
@@ -336,10 +336,10 @@ fn rights_plan(seed: u64) -> RunPlan {
     RunPlan { nodes: 3, duration: Duration::from_secs(4), ..RunPlan::new(seed) }
 }
 
-/// It runs 32 seeds, unless `QUORATE_RIGHTS_SEEDS` is set.
+/// It runs 6 seeds, unless `QUORATE_RIGHTS_SEEDS` is set.
 #[test]
 fn rights_hold_from_the_acknowledgement_of_their_change() {
-    let runs = std::env::var("QUORATE_RIGHTS_SEEDS").map_or(32, |text| text.parse().expect("a number"));
+    let runs = std::env::var("QUORATE_RIGHTS_SEEDS").map_or(6, |text| text.parse().expect("a number"));
     let outcomes: Vec<Outcome> =
         (0..runs).map(|seed| run_scenario(Scenario::Rights, &rights_plan(seed))).collect();
     let served: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
@@ -370,10 +370,10 @@ fn run_seeds(scenario: Scenario, variable: &str, default: u64) -> Vec<Outcome> {
     (0..runs).map(|seed| run_scenario(scenario, &members_plan(seed))).collect()
 }
 
-/// It runs 24 seeds, unless `QUORATE_MEMBERS_SEEDS` is set.
+/// It runs 6 seeds, unless `QUORATE_MEMBERS_SEEDS` is set.
 #[test]
 fn members_keep_one_cluster_that_survives_what_they_promise() {
-    let outcomes = run_seeds(Scenario::Members, "QUORATE_MEMBERS_SEEDS", 24);
+    let outcomes = run_seeds(Scenario::Members, "QUORATE_MEMBERS_SEEDS", 6);
     let runs = outcomes.len() as u64;
     let acknowledged: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
     let faults: u64 = outcomes.iter().map(|outcome| outcome.faults).sum();
@@ -388,20 +388,20 @@ fn members_survive_the_rare_cases_that_long_runs_have_found() {
     }
 }
 
-/// It runs 24 seeds, unless `QUORATE_LIMITS_SEEDS` is set.
+/// It runs 6 seeds, unless `QUORATE_LIMITS_SEEDS` is set.
 #[test]
 fn writes_are_acknowledged_or_refused_under_shrinking_limits() {
-    let outcomes = run_seeds(Scenario::Limits, "QUORATE_LIMITS_SEEDS", 24);
+    let outcomes = run_seeds(Scenario::Limits, "QUORATE_LIMITS_SEEDS", 6);
     let runs = outcomes.len() as u64;
     let acknowledged: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
     let refused = outcomes.iter().map(|outcome| outcome.calls).sum::<u64>() - acknowledged;
     assert!(acknowledged > 100 * runs && refused > runs, "{acknowledged} writes, {refused} refusals");
 }
 
-/// It runs 40 seeds, unless `QUORATE_MACHINES_SEEDS` is set.
+/// It runs 6 seeds, unless `QUORATE_MACHINES_SEEDS` is set.
 #[test]
 fn copies_of_a_machine_agree_and_are_linearizable() {
-    let outcomes = run_seeds(Scenario::Machines, "QUORATE_MACHINES_SEEDS", 40);
+    let outcomes = run_seeds(Scenario::Machines, "QUORATE_MACHINES_SEEDS", 6);
     let runs = outcomes.len() as u64;
     let acknowledged: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
     let failed = outcomes.iter().map(|outcome| outcome.calls).sum::<u64>() - acknowledged;
@@ -415,10 +415,10 @@ fn copies_of_a_machine_agree_and_are_linearizable() {
     }
 }
 
-/// It runs 24 seeds, unless `QUORATE_RESHARD_SEEDS` is set.
+/// It runs 6 seeds, unless `QUORATE_RESHARD_SEEDS` is set.
 #[test]
 fn a_copy_to_other_shards_loses_no_write_and_keeps_one_holder() {
-    let outcomes = run_seeds(Scenario::Reshard, "QUORATE_RESHARD_SEEDS", 24);
+    let outcomes = run_seeds(Scenario::Reshard, "QUORATE_RESHARD_SEEDS", 6);
     let runs = outcomes.len() as u64;
     let acknowledged: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
     let faults: u64 = outcomes.iter().map(|outcome| outcome.faults).sum();

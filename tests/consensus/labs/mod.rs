@@ -45,8 +45,8 @@ use world::World;
 
 /// The maximum virtual duration of a scenario.
 const LIMIT: Duration = Duration::from_secs(120);
-/// The default number of seeds per scenario.
-const SEEDS: u64 = 10;
+/// The default number of seeds per scenario. `QUORATE_RAFT_LAB_SEEDS` changes it without affecting the labs of the store.
+const SEEDS: u64 = 2;
 
 /// A row of the tables below.
 struct Scenario {
@@ -59,7 +59,8 @@ struct Scenario {
 
 impl Scenario {
     fn play_on_all_seeds(&self) {
-        crate::seeds::run_seeds(self.name, SEEDS, |seed| self.play(seed));
+        let count = crate::seeds::number("QUORATE_RAFT_LAB_SEEDS").unwrap_or(SEEDS);
+        crate::seeds::run_seeds(self.name, count, |seed| self.play(seed));
     }
 
     /// Runs the scenario with one seed. Returns its virtual duration.

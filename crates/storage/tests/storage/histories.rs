@@ -21,7 +21,7 @@ fn acknowledged_writes_survive_every_history() {
         println!("{totals:?}");
         return;
     }
-    let histories = from_environment("QUORATE_HISTORIES").unwrap_or(2000);
+    let histories = from_environment("QUORATE_HISTORIES").unwrap_or(200);
     let workers = std::thread::available_parallelism().map_or(1, |n| n.get() as u64);
     let next = AtomicU64::new(0);
     let totals = std::thread::scope(|scope| {

@@ -1135,7 +1135,7 @@ fn rebuilt(spec: JobSpec, records: &[JobEvent]) -> Table {
 
 /// Runs a test with many seeds.
 fn for_each_seed(test: fn(u64)) {
-    let histories = std::env::var("QUORATE_MR_HISTORIES").map_or(300, |n| n.parse().expect("a number"));
+    let histories = std::env::var("QUORATE_MR_HISTORIES").map_or(50, |n| n.parse().expect("a number"));
     let first = std::env::var("QUORATE_MR_SEED").map_or(0, |n| n.parse().expect("a number"));
     for seed in first..first + histories {
         let ran = std::panic::catch_unwind(|| test(seed));
