@@ -5,9 +5,9 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::storage::SteppedLog;
+use crate::storage::{SEAL_DELAY, SteppedLog};
 
 /// The latency of a disk, which can change while the disk is in use.
 #[derive(Debug)]
@@ -58,7 +58,13 @@ pub(super) async fn run_log(
     latency: Rc<DiskLatency>,
     mut closing: oneshot::Receiver<oneshot::Sender<()>>,
 ) {
+    let mut unsealed = None;
+    let mut seal_at = Instant::now();
     loop {
+        if unsealed != log.unsealed() {
+            unsealed = log.unsealed();
+            seal_at = Instant::now() + SEAL_DELAY;
+        }
         tokio::select! {
             biased;
             () = log.filled() => {
@@ -71,9 +77,15 @@ pub(super) async fn run_log(
             report = &mut closing => {
                 log.step().deliver();
                 if let Ok(report) = report {
+                    log.seal();
                     let _ = report.send(());
                 }
                 return;
+            }
+            () = sleep_until(seal_at), if unsealed.is_some() => {
+                pause(latency.draw().0).await;
+                log.seal();
+                seal_at = Instant::now() + SEAL_DELAY;
             }
         }
     }

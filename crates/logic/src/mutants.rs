@@ -118,6 +118,7 @@ mutants! {
     FilesUnsyncedAtOpen: "files are not synced before they are read on open";
     StalePagesAtOpen: "recovery trusts the page cache";
     RetriesFailedSync: "a failed sync is retried";
+    RotPassesForTornWrite: "damage to the last frame of a sealed log is taken for a torn write";
     // The actors.
     ServesStaleReads: "the KV server answers linearizable reads without asking the Raft peer";
     ServesLeaseReadsStale: "the KV server answers lease reads without asking the Raft peer";

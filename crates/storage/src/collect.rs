@@ -7,7 +7,7 @@ use super::error::StorageError;
 use super::frame::{self, FRAME_HEADER, FrameHeader};
 use super::log::{Log, Reserve};
 use super::record::{self, ShardMeta};
-use super::segment::segment_name;
+use super::segment::{segment_id, segment_name};
 use super::shard::{Position, ShardLog};
 use quorate_logic::ids::{Index, ShardId};
 use quorate_logic::raft::Unread;
@@ -36,7 +36,7 @@ pub(super) struct ReadRange {
 
 /// A part of a segment in memory.
 #[derive(Default)]
-struct Window {
+pub(super) struct Window {
     segment: u32,
     /// Offset in the segment.
     start: u32,
@@ -76,9 +76,9 @@ impl Log {
         let mut shards = BTreeMap::new();
         for id in ids {
             let Some(shard) = self.shards.get(&id) else { continue };
-            let ShardMeta { incarnation, hard_state, commit, compacted, snapshot, .. } = shard.meta.clone();
+            let ShardMeta { incarnation, hard_state, commit, snapshot, .. } = shard.meta.clone();
             let unread = if load == Load::AfterSnapshot { shard.covered() } else { Unread::default() };
-            let compacted = unread.runs.last().map_or(compacted, |(last, _)| *last);
+            let compacted = unread.runs.last().map_or(shard.base(), |(last, _)| *last);
             let positions = self.positions(id, compacted.index + 1);
             let entries = Vec::with_capacity(positions.len());
             let recovered =
@@ -169,8 +169,12 @@ impl Log {
         Ok(())
     }
 
-    /// Loads the frame of a live entry into the window and verifies it.
-    fn read_frame(&self, position: &Position, window: &mut Window) -> Result<(), StorageError> {
+    /// Loads a frame into the window and verifies it. Returns its sequence number and the length of its payload.
+    pub(super) fn read_frame(
+        &self,
+        position: &Position,
+        window: &mut Window,
+    ) -> Result<(u64, usize), StorageError> {
         let whole = window.at(position);
         let held = FrameHeader::read(whole).is_some_and(|header| whole.len() >= FRAME_HEADER + header.length);
         if !held {
@@ -178,8 +182,8 @@ impl Log {
         }
         let segment = self.segments.iter().find(|segment| segment.id == position.segment);
         let salt = segment.expect("a live entry has a segment").salt;
-        if frame::open(window.at(position), salt).is_some() {
-            return Ok(());
+        if let Some((seq, payload)) = frame::open(window.at(position), salt) {
+            return Ok((seq, payload.len()));
         }
         let found = "the checksum of an acknowledged frame does not match";
         Err(StorageError::damaged(&segment_name(position.segment), u64::from(position.frame), found))
@@ -189,7 +193,7 @@ impl Log {
     fn move_window(&self, position: &Position, window: &mut Window) -> Result<(), StorageError> {
         let name = segment_name(position.segment);
         let offset = u64::from(position.frame);
-        let failed = |error| StorageError::failed("read", &name, &error);
+        let failed = |error| StorageError::of_read(&name, offset, &error);
         let rest = self.disk.size(&name).map_err(failed)?.saturating_sub(offset);
         let mut length = rest.min(WINDOW);
         loop {
@@ -223,6 +227,19 @@ impl Log {
     /// Like [`Log::maintain`], but without the file tasks that another thread can do.
     pub(super) fn collect(&mut self) -> Result<(), StorageError> {
         self.check_running()?;
+        if self.segments.back().is_some_and(|active| active.id > self.held_until) {
+            self.release_segments().or_else(StorageError::ignore_unless_fatal)?;
+        }
+        if self.is_seal_due { self.seal() } else { Ok(()) }
+    }
+
+    fn release_segments(&mut self) -> Result<(), StorageError> {
+        if !self.damage.is_empty() {
+            self.evacuate()?;
+            if self.is_seal_due {
+                self.seal()?;
+            }
+        }
         self.leave_large_segment()?;
         loop {
             while self.segments.len() > 1 && self.blockers().next().is_none() {
@@ -231,7 +248,7 @@ impl Log {
             // On a full disk, old segments are the only source of spare files.
             let needs_spares = self.spares.disk_is_full && self.lacks_spares();
             let keep = if needs_spares { 1 } else { self.options.keep_segments };
-            if self.fits_into(keep) {
+            if self.fits_into(keep) || !self.damage.is_empty() {
                 self.pinning.clear();
                 self.considered.clear();
                 return Ok(());
@@ -282,23 +299,30 @@ impl Log {
         }
         self.rounds -= 1;
         for (_, id) in blockers {
-            match self.move_shard(id, lowest) {
-                Err(error) if !error.is_fatal() => return Ok(false),
-                other => other?,
+            if !self.move_shard(id, lowest)? {
+                return Ok(false);
             }
         }
         Ok(true)
     }
 
-    /// Appends the whole log of a shard again, which replaces the old copy.
-    fn move_shard(&mut self, id: ShardId, lowest: u32) -> Result<(), StorageError> {
-        let shard = self.read_shards([id], Load::AllEntries)?.remove(&id).unwrap_or_default();
+    /// Appends the whole log of a shard again, which replaces the old copy. Returns false if that is damaged, or the
+    /// disk is full.
+    pub(super) fn move_shard(&mut self, id: ShardId, lowest: u32) -> Result<bool, StorageError> {
+        let read = self.read_shards([id], Load::AllEntries);
+        if let Err(StorageError::Damaged { file, .. }) = &read {
+            let segment = segment_id(file).expect("entries are read from segments");
+            return self.note_damage(segment, read.map(drop)).map(|()| false);
+        }
+        let shard = read?.remove(&id).unwrap_or_default();
         let mut batch = Batch { entries: shard.entries, ..Batch::new(id) };
         if mutant!(RelocatesParts) {
             let positions = &self.shards[&id].positions;
             batch.entries.truncate(positions.iter().filter(|position| position.segment == lowest).count());
         }
         // Relocation may use the reserved spare, because it frees the segment that it empties.
-        self.append_within(&[batch], Reserve::Use)
+        let moved = self.append_within(&[batch], Reserve::Use);
+        self.is_seal_due |= moved.is_ok();
+        moved.map(|()| true).or_else(|error| error.ignore_unless_fatal().map(|()| false))
     }
 }

@@ -14,6 +14,16 @@ pub trait Disk: Send + Sync {
     /// What the operating system reports.
     fn list(&self) -> io::Result<Vec<String>>;
 
+    /// Returns whether a name still leads to the file that this disk uses under it. An open file can be read and written
+    /// even after another program has deleted or replaced it.
+    ///
+    /// # Errors
+    /// What the operating system reports.
+    #[doc(hidden)]
+    fn is_in_place(&self, name: &str) -> io::Result<bool> {
+        Ok(self.list()?.iter().any(|listed| listed == name))
+    }
+
     /// Returns the length of a file in bytes.
     ///
     /// # Errors

@@ -101,6 +101,32 @@ impl StorageError {
         StorageError::Failed { call, file: file.to_owned(), reason: error.to_string() }
     }
 
+    /// Converts an error of a read. Bytes that are missing, or that the device cannot return, are damage.
+    #[doc(hidden)]
+    pub fn of_read(file: &str, offset: u64, error: &io::Error) -> Self {
+        let is_missing = matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::UnexpectedEof);
+        if is_missing || matches!(error.raw_os_error(), Some(libc::EIO | libc::EBADMSG)) {
+            return StorageError::damaged(file, offset, format!("it cannot be read: {error}"));
+        }
+        StorageError::failed("read", file, error)
+    }
+
+    /// Creates the error for a file that has left its directory.
+    pub(crate) fn displaced(file: &str) -> Self {
+        StorageError::damaged(file, 0, "the file was deleted or replaced")
+    }
+
+    /// Describes the error without a remedy for damage.
+    #[doc(hidden)]
+    pub fn finding(&self) -> String {
+        match self {
+            StorageError::Damaged { file, offset, found } => {
+                format!("{file} is damaged at byte {offset}: {found}")
+            }
+            other => other.to_string(),
+        }
+    }
+
     /// Creates the error for damage in `file`.
     pub(crate) fn damaged(file: &str, offset: u64, found: impl Into<String>) -> Self {
         StorageError::Damaged { file: file.to_owned(), offset, found: found.into() }

@@ -44,5 +44,6 @@ pub fn write_first_log(dir: &Path, node: NodeId, snapshot: Option<SnapshotMark>)
     let shard = mark.meta.shard;
     let last = mark.meta.last;
     let hard_state = Some(HardState { term: last.term, vote: None });
-    log.append(&[Batch { hard_state, snapshot: Some(mark), reset: Some(last), ..Batch::new(shard) }])
+    log.append(&[Batch { hard_state, snapshot: Some(mark), reset: Some(last), ..Batch::new(shard) }])?;
+    log.seal()
 }

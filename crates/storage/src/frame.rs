@@ -138,6 +138,17 @@ pub(crate) fn open(bytes: &[u8], salt: u64) -> Option<(u64, &[u8])> {
     (crc32fast::hash(&frame[4..]) == u32_at(frame, 0)).then_some((header.seq, &frame[FRAME_HEADER..]))
 }
 
+/// Returns the offset, sequence number and payload of all valid frames of a segment, also of those after damage.
+pub(crate) fn scan(bytes: &[u8], salt: u64, block: u32) -> impl Iterator<Item = (usize, u64, &[u8])> {
+    let mut next = block as usize;
+    std::iter::from_fn(move || {
+        let mut offsets = (next..bytes.len()).step_by(block as usize);
+        let (offset, (seq, payload)) = offsets.find_map(|at| Some((at, open(&bytes[at..], salt)?)))?;
+        next = offset + padded(FRAME_HEADER + payload.len(), block);
+        Some((offset, seq, payload))
+    })
+}
+
 /// Reads a number at an offset.
 pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
     u32::from_le_bytes(bytes[at..at + 4].try_into().expect("four bytes"))

@@ -12,6 +12,8 @@
 //! * `frame`, `record`: the format of a segment, and of a frame's payload.
 //! * `log`: appending. `shard` is the in-memory index of a shard, `segment` starts segments and keeps spare files,
 //!   `collect` reads entries back and frees old segments for reuse, `recover` opens the log.
+//! * `seal` records where the log ends, `holes` decides whether damage is harmless, and `scrub` finds damage in an open
+//!   log.
 //! * `writer`: the threads around the log, and a single-threaded variant.
 //! * `snapshot`: snapshot files. `first`: the first snapshot and log after a migration or a takeover.
 //!
@@ -23,8 +25,8 @@
 //! * After a failed write, the log writes nothing more until the process restarts. A full disk only rejects single
 //!   writes.
 //!
-//! Storage does not repair damage: a replica that lost data must not guess its votes. It does not cache entries,
-//! track commit indexes, or decide when to take a snapshot.
+//! Storage never guesses what damaged files contained. It does not cache entries, track commit indexes, or decide when
+//! to take a snapshot.
 
 #[macro_use(mutant)]
 extern crate quorate_logic;
@@ -37,11 +39,14 @@ mod error;
 mod faults;
 mod first;
 mod frame;
+mod holes;
 mod lock;
 mod log;
 mod real;
 mod record;
 mod recover;
+mod scrub;
+mod seal;
 mod segment;
 mod shard;
 mod sim;
@@ -50,7 +55,7 @@ mod writer;
 
 pub use batch::{Batch, Load, Recovered, RecoveredShard};
 #[doc(hidden)]
-pub use directory::{create_durably, private_file, replace_file, temporary_name};
+pub use directory::{create_durably, private_file, read_uncached, replace_file, temporary_name};
 pub use disk::Disk;
 #[doc(hidden)]
 pub use error::REPLACE_NODE;
@@ -69,6 +74,10 @@ pub use quorate_logic::raft::entry::SnapshotMark;
 pub use real::RealDisk;
 #[doc(hidden)]
 pub use real::free_bytes;
+#[doc(hidden)]
+pub use scrub::{Inspection, ScrubCursor};
 pub use sim::SimDisk;
 pub use snapshot::{SnapshotReader, SnapshotStore, SnapshotWriter};
+#[doc(hidden)]
+pub use writer::SEAL_DELAY;
 pub use writer::{Completed, Done, Fatal, LogWriter, SteppedLog, WalHandle};

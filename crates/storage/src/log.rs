@@ -104,6 +104,18 @@ pub struct Log {
     /// its release.
     pub(super) considered: Vec<(ShardId, Index)>,
     pub(super) stopped: bool,
+    /// The sequence number in the seal of the last segment.
+    pub(super) sealed: Option<u64>,
+    /// Whether entries have become obsolete since the last seal. A new one would prove that their loss is harmless.
+    pub(super) is_seal_due: bool,
+    /// The damaged segments.
+    pub(super) damage: BTreeMap<u32, StorageError>,
+    pub(super) damage_found: u64,
+    /// The shards that keep damaged segments from being released, with their first entries.
+    pub(super) stranded: BTreeMap<ShardId, Index>,
+    /// After a start with damage, nothing is released while the last segment has at most this number. The snapshots
+    /// may turn out to be damaged, too.
+    pub(super) held_until: u32,
 }
 
 impl Log {
@@ -210,7 +222,7 @@ impl Log {
         self.add_missing_notes()?;
         let active = self.segments.back().expect("an open log has a segment");
         let fits = self.offset + bytes <= active.end() && active.block == self.options.block;
-        match (fits, self.is_reopened) {
+        match (fits && !self.is_active_damaged(), self.is_reopened) {
             (true, false) => Ok(()),
             (true, true) => self.erase_torn_frame(),
             (false, false) => self.start_segment(bytes, reserve),
@@ -252,6 +264,7 @@ impl Log {
         if let Some(mark) = &batch.snapshot {
             assert_eq!(mark.meta.shard, id, "a batch contains the snapshot of another shard");
             write(out, shard, Change::Snapshot(mark.clone()));
+            self.is_seal_due = true;
         }
         let covered = shard.meta.snapshot.as_ref().map_or(0, |mark| mark.meta.last.index);
         if let Some(to) = batch.reset {

@@ -2,8 +2,8 @@
 //!
 //! A frame is written only after the previous one is durable. So only the last frame can be incomplete after a crash;
 //! it was never acknowledged, and is dropped. Durable data is lost if a valid frame follows an invalid one, if the
-//! next segment shows that more frames existed, or if a file is shorter than before. In these cases the log refuses to
-//! open.
+//! next segment or a seal shows that more frames existed, or if a file is shorter than before. In these cases the log
+//! refuses to open, unless `holes` finds the loss harmless.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -13,11 +13,13 @@ use super::collect::ROUNDS;
 use super::disk::Disk;
 use super::error::{REPLACE_NODE, StorageError};
 use super::frame::{self, FRAME_HEADER, FrameHeader, SegmentHeader};
+use super::holes::Holes;
 use super::log::{Log, LogOptions, Reserve};
 use super::record::{Change, EntrySpan, Reader, Record};
+use super::seal::Seal;
 use super::segment::{Spares, discard, segment_id, segment_name, spare_number};
 use super::shard::ShardLog;
-use quorate_logic::ids::ShardId;
+use quorate_logic::ids::{LogPosition, ShardId};
 
 /// State while the segments are read in order.
 struct Replay {
@@ -26,6 +28,7 @@ struct Replay {
     /// Whether the last segment read notes that another one follows.
     is_followed: bool,
     notes: Vec<String>,
+    holes: Holes,
 }
 
 /// A segment read into memory.
@@ -69,22 +72,38 @@ pub(super) fn open(
         rounds: ROUNDS,
         considered: Vec::new(),
         stopped: false,
+        sealed: None,
+        is_seal_due: false,
+        damage: BTreeMap::new(),
+        damage_found: 0,
+        stranded: BTreeMap::new(),
+        held_until: 0,
     };
-    let mut replay = Replay { log, is_followed: false, notes: Vec::new() };
+    let mut replay = Replay { log, is_followed: false, notes: Vec::new(), holes: Holes::default() };
     // New memory for each segment would take longer to touch than the segment takes to check.
     let mut buffer = Vec::new();
     for id in ids {
         let mut image = load(&*replay.log.disk, id, buffer)?;
-        replay.segment(&mut image)?;
+        // Later errors may only be consequences of a hole.
+        replay.segment(&mut image).map_err(|error| replay.holes.first().cloned().unwrap_or(error))?;
         buffer = image.bytes;
     }
     drop(buffer);
-    let Replay { mut log, is_followed, notes } = replay;
+    let Replay { mut log, is_followed, mut notes, holes } = replay;
     match log.segments.back() {
         None => log.start_segment(0, Reserve::Use)?,
         Some(last) if is_followed => return Err(missing_behind(last.id)),
-        Some(_) => {
-            check_complete(&log)?;
+        Some(last) => {
+            match holes.first() {
+                None => check_complete(&log)?,
+                Some(error) if !holes.bridge(&mut log.shards) => return Err(error.clone()),
+                Some(_) => log.held_until = last.id + 1,
+            }
+            let harmless =
+                "this is harmless if the snapshots are intact: terms, votes and later entries are complete";
+            notes.extend(holes.damage.values().map(|error| format!("{}; {harmless}", error.finding())));
+            log.damage_found = holes.damage.len() as u64;
+            log.damage = holes.damage;
             log.check_free_space()?;
         }
     }
@@ -146,7 +165,7 @@ fn load(disk: &dyn Disk, id: u32, mut bytes: Vec<u8>) -> Result<Image, StorageEr
         return Err(StorageError::damaged(&name, 0, format!("{length} bytes, expected less than 4 GiB")));
     }
     bytes.resize(usize::try_from(length).expect("checked to be below 4 GiB"), 0);
-    disk.read(&name, 0, &mut bytes).map_err(|error| failed("read", error))?;
+    disk.read(&name, 0, &mut bytes).map_err(|error| StorageError::of_read(&name, 0, &error))?;
     Ok(Image { id, name, bytes })
 }
 
@@ -160,25 +179,46 @@ impl Replay {
         self.check_length(image, &header)?;
         let last_block = image.bytes.split_off(header.end() as usize);
         self.is_followed = frame::open(&last_block, header.salt).is_some();
-        let first_seq = header.first_seq;
-        let block = header.block as usize;
+        let seal = if mutant!(RotPassesForTornWrite) { None } else { Seal::decode(&last_block, header.salt) };
         let mut offset = header.block as usize;
-        let mut seq = first_seq;
-        while let Some((found, payload)) =
-            image.bytes.get(offset..).and_then(|rest| frame::open(rest, header.salt))
-            && (found == seq || mutant!(FramesFitAnywhere))
-        {
-            let at = u32::try_from(offset + FRAME_HEADER).expect("a segment is shorter than 4 GiB");
-            self.payload(image, at, payload, seq == first_seq)?;
+        let mut seq = header.first_seq;
+        let damaged = |offset: usize, found: String| StorageError::damaged(&image.name, offset as u64, found);
+        // Data from earlier uses of the file have another salt.
+        for (start, found, payload) in frame::scan(&image.bytes, header.salt, header.block) {
+            if start != offset || (found != seq && !mutant!(FramesFitAnywhere)) {
+                let error = damaged(
+                    offset,
+                    format!("frame {seq} is damaged, but frame {found} follows at byte {start}"),
+                );
+                if start == offset || found <= seq {
+                    return Err(error);
+                }
+                self.holes.add(image.id, offset as u64, error);
+            }
+            if let Some(seal) = seal.filter(|seal| seal.seq == found) {
+                self.holes.compare(seal, &self.log.shards);
+            }
+            let at = u32::try_from(start + FRAME_HEADER).expect("a segment is shorter than 4 GiB");
+            self.payload(image, at, payload, found == header.first_seq)?;
             seq = found + 1;
-            offset += (FRAME_HEADER + payload.len()).next_multiple_of(block);
+            offset = start + frame::padded(FRAME_HEADER + payload.len(), header.block);
         }
-        if seq == first_seq {
+        if seq == header.first_seq {
             let found =
                 "the first frame of the segment is damaged, but it was durable before the file was renamed";
-            return Err(StorageError::damaged(&image.name, offset as u64, found));
+            return Err(damaged(offset, found.to_owned()));
         }
-        self.check_tail(image, &header, offset, seq)?;
+        if let Some(seal) = seal.filter(|seal| seal.seq >= seq) {
+            if seal.seq > seq {
+                let found =
+                    format!("frame {seq} is damaged, but the log was sealed after frame {}", seal.seq - 1);
+                self.holes.add(image.id, offset as u64, damaged(offset, found));
+                seq = seal.seq;
+            }
+            self.holes.compare(seal, &self.log.shards);
+        }
+        self.note_torn_write(image, &header, offset, seq);
+        self.log.sealed = seal.map(|seal| seal.seq);
         self.log.segments.push_back(header);
         self.log.active.clone_from(&image.name);
         self.log.offset = offset as u64;
@@ -208,7 +248,7 @@ impl Replay {
     }
 
     /// Reads and checks a segment header.
-    fn header(&self, image: &Image) -> Result<SegmentHeader, StorageError> {
+    fn header(&mut self, image: &Image) -> Result<SegmentHeader, StorageError> {
         let name = &image.name;
         let header = SegmentHeader::decode(name, &image.bytes)?;
         if header.node != self.log.options.node {
@@ -226,30 +266,18 @@ impl Replay {
         let first = header.first_seq;
         if !self.log.segments.is_empty() && seq != first && !mutant!(FramesFitAnywhere) {
             let before = segment_name(image.id - 1);
-            let found = format!(
-                "the segment begins with frame {first}, but {before} ends before frame {seq}: \
-                 acknowledged frames at its end are lost"
-            );
-            return Err(StorageError::damaged(name, 0, found));
+            let found = format!("the segment ends before frame {seq}, but {name} begins with frame {first}");
+            let error = StorageError::damaged(&before, self.log.offset, found);
+            if first < seq {
+                return Err(error);
+            }
+            self.holes.add(image.id - 1, self.log.offset, error);
         }
         Ok(header)
     }
 
-    /// Checks that nothing but a torn write follows the last valid frame. Data from earlier uses of the file have
-    /// another salt.
-    fn check_tail(
-        &mut self,
-        image: &Image,
-        header: &SegmentHeader,
-        end: usize,
-        seq: u64,
-    ) -> Result<(), StorageError> {
-        for offset in (end..image.bytes.len()).step_by(header.block as usize) {
-            if let Some((follows, _)) = frame::open(&image.bytes[offset..], header.salt) {
-                let found = format!("frame {seq} is damaged, but frame {follows} follows at byte {offset}");
-                return Err(StorageError::damaged(&image.name, end as u64, found));
-            }
-        }
+    /// Reports a torn write after the last valid frame.
+    fn note_torn_write(&mut self, image: &Image, header: &SegmentHeader, end: usize, seq: u64) {
         let torn = image.bytes.get(end..).and_then(FrameHeader::read);
         let is_torn = torn.is_some_and(|torn| torn.length > 0 && (torn.seq, torn.salt) == (seq, header.salt));
         // If another segment follows, an earlier start has already reported the torn write.
@@ -259,7 +287,6 @@ impl Replay {
                 image.name
             ));
         }
-        Ok(())
     }
 
     /// Replays the records of a frame whose payload begins at byte `at` of the segment.
@@ -275,6 +302,10 @@ impl Replay {
             match record {
                 // In this record, the shard ID is a number of shards.
                 Record::Begin if first && announced.is_none() => announced = Some(shard.0),
+                Record::Meta(meta) if announced.is_some() && self.holes.first().is_some() => {
+                    described += 1;
+                    self.log.shards.entry(shard).or_default().correct(meta);
+                }
                 Record::Meta(meta) if announced.is_some() => {
                     described += 1;
                     let known = match self.log.shards.get(&shard) {
@@ -295,12 +326,26 @@ impl Replay {
         if first && (announced != Some(described) || self.log.shards.len() != described as usize) {
             return Err(bad("the state of only some of the shards"));
         }
+        if first {
+            self.holes.note_states();
+        }
         Ok(())
     }
 
     /// Replays a record of the frame at this offset of the segment.
     fn record(&mut self, image: &Image, frame: u32, shard: ShardId, record: Record) -> Result<(), String> {
         let shard = self.log.shards.entry(shard).or_default();
+        if self.holes.first().is_some() {
+            match &record {
+                Record::Change(Change::Snapshot(mark)) => shard.skip_to(mark.meta.last),
+                Record::Change(Change::Compact { to, .. }) => shard.skip_to(*to),
+                // The term does not matter, because the entries follow at once.
+                Record::Entries { first, .. } if *first > shard.meta.last.index + 1 => {
+                    shard.skip_to(LogPosition { index: first - 1, term: 0 });
+                }
+                _ => {}
+            }
+        }
         match record {
             Record::Change(change) => {
                 if let Change::Compact { to, keep_tail: true } = change {

@@ -15,6 +15,7 @@ use super::frame::{self, FRAME_HEADER, SegmentHeader};
 use super::log::{Log, MAX_SEGMENT, Reserve};
 use super::real::DIRECT_ALIGN;
 use super::record;
+use super::seal::Seal;
 use quorate_logic::raft::entry::HardState;
 
 /// Bytes to write and sync at a time while preparing a spare. Small steps avoid delaying appends.
@@ -75,6 +76,14 @@ impl Spares {
     pub fn found(&mut self, number: u64, bytes: u64) {
         self.ready.push(Spare { name: spare_name(number), bytes });
         self.next = self.next.max(number + 1);
+    }
+
+    /// Forgets the spares that another program has deleted, replaced or truncated.
+    pub fn forget_missing(&mut self, disk: &dyn Disk) {
+        self.ready.retain(|spare| {
+            let is_short = disk.size(&spare.name).is_ok_and(|bytes| bytes < spare.bytes);
+            !is_short && disk.is_in_place(&spare.name).unwrap_or(true)
+        });
     }
 
     /// Returns the size of all spares in bytes.
@@ -209,7 +218,10 @@ impl Log {
             self.name_segment(&spare.name, &name)?;
         }
         let target = if mutant!(NameBeforeHead) { &name } else { &spare.name };
-        if let Err(error) = self.disk.write_durable(target, 0, &self.buffer) {
+        // The note in the previous segment is going to overwrite the seal there.
+        let seal = Seal::of(first_seq + 1, &self.shards);
+        let written = self.disk.write_durable(target, segment.end(), &seal.encode(&segment));
+        if let Err(error) = written.and_then(|()| self.disk.write_durable(target, 0, &self.buffer)) {
             if is_full(&error) {
                 self.spares.ready.push(spare.clone());
                 return Err(StorageError::Full { file: spare.name, needed: head });
@@ -227,6 +239,7 @@ impl Log {
         self.offset = head;
         self.is_reopened = false;
         self.seq += 1;
+        self.sealed = Some(seal.seq);
         if reserve == Reserve::Keep {
             self.rounds = ROUNDS;
         }
@@ -279,7 +292,15 @@ impl Log {
         note.extend_from_slice(&next.id.to_le_bytes());
         frame::seal(&mut note, 0, last.salt, next.first_seq, last.block);
         let name = segment_name(last.id);
-        self.disk.write_durable(&name, last.end(), &note).map_err(|error| self.fail("write", &name, &error))
+        match self.disk.write_durable(&name, last.end(), &note) {
+            Err(error) if !self.is_known_loss(last.id, &error) => Err(self.fail("write", &name, &error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Whether an error only says that a damaged segment is missing.
+    fn is_known_loss(&self, id: u32, error: &io::Error) -> bool {
+        error.kind() == io::ErrorKind::NotFound && self.damage.contains_key(&id)
     }
 
     /// Returns a spare of at least `bytes`. Its blocks are allocated, so writing frames to it cannot fill the disk.
@@ -313,12 +334,22 @@ impl Log {
         let segment = self.segments.pop_front().expect("there is a lowest segment");
         let name = segment_name(segment.id);
         let spare = self.spares.fresh_name();
-        self.disk.rename(&name, &spare).map_err(|error| self.fail("rename", &name, &error))?;
+        let exists = match self.disk.rename(&name, &spare) {
+            Ok(()) => true,
+            Err(error) if self.is_known_loss(segment.id, &error) => false,
+            Err(error) => return Err(self.fail("rename", &name, &error)),
+        };
         if !mutant!(ReusesBeforeSync) {
             self.disk.sync_dir().map_err(|error| self.fail("sync", "the log directory", &error))?;
         }
+        let is_damaged = self.damage.remove(&segment.id).is_some();
+        if !exists {
+            // A deleted file takes space as long as it is open.
+            let _ = self.disk.truncate(&name, 0);
+            return Ok(());
+        }
         // The size of the files may have grown since this segment was created.
-        if segment.bytes >= self.options.segment_bytes.max(self.file_bytes() / 2) {
+        if !is_damaged && segment.bytes >= self.options.segment_bytes.max(self.file_bytes() / 2) {
             self.spares.ready.push(Spare { name: spare, bytes: segment.bytes });
         } else {
             self.spares.discard.push(spare);

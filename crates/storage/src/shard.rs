@@ -154,6 +154,61 @@ impl ShardLog {
         self.meta.compacted = to;
     }
 
+    /// Returns the position after which a replica needs the entries.
+    fn needed_after(&self) -> LogPosition {
+        self.meta.snapshot.as_ref().map_or(self.meta.compacted, |mark| mark.meta.last)
+    }
+
+    /// Returns the position before the first entry. Only after [`drop_covered`](Self::drop_covered) is that not the
+    /// position of the last compaction.
+    pub fn base(&self) -> LogPosition {
+        if self.has_gap() { self.needed_after() } else { self.meta.compacted }
+    }
+
+    /// Returns the first entry of each term, among those after the snapshot.
+    pub fn starts_of_terms(&self) -> impl Iterator<Item = LogPosition> {
+        let mut next = (self.needed_after().index + 1).saturating_sub(self.first) as usize;
+        std::iter::from_fn(move || {
+            let start = LogPosition { index: self.first + next as u64, term: self.positions.get(next)?.term };
+            next = self.positions.partition_point(|position| position.term <= start.term).max(next + 1);
+            Some(start)
+        })
+    }
+
+    /// Whether the log may have this entry: it has no other at its index, and does not end before it.
+    fn may_contain(&self, entry: LogPosition) -> bool {
+        entry.index <= self.meta.last.index && self.term_at(entry.index).is_none_or(|term| term == entry.term)
+    }
+
+    /// Continues the log after an entry that was in an unreadable frame, unless the log has it.
+    pub fn skip_to(&mut self, last: LogPosition) {
+        if !self.may_contain(last) {
+            *self = ShardLog::new(ShardMeta { last, ..self.meta.clone() });
+        }
+    }
+
+    /// Takes the state from the start of a segment, after unreadable frames.
+    pub fn correct(&mut self, meta: ShardMeta) {
+        if (self.meta.incarnation, self.meta.last) == (meta.incarnation, meta.last) {
+            self.compact(meta.compacted, true);
+            self.meta = meta;
+        } else {
+            *self = ShardLog::new(meta);
+        }
+    }
+
+    /// Forgets the entries that the snapshot covers. Returns whether the log has all later ones.
+    pub fn drop_covered(&mut self) -> bool {
+        let covered = self.needed_after();
+        let leads_there = self.may_contain(covered);
+        // The files do not have this compaction yet, and the next segment must agree with them.
+        let recorded = self.meta.compacted;
+        self.compact(covered, true);
+        let is_complete = leads_there && recorded.index <= covered.index && !self.has_gap();
+        self.meta.compacted = recorded;
+        is_complete
+    }
+
     /// Returns whether entries of the log are missing.
     pub fn has_gap(&self) -> bool {
         self.first != self.meta.compacted.index + 1

@@ -62,6 +62,7 @@ impl SimDisk {
         state.durable_names.clear();
         state.names.clear();
         state.files.clear();
+        state.used = 0;
     }
 
     /// Simulates a power loss: every unsynced sector and directory operation is randomly kept or lost.
@@ -211,6 +212,10 @@ impl Disk for SimDisk {
         Ok(state.names.keys().cloned().collect())
     }
 
+    fn is_in_place(&self, name: &str) -> io::Result<bool> {
+        Ok(self.state.lock().names.contains_key(name))
+    }
+
     fn size(&self, name: &str) -> io::Result<u64> {
         let mut state = self.state.lock();
         state.enter()?;
@@ -239,7 +244,10 @@ impl Disk for SimDisk {
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.state.lock();
         let id = *state.names.get(from).ok_or(io::ErrorKind::NotFound)?;
-        state.directory(DirectoryOp::Name(to.to_owned(), id))
+        let replaced = if from == to { 0 } else { state.file(to).map_or(0, |file| file.cache.len() as u64) };
+        state.directory(DirectoryOp::Name(to.to_owned(), id))?;
+        state.used = state.used.saturating_sub(replaced);
+        Ok(())
     }
 
     fn truncate(&self, name: &str, length: u64) -> io::Result<()> {

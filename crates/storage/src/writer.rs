@@ -12,12 +12,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc;
 use std::task::Waker;
 use std::thread::JoinHandle;
+use std::time::{Duration, Instant};
 
 use super::batch::{Batch, Load, Recovered, RecoveredShard};
 use super::collect::ReadRange;
 use super::disk::Disk;
 use super::error::StorageError;
 use super::log::{Log, LogOptions, Reserve};
+use super::scrub::{Inspection, ScrubCursor};
 use super::segment::{FileTask, pause_after_step};
 use parking_lot::{Condvar, Mutex};
 use quorate_logic::ids::{Index, ShardId};
@@ -33,6 +35,10 @@ pub type Fatal = Box<dyn FnOnce(StorageError) + Send>;
 /// Target size of a frame in bytes. Larger frames do not increase the throughput.
 const FRAME_TARGET: usize = 4 << 20;
 
+/// The time without a new frame after which the log is sealed.
+#[doc(hidden)]
+pub const SEAL_DELAY: Duration = Duration::from_secs(1);
+
 #[expect(clippy::large_enum_variant, reason = "nearly every item is a batch")]
 enum Item {
     Append(Batch, Done<()>),
@@ -40,6 +46,9 @@ enum Item {
     Read(ReadRange, Done<Vec<Entry>>),
     Finished(FileTask, Result<(), StorageError>),
     Resize(u64),
+    Seal,
+    Inspect(Done<Inspection>),
+    Scrub(ScrubCursor, Done<Option<ScrubCursor>>),
 }
 
 #[derive(Default)]
@@ -68,6 +77,7 @@ struct Shared {
     lacks_space: AtomicBool,
     is_mostly_live: AtomicBool,
     pinning: Mutex<Vec<ShardId>>,
+    stranded: Mutex<Vec<ShardId>>,
 }
 
 impl Shared {
@@ -78,6 +88,7 @@ impl Shared {
         self.lacks_space.store(log.spares.disk_is_full, Ordering::Relaxed);
         self.is_mostly_live.store(log.is_mostly_live(), Ordering::Relaxed);
         *self.pinning.lock() = log.shards_pinning_segments().to_vec();
+        *self.stranded.lock() = log.stranded.keys().copied().collect();
     }
 
     /// Queues an item. If the log has stopped, refuses it and returns false.
@@ -102,7 +113,7 @@ impl Shared {
     }
 }
 
-/// Owns the log threads. Dropping it writes everything that is queued, then joins the threads.
+/// Owns the log threads. Dropping it writes everything that is queued, seals the log, and joins the threads.
 pub struct LogWriter {
     shared: Arc<Shared>,
     threads: Vec<JoinHandle<()>>,
@@ -188,6 +199,24 @@ impl WalHandle {
     /// complete first. `done` gets no entries if the log does not contain `first`.
     pub fn read(&self, shard: ShardId, first: Index, max_bytes: usize, done: Done<Vec<Entry>>) {
         self.shared.push(Item::Read(ReadRange { shard, first, max_bytes }, done));
+    }
+
+    /// Queues [`Log::inspect`].
+    #[doc(hidden)]
+    pub fn inspect(&self, done: Done<Inspection>) {
+        self.shared.push(Item::Inspect(done));
+    }
+
+    /// Queues [`Log::scrub`].
+    #[doc(hidden)]
+    pub fn scrub(&self, cursor: ScrubCursor, done: Done<Option<ScrubCursor>>) {
+        self.shared.push(Item::Scrub(cursor, done));
+    }
+
+    /// Returns whether a damaged segment cannot be released until this shard takes a snapshot and compacts its log.
+    #[doc(hidden)]
+    pub fn is_stranded(&self, shard: ShardId) -> bool {
+        self.shared.stranded.lock().contains(&shard)
     }
 
     /// Returns whether the last frame was refused because the disk is full.
@@ -311,19 +340,42 @@ impl Writer {
 
     fn run(mut self) {
         let mut items = Vec::new();
+        let mut seq = self.log.seq;
+        let mut seal_at = Instant::now() + SEAL_DELAY;
         while self.process(items) {
-            items = self.next();
-            if items.is_empty() {
-                return;
+            if seq != self.log.seq {
+                seq = self.log.seq;
+                seal_at = Instant::now() + SEAL_DELAY;
             }
+            items = self.next(self.log.lacks_seal().then_some(seal_at));
+            match items[..] {
+                [] => break,
+                // A full disk may refuse the seal.
+                [Item::Seal] => seal_at = Instant::now() + SEAL_DELAY,
+                _ => {}
+            }
+        }
+        self.seal();
+    }
+
+    /// Seals the log, unless it has stopped.
+    fn seal(&mut self) {
+        if self.fatal.is_some()
+            && let Err(error) = self.log.seal()
+        {
+            self.stop(error);
         }
     }
 
     /// Waits for work. Returns none when the log is closed and the queue is empty.
-    fn next(&self) -> Vec<Item> {
+    fn next(&self, seal_at: Option<Instant>) -> Vec<Item> {
         let mut queue = self.shared.queue.lock();
         while queue.items.is_empty() && !queue.closing {
-            self.shared.filled.wait(&mut queue);
+            match seal_at {
+                Some(at) if Instant::now() >= at => return vec![Item::Seal],
+                Some(at) => _ = self.shared.filled.wait_until(&mut queue, at),
+                None => self.shared.filled.wait(&mut queue),
+            }
         }
         std::mem::take(&mut queue.items)
     }
@@ -360,6 +412,16 @@ impl Writer {
                 Item::Read(read, done) => reads.push((read, done)),
                 Item::Finished(task, result) => self.log.finish(task, result)?,
                 Item::Resize(bytes) => self.log.resize(bytes)?,
+                Item::Seal => self.log.seal()?,
+                Item::Inspect(done) => {
+                    let result = self.log.inspect();
+                    self.complete(move || done(result));
+                }
+                Item::Scrub(cursor, done) => {
+                    self.flush()?;
+                    let result = self.log.scrub(cursor);
+                    self.complete(move || done(result));
+                }
             }
         }
         self.flush()?;
@@ -472,7 +534,9 @@ fn refuse(item: Item) {
         Item::Append(_, done) => done(Err(StorageError::Stopped)),
         Item::Reload(_, done) => done(Err(StorageError::Stopped)),
         Item::Read(_, done) => done(Err(StorageError::Stopped)),
-        Item::Finished(..) | Item::Resize(_) => {}
+        Item::Inspect(done) => done(Err(StorageError::Stopped)),
+        Item::Scrub(_, done) => done(Err(StorageError::Stopped)),
+        Item::Finished(..) | Item::Resize(_) | Item::Seal => {}
     }
 }
 

@@ -111,3 +111,15 @@ fn the_same_seed_produces_the_same_faults() {
     };
     assert_eq!(run(), run());
 }
+
+#[test]
+fn replaced_and_formatted_files_take_no_space() {
+    let disk = SimDisk::new(1);
+    for name in ["a", "b"] {
+        disk.create(name).and_then(|()| disk.write(name, 0, &[1; 100])).expect("enough space");
+    }
+    disk.rename("a", "b").expect("it exists");
+    assert_eq!(disk.used_bytes(), 100);
+    disk.format();
+    assert_eq!(disk.used_bytes(), 0);
+}

@@ -6,10 +6,11 @@
 //! deleted. The mark contains the digest of the file, so that a mismatch between log and file is detected.
 //!
 //! `format` has the format, `write` writes the state of this node or of the leader, `read` reads it, and `space`
-//! limits the disk space.
+//! limits the disk space. `scrub` finds damage.
 
 mod format;
 mod read;
+mod scrub;
 mod space;
 mod write;
 
@@ -36,6 +37,8 @@ pub struct SnapshotStore {
     /// The newest snapshot of each shard that is durably named in the log. It is changed by single inserts and
     /// removals, so a panic elsewhere cannot leave it inconsistent.
     newest: Arc<Mutex<BTreeMap<ShardId, LogPosition>>>,
+    /// The name and the damage of the snapshot that each shard must replace.
+    damage: Arc<Mutex<BTreeMap<ShardId, (String, StorageError)>>>,
 }
 
 /// Returns the shard, position and extension of a file in the snapshot directory, from its name. `snap`: a complete
@@ -74,7 +77,13 @@ impl SnapshotStore {
                 discard(&*disk, &name)?;
             }
         }
-        Ok(SnapshotStore { disk, bytes_per_second, reserve: 0, newest: Arc::default() })
+        Ok(SnapshotStore {
+            disk,
+            bytes_per_second,
+            reserve: 0,
+            newest: Arc::default(),
+            damage: Arc::default(),
+        })
     }
 
     /// Starts writing a snapshot of this node's state. This blocks on the disk.

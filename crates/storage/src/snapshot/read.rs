@@ -92,7 +92,7 @@ impl SnapshotReader {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Err(StorageError::Gone { file: self.mark.name.clone() })
             }
-            Err(error) => Err(StorageError::failed("read", &self.mark.name, &error)),
+            Err(error) => Err(StorageError::of_read(&self.mark.name, offset, &error)),
         }
     }
 

@@ -152,6 +152,7 @@ impl SnapshotWriter {
         disk.rename(&self.name, &name).map_err(|error| StorageError::failed("rename", &self.name, &error))?;
         self.published = true;
         disk.sync_dir().map_err(|error| StorageError::failed("sync", "the snapshot directory", &error))?;
+        self.store.damage.lock().retain(|_, (damaged, _)| *damaged != name);
         Ok(SnapshotMark { meta: self.meta.clone(), name, digest })
     }
 }

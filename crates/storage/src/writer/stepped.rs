@@ -71,6 +71,19 @@ impl SteppedLog {
         .await;
     }
 
+    /// Returns a number that grows with each frame; `None` if the log needs no seal. When it has stayed the same for
+    /// [`SEAL_DELAY`](super::SEAL_DELAY), the log thread would seal the log.
+    #[doc(hidden)]
+    pub fn unsealed(&self) -> Option<u64> {
+        self.writer.log.lacks_seal().then_some(self.writer.log.seq)
+    }
+
+    /// Seals the log.
+    #[doc(hidden)]
+    pub fn seal(&mut self) {
+        self.writer.seal();
+    }
+
     /// Processes everything that is queued.
     pub fn step(&mut self) -> Completed {
         let items = std::mem::take(&mut self.writer.shared.queue.lock().items);

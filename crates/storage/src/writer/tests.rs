@@ -194,3 +194,25 @@ fn files_grow_by_doubling_and_are_given_back_without_a_loss() {
     assert_eq!(recovered.shards[&ShardId(1)].entries, entries(1, 1..=3).entries);
     assert_eq!(recovered.shards[&ShardId(2)].hard_state.term, 2000);
 }
+
+#[test]
+fn an_idle_log_and_a_closed_one_are_sealed() {
+    let disk = Arc::new(SimDisk::new(3));
+    let mut running = start(disk.clone());
+    let sealed = || {
+        let mut block = [0; 512];
+        disk.read("00000001.wal", options().segment_bytes - 512, &mut block).expect("a segment");
+        crate::frame::u64_at(&block, 8)
+    };
+    submit(&running.handle, entries(1, 1..=1)).recv().expect("an answer").expect("written");
+    let start = Instant::now();
+    while sealed() != 3 {
+        assert!(start.elapsed() < 60 * SEAL_DELAY, "the log is never sealed");
+        // Work that writes nothing must not delay the seal.
+        running.handle.inspect(Box::new(drop));
+        std::thread::sleep(SEAL_DELAY / 20);
+    }
+    let _written = submit(&running.handle, entries(1, 2..=2));
+    running.writer = None;
+    assert_eq!(sealed(), 4);
+}

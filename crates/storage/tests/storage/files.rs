@@ -97,7 +97,7 @@ fn a_flipped_bit_is_located_or_harmless() {
             Err(error) => panic!("byte {at} of {name}: {error}"),
             Ok((_, recovered)) => {
                 let found = Model::of(recovered.shards);
-                if found == after {
+                if found == after || (!recovered.notes.is_empty() && found.needed() == after.needed()) {
                     harmless += 1;
                 } else {
                     assert_eq!(

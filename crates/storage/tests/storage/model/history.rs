@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use quorate_logic::ids::{NodeId, ShardId};
-use quorate_storage::{Disk, Log, LogOptions, SimDisk, StorageError};
+use quorate_storage::{Disk, Log, LogOptions, ScrubCursor, SimDisk, StorageError};
 
 use super::Model;
 
@@ -121,6 +121,7 @@ impl World {
     /// Appends random batches until a fault or a random limit. Returns the state after the failed call.
     fn use_log(&mut self, log: &mut Log) -> Result<Option<Model>, String> {
         self.plan_fault();
+        let mut cursor = ScrubCursor::default();
         for _ in 0..self.rng.u32(1..120) {
             let mut next = self.model.clone();
             let mut batches = Vec::new();
@@ -140,10 +141,16 @@ impl World {
                 Err(error) if error.is_fatal() => return Ok(Some(next)),
                 Err(error) => return Err(format!("append: {error}")),
             }
+            if self.rng.u8(0..8) == 0 {
+                cursor = log.scrub(cursor).ok().flatten().unwrap_or_default();
+                if let Some(damage) = log.inspect().ok().and_then(|found| found.damage) {
+                    return Err(format!("the scrub finds damage that is not there: {damage}"));
+                }
+            }
             if self.rng.u8(0..40) == 0 {
                 self.check_reload(log)?;
             }
-            if log.maintain().is_err() {
+            if log.maintain().is_err() || (self.rng.u8(0..10) == 0 && log.seal().is_err()) {
                 return Ok(None);
             }
         }

@@ -21,6 +21,17 @@ impl Model {
         Model(shards)
     }
 
+    /// Returns what replicas must not lose: all but the commit indexes, and the entries that snapshots cover.
+    pub fn needed(&self) -> Model {
+        let mut shards = self.0.clone();
+        for shard in shards.values_mut() {
+            shard.commit = 0;
+            shard.compacted = shard.snapshot.as_ref().map_or(shard.compacted, |mark| mark.meta.last);
+            shard.entries.retain(|entry| entry.index > shard.compacted.index);
+        }
+        Model::of(shards)
+    }
+
     /// Applies a batch.
     pub fn apply(&mut self, batch: &Batch) {
         let shard = self.0.entry(batch.shard).or_default();
