@@ -55,6 +55,8 @@ pub mod access;
 pub mod capacity;
 pub mod clerk_error;
 pub mod cluster;
+#[doc(hidden)]
+pub mod comparison;
 pub mod features;
 pub mod founding;
 pub mod hex;
@@ -74,6 +76,8 @@ pub mod terminal;
 pub mod verify;
 #[doc(hidden)]
 pub mod watch;
+#[doc(hidden)]
+pub mod watermark;
 
 /// Whether a field has its default value and can be omitted.
 #[doc(hidden)]

@@ -154,6 +154,10 @@ mutants! {
     // Members.
     ReadyWithoutCopy: "a member is ready, and is listed as a voter, as soon as it reaches a leader";
     FoundsBesideCluster: "a majority of members without data creates a cluster, although another one has answered";
+    // Healing.
+    HealingReplicaVotes: "a node that has lost its data keeps its vote, with an empty replica";
+    ComparesNoHashes: "replicas ignore the hashes of each other";
+    ForgetsWatermarks: "a node accepts a peer whose data directory went back in time";
     // The etcd port.
     LeavesQueueForOthers: "a lock call that was given up deletes its key, although a later call uses the key";
     // MapReduce.
