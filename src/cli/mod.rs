@@ -8,6 +8,7 @@
 //!   `config.rs`: config; `verify.rs`: verify; `cert.rs`: cert; `user.rs`, `password.rs`: user; `role.rs`: role;
 //!   `backup.rs`: backup, restore, check;
 //!   `migrate.rs`: migrate; `generate.rs`: generate; `compact.rs`: compact; `import.rs`: import;
+//!   `alarm.rs`: alarm;
 //!   `reshard.rs`: reshard, read-only; `settle.rs`: settle.
 //! * Shared: `cluster.rs` (finds and calls the cluster), `input.rs`, `output.rs`, `progress.rs`, `signals.rs`,
 //!   `text.rs`.
@@ -26,6 +27,7 @@
 //! [`Client`](crate::Client), [`Node`](crate::node::assembly::Node) and [`Launcher`](crate::launcher::Launcher).
 
 mod admin;
+mod alarm;
 mod backup;
 mod batch;
 mod bench;
@@ -154,6 +156,7 @@ enum Command {
     Batch(batch::Args),
     Settle(settle::Args),
     Compact(compact::Args),
+    Alarm(alarm::Args),
     Lease(lease::Args),
     Lock(lock::Args),
     Status(admin::StatusArgs),
@@ -307,6 +310,7 @@ impl Command {
             Self::Batch(args) => args.run(),
             Self::Settle(args) => args.run(),
             Self::Compact(args) => args.run(),
+            Self::Alarm(args) => args.run(),
             Self::Lease(args) => args.run(),
             Self::Lock(args) => args.run(),
             Self::Status(args) => args.run(),

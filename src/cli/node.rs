@@ -130,7 +130,7 @@ impl Args {
     fn serve(self) -> Result<u8, Failure> {
         // A data directory that was used before identifies the node.
         let rejoins = match &self.data {
-            Some(dir) => DataDir::owner(dir)?.is_some(),
+            Some(dir) => DataDir::has_lost_owner(dir) || DataDir::owner(dir)?.is_some(),
             None => false,
         };
         let (mut config, _) = match (&self.config, rejoins || !self.join.is_empty()) {

@@ -30,6 +30,8 @@ pub(crate) mod backup;
 pub mod client;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod encoding;
+#[doc(hidden)]
+pub mod integrity;
 pub mod mapreduce;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod shard;

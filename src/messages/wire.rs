@@ -3,6 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::client::{Request, Response};
+use super::integrity::IntegrityMessage;
 use crate::logic::access::Token;
 use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::features::Level;
@@ -83,6 +84,9 @@ pub enum Packet {
         /// The request.
         request: Box<Request>,
     },
+    /// Between nodes that support feature level 11: a check of their data, or a step of a heal.
+    #[doc(hidden)]
+    Integrity(Box<IntegrityMessage>),
 }
 
 /// A client of an etcd port that is not a user.

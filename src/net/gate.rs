@@ -144,6 +144,7 @@ impl<'a> Gate<'a> {
                     self.outbound.cancel(id, self.max_in_flight);
                 }
                 Packet::Response(_) => return Err("unexpected response: no request was sent".to_owned()),
+                Packet::Integrity(_) => return Err("only a node may send this packet".to_owned()),
                 Packet::EtcdMember { .. } => return Err("this packet must be the first one".to_owned()),
                 Packet::Nodes(_) | Packet::Map(_) | Packet::Catalog(_) | Packet::Founding(_) => {
                     return Err("unexpected cluster update: only the accepting node sends these".to_owned());

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::connection::Disconnect;
 use super::faults::LinkFaults;
 use super::handshake::Peer;
+use super::healing;
 use super::log_limiter::LogLimiter;
 use super::opening::{OpenError, dial};
 use super::outbound::Outbound;
@@ -144,7 +145,12 @@ impl Link {
                             on(LinkEvent::Packets(self.deliver_responses(packets)));
                             Ok(())
                         };
-                        connection.run(&self.outbound, &self.faults, sink).await
+                        let peer = connection.peer();
+                        tokio::select! {
+                            biased;
+                            () = healing::replaced(&self.router, peer) => Disconnect::Stopped,
+                            end = connection.run(&self.outbound, &self.faults, sink) => end,
+                        }
                     };
                     tracing::warn!(peer = %self.to, %address, %reason, "link down");
                     on(LinkEvent::Down { reason });
@@ -199,6 +205,10 @@ impl Link {
     fn deliver_responses(&self, packets: Vec<Packet>) -> Vec<Packet> {
         let deliver = |packet| match packet {
             Packet::Response(response) => self.router.deliver_response(response).map(Packet::Response),
+            Packet::Integrity(message) => {
+                self.router.receive_standing(self.to, &message);
+                None
+            }
             other => Some(other),
         };
         packets.into_iter().filter_map(deliver).collect()

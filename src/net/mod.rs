@@ -50,6 +50,7 @@ pub mod faults;
 pub mod gate;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod handshake;
+mod healing;
 mod latecomer;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod link;
@@ -75,6 +76,7 @@ pub(crate) mod translator;
 pub mod transport;
 pub(crate) mod unix;
 pub(crate) mod wait;
+mod watermarks;
 mod writer;
 
 pub use log_limiter::LogLimiter;

@@ -18,14 +18,16 @@ use super::authentication::identify;
 use super::codec::{Codec, CodecError};
 use super::connection::Connection;
 use super::handshake::{self, HandshakeError, MAX_HELLO, MAX_WELCOME, Peer, printable};
-use super::latecomer;
 use super::log_limiter::LogLimiter;
 use super::router::Router;
 use super::settings::NetSettings;
 use super::tls::{self, admission};
 use super::transport::{Incoming, Security, Stream, Transport};
+use super::{exchange, healing, latecomer};
 use crate::logic::access::Token;
+use crate::logic::features::HEALING;
 use crate::logic::ids::NodeId;
+use crate::messages::integrity::IntegrityMessage;
 use crate::messages::wire::{Hello, Packet, Welcome};
 
 /// The time limit for sending a goodbye.
@@ -153,14 +155,14 @@ pub async fn dial(
     // Without TLS, a token could be read in transit. So only a node that refuses the client without it gets it.
     if stream.security == Security::Plain && is_secret {
         let anonymous = Hello { token: Token::default(), ..hello.clone() };
-        match greet(stream, anonymous, expected, settings).await {
+        match greet(stream, address, anonymous, expected, settings).await {
             // The cluster has logins, but no certificates.
             Err(OpenError::Goodbye { fatal: true, .. }) => {}
             outcome => return outcome,
         }
         stream = connect(transport, address, settings.connect_timeout).await?;
     }
-    greet(stream, hello, expected, settings).await
+    greet(stream, address, hello, expected, settings).await
 }
 
 async fn connect(transport: &dyn Transport, address: &str, limit: Duration) -> Result<Stream, OpenError> {
@@ -173,6 +175,7 @@ async fn connect(transport: &dyn Transport, address: &str, limit: Duration) -> R
 /// Performs the handshake as the dialler.
 async fn greet(
     mut stream: Stream,
+    address: &str,
     mut hello: Hello,
     expected: Option<(NodeId, &Router)>,
     settings: &NetSettings,
@@ -181,20 +184,42 @@ async fn greet(
     if let Some((node, router)) = expected
         && let Some(map) = router.map()
     {
-        hello.peer_store = map.nodes.get(&node).map_or(0, |member| member.store);
+        hello.peer_store = router.store_of(node).unwrap_or_default();
         hello.recovery = map.recovery;
     }
     let has_password = AtomicBool::new(hello.token.password().is_some());
     let outcome = with_timeout(settings, &has_password, async {
         send(&mut stream, &Packet::Hello(hello.clone())).await?;
-        match first_frame(&mut stream, &mut buffer, MAX_WELCOME).await? {
+        // A node that has missed a heal gets the cluster map instead of a welcome.
+        let limit = if hello.level >= HEALING { settings.max_frame } else { MAX_WELCOME };
+        match first_frame(&mut stream, &mut buffer, limit).await? {
             Packet::Welcome(welcome) => {
                 let peer = handshake::check_welcome(&hello, expected.map(|(node, _)| node), &welcome)?;
                 if let Some((node, router)) = expected {
                     check_recovery(router, node, &hello, &welcome)?;
                     router.check_peer(peer)?;
+                    if let Some(watermark) = router.watermark(welcome.level) {
+                        send(&mut stream, &watermark.into()).await?;
+                    }
                 }
                 Ok((peer, welcome))
+            }
+            Packet::Integrity(message) if let Some((node, router)) = expected => {
+                let reason = match *message {
+                    IntegrityMessage::Heal(request) if stream.security != Security::Client => {
+                        let answer = Packet::from(healing::answer(router, node, address, request).await);
+                        exchange::send(&mut stream, &answer).await.map_err(OpenError::Broken)?;
+                        "it has lost data, and waits to be healed"
+                    }
+                    IntegrityMessage::Configuration { map, catalog }
+                        if stream.security != Security::Client =>
+                    {
+                        healing::catch_up(router, *map, *catalog);
+                        "its cluster map has other data directories"
+                    }
+                    _ => return Err(HandshakeError::Unexpected { expected: "a welcome" }.into()),
+                };
+                Err(OpenError::Goodbye { reason: reason.to_owned(), fatal: false })
             }
             Packet::Goodbye { reason, fatal } => {
                 // If the cluster map lists the data directory of this node, its data is not lost. The refusal may come
@@ -254,6 +279,11 @@ pub async fn accept(
             identified = identify(router, stream.security, admission, &remote, &hello) => identified?,
             error = hang_up(stream, &mut buffer) => return Err(error),
         };
+        if let Some(peer) = hello.node
+            && router.heals_under_any_name()
+        {
+            router.check_self(hello.peer_store).map_err(|reason| OpenError::MustStop { peer, reason })?;
+        }
         let peer = handshake::check_hello(router.me(), &hello)?;
         let recovery = router.map().map_or(0, |map| map.recovery);
         let welcome = Welcome { recovery, ..router.me().welcome(router.nodes()) };
@@ -264,6 +294,10 @@ pub async fn accept(
                 // If the dialler is the one that must stop, it learns it from the welcome.
                 send(stream, &Packet::Welcome(welcome)).await?;
                 return Err(error);
+            }
+            if let Some(configuration) = healing::check_directories(router, &hello) {
+                exchange::send(stream, &Packet::from(configuration)).await.map_err(OpenError::Broken)?;
+                return Err(OpenError::Goodbye { reason: format!("{peer} has missed a heal"), fatal: false });
             }
             router.introduce(&hello);
         }

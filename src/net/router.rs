@@ -1,13 +1,14 @@
 //! Routes messages to actors, on this node and on other nodes.
 //!
 //! This file delivers them. `ask` has the requests, `relay` those that this node passes on, `peers` the other
-//! nodes, `cluster` the cluster map, and `rights` its users.
+//! nodes, `cluster` the cluster map, `rights` its users, and `trust` the checks of the nodes' data.
 
 mod ask;
 mod cluster;
 mod peers;
 mod relay;
 mod rights;
+mod trust;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -22,11 +23,15 @@ use self::cluster::ClusterState;
 use self::peers::PeerEntry;
 pub(crate) use self::rights::Grounds;
 use self::rights::RightsState;
+#[cfg(feature = "server")]
+pub(crate) use self::trust::TrustSpec;
+use self::trust::TrustState;
 use super::budget::Memory;
 use super::handshake::Identity;
 use super::outbound::Outbound;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::integrity::Integrity;
+use crate::logic::raft::membership::Membership;
 use crate::logic::raft::message::Envelope;
 use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Request, RequestBody, Response, ServerError};
@@ -41,6 +46,7 @@ pub struct Router {
     peers: RwLock<BTreeMap<NodeId, PeerEntry>>,
     cluster: ClusterState,
     access: RightsState,
+    trust: TrustState,
     raft: RwLock<BTreeMap<ShardId, Sink<Envelope>>>,
     services: RwLock<BTreeMap<Service, Sink<Ask>>>,
     asked: Mutex<Asked>,
@@ -75,6 +81,7 @@ impl Router {
             peers: RwLock::new(peers),
             cluster: ClusterState::default(),
             access: RightsState::default(),
+            trust: TrustState::default(),
             raft: RwLock::default(),
             services: RwLock::default(),
             asked: Mutex::default(),
@@ -120,12 +127,25 @@ impl Router {
 impl Router {
     /// Sends each envelope to its recipient. Envelopes that cannot be sent are dropped and counted: Raft retries.
     pub fn send_raft(&self, envelopes: impl IntoIterator<Item = Envelope>) {
+        self.send_raft_of(None, envelopes);
+    }
+
+    /// Like [`send_raft`](Self::send_raft), for a replica with this membership. It drops the requests to replicas that
+    /// a healed node has lost, because they would create an empty replica with the vote of the lost one.
+    pub(crate) fn send_raft_of(
+        &self,
+        membership: Option<&Membership>,
+        envelopes: impl IntoIterator<Item = Envelope>,
+    ) {
         let mut local = Vec::new();
         let peers = self.peers.read();
         for envelope in envelopes {
             if envelope.to == self.me.node {
                 local.push(envelope);
-            } else if let Some(link) = peers.get(&envelope.to).and_then(|entry| entry.link.as_ref()) {
+            } else if let Some(entry) = peers.get(&envelope.to)
+                && let Some(link) = &entry.link
+                && membership.is_none_or(|membership| !entry.has_lost_recipient(&envelope, membership))
+            {
                 // The queue counts the envelopes that it refuses.
                 let _ = link.try_send(envelope);
             } else {

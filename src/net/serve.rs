@@ -14,6 +14,7 @@ use super::connection::Disconnect;
 use super::faults::LinkFaults;
 use super::gate::Gate;
 use super::handshake::Peer;
+use super::healing;
 use super::listener::Accepted;
 use super::log_limiter::LogLimiter;
 use super::opening::{OpenError, accept};
@@ -21,6 +22,7 @@ use super::outbound::{Closing, Outbound, SendError};
 use super::router::{Announcement, Router};
 use super::settings::NetSettings;
 use super::translator::Translator;
+use super::watermarks::WatermarkCheck;
 
 /// How long an announcement waits before the next attempt if the send queue is full.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -58,16 +60,17 @@ pub(crate) async fn serve_with(
     let remote = connection.remote().to_owned();
     let login = connection.login.take();
     connection.translator = if peer == Peer::Client { translator } else { None };
-    if let Peer::Node { node, .. } = peer {
+    let outbound = Outbound::new(settings, true);
+    let mut watermarks = None;
+    if let Peer::Node { node, store, .. } = peer {
         // A client has the current state from the welcome; a node needs the announcement.
         announcements.mark_changed();
-        router.set_address(node, &connection.address);
+        watermarks = Some(WatermarkCheck::new(&router, &outbound, node, store, connection.address.clone()));
         connection.traffic = router.traffic(node);
         // The peer is up, so dial it immediately: Raft replies to it go over this node's own link.
         router.outbound(node).inspect(Outbound::dial_now);
     }
     tracing::debug!(%peer, %remote, "connected");
-    let outbound = Outbound::new(settings, true);
     if peer == Peer::Client
         && let Some(memory) = router.memory.get()
     {
@@ -78,10 +81,18 @@ pub(crate) async fn serve_with(
     let mut gate = Gate::new(router.clone(), peer, None, outbound.clone(), settings.max_in_flight, log)
         .identified(login, connection.authentication);
     let faults = LinkFaults::default();
+    let has_asked_for_change = gate.has_asked_for_change.clone();
+    let receive = |mut packets| {
+        if let Some(watermarks) = &mut watermarks {
+            watermarks.filter(&mut packets).map_err(|error| error.to_string())?;
+        }
+        gate.receive(packets)
+    };
     let end = tokio::select! {
         biased;
-        () = lapse(&router, connection.authentication, gate.has_asked_for_change.clone()) => Disconnect::Stopped,
-        end = connection.run(&outbound, &faults, |packets| gate.receive(packets)) => end,
+        () = lapse(&router, connection.authentication, has_asked_for_change) => Disconnect::Stopped,
+        () = healing::replaced(&router, peer) => Disconnect::Stopped,
+        end = connection.run(&outbound, &faults, receive) => end,
         end = announce(&router, announcements, peer, &outbound) => end,
     };
     drop(permit);

@@ -3,6 +3,7 @@
 //! `shard` builds the actors of a replica, and `server` those that accept connections. `shared` is what all actors of a
 //! node share. `handover` transfers leadership before the node stops.
 
+mod auditor;
 mod handover;
 pub(super) mod server;
 pub(super) mod shard;
@@ -118,6 +119,7 @@ impl Node {
         id: NodeId,
     ) -> Result<Node, Failure> {
         let NodeIdentity { store, files, lock } = environment.identify(config, id)?;
+        files.check_trusted()?;
         let map = files.read_map()?;
         let mut config = match &map {
             Some(map) => merge_map(config, map, id)?,
@@ -242,6 +244,11 @@ impl Node {
         &self.registry
     }
 
+    #[cfg(feature = "simulation")]
+    pub(crate) fn router(&self) -> Arc<Router> {
+        self.shared.router.clone()
+    }
+
     /// The faults that are injected into its links to other nodes. Links to nodes that join later are added.
     pub fn link_faults(&self) -> PeerLinkFaults {
         self.shared.link_faults.clone()
@@ -311,6 +318,7 @@ async fn assemble(
 
     shared.router.set_replaying(shared.host_state.presence(system.shard) == Presence::Here);
 
+    let auditor = auditor::auditor(shared, &shards, files.clone(), environment.random());
     let hosted = shards.clone();
     let replica = Arc::new(move |shard: ShardId, state| AnyChild::from(hosted[&shard].replica(state)));
     let timeout = settings::progress_timeout(settings::hang_timeout(config));
@@ -351,6 +359,7 @@ async fn assemble(
     let host = Child::new("host", move |_| Host::new(host.clone())).slot(&shared.host);
     root =
         root.child(host).child(controller(shared, system, environment.secret())).child(admin(shared, &ports));
+    root = root.child(auditor);
     if config.mapreduce.enabled {
         // The coordinator and the worker have separate supervisors, so that a failing coordinator does not stop the
         // worker's attempts. A failure of MapReduce must not stop the store.
@@ -437,7 +446,9 @@ fn host_state(config: &Config, router: &Router, recovered: &Recovered) -> Result
         let presence = match &map {
             None => Presence::Awaited,
             Some(_) if incarnation.removed => Presence::Absent,
-            Some(map) if is_founder && !map.first_voters(shard).contains(&me.node) => Presence::Absent,
+            Some(map) if is_founder && !router.catalog().is_first_voter(map, shard, me.node) => {
+                Presence::Absent
+            }
             Some(_) => Presence::Here,
         };
         (shard, (presence, incarnation))

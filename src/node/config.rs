@@ -69,6 +69,7 @@ pub struct Config {
     pub restore: RestoreConfig,
     pub net: NetConfig,
     pub supervision: SupervisionConfig,
+    pub healing: HealingConfig,
     pub runtime: RuntimeConfig,
     pub mapreduce: MapReduceConfig,
     pub log: LogConfig,
@@ -280,6 +281,15 @@ pub struct NetConfig {
     pub connect_timeout_ms: u64,
     pub handshake_timeout_ms: u64,
     pub idle_timeout_ms: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct HealingConfig {
+    pub enabled: bool,
+    pub max_per_day: u32,
+    pub compare_interval_ms: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]

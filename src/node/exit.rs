@@ -1,5 +1,8 @@
 //! Exit codes of the binary, and an error type that carries one.
 
+use crate::logic::cluster::Distrust;
+use crate::storage::REPLACE_NODE;
+
 /// Success.
 pub const OK: u8 = 0;
 /// The request was rejected, for example because of a missing key, a version mismatch or a limit; or a check failed.
@@ -54,6 +57,16 @@ impl Failure {
     /// Data on disk is damaged or lost.
     pub(crate) fn damaged(message: impl Into<String>) -> Self {
         Self::new(DAMAGED, message)
+    }
+
+    /// The files of a node look intact, but other nodes have shown that they are wrong.
+    pub(crate) fn distrusted(distrust: &Distrust) -> Self {
+        let remedy = if distrust.has_diverged {
+            "Keep its data directory: it may have the only copy of some writes. To continue without them,"
+        } else {
+            "Put the newest data directory in the place of this one; if it is lost:"
+        };
+        Self::damaged(format!("{}. {remedy} {REPLACE_NODE}", distrust.cause))
     }
 
     /// A failure of the machine or of Quorate itself.

@@ -27,9 +27,10 @@ use crate::logic::ids::{GroupId, NodeId, ShardId};
 use crate::logic::raft::Role;
 use crate::net::faults::LinkFaults;
 use crate::net::memory::MemoryNetwork;
+use crate::net::router::Router;
 use crate::node::assembly::Node;
 use crate::node::config::{ClusterNode, Config};
-use crate::node::exit::Failure;
+use crate::node::exit::{DAMAGED, Failure};
 
 /// The options of a simulated cluster.
 pub struct ClusterOptions {
@@ -57,6 +58,8 @@ impl ClusterOptions {
         // Keep little of the log in memory, so that followers are also sent entries from disk.
         config.internal.max_uncommitted_bytes = 64 << 10;
         config.internal.snapshot_chunk_bytes = 2 << 10;
+        // A damaged node stays down, so that tests see its failure.
+        config.healing.enabled = false;
         ClusterOptions { seed, nodes, groups: Vec::new(), spares: 0, config, timeline: false }
     }
 }
@@ -98,7 +101,7 @@ struct Process {
 #[derive(Clone)]
 enum ProcessState {
     Starting,
-    Up(Arc<Registry>, PeerLinkFaults),
+    Up(Arc<Registry>, PeerLinkFaults, Arc<Router>),
     /// The process could not start, or ended by itself.
     Ended(Failure),
 }
@@ -292,7 +295,7 @@ impl Cluster {
         }
         let tasks = ProcessTasks::start();
         let process_state = Rc::new(RefCell::new(ProcessState::Starting));
-        let (stop, stopped) = oneshot::channel::<oneshot::Sender<()>>();
+        let (stop, mut stopped) = oneshot::channel::<oneshot::Sender<()>>();
         // The task must not hold the cluster, which owns the process: neither would ever be dropped.
         let watch = self.watch().clone();
         let ended = self.shared.ended.clone();
@@ -301,21 +304,39 @@ impl Cluster {
         let machine = server.machine.clone();
         let state = process_state.clone();
         drop(tasks.spawn(async move {
-            let failure = match Node::start_in(&*machine, &config, node).await {
-                Err(failure) => failure,
-                Ok(mut running) => {
-                    let registry = running.registry().inner().clone();
-                    *state.borrow_mut() = ProcessState::Up(registry, running.link_faults());
-                    tokio::select! {
-                        biased;
-                        Ok(done) = stopped => {
-                            running.stop().await;
-                            let _ = done.send(());
-                            return;
+            let heals = |failure: &Failure| failure.code == DAMAGED && config.healing.enabled;
+            let failure = loop {
+                let failure = match Node::start_in(&*machine, &config, node).await {
+                    Err(failure) => failure,
+                    Ok(mut running) => {
+                        let registry = running.registry().inner().clone();
+                        *state.borrow_mut() =
+                            ProcessState::Up(registry, running.link_faults(), running.router());
+                        let failure = tokio::select! {
+                            biased;
+                            Ok(done) = &mut stopped, if !stopped.is_terminated() => {
+                                running.stop().await;
+                                let _ = done.send(());
+                                return;
+                            }
+                            failure = running.failed() => failure,
+                        };
+                        if heals(&failure) {
+                            *state.borrow_mut() = ProcessState::Starting;
+                            running.stop_now().await;
                         }
-                        failure = running.failed() => failure,
+                        failure
                     }
+                };
+                if !heals(&failure) {
+                    break failure;
                 }
+                watch.note(Who::Node(node), Kind::End, format!("waits to be healed: {failure}"));
+                watch.down(node);
+                if let Err(failure) = machine.heal(&config, node, failure).await {
+                    break failure;
+                }
+                watch.note(Who::Node(node), Kind::Heal, "starts on a new directory".to_owned());
             };
             watch.note(Who::Node(node), Kind::End, format!("process exits: {failure}"));
             watch.down(node);
@@ -398,14 +419,20 @@ impl Cluster {
 
     /// Like [`registry`](Self::registry), with the type of the supervision crate.
     pub(super) fn actors(&self, node: NodeId) -> Option<Arc<Registry>> {
-        let ProcessState::Up(registry, _) = self.state(node)? else { return None };
+        let ProcessState::Up(registry, ..) = self.state(node)? else { return None };
         Some(registry)
+    }
+
+    /// The router of a node; `None` while the node is not up.
+    pub(super) fn router(&self, node: NodeId) -> Option<Arc<Router>> {
+        let ProcessState::Up(.., router) = self.state(node)? else { return None };
+        Some(router)
     }
 
     /// The faults of Raft messages from one node to another; `None` while the sender is not up. They are reset when
     /// the sender restarts.
     pub fn link_faults(&self, from: NodeId, to: NodeId) -> Option<Arc<LinkFaults>> {
-        let ProcessState::Up(_, links) = self.state(from)? else { return None };
+        let ProcessState::Up(_, links, _) = self.state(from)? else { return None };
         links.lock().unwrap_or_else(PoisonError::into_inner).get(&to).cloned()
     }
 
@@ -467,7 +494,6 @@ pub fn address(node: NodeId) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::node::exit::DAMAGED;
     use crate::sim::simulate;
 
     /// It starts an election right away. The only lease that could delay it is its own, which is gone.

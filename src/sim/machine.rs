@@ -1,6 +1,8 @@
 //! A simulated machine: its disks, identity and clock, which survive crashes. It is the environment of the node that
 //! runs on it.
 
+mod volume;
+
 use std::any::Any;
 use std::cell::{Cell, RefCell};
 use std::io;
@@ -13,12 +15,13 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::Instant;
 
+pub(super) use self::volume::Volume;
 use super::disk::{DiskLatency, run_log};
 use crate::actors::common::background::{Background, Job, perform};
 use crate::actors::common::clock::{NodeClock, Skew, WallClock};
 use crate::actors::shard::observer::ObserverHandle;
 use crate::compat;
-use crate::logic::cluster::{Catalog, ClusterMap};
+use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
 use crate::logic::ids::NodeId;
 use crate::net::transport::Transport;
 use crate::node::config::Config;
@@ -45,6 +48,7 @@ pub struct Machine {
     /// The start of the simulation.
     started_at: Instant,
     store: Cell<u64>,
+    is_rolled_back: Cell<bool>,
     memory_bytes: Arc<AtomicU64>,
     /// Its files besides the log and the snapshots.
     pub files: Arc<SimFiles>,
@@ -59,6 +63,7 @@ pub struct SimFiles {
     map: Mutex<Option<Arc<ClusterMap>>>,
     catalog: Mutex<Catalog>,
     has_log: AtomicBool,
+    distrust: Mutex<Option<Distrust>>,
 }
 
 impl SimFiles {
@@ -85,6 +90,7 @@ impl Machine {
             clock: RefCell::new(None),
             started_at: Instant::now(),
             store: Cell::new(random.u64(1..)),
+            is_rolled_back: Cell::new(false),
             memory_bytes: Arc::new(AtomicU64::new(u64::MAX)),
             files: Arc::default(),
             transport,
@@ -119,6 +125,8 @@ impl Machine {
         self.store.set(self.random.borrow_mut().u64(1..));
         self.files.has_log.store(false, Ordering::Relaxed);
         self.files.set_map(None);
+        *self.files.distrust.lock() = None;
+        self.is_rolled_back.set(false);
         *self.files.catalog.lock() = Catalog::default();
     }
 
@@ -213,7 +221,7 @@ impl Environment for Machine {
     }
 
     fn observer(&self) -> ObserverHandle {
-        self.observer.clone()
+        if self.is_rolled_back.get() { ObserverHandle::default() } else { self.observer.clone() }
     }
 }
 
@@ -234,6 +242,15 @@ impl NodeFiles for SimFiles {
     fn write_map_and_catalog(&self, map: &ClusterMap, catalog: &Catalog) -> Result<(), Failure> {
         *self.catalog.lock() = catalog.clone();
         self.write_map(map)
+    }
+
+    fn read_distrust(&self) -> Option<Distrust> {
+        self.distrust.lock().clone()
+    }
+
+    fn write_distrust(&self, distrust: Option<&Distrust>) -> Result<(), Failure> {
+        *self.distrust.lock() = distrust.cloned();
+        Ok(())
     }
 
     fn has_log(&self) -> Result<bool, Failure> {

@@ -54,6 +54,7 @@
 #[doc(hidden)]
 pub mod chain;
 pub mod cluster;
+mod damage;
 pub mod disk;
 mod etcd;
 pub mod faults;

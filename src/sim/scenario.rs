@@ -10,7 +10,7 @@ use futures_util::FutureExt;
 use super::panics::PanicCollector;
 use super::run::{Outcome, RunPlan, run_store};
 use super::watch::Violation;
-use super::{limits, machines, members, reshard, rights, shards, simulate};
+use super::{damage, limits, machines, members, reshard, rights, shards, simulate};
 
 /// What a run simulates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -31,6 +31,8 @@ pub enum Scenario {
     Machines,
     /// An operator copies the cluster to another number of shards, and repeats the command when it is killed
     Reshard,
+    /// Files rot and vanish, directories are emptied, rolled back and cloned, and the nodes heal
+    Damage,
 }
 
 impl Scenario {
@@ -54,6 +56,7 @@ impl Scenario {
             Scenario::Members => members::run(plan, random).boxed_local(),
             Scenario::Limits => limits::run(plan, random).boxed_local(),
             Scenario::Machines => machines::run(plan, random).boxed_local(),
+            Scenario::Damage => damage::run(plan, random).boxed_local(),
             Scenario::Reshard => reshard::run(plan, random).boxed_local(),
         })
     }

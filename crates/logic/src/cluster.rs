@@ -20,6 +20,8 @@ use self::catalog::invalid;
 #[doc(hidden)]
 pub use self::catalog::{CATALOG_KEY, Catalog, CatalogChange, CatalogError, Configuration};
 #[doc(hidden)]
+pub use self::healing::{Distrust, HealError, HealRequest, Heals};
+#[doc(hidden)]
 pub use self::leaving::{CommittedMembers, REPLACED_KEY, Replaced};
 #[doc(hidden)]
 pub use self::profiles::{Description, MemberChange, MemberError, Profile, address_of};
@@ -31,6 +33,7 @@ use super::is_default;
 use super::raft::membership::Placement;
 
 mod catalog;
+mod healing;
 mod leaving;
 mod profiles;
 mod rebalance;

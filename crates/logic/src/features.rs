@@ -40,5 +40,7 @@ pub const RIGHTS: Level = 9;
 /// Lets the reservations of transactions that only read lapse, and nodes relay the steps of transactions. A store can
 /// be read-only. A replica stops at a committed part that it cannot apply.
 pub const PROGRESS: Level = 10;
+/// Lets replicas compare their hashes, and gives a node that has lost its data a new data directory.
+pub const HEALING: Level = 11;
 /// The highest level that this program supports.
-pub const NEWEST: Level = PROGRESS;
+pub const NEWEST: Level = HEALING;

@@ -68,6 +68,9 @@ struct Shared {
     full: AtomicBool,
     disk_bytes: AtomicU64,
     room_in_files: AtomicU64,
+    /// The sequence number of the next frame, now and when the log was opened.
+    next_frame: AtomicU64,
+    first_frame: std::sync::OnceLock<u64>,
     /// The size of all entries that were submitted since the log was opened.
     entry_bytes: AtomicU64,
     /// About how much of the files the frames have taken since then.
@@ -85,6 +88,8 @@ impl Shared {
     fn publish(&self, log: &Log) {
         self.disk_bytes.store(log.disk_bytes(), Ordering::Relaxed);
         self.room_in_files.store(log.room_in_files(), Ordering::Relaxed);
+        self.next_frame.store(log.seq, Ordering::Relaxed);
+        self.first_frame.get_or_init(|| log.seq);
         self.lacks_space.store(log.spares.disk_is_full, Ordering::Relaxed);
         self.is_mostly_live.store(log.is_mostly_live(), Ordering::Relaxed);
         *self.pinning.lock() = log.shards_pinning_segments().to_vec();
@@ -259,6 +264,18 @@ impl WalHandle {
     #[doc(hidden)]
     pub fn file_bytes(&self) -> u64 {
         self.shared.file_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Returns the sequence number of the next frame. All earlier frames are durable.
+    #[doc(hidden)]
+    pub fn next_frame(&self) -> u64 {
+        self.shared.next_frame.load(Ordering::Relaxed)
+    }
+
+    /// Returns what [`next_frame`](Self::next_frame) was when the log was opened.
+    #[doc(hidden)]
+    pub fn first_frame(&self) -> u64 {
+        *self.shared.first_frame.get().expect("a log publishes its figures when it is opened")
     }
 
     /// Returns how many bytes of requests fit into the existing files. A full disk allows no more.

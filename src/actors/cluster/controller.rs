@@ -28,7 +28,7 @@ use crate::logic::access::{Access, Need, Principal, Rights, Roster, Token, User,
 use crate::logic::admission::{need_of_change, require};
 use crate::logic::cluster::{
     CATALOG_KEY, Catalog, CatalogChange, CatalogError, ClusterChange, ClusterMap, Configuration, Description,
-    MAP_KEY, MemberChange, REPLACED_KEY, Replaced,
+    HealError, MAP_KEY, MemberChange, REPLACED_KEY, Replaced,
 };
 use crate::logic::features::{REPLICAS, USERS};
 use crate::logic::ids::{NodeId, ShardId};
@@ -116,8 +116,15 @@ impl Change {
         )
     }
 
-    fn moves_member(&self) -> bool {
-        matches!(self, Change::Catalog(_, CatalogChange::Member(MemberChange::Update { .. })))
+    /// Whether the client expects all nodes to know the change when it is acknowledged.
+    fn concerns_all_nodes(&self) -> bool {
+        matches!(
+            self,
+            Change::Catalog(
+                _,
+                CatalogChange::Member(MemberChange::Update { .. }) | CatalogChange::ClearAlarms
+            )
+        )
     }
 
     fn takes_rights_away(&self) -> bool {
@@ -388,6 +395,31 @@ impl Task {
         }
     }
 
+    /// Whether each shard that is placed on `node`, or was, has a leader on another node. Otherwise the files of the
+    /// node may be the best that is left.
+    async fn works_without(&self, map: &ClusterMap, node: NodeId) -> bool {
+        let is_affected = |shard: &ShardId| {
+            map.is_unassigned(node)
+                || map.replicas(*shard).chain(map.replicas_before(*shard)).any(|at| at == node)
+        };
+        let mut leaderless: BTreeSet<ShardId> = map.all_shards().filter(is_affected).collect();
+        // The change itself shows that this shard works.
+        leaderless.remove(&map.system_shard());
+        let mut responses = self.router.ask_connected(AdminRequest::Status);
+        let deadline = Instant::now() + STATUS_TIMEOUT;
+        while !leaderless.is_empty() {
+            let Ok(Some(response)) = timeout_at(deadline, responses.recv()).await else { return false };
+            if let Ok(Answer::Admin(reply)) = response.result
+                && let AdminReply::Status(status) = *reply
+            {
+                for shard in status.shards.iter().filter(|shard| shard.is_leader()) {
+                    leaderless.remove(&shard.shard);
+                }
+            }
+        }
+        true
+    }
+
     /// Returns the nodes to which this one is not connected.
     fn down(&self, map: &ClusterMap) -> BTreeSet<NodeId> {
         let me = self.router.me().node;
@@ -452,6 +484,13 @@ impl Task {
                     let limit = format!("moving replicas: {node} has not left {shard} yet");
                     return Err(ServerError::Busy { limit });
                 }
+                if let Change::Catalog(_, CatalogChange::Heal { node, .. }) = change {
+                    // A node that is connected again has its data, and the request is from an earlier process.
+                    if !self.works_without(&newest.map, node).await || !self.down(&newest.map).contains(&node)
+                    {
+                        return Ok(Err(HealError::NoMajority.into()));
+                    }
+                }
                 let version =
                     if mutant!(OverwritesConfigurations) { self.newest().await?.1 } else { version };
                 match self.store.change((MAP_KEY.into(), version), record(&newest, &next)).await {
@@ -469,7 +508,7 @@ impl Task {
             self.router.adopt(next.map.clone());
             // Also if the users are unchanged: the first attempt of a repeated request may not have got this far, and a
             // member whose peer URL has changed needs the catalog to reach the others after its restart.
-            if changes_users || change.concerns_rights() || change.moves_member() {
+            if changes_users || change.concerns_rights() || change.concerns_all_nodes() {
                 self.tell_nodes(&next.map).await;
             }
             if change.takes_rights_away()

@@ -169,7 +169,7 @@ impl Host {
             if self.spec.host_state.presence(shard) != Presence::Awaited {
                 continue;
             }
-            if map.first_voters(shard).contains(&self.spec.router.me().node) {
+            if self.spec.router.catalog().is_first_voter(&map, shard, self.spec.router.me().node) {
                 self.launch(shard, RecoveredShard::default())
             } else {
                 self.spec.host_state.set(shard, Presence::Absent, Incarnation::default())
@@ -197,6 +197,9 @@ impl Host {
             self.adopt(map, ctx);
         }
         let Some(map) = self.spec.router.map() else { return self.bootstrap(ctx) };
+        if self.spec.router.stop_if_replaced(&map) {
+            return;
+        }
         let connected = self.spec.router.connected();
         for node in self.spec.router.peers().into_iter().filter(|node| !connected.contains(node)) {
             // If the link exists already, nothing happens.
@@ -234,6 +237,10 @@ impl Host {
     }
 
     fn adopt(&mut self, map: ClusterMap, ctx: &mut Context<Self>) {
+        let is_newer = self.spec.router.map().is_none_or(|known| known.number < map.number);
+        if !is_newer || self.spec.router.stop_if_replaced(&map) {
+            return;
+        }
         if self.spec.router.map().is_some() {
             self.spec.router.adopt(map);
         } else if !self.is_joining {
@@ -364,7 +371,8 @@ impl Handler<UnknownReplicas> for Host {
             let shard = envelope.shard;
             let birth = envelope.births.to;
             let (presence, last) = self.spec.host_state.get(shard);
-            if presence == Presence::Absent && birth.is_later_than(last.birth) {
+            // A reply is for a replica that has existed, perhaps in a directory that this node has lost.
+            if presence == Presence::Absent && birth.is_later_than(last.birth) && !envelope.body.is_reply() {
                 self.create(shard, birth, ctx);
             }
         }

@@ -1,4 +1,5 @@
-//! The alarm of a full store. It is not stored: it lasts for as long as a member has no space.
+//! etcd's alarms. NOSPACE is not stored: it lasts for as long as a member has no space. CORRUPT is the alarm about
+//! replicas with different data, which stays until an operator clears it.
 
 use std::time::Duration;
 
@@ -6,9 +7,13 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::{CallContext, Gateway};
-use crate::logic::etcd::proto::{AlarmMember, AlarmRequest, AlarmResponse, DEACTIVATE, GET, NO_SPACE};
+use crate::logic::cluster::CatalogChange;
+use crate::logic::etcd::proto::{
+    AlarmMember, AlarmRequest, AlarmResponse, CORRUPT, DEACTIVATE, GET, NO_SPACE,
+};
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::ids::NodeId;
+use crate::logic::integrity::Alarm;
 use crate::logic::kv::Frozen;
 use crate::messages::admin::ShardStatus;
 use crate::messages::shard::{Freeze, ObservePeer, ReplicaStatus};
@@ -33,6 +38,20 @@ impl Gateway {
         self.spec.freeze.ask(Freeze, TIMEOUT).await.ok()
     }
 
+    /// Returns the CORRUPT alarms: of the members that have set diverged files aside, or else of this member.
+    pub(super) fn corrupt_members(&self) -> Vec<AlarmMember> {
+        let router = &self.spec.router;
+        let catalog = router.catalog();
+        let mut nodes: Vec<NodeId> = catalog.diverged.keys().copied().collect();
+        if nodes.is_empty() && router.integrity().alarms.contains_key(&Alarm::Corrupt) {
+            nodes.push(router.me().node);
+        }
+        nodes
+            .into_iter()
+            .map(|node| AlarmMember { member_id: catalog.member_id(node), alarm: CORRUPT })
+            .collect()
+    }
+
     /// Whether this member has the alarm.
     pub(super) async fn has_no_space(&self) -> bool {
         self.local_status().await.is_some_and(|shard| self.is_full(&shard))
@@ -49,13 +68,24 @@ impl Gateway {
 }
 
 impl CallContext<'_> {
-    /// Disarming succeeds and clears nothing: a store accepts writes again as soon as it has space.
+    /// Disarming NOSPACE succeeds and clears nothing: a store accepts writes again as soon as it has space.
     pub(super) async fn alarm(self, request: AlarmRequest) -> Result<AlarmResponse, Status> {
         let alarms = match request.action {
-            GET if matches!(request.alarm, 0 | NO_SPACE) => self.gateway.own().alarms().await,
-            GET => Vec::new(),
+            GET => {
+                let mut alarms = self.gateway.own().alarms().await;
+                alarms.extend(self.gateway.corrupt_members());
+                alarms.retain(|member| [0, member.alarm].contains(&request.alarm));
+                alarms
+            }
             _ if self.is_plain_etcd_user() => {
                 return Err(Status::PERMISSION_DENIED);
+            }
+            DEACTIVATE if request.alarm == CORRUPT => {
+                let cleared = self.gateway.corrupt_members();
+                if !cleared.is_empty() {
+                    self.change_catalog(CatalogChange::ClearAlarms).await?;
+                }
+                cleared
             }
             DEACTIVATE => Vec::new(),
             _ => {

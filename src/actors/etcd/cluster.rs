@@ -47,6 +47,9 @@ impl CallContext<'_> {
         if shard.applied == 0 {
             errors.push(NO_COPY.message.to_string());
         }
+        for alarm in self.gateway.corrupt_members() {
+            errors.push(format!("memberID:{} alarm:CORRUPT ", alarm.member_id));
+        }
         if self.gateway.has_no_space().await {
             // As etcd prints the alarm, with the space at the end.
             errors.push(format!("memberID:{} alarm:NOSPACE ", catalog.member_id(me)));

@@ -197,7 +197,7 @@ impl Gateway {
         }
         let mixed = |id: u64| xxh3_64([id, map.recovery].map(u64::to_be_bytes).as_flattened());
         let cluster_id = match catalog.cluster_id {
-            0 => mixed(map.nodes.values().next().map_or(0, |member| member.store)),
+            0 => mixed(catalog.first_store(&map)),
             id if map.recovery == 0 => id,
             id => mixed(id),
         };

@@ -1,9 +1,11 @@
 //! The applier of a shard: applies committed entries to the replicated store, and answers reads. `scans` has the
 //! reads of ranges, `slow` the entries that run on another thread, `feed` the work for watches, `ahead` the decoding of
-//! commands, `reports` the reports on transactions over several shards, `configuration` the cluster map.
+//! commands, `reports` the reports on transactions over several shards, `configuration` the cluster map, `digests`
+//! the hashes that replicas compare.
 
 mod ahead;
 mod configuration;
+mod digests;
 mod feed;
 mod reports;
 mod scans;
@@ -72,6 +74,8 @@ pub struct Applier {
     lacks_part: bool,
     /// A requested snapshot that waits until its index is applied.
     snapshot_wanted: Option<TakeSnapshot>,
+    /// The indexes after which the store is hashed, in ascending order.
+    digests_wanted: VecDeque<Index>,
     status: SharedJob<ApplierStatus>,
     feed: Feed,
     reporter: Reporter,
@@ -113,6 +117,7 @@ impl Applier {
             is_stuck: false,
             lacks_part: false,
             snapshot_wanted: None,
+            digests_wanted: VecDeque::new(),
             status: SharedJob::default(),
             feed: Feed::default(),
             reporter: Reporter::default(),
@@ -186,6 +191,7 @@ impl Applier {
 
     fn note_applied(&mut self, position: LogPosition, outcome: Outcome, report: &mut Report) {
         self.state.last = position;
+        self.take_wanted_digest();
         let machine = &self.state.machine;
         self.replica.observer.observe(self.replica.shard, || Observation::Applied { position, machine });
         if position.index <= self.report_upto {

@@ -5,7 +5,9 @@
 //! * `limits`: the size limits of the log and the store.
 //! * `observing`: the status.
 //! * `timing`: timers.
+//! * `comparing`: the start of a comparison of the replicas.
 
+mod comparing;
 mod limits;
 mod membership;
 mod observing;
@@ -26,6 +28,7 @@ use super::replica::Replica;
 use super::snapshot_schedule::Schedule;
 use super::snapshots::SnapshotIo;
 use crate::logic::capacity::{Allowance, StoreLimit, Stored};
+use crate::logic::cluster::Distrust;
 use crate::logic::ids::{Index, LogPosition, NodeId};
 use crate::logic::raft::entry::{Entry, SnapshotMark};
 use crate::logic::raft::message::Message as RaftMessage;
@@ -35,7 +38,7 @@ use crate::messages::shard::{
     ApplierMessage, Leadership, PeerMessage, Proposal, ProposalError, ProposalResults, ReplicaRemoved,
     ServerMessage, ShardState, Work,
 };
-use crate::storage::{Batch, REPLACE_NODE, StorageError};
+use crate::storage::{Batch, StorageError};
 
 /// The log target, which users filter by.
 const LOG: &str = "quorate::actors::raft_peer";
@@ -113,6 +116,8 @@ pub struct RaftPeer {
     store_limits: BTreeMap<NodeId, (StoreLimit, Duration)>,
     /// Since when the disk is full.
     full_since: Option<Duration>,
+    /// Whether to start a comparison as soon as this replica leads.
+    is_comparison_due: bool,
 }
 
 /// Sent by the actor to itself, and handled after the messages that are already in its mailbox.
@@ -167,6 +172,7 @@ impl RaftPeer {
             checked_map: 0,
             store_limits: BTreeMap::new(),
             full_since: None,
+            is_comparison_due: false,
         }
     }
 
@@ -194,6 +200,7 @@ impl RaftPeer {
         let commit = self.core.commit();
         self.replica.observer.observe(self.replica.shard, || Observation::Output { commit, output: &output });
         self.perform(output);
+        self.compare_if_due();
         let (used, limit) = self.core.log_bytes();
         self.replica.log_space.set(used as u64, limit as u64, self.schedule.snapshot_time(self.last_tick));
         self.consider_snapshot();
@@ -225,7 +232,7 @@ impl RaftPeer {
         }
         if !send.is_empty() {
             // Messages may be lost if the connection is full or broken. Raft repeats them if necessary.
-            self.replica.router.send_raft(send);
+            self.replica.router.send_raft_of(Some(self.core.membership()), send);
         }
         for chunk in store_chunks {
             self.spec.snapshots.store(self.generation, chunk);
@@ -286,7 +293,7 @@ impl RaftPeer {
             self.delay_rebalancing();
         }
         if let Some(loss) = loss {
-            (self.replica.stop_node)(self.describe(&loss));
+            self.stop_after_loss(loss);
         }
         if removed {
             self.removed = Some(self.core.birth());
@@ -454,6 +461,12 @@ impl Handler<PeerMessage> for RaftPeer {
                     }
                 }
             }
+            PeerMessage::Propose(proposals) if self.replica.router.is_disputed(self.replica.shard) => {
+                let refusal =
+                    raft::Refusal::Busy { limit: "replicas with different data (see `quorate status`)" };
+                let refused = proposals.iter().map(|proposal| (proposal.id, refusal)).collect();
+                self.report_results(Vec::new(), refused, Vec::new());
+            }
             PeerMessage::Propose(proposals) => {
                 for Proposal { id, command } in proposals {
                     self.feed(Input::Propose { id, command }, ctx);
@@ -503,23 +516,24 @@ impl RaftPeer {
         }
     }
 
-    /// Describes a loss of acknowledged entries, and what to do about it.
-    fn describe(&self, loss: &DataLoss) -> String {
-        let node = self.replica.router.me().node;
+    /// Stops the node because acknowledged entries are lost.
+    fn stop_after_loss(&self, loss: DataLoss) {
+        let router = &self.replica.router;
+        let node = router.me().node;
         let shard = self.replica.shard;
         match loss {
-            DataLoss::Here { leader, acknowledged, last } => format!(
+            DataLoss::Here { leader, acknowledged, last } => router.went_back(format!(
                 "{node} has lost acknowledged writes: it confirmed to {leader} that it has the log of {shard} up to \
                  entry {acknowledged}, but its log ends at {last} and does not contain them. The data directory was \
-                 damaged or replaced by an older copy, so the node stops. Restore the newest data directory; if it is \
-                 lost: {REPLACE_NODE}"
-            ),
-            DataLoss::Elsewhere { leader, committed } => format!(
-                "the log of {leader}, which leads {shard}, contradicts the log of {node}, which is committed up to \
-                 {committed}: other nodes have lost acknowledged writes. {node} stops, so that its copy is not \
-                 overwritten. Keep its data directory: it may have the only copy of these writes. To continue without \
-                 them, {REPLACE_NODE}"
-            ),
+                 damaged or replaced by an older copy"
+            )),
+            DataLoss::Elsewhere { leader, committed } => {
+                let cause = format!(
+                    "the log of {leader}, which leads {shard}, contradicts the log of {node}, which is committed up \
+                     to {committed}: other nodes have lost acknowledged writes"
+                );
+                router.distrust(Distrust { cause, has_diverged: true });
+            }
         }
     }
 }

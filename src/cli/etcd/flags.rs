@@ -25,7 +25,8 @@ const FLAGS: &[(Treatment, &str)] = &[
          listen-client-http-urls listen-metrics-urls initial-advertise-peer-urls advertise-client-urls initial-cluster
          initial-cluster-state initial-cluster-token election-timeout quota-backend-bytes max-request-bytes max-txn-ops
          bcrypt-cost auth-token-ttl auto-compaction-mode auto-compaction-retention watch-progress-notify-interval*
-         log-level log-outputs log-output log-format debug? force-new-cluster?",
+         log-level log-outputs log-output log-format debug? force-new-cluster? corrupt-check-time*
+         compact-hash-check-time* experimental-compact-hash-check-enabled? experimental-initial-corrupt-check?",
     ),
     (
         Honoured,
@@ -40,8 +41,7 @@ const FLAGS: &[(Treatment, &str)] = &[
         Ignored,
         "snapshot-count snapshot-catchup-entries* max-snapshots max-wals backend-batch-interval backend-batch-limit
          backend-bbolt-freelist-type* bootstrap-defrag-threshold-megabytes* compaction-batch-limit*
-         compaction-sleep-interval* memory-mlock*? unsafe-no-fsync? corrupt-check-time* compact-hash-check-time*
-         experimental-compact-hash-check-enabled? experimental-initial-corrupt-check?
+         compaction-sleep-interval* memory-mlock*? unsafe-no-fsync?
          experimental-stop-grpc-service-on-defrag? experimental-txn-mode-write-with-shared-buffer?
          experimental-enable-lease-checkpoint? experimental-enable-lease-checkpoint-persist? feature-gates",
     ),

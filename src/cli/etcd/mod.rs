@@ -29,6 +29,7 @@ use super::output::print_text;
 use crate::logic::etcd::reported_version;
 use crate::net::transport::TcpTransport;
 use crate::node::exit::{self, Failure};
+use crate::node::machine::identity::DataDir;
 use crate::node::maintenance::force;
 use crate::node::maintenance::takeover::{self, Fence};
 use crate::node::process::member::run_member;
@@ -67,6 +68,7 @@ Limits and log:
   --quota-backend-bytes N   --max-request-bytes 1572864   --max-txn-ops 128   --election-timeout 1000
   --auto-compaction-mode periodic|revision   --auto-compaction-retention 0   --watch-progress-notify-interval 5s
   --log-level info   --log-outputs stderr|stdout|FILE,...   --log-format console|json
+  --corrupt-check-time 10s   --compact-hash-check-time 10s
 
 The other flags of etcd 3.4 to 3.7 are ignored with a note, or refused if that would be unsafe.
 
@@ -157,7 +159,9 @@ fn serve(Member { config, bootstrap, self_signed, places }: Member) -> Result<()
     // A member that cannot serve must not take part in the start of a cluster.
     etcd::check_certificates(&config)?;
     let transport = security::peer_transport(TcpTransport::shared(), &config)?;
-    takeover::prepare(&config, &bootstrap, &places, &transport)?;
+    if !DataDir::has_lost_owner(&places.own_dir) {
+        takeover::prepare(&config, &bootstrap, &places, &transport)?;
+    }
     let _fence = Fence::raise(&places);
     force::apply(bootstrap.forces_new_cluster, &places.data_dir, &places.own_dir)?;
     run_member(config, &bootstrap).map_err(|Failure { code, message }| match code {

@@ -201,6 +201,12 @@ impl Settings<'_> {
         if let Some((flag, ttl_ms)) = access::token_ttl(self.given)? {
             self.set_within_range("etcd.token_ttl_ms", flag, ttl_ms);
         }
+        // Replicas are always compared, so etcd's switches have nothing to turn on.
+        for flag in ["compact-hash-check-time", "corrupt-check-time"] {
+            if let Some(interval @ 1..) = self.given.milliseconds(flag)? {
+                self.set_within_range("healing.compare_interval_ms", flag, interval);
+            }
+        }
         let flag = "watch-progress-notify-interval";
         if let Some(interval @ 1..) = self.given.milliseconds(flag)? {
             self.set_within_range("etcd.progress_interval_ms", flag, interval);

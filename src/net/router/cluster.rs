@@ -49,7 +49,7 @@ impl Router {
         }
         let catalog = self.catalog();
         for (node, member) in &map.nodes {
-            peers.entry(*node).or_default().adopt(member, catalog.fixes_address(*node));
+            peers.entry(*node).or_default().adopt(*node, member, &catalog);
         }
         self.update_rights(Some(&map.users), map.number);
         self.announce(|latest| {
@@ -61,12 +61,16 @@ impl Router {
 
     /// Adopts a newer catalog. It must precede its map.
     pub(crate) fn adopt_catalog(&self, catalog: Catalog) {
-        let _one_at_a_time = self.peers.write();
+        let mut peers = self.peers.write();
         let belongs_to = catalog.number;
         let is_new = self.cluster.catalog.send_if_modified(|known| {
             let is_new = catalog.supersedes(known)
                 || (catalog.is_awaited && self.map().is_none() && known.number == 0);
             if is_new {
+                self.follow_alarms(known, &catalog);
+                for (node, entry) in peers.iter_mut() {
+                    entry.healed_since = catalog.healed_since(*node);
+                }
                 *known = Arc::new(catalog);
             }
             is_new

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use super::Router;
-use crate::logic::cluster::Member;
+use crate::logic::cluster::{Catalog, Member};
 use crate::logic::features::Level;
 use crate::logic::ids::NodeId;
+use crate::logic::raft::membership::Membership;
+use crate::logic::raft::message::Envelope;
 use crate::messages::wire::Hello;
 use crate::net::handshake::{HandshakeError, Identity, Peer};
 use crate::net::outbound::Outbound;
@@ -31,6 +33,9 @@ pub(super) struct PeerEntry {
     attempts: usize,
     /// The ID of its data directory, if known.
     store: Option<u64>,
+    /// The number of the map with its last heal, or 0. It changes under the same lock as `store`, and a link drops the
+    /// Raft messages from before its handshake. So no message for the old directory reaches the new one.
+    pub(super) healed_since: u64,
     /// The feature level of its program when it last connected.
     level: Option<Level>,
     /// The send queue of this node's connection to it.
@@ -44,13 +49,22 @@ impl PeerEntry {
     }
 
     /// Records what a cluster map says about the node.
-    pub(super) fn adopt(&mut self, member: &Member, is_address_fixed: bool) {
+    pub(super) fn adopt(&mut self, node: NodeId, member: &Member, catalog: &Catalog) {
+        self.healed_since = catalog.healed_since(node);
         self.store = Some(member.store).filter(|store| *store != 0).or(self.store);
-        if self.address.is_empty() || is_address_fixed {
+        if self.address.is_empty() || catalog.fixes_address(node) {
             self.address.clone_from(&member.address)
         } else {
             self.suggest_address(&member.address)
         }
+    }
+
+    /// Whether a request may be addressed to a replica that the node had before its last heal.
+    pub(super) fn has_lost_recipient(&self, envelope: &Envelope, membership: &Membership) -> bool {
+        if self.healed_since == 0 || envelope.body.is_reply() {
+            return false;
+        }
+        membership.placement < self.healed_since || membership.birth(envelope.to) != Some(envelope.births.to)
     }
 
     fn suggest_address(&mut self, address: &str) {
@@ -235,7 +249,7 @@ impl Router {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::logic::cluster::{Catalog, Profile};
+    use crate::logic::cluster::Profile;
     use crate::logic::features::FIRST;
 
     #[test]

@@ -57,6 +57,8 @@ const RANGES: &[(&str, i64, i64)] = &[
     ("supervision.max_restarts", 0, 1_000_000),
     ("supervision.window_s", 1, DAY_S),
     ("supervision.hang_timeout_ms", 100, HOUR_MS),
+    ("healing.max_per_day", 1, 100),
+    ("healing.compare_interval_ms", 1000, 24 * HOUR_MS),
     ("runtime.arbiters", 0, 64),
     ("mapreduce.slots", 0, 1024),
     ("mapreduce.memory_bytes", 16 * MIB, TIB),

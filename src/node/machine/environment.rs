@@ -18,7 +18,7 @@ use crate::actors::common::background::Background;
 use crate::actors::common::clock::{NodeClock, WallClock};
 use crate::actors::shard::observer::ObserverHandle;
 use crate::compat;
-use crate::logic::cluster::{Catalog, ClusterMap};
+use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
 use crate::logic::ids::NodeId;
 use crate::net::transport::Transport;
 use crate::node::config::{Config, WARNED_VARIABLE, settings};
@@ -153,6 +153,24 @@ pub trait NodeFiles: Send + Sync {
     #[doc(hidden)]
     fn write_map_and_catalog(&self, map: &ClusterMap, _catalog: &Catalog) -> Result<(), Failure> {
         self.write_map(map)
+    }
+
+    /// Reads why the node must not use its data, if it has recorded that.
+    #[doc(hidden)]
+    fn read_distrust(&self) -> Option<Distrust> {
+        None
+    }
+
+    /// Writes or deletes that record durably.
+    #[doc(hidden)]
+    fn write_distrust(&self, _distrust: Option<&Distrust>) -> Result<(), Failure> {
+        Ok(())
+    }
+
+    /// Fails if there is such a record.
+    #[doc(hidden)]
+    fn check_trusted(&self) -> Result<(), Failure> {
+        self.read_distrust().map_or(Ok(()), |distrust| Err(Failure::distrusted(&distrust)))
     }
 
     /// Whether the log was created.

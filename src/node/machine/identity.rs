@@ -10,6 +10,7 @@
 
 mod files;
 mod modes;
+mod renewal;
 
 use std::fs::{self, File, TryLockError};
 use std::hash::{BuildHasher, RandomState};
@@ -22,13 +23,14 @@ use serde::{Deserialize, Serialize};
 use super::environment::NodeFiles;
 use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::ids::NodeId;
-use crate::node::exit::{Failure, OUTDATED, REMOVED};
+use crate::node::exit::{DAMAGED, Failure, OUTDATED, REMOVED};
 use crate::node::maintenance::migration;
 use crate::storage::{create_durably, private_file, replace_file, temporary_name};
 
 pub use self::files::RealFiles;
 use self::files::{LOG_NOTE_FILE, MAP_FILE};
 pub(super) use self::modes::make_private;
+pub(crate) use self::renewal::{DistrustedDir, Owner};
 
 /// Version of the layout of a data directory.
 pub const FORMAT: u32 = 2;
@@ -193,6 +195,14 @@ impl DataDir {
         check(path, &file, &text).map(|identity| Some((identity.cluster, identity.node)))
     }
 
+    /// Whether this is the directory of a node whose identity file is damaged, or whose heal was interrupted.
+    pub(crate) fn has_lost_owner(path: &Path) -> bool {
+        match DataDir::owner(path) {
+            Ok(owner) => owner.is_none() && RealFiles(path.into()).read_distrust().is_some(),
+            Err(failure) => failure.code == DAMAGED,
+        }
+    }
+
     /// Creates a directory for a node that has no node id yet, and returns the store id. Later calls return the same
     /// id.
     ///
@@ -350,6 +360,7 @@ pub(crate) fn check_unused(dir: &Path) -> Result<(), Failure> {
     let harmless = [
         LOCK_FILE,
         "lost+found",
+        renewal::SET_ASIDE,
         JOINING_FILE,
         &temporary_name(IDENTITY_FILE),
         &temporary_name(JOINING_FILE),

@@ -162,6 +162,8 @@ impl Recovery {
         self.data.files.write_map(&map)?;
         let written = self.data.log.append(&batches);
         written.map_err(|error| Failure::internal(format!("cannot write the log: {error}")))?;
+        // The operator has chosen this copy, whatever other nodes have said about it.
+        self.data.files.write_distrust(None)?;
         if let Some(dir) = &self.data.dir {
             dir.restore_owner()?;
         }

@@ -10,7 +10,7 @@ use crate::client::{Client, ClientOptions};
 use crate::logic::access::Token;
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::{Catalog, CatalogChange, ClusterChange, MemberChange};
-use crate::logic::features::REPLICAS;
+use crate::logic::features::{HEALING, REPLICAS};
 use crate::logic::ids::NodeId;
 use crate::node::config::{Config, ID_PLACEHOLDER};
 use crate::node::exit::Failure;
@@ -100,6 +100,17 @@ pub(crate) async fn enter(
         );
         return Err(Failure::usage(text));
     }
+    // This includes a founder whose directory the map lacks: it may have voted before it lost that directory.
+    if let Some((node, _)) =
+        map.members().find(|(_, member)| member.address == address && member.store != store)
+        && replace != Some(node)
+        && config.healing.enabled
+        && map.level >= HEALING
+    {
+        return Err(Failure::damaged(format!(
+            "{address} is the address of {node}, whose data is not in this directory"
+        )));
+    }
     let joined = if config.member.was_added {
         let description = config.description(NodeId(0), store);
         client.change_catalog(0, CatalogChange::Member(MemberChange::Start { address, description })).await
@@ -123,7 +134,7 @@ fn unavailable(endpoints: &[String], error: &dyn std::fmt::Display) -> Failure {
 }
 
 /// The local IP address that this machine uses to reach the cluster, with a free port.
-async fn own_address(endpoints: &[String]) -> Result<String, Failure> {
+pub(super) async fn own_address(endpoints: &[String]) -> Result<String, Failure> {
     let mut problem = "no address given".to_owned();
     for endpoint in endpoints {
         match timeout(Duration::from_secs(5), TcpStream::connect(endpoint)).await {

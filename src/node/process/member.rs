@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::run::{join_and_run, run};
+use super::healing::run_and_heal;
+use super::run::{join_and_run_once, run_once};
 use crate::logic::cluster::{Profile, address_of};
 use crate::logic::ids::NodeId;
 use crate::node::config::{ClusterNode, Config};
@@ -29,21 +30,26 @@ pub(crate) struct Bootstrap {
 /// `cluster.id`, `cluster.nodes`, `cluster.join` and `node.address` are replaced.
 ///
 /// # Errors
-/// As for [`join_and_run`].
+/// As for [`join_and_run`](super::run::join_and_run).
 pub(crate) fn run_member(mut config: Config, bootstrap: &Bootstrap) -> Result<(), Failure> {
     (config.cluster.nodes, config.cluster.join, config.node.address) = Default::default();
+    config.member.founders = bootstrap.profiles();
+    run_and_heal(&config, None, |config| run_member_once(config, bootstrap))
+}
+
+fn run_member_once(mut config: Config, bootstrap: &Bootstrap) -> Result<(), Failure> {
     let dir = config.node.data_dir.clone();
     if let Some((cluster, node)) = DataDir::owner(&dir)? {
         if RealFiles(dir.clone()).read_map()?.is_some() {
             bootstrap.resume(&mut config, cluster);
-            return run(&config, node);
+            return run_once(&config, node);
         }
         // A removed member has no map either, and this says so.
         drop(DataDir::open(&dir, &cluster, node)?);
     }
     match bootstrap.configure(&mut config)? {
-        FirstStart::Found(id) => run(&config, id),
-        FirstStart::Join => join_and_run(config, None),
+        FirstStart::Found(id) => run_once(&config, id),
+        FirstStart::Join => join_and_run_once(config, None),
     }
 }
 
@@ -60,8 +66,12 @@ impl Bootstrap {
     pub(crate) fn resume(&self, config: &mut Config, cluster: String) {
         config.cluster.id = cluster;
         // A member that has just joined may know the further URLs of the others only from its flags.
-        let listed = self.founders().unwrap_or_default();
-        config.member.founders = listed.into_iter().map(|(_, profile)| profile).collect();
+        config.member.founders = self.profiles();
+    }
+
+    /// Returns the members that the flags list.
+    pub(crate) fn profiles(&self) -> Vec<Profile> {
+        self.founders().unwrap_or_default().into_iter().map(|(_, profile)| profile).collect()
     }
 
     /// Completes the configuration of a member that has no cluster yet.

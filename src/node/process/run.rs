@@ -9,6 +9,7 @@ use actix_supervision::install_panic_hook;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
+use super::healing::run_and_heal;
 use super::join::join;
 use super::listen::avoid_loopback;
 use super::notify;
@@ -33,7 +34,12 @@ pub(crate) const STOP_TIMEOUT: Duration = Duration::from_secs(8);
 ///
 /// # Errors
 /// As for [`run`], and if the node cannot join.
-pub fn join_and_run(mut config: Config, replace: Option<NodeId>) -> Result<(), Failure> {
+pub fn join_and_run(config: Config, replace: Option<NodeId>) -> Result<(), Failure> {
+    run_and_heal(&config, None, |config| join_and_run_once(config, replace))
+}
+
+/// Like [`join_and_run`], but damage ends the node.
+pub(super) fn join_and_run_once(mut config: Config, replace: Option<NodeId>) -> Result<(), Failure> {
     let endpoints = std::mem::take(&mut config.cluster.join);
     // A node that joins and then cannot start would be a dead member.
     crate::node::etcd::check(&config, NodeId(1))?;
@@ -49,14 +55,19 @@ pub fn join_and_run(mut config: Config, replace: Option<NodeId>) -> Result<(), F
     let joining = unless_stopped("joined the cluster", join(&config, &endpoints, replace));
     let (cluster, id) = System::new().block_on(joining)?;
     config.cluster.id = cluster;
-    run(&config, id)
+    run_once(&config, id)
 }
 
-/// Runs node `id` until SIGTERM or SIGINT, or until it fails.
+/// Runs node `id` until SIGTERM or SIGINT, or until it fails. If its data is damaged or lost, its cluster heals it.
 ///
 /// # Errors
 /// Why it did not start or had to stop, with the exit code.
 pub fn run(config: &Config, id: NodeId) -> Result<(), Failure> {
+    run_and_heal(config, Some(id), |config| run_once(&config, id))
+}
+
+/// Like [`run`], but damage ends the node.
+pub(super) fn run_once(config: &Config, id: NodeId) -> Result<(), Failure> {
     // A node that joined the cluster may have its address only in the map.
     let is_configured = config.cluster_node(id).is_some() || !config.node.address.is_empty();
     let map = RealFiles(config.data_dir(id)).read_map()?;

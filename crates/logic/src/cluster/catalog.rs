@@ -4,15 +4,17 @@
 //! map, and travels and is stored with it. It stays empty below feature level [`REPLICAS`], because older nodes would
 //! lose it.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+use super::healing::{HealError, HealRequest, Heals};
 use super::profiles::{MemberChange, MemberError, Profile};
 use super::{ClusterChange, ClusterMap, Replaced};
 use crate::access::{AccountChange, AccountError, Accounts, ROOT};
-use crate::features::{REPLICAS, RIGHTS};
+use crate::features::{HEALING, REPLICAS, RIGHTS};
 use crate::ids::{LogPosition, NodeId, ShardId};
+use crate::is_default;
 
 /// The key of the newest catalog in the system shard.
 pub const CATALOG_KEY: &str = "_quorate/cluster/catalog";
@@ -39,6 +41,15 @@ pub struct Catalog {
     pub requests: VecDeque<u64>,
     /// Passwords and roles, and whether logins are on.
     pub accounts: Accounts,
+    /// The nodes that have healed.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub heals: BTreeMap<NodeId, Heals>,
+    /// The nodes whose old files may have writes that the cluster lacks, each with the cause. They are an alarm.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub diverged: BTreeMap<NodeId, String>,
+    /// How often an operator has cleared the alarms. Each node then forgets its own, too.
+    #[serde(skip_serializing_if = "is_default")]
+    pub alarms_cleared: u64,
 }
 
 impl Catalog {
@@ -59,6 +70,15 @@ pub enum CatalogChange {
     Member(MemberChange),
     /// Changes a user or a role.
     Account(AccountChange),
+    /// Gives a node a new, empty data directory.
+    Heal {
+        /// The node from whose address the request has come.
+        node: NodeId,
+        /// The request.
+        request: Box<HealRequest>,
+    },
+    /// Clears the alarms of all nodes.
+    ClearAlarms,
 }
 
 /// Why a [`CatalogChange`] is not possible.
@@ -74,6 +94,9 @@ pub enum CatalogError {
     /// See [`AccountError`].
     #[error(transparent)]
     Account(#[from] AccountError),
+    /// See [`HealError`].
+    #[error(transparent)]
+    Heal(#[from] HealError),
     /// The change was made, but these shards may still serve what it denies.
     #[doc(hidden)]
     #[error(
@@ -130,14 +153,20 @@ impl Configuration {
         down: &BTreeSet<NodeId>,
     ) -> Result<Self, CatalogError> {
         let mut next = self.clone();
+        let level = if *change == CatalogChange::ClearAlarms { HEALING } else { REPLICAS };
         match change {
             _ if self.catalog.requests.contains(&request) => {}
             CatalogChange::Barrier => {}
-            _ if self.map.level < REPLICAS => {
+            _ if self.map.level < level => {
                 let text = "some node has an older version, or cannot be reached; `quorate status` names it";
                 return Err(invalid(text));
             }
             CatalogChange::Member(change) => next.change_member(change, down)?,
+            CatalogChange::Heal { node, request } => next.heal(*node, request, down)?,
+            CatalogChange::ClearAlarms => {
+                next.catalog.diverged.clear();
+                next.catalog.alarms_cleared += 1;
+            }
             CatalogChange::Account(change) => {
                 next.catalog.accounts.prepare(&self.map);
                 next.catalog.accounts.apply(&mut next.map.users, change)?;

@@ -104,6 +104,20 @@ pub enum Message {
     StoreLimit(StoreLimit),
 }
 
+impl Message {
+    /// Whether the message goes to the replica that has asked, rather than to a member in the log of the sender.
+    #[doc(hidden)]
+    pub fn is_reply(&self) -> bool {
+        matches!(
+            self,
+            Message::VoteReply { .. }
+                | Message::AppendReply { .. }
+                | Message::SnapshotReply { .. }
+                | Message::Removed
+        )
+    }
+}
+
 /// A part of a snapshot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Chunk {

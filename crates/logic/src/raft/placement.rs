@@ -12,12 +12,16 @@
 //!
 //! The voters change only if a majority of the new ones has acknowledged an entry that follows the placement. So a node
 //! that was dead when the placement was chosen never counts, however recently it answered before.
+//!
+//! A node that has lost its data is removed before the membership follows a later placement. It is then missing, and
+//! returns as a new replica by the steps above.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::leader::MAX_PROMOTION_LAG;
 use super::membership::{Membership, Placement};
+use super::membership_change::plan;
 use super::message::{Births, Message};
 use super::progress::{Mode, Progress};
 use super::quorum;
@@ -30,6 +34,29 @@ impl Raft {
         if self.placement.as_ref().is_none_or(|known| known.number < placement.number) {
             self.placement = Some(placement);
         }
+    }
+
+    /// Records that a node has lost the replica that it has in memberships below this placement. Call it before that
+    /// placement is given.
+    #[doc(hidden)]
+    pub fn note_loss(&mut self, node: NodeId, placement: u64) {
+        self.losses.insert(node, placement);
+    }
+
+    /// Removes the members that have lost their data before the placement `number`. Returns whether there are any.
+    fn remove_lost(&mut self, number: u64) -> bool {
+        let current = self.history.current();
+        let mut lost = current.members();
+        lost.retain(|node| {
+            self.losses.get(node).is_some_and(|since| current.placement < *since && *since <= number)
+        });
+        if lost.is_empty() {
+            return false;
+        }
+        if let Ok(without) = plan(current, &current.voters - &lost, &current.learners - &lost) {
+            self.append_membership(without);
+        }
+        true
     }
 
     /// Takes the next step towards the placement, if there is one.
@@ -45,7 +72,7 @@ impl Raft {
         }
         let number = *number;
         let wanted = nodes.clone();
-        if self.check_change_allowed().is_err() {
+        if self.check_change_allowed().is_err() || self.remove_lost(number) {
             return;
         }
         let current = self.history.current();
@@ -151,12 +178,10 @@ impl Raft {
     /// Returns the birth with which to address a replica. A request goes to the member named in the log, an answer to
     /// the replica that asked.
     pub(super) fn birth_of(&self, node: NodeId, body: &Message) -> LogPosition {
-        let birth = match body {
-            Message::VoteReply { .. }
-            | Message::AppendReply { .. }
-            | Message::SnapshotReply { .. }
-            | Message::Removed => self.sender_births.get(&node).copied(),
-            _ => self.history.current().birth(node),
+        let birth = if body.is_reply() {
+            self.sender_births.get(&node).copied()
+        } else {
+            self.history.current().birth(node)
         };
         birth.unwrap_or_default()
     }

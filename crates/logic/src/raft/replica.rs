@@ -68,6 +68,8 @@ pub struct Raft {
     pub(super) disk: Disk,
     /// The latest placement that this replica has received.
     pub(super) placement: Option<Placement>,
+    /// The nodes that have lost their data, each with the number of the first placement after that.
+    pub(super) losses: BTreeMap<NodeId, u64>,
     /// The births of the latest senders, for replies. Founding members are omitted.
     pub(super) sender_births: BTreeMap<NodeId, LogPosition>,
     /// Whether the replica has stopped, because acknowledged entries are lost or because it was removed.

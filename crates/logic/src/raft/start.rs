@@ -79,6 +79,7 @@ impl Raft {
             snapshot,
             compaction_target: 0,
             placement: None,
+            losses: BTreeMap::new(),
             sender_births: BTreeMap::new(),
             has_stopped: false,
             output: Output::default(),

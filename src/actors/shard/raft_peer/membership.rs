@@ -33,13 +33,19 @@ impl RaftPeer {
         if self.removed.is_some() {
             return self.report_removal();
         }
-        let learners = self.replica.router.catalog().learners();
-        let placement = Placement { learners, ..map.placement(self.replica.shard) };
+        let catalog = self.replica.router.catalog();
+        let placement = Placement { learners: catalog.learners(), ..map.placement(self.replica.shard) };
         if self.core.leaderless_for() >= LEADERLESS {
             self.ask_whether_removed(placement.nodes.clone());
         }
         self.hand_over_before_leaving(&placement);
-        self.core.step(Input::Place(placement));
+        // Without the catalog, a leader would keep the replicas that nodes have lost.
+        if !catalog.is_awaited {
+            for node in catalog.heals.keys() {
+                self.core.note_loss(*node, catalog.healed_since(*node));
+            }
+            self.core.step(Input::Place(placement));
+        }
         if let Some(preferred) = map.preferred_leader(self.replica.shard) {
             self.rebalance_to(preferred);
         }

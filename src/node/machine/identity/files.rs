@@ -1,5 +1,5 @@
-//! Two files in the data directory: the newest cluster map that the node knows, with its catalog, and
-//! the record that it has a log.
+//! Three files in the data directory: the newest cluster map that the node knows, with its catalog, the record that it
+//! has a log, and the record that it cannot trust its data.
 //!
 //! After a restart the map tells the node where its peers are and that the cluster exists. If the log is missing
 //! although it was recorded, it was lost, and the node's votes with it.
@@ -8,8 +8,8 @@ use std::path::PathBuf;
 
 use serde::de::DeserializeOwned;
 
-use super::{checksum, damage, io_error, read_text, write_durably};
-use crate::logic::cluster::{Catalog, ClusterMap};
+use super::{checksum, damage, delete, io_error, read_text, write_durably};
+use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
 use crate::node::exit::Failure;
 use crate::node::machine::environment::NodeFiles;
 use crate::storage::{is_full, replace_file};
@@ -21,6 +21,7 @@ pub(super) const MAP_FILE: &str = "cluster-map";
 const MAP_HEADER: &str = "# The nodes of the cluster. Written by this node; do not edit or delete.\n";
 const CATALOG_HEADER: &str =
     "# The map and the catalog of the cluster. Written by this node; do not edit or delete.\n";
+const DISTRUST_FILE: &str = "distrusted";
 pub(super) const LOG_NOTE_FILE: &str = "log-begun";
 const LOG_NOTE: &str =
     "# This node has a log and does not start without it. Written once; do not edit or delete.\n";
@@ -73,6 +74,31 @@ impl NodeFiles for RealFiles {
             format!("{CATALOG_HEADER}{map}{}", line(serde_json::to_string(catalog)))
         };
         write_durably(&self.0, MAP_FILE, &text)
+    }
+
+    fn read_distrust(&self) -> Option<Distrust> {
+        let path = self.0.join(DISTRUST_FILE);
+        if !path.exists() {
+            return None;
+        }
+        let record = std::fs::read(&path).ok().and_then(|json| serde_json::from_slice(&json).ok());
+        Some(
+            record.unwrap_or_else(|| Distrust {
+                cause: format!("{} exists", path.display()),
+                has_diverged: true,
+            }),
+        )
+    }
+
+    fn write_distrust(&self, distrust: Option<&Distrust>) -> Result<(), Failure> {
+        let Some(distrust) = distrust else {
+            delete(&self.0.join(DISTRUST_FILE))?;
+            return std::fs::File::open(&self.0)
+                .and_then(|dir| dir.sync_all())
+                .map_err(io_error("sync", &self.0));
+        };
+        let json = serde_json::to_string(distrust).expect("the record is plain data");
+        write_durably(&self.0, DISTRUST_FILE, &format!("{json}\n"))
     }
 
     fn has_log(&self) -> Result<bool, Failure> {

@@ -1,0 +1,271 @@
+//! Gives a node that has lost its data a new data directory, under the same node ID.
+//!
+//! The change records the ID of the new directory, and the number of the map. A replica of the node is *lost* in every
+//! membership that follows an earlier placement. The leader of each shard removes such a replica, and then adds the
+//! node like any new one.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use super::ClusterMap;
+use super::catalog::{Catalog, Configuration};
+use crate::features::{HEALING, Level};
+use crate::ids::{LogPosition, NodeId, ShardId};
+
+/// The number of earlier directories by which a node is recognized. It also bounds `healing.max_per_day`.
+const REMEMBERED_HEALS: usize = 100;
+/// The maximum length of a cause in the catalog, in characters.
+const MAX_CAUSE: usize = 1000;
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
+
+/// Why a node does not trust its data directory.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Distrust {
+    /// What the node has found.
+    pub cause: String,
+    /// Whether acknowledged writes may be missing from the cluster. The directory may then have their only copy.
+    pub has_diverged: bool,
+}
+
+/// What a node that asks to be healed still knows about itself.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct HealRequest {
+    /// The name of its cluster.
+    pub cluster: Option<String>,
+    /// Its node ID.
+    pub node: Option<NodeId>,
+    /// Its name as a member of etcd; may be empty.
+    pub name: String,
+    /// The ID of its present directory, if that has a cluster map.
+    pub old_store: Option<u64>,
+    /// The last recovery in that map.
+    pub recovery: u64,
+    /// The ID of its new directory.
+    pub new_store: u64,
+    /// The highest feature level of its program.
+    pub level: Level,
+    /// Why it asks.
+    pub distrust: Distrust,
+    /// Its time.
+    pub unix_ms: u64,
+    /// Its setting `healing.max_per_day`.
+    pub max_per_day: u32,
+}
+
+/// The heals of a node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Heals {
+    /// Their number.
+    pub count: u64,
+    /// The number of the map with the last heal.
+    pub since: u64,
+    /// The cause of the last heal.
+    pub cause: String,
+    /// The ID of the first directory of the node.
+    pub first_store: u64,
+    /// The IDs of the directories that were replaced last, each with the Unix time of that in milliseconds.
+    pub replaced: Vec<(u64, u64)>,
+}
+
+/// Why a node is not healed.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "the messages describe the variants")]
+pub enum HealError {
+    #[error("the cluster that connects to its address has no such member")]
+    Stranger,
+    #[error("it needs a working majority of the other replicas")]
+    NoMajority,
+    #[error("its replica group has no majority without it")]
+    TooFewReplicas,
+    #[error("healing needs feature level {HEALING}, and a program that supports the level of the cluster")]
+    Level,
+    #[error(
+        "it has reached healing.max_per_day = {0}; replace the disk, and raise that setting for one start"
+    )]
+    TooOften(u32),
+}
+
+impl Catalog {
+    /// Returns the number of the map with the last heal of a node; 0 if it has never healed.
+    pub fn healed_since(&self, node: NodeId) -> u64 {
+        if mutant!(HealingReplicaVotes) {
+            return 0;
+        }
+        self.heals.get(&node).map_or(0, |heals| heals.since)
+    }
+
+    /// Whether a heal has replaced this directory of a node.
+    pub fn has_replaced(&self, node: NodeId, store: u64) -> bool {
+        self.heals.get(&node).is_some_and(|heals| heals.replaced.iter().any(|(old, _)| *old == store))
+    }
+
+    /// Whether this directory is or was that of a node.
+    pub fn recognizes(&self, map: &ClusterMap, node: NodeId, store: u64) -> bool {
+        // A founder enters its directory into the map only after its start.
+        let is_listed = map.nodes.get(&node).is_some_and(|member| [0, store].contains(&member.store));
+        is_listed || self.has_replaced(node, store)
+    }
+
+    /// Whether the present directory of a node has begun with a vote in this shard.
+    pub fn is_first_voter(&self, map: &ClusterMap, shard: ShardId, node: NodeId) -> bool {
+        self.healed_since(node) == 0 && map.first_voters(shard).contains(&node)
+    }
+
+    /// Returns the ID of the first directory of the first node, which never changes.
+    pub fn first_store(&self, map: &ClusterMap) -> u64 {
+        let Some((node, member)) = map.nodes.first_key_value() else { return 0 };
+        self.heals.get(node).map_or(member.store, |heals| heals.first_store)
+    }
+}
+
+impl HealRequest {
+    /// Checks all that does not depend on which nodes are up. The request has come from the address of `node`.
+    ///
+    /// # Errors
+    /// If waiting does not help.
+    pub fn check(&self, node: NodeId, map: &ClusterMap, catalog: &Catalog) -> Result<(), HealError> {
+        if !self.is_from(node, map, catalog) {
+            return Err(HealError::Stranger);
+        }
+        if map.level < HEALING || self.level < map.level {
+            return Err(HealError::Level);
+        }
+        if map.groups_of(node).any(|group| map.groups[&group].nodes.len() < super::SAFE_REPLICAS) {
+            return Err(HealError::TooFewReplicas);
+        }
+        let earlier = catalog.heals.get(&node).into_iter().flat_map(|heals| &heals.replaced);
+        let recent = earlier.filter(|(_, at_ms)| self.unix_ms.abs_diff(*at_ms) < DAY_MS).count();
+        if recent >= self.max_per_day as usize {
+            return Err(HealError::TooOften(self.max_per_day));
+        }
+        Ok(())
+    }
+
+    fn is_from(&self, node: NodeId, map: &ClusterMap, catalog: &Catalog) -> bool {
+        let name = catalog.profile(node).map_or("", |profile| &profile.name);
+        // After a takeover from etcd, the name of the cluster does not follow from the flags of a member.
+        let has_other_name = catalog.last_of_etcd != LogPosition::default() && !self.name.is_empty();
+        let is_member = match self.old_store {
+            Some(store) => catalog.recognizes(map, node, store) && self.recovery <= map.recovery,
+            None => self.name.is_empty() || name.is_empty() || self.name == name,
+        };
+        // A delayed request must not bring back a directory that a later heal has replaced.
+        let is_new = self.new_store != 0
+            && map.node_of(self.new_store).is_none()
+            && !catalog.has_replaced(node, self.new_store);
+        is_member
+            && is_new
+            && map.is_member(node)
+            && self.node.is_none_or(|own| own == node)
+            && self.cluster.as_ref().is_none_or(|cluster| *cluster == map.cluster || has_other_name)
+    }
+}
+
+impl Configuration {
+    pub(super) fn heal(
+        &mut self,
+        node: NodeId,
+        request: &HealRequest,
+        down: &BTreeSet<NodeId>,
+    ) -> Result<(), HealError> {
+        let Configuration { map, catalog, .. } = self;
+        if request.new_store != 0 && map.node_of(request.new_store) == Some(node) {
+            return Ok(());
+        }
+        request.check(node, map, catalog)?;
+        for group in map.groups_of(node) {
+            let nodes = &map.groups[&group].nodes;
+            let intact = nodes.difference(down).filter(|other| **other != node).count();
+            if 2 * intact <= nodes.len() {
+                return Err(HealError::NoMajority);
+            }
+        }
+        let since = map.next_number();
+        // The node may have replicas of any shard: as a learner, or because they have not moved away yet.
+        for group in map.groups.values_mut() {
+            group.since = since;
+        }
+        let member = map.nodes.get_mut(&node).expect("the node is a member");
+        let old_store = std::mem::replace(&mut member.store, request.new_store);
+        let heals = catalog.heals.entry(node).or_insert(Heals { first_store: old_store, ..Heals::default() });
+        heals.count += 1;
+        heals.since = since;
+        heals.cause = request.distrust.cause.chars().take(MAX_CAUSE).collect();
+        if heals.replaced.len() == REMEMBERED_HEALS {
+            heals.replaced.remove(0);
+        }
+        heals.replaced.push((old_store, request.unix_ms));
+        if request.distrust.has_diverged {
+            catalog.diverged.insert(node, heals.cause.clone());
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::{CatalogChange, CatalogError, Member};
+    use crate::ids::GroupId;
+
+    const NODE: NodeId = NodeId(1);
+
+    fn cluster(size: u64) -> Configuration {
+        let member =
+            |id| (NodeId(id), Member { address: format!("n{id}:1"), store: 10 + id, removed: false });
+        let groups = [(GroupId(1), (1..=size).map(NodeId).collect())].into();
+        let map = ClusterMap::initial("test", 1, HEALING, (1..=size).map(member).collect(), groups);
+        Configuration { map, catalog: Catalog::default(), replaced: BTreeSet::new() }
+    }
+
+    fn request(new_store: u64) -> HealRequest {
+        HealRequest { new_store, level: HEALING, max_per_day: 2, ..HealRequest::default() }
+    }
+
+    fn heal(
+        before: &Configuration,
+        request: HealRequest,
+        down: &[u64],
+    ) -> Result<Configuration, CatalogError> {
+        let change = CatalogChange::Heal { node: NODE, request: Box::new(request) };
+        before.change_catalog(0, &change, &down.iter().copied().map(NodeId).collect())
+    }
+
+    #[test]
+    fn a_heal_replaces_the_directory_once_and_keeps_the_identity() {
+        let healed = heal(&cluster(3), request(21), &[1]).expect("a majority is up");
+        let Configuration { map, catalog, .. } = &healed;
+        assert_eq!(map.node_of(21), Some(NODE));
+        assert_eq!(map.placement(ShardId(1)).number, catalog.healed_since(NODE));
+        assert_eq!(catalog.first_store(map), 11);
+        assert!(!catalog.is_first_voter(map, ShardId(1), NODE));
+        assert_eq!(heal(&healed, request(21), &[1]).as_ref(), Ok(&healed));
+
+        let twice =
+            heal(&healed, HealRequest { old_store: Some(11), ..request(22) }, &[1]).expect("an old copy");
+        assert_eq!(heal(&twice, request(21), &[]), Err(HealError::Stranger.into()), "a delayed request");
+        assert_eq!(heal(&twice, request(23), &[1]), Err(HealError::TooOften(2).into()));
+        assert!(heal(&twice, HealRequest { unix_ms: DAY_MS, ..request(23) }, &[1]).is_ok());
+    }
+
+    #[test]
+    fn only_a_member_with_a_majority_of_others_is_healed() {
+        assert_eq!(heal(&cluster(3), request(21), &[2]), Err(HealError::NoMajority.into()));
+        assert_eq!(heal(&cluster(2), request(21), &[]), Err(HealError::TooFewReplicas.into()));
+        for stranger in [
+            HealRequest { node: Some(NodeId(2)), ..request(21) },
+            HealRequest { cluster: Some("other".to_owned()), ..request(21) },
+            HealRequest { old_store: Some(99), ..request(21) },
+            HealRequest { old_store: Some(11), recovery: 1, ..request(21) },
+            request(12),
+            request(0),
+        ] {
+            assert_eq!(heal(&cluster(3), stranger, &[1]), Err(HealError::Stranger.into()));
+        }
+    }
+}

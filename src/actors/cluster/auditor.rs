@@ -1,0 +1,146 @@
+//! The auditor of a node: starts comparisons of the replicas and acts on their results, sends the watermarks of the
+//! node, and notices the end of a heal.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::prelude::*;
+use actix_supervision::Port;
+use tokio::time::sleep;
+
+use crate::logic::cluster::Distrust;
+use crate::logic::comparison::{Comparison, Finding};
+use crate::logic::features::HEALING;
+use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::integrity::Alarm;
+use crate::messages::integrity::{DigestTaken, StartComparison};
+use crate::messages::shard::{ObservePeer, ReplicaStatus};
+use crate::net::router::Router;
+
+const TICK: Duration = Duration::from_secs(1);
+/// How often a healing node checks whether its replicas vote.
+const HEALING_POLL: Duration = Duration::from_millis(100);
+
+/// The ports to the Raft peer of a shard.
+#[derive(Clone)]
+pub(crate) struct AuditedPeer {
+    pub shard: ShardId,
+    pub compare: Port<StartComparison>,
+    pub observe: Port<ObservePeer>,
+}
+
+#[derive(Clone)]
+pub(crate) struct AuditorSpec {
+    pub router: Arc<Router>,
+    pub peers: Arc<[AuditedPeer]>,
+    pub compare_interval: Duration,
+}
+
+pub(crate) struct Auditor {
+    spec: AuditorSpec,
+    comparisons: BTreeMap<ShardId, Comparison>,
+    until_comparison: Duration,
+}
+
+impl Auditor {
+    pub(crate) fn new(spec: AuditorSpec) -> Self {
+        Auditor { spec, comparisons: BTreeMap::new(), until_comparison: Duration::ZERO }
+    }
+
+    fn tick(&mut self) {
+        let AuditorSpec { router, peers, compare_interval } = &self.spec;
+        if router.level() < HEALING {
+            return;
+        }
+        router.send_watermarks();
+        self.until_comparison = self.until_comparison.saturating_sub(TICK);
+        let is_due = router.take_new_link() || self.until_comparison.is_zero();
+        if is_due {
+            self.until_comparison = *compare_interval;
+        }
+        for peer in peers.iter().filter(|peer| is_due || router.is_disputed(peer.shard)) {
+            // This node may have no replica of the shard.
+            let _ = peer.compare.tell(StartComparison);
+        }
+    }
+}
+
+impl AuditorSpec {
+    async fn follow_healing(self) {
+        if self.router.integrity().healing.is_none() {
+            return;
+        }
+        for peer in self.peers.iter() {
+            while !self.is_refilled(peer).await {
+                sleep(HEALING_POLL).await;
+            }
+        }
+        self.router.update_integrity(|integrity| integrity.healing = None);
+        tracing::info!("this node has healed");
+    }
+
+    async fn is_refilled(&self, peer: &AuditedPeer) -> bool {
+        if !self.router.should_have_replica(peer.shard) {
+            return true;
+        }
+        let Ok(ReplicaStatus { membership, .. }) = peer.observe.ask(ObservePeer, TICK).await else {
+            return false;
+        };
+        let me = self.router.me().node;
+        // The log also has the memberships in which the lost replica voted.
+        membership.placement >= self.router.catalog().healed_since(me)
+            && (membership.voters.contains(&me) || !self.router.should_vote(peer.shard, me))
+    }
+}
+
+impl Actor for Auditor {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Self::Context) {
+        ctx.spawn(self.spec.clone().follow_healing().into_actor(self));
+        ctx.run_interval(TICK, |auditor, _| auditor.tick());
+    }
+}
+
+impl Handler<DigestTaken> for Auditor {
+    type Result = ();
+
+    fn handle(&mut self, DigestTaken(from, digest): DigestTaken, _: &mut Self::Context) {
+        let router = &self.spec.router;
+        let me = router.me().node;
+        let shard = digest.shard;
+        let index = digest.index;
+        let Some(finding) = self.comparisons.entry(shard).or_default().record(me, from, digest) else {
+            return;
+        };
+        match finding {
+            Finding::Majority { diverged } if diverged.contains(&me) => {
+                router.set_disputed(shard, true);
+                let cause = format!("{me} had other data than the majority of {shard} at entry {index}");
+                router.distrust(Distrust { cause, has_diverged: true });
+            }
+            Finding::Majority { diverged } => {
+                router.set_disputed(shard, false);
+                if !diverged.is_empty() {
+                    let nodes = diverged.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
+                    let text = format!(
+                        "{nodes} had other data than the majority of {shard}. Check whether writes are missing, \
+                         then run `quorate alarm clear`"
+                    );
+                    router.raise_alarm(Alarm::Corrupt, text);
+                    // An idle shard compares the same index again, and the alarm may have been cleared by then.
+                    self.comparisons.remove(&shard);
+                }
+            }
+            Finding::Dispute => {
+                router.set_disputed(shard, true);
+                let text = format!(
+                    "replicas of {shard} had different data, and the shard refuses writes while no majority agrees. \
+                     Start all its nodes, and keep their data directories; see docs/healing.md"
+                );
+                router.raise_alarm(Alarm::Corrupt, text);
+            }
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! The part of a running node in the heal of another one.
+//!
+//! ```text
+//! link of a running node          node that waits to be healed
+//!    | -- Hello ---------------------> |
+//!    | <--------------------- Heal --- |
+//!    |    asks its shard controller    |
+//!    | -- Configuration, NotHealed --> |
+//! ```
+//!
+//! Every node dials every member, so the leader of the system shard does, too. The waiting node therefore needs neither
+//! a map nor credentials from its lost directory, and only a process at the address of a member can be healed.
+
+use std::future::pending;
+
+use tokio::sync::mpsc::unbounded_channel;
+
+use super::handshake::Peer;
+use super::router::Router;
+use crate::logic::cluster::{Catalog, CatalogChange, CatalogError, ClusterMap, HealError, HealRequest};
+use crate::logic::features::HEALING;
+use crate::logic::ids::{LogPosition, NodeId};
+use crate::logic::integrity::Alarm;
+use crate::messages::admin::{AdminReply, AdminRequest};
+use crate::messages::client::{Answer, RequestBody};
+use crate::messages::integrity::IntegrityMessage;
+use crate::messages::wire::Hello;
+
+/// Answers the request that has come from `address`, where `node` was dialled.
+pub(super) async fn answer(
+    router: &Router,
+    node: NodeId,
+    address: &str,
+    request: HealRequest,
+) -> IntegrityMessage {
+    heal(router, node, address, request).await.unwrap_or_else(IntegrityMessage::NotHealed)
+}
+
+async fn heal(
+    router: &Router,
+    node: NodeId,
+    address: &str,
+    request: HealRequest,
+) -> Result<IntegrityMessage, HealError> {
+    let map = router.map().ok_or(HealError::NoMajority)?;
+    // Links also try addresses that may belong to another node by now.
+    if request.node.is_none() && map.nodes.get(&node).is_none_or(|member| member.address != address) {
+        return Err(HealError::NoMajority);
+    }
+    // These refusals need no leader: the level cannot rise while a member is absent, and the name never changes.
+    let has_other_name = request.cluster.as_ref().is_some_and(|cluster| *cluster != map.cluster);
+    if map.level < HEALING || (has_other_name && router.catalog().last_of_etcd == LogPosition::default()) {
+        request.check(node, &map, &router.catalog())?;
+    }
+    let change = CatalogChange::Heal { node, request: Box::new(request) };
+    let body = RequestBody::Admin(AdminRequest::ChangeCatalog { request: 0, change });
+    let (reply, mut responses) = unbounded_channel();
+    router.ask(router.me().node, None, map.system_shard(), body, &reply);
+    drop(reply);
+    let Some(Ok(Answer::Admin(reply))) = responses.recv().await.map(|response| response.result) else {
+        return Err(HealError::NoMajority);
+    };
+    match *reply {
+        AdminReply::Cluster(map) => Ok(configuration(router, &map)),
+        AdminReply::Refused(CatalogError::Heal(error)) => Err(error),
+        _ => Err(HealError::NoMajority),
+    }
+}
+
+fn configuration(router: &Router, map: &ClusterMap) -> IntegrityMessage {
+    let catalog = Box::new(Catalog::clone(&router.catalog()));
+    IntegrityMessage::Configuration { map: Box::new(map.clone()), catalog }
+}
+
+/// Compares the directories that a dialling node knows with the map. Returns the map if that node has missed a heal of
+/// itself or of this node: the handshake would fail, and no other node may be up to tell it.
+pub(super) fn check_directories(router: &Router, hello: &Hello) -> Option<IntegrityMessage> {
+    let peer = hello.node?;
+    let map = router.map()?;
+    let catalog = router.catalog();
+    if catalog.is_awaited || hello.recovery != map.recovery || !catalog.recognizes(&map, peer, hello.store) {
+        return None;
+    }
+    let me = router.me();
+    let knows_other = ![0, me.store].contains(&hello.peer_store);
+    if catalog.has_replaced(peer, hello.store) || (knows_other && catalog.heals.contains_key(&me.node)) {
+        return Some(configuration(router, &map));
+    }
+    if knows_other && map.nodes[&peer].store == 0 {
+        let text = format!(
+            "{peer} knows {} with another data directory, so this cluster was created again after most of its \
+             members had lost their data. Keep the data directory of {peer}, which has the earlier writes",
+            me.node
+        );
+        router.raise_alarm(Alarm::Corrupt, text);
+    }
+    None
+}
+
+/// Adopts what [`check_directories`] has sent, if it continues the cluster of this node.
+pub(super) fn catch_up(router: &Router, map: ClusterMap, catalog: Catalog) {
+    let Some(known) = router.map() else { return };
+    let me = router.me();
+    let is_successor =
+        map.cluster == known.cluster && map.recovery == known.recovery && map.number > known.number;
+    if is_successor && catalog.recognizes(&map, me.node, me.store) && !router.stop_if_replaced(&map) {
+        router.adopt_catalog(catalog);
+        router.adopt(map);
+    }
+}
+
+/// Returns when a heal has replaced the directory of a connected peer. Nothing that it sends may count any more.
+pub(super) async fn replaced(router: &Router, peer: Peer) {
+    let Peer::Node { node, store, .. } = peer else { return pending().await };
+    let is_replaced = || router.catalog().heals.contains_key(&node) && router.store_of(node) != Some(store);
+    router.wait_until(|| is_replaced().then_some(())).await;
+}

@@ -1,0 +1,107 @@
+//! Keeps the packets of a node from the actors if that node runs on an older or a second copy of its directory.
+
+use std::sync::Arc;
+
+use thiserror::Error;
+
+use super::handshake::printable;
+use super::outbound::Outbound;
+use super::router::Router;
+use crate::logic::ids::NodeId;
+use crate::logic::integrity::Alarm;
+use crate::logic::watermark::{Standing, Watermark};
+use crate::messages::integrity::IntegrityMessage;
+use crate::messages::wire::Packet;
+
+#[derive(Debug, Error)]
+#[error("{0} is still connected from another address")]
+pub(super) struct AlreadyConnected(NodeId);
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum State {
+    /// No watermark has arrived. Nodes of older releases send none.
+    Unchecked,
+    Accepted,
+    /// The connection stays open only so that the node learns this.
+    WentBack,
+}
+
+/// Checks the watermarks on one accepted connection.
+pub(super) struct WatermarkCheck<'a> {
+    router: &'a Router,
+    outbound: &'a Outbound,
+    node: NodeId,
+    store: u64,
+    /// The address that the node has announced.
+    address: String,
+    state: State,
+    /// Shows the router that the connection is open.
+    connection: Arc<()>,
+}
+
+impl<'a> WatermarkCheck<'a> {
+    pub(super) fn new(
+        router: &'a Router,
+        outbound: &'a Outbound,
+        node: NodeId,
+        store: u64,
+        address: String,
+    ) -> Self {
+        // A copy of a running node must not take over its address.
+        if !router.has_process_of(node) {
+            router.set_address(node, &address);
+        }
+        WatermarkCheck {
+            router,
+            outbound,
+            node,
+            store,
+            address,
+            state: State::Unchecked,
+            connection: Arc::default(),
+        }
+    }
+
+    /// Handles the messages about integrity, and leaves the packets that the actors may get.
+    pub(super) fn filter(&mut self, packets: &mut Vec<Packet>) -> Result<(), AlreadyConnected> {
+        for packet in packets.extract_if(.., |packet| matches!(packet, Packet::Integrity(_))) {
+            let Packet::Integrity(message) = packet else { unreachable!("only these are extracted") };
+            match *message {
+                IntegrityMessage::Watermark(mark) => self.check(mark)?,
+                message if self.state == State::Accepted => self.router.deliver_integrity(self.node, message),
+                _ => {}
+            }
+        }
+        if self.state == State::WentBack {
+            packets.clear();
+        }
+        Ok(())
+    }
+
+    fn check(&mut self, mark: Watermark) -> Result<(), AlreadyConnected> {
+        let node = self.node;
+        match self.router.check_watermark(node, self.store, &self.address, mark, &self.connection) {
+            Standing::Twin => return Err(AlreadyConnected(node)),
+            Standing::WentBack => {
+                self.state = State::WentBack;
+                // If this is lost, the next watermark is answered.
+                let _ = self.outbound.try_send(IntegrityMessage::WentBack);
+            }
+            Standing::HasTwin(address) => {
+                let text = format!(
+                    "a second process has run as {node} at {}, on a copy of its data directory, and was refused. \
+                     Stop that process, then run `quorate alarm clear`",
+                    printable(&address)
+                );
+                self.router.raise_alarm(Alarm::ClonedNode, text);
+            }
+            Standing::Current => {}
+        }
+        if self.state == State::Unchecked {
+            self.state = State::Accepted;
+            self.router.set_address(node, &self.address);
+            let _ = self.outbound.try_send(IntegrityMessage::Accepted);
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,67 @@
+//! Assembles the auditor, and gives the router what it needs to check the data of the node.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix_supervision::{ActorSlot, Child};
+
+use super::shard::Shard;
+use super::shared::Shared;
+use crate::actors::cluster::auditor::{AuditedPeer, Auditor, AuditorSpec};
+use crate::actors::cluster::host_state::Presence;
+use crate::logic::cluster::Distrust;
+use crate::logic::ids::ShardId;
+use crate::net::router::TrustSpec;
+use crate::node::exit::Failure;
+use crate::node::machine::environment::NodeFiles;
+
+/// `process` is a random number. No actor may have written to the log yet.
+pub(super) fn auditor(
+    shared: &Shared,
+    shards: &BTreeMap<ShardId, Arc<Shard>>,
+    files: Arc<dyn NodeFiles>,
+    process: u64,
+) -> Child<Auditor> {
+    let Shared { router, config, .. } = shared;
+    let slot = ActorSlot::new("auditor");
+    let wal = shared.storage.wal.clone();
+    let failures = shared.fatal_errors.clone();
+    let stop = move |distrust: Distrust| {
+        // The files look intact, so after a restart only this record keeps the node from voting.
+        if let Err(error) = files.write_distrust(Some(&distrust)) {
+            tracing::error!(%error, "cannot record that the data directory must not be used");
+        }
+        let _ = failures.send(Failure::distrusted(&distrust));
+    };
+    router.check_trust_with(TrustSpec {
+        process,
+        first_frame: wal.first_frame(),
+        next_frame: Box::new(move || wal.next_frame()),
+        stop: Box::new(stop),
+        heals_under_any_name: config.healing.enabled && config.member.found_with_majority,
+        appliers: shards.iter().map(|(id, shard)| (*id, shard.applier.port())).collect(),
+        auditor: slot.port(),
+    });
+
+    let is_missing = |shard: &ShardId| {
+        router.should_have_replica(*shard) && shared.host_state.presence(*shard) != Presence::Here
+    };
+    if let Some(heals) = router.catalog().heals.get(&shared.node)
+        && shards.keys().any(is_missing)
+    {
+        router.update_integrity(|integrity| integrity.healing = Some(heals.cause.clone()));
+    }
+
+    let peer = |(id, shard): (&ShardId, &Arc<Shard>)| AuditedPeer {
+        shard: *id,
+        compare: shard.peer.port(),
+        observe: shard.peer.port(),
+    };
+    let spec = AuditorSpec {
+        router: router.clone(),
+        peers: shards.iter().map(peer).collect(),
+        compare_interval: Duration::from_millis(config.healing.compare_interval_ms),
+    };
+    Child::new("auditor", move |_| Auditor::new(spec.clone())).slot(&slot).unlimited_restarts()
+}

@@ -1,0 +1,82 @@
+//! Starts a node again on a new data directory when it cannot trust its old one.
+
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+use actix::System;
+
+use super::damaged::{DamagedNode, Healed, NotHealed};
+use super::join::own_address;
+use super::listen::avoid_loopback;
+use super::run::stop_signal;
+use crate::logic::cluster::HealError;
+use crate::logic::ids::NodeId;
+use crate::net::transport::TcpTransport;
+use crate::node::config::Config;
+use crate::node::exit::{DAMAGED, Failure};
+use crate::node::machine::environment::NodeFiles;
+use crate::node::machine::identity::{DistrustedDir, RealFiles, random_store};
+use crate::node::security::{check_exposure, peer_transport};
+
+/// Calls `run`, and again after each heal. `founder` is the ID of the node in the configuration, if it is listed.
+pub(super) fn run_and_heal(
+    config: &Config,
+    founder: Option<NodeId>,
+    run: impl Fn(Config) -> Result<(), Failure>,
+) -> Result<(), Failure> {
+    let path = founder.map_or_else(|| config.node.data_dir.clone(), |id| config.data_dir(id));
+    let files = RealFiles(path.clone());
+    loop {
+        // A heal that was interrupted may have left any part of the files.
+        let outcome = files.check_trusted().and_then(|()| run(config.clone()));
+        let failure = match outcome {
+            Err(failure) if failure.code == DAMAGED && config.healing.enabled => failure,
+            outcome => return outcome,
+        };
+        let dir = DistrustedDir::lock(&path)?;
+        let unix_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+        let node = DamagedNode::new(config, founder, dir.owner(), &files, &failure, random_store(), unix_ms);
+        let waiting = async {
+            tokio::select! {
+                biased;
+                () = stop_signal()? => Ok(None),
+                outcome = wait(&node, config.clone()) => outcome.map(Some),
+            }
+        };
+        match System::new().block_on(waiting)? {
+            None => return Ok(()),
+            Some(Ok(Healed { node: id, store, map, catalog })) => {
+                let kept = dir.renew(&node.request.distrust, &map, &catalog, id, store)?;
+                tracing::warn!(old_files = %kept.display(), "the cluster refills this node");
+            }
+            Some(Err(NotHealed::Refused(HealError::TooOften(limit)))) => {
+                return Err(explain(&failure, &path, &HealError::TooOften(limit).into()));
+            }
+            // It may be a new node after all, which the cluster admits or refuses by its usual rules.
+            Some(Err(why)) if node.is_empty => {
+                drop(dir);
+                tracing::warn!("this node does not heal: {why}");
+                let mut config = config.clone();
+                config.healing.enabled = false;
+                return run(config);
+            }
+            Some(Err(why)) => return Err(explain(&failure, &path, &why)),
+        }
+    }
+}
+
+fn explain(failure: &Failure, path: &Path, why: &NotHealed) -> Failure {
+    Failure::damaged(format!("{failure}. The node in {} does not heal: {why}", path.display()))
+}
+
+async fn wait(node: &DamagedNode, mut config: Config) -> Result<Result<Healed, NotHealed>, Failure> {
+    if node.addresses(&config).is_empty() && !config.cluster.join.is_empty() {
+        config.node.address = own_address(&config.cluster.join).await?;
+    }
+    for address in node.addresses(&config) {
+        check_exposure(&address, &config.security)?;
+    }
+    avoid_loopback(&mut config, node.request.node.unwrap_or(NodeId(0)), node.map.as_ref()).await;
+    let transport = peer_transport(TcpTransport::shared(), &config)?;
+    Ok(node.wait(&config, &*transport).await)
+}
