@@ -588,7 +588,7 @@ async fn a_node_ignores_the_configured_nodes_after_its_first_start() {
 /// Two nodes with empty directories would be a majority, and could lose the writes that the third node still has.
 #[tokio::test]
 async fn nodes_that_lost_their_data_are_rejected_until_it_is_restored() {
-    let mut cluster = Cluster::start_without_launcher(3, "").await;
+    let mut cluster = Cluster::start_without_launcher(3, "[healing]\nenabled = false\n").await;
     let client = cluster.client().await.with_deadline(Duration::from_secs(30));
     client.put("precious", "data").await.expect("it is acknowledged");
     let lost = [NodeId(2), NodeId(3)];

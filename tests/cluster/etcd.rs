@@ -6,6 +6,7 @@ mod compaction;
 mod connections;
 mod export;
 mod faults;
+mod healing;
 mod import;
 mod leases;
 mod locks;

@@ -11,6 +11,7 @@ mod etcd;
 mod expiry;
 mod failover;
 mod groups;
+mod healing;
 mod hostile_clients;
 mod http;
 mod key_access;

@@ -42,6 +42,17 @@ const CORRECTIONS: [(&str, &str); 1] = [
     ),
 ];
 
+/// Releases ended a node without its log with code 65. Now it waits for its cluster, unless healing is off.
+fn turn_healing_off_before_damage(steps: &mut [Step]) {
+    for step in steps {
+        if let Action::Shell(line) = &mut step.action
+            && line.starts_with("rm -r data/node-4/log;")
+        {
+            line.insert_str(0, r"printf '\n[healing]\nenabled = false\n' >> cluster.toml; ");
+        }
+    }
+}
+
 #[derive(Deserialize)]
 struct Recording {
     /// The nodes must have the addresses that are in their data. A run listens here while it uses them.
@@ -149,6 +160,7 @@ async fn replay(name: &str, releases: Vec<PathBuf>) {
         if release.ends_with("5d6c033") && name == "etcd" {
             claim_repeated_locks(&mut recording.steps);
         }
+        turn_healing_off_before_damage(&mut recording.steps);
         let mut replay = Replay::prepare(&recording, &path).await;
         for (number, step) in recording.steps.iter().enumerate() {
             if let Err(problem) = replay.check(step).await {

@@ -380,6 +380,16 @@ fn members_keep_one_cluster_that_survives_what_they_promise() {
     assert!(acknowledged > 20 * runs && faults > runs, "{acknowledged} writes, {faults} faults");
 }
 
+/// It runs 12 seeds, unless `QUORATE_DAMAGE_SEEDS` is set.
+#[test]
+fn damaged_nodes_heal_or_the_cluster_stops() {
+    let outcomes = run_seeds(Scenario::Damage, "QUORATE_DAMAGE_SEEDS", 12);
+    let runs = outcomes.len() as u64;
+    let acknowledged: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
+    let faults: u64 = outcomes.iter().map(|outcome| outcome.faults).sum();
+    assert!(acknowledged > 20 * runs && faults > runs, "{acknowledged} calls, {faults} faults");
+}
+
 /// In 377 and 1423, all other members move while one is down. In 1664, a removed member is asked whether it is ready.
 #[test]
 fn members_survive_the_rare_cases_that_long_runs_have_found() {

@@ -1,0 +1,181 @@
+//! Nodes whose data directories are damaged, emptied or rolled back, and that are started with the same command.
+//!
+//! To see how long a heal takes with more data:
+//! `QUORATE_HEAL_MIB=100 cargo test --release --test cluster ten_times -- --nocapture`
+
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use quorate::Client;
+use quorate::logic::ids::NodeId;
+use quorate::messages::admin::ShardStatus;
+
+use crate::common::writers::Writers;
+use crate::common::{Cluster, quorate, run};
+
+const WAITS: &str = "waits for a working majority";
+
+fn files(dir: &Path) -> Vec<PathBuf> {
+    let entries = fs::read_dir(dir).into_iter().flatten();
+    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("an entry").path()).collect();
+    paths.sort();
+    paths
+}
+
+fn last_segment(dir: &Path) -> PathBuf {
+    let is_segment = |path: &PathBuf| path.extension().is_some_and(|extension| extension == "wal");
+    files(&dir.join("log")).into_iter().rfind(is_segment).expect("a log has a segment")
+}
+
+fn flip_bit(path: &Path, offset: impl Fn(usize) -> usize) {
+    let mut bytes = fs::read(path).expect("a file");
+    let offset = offset(bytes.len());
+    bytes[offset] ^= 1;
+    fs::write(path, bytes).expect("written");
+}
+
+fn empty(dir: &Path) {
+    fs::remove_dir_all(dir).expect("deleted");
+}
+
+pub fn save_volume(dir: &Path) {
+    let copied = Command::new("cp").arg("-a").arg(dir).arg(dir.with_extension("saved")).status();
+    assert!(copied.expect("cp runs").success());
+}
+
+pub fn roll_back(dir: &Path) {
+    empty(dir);
+    fs::rename(dir.with_extension("saved"), dir).expect("moved");
+}
+
+async fn store_of(client: &Client, node: NodeId) -> u64 {
+    client.cluster_at(u64::MAX).await.expect("the cluster answers").nodes[&node].store
+}
+
+/// Waits until the node has another directory than `old_store`, and votes in all shards.
+async fn wait_until_healed(cluster: &Cluster, client: &Client, node: NodeId, old_store: u64) {
+    let has_healed = async || {
+        let map = client.cluster_at(u64::MAX).await.ok().filter(|map| map.nodes[&node].store != old_store)?;
+        let shards = client.status(node).await.ok()?.shards;
+        let votes = |replica: &ShardStatus| {
+            replica.placement == map.placement(replica.shard).number
+                && !replica.is_changing
+                && replica.members.len() == 3
+        };
+        (shards.len() == map.all_shards().count() && shards.iter().all(votes)).then_some(())
+    };
+    cluster.wait_for("the node to heal", has_healed).await;
+}
+
+async fn damage_and_heal(cluster: &mut Cluster, client: &Client, node: NodeId, damage: fn(&Path)) {
+    let old_store = store_of(client, node).await;
+    cluster.kill_node(node);
+    damage(&cluster.data_dir(node));
+    let started = Instant::now();
+    cluster.start_node(node);
+    wait_until_healed(cluster, client, node, old_store).await;
+    println!("{node} votes again after {:.1?}", started.elapsed());
+}
+
+#[tokio::test]
+async fn nodes_heal_ten_times_in_turn_under_load() {
+    let damages: [fn(&Path); 10] = [
+        empty,
+        |dir| flip_bit(&last_segment(dir), |_| 20),
+        |dir| fs::write(last_segment(dir), "").expect("cut"),
+        |dir| fs::remove_file(last_segment(dir)).expect("deleted"),
+        |dir| empty(&dir.join("log")),
+        |dir| flip_bit(&dir.join("cluster-map"), |length| length - 9),
+        |dir| fs::remove_file(dir.join("cluster-map")).expect("deleted"),
+        |dir| flip_bit(&dir.join("identity.toml"), |length| length - 5),
+        |dir| fs::remove_file(dir.join("identity.toml")).expect("deleted"),
+        empty,
+    ];
+    let mut cluster = Cluster::start_without_launcher(3, "").await;
+    let client = cluster.client().await.with_deadline(Duration::from_secs(30));
+    let mebibytes: usize =
+        std::env::var("QUORATE_HEAL_MIB").map_or(1, |text| text.parse().expect("a number"));
+    for number in 0..8 * mebibytes {
+        client.put(format!("ballast/{number}"), vec![7; 128 << 10]).await.expect("it is acknowledged");
+    }
+    let writers = Writers::start(&cluster, 4, Duration::from_millis(10)).await;
+    for (damage, node) in damages.into_iter().zip([1, 2, 3].map(NodeId).into_iter().cycle()) {
+        damage_and_heal(&mut cluster, &client, node, damage).await;
+        writers.wait_for_writes_since(Instant::now()).await;
+        assert_eq!(
+            files(&cluster.data_dir(node).join("set-aside")).len(),
+            1,
+            "only the newest files are kept"
+        );
+    }
+    writers.finish(&cluster).await;
+    cluster.settled(&client).await;
+    let is_healthy = async || (run(&mut quorate(&cluster.addresses, &["status"])).0 == Some(0)).then_some(());
+    cluster.wait_for("a status without alarms", is_healthy).await;
+}
+
+#[tokio::test]
+async fn a_node_with_several_shards_heals_until_it_reaches_its_limit() {
+    let mut cluster = Cluster::start_sharded(4, &[1, 1, 1], "[healing]\nmax_per_day = 2\n").await;
+    let client = cluster.client().await.with_deadline(Duration::from_secs(30));
+    let node = NodeId(2);
+    cluster.kill_node(node);
+    save_volume(&cluster.data_dir(node));
+    cluster.start_node(node);
+    let writers = Writers::start(&cluster, 4, Duration::from_millis(10)).await;
+    damage_and_heal(&mut cluster, &client, node, empty).await;
+    damage_and_heal(&mut cluster, &client, node, roll_back).await;
+    writers.finish(&cluster).await;
+
+    cluster.kill_node(node);
+    empty(&cluster.data_dir(node));
+    cluster.start_node(node);
+    assert_eq!(cluster.ended(node).await, Some(65));
+    let words =
+        format!("{} does not heal: it has reached healing.max_per_day", cluster.data_dir(node).display());
+    assert!(cluster.log().contains(&words), "{}", cluster.log());
+}
+
+#[tokio::test]
+async fn a_damaged_node_changes_nothing_until_a_majority_is_back() {
+    let mut cluster = Cluster::start_without_launcher(3, "").await;
+    let client = cluster.client().await.with_deadline(Duration::from_secs(30));
+    client.put("kept", "v").await.expect("it is acknowledged");
+    let [damaged, absent] = [2, 3].map(NodeId);
+    let old_store = store_of(&client, damaged).await;
+    cluster.kill_node(absent);
+    cluster.kill_node(damaged);
+    let segment = last_segment(&cluster.data_dir(damaged));
+    flip_bit(&segment, |_| 20);
+    let before = fs::read(&segment).expect("a file");
+
+    cluster.start_node(damaged);
+    cluster.wait_for("the note", async || cluster.log().contains(WAITS).then_some(())).await;
+    client
+        .with_deadline(Duration::from_secs(3))
+        .put("k", "v")
+        .await
+        .expect_err("the damaged node has no vote");
+    assert!(fs::read(&segment).expect("it is still there") == before);
+
+    cluster.start_node(absent);
+    wait_until_healed(&cluster, &client, damaged, old_store).await;
+    assert!(client.get("kept").await.expect("it is served").is_some());
+    let set_aside = files(&cluster.data_dir(damaged).join("set-aside"));
+    assert!(fs::read(last_segment(&set_aside[0])).expect("it is kept") == before);
+}
+
+#[tokio::test]
+async fn a_node_heals_over_tls() {
+    let cluster = Cluster::start_secure(3, "");
+    let client = cluster.client().await.with_deadline(Duration::from_secs(30));
+    let node = NodeId(3);
+    let old_store = store_of(&client, node).await;
+    // The launcher starts it again.
+    assert!(cluster.signal(node, libc::SIGSTOP));
+    fs::rename(cluster.data_dir(node), cluster.data_dir(node).with_extension("lost")).expect("moved");
+    assert!(cluster.signal(node, libc::SIGKILL));
+    wait_until_healed(&cluster, &client, node, old_store).await;
+}
