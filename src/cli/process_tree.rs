@@ -2,17 +2,26 @@
 //!
 //! On Linux, this process adopts the orphans among them, so a descendant can be found whatever its process group,
 //! session or environment is. The child can therefore stay in the process group that has the terminal. Other systems
-//! know only the child itself.
+//! know only the descendants that a search has found while their parents ran (`descendants`).
 
+mod descendants;
+
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
 use std::io;
+use std::os::fd::AsRawFd;
 use std::os::unix::process::ExitStatusExt;
 use std::process::{Command, ExitStatus};
 
 use libc::pid_t;
 use rustix::process::{WaitOptions, wait};
 
+use self::descendants::Descendants;
 use super::relay::Received;
+use crate::launcher::tether::Tether;
+
+const ADOPTS_ORPHANS: bool = cfg!(target_os = "linux");
 
 /// How often to search for processes that others started while they were being stopped.
 const MAX_SEARCHES: usize = 20;
@@ -24,6 +33,10 @@ pub(super) struct ProcessTree {
     status: Option<ExitStatus>,
     /// Children that this process had before, such as the `tee` of `quorate lock ... > >(tee log)` in bash.
     inherited: BTreeSet<pid_t>,
+    /// Used only if this process cannot adopt orphans.
+    descendants: RefCell<Descendants>,
+    /// Present until the child is reaped.
+    tether: Option<Tether>,
 }
 
 impl ProcessTree {
@@ -33,7 +46,8 @@ impl ProcessTree {
         let inherited = children_by_parent().remove(&own_id()).into_iter().flatten().collect();
         crate::mapreduce::task::allow_huge_pages(command);
         let child = command.spawn()?.id().cast_signed();
-        Ok(ProcessTree { child, status: None, inherited })
+        let tether = Some(Tether::new(child.unsigned_abs(), libc::SIGTERM)?);
+        Ok(ProcessTree { child, status: None, inherited, descendants: RefCell::default(), tether })
     }
 
     /// Returns how the child has ended, or `None` if it still runs.
@@ -44,6 +58,9 @@ impl ProcessTree {
 
     /// Returns whether all processes have ended.
     pub(super) fn has_ended(&mut self) -> bool {
+        if !ADOPTS_ORPHANS {
+            return self.status().is_some() && self.processes().is_empty();
+        }
         // While any descendant exists, so does a child of this process. A search cannot miss that one, because it
         // stays until it is reaped here.
         !self.reap() || (self.status.is_some() && !self.inherited.is_empty() && self.processes().is_empty())
@@ -58,6 +75,7 @@ impl ProcessTree {
                 Err(_) => return false,
                 Ok(Some((child, status))) if child.as_raw_pid() == self.child && self.status.is_none() => {
                     self.status = Some(ExitStatus::from_raw(status.as_raw()));
+                    drop(self.tether.take());
                 }
                 Ok(Some((other, _))) => drop(self.inherited.remove(&other.as_raw_pid())),
             }
@@ -66,8 +84,14 @@ impl ProcessTree {
 
     /// Passes a signal on to the child, unless the child has received it from the terminal, too.
     pub(super) fn forward(&self, signal: Received) {
+        if !ADOPTS_ORPHANS {
+            // The signal may end the child, which is the only way to its descendants.
+            self.processes();
+        }
+        // Only Linux says who has sent a signal. A terminal sends none to a process in the background.
+        let is_from_terminal = signal.is_from_terminal && (cfg!(target_os = "linux") || is_in_foreground());
         // SAFETY: the calls take plain numbers.
-        let has_it = signal.is_from_terminal && unsafe { libc::getpgid(self.child) == libc::getpgrp() };
+        let has_it = is_from_terminal && unsafe { libc::getpgid(self.child) == libc::getpgrp() };
         if self.status.is_none() && !has_it {
             send(self.child, signal.number);
         }
@@ -94,6 +118,9 @@ impl ProcessTree {
 
     /// Returns all processes, parents first: a shell that outlives its child would start its next command.
     pub(super) fn processes(&self) -> Vec<pid_t> {
+        if !ADOPTS_ORPHANS {
+            return self.descendants.borrow_mut().search(self.status.is_none().then_some(self.child));
+        }
         let mut children = children_by_parent();
         let mut found = children.remove(&own_id()).unwrap_or_default();
         found.retain(|process| !self.inherited.contains(process));
@@ -125,6 +152,12 @@ pub(super) fn signal_exit_code(number: i32) -> u8 {
 fn send(process: pid_t, number: i32) {
     // SAFETY: kill takes plain numbers. It fails if the process has ended or belongs to another user.
     let _ = unsafe { libc::kill(process, number) };
+}
+
+fn is_in_foreground() -> bool {
+    // SAFETY: the calls take plain numbers, and the file is open.
+    File::open("/dev/tty")
+        .is_ok_and(|terminal| unsafe { libc::tcgetpgrp(terminal.as_raw_fd()) == libc::getpgrp() })
 }
 
 fn own_id() -> pid_t {

@@ -14,6 +14,7 @@ use super::process_tree::exit_code;
 use super::text::{self, Keep, escape, parse_ttl};
 use crate::client::{Batch, Client, Cursor, ListAndWatch, RequestError, Update, Watch, WatchOptions};
 use crate::launcher::end_with_parent;
+use crate::launcher::tether::Tether;
 use crate::logic::kv::op::{Event, Record};
 use crate::node::exit::{self, Failure};
 
@@ -172,6 +173,8 @@ impl Args {
         end_with_parent(&mut command, libc::SIGTERM);
         let cannot_run = |error| Failure::usage(format!("cannot run {:?}: {error}", self.command[0]));
         let mut child = tokio::process::Command::from(command).spawn().map_err(cannot_run)?;
+        let id = child.id().expect("a process that was not reaped has an ID");
+        let _tether = Tether::new(id, libc::SIGTERM).map_err(cannot_run)?;
         let mut stdin = child.stdin.take().expect("it is piped");
         // The command need not read its input, and may leave a process behind that keeps the pipe open.
         let writer = tokio::spawn(async move { drop(stdin.write_all(&input).await) });

@@ -15,6 +15,7 @@ use tokio::process::ChildStdin;
 use tokio::task::JoinHandle;
 
 use super::console::Console;
+use super::tether::Tether;
 use crate::logic::ids::NodeId;
 
 /// Longer lines are split, so that a process cannot make the launcher use more and more memory.
@@ -95,6 +96,7 @@ impl Child {
         let mut process = command.kill_on_drop(true).spawn()?;
         let pid = process.id().and_then(|pid| libc::pid_t::try_from(pid).ok());
         let pid = pid.expect("a process that was not reaped has a pid");
+        let tether = Tether::new(pid.unsigned_abs(), libc::SIGKILL)?;
 
         if let Some(pipe) = process.stdin.take() {
             tokio::spawn(feed(pipe, input));
@@ -105,6 +107,7 @@ impl Child {
         let child = Self { pid, reaped: reaped.clone() };
         let ending = async move {
             let status = process.wait().await;
+            drop(tether);
             reaped.store(true, Ordering::Relaxed);
             let drained = async {
                 let last_stderr_line = stderr.await.ok().flatten();
@@ -131,7 +134,7 @@ impl Child {
     }
 }
 
-/// Makes the kernel send `signal` to the child process when its parent ends, for whatever reason.
+/// Makes the kernel send `signal` to the child process when its parent ends, for whatever reason. Only Linux can.
 pub fn end_with_parent(command: &mut Command, signal: i32) {
     #[cfg(target_os = "linux")]
     {

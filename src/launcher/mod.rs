@@ -4,6 +4,7 @@
 //! * `exit_action.rs`: what to do when a process exits: restart it or leave it down.
 //! * `console.rs`: the output of all processes on one stream, with the node's name before each line.
 //! * `ports.rs`: checks that the nodes' addresses are free before any process is started.
+//! * `tether.rs`: ends a process with its parent on systems other than Linux.
 //!
 //! Guarantees:
 //! * Child processes never outlive the launcher, however it ends.
@@ -19,6 +20,7 @@ mod child;
 mod console;
 mod exit_action;
 mod ports;
+pub(crate) mod tether;
 
 use std::collections::BTreeMap;
 use std::fmt;

@@ -74,6 +74,7 @@ pub mod tls;
 mod traffic;
 pub(crate) mod translator;
 pub mod transport;
+#[cfg(unix)]
 pub(crate) mod unix;
 pub(crate) mod wait;
 mod watermarks;

@@ -197,8 +197,10 @@ impl Passwords {
         }
         let shared = self.queue.clone();
         let thread = std::thread::Builder::new().name("passwords".to_owned()).spawn(move || {
-            // On Linux, this concerns only the calling thread. If it fails, the others merely get no preference.
-            let _ = rustix::process::nice(NICENESS);
+            // Only Linux applies this to one thread. If it fails, the other threads merely get no preference.
+            if cfg!(target_os = "linux") {
+                let _ = rustix::process::nice(NICENESS);
+            }
             run(&shared);
         });
         queue.is_running = thread.is_ok();

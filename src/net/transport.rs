@@ -14,6 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, lookup_host};
 use tokio::time::timeout;
 
+#[cfg(unix)]
 use super::unix;
 
 /// How long an address of a name may stay silent before the next one is tried, too. RFC 8305 recommends it.
@@ -145,6 +146,7 @@ impl Transport for TcpTransport {
 
     fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Acceptor>>> {
         Box::pin(async move {
+            #[cfg(unix)]
             if let Some(path) = address.strip_prefix(unix::PREFIX) {
                 return unix::bind(path).await;
             }

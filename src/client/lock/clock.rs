@@ -2,7 +2,6 @@
 //!
 //! [`Instant`] and timers stand still while the machine is suspended, but the lease keeps running in the cluster.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -10,6 +9,7 @@ use tokio::time::Instant;
 /// The longest time after the machine has resumed until a sleeping task notices it.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Smaller changes of the suspended time are errors of measurement, which would make simulations unrepeatable.
+#[cfg(unix)]
 const MIN_SUSPENSION_MS: u64 = 5;
 
 /// A clock that runs while the machine is suspended, and the one of [`Instant`], which does not.
@@ -17,7 +17,7 @@ const MIN_SUSPENSION_MS: u64 = 5;
 const CLOCKS: [libc::clockid_t; 2] = [libc::CLOCK_BOOTTIME, libc::CLOCK_MONOTONIC];
 #[cfg(target_vendor = "apple")]
 const CLOCKS: [libc::clockid_t; 2] = [libc::CLOCK_MONOTONIC_RAW, libc::CLOCK_UPTIME_RAW];
-#[cfg(not(any(target_os = "linux", target_vendor = "apple")))]
+#[cfg(all(unix, not(any(target_os = "linux", target_vendor = "apple"))))]
 const CLOCKS: [libc::clockid_t; 2] = [libc::CLOCK_MONOTONIC; 2];
 
 /// A monotonic clock that includes the time for which the machine was suspended. Its instants can only be compared
@@ -47,7 +47,16 @@ impl LeaseClock {
     }
 }
 
+/// On Windows, [`Instant`] reads the performance counter, which keeps counting while the machine is suspended.
+#[cfg(windows)]
 fn suspended() -> Duration {
+    Duration::ZERO
+}
+
+#[cfg(unix)]
+fn suspended() -> Duration {
+    use std::sync::atomic::{AtomicU64, Ordering};
+
     static KNOWN_MS: AtomicU64 = AtomicU64::new(0);
     let [total, awake] = CLOCKS;
     let measured = loop {
@@ -65,6 +74,7 @@ fn suspended() -> Duration {
     Duration::from_millis(KNOWN_MS.load(Ordering::Relaxed))
 }
 
+#[cfg(unix)]
 fn read(clock: libc::clockid_t) -> Duration {
     // SAFETY: all zeros is a valid value of this struct, and the call only writes to it.
     let time = unsafe {

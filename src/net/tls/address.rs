@@ -1,18 +1,17 @@
 //! Compares the address that a connection comes from with the hosts in its certificate.
 
-use std::ffi::CStr;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use rustls::pki_types::CertificateDer;
-use socket2::SockAddr;
 use tokio::net::lookup_host;
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
 
 /// The longest name of a host, with its final zero (`NI_MAXHOST`).
+#[cfg(unix)]
 const MAX_NAME_BYTES: usize = 1025;
 
 /// Fails if the certificate lists hosts, and `remote` is none of them. `own` is the one with which this node dials.
@@ -72,9 +71,16 @@ async fn has_name(address: IpAddr, names: &[String]) -> bool {
     names.iter().any(|name| *name == found || name.starts_with("*.") && found.ends_with(&name[1..]))
 }
 
+/// Only nodes check the addresses of their peers, and nodes need Unix.
+#[cfg(not(unix))]
+fn name_of(_: IpAddr) -> Option<String> {
+    None
+}
+
 /// Looks up the name of an address. This blocks.
+#[cfg(unix)]
 fn name_of(address: IpAddr) -> Option<String> {
-    let address = SockAddr::from(SocketAddr::new(address, 0));
+    let address = socket2::SockAddr::from(SocketAddr::new(address, 0));
     let mut name = [0u8; MAX_NAME_BYTES];
     // SAFETY: both pointers are valid for the lengths beside them, and the buffer for the service may be null.
     let code = unsafe {
@@ -91,6 +97,6 @@ fn name_of(address: IpAddr) -> Option<String> {
     if code != 0 {
         return None;
     }
-    let name = CStr::from_bytes_until_nul(&name).ok()?.to_str().ok()?;
+    let name = std::ffi::CStr::from_bytes_until_nul(&name).ok()?.to_str().ok()?;
     Some(name.trim_end_matches('.').to_ascii_lowercase())
 }

@@ -101,6 +101,20 @@ fn device(dir: &Path) -> io::Result<u64> {
 }
 
 /// Returns the resident memory of this process, or 0 if the system does not report it.
+#[cfg(target_os = "macos")]
+fn memory_used() -> u64 {
+    let process = std::process::id().cast_signed();
+    let size = size_of::<libc::proc_taskinfo>() as libc::c_int;
+    // SAFETY: all zeros is a valid value of this struct, and the call writes at most `size` bytes to it.
+    unsafe {
+        let mut task: libc::proc_taskinfo = std::mem::zeroed();
+        libc::proc_pidinfo(process, libc::PROC_PIDTASKINFO, 0, (&raw mut task).cast(), size);
+        task.pti_resident_size
+    }
+}
+
+/// Returns the resident memory of this process, or 0 if the system does not report it.
+#[cfg(not(target_os = "macos"))]
 fn memory_used() -> u64 {
     let pages = std::fs::read_to_string("/proc/self/statm").ok();
     let pages = pages.and_then(|text| text.split(' ').nth(1)?.parse::<u64>().ok());

@@ -129,8 +129,14 @@ pub fn allow_huge_pages(command: &mut std::process::Command) {
 /// A merge opens the output of many map tasks at once, and a node has a connection for each client. If the limit cannot
 /// be raised, it stays as it is, and merges need more passes.
 pub fn raise_open_file_limit() {
+    /// macOS starts processes with 256 files and no maximum, but may refuse a limit above its `OPEN_MAX`.
+    const OPEN_MAX: u64 = 10_240;
+
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
-    let _ = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    let raised = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum });
+    if raised.is_err() && open_file_limit() < OPEN_MAX {
+        let _ = setrlimit(Resource::Nofile, Rlimit { current: Some(OPEN_MAX), maximum });
+    }
 }
 
 /// Returns how many files this process may have open at once.

@@ -15,7 +15,6 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use glob::Pattern;
 use parking_lot::Mutex;
-use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
 
 use super::job_files::JobFiles;
 use super::mentions::Mentions;
@@ -339,7 +338,10 @@ impl Workspace {
     }
 
     /// Watches the directories, some of which may be new. Returns `None` at a limit of the system.
+    #[cfg(target_os = "linux")]
     fn watch(&self, changes: Option<OwnedFd>) -> Option<OwnedFd> {
+        use rustix::fs::inotify::{self, CreateFlags, WatchFlags};
+
         let changes = changes.or_else(|| inotify::init(CreateFlags::CLOEXEC | CreateFlags::NONBLOCK).ok())?;
         let reads = WatchFlags::ACCESS | WatchFlags::OPEN | WatchFlags::CLOSE_NOWRITE;
         for (name, _) in self.layout.entries.iter().filter(|(_, kind)| matches!(kind, Kind::Directory(_))) {
@@ -347,6 +349,12 @@ impl Workspace {
         }
         take_changes(&changes);
         Some(changes)
+    }
+
+    /// Only Linux has inotify.
+    #[cfg(not(target_os = "linux"))]
+    fn watch(&self, _: Option<OwnedFd>) -> Option<OwnedFd> {
+        None
     }
 
     fn restore_entries(&mut self, control: &Control) -> Result<(), TaskFailure> {
