@@ -9,6 +9,7 @@ mod commands;
 mod compare;
 mod config;
 mod data;
+mod diary;
 mod first_protocol;
 mod interfaces;
 mod messagepack;

@@ -141,6 +141,12 @@ pub async fn replay_from_level_8(name: &str) {
     replay(name, releases_except(&["d425237", "5d6c033"])).await;
 }
 
+/// Repeats a recording that the releases have from feature level 10 on. Then calls `inspect` with the addresses of the
+/// nodes, which still run.
+pub async fn replay_from_level_10(name: &str, inspect: impl AsyncFn(&[String])) {
+    replay_and_inspect(name, releases_except(&["d425237", "5d6c033", "64dbc58"]), inspect).await;
+}
+
 fn releases_except(earlier: &[&str]) -> Vec<PathBuf> {
     let mut later = releases();
     later.retain(|release| !earlier.iter().any(|name| release.ends_with(name)));
@@ -149,6 +155,10 @@ fn releases_except(earlier: &[&str]) -> Vec<PathBuf> {
 }
 
 async fn replay(name: &str, releases: Vec<PathBuf>) {
+    replay_and_inspect(name, releases, async |_| {}).await;
+}
+
+async fn replay_and_inspect(name: &str, releases: Vec<PathBuf>, inspect: impl AsyncFn(&[String])) {
     for release in releases {
         let path = release.join(name).with_extension("json");
         let mut recording: Recording = read_json(&path);
@@ -172,6 +182,7 @@ async fn replay(name: &str, releases: Vec<PathBuf>) {
                 );
             }
         }
+        inspect(&recording.addresses).await;
     }
 }
 

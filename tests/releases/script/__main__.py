@@ -19,6 +19,7 @@ import etcd
 import fixtures
 import jobs
 import logins
+import machine
 import paths
 import takeover
 import tour
@@ -36,6 +37,7 @@ def recorded() -> list[str]:
 
 def record(commit: str, binary: Path | None) -> None:
     program = build.release(commit, binary, exact=True)
+    libraries = build.Libraries(program.source)
     with tempfile.TemporaryDirectory() as temporary:
         directory = Path(temporary) / program.name
         shutil.copytree(program.source / "config", directory / "config")
@@ -43,13 +45,15 @@ def record(commit: str, binary: Path | None) -> None:
         fixtures.record_all(program, directory)
         etcd.record_ports(program, directory)
         jobs.record_waiting_jobs(program, directory)
+        jobs.record_hadoop_jobs(program, directory)
+        machine.record_machine(program, directory, libraries)
         logins.record_logins(program, directory)
         takeover.record_takeover(program, directory)
         tour.record_tour(program, directory, with_json)
         tour.record_wire(program, directory)
         earlier = [name for name in recorded() if build.position(name) < build.position(commit)]
         held = [file for name in earlier for file in (RELEASES / name).glob("paths.rs")]
-        paths.record(program.name, build.describe_libraries(program.source), directory / "paths.rs", held)
+        paths.record(program.name, libraries.describe(), directory / "paths.rs", held)
         # The tests take a directory with this file for a release.
         write_json(directory / "release.json", {"commit": build.resolve(commit)})
         shutil.copytree(directory, RELEASES / program.name, dirs_exist_ok=True)

@@ -139,14 +139,14 @@ def add_strangers(cluster: Cluster, program: Program, ports: Sequence[Port]) -> 
     return strangers
 
 
-def wait_for_highest_level(cluster: Cluster, program: Program) -> None:
+def wait_for_highest_level(cluster: Cluster, program: Program, credentials: Credentials) -> None:
     """Waits until all nodes use the highest feature level that they support."""
     nodes = json.loads(cluster.attempt(program, "status", "--json").stdout)["nodes"]
     expect([node["error"] for node in nodes if not node["up"]], [], "errors in `status` while the level rises")
     highest = min(node["status"]["level"] for node in nodes)
 
     def is_used(address: str) -> bool:
-        match exchange(address, APP, 1, {"Admin": "Cluster"}):
+        match exchange(address, credentials, 1, {"Admin": "Cluster"}):
             case {"Response": {"result": {"Ok": {"Admin": {"Cluster": {"level": level}}}}}}:
                 return bool(level == highest)
         return False
@@ -184,7 +184,7 @@ def upgrade(old: Program, new: Program, nodes: int, shards: int) -> str:
                 cluster.start(new, node)
                 cluster.wait_until_healthy(old)
                 calls.wait_for_progress(cluster.nodes)
-            wait_for_highest_level(cluster, new)
+            wait_for_highest_level(cluster, new, APP)
             calls.wait_for_progress(cluster.nodes)
             load.wait_for_progress(2)
         load.expect_no_errors()

@@ -1,13 +1,13 @@
 """Builds released commits from git. Everything is kept in `releases/COMMIT` of cargo's target directory."""
 
 import functools
+import hashlib
 import io
 import json
 import os
 import shutil
 import subprocess
 import tarfile
-import tempfile
 import tomllib
 from collections.abc import Sequence
 from dataclasses import dataclass, field
@@ -18,6 +18,7 @@ from cluster import Failure, Program
 
 ROOT = Path(__file__).resolve().parents[3]
 CARGO = os.environ.get("CARGO", "cargo")
+CODE_OPTIONS = ("-Cdebug-assertions=off", "-Cembed-bitcode=no", "-Cstrip=debuginfo")
 
 
 def output(command: Sequence[str | Path], directory: Path = ROOT, **variables: str) -> bytes:
@@ -73,7 +74,8 @@ def export(commit: str) -> Path:
 @functools.cache
 def present_artifacts() -> list[dict[str, Any]]:
     """Builds the present tree with the features and the profile of `cargo test`, so usually there is nothing to do."""
-    build = [CARGO, "test", "--locked", "--no-run", "--test=releases", "--message-format=json-render-diagnostics"]
+    build = [CARGO, "test", "--locked", "--workspace", "--no-run", "--test=docs"]
+    build.append("--message-format=json-render-diagnostics")
     messages = map(json.loads, output(build).splitlines())
     return [message for message in messages if message["reason"] == "compiler-artifact"]
 
@@ -107,7 +109,6 @@ def cargo_variables() -> dict[str, str]:
     return {
         "CARGO_TARGET_DIR": str(cache() / "target"),
         "CARGO_INCREMENTAL": "0",
-        "CARGO_PROFILE_DEV_OPT_LEVEL": "0",
         "CARGO_PROFILE_DEV_DEBUG": "false",
     }
 
@@ -115,19 +116,6 @@ def cargo_variables() -> dict[str, str]:
 def build_with_cargo(source: Path) -> Path:
     output([CARGO, "build", "--locked", "--bin=quorate"], source, **cargo_variables())
     return Path(shutil.copy(cache() / "target/debug/quorate", source.parent / "quorate.tmp"))
-
-
-def describe_libraries(source: Path) -> list[Path]:
-    """Returns the files in which rustdoc describes the libraries of the workspace as JSON."""
-    described = source.parent / "doc"
-    if not described.exists():
-        written = cache() / "target/doc"
-        shutil.rmtree(written, ignore_errors=True)
-        command = [CARGO, "doc", "--locked", "--workspace", "--lib", "--no-deps"]
-        flags = "-Zunstable-options --output-format=json"
-        output(command, source, RUSTC_BOOTSTRAP="1", RUSTDOCFLAGS=flags, **cargo_variables())
-        written.rename(described)
-    return sorted(described.glob("*.json"))
 
 
 def series(version: str) -> list[str]:
@@ -198,49 +186,74 @@ def compiled(name: str, version: str, features: set[str]) -> str | None:
     return f"{candidates[0]['target']['name']}={candidates[0]['filenames'][0]}" if candidates else None
 
 
-def build_with_rustc(source: Path) -> Path | None:
-    """Compiles only the crates of the release's workspace, if the present tree has all their dependencies.
+class Libraries:
+    """The crates of a release's workspace, compiled without optimization against the dependencies of the present tree.
 
     Cargo would compile the dependencies again, because their features and profiles differ from release to release.
     """
-    crates = {package["name"]: Crate(package) for package in metadata(source)["packages"]}
-    enable(crates, "quorate", ["default"])
-    libraries: dict[str, str] = {}
-    for crate in crates.values():
-        for name in crate.dependencies.keys() - crates.keys():
-            if not (library := compiled(name, crate.declared()[name]["req"], crate.dependencies[name])):
-                print(f"the present tree has no {name} like that of the release, so all dependencies are built")
-                return None
-            libraries[name] = library
-    directories = {Path(library.partition("=")[2]).parent for library in libraries.values()}
 
-    def compile_target(crate: Crate, kind: str, file: Path, *options: str) -> None:
-        target = crate.target(kind)
-        rustc = ["rustc", f"--crate-name={target['name']}", f"--crate-type={kind}", f"--edition={target['edition']}"]
-        rustc += ["--cap-lints=allow", "-Cdebug-assertions=off", "-Cembed-bitcode=no", "-Cstrip=debuginfo", *options]
-        rustc += [f'--cfg=feature="{feature}"' for feature in crate.features]
-        rustc += [f"-Ldependency={directory}" for directory in directories]
-        rustc += [f"--extern={libraries[name]}" for name in crate.dependencies]
-        variables = {"CARGO_PKG_NAME": crate.package["name"], "CARGO_PKG_VERSION": crate.package["version"]}
+    def __init__(self, source: Path) -> None:
+        self.crates = {package["name"]: Crate(package) for package in metadata(source)["packages"]}
+        enable(self.crates, "quorate", ["default"])
+        # `CRATE=FILE` for each package.
+        self.externs: dict[str, str] = {}
+        for crate in self.crates.values():
+            for name in crate.dependencies.keys() - self.crates.keys():
+                if not (library := compiled(name, crate.declared()[name]["req"], crate.dependencies[name])):
+                    raise Failure(f"the present tree has no {name} like that of the release")
+                self.externs[name] = library
+        # The names of the files change with the compiler, the features and the profile.
+        digest = hashlib.sha256(" ".join(sorted(self.externs.values())).encode()).hexdigest()
+        self.directory = source.parent / f"libraries-{digest[:8]}"
+        self.directory.mkdir(exist_ok=True)
+        self._compile("quorate")
+
+    def link(self, binary: Path, main: Path | None = None) -> Path:
+        """Builds a program that uses the library `quorate`, by default the release's own."""
+        crate = self.crates["quorate"]
+        target = crate.target("bin") | ({"name": main.stem, "src_path": main} if main else {})
+        self._run("rustc", crate, target, *CODE_OPTIONS, f"--extern={self.externs['quorate']}", "-o", binary)
+        return binary
+
+    def describe(self) -> list[Path]:
+        """Returns the files in which rustdoc describes the libraries as JSON."""
+        files = []
+        for name in sorted(self.crates.keys() & self.externs.keys()):
+            crate = self.crates[name]
+            file = self.directory / f"{crate.target('lib')['name']}.json"
+            if not file.exists():
+                options = ["-Zunstable-options", "--output-format=json", f"--out-dir={self.directory}"]
+                self._run("rustdoc", crate, crate.target("lib"), *options, RUSTC_BOOTSTRAP="1")
+            files.append(file)
+        return files
+
+    def _compile(self, name: str) -> None:
+        crate = self.crates[name]
+        for dependency in crate.dependencies:
+            if dependency not in self.externs:
+                self._compile(dependency)
+        target = crate.target("lib")
+        file = self.directory / f"lib{target['name']}.rlib"
+        if not file.exists():
+            self._run("rustc", crate, target, *CODE_OPTIONS, "-o", file)
+        self.externs[name] = f"{target['name']}={file}"
+
+    def _run(self, tool: str, crate: Crate, target: dict[str, Any], *options: str | Path, **variables: str) -> None:
+        directories = {Path(library.partition("=")[2]).parent for library in self.externs.values()}
+        command = [tool, f"--crate-name={target['name']}", f"--crate-type={target['kind'][0]}"]
+        command += [f"--edition={target['edition']}", "--cap-lints=allow"]
+        command += [f'--cfg=feature="{feature}"' for feature in crate.features]
+        command += [f"-Ldependency={directory}" for directory in directories]
+        command += [f"--extern={self.externs[name]}" for name in crate.dependencies]
+        variables |= {"CARGO_PKG_NAME": crate.package["name"], "CARGO_PKG_VERSION": crate.package["version"]}
         # In the present tree, rustup selects the compiler that has built the dependencies.
-        output([*rustc, target["src_path"], "-o", file], ROOT, **variables)
+        output([*command, *options, target["src_path"]], ROOT, **variables)
 
-    def compile_library(name: str, directory: Path) -> None:
-        for dependency in crates[name].dependencies:
-            if dependency not in libraries:
-                compile_library(dependency, directory)
-        crate_name = crates[name].target("lib")["name"]
-        file = directory / f"lib{crate_name}.rlib"
-        compile_target(crates[name], "lib", file)
-        libraries[name] = f"{crate_name}={file}"
 
-    binary = source.parent / "quorate.tmp"
-    with tempfile.TemporaryDirectory(dir=source.parent) as temporary:
-        directories.add(Path(temporary))
-        try:
-            compile_library("quorate", Path(temporary))
-            compile_target(crates["quorate"], "bin", binary, f"--extern={libraries['quorate']}")
-        except Failure:
-            print("the release does not compile with the dependencies of the present tree, so its own are built")
-            return None
-    return binary
+def build_with_rustc(source: Path) -> Path | None:
+    """Returns nothing if the release does not compile with the dependencies of the present tree."""
+    try:
+        return Libraries(source).link(source.parent / "quorate.tmp")
+    except Failure as failure:
+        print(f"{failure}, so all dependencies of the release are built")
+        return None

@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 # The time limit for everything that must happen. It is only reached by a failure.
 DEADLINE_S = 120
-# The defaults allocate 192 MiB for each node, and take no snapshot of a small store.
+# Up to 0.2.0, the defaults allocate 192 MiB for each node. They also take no snapshot of a small store.
 SMALL_FILES = "[storage]\nsegment_bytes = 1048576\nsnapshot_after_log_bytes = 65536\n"
 
 

@@ -313,9 +313,62 @@ def record_backup_of_level_5(program: Program, directory: Path) -> None:
             r.shell(as_user(token, "put shared/a other"), code=1)
 
 
+def record_small_files(program: Program, directory: Path) -> None:
+    """By default, the files of the log are smaller than `storage.segment_bytes`, and grow with the rate of writes."""
+    with record(program, directory / "small-files", 14, groups=[1], storage="") as r:
+
+        def fill(prefix: str) -> None:
+            value = "yes $n | head -c 500000"
+            r.shell(f"for n in $(seq 12); do {value} | quorate put {prefix}/$n - {TIMEOUT} || exit; done")
+
+        def checksum() -> str:
+            return r.shell(f"({list_all()}) > listed && cksum listed")
+
+        r.start()
+        fill("before")
+        written = checksum()
+        r.kill()
+        sizes = [file.stat().st_size for file in (r.cluster.data_dir(1) / "log").iterdir()]
+        expect(sum(1 << 20 <= size < 64 << 20 for size in sizes) > 1, True, f"several small files among {sizes}")
+
+        r.begin_with(r.cluster.directory, "data")
+        r.shell("quorate check data/node-1 --json", "types")
+        r.start()
+        expect(checksum(), written, "the keys after the restart")
+        fill("after")
+        r.kill()
+        r.start()
+        checksum()
+
+
+def record_read_only(program: Program, directory: Path) -> None:
+    """A cluster that was killed while it was read-only stays so in each shard."""
+    with record(program, directory / "read-only", 15, groups=[1], shards=2) as r:
+        r.start()
+        keys = ["a", "b"]
+        expect({shard_of(key, 2) for key in keys}, {1, 2}, "the shards of the keys")
+        for key in keys:
+            r.quorate(f"put {key} before")
+        r.quorate("read-only on")
+        r.kill()
+
+        r.begin_with(r.cluster.directory, "data")
+        r.start(is_healthy=False)
+        r.quorate("read-only", wait=True)
+        for key in keys:
+            r.shell(f"! quorate put {key} refused --timeout 1s", "nothing")
+        r.shell(list_all())
+        r.quorate("read-only off")
+        for key in keys:
+            r.quorate(f"append {key} +after")
+        r.shell(list_all())
+
+
 def record_all(program: Program, directory: Path) -> None:
     with record(program, directory / "one-shard", 1, groups=[1, 1, 1], extra=CONFIG) as r:
         record_data(r, shards=1)
     with record(program, directory / "shards", 2, groups=[1, 1, 1, 2], shards=3, extra=CONFIG, secure=True) as r:
         record_data(r, shards=3, backups=directory)
     record_backup_of_level_5(program, directory)
+    record_small_files(program, directory)
+    record_read_only(program, directory)

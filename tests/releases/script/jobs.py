@@ -1,9 +1,10 @@
 """Makes a release store jobs with each option that has not run yet, and records their output after a restart."""
 
 import bz2
+import json
 from pathlib import Path
 
-from cluster import Program, wait_for
+from cluster import Program, expect, wait_for
 from fixtures import CONFIG
 from recording import TIMEOUT, Recording, record
 
@@ -66,3 +67,46 @@ def record_waiting_jobs(program: Program, directory: Path) -> None:
             show(r, f"local-{number}")
         r.shell(f"env -u QUORATE_HADOOP_CLUSTER quorate {' '.join(HADOOP.split())} -output local", "nothing")
         show(r, "local")
+
+
+def record_hadoop_jobs(program: Program, directory: Path) -> None:
+    """Records what Hadoop's commands say about jobs that have succeeded, failed, been killed, or lost their process."""
+    with record(program, directory / "hadoop-jobs", 16, groups=[1]) as r:
+        root = r.cluster.directory / "hdfs"
+        root.mkdir()
+        (root / "payments.csv").write_bytes(PAYMENTS)
+        jobs = root / ".quorate-hadoop/jobs"
+        env = "env QUORATE_HADOOP_ROOT=$PWD/hdfs HADOOP_USER_NAME=ann"
+        links = "ln -sf quorate bin/mapred && ln -sf quorate bin/yarn"
+
+        def job(name: str, script: str) -> str:
+            options = f"-D mapreduce.job.name={name} -input /payments.csv -output /{name} -numReduceTasks 0"
+            return f"""{env} quorate hadoop jar hadoop-streaming.jar {options} -mapper "sh -c '{script}'" """
+
+        def ids() -> list[str]:
+            return sorted(json.loads(file.read_text())["id"] for file in jobs.glob("*/job.json"))
+
+        def start(name: str) -> None:
+            started = r.cluster.directory / f"{name}.started"
+            r.cluster.start_command(1, ["sh", "-c", "exec " + job(name, f"touch {started}; sleep 600")])
+            wait_for("the start of the mapper", started.exists)
+
+        r.shell(links)
+        r.shell(job("succeeded", "echo a remark >&2; cat"))
+        r.shell(job("failed", "echo the cause >&2; exit 3"), code=1)
+        start("killed")
+        r.shell(f"{env} mapred job -kill job_{ids()[-1]}")
+        r.shell(f"{env} mapred job -list all | grep KILLED", wait=True)
+        r.kill()
+        start("crashed")
+        r.kill()
+        expect(len(ids()), 4, "the number of jobs")
+
+        r.begin_with(r.cluster.directory, "hdfs/.quorate-hadoop/jobs")
+        r.shell(links)
+        r.shell(f"{env} mapred job -list all")
+        r.shell(f"{env} yarn application -list -appStates ALL")
+        for each in ids():
+            r.shell(f"{env} mapred job -status job_{each} | grep -i state")
+        for each in ids()[:2]:
+            r.shell(f"{env} yarn logs -applicationId application_{each}")

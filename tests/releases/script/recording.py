@@ -87,11 +87,12 @@ class Recording:
         (programs / "quorate").symlink_to(program.binary)
         cluster.environment |= self.environment | {"PATH": f"{programs}:{os.environ['PATH']}", "LC_ALL": "C"}
 
-    def start(self, *options: str) -> None:
-        """Starts all nodes, and waits until they are healthy. The options are not recorded."""
+    def start(self, *options: str, is_healthy: bool = True) -> None:
+        """Starts all nodes, and waits until they are healthy, if they should be. The options are not recorded."""
         self.cluster.start(self.program, options=options)
         self._add({"action": "start"}, "nothing", 0, "", wait=False)
-        self.shell("quorate status", "nothing", wait=True)
+        if is_healthy:
+            self.shell("quorate status", "nothing", wait=True)
 
     def start_member(self, node: int, line: str) -> None:
         """Starts a node with a line of the shell that ends in `exec`. Does not wait for it."""
@@ -326,6 +327,7 @@ def record(
     shards: int = 1,
     extra: str = "",
     secure: bool = False,
+    storage: str = SMALL_FILES,
 ) -> Iterator[Recording]:
     """Provides a recording, and saves it at `path` in the end. `number` tells the recordings of a release apart.
 
@@ -334,7 +336,7 @@ def record(
     first, second = bytes.fromhex(program.name[:4])
     host = f"127.{first}.{second}.{number}"
     addresses = [f"{host}:{NODE_PORTS + node}" for node in range(1, len(groups) + 1)]
-    extra = f'{SMALL_FILES}[http]\naddress = "{host}:{HTTP_PORTS // 10}{{id}}"\n{extra.replace("{host}", host)}'
+    extra = f'{storage}[http]\naddress = "{host}:{HTTP_PORTS // 10}{{id}}"\n{extra.replace("{host}", host)}'
     if secure:
         extra += '[security]\ncertificates = "certs/node"\n'
     # The name of the cluster is that in the examples of docs/wire.md.

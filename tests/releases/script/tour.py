@@ -2,6 +2,7 @@
 
 import json
 import re
+import shlex
 import time
 from pathlib import Path
 
@@ -41,6 +42,7 @@ def keys(r: Recording) -> None:
     r.quorate("backup keys.backup", "types")
     r.quorate("restore keys.backup", "types", code=1)
     r.quorate("import --cancel", "types")
+    r.quorate("settle 1:999999/1", code=4)
 
 
 def leases_and_locks(r: Recording) -> None:
@@ -202,6 +204,22 @@ def tools(r: Recording) -> None:
     r.shell(f"mkfifo ready; {up} & head -n 1 ready; kill $!; wait $!", "types")
 
 
+def reshard(r: Recording) -> None:
+    """Copies a new cluster of one node into another. The nodes of the tour must be down."""
+    old, new = r.cluster.addresses[:2]
+    for name, address, shards, closed in (("old", old, 1, "false"), ("new", new, 2, "true")):
+        lines = f"[restore] start_closed={closed} [cluster] id='{name}' shards={shards}"
+        lines += f" [[cluster.nodes]] id=1 address='{address}'"
+        r.shell(f"printf '%s\\n' {shlex.join(lines.split())} > {name}.toml")
+        r.start_member(shards, f"exec quorate node --config {name}.toml --data {name}")
+    r.quorate(f"put k v --endpoints {old}")
+    r.quorate(f"read-only --endpoints {old}")
+    r.quorate(f"reshard --endpoints {old} --to {new} --check", "types", wait=True)
+    r.quorate(f"reshard --endpoints {old} --to {new}", "types")
+    r.shell(f"quorate get k --endpoints {new} {TIMEOUT}")
+    r.kill()
+
+
 def record_tour(program: Program, directory: Path, commands: list[str]) -> None:
     """`commands` are those with the option --json. The tour must run them all."""
     with record(program, directory / "tour", 4, groups=[1, 1, 1, 2], shards=SHARDS, extra=CONFIG) as r:
@@ -211,6 +229,7 @@ def record_tour(program: Program, directory: Path, commands: list[str]) -> None:
         r.kill()
         stopped_nodes(r)
         tools(r)
+        reshard(r)
         lines = [str(step["action"]) for step in r.steps if "--json" in str(step["action"])]
         missing = [words for words in commands if not any(f"quorate {words} " in line for line in lines)]
         if missing := sorted(set(missing) - WITHOUT_JSON):
