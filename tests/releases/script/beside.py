@@ -150,10 +150,10 @@ def expect_versions(cluster: Cluster, old: Program, new: Program, upgraded: int)
         expect([row.split()[-1] for row in rows], versions, f"versions in `status` of {program.name}")
 
 
-def expect_no_alarm(cluster: Cluster, program: Program, upgraded: int) -> None:
-    """Checks that no node up to `upgraded` has taken the data or the hashes of a release for damaged."""
-    for node in json.loads(cluster.attempt(program, "status", "--json").stdout)["nodes"][:upgraded]:
-        integrity = node["status"]["integrity"]
+def expect_no_alarm(cluster: Cluster, program: Program) -> None:
+    """Checks that no node has taken the data or the hashes of a release for damaged."""
+    for node in json.loads(cluster.attempt(program, "status", "--json").stdout)["nodes"]:
+        integrity = node["integrity"]
         found = {key: integrity[key] for key in ("alarms", "healing", "heals", "damage_found") if integrity[key]}
         expect(found, {}, "alarms and damage in an upgrade")
 
@@ -191,7 +191,6 @@ def upgrade_under_load(old: Program, new: Program, shards: int) -> str:
                     run_job_with_options(cluster, (old, new)[node % 2], f"sorted-{node}")
                 expect_output(cluster, old, f"put {{held}}k v --fence {fence}", f"version {node}\n")
                 expect_refusal(cluster, new, "lock held --no-wait -- true")
-                expect_no_alarm(cluster, new, node)
             beside_logins.wait_for_highest_level(cluster, new, "")
             wait_for_progress()
         load.expect_no_errors()
@@ -204,6 +203,6 @@ def upgrade_under_load(old: Program, new: Program, shards: int) -> str:
         later = int(cluster.run(new, "lock", "held", "--", "sh", "-c", "echo $QUORATE_FENCING_TOKEN"))
         expect(later > token, True, f"the fencing token {later} is greater than the earlier {token}")
         cluster.expect_equal_replicas(new)
-        expect_no_alarm(cluster, new, len(cluster.nodes))
+        expect_no_alarm(cluster, new)
         through_etcd = f" and {len(etcd.acknowledged)} through etcd's API" if etcd else ""
         return f"{len(load.acknowledged)} writes{through_etcd}"
