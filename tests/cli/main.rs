@@ -17,5 +17,6 @@ mod operations;
 mod python;
 mod readme;
 mod restarts;
+mod runbooks;
 mod stalled;
 mod watch;

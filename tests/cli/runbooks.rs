@@ -1,0 +1,121 @@
+//! Runs `contrib/backup.sh`, and follows `docs/runbooks.md`.
+
+use std::fs;
+use std::process::Command;
+
+use tempfile::TempDir;
+
+use crate::common::{Cluster, Reserved, binary, project_file, run};
+
+/// Prepares the cluster. The keys below `app/` are in both shards.
+const FILL: &str = "for n in a b c d; do quorate put app/$n old; done; quorate put other kept";
+const MISTAKE: &str = "quorate del --prefix app/; quorate put app/b newer";
+const UNDONE: &str = "app/a\told\napp/b\tnewer\napp/c\told\napp/d\told\nother\tkept\n";
+
+/// A shell in an empty directory, beside a cluster with two shards.
+struct Operator {
+    cluster: Cluster,
+    dir: TempDir,
+    spare: Reserved,
+}
+
+impl Operator {
+    async fn new() -> Operator {
+        let cluster = Cluster::start_sharded(2, &[1], "").await;
+        let dir = tempfile::tempdir().expect("a directory");
+        let operator = Operator { cluster, dir, spare: Reserved::addresses(1) };
+        operator.run(FILL);
+        operator
+    }
+
+    fn attempt(&self, script: &str) -> (Option<i32>, String, String) {
+        let program = binary().canonicalize().expect("the program exists");
+        let programs = program.parent().expect("it is in a directory").display();
+        let mut shell = Command::new("bash");
+        shell.arg("-euc").arg(format!("trap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n{script}"));
+        shell.env("PATH", format!("{programs}:{}", std::env::var("PATH").unwrap_or_default()));
+        shell.env("QUORATE_ENDPOINTS", &self.cluster.addresses[0]).env("DRILL", &self.spare.addresses[0]);
+        shell.env("SCRIPT", project_file("contrib/backup.sh"));
+        run(shell.current_dir(self.dir.path()))
+    }
+
+    fn run(&self, script: &str) -> String {
+        let (code, stdout, stderr) = self.attempt(script);
+        assert_eq!(code, Some(0), "{script}\n{stdout}{stderr}");
+        stdout
+    }
+}
+
+/// Returns the blocks of commands below a heading of the page.
+fn steps<const N: usize>(heading: &str) -> [String; N] {
+    let page = fs::read_to_string(project_file("docs/runbooks.md")).expect("the page exists");
+    let (_, rest) = page.split_once(&format!("# {heading}\n")).expect("the heading exists");
+    let section = rest.split("\n#").next().expect("a split has a first part");
+    let blocks = section.split("```").filter_map(|block| block.strip_prefix("sh\n"));
+    let unindented = blocks.map(|block| block.lines().map(str::trim).collect::<Vec<_>>().join("\n"));
+    Vec::from_iter(unindented).try_into().expect("the test follows every block")
+}
+
+#[tokio::test]
+async fn a_deletion_is_undone_from_the_history() {
+    let operator = Operator::new().await;
+    operator.run(MISTAKE);
+    let [watch, save] = steps("Save the keys from the history");
+    for shard in 1..=2 {
+        // `grep` stands for the reader, and the end of the shell for Ctrl-C.
+        let watch = watch.trim();
+        let line = operator
+            .run(&format!("SHARD={shard} FROM=1; mkfifo $SHARD; {watch} > $SHARD & grep -m 1 ^del $SHARD"));
+        let revision = line.split('\t').nth(1).expect("a revision");
+        operator.run(&format!("SHARD={shard} REVISION={revision}\n{save}"));
+    }
+    let [save_newer, import] = steps("Put the keys back");
+    operator.run(&format!("{save_newer}\n{import}\n{import}"));
+    assert_eq!(operator.run("quorate range"), UNDONE);
+}
+
+#[tokio::test]
+async fn a_drill_restores_a_scheduled_backup_and_undoes_a_deletion() {
+    let operator = Operator::new().await;
+    operator.run(r#""$SCRIPT" backups 1"#);
+    operator.run(MISTAKE);
+    let [restore, count, stop] = steps("Rehearse a restore");
+    let [save] = steps("Save the keys from a backup");
+    let output =
+        operator.run(&format!("BACKUP=$(ls backups/*) SHARDS=2\n{restore}\n{count}\n{save}\n{stop}"));
+    assert_eq!(output.lines().last(), Some("5"), "{output}");
+    assert_eq!(operator.run("quorate range"), "app/b\tnewer\nother\tkept\n", "a drill changes nothing");
+    operator.run(&steps::<2>("Put the keys back").join("\n"));
+    assert_eq!(operator.run("quorate range"), UNDONE);
+}
+
+#[tokio::test]
+async fn only_a_verified_backup_replaces_the_oldest() {
+    let operator = Operator::new().await;
+    operator.run("mkdir 'b s'; touch 'b s'/quorate-{{2001,2002,2999}0101T000000Z,by-hand}.backup");
+    let list = || operator.run("ls 'b s'");
+    let before = list();
+    // This program cuts each backup that it has written.
+    operator.run(
+        r#"mkdir faulty
+           printf '#!/bin/sh -e\n"%s" "$@"\ntruncate -s -1 "$2"\n' "$(type -P quorate)" > faulty/quorate
+           chmod +x faulty/quorate"#,
+    );
+    for (script, expected) in [
+        (r#""$SCRIPT" 'b s' 0"#, 2),
+        (r#""$SCRIPT" 'b s' many"#, 2),
+        (r#""$SCRIPT" 'b s' 1 --endpoints $DRILL --timeout 100ms"#, 3),
+        (r#"PATH=$PWD/faulty:$PATH "$SCRIPT" 'b s' 1"#, 65),
+        (r#"flock 'b s/.lock' "$SCRIPT" 'b s' 1"#, 1),
+    ] {
+        let (code, _, stderr) = operator.attempt(script);
+        assert_eq!(code, Some(expected), "{script}: {stderr}");
+        assert_eq!(list(), before, "{script}");
+    }
+
+    operator.run(r#""$SCRIPT" 'b s' 3"#);
+    let after = list();
+    assert!(after.lines().count() == 4 && after.starts_with("quorate-2002"), "{after}");
+    // A name from a wrong clock does not displace the new backup.
+    operator.run(r#""$SCRIPT" 'b s' 1; quorate check 'b s'/*Z.backup; test -e 'b s/quorate-by-hand.backup'"#);
+}
