@@ -179,11 +179,8 @@ pub enum HandshakeError {
         /// The ID of its current data directory.
         actual: u64,
     },
-    /// The cluster was recovered without the node, which must therefore stop.
-    #[error(
-        "the cluster was recovered without {node} (`quorate shard recover`), so the data of {node} is outdated: delete \
-         its data directory, and let it join as a new node: `quorate node --join HOST:PORT --data DIR`"
-    )]
+    /// The cluster, or a copy of it, was recovered without the node.
+    #[error("the cluster, or a copy of it, was recovered without {node} (`quorate shard recover`)")]
     Recovered {
         /// The node.
         node: NodeId,
@@ -290,11 +287,10 @@ pub fn check_welcome(
     }
 }
 
-/// Checks that the cluster was not recovered without one of the two nodes. Such a node must stop: together with others
-/// it may have a majority of the cluster as it was before, and would serve clients with other data.
+/// Checks that the cluster was not recovered without one of the two nodes. They would then have different data.
 ///
 /// # Errors
-/// [`HandshakeError::Recovered`] with the node that must stop.
+/// [`HandshakeError::Recovered`] with the node that lacks the recovery.
 pub fn check_recovery(hello: &Hello, welcome: &Welcome) -> Result<(), HandshakeError> {
     // A dialler that does not know the acceptor's data directory has reached another cluster with the same name, or has
     // no data yet. Other checks apply then.
@@ -350,7 +346,7 @@ mod tests {
     }
 
     #[test]
-    fn the_node_without_the_last_recovery_must_stop() {
+    fn the_node_without_the_last_recovery_is_named() {
         let identity = |node| Identity {
             cluster: "test".to_owned(),
             node: NodeId(node),

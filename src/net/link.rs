@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::connection::Disconnect;
+use super::connection::{Connection, Disconnect};
 use super::faults::LinkFaults;
-use super::handshake::Peer;
+use super::handshake::{HandshakeError, Peer, client_hello};
 use super::healing;
 use super::log_limiter::LogLimiter;
 use super::opening::{OpenError, dial};
@@ -50,8 +50,8 @@ const STARTUP_GRACE: Duration = Duration::from_secs(3);
 /// to this node.
 const REMOVED_PEER_ATTEMPTS: u32 = 3;
 
-/// In a recovered cluster, removed peers are dialled for this time after the start. They may be running, cut off by a
-/// partition, and must stop as soon as they can be reached.
+/// In a recovered cluster, removed peers are dialled for this time after the start. They may be running as a second
+/// cluster, and both sides must raise an alarm as soon as they can reach each other.
 const RECOVERY_SEARCH: Duration = Duration::from_secs(24 * 60 * 60);
 /// The pause between these attempts.
 const REMOVED_PEER_PAUSE: Duration = Duration::from_secs(30);
@@ -113,7 +113,15 @@ pub struct Link {
 impl Link {
     /// Keeps the peer connected until the queue is closed or the future is dropped. `on` is called on the current
     /// thread and must not block.
-    pub async fn run(self, mut on: impl FnMut(LinkEvent)) {
+    pub async fn run(self, on: impl FnMut(LinkEvent)) {
+        tokio::select! {
+            biased;
+            () = self.keep_connected(on) => {}
+            () = self.router.expire_recovery_alarms() => {}
+        }
+    }
+
+    async fn keep_connected(&self, mut on: impl FnMut(LinkEvent)) {
         let log = LogLimiter::default();
         let started = Instant::now();
         let mut backoff = Backoff::new(self.settings.retry_first, self.settings.retry_cap, self.seed);
@@ -126,11 +134,10 @@ impl Link {
                 // This node has replaced the peer at its address, and would connect to itself.
                 address.clear();
             }
-            let expected = Some((self.to, &*self.router));
-            let hello = self.current_hello();
-            let dialled = dial(&*self.transport, &address, &hello, expected, &self.settings);
-            match dialled.await {
-                Ok((mut connection, _)) => {
+            let dialled = self.connect(&address).await;
+            self.router.note_dialled(self.to, &address);
+            match dialled {
+                Ok(mut connection) => {
                     connection.traffic = self.router.traffic(self.to);
                     let since = Instant::now();
                     let Peer::Node { store, .. } = connection.peer() else {
@@ -189,6 +196,41 @@ impl Link {
                 () = pause => {}
             }
         }
+    }
+
+    async fn connect(&self, address: &str) -> Result<Connection, OpenError> {
+        self.spare_older_program(address).await?;
+        let expected = Some((self.to, &*self.router));
+        let (connection, _) =
+            dial(&*self.transport, address, &self.current_hello(), expected, &self.settings).await?;
+        Ok(connection)
+    }
+
+    /// Up to 0.3.0, a node stops on the hello of any recovered copy. So a recovered node first asks as a client, and
+    /// fails if the peer has an older program and lacks the recovery.
+    async fn spare_older_program(&self, address: &str) -> Result<(), OpenError> {
+        let recovery = self.router.map().map_or(0, |map| map.recovery);
+        if recovery == 0 || !self.has_left() {
+            return Ok(());
+        }
+        let me = self.router.me();
+        // With the ID of a data directory, a client needs no login for the welcome.
+        let hello = Hello { store: me.store, ..client_hello(&me.cluster) };
+        let (_, welcome) =
+            dial(&*self.transport, address, &hello, None, &self.settings).await.map_err(|error| {
+                match error {
+                    // The refusal of a client says nothing about the data of this node.
+                    OpenError::Goodbye { reason, .. } => OpenError::Goodbye { reason, fatal: false },
+                    other => other,
+                }
+            })?;
+        if welcome.level >= me.level || welcome.recovery >= recovery {
+            return Ok(());
+        }
+        if self.router.knows_store(welcome.store) {
+            self.router.raise_recovery_alarm(self.to, address, self.to);
+        }
+        Err(HandshakeError::Recovered { node: self.to }.into())
     }
 
     /// If the map decides the address of this node, that may have changed since the node started.

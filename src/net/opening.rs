@@ -196,7 +196,7 @@ async fn greet(
             Packet::Welcome(welcome) => {
                 let peer = handshake::check_welcome(&hello, expected.map(|(node, _)| node), &welcome)?;
                 if let Some((node, router)) = expected {
-                    check_recovery(router, node, &hello, &welcome)?;
+                    check_recovery(router, node, address, &hello, &welcome)?;
                     router.check_peer(peer)?;
                     if let Some(watermark) = router.watermark(welcome.level) {
                         send(&mut stream, &watermark.into()).await?;
@@ -290,8 +290,8 @@ pub async fn accept(
         // Clients must not be able to stop a node.
         if let Peer::Node { node: peer, .. } = peer {
             router.check_self(hello.peer_store).map_err(|reason| OpenError::MustStop { peer, reason })?;
-            if let Err(error) = check_recovery(router, peer, &hello, &welcome) {
-                // If the dialler is the one that must stop, it learns it from the welcome.
+            if let Err(error) = check_recovery(router, peer, &remote, &hello, &welcome) {
+                // The dialler learns of the recovery from the welcome.
                 send(stream, &Packet::Welcome(welcome)).await?;
                 return Err(error);
             }
@@ -336,18 +336,34 @@ pub async fn accept(
     Err(error)
 }
 
-/// Checks that the cluster was not recovered without this node or without `peer`.
-fn check_recovery(router: &Router, peer: NodeId, hello: &Hello, welcome: &Welcome) -> Result<(), OpenError> {
+/// Checks that the cluster was not recovered without this node or without `peer`. `remote` is the address that this
+/// node has dialled, or from which the peer has connected.
+fn check_recovery(
+    router: &Router,
+    peer: NodeId,
+    remote: &str,
+    hello: &Hello,
+    welcome: &Welcome,
+) -> Result<(), OpenError> {
     let me = router.me().node;
+    let has_dialled = welcome.node == peer;
     let (store, recovery) =
-        if welcome.node == peer { (welcome.store, welcome.recovery) } else { (hello.store, hello.recovery) };
-    if router.was_recovered_by(peer, store, recovery) {
-        return Err(OpenError::MustStop { peer, reason: HandshakeError::Recovered { node: me } });
+        if has_dialled { (welcome.store, welcome.recovery) } else { (hello.store, hello.recovery) };
+    let left_out = match handshake::check_recovery(hello, welcome) {
+        _ if router.was_recovered_by(peer, store, recovery) => me,
+        Err(HandshakeError::Recovered { node }) => node,
+        // An old copy knows none of the present data directories. It must not pass for a member with a new disk.
+        _ if router.map().is_some_and(|map| recovery > map.recovery) => {
+            return Err(HandshakeError::UnknownNode { node: peer }.into());
+        }
+        checked => return Ok(checked?),
+    };
+    let reason = HandshakeError::Recovered { node: left_out };
+    if left_out == me && has_dialled && router.must_yield_to(peer, remote) {
+        return Err(OpenError::MustStop { peer, reason });
     }
-    handshake::check_recovery(hello, welcome).map_err(|reason| match reason {
-        HandshakeError::Recovered { node } if node == me => OpenError::MustStop { peer, reason },
-        reason => reason.into(),
-    })
+    router.raise_recovery_alarm(peer, remote, left_out);
+    Err(reason.into())
 }
 
 async fn with_timeout<T>(

@@ -1,13 +1,15 @@
 //! A run in which an operator treats a cluster as one of etcd: it adds, promotes, moves and removes members, some of
 //! them behind a dead link, loses disks, and recovers from the loss of most members. It knows only what the members
-//! say. Two rules hold:
+//! say. Three rules hold:
 //!
 //! * Only one cluster acknowledges writes.
 //! * If the members that are ready say that a failure can be survived, it can.
+//! * A recovered copy stops no member of a working cluster, and both sides raise an alarm.
 //!
 //! `site`: a machine with the flags of a member. `writes`: the clients, and the first rule. `survey`: what the members
-//! say. `operator`: the steps. `losses`: the steps that lose data, and the second rule.
+//! say. `operator`: the steps. `losses`: the steps that lose data, and the second rule. `drills`: the third rule.
 
+mod drills;
 mod losses;
 mod operator;
 mod site;
@@ -150,7 +152,11 @@ async fn execute(plan: &RunPlan, shared: &Rc<Shared>) -> Result<(), Broken> {
     if shared.watch.is_violated() {
         return Ok(());
     }
-    operator::repair(shared).await
+    operator::repair(shared).await?;
+    if shared.kinds.contains(&Fault::Wipe) && shared.chance(0.5) {
+        drills::run(shared).await?;
+    }
+    Ok(())
 }
 
 /// Creates the cluster.

@@ -484,12 +484,18 @@ async fn the_last_node_recovers_the_cluster_after_the_others_are_lost() {
     assert!(preview.contains("n1 has s1 up to entry") && preview.contains("Nothing is changed"), "{preview}");
     quorate("", &recover).expect("the other nodes are down");
     assert_eq!(owners(&dir).len(), 1, "the node must be able to open all files");
-    // The lost nodes return with their data. They are a majority of the old cluster until they meet the recovered node.
+    // The lost nodes return with their data. They are a majority of the old cluster.
     for lost in [2, 3].map(NodeId) {
         cluster.start_node(lost);
     }
     client.put("k", "lost, too").await.expect("the old majority does not know about the recovery");
     cluster.start_node(NodeId(1));
+    // A working majority does not stop, but all three nodes raise an alarm.
+    let alarms = || cluster.log().matches("Both may accept writes").count();
+    cluster.wait_for("three alarms", async || (alarms() >= 3).then_some(())).await;
+    // Then n2 is a node that starts, and n3 has no majority.
+    cluster.kill_node(NodeId(2));
+    cluster.start_node(NodeId(2));
     for lost in [2, 3].map(NodeId) {
         assert_eq!(cluster.ended(lost).await, Some(EXIT_OUTDATED), "{}", tail(&cluster.log(), 40));
     }

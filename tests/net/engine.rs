@@ -285,7 +285,7 @@ fn cluster_map() -> ClusterMap {
 }
 
 #[test]
-fn nodes_without_the_last_recovery_must_stop_whichever_side_dials() {
+fn a_node_without_a_majority_must_stop_if_it_dials_the_recovered_node() {
     simulate(async {
         let (network, settings) = (MemoryNetwork::new(1), NetSettings::default());
         let recovered = start(&network, 1, settings.clone(), false).await;

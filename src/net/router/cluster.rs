@@ -1,10 +1,14 @@
 //! The newest cluster map of a node, with its catalog and its feature level, and how connections learn of a new one.
 
+mod recoveries;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
 
+use self::recoveries::Recoveries;
 use super::Router;
 use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::features::{FIRST, Level, REPLICAS};
@@ -35,6 +39,7 @@ pub(super) struct ClusterState {
     catalog: watch::Sender<Arc<Catalog>>,
     /// The number of the map on the disk of this node.
     saved: AtomicU64,
+    recoveries: Mutex<Recoveries>,
 }
 
 /// The cluster map.

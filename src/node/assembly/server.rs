@@ -72,8 +72,14 @@ fn bind_failure(address: &str, error: &io::Error) -> Failure {
 /// Returns the failure with which this node must stop after a handshake; `None` if it can go on.
 pub(crate) fn reason_to_stop(error: &OpenError) -> Option<Failure> {
     let OpenError::MustStop { peer, reason } = error else { return None };
-    let code = if matches!(reason, HandshakeError::Recovered { .. }) { OUTDATED } else { DAMAGED };
-    Some(Failure::new(code, format!("{peer} refuses this node: {reason}")))
+    let refusal = format!("{peer} refuses this node: {reason}");
+    let HandshakeError::Recovered { node } = reason else { return Some(Failure::new(DAMAGED, refusal)) };
+    let text = format!(
+        "{refusal}, and runs at the address of {peer}. So the data of {node} is outdated, but may have writes that \
+         {peer} lacks. Move its data directory aside, and let it join as a new node: \
+         `quorate node --join HOST:PORT --data DIR`"
+    );
+    Some(Failure::new(OUTDATED, text))
 }
 
 /// Returns the name of the supervisor for one of the addresses of a port, which are counted from 1.

@@ -84,6 +84,11 @@ pub(super) async fn lose_most(shared: &Shared) -> Result<(), Broken> {
     if have_data {
         ready.iter().for_each(|site| site.start());
         sleep(TRIAL).await;
+        if let Some(site) = lost.iter().find(|site| site.is_up()) {
+            shared
+                .watch
+                .violation(writes::RULE, format!("{} has returned after a recovery, and runs", site.name));
+        }
     }
     lost.iter().for_each(|site| site.retire());
     Ok(())

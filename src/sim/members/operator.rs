@@ -37,7 +37,7 @@ pub(super) async fn step(shared: &Shared) -> Result<(), Broken> {
 }
 
 /// Lets a firewall refuse the connections of the other members to a site. Its own connections still work.
-fn block(shared: &Shared, site: &Site) {
+pub(super) fn block(shared: &Shared, site: &Site) {
     shared.watch.fault(Who::World, format!("the peer ports of {} are blocked", site.name));
     for other in shared.sites.iter().filter(|other| other.name != site.name) {
         shared.network.reject(&other.name, &site.name, true);
@@ -55,7 +55,7 @@ pub(super) fn heal(shared: &Shared) {
 }
 
 /// Restarts one member or all. One may also stay down.
-async fn restart(shared: &Shared) {
+pub(super) async fn restart(shared: &Shared) {
     let mut victims: Vec<&Site> = shared.running().collect();
     if shared.chance(0.7) {
         victims = Vec::from_iter(shared.choose(victims));

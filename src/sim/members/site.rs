@@ -47,6 +47,8 @@ struct Host {
     node: Cell<Option<NodeId>>,
     is_up: Cell<bool>,
     is_retired: Cell<bool>,
+    /// Whether the member has stopped because of a recovery.
+    is_outdated: Cell<bool>,
 }
 
 impl Site {
@@ -69,6 +71,7 @@ impl Site {
             node: Cell::new(None),
             is_up: Cell::new(false),
             is_retired: Cell::new(false),
+            is_outdated: Cell::new(false),
         });
         let ports = RefCell::new(vec![FIRST_PEER_PORT]);
         Site { name, config, flags: RefCell::default(), ports, tasks: RefCell::default(), host }
@@ -111,6 +114,21 @@ impl Site {
         self.host.is_up.get()
     }
 
+    pub(super) fn is_outdated(&self) -> bool {
+        self.host.is_outdated.get()
+    }
+
+    /// Returns a machine with a copy of the data of this stopped member, at the addresses of the site `number`.
+    pub(super) fn copy(&self, number: u64, network: &MemoryNetwork) -> Site {
+        assert!(!self.is_up(), "a copy needs a stopped member");
+        let mut copy = Site::new(number, self.host.machine.random(), network, &self.config, &self.host.watch);
+        copy.host.machine.restore_volume(&self.host.machine.copy_volume());
+        copy.host.node.set(self.host.node.get());
+        copy.ports = self.ports.clone();
+        copy.flags = self.flags.clone();
+        copy
+    }
+
     /// Starts the process, unless it is running or the site is not in service.
     pub(super) fn start(&self) {
         if !self.is_in_service() || self.is_up() {
@@ -131,6 +149,7 @@ impl Site {
             let Err(failure) = host.run(config, &flags).await;
             host.watch.note(Who::World, Kind::End, format!("{name} exits with code {}", failure.code));
             host.is_up.set(false);
+            host.is_outdated.set(failure.code == OUTDATED);
             if [REMOVED, OUTDATED].contains(&failure.code) {
                 host.is_retired.set(true);
             }

@@ -12,7 +12,7 @@ use crate::logic::etcd::proto::{PutRequest, PutResponse, RangeRequest, RangeResp
 use crate::sim::run::Broken;
 use crate::sim::trace::{Kind, Who};
 
-const RULE: &str = "one cluster";
+pub(super) const RULE: &str = "one cluster";
 
 const WRITE_PATIENCE: Duration = Duration::from_secs(1);
 

@@ -1,5 +1,7 @@
 //! Members that have lost their disks or their majority.
 
+use std::process::Command;
+
 use serde_json::json;
 
 use super::client::{Etcd, number, put, range};
@@ -76,6 +78,50 @@ async fn a_forced_member_goes_on_alone_and_keeps_new_members_if_the_flag_stays()
     one.start(&[&four], "new");
     let again = number(&one.etcd().await.call("kv/put", put("new", "")).await["header"]["revision"]);
     assert!(again > after + 1_000_000_000 && again < 100_000_000_000_000, "{again}");
+}
+
+#[tokio::test]
+async fn a_recovered_copy_raises_alarms_and_stops_no_member_of_the_original() {
+    let [mut one, mut two, mut three, mut drill] = ["one", "two", "three", "drill"].map(Member::new);
+    one.start(&[&two, &three], "new");
+    two.start(&[&one, &three], "new");
+    three.start(&[&one, &two], "new");
+    for member in [&one, &two, &three] {
+        member.etcd().await;
+        member.wait_for_vote(3).await;
+    }
+    // A recovery is refused while it can reach the others.
+    for member in [&mut one, &mut two, &mut three] {
+        member.kill();
+    }
+    assert!(
+        Command::new("cp").arg("-a").args([one.data(), drill.data()]).status().expect("it runs").success()
+    );
+    drill.flags.push(FORCE.to_owned());
+    drill.start(&[], "new");
+    drill.etcd().await;
+    drill.kill();
+
+    // The copy first meets a member without a majority, and then a working cluster.
+    two.start(&[&one, &three], "new");
+    Etcd::connect(two.client_address()).await;
+    drill.start(&[], "new");
+    two.logs("a recovered copy of this cluster runs").await;
+    drill.logs("of the original cluster runs").await;
+    drill.kill();
+    one.start(&[&two, &three], "new");
+    three.start(&[&one, &two], "new");
+    three.etcd().await;
+    drill.start(&[], "new");
+    three.logs("a recovered copy of this cluster runs").await;
+
+    drill.etcd().await.call("kv/put", put("drill", "")).await;
+    for member in [&one, &two, &three] {
+        let etcd = member.etcd().await;
+        etcd.call("kv/put", put("live", "")).await;
+        assert_eq!(etcd.keys(range("a", "z")).await, ["live"]);
+    }
+    assert_eq!(drill.etcd().await.keys(range("a", "z")).await, ["drill"]);
 }
 
 #[tokio::test]
