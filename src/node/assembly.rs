@@ -1,10 +1,11 @@
 //! Assembles a node from its parts, and stops it.
 //!
 //! `shard` builds the actors of a replica, and `server` those that accept connections. `shared` is what all actors of a
-//! node share. `handover` transfers leadership before the node stops.
+//! node share. `handover` transfers leadership before the node stops. `scrub` looks for damage in its files.
 
 mod auditor;
 mod handover;
+mod scrub;
 pub(super) mod server;
 pub(super) mod shard;
 pub(super) mod shared;
@@ -333,6 +334,8 @@ async fn assemble(
     for other in config.cluster.nodes.iter().filter(|node| node.id != shared.node) {
         links = links.child(link(shared, &alarms, seed, other.id));
     }
+    let map_thread = environment.background("cluster-map").map_err(no_thread)?;
+    let scrub = scrub::child(environment, shared, files.clone(), map_thread.clone());
     let host = HostSpec {
         groups: config.founding_groups(),
         router: shared.router.clone(),
@@ -340,7 +343,7 @@ async fn assemble(
         wal: shared.storage.wal.clone(),
         snapshots: shared.storage.snapshots.clone(),
         snapshot_writer: shared.snapshot_writer.clone(),
-        disk: environment.background("cluster-map").map_err(no_thread)?,
+        disk: map_thread,
         save: {
             let router = shared.router.clone();
             Arc::new(move |map| {
@@ -372,7 +375,7 @@ async fn assemble(
             root = root.child(worker.unlimited_restarts());
         }
     }
-    root = root.child(links);
+    root = root.child(scrub).child(links);
     let first = config.listen_address(shared.node).unwrap_or_else(|| shared.address.clone());
     for (number, address) in (1..).zip([first].into_iter().chain(config.further_addresses(shared.node))) {
         let server = Server {

@@ -64,6 +64,7 @@ pub struct Config {
     pub http: HttpConfig,
     pub etcd: EtcdConfig,
     pub storage: StorageConfig,
+    pub scrub: ScrubConfig,
     pub limits: LimitsConfig,
     pub history: HistoryConfig,
     pub restore: RestoreConfig,
@@ -244,6 +245,13 @@ pub struct StorageConfig {
     pub segment_bytes: u64,
     pub snapshot_after_log_bytes: u64,
     pub snapshot_rate_bytes_per_s: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ScrubConfig {
+    pub interval_ms: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]

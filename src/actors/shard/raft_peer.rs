@@ -90,6 +90,10 @@ pub struct RaftPeer {
     replacing: Arc<()>,
     /// Whether old log segments cannot be deleted until the log of this shard is compacted.
     pins_segments: bool,
+    /// Whether a damaged segment is among them.
+    is_stranded: bool,
+    /// Whether the scrub has found the newest snapshot damaged.
+    has_damaged_snapshot: bool,
     /// When to check that again.
     check_segments_at: Duration,
     /// The snapshot index up to which the stored log was last compacted for that reason.
@@ -159,6 +163,8 @@ impl RaftPeer {
             schedule,
             replacing: Arc::default(),
             pins_segments: false,
+            is_stranded: false,
+            has_damaged_snapshot: false,
             check_segments_at: Duration::ZERO,
             trimmed: 0,
             newest_snapshot,
@@ -327,15 +333,16 @@ impl RaftPeer {
 
     /// Submits a write. If it makes a snapshot the current one, older ones are then deleted.
     fn submit(&self, batch: Batch, ticket: u64) {
-        let installed = batch.snapshot.clone();
+        let installed = batch.snapshot.clone().map(|mark| (mark, self.replacing.clone()));
         let peer = self.replica.peer.clone();
         let generation = self.generation;
         let snapshots = self.spec.snapshots.clone();
         let done = move |result: Result<(), StorageError>| {
             if result.is_ok()
-                && let Some(mark) = installed
+                && let Some((mark, replacing)) = installed
             {
                 snapshots.retain(mark);
+                snapshots.drop_afterwards(replacing);
             }
             // If the actor has ended, its next incarnation reads the log.
             let result = result.map_err(|error| error.to_string());
@@ -457,6 +464,8 @@ impl Handler<PeerMessage> for RaftPeer {
                 for envelope in envelopes {
                     match envelope.body {
                         RaftMessage::StoreLimit(limit) => self.note_limit(envelope.from, limit),
+                        // The leader sends the chunk again.
+                        RaftMessage::SnapshotChunk(_) if self.has_two_snapshots() => {}
                         _ => self.feed(Input::Message(envelope), ctx),
                     }
                 }

@@ -39,6 +39,7 @@ const RANGES: &[(&str, i64, i64)] = &[
     ("storage.segment_bytes", MIB, MAX_SEGMENT as i64),
     ("storage.snapshot_after_log_bytes", 64 * KIB, TIB),
     ("storage.snapshot_rate_bytes_per_s", 0, TIB),
+    ("scrub.interval_ms", 0, 365 * 86_400_000),
     ("limits.max_key_bytes", 1, caps::KEY_BYTES as i64),
     ("limits.max_value_bytes", 1, caps::VALUE_BYTES as i64),
     ("limits.max_txn_ops", 1, caps::TXN_OPS as i64),

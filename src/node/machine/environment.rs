@@ -5,6 +5,7 @@
 use std::any::Any;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -61,6 +62,12 @@ pub trait Environment {
     /// # Errors
     /// If it belongs to another node, is in use, or is damaged.
     fn identify(&self, config: &Config, id: NodeId) -> Result<NodeIdentity, Failure>;
+
+    /// Returns the directory that [`identify`](Self::identify) has locked, if it is a real one.
+    #[doc(hidden)]
+    fn data_dir(&self, _config: &Config, _id: NodeId) -> Option<PathBuf> {
+        None
+    }
 
     /// Returns the resources that the node can use.
     fn resources(&self, config: &Config, id: NodeId) -> Resources;
@@ -281,6 +288,10 @@ impl Environment for OperatingSystem {
             );
         }
         Ok(NodeIdentity { store: data.store(), files: Arc::new(data.files()), lock: Box::new(data) })
+    }
+
+    fn data_dir(&self, config: &Config, id: NodeId) -> Option<PathBuf> {
+        Some(config.data_dir(id))
     }
 
     fn resources(&self, config: &Config, id: NodeId) -> Resources {

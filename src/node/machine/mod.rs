@@ -2,6 +2,7 @@
 //!
 //! * [`environment`]: the clock, network and disks of a node, as a trait, so that the simulation can replace them.
 //! * [`identity`]: which node a data directory belongs to. `disk`: opens and closes the log and the snapshots in it.
+//!   `metadata`: its small files, as the scrub remembers them.
 //! * [`resources`]: the disk, memory and file descriptors of the machine. `sizing`: the limits that follow from them.
 //! * `threads`: the threads for shards and connections.
 
@@ -9,6 +10,7 @@ pub(super) mod disk;
 pub mod environment;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod identity;
+pub(super) mod metadata;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod resources;
 pub(crate) mod sizing;

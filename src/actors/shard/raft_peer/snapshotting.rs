@@ -32,8 +32,13 @@ impl RaftPeer {
                 self.schedule.ample_log(node, self.replica.wal.file_bytes()).min(log_disk_bytes / 8 * 5);
             self.pins_segments = self.replica.wal.waits_for_snapshot(self.replica.shard, too_much);
             self.schedule.observe(self.replica.size.with_history());
+            self.is_stranded = self.replica.wal.is_stranded(self.replica.shard);
+            self.has_damaged_snapshot = self
+                .newest_snapshot
+                .as_ref()
+                .is_some_and(|mark| self.replica.snapshots.damage(mark).is_some());
         }
-        if self.pins_segments {
+        if self.pins_segments || self.is_stranded {
             self.trim();
         }
         // Until a later entry is committed, a new snapshot would be identical.
@@ -42,20 +47,27 @@ impl RaftPeer {
         }
         let pinned = self.pins_segments.then(|| (self.replica.wal.disk_bytes(), log_disk_bytes / 2));
         let upto = self.core.applied();
+        let is_newer = self.newest_snapshot.as_ref().is_none_or(|newest| newest.meta.last.index < upto);
+        if self.has_damaged_snapshot || (self.is_stranded && is_newer) {
+            self.schedule.demand();
+        }
         // A new replica takes no snapshot until it has received the membership of its shard.
-        let has_new_state = self.newest_snapshot.as_ref().is_none_or(|newest| newest.meta.last.index < upto)
-            && self.core.snapshot_meta(upto).is_some();
+        let is_useful = (is_newer || self.has_damaged_snapshot) && self.core.snapshot_meta(upto).is_some();
         let wanted = TakeSnapshot { generation: self.generation, upto };
         let log = self.core.bytes_since_snapshot() as u64;
-        // The disk has space for two snapshots, and entries are applied even while the log stalls.
-        let has_two = Arc::strong_count(&self.replacing) > 1;
-        if has_new_state
-            && !has_two
+        if is_useful
+            && !self.has_two_snapshots()
             && self.schedule.is_due(self.last_tick, log, node, pinned)
             && self.replica.applier.tell(ApplierMessage::TakeSnapshot(wanted)).is_ok()
         {
             self.schedule.begin(self.last_tick, log, node);
         }
+    }
+
+    /// Whether no further snapshot may be taken or received. The disk has space for two, and the older one is needed
+    /// until the log names the newer one. The replica goes on even while the log stalls.
+    pub(super) fn has_two_snapshots(&self) -> bool {
+        Arc::strong_count(&self.replacing) > 1
     }
 
     /// Returns the state of the node's log, and its maximum size on disk.
@@ -90,6 +102,7 @@ impl RaftPeer {
             self.trimmed = position.index;
             // If this is not enough, the next check finds out, and another snapshot is taken.
             self.pins_segments = false;
+            self.is_stranded = false;
             self.core.step(Input::SnapshotTaken { position, keep_bytes: 0 });
         }
     }
@@ -134,8 +147,13 @@ impl RaftPeer {
         self.schedule.taken(self.last_tick, bytes);
         self.schedule.set_history(bytes.saturating_sub(self.replica.size.stored().shard));
         let position = mark.meta.last;
-        if self.newest_snapshot.as_ref().is_some_and(|newest| newest.meta.last.index >= position.index) {
-            // A newer snapshot has arrived from the leader in the meantime.
+        self.has_damaged_snapshot = false;
+        let stays = |newest: &SnapshotMark| {
+            let is_replaced = newest.meta.last == position && self.replica.snapshots.damage(newest).is_some();
+            newest.meta.last.index >= position.index && !is_replaced
+        };
+        if self.newest_snapshot.as_ref().is_some_and(stays) {
+            // A newer snapshot has arrived from the leader in the meantime, or a damaged file was written again.
             return;
         }
         // Comes first, because `retain` deletes the previous snapshot unless it is known to be in use.
