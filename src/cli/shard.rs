@@ -146,8 +146,8 @@ fn recover(data: &Path, yes: bool, json: bool) -> Result<u8, Failure> {
     } else {
         lines.push(format!(
             "Nothing is changed yet. If most of {names} are lost for good, run this command on every remaining node, \
-             choose the one with the highest term and entry, and run it there again with --yes. All other nodes are \
-             then removed from the cluster. Make sure that they are down, and stay down."
+             choose the one with the highest term, and among those the highest entry, and run it there again with \
+             --yes. All other nodes are then removed from the cluster. Make sure that they are down, and stay down."
         ));
     }
     let value = json!({"node": me, "shards": shards, "others": others, "done": yes});

@@ -42,10 +42,14 @@ impl Task {
                 print_text(&format!("{done} files of etcd in {}", places.data_dir.display()))
             }
             Task::Export(file) => {
-                let revision = export::export(&places.own_dir, &file)?;
+                let (last, revision) = export::export(&places.own_dir, &file)?;
                 print_text(&format!(
-                    "wrote {} at revision {revision}. If members differ, restore the file with the highest revision",
-                    file.display()
+                    "wrote {} at revision {revision}, up to term {} and entry {}. If members differ, restore the file \
+                     with the highest term, and among those the highest entry. The revision does not tell which has \
+                     all acknowledged writes",
+                    file.display(),
+                    last.term,
+                    last.index
                 ))
             }
         }

@@ -10,11 +10,13 @@ use ring::digest::{Context, SHA256};
 use serde::de::DeserializeOwned;
 
 use super::check::NodeData;
+use crate::logic::access::Users;
 use crate::logic::cluster::{CATALOG_KEY, Catalog, ClusterMap, MAP_KEY};
 use crate::logic::etcd::accounts;
 use crate::logic::etcd::bolt::Stopped;
 use crate::logic::etcd::database::Database;
 use crate::logic::etcd::keyspace::Keyspace;
+use crate::logic::ids::LogPosition;
 use crate::logic::kv::Machine;
 use crate::logic::kv::op::{Op, OpResult, Revision};
 use crate::logic::messagepack;
@@ -24,51 +26,77 @@ use crate::storage::private_file;
 /// The memory for sorting the keys by their revisions. With less, sorting takes more passes.
 const SORT_BYTES: usize = 32 << 20;
 
-/// Writes the snapshot to a new file, and returns its revision. `dir` is the data directory of a member.
+/// Writes the snapshot to a new file, and returns the last entry of the log and the revision. `dir` is the data
+/// directory of a member.
 ///
 /// # Errors
 /// If the node runs or has no data, or the file exists or cannot be written.
-pub(crate) fn export(dir: &Path, file: &Path) -> Result<Revision, Failure> {
+pub(crate) fn export(dir: &Path, file: &Path) -> Result<(LogPosition, Revision), Failure> {
+    check_new(file)?;
+    let data = NodeData::open(dir)?;
+    let shard = Keyspace::plain().shard;
+    let machine = data.replay(shard)?;
+    let mut map = data.map.clone();
+    let mut catalog = data.files.read_catalog()?;
+    update_from_store(&mut map, &mut catalog, &machine);
+    let map = map.expect("a node with a replica has a map");
+    if catalog.is_awaited {
+        return Err(Failure::new(REFUSED, "this member has not received the users yet; choose another one"));
+    }
+    write_for_etcd(file, &machine, map.shards, &map.users, &catalog)?;
+    Ok((data.recovered.shards[&shard].last(), machine.freeze().revision()))
+}
+
+pub(super) fn check_new(file: &Path) -> Result<(), Failure> {
     if file.symlink_metadata().is_ok() {
         return Err(Failure::usage(format!("{} exists; choose another name", file.display())));
     }
-    let data = NodeData::open(dir)?;
-    let keys = Keyspace::plain();
-    let machine = data.replay(keys.shard)?;
-    let mut map = data.map.clone().expect("a node with a replica has a map");
-    if map.shards != 1 || machine.stats().is_closed {
+    Ok(())
+}
+
+/// Takes the map and the catalog from the store of the system shard, if they are newer than those from the file.
+pub(super) fn update_from_store(map: &mut Option<ClusterMap>, catalog: &mut Catalog, system: &Machine) {
+    *map = stored::<ClusterMap>(system, MAP_KEY).into_iter().chain(map.take()).max_by_key(|it| it.number);
+    if let Some(newer) = stored::<Catalog>(system, CATALOG_KEY).filter(|it| it.supersedes(catalog)) {
+        *catalog = newer;
+    }
+}
+
+/// Writes the store of a cluster with so many shards as a snapshot of etcd.
+pub(super) fn write_for_etcd(
+    file: &Path,
+    machine: &Machine,
+    shards: u32,
+    users: &Users,
+    catalog: &Catalog,
+) -> Result<(), Failure> {
+    if shards != 1 || machine.stats().is_closed {
         let text =
             "the cluster has several shards, or an unfinished restore, so no snapshot of etcd can hold it";
         return Err(Failure::new(REFUSED, text));
     }
-    let mut catalog = data.files.read_catalog()?;
-    // Either the log or the file of the map may have the later change of the users.
-    if let Some(newer) = stored::<ClusterMap>(&machine, MAP_KEY).filter(|it| it.number > map.number) {
-        map = newer;
-    }
-    if let Some(newer) = stored::<Catalog>(&machine, CATALOG_KEY).filter(|it| it.supersedes(&catalog)) {
-        catalog = newer;
-    }
-    if catalog.is_awaited {
-        return Err(Failure::new(REFUSED, "this member has not received the users yet; choose another one"));
-    }
-    let accounts = accounts::export_port(&map.users, &catalog.accounts, &keys, false);
+    let keys = Keyspace::plain();
+    let accounts = accounts::export_port(users, &catalog.accounts, &keys, false);
     let store = machine.freeze();
     let range = keys.all();
     let database = Database::new(&store, &keys, &range, &accounts, SORT_BYTES)
         .map_err(|status| Failure::internal(status.message.to_string()))?;
+    publish(file, |output| write(database, output))
+}
+
+/// Creates a private file that appears when it is complete.
+pub(super) fn publish<T>(file: &Path, write: impl FnOnce(File) -> io::Result<T>) -> Result<T, Failure> {
     let partial = file.with_added_extension("part");
     let failed = |error| {
         let text = format!("cannot write {}: {error}; choose a place with enough space", partial.display());
         Failure::unavailable(text)
     };
     let output = private_file().create_new(true).open(&partial).map_err(failed)?;
-    let written = write(database, output).and_then(|()| fs::rename(&partial, file));
+    let written = write(output).and_then(|result| fs::rename(&partial, file).map(|()| result));
     if written.is_err() {
         let _ = fs::remove_file(&partial);
     }
-    written.map_err(failed)?;
-    Ok(store.revision())
+    written.map_err(failed)
 }
 
 fn stored<T: DeserializeOwned>(machine: &Machine, key: &'static str) -> Option<T> {
