@@ -6,7 +6,7 @@
 //! * `mr/`: mr and hadoop. `etcd/`: etcd.
 //! * `up.rs`: up; `node.rs`: node; `group.rs`: group, and `--wait` for replicas that move; `shard.rs`: shard;
 //!   `config.rs`: config; `verify.rs`: verify; `cert.rs`: cert; `user.rs`, `password.rs`: user; `role.rs`: role;
-//!   `backup.rs`: backup, restore, check;
+//!   `backup.rs`: backup, restore, check; `salvage.rs`: salvage;
 //!   `migrate.rs`: migrate; `generate.rs`: generate; `compact.rs`: compact; `import.rs`: import;
 //!   `alarm.rs`: alarm;
 //!   `reshard.rs`: reshard, read-only; `settle.rs`: settle.
@@ -57,6 +57,7 @@ mod range;
 mod relay;
 mod reshard;
 mod role;
+mod salvage;
 mod settle;
 mod shard;
 mod signals;
@@ -175,6 +176,7 @@ enum Command {
     Role(role::Args),
     #[command(flatten)]
     Backup(backup::Command),
+    Salvage(salvage::Args),
     Reshard(reshard::Args),
     ReadOnly(reshard::ReadOnlyArgs),
     Import(import::Args),
@@ -327,6 +329,7 @@ impl Command {
             Self::User(args) => args.run(),
             Self::Role(args) => args.run(),
             Self::Backup(command) => command.run(),
+            Self::Salvage(args) => args.run(),
             Self::Reshard(args) => args.run(),
             Self::ReadOnly(args) => args.run(),
             Self::Import(args) => args.run(),

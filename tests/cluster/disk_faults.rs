@@ -1,6 +1,8 @@
 //! Tests of disks that hang, are slow, fail or are full. No acknowledged write may be lost or take effect twice, and
 //! writes continue while a majority of the nodes has a working disk.
 
+pub(crate) mod damage;
+
 use std::time::{Duration, Instant};
 
 use crate::common::wait::{wait_until, with_details};
@@ -107,6 +109,24 @@ async fn snapshots_do_not_pile_up_while_the_log_hangs() {
         }
         names = found;
     }
+    assert!(names.len() <= 2, "{names:?}");
+}
+
+#[tokio::test]
+async fn received_snapshots_do_not_pile_up_while_the_log_hangs() {
+    let short_log = "[supervision]\nhang_timeout_ms = 600000\n[raft]\nmax_log_bytes = 8388608\n";
+    let cluster = Cluster::start(3, &format!("{CONFIG}{short_log}"));
+    let client = cluster.client().await.with_deadline(Duration::from_secs(60));
+    let leader = cluster.leader(&client).await;
+    let follower = cluster.nodes().find(|node| *node != leader).expect("there are followers");
+    client.put("key", "").await.expect("written");
+    cluster.settled(&client).await;
+    client.chaos(follower, Chaos::DiskHang { ms: 600_000 }).await.expect("the fault is injected");
+    for _ in 0..300 {
+        client.put("key", vec![b'v'; 200_000]).await.expect("the other disks work");
+    }
+    let files = std::fs::read_dir(cluster.data_dir(follower).join("snapshots")).expect("it exists");
+    let names: Vec<_> = files.flatten().map(|file| file.file_name()).filter(|name| name != "LOCK").collect();
     assert!(names.len() <= 2, "{names:?}");
 }
 

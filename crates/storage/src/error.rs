@@ -5,7 +5,8 @@ use std::io;
 /// The remedy if a replica has permanently lost part of its data; the end of a sentence.
 #[doc(hidden)]
 pub const REPLACE_NODE: &str = "start a new node with `quorate node --join HOST:PORT`, then replace this node \
-    with it using `quorate group replace`";
+    with it using `quorate group replace`. If most nodes are damaged, or there is no other, `quorate salvage FILE \
+    DATA_DIR...` saves what is readable";
 
 /// Returns whether the device or the user's quota is full. In both cases no data is damaged.
 #[doc(hidden)]

@@ -13,7 +13,7 @@
 //! * `log`: appending. `shard` is the in-memory index of a shard, `segment` starts segments and keeps spare files,
 //!   `collect` reads entries back and frees old segments for reuse, `recover` opens the log.
 //! * `seal` records where the log ends, `holes` decides whether damage is harmless, and `scrub` finds damage in an open
-//!   log.
+//!   log. `salvage` reads what is left of a log that does not open.
 //! * `writer`: the threads around the log, and a single-threaded variant.
 //! * `snapshot`: snapshot files. `first`: the first snapshot and log after a migration or a takeover.
 //!
@@ -45,6 +45,7 @@ mod log;
 mod real;
 mod record;
 mod recover;
+mod salvage;
 mod scrub;
 mod seal;
 mod segment;
@@ -75,8 +76,12 @@ pub use real::RealDisk;
 #[doc(hidden)]
 pub use real::free_bytes;
 #[doc(hidden)]
+pub use salvage::{LogRemains, ShardRemains};
+#[doc(hidden)]
 pub use scrub::{Inspection, ScrubCursor};
 pub use sim::SimDisk;
+#[doc(hidden)]
+pub use snapshot::SnapshotRemains;
 pub use snapshot::{SnapshotReader, SnapshotStore, SnapshotWriter};
 #[doc(hidden)]
 pub use writer::SEAL_DELAY;

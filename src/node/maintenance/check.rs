@@ -1,12 +1,13 @@
 //! Checks the data directory of a stopped node by reading its log and snapshots completely. A starting node applies
 //! the same rules.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use serde::Serialize;
 
-use crate::actors::shard::restore::restore;
+use super::takeover::{self, Places};
+use crate::actors::shard::restore::{RestoreError, restore};
 use crate::logic::cluster::ClusterMap;
 use crate::logic::features::{Level, NEWEST};
 use crate::logic::ids::{NodeId, ShardId};
@@ -14,11 +15,18 @@ use crate::logic::kv::Machine;
 use crate::logic::kv::op::LogCommand;
 use crate::logic::raft::entry::{Entry, Payload};
 use crate::logic::raft::membership::Membership;
+use crate::logic::raft::{Raft, Restored};
+use crate::node::config::{Config, settings};
 use crate::node::exit::{DAMAGED, Failure, REFUSED};
 use crate::node::machine::disk::storage_failure;
 use crate::node::machine::environment::NodeFiles;
 use crate::node::machine::identity::{DataDir, check_unused};
-use crate::storage::{Disk, Log, LogOptions, RealDisk, Recovered, RecoveredShard, SnapshotStore};
+use crate::storage::{
+    Disk, Log, LogOptions, REPLACE_NODE, RealDisk, Recovered, RecoveredShard, SnapshotStore,
+};
+
+/// The data directory of the node within that of `quorate etcd`.
+const OWN_DIR: &str = "quorate";
 
 /// The result of a check.
 pub struct Checked {
@@ -82,6 +90,7 @@ impl NodeData {
         snapshots: Arc<dyn Disk>,
     ) -> Result<NodeData, Failure> {
         let map = files.read_map()?;
+        files.read_catalog()?;
         let must_exist = files.has_log()?;
         if let Some(map) = &map {
             check_level(map, NEWEST, node)?;
@@ -107,7 +116,7 @@ impl NodeData {
         };
         let store = SnapshotStore::open(self.snapshots.clone(), None).map_err(storage_failure)?;
         let state = restore(shard, &store, found.snapshot.as_ref(), Membership::default())
-            .map_err(|error| Failure::damaged(error.to_string()))?;
+            .map_err(|error| Failure::damaged(with_remedy(&error)))?;
         let mut machine = state.machine;
         for entry in found.entries.iter().filter(|entry| entry.index > state.last.index) {
             match command_of(entry)? {
@@ -141,8 +150,11 @@ pub(in crate::node) fn check_replicas(
 ) -> Result<(), Failure> {
     let Some((last, _)) = recovered.shards.last_key_value() else { return Ok(()) };
     let text = match map {
-        None => "the data directory has a log but no cluster map; restore the file cluster-map from a copy"
-            .to_owned(),
+        None => {
+            "the data directory has a log but no cluster map; restore the file cluster-map from a copy, or \
+                 save the data with `quorate salvage`"
+                .to_owned()
+        }
         Some(map) if last.0 > map.shards => {
             format!("the data directory holds {last}, but the cluster has only {} shards", map.shards)
         }
@@ -151,20 +163,41 @@ pub(in crate::node) fn check_replicas(
     Err(Failure::damaged(text))
 }
 
+/// Returns the data directory of the node, if `path` is the `--data-dir` of `quorate etcd`.
+pub(crate) fn own_dir_of_member(path: &Path) -> Option<PathBuf> {
+    let own = path.join(OWN_DIR);
+    (own.is_dir() && !path.join("snapshots").exists()).then_some(own)
+}
+
 /// Checks a data directory. This changes nothing: the node can be started afterwards.
 ///
 /// # Errors
 /// If the directory is in use or does not belong to a node, or if the node would not start with it.
 pub fn check(path: &Path) -> Result<Checked, Failure> {
-    let data = NodeData::open(path)?;
+    let own_dir = own_dir_of_member(path).unwrap_or_else(|| path.to_owned());
+    let data = NodeData::open(&own_dir)?;
+    if data.map.as_ref().is_some_and(|map| !map.nodes.contains_key(&data.node)) {
+        let text = format!("the file cluster-map does not list {}; restore it from a copy", data.node);
+        return Err(Failure::damaged(text));
+    }
+    if own_dir.ends_with(OWN_DIR) {
+        takeover::check_files(&Places { data_dir: own_dir.with_file_name("."), wal_dir: None, own_dir })?;
+    }
     let store = SnapshotStore::open(data.snapshots, None).map_err(storage_failure)?;
     let replicas = data.recovered.shards.into_iter().filter(|(_, shard)| !shard.incarnation.removed);
-    let replicas = replicas.map(|(shard, found)| check_replica(shard, &found, &store)).collect();
+    let replicas = replicas.map(|(shard, found)| check_replica(data.node, shard, &found, &store)).collect();
     Ok(Checked { node: data.node, notes: data.recovered.notes, replicas })
 }
 
+fn with_remedy(error: &RestoreError) -> String {
+    match error {
+        RestoreError::Gone(_) => format!("{error}. Restore the file; if it is lost, {REPLACE_NODE}"),
+        _ => error.to_string(),
+    }
+}
+
 /// Returns the command of an entry; `None` for an entry of Raft itself.
-fn command_of(entry: &Entry) -> Result<Option<LogCommand>, Failure> {
+pub(super) fn command_of(entry: &Entry) -> Result<Option<LogCommand>, Failure> {
     let Payload::Command(bytes) = &entry.payload else { return Ok(None) };
     LogCommand::decode(bytes).map(Some).map_err(|error| {
         Failure::damaged(format!(
@@ -174,14 +207,32 @@ fn command_of(entry: &Entry) -> Result<Option<LogCommand>, Failure> {
     })
 }
 
-fn check_replica(shard: ShardId, found: &RecoveredShard, store: &SnapshotStore) -> CheckedReplica {
+/// Returns why Raft would refuse to start with a state.
+fn inconsistency(node: NodeId, shard: ShardId, found: &RecoveredShard) -> Option<String> {
+    let restored = Restored {
+        hard_state: found.hard_state,
+        snapshot: found.snapshot.as_ref().map(|mark| mark.meta.clone()),
+        entries: found.entries.clone(),
+        commit: found.commit,
+        ..Restored::default()
+    };
+    Raft::new(settings::raft(&Config::default(), shard, node, 0), restored).err()
+}
+
+fn check_replica(
+    node: NodeId,
+    shard: ShardId,
+    found: &RecoveredShard,
+    store: &SnapshotStore,
+) -> CheckedReplica {
     let restored = restore(shard, store, found.snapshot.as_ref(), Membership::default());
     let keys = restored.as_ref().map_or(0, |state| state.machine.stats().keys);
     let problem = match restored {
-        Err(error) => Some(error.to_string()),
+        Err(error) => Some(with_remedy(&error)),
         Ok(_) => {
             found.entries.iter().find_map(|entry| command_of(entry).err()).map(|failure| failure.message)
         }
     };
+    let problem = problem.or_else(|| inconsistency(node, shard, found));
     CheckedReplica { shard, keys, entries: found.entries.len(), problem }
 }

@@ -160,7 +160,7 @@ impl Recovery {
         // The map comes first: if a crash interrupts this, the node cannot commit anything. With only the log, it would
         // serve clients, and the other nodes would not stop.
         self.data.files.write_map(&map)?;
-        let written = self.data.log.append(&batches);
+        let written = self.data.log.append(&batches).and_then(|()| self.data.log.seal());
         written.map_err(|error| Failure::internal(format!("cannot write the log: {error}")))?;
         // The operator has chosen this copy, whatever other nodes have said about it.
         self.data.files.write_distrust(None)?;

@@ -78,6 +78,11 @@ pub(crate) fn prepare(
     outcome
 }
 
+/// Checks what a start checks about the files of an earlier takeover.
+pub(super) fn check_files(places: &Places) -> Result<(), Failure> {
+    directory::still_to_take_over(&places.own_dir, Files::find(places)).map(drop)
+}
+
 async fn take_over(
     config: &Config,
     bootstrap: &Bootstrap,

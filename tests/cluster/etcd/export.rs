@@ -1,5 +1,7 @@
 //! Snapshots in etcd's format. `tests/interop` gives them to a real etcd.
 
+mod offline;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 

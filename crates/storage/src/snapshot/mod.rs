@@ -6,10 +6,11 @@
 //! deleted. The mark contains the digest of the file, so that a mismatch between log and file is detected.
 //!
 //! `format` has the format, `write` writes the state of this node or of the leader, `read` reads it, and `space`
-//! limits the disk space. `scrub` finds damage.
+//! limits the disk space. `scrub` finds damage, and `salvage` reads around it.
 
 mod format;
 mod read;
+mod salvage;
 mod scrub;
 mod space;
 mod write;
@@ -25,6 +26,7 @@ use quorate_logic::ids::{LogPosition, ShardId};
 use quorate_logic::raft::entry::{SnapshotMark, SnapshotMeta};
 
 pub use read::SnapshotReader;
+pub use salvage::SnapshotRemains;
 pub use write::SnapshotWriter;
 
 /// The snapshots of a node, with one directory for all shards. It can be used from any thread.

@@ -1,5 +1,6 @@
 //! Restores a state machine from a snapshot.
 
+use bytes::Bytes;
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -8,7 +9,7 @@ use super::{
     TXN, WHOLE,
 };
 use crate::features::{NEWEST, REPLICAS};
-use crate::ids::ShardId;
+use crate::ids::{Index, ShardId};
 use crate::kv::history::History;
 use crate::kv::journal::{Change, State};
 use crate::kv::key::Key;
@@ -77,6 +78,51 @@ impl Restorer {
         Ok(self.machine)
     }
 
+    /// Restores what the intact chunks of a damaged snapshot contain, without the history. Also returns the keys before
+    /// and after each gap; `None` stands for an end of the store.
+    #[doc(hidden)]
+    pub fn salvage(mut self, applied: Index, chunks: &[Bytes]) -> (Machine, Vec<[Option<Bytes>; 2]>) {
+        let mut gaps = Vec::new();
+        let mut last: Option<Row> = None;
+        let key_of = |row: Option<&Row>| row.map(|row| Bytes::copy_from_slice(row.key()));
+        let mut is_in_gap = false;
+        let mut is_past_keys = false;
+        for chunk in chunks {
+            let mut reader = Reader(chunk.get(CHECKSUM_BYTES..).unwrap_or_default());
+            let Ok(number) = reader.u32() else { continue };
+            is_in_gap |= number != self.number && !is_past_keys;
+            self.number = number.saturating_add(1);
+            if is_in_gap && matches!(self.previous, Previous::Nothing) {
+                self.machine.state.has_history = true;
+                self.machine.state.level = NEWEST;
+                self.machine.state.revision = 1;
+                self.previous = Previous::History;
+            }
+            while let Ok((tag, body)) = reader.item() {
+                is_past_keys |= matches!(tag, CHANGE | END);
+                // After a gap, a reply would be given to the wrong session.
+                if is_past_keys || (tag == REPLY && is_in_gap) {
+                    continue;
+                }
+                if self.item(tag, body).is_err() {
+                    is_in_gap = true;
+                } else if let Previous::Record(row) = &self.previous {
+                    if std::mem::take(&mut is_in_gap) {
+                        gaps.push([key_of(last.as_ref()), key_of(Some(row))]);
+                    }
+                    self.machine.state.revision = self.machine.state.revision.max(row.modified());
+                    last = Some(row.clone());
+                }
+            }
+        }
+        if is_in_gap || !is_past_keys {
+            gaps.push([key_of(last.as_ref()), None]);
+        }
+        self.machine.state.applied = applied;
+        self.machine.forget_history();
+        (self.machine, gaps)
+    }
+
     fn restore_history(&mut self) -> Result<(), RestoreError> {
         // In this order, the next change of a key follows, and the lookups stay in the cache.
         let mut changed = std::mem::take(&mut self.changed);
@@ -121,10 +167,8 @@ impl Restorer {
             return Err(format!("it has the number {found}"));
         }
         while !reader.0.is_empty() {
-            let [tag] = reader.array()?;
-            let length = reader.u32()? as usize;
-            let body = reader.0.split_off(..length).ok_or("a truncated item")?;
-            self.item(tag, Reader(body))?;
+            let (tag, body) = reader.item()?;
+            self.item(tag, body)?;
         }
         Ok(())
     }
@@ -247,6 +291,12 @@ impl Restorer {
 struct Reader<'a>(&'a [u8]);
 
 impl Reader<'_> {
+    fn item(&mut self) -> Result<(u8, Self), &'static str> {
+        let [tag] = self.array()?;
+        let length = self.u32()? as usize;
+        Ok((tag, Reader(self.0.split_off(..length).ok_or("a truncated item")?)))
+    }
+
     fn array<const N: usize>(&mut self) -> Result<[u8; N], &'static str> {
         let (array, rest) = self.0.split_first_chunk::<N>().ok_or("a truncated item")?;
         self.0 = rest;

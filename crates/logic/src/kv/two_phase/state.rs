@@ -10,7 +10,7 @@ use super::STUCK_MS;
 use super::claims::{Blocker, Claim};
 use super::index::Claims;
 use super::split::Split;
-use super::step::{Attempt, Resolution, TxnId};
+use super::step::{Attempt, Resolution, Step, TxnId};
 use crate::ids::ShardId;
 use crate::is_default;
 use crate::kv::Sharding;
@@ -121,6 +121,17 @@ impl Transactions {
     /// Whether the shard has no open transaction and nothing reserved.
     pub fn is_idle(&self) -> bool {
         self.open.is_empty() && self.held.is_empty()
+    }
+
+    /// Returns the steps that finish the decided attempts of this home, each with its participant.
+    #[doc(hidden)]
+    pub fn last_steps(&self, home: ShardId) -> Vec<(ShardId, Step)> {
+        let mut steps = Vec::new();
+        for (&number, open) in self.open.iter().filter(|(_, open)| open.request.is_none()) {
+            let finish = || Step::Finish { id: TxnId { home, number }, branch: open.branch, over_below: 0 };
+            steps.extend(open.others.iter().map(|participant| (*participant, finish())));
+        }
+        steps
     }
 
     /// Whether any part is prepared.

@@ -1,0 +1,231 @@
+//! Saves what is readable in damaged data directories as a backup, or as a snapshot of etcd. It only reads them.
+//!
+//! `shard` rebuilds the store of one shard from all directories.
+
+mod shard;
+
+use std::collections::BTreeMap;
+use std::fs::{File, TryLockError};
+use std::io::{self, BufWriter, Write};
+use std::path::{Path, PathBuf};
+
+pub(crate) use self::shard::SalvagedShard;
+use super::check::check_level;
+use super::export::{check_new, publish, update_from_store, write_for_etcd};
+use crate::logic::access::Roster;
+use crate::logic::cluster::{Catalog, ClusterMap, all_shards, system_shard};
+use crate::logic::features::NEWEST;
+use crate::logic::ids::ShardId;
+use crate::logic::kv::Machine;
+use crate::logic::kv::op::{Command, LogCommand, Range};
+use crate::messages::admin::{AdminReply, AdminRequest};
+use crate::messages::backup::{Part, ShardSaver, head};
+use crate::node::exit::{DAMAGED, Failure, INTERNAL, REFUSED};
+use crate::node::machine::environment::NodeFiles;
+use crate::node::machine::identity::{DataDir, LOCK_FILE, RealFiles};
+use crate::storage::{LogRemains, SnapshotRemains};
+
+/// What to write.
+#[derive(Clone, Copy)]
+pub(crate) struct Options {
+    /// A snapshot of etcd instead of a backup.
+    pub for_etcd: bool,
+    /// Also the data after the first loss.
+    pub past_gaps: bool,
+}
+
+/// The result of a salvage.
+pub(crate) struct Salvaged {
+    pub keys: u64,
+    /// The damaged files.
+    pub damage: Vec<String>,
+    pub shards: Vec<SalvagedShard>,
+}
+
+/// What is left in one directory.
+struct Source {
+    dir: PathBuf,
+    map: Option<ClusterMap>,
+    catalog: Option<Catalog>,
+    log: LogRemains,
+    snapshots: Vec<SnapshotRemains>,
+    /// Keeps a node from starting meanwhile.
+    _lock: Option<File>,
+}
+
+/// Changes the exit code of data that only a newer program can read. Here, that of damage says that a file was written.
+fn refusal(failure: Failure) -> Failure {
+    Failure { code: REFUSED, ..failure }
+}
+
+fn unreadable(path: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| Failure::unavailable(format!("cannot read {}: {error}", path.display()))
+}
+
+/// Returns the contents of a small file, or notes its damage.
+fn unless_damaged<T>(
+    read: Result<T, Failure>,
+    path: &Path,
+    damage: &mut Vec<String>,
+) -> Result<Option<T>, Failure> {
+    match read {
+        Ok(contents) => Ok(Some(contents)),
+        Err(failure) if matches!(failure.code, DAMAGED | INTERNAL) => {
+            damage.push(format!("{} is damaged", path.display()));
+            damage.dedup();
+            Ok(None)
+        }
+        Err(failure) => Err(failure),
+    }
+}
+
+impl Source {
+    fn read(dir: &Path, damage: &mut Vec<String>) -> Result<Source, Failure> {
+        if !dir.join("log").exists() && !dir.join("snapshots").exists() {
+            let text = format!(
+                "{} has neither `log` nor `snapshots`; name the data directory of a node",
+                dir.display()
+            );
+            return Err(Failure::usage(text));
+        }
+        let lock = File::open(dir.join(LOCK_FILE)).ok();
+        if let Some(Err(TryLockError::WouldBlock)) = lock.as_ref().map(File::try_lock_shared) {
+            return Err(Failure::unavailable(format!(
+                "{} is in use by another process. If its node serves, save its memory with `quorate backup --stale`; \
+                 else stop it",
+                dir.display()
+            )));
+        }
+        let owner = unless_damaged(DataDir::owner(dir), &dir.join("identity.toml"), damage)?.flatten();
+        let files = RealFiles(dir.to_owned());
+        let map = unless_damaged(files.read_map(), &dir.join("cluster-map"), damage)?.flatten();
+        let catalog = unless_damaged(files.read_catalog(), &dir.join("cluster-map"), damage)?;
+        if let Some((map, (_, node))) = map.as_ref().zip(owner) {
+            check_level(map, NEWEST, node).map_err(refusal)?;
+        }
+        let log = LogRemains::read(&dir.join("log")).map_err(unreadable(dir))?;
+        damage.extend(log.findings.iter().map(|finding| format!("{}: {finding}", dir.display())));
+        let snapshots = SnapshotRemains::list(&dir.join("snapshots")).map_err(unreadable(dir))?;
+        Ok(Source { dir: dir.to_owned(), map, catalog, log, snapshots, _lock: lock })
+    }
+
+    fn shards(&self) -> impl Iterator<Item = ShardId> {
+        self.log.shards.keys().copied().chain(self.snapshots.iter().map(|snapshot| snapshot.shard))
+    }
+}
+
+/// Checks that equal terms and indexes mean equal entries in all directories.
+fn check_same_history(sources: &[Source]) -> Result<(), Failure> {
+    let maps: Vec<_> =
+        sources.iter().filter_map(|source| Some((&source.dir, source.map.as_ref()?))).collect();
+    for ((dir, map), (other_dir, other)) in maps.iter().zip(maps.iter().skip(1)) {
+        // Many clusters have the default name.
+        let is_shared = |store| store != 0 && other.nodes.values().any(|member| member.store == store);
+        let is_related = map.nodes.values().any(|member| is_shared(member.store));
+        if !is_related
+            || (&map.cluster, map.shards, map.recovery) != (&other.cluster, other.shards, other.recovery)
+        {
+            return Err(Failure::usage(format!(
+                "{} and {} belong to different clusters, or a recovery has separated them; salvage each by itself",
+                dir.display(),
+                other_dir.display()
+            )));
+        }
+    }
+    Ok(())
+}
+
+/// Writes the newest data of these directories of one cluster to a new file.
+///
+/// # Errors
+/// If a directory is in use or none has data, or the file exists or cannot be written.
+pub(crate) fn salvage(dirs: &[PathBuf], file: &Path, options: Options) -> Result<Salvaged, Failure> {
+    check_new(file)?;
+    let mut damage = Vec::new();
+    let sources = dirs.iter().map(|dir| Source::read(dir, &mut damage)).collect::<Result<Vec<_>, _>>()?;
+    check_same_history(&sources)?;
+    let Some(highest) = sources.iter().flat_map(Source::shards).max() else {
+        let text =
+            "no entry and no snapshot is readable; name the directories of other nodes, or restore a backup";
+        return Err(Failure::new(REFUSED, text));
+    };
+    let mut map = sources.iter().filter_map(|source| source.map.clone()).max_by_key(|map| map.number);
+    let catalogs = sources.iter().filter_map(|source| source.catalog.clone());
+    let catalog = catalogs.reduce(|best, next| if next.supersedes(&best) { next } else { best });
+    let has_files = map.is_some() && catalog.is_some();
+    let mut catalog = catalog.unwrap_or_default();
+
+    let has_system = sources.iter().flat_map(Source::shards).any(|shard| shard == ShardId::SYSTEM);
+    let guess = map.as_ref().map_or(highest.0.max(1 + u32::from(has_system)), |map| map.shards);
+    let system = system_shard(guess);
+    let (machine, mut report) = shard::rebuild(system, &sources, options.past_gaps, &mut damage)?;
+    update_from_store(&mut map, &mut catalog, &machine);
+    if catalog.is_awaited || (!has_files && !report.missing.is_empty()) {
+        report.missing.push("possibly users and roles; check them after the restore".to_owned());
+    }
+    let shards = map.as_ref().map_or(guess, |map| map.shards);
+    let mut stores = BTreeMap::from([(system, machine)]);
+    let mut reports = vec![report];
+    for shard in all_shards(shards).filter(|shard| *shard != system) {
+        let (machine, report) = shard::rebuild(shard, &sources, options.past_gaps, &mut damage)?;
+        stores.insert(shard, machine);
+        reports.push(report);
+    }
+    if stores.values().any(|store| store.stats().is_closed) {
+        let text = "the readable data ends within a restore or an import; repeat that with a new cluster";
+        return Err(Failure::new(REFUSED, text));
+    }
+    finish_transactions(&mut stores);
+
+    let users = map.as_ref().map(|map| map.users.clone()).unwrap_or_default();
+    let keys = if options.for_etcd {
+        write_for_etcd(file, &stores[&system], shards, &users, &catalog)?;
+        write_shard(&stores[&system], shards, &mut io::sink()).map_err(unreadable(file))?
+    } else {
+        let begin =
+            Part::Begin { id: fastrand::u64(1..), cluster: map.map(|map| map.cluster).unwrap_or_default() };
+        let head = head(begin, Roster { users, accounts: catalog.accounts.for_client(true) });
+        publish(file, |output| {
+            let mut output = BufWriter::new(output);
+            output.write_all(&head)?;
+            let mut keys = 0;
+            for shard in (1..=shards).map(ShardId) {
+                keys += write_shard(&stores[&shard], shards, &mut output)?;
+            }
+            output.write_all(&Part::End { keys }.encode())?;
+            output.into_inner()?.sync_all().map(|()| keys)
+        })?
+    };
+    Ok(Salvaged { keys, damage, shards: reports })
+}
+
+/// Applies the prepared parts of the transactions over several shards that are decided, as their coordinators would.
+fn finish_transactions(stores: &mut BTreeMap<ShardId, Machine>) {
+    let steps: Vec<_> =
+        stores.iter().flat_map(|(home, store)| store.transactions().last_steps(*home)).collect();
+    for (participant, step) in steps {
+        if let Some(store) = stores.get_mut(&participant) {
+            // The step does nothing if the part is finished already.
+            drop(store.apply(store.applied() + 1, LogCommand::new(0, None, Command::Step(Box::new(step)))));
+        }
+    }
+}
+
+/// Writes the parts of a backup for one store, and returns the number of keys.
+fn write_shard(machine: &Machine, shards: u32, output: &mut dyn Write) -> io::Result<u64> {
+    let store = machine.freeze();
+    let mut saver = ShardSaver::new(Some(shards), Range::default(), 0);
+    while let Some(request) = saver.request() {
+        let reply = match request {
+            AdminRequest::Backup { range, .. } => store.range(&range),
+            AdminRequest::BackupLeases { after, .. } => {
+                store.leases_after(after).map_err(io::Error::other)?
+            }
+            _ => unreachable!("a saver only reads keys and leases"),
+        };
+        for part in saver.parts(AdminReply::Backup { copy: 0, reply }).map_err(io::Error::other)? {
+            output.write_all(&part.encode())?;
+        }
+    }
+    Ok(saver.keys)
+}
