@@ -29,6 +29,70 @@ groups:
         annotations:
           summary: Shard {{ $labels.shard }} of {{ or $labels.cluster $labels.namespace $labels.job }} has no leader
           description: Its keys cannot be read or written. At least half of its replicas are down or unreachable.
+      - alert: QuorateCannotCommit
+        expr: max by (job, namespace, cluster, shard) (quorate_shard_can_commit) == 0
+        for: 30s
+        labels: {severity: critical}
+        annotations:
+          summary: "Shard {{ $labels.shard }} of {{ or $labels.cluster $labels.namespace $labels.job }} commits no puts"
+          description: "Too many of its replicas are down, or have hung or full disks. `quorate status` names them."
+      - alert: QuorateNodeNotReady
+        expr: quorate_ready == 0 unless quorate_healing == 1
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} cannot serve"
+          description: "`quorate status` names the cause. Restart no other node until this one is ready."
+      - alert: QuorateAlarm
+        expr: quorate_alarm == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} has the alarm {{ $labels.alarm }}"
+          description: "`quorate status` says what has happened and what to do."
+      - alert: QuorateDamaged
+        expr: quorate_damaged == 1
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot repair its damaged files"
+          description: "Do not restart the node: its memory has the data. Take a backup, and check the disk."
+      - alert: QuorateDamageFound
+        expr: >-
+          increase(quorate_damage_found_total[1h]) > 0 or increase(quorate_heals_total[1h]) > 0
+          or (quorate_damage_found_total + quorate_heals_total > 0 and quorate_uptime_seconds < 3600)
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has found damaged or lost data in the last hour"
+          description: "The node repairs itself, but its disk may be failing. Its log has the details."
+      - alert: QuorateHealingIsSlow
+        expr: quorate_healing == 1
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} is still healing"
+          description: "Healing needs a majority of intact replicas. `quorate status` shows the progress."
+      - alert: QuorateNoScrub
+        expr: increase(quorate_scrubs_total[2d]) == 0 and quorate_uptime_seconds > 2 * 86400
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} has completed no scrub for two days"
+          description: "Damage to its files may go unnoticed. Check `scrub.interval_ms` and the log of the node."
+      - alert: QuorateLeaderChanges
+        expr: max by (job, namespace, cluster, shard) (changes(quorate_shard_term[15m])) > 6
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Shard {{ $labels.shard }} often changes its leader"
+          description: "Check the network and the load of the machines, or raise `raft.election_timeout_ms`."
+      - alert: QuorateRequestsFail
+        expr: >-
+          sum by (job, namespace, cluster, kind) (rate(quorate_request_failures_total[2m]))
+          > 0.05 * sum by (job, namespace, cluster, kind) (rate(quorate_request_duration_seconds_count[2m]))
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "Many {{ $labels.kind }}s of {{ or $labels.cluster $labels.namespace $labels.job }} fail"
+          description: "They find no leader or no space, or the nodes are overloaded. See `quorate status`."
       - alert: QuorateNoFailureTolerated
         # One or two replicas never tolerate a failure.
         expr: quorate_shard_tolerated_failures == 0 and quorate_shard_members > 2
@@ -36,7 +100,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The next failure of a replica stops the shard that {{ $labels.instance }} leads
-          description: A replica is down, cannot be reached by the leader, or has not received the data yet.
+          description: A replica is down or unreachable, has a hung or full disk, or has not received the data yet.
       - alert: QuorateStoreNearlyFull
         expr: quorate_shard_store_bytes / quorate_shard_store_limit_bytes > 0.8
         for: 5m

@@ -1,6 +1,6 @@
 # Three nodes on Kubernetes 1.31 or later. To install them:
 #
-#   podman build -f contrib/Containerfile -t REGISTRY/quorate:0.3.0 . && podman push REGISTRY/quorate:0.3.0
+#   podman build -f contrib/Containerfile -t REGISTRY/quorate:0.4.0 . && podman push REGISTRY/quorate:0.4.0
 #   quorate cert certificates
 #   kubectl create namespace quorate
 #   kubectl -n quorate create secret generic quorate-certificates --from-file=certificates/node
@@ -10,8 +10,12 @@
 # Clients run in the same Kubernetes cluster, with ca.crt, a token, and QUORATE_ENDPOINTS=quorate.quorate.svc:7101. The
 # names of the nodes contain the namespace. To renew the certificates, replace the secret; no restart is needed.
 #
-# Do not change `replicas`, and do not delete a volume: a node that has lost its data cannot return under its old ID.
-# docs/membership.md says how to add and replace nodes.
+# A pod that has lost its volume heals from the other two, and is not ready meanwhile. To replace a volume, check that
+# the other two pods are ready, and delete the claim and the pod:
+#
+#   kubectl -n quorate delete pvc/data-quorate-2 pod/quorate-2
+#
+# Do not change `replicas`. docs/membership.md says how to add nodes.
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -59,7 +63,7 @@ metadata:
   namespace: quorate
 spec:
   clusterIP: None
-  # No node is ready before it has found the others.
+  # No node is ready before it has found the others, and they must reach a node to heal it.
   publishNotReadyAddresses: true
   selector:
     app.kubernetes.io/name: quorate
@@ -110,7 +114,7 @@ spec:
                   app.kubernetes.io/name: quorate
       containers:
         - name: quorate
-          image: registry.example.com/quorate:0.3.0
+          image: registry.example.com/quorate:0.4.0
           args: [node, --config, /etc/quorate/config/cluster.toml]
           env:
             - name: QUORATE_NODE
@@ -130,7 +134,7 @@ spec:
             periodSeconds: 2
             timeoutSeconds: 2
             failureThreshold: 300
-          # Not /health/ready: restarting a node does not bring back a majority.
+          # Not /health/ready: restarting a node does not bring back a majority, and interrupts its healing.
           livenessProbe:
             httpGet: {path: /health/live, port: https, scheme: HTTPS}
             timeoutSeconds: 5
@@ -138,7 +142,7 @@ spec:
           readinessProbe:
             httpGet: {path: /health/ready, port: https, scheme: HTTPS}
             periodSeconds: 5
-            timeoutSeconds: 3
+            timeoutSeconds: 4
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

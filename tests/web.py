@@ -189,6 +189,57 @@ def check_traffic(cluster: Cluster) -> None:
     wait_for("all nodes show the load", lambda: all(is_busy(web) for web in cluster.web))
 
 
+def check_outage(cluster: Cluster, browser: Browser, screenshots: pathlib.Path) -> None:
+    """Without a majority, the page shows failures and unknown values. It also shows the integrity of a node."""
+
+    def shows(*texts: str) -> bool:
+        page = browser.run("document.body.innerText")
+        return all(text in page for text in texts)
+
+    wait_for("the page shows the margin", lambda: shows("tolerated failures: 1", "Last scrub"))
+    for node in (2, 3):
+        cluster.kill(node)
+    wait_for("the page shows the outage", lambda: shows("not ready", "number of keys unknown", "tolerated failures: 0"))
+    assert not shows("Moves in progress")
+    put = [cluster.binary, "put", "k", "v", "--timeout", "3s", "--endpoints", cluster.addresses[0]]
+    assert subprocess.run(put, capture_output=True, check=False).returncode != 0
+    wait_for("a line of failures", lambda: browser.run("document.querySelector('path.failures').getBBox().height"))
+    browser.save_screenshot(screenshots / "outage.png")
+    for node in (2, 3):
+        cluster.start(node)
+    wait_for("the cluster is healthy again", lambda: shows("healthy", "tolerated failures: 1"))
+    node_json = json.loads(get(f"http://{cluster.web[0]}/status"))["nodes"][0]
+    node_json["integrity"].update(alarms={"corrupt": "a"}, healing="b", damage="c", last_scrub_unix_ms=1)
+    card = browser.run(f"nodeCard({json.dumps({**node_json, 'refilled_permille': 250})}).textContent")
+    assert all(text in card for text in ("healing", "25 %", "not repaired", "corrupt", " ago")), card
+
+
+def check_alerts(directory: pathlib.Path, names: set[str]) -> None:
+    """Each alert of health fires on the values that it is meant for, and uses metrics that exist."""
+    cases = {
+        "CannotCommit": {"shard_can_commit": "0x30"},
+        "NodeNotReady": {"ready": "0x30", "healing": "0x30"},
+        "Alarm": {"alarm": "1x30"},
+        "Damaged": {"damaged": "1x30"},
+        "DamageFound": {"damage_found_total": "0x30", "heals_total": "1x30", "uptime_seconds": "0+60x30"},
+        "HealingIsSlow": {"ready": "0x30", "healing": "1x30"},
+        "NoScrub": {"scrubs_total": "3x30", "uptime_seconds": "200000x30"},
+        "LeaderChanges": {"shard_term": "1+1x30"},
+        "RequestsFail": {"request_failures_total": "0+9x30", "request_duration_seconds_count": "5x30"},
+    }
+    tests = []
+    for alert, metrics in cases.items():
+        series = [{"series": f"quorate_{name}", "values": values} for name, values in metrics.items()]
+        assert {one["series"] for one in series} <= names, alert
+        firing = [{"labels": f'{{alertname="Quorate{alert}"}}', "value": 1}]
+        query = {"expr": 'sum by (alertname) (ALERTS{alertstate="firing"})', "eval_time": "25m", "exp_samples": firing}
+        tests.append({"interval": "1m", "input_series": series, "promql_expr_test": [query]})
+    file = directory / "alert-tests.yml"
+    file.write_text(json.dumps({"rule_files": [str(ROOT / "contrib/alerts.yml")], "tests": tests}))
+    result = subprocess.run(["promtool", "test", "rules", file], capture_output=True, check=False)
+    assert result.returncode == 0, result.stdout + result.stderr
+
+
 def check_dashboard(cluster: Cluster, query: Callable[[str], list[Any]], names: set[str]) -> int:
     """Each query uses only metrics that exist, and returns numbers. Returns the number of queries."""
     text = (ROOT / "contrib/grafana.json").read_text()
@@ -229,7 +280,7 @@ def check_page(cluster, screenshots):
             browser.run("document.querySelector('#choice button').click()")
             wait_for("the page shows the actors", lambda: browser.run("document.querySelectorAll('.tree li').length") > 10)
             check_keys(cluster, browser)
-            lines = "[...document.querySelectorAll('#charts path')].filter(path => path.getBBox().height).length"
+            lines = "[...document.querySelectorAll('#charts path:not(.failures)')].filter(path => path.getBBox().height).length"
             wait_for("the charts show the load", lambda: browser.run(lines) == 6)
             overflow = browser.run("document.documentElement.scrollWidth - window.innerWidth")
             assert overflow <= 0, f"{name}: the page is {overflow} pixels too wide"
@@ -243,6 +294,7 @@ def check_page(cluster, screenshots):
         browser.save_screenshot(screenshots / "down.png")
         cluster.start(2)
         wait_for("n2 is back", lambda: browser.run("document.querySelectorAll('.node.up').length") == 3)
+        check_outage(cluster, browser, screenshots)
         assert not browser.errors(), browser.errors()
         return took
     finally:
@@ -287,6 +339,7 @@ def check_metrics(cluster, directory):
         assert rules and not bad, bad
         lines = "".join(get(f"http://{web}/metrics") for web in cluster.web).splitlines()
         names = {line.split("{")[0].split(" ")[0] for line in lines if not line.startswith("#")}
+        check_alerts(directory, names)
         queries = check_dashboard(cluster, query, names)
         log = (directory / "prometheus.log").read_text()
         assert "level=warn" not in log and "level=error" not in log, log

@@ -1,6 +1,6 @@
 //! status, tree, leader: show the state of the nodes, and transfer leadership.
 
-use std::time::{Duration, Instant};
+use std::time::{Duration, Instant, UNIX_EPOCH};
 
 use serde_json::json;
 
@@ -15,17 +15,17 @@ use crate::logic::ids::{NodeId, ShardId};
 use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};
 use crate::node::exit::{self, Failure};
 use crate::node::monitoring::cluster_status::{
-    NodeResponse, TransactionTotals, addresses, ask_all, leaders, missing, notes, shards, status_json, step,
-    transaction_totals,
+    NodeResponse, TransactionTotals, addresses, ask_all, leaders, shards, step, transaction_totals,
 };
+use crate::node::monitoring::survey::Survey;
 
 /// Show the nodes and shards of the cluster.
 ///
 /// With several shards, prints a summary, and lists only those that have a problem or are moving. It also
 /// shows the transactions across shards, if any are open or have had conflicts, and names keys that stay reserved.
 ///
-/// The exit code is 0 if all nodes answer and every shard has a leader that its replicas follow, 1 if there is a
-/// problem, and 3 if no node answers.
+/// The exit code is 0 if all nodes answer, every shard can commit, all its voters keep up, and no node has an alarm,
+/// has unrepaired damage, or is healing. It is 1 if there is a problem, and 3 if no node answers.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   quorate status
@@ -77,16 +77,17 @@ enum LeaderAction {
     },
 }
 
-/// Sends a request to all nodes, or to one of them, and returns the cluster map and the responses. If there is no map,
-/// the configured nodes are asked, so that those that are down can be reported.
+/// Sends a request to all nodes, or to one of them, and passes the cluster map and the responses to `finish`. If there
+/// is no map, the configured nodes are asked, so that those that are down can be reported.
 ///
 /// # Errors
 /// No node answered, or the cluster rejects this client.
-fn ask_nodes<T, F: Future<Output = Result<T, ClerkError>>>(
+fn ask_nodes<T, R, F: Future<Output = Result<T, ClerkError>>>(
     args: &ClusterArgs,
     only: Option<NodeId>,
     ask: impl Fn(Client, NodeId) -> F,
-) -> Result<(Option<ClusterMap>, Vec<NodeResponse<T>>), Failure> {
+    finish: impl AsyncFnOnce(&Client, Option<ClusterMap>, Vec<NodeResponse<T>>) -> R,
+) -> Result<R, Failure> {
     let target = args.target()?;
     args.run_at(&target, async |client| {
         let client = client.failing_fast();
@@ -117,7 +118,7 @@ fn ask_nodes<T, F: Future<Output = Result<T, ClerkError>>>(
         }
         let asked = ask_all(&client, &nodes, ask).await;
         if asked.iter().any(|asked| asked.answer.is_ok()) {
-            return Ok((found, asked));
+            return Ok(finish(&client, found, asked).await);
         }
         let reason = asked.iter().find_map(|asked| asked.answer.as_ref().err()).map_or("", String::as_str);
         Err(no_answer(nodes.iter().map(|(_, address)| address.as_str()).collect(), reason))
@@ -127,16 +128,18 @@ fn ask_nodes<T, F: Future<Output = Result<T, ClerkError>>>(
 impl StatusArgs {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let status = |client: Client, node| async move { client.status(node).await };
-        let (map, asked) = ask_nodes(&self.cluster, None, status)?;
-        let text = status_text(&asked, map.as_ref(), self.shards);
-        output::print(self.cluster.json, text, &status_json(&asked, map.as_ref()))?;
-        Ok(if missing(&asked, map.as_ref()).is_empty() { exit::OK } else { exit::REFUSED })
+        let survey = ask_nodes(&self.cluster, None, status, async |client, map, asked| {
+            Survey::of(asked, map.as_ref()).complete(client).await
+        })?;
+        output::print(self.cluster.json, status_text(&survey, self.shards), &survey.json())?;
+        Ok(if survey.problems().is_empty() { exit::OK } else { exit::REFUSED })
     }
 }
 
 /// Formats the tables of `quorate status`. `replicas`: list every replica even if there are several shards.
-fn status_text(asked: &[NodeResponse<NodeStatus>], map: Option<&ClusterMap>, replicas: bool) -> String {
-    let summary = map.filter(|map| map.shards > 1 && !replicas);
+fn status_text(survey: &Survey, replicas: bool) -> String {
+    let asked = &survey.asked;
+    let summary = survey.map.as_ref().filter(|map| map.shards > 1 && !replicas);
     let header = ["NODE", "ADDRESS", "STATE", "UPTIME", "RESTARTS", "DISK", "MEMORY", "VERSION"];
     let mut nodes = vec![header.map(str::to_owned)];
     for NodeResponse { node, address, answer } in asked {
@@ -159,6 +162,7 @@ fn status_text(asked: &[NodeResponse<NodeStatus>], map: Option<&ClusterMap>, rep
         Some(map) => lines.extend(summary_lines(asked, map)),
         None => lines.push(replica_table(asked)),
     }
+    lines.push(health_line(survey));
     let totals = transaction_totals(asked);
     if totals != TransactionTotals::default() {
         let open = totals.open;
@@ -168,7 +172,7 @@ fn status_text(asked: &[NodeResponse<NodeStatus>], map: Option<&ClusterMap>, rep
             "transactions across shards: {open} open, {conflicts} so far, oldest wait {wait} ms"
         ));
     }
-    for mut sentences in [missing(asked, map), notes(asked, map)] {
+    for mut sentences in [survey.problems(), survey.notes()] {
         if !sentences.is_empty() {
             if summary.is_some() {
                 shorten(&mut sentences);
@@ -178,6 +182,22 @@ fn status_text(asked: &[NodeResponse<NodeStatus>], map: Option<&ClusterMap>, rep
         }
     }
     lines.join("\n")
+}
+
+/// Says how many failures the cluster survives, and how old the oldest of the nodes' last scrubs is.
+fn health_line(survey: &Survey) -> String {
+    let tolerated =
+        survey.health.tolerated_failures().map_or("unknown".to_owned(), |count| count.to_string());
+    let scrubs = survey.asked.iter().map(|asked| Some(survey.integrity.get(&asked.node)?.last_scrub_unix_ms));
+    let scrub = match scrubs.min().flatten() {
+        None => "unknown".to_owned(),
+        Some(None) => "not yet".to_owned(),
+        Some(Some(unix_ms)) => {
+            let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+            format!("{} ago", age_text(now_ms.saturating_sub(unix_ms)))
+        }
+    };
+    format!("tolerated failures: {tolerated}; all nodes scrubbed: {scrub}")
 }
 
 /// The number of lines in a list, after which the rest is only counted.
@@ -197,12 +217,16 @@ fn summary_lines(asked: &[NodeResponse<NodeStatus>], map: &ClusterMap) -> Vec<St
     let moving = leaders.iter().filter_map(|(shard, (_, leader))| step(*shard, Some(leader), map));
     let mut moving: Vec<String> = moving.map(|(_, text)| text).collect();
     let keys: u64 = leaders.values().map(|(_, shard)| shard.keys).sum();
+    let contents = if leaders.len() < map.all_shards().count() {
+        "the number of keys is unknown".to_owned()
+    } else {
+        format!("{keys} keys, {}", size_text(leaders.values().map(|(_, shard)| shard.bytes).sum()))
+    };
     let summary = format!(
-        "{} shards: {} have a leader, {} moving; {keys} keys, {}. `--shards` shows each.",
+        "{} shards: {} have a leader, {} moving; {contents}. `--shards` shows each.",
         map.all_shards().count(),
         leaders.len(),
-        moving.len(),
-        size_text(leaders.values().map(|(_, shard)| shard.bytes).sum())
+        moving.len()
     );
     shorten(&mut moving);
     moving.insert(0, summary);
@@ -239,7 +263,7 @@ fn replica_table(asked: &[NodeResponse<NodeStatus>]) -> String {
 impl TreeArgs {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let tree = |client: Client, node| async move { client.tree(node).await };
-        let (_, asked) = ask_nodes(&self.cluster, self.node, tree)?;
+        let asked = ask_nodes(&self.cluster, self.node, tree, async |_, _, asked| asked)?;
         for NodeResponse { node, answer, .. } in &asked {
             let (text, value) = match answer {
                 Ok(tree) => {
@@ -323,6 +347,7 @@ mod tests {
     use super::*;
     use crate::logic::cluster::{Member, founding_groups};
     use crate::logic::ids::GroupId;
+    use crate::node::monitoring::cluster_status::notes;
     use crate::node::monitoring::cluster_status::tests::status;
 
     fn actor(name: &str, children: Vec<ActorStatus>) -> ActorStatus {
@@ -350,7 +375,7 @@ mod tests {
     fn status_lists_nodes_replicas_and_problems() {
         let down = NodeResponse { node: NodeId(3), address: "a:3".into(), answer: Err("refused".to_owned()) };
         let good = [status(1, "leader"), status(2, "follower"), down];
-        let text = status_text(&good, None, false);
+        let text = status_text(&Survey::of(good.to_vec(), None), false);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(lines[0], "NODE  ADDRESS  STATE  UPTIME  RESTARTS  DISK     MEMORY   VERSION");
         assert_eq!(lines[1], "n1    a:1      up     1m01s   0         4.0 KiB  5.0 MiB  0.1.0");
@@ -379,19 +404,25 @@ mod tests {
         system.shard = ShardId::SYSTEM;
         asked[1].answer.as_mut().expect("it answered").shards.remove(0);
         let shown = |asked: &[NodeResponse<NodeStatus>]| -> Vec<String> {
-            status_text(asked, Some(&map), false).lines().skip(4).map(str::to_owned).collect()
+            status_text(&Survey::of(asked.to_vec(), Some(&map)), false)
+                .lines()
+                .skip(4)
+                .map(str::to_owned)
+                .collect()
         };
         let all = "3 shards: 3 have a leader, 0 moving; 9 keys, 6.0 KiB. `--shards` shows each.";
-        assert_eq!(shown(&asked), [all]);
+        let health = "tolerated failures: 0; all nodes scrubbed: unknown";
+        assert_eq!(shown(&asked), [all, health]);
         let second = &mut asked[1].answer.as_mut().expect("it answered").shards[0];
         (second.members, second.receiving) = ([NodeId(1)].into(), [(NodeId(2), 1024)].into());
         let all = "3 shards: 3 have a leader, 1 moving; 9 keys, 6.0 KiB. `--shards` shows each.";
-        assert_eq!(shown(&asked), [all, "s2: n2 has received 1.0 KiB of 2.0 KiB"]);
+        assert_eq!(shown(&asked), [all, "s2: n2 has received 1.0 KiB of 2.0 KiB", health]);
         asked[0].answer.as_mut().expect("it answered").level = 2;
         assert_eq!(notes(&asked, Some(&map)), ["new features wait for n2: upgrade or remove it"]);
         asked[1].answer = Err("refused".to_owned());
         asked[0].answer.as_mut().expect("it answered").level = 1;
-        let all = "3 shards: 2 have a leader, 0 moving; 6 keys, 4.0 KiB. `--shards` shows each.";
-        assert_eq!(shown(&asked), [all, "", "n2 does not answer: refused", "s2 has no leader"]);
+        let all =
+            "3 shards: 2 have a leader, 0 moving; the number of keys is unknown. `--shards` shows each.";
+        assert_eq!(shown(&asked), [all, health, "", "n2 does not answer: refused", "s2 has no leader"]);
     }
 }

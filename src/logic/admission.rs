@@ -77,7 +77,9 @@ pub(crate) fn need_of<'a>(body: &'a RequestBody, rights: &Rights) -> Need<'a> {
         RequestBody::ReadIndex => Need::Operate,
         RequestBody::Admin(request) => match request {
             AdminRequest::Status | AdminRequest::Tree | AdminRequest::Latencies => Need::Status,
-            AdminRequest::ClusterAt { .. } => Need::Status,
+            AdminRequest::ClusterAt { .. } | AdminRequest::Replicas { .. } | AdminRequest::Integrity => {
+                Need::Status
+            }
             AdminRequest::Cluster => Need::Map,
             AdminRequest::TransferLeader { .. }
             | AdminRequest::Backup { .. }

@@ -1,6 +1,6 @@
 //! Requests that query or control a node.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
@@ -8,7 +8,9 @@ use crate::logic::access::Roster;
 use crate::logic::capacity::StoreLimit;
 use crate::logic::cluster::{CatalogChange, CatalogError, ClusterChange, ClusterMap, CommittedMembers};
 use crate::logic::features::Level;
+use crate::logic::health::{self, Disk, Leading, Report};
 use crate::logic::ids::{Index, NodeId, ShardId, Term};
+use crate::logic::integrity::Integrity;
 use crate::logic::is_default;
 use crate::logic::kv::op::{LeaseId, Range, Reply, Revision};
 use crate::logic::kv::{HeldLock, TxnStatus};
@@ -91,6 +93,16 @@ pub enum AdminRequest {
         /// The shards, with their revisions.
         shards: Vec<(ShardId, Revision)>,
     },
+    /// Like `Status`, but only what Raft knows about some replicas, so that it waits for no store. Needs feature
+    /// level 11.
+    #[doc(hidden)]
+    Replicas {
+        /// The shards.
+        shards: BTreeSet<ShardId>,
+    },
+    /// The alarms of the node, its damage and its healing. Needs feature level 11.
+    #[doc(hidden)]
+    Integrity,
 }
 
 /// A fault that can be injected into a running node.
@@ -170,6 +182,12 @@ pub enum AdminReply {
     /// To `HoldCopies`: the shards of which the node has a copy with the revision.
     #[doc(hidden)]
     Held(Vec<ShardId>),
+    /// To `Replicas`.
+    #[doc(hidden)]
+    Replicas(Vec<ShardStatus>),
+    /// To `Integrity`.
+    #[doc(hidden)]
+    Integrity(Box<Integrity>),
 }
 
 /// The numbers of requests that a node has answered since it started, by their duration. Element `i` counts those that
@@ -181,6 +199,9 @@ pub struct Latencies {
     pub reads: Vec<u64>,
     /// The writes.
     pub writes: Vec<u64>,
+    /// The number of reads and writes that it could not serve. They are in neither list.
+    #[serde(default)]
+    pub failures: u64,
 }
 
 /// The status of a node.
@@ -313,6 +334,63 @@ pub struct ShardStatus {
     /// The name of the node's etcd port that has its keys in this shard, if there is one. The name may be empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub etcd_port: Option<String>,
+    /// The state of the node's disk; `None` for older nodes, and while the replica restarts.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub disk: Option<Disk>,
+    /// On the leader: the sets of voters that each need a majority.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub quorums: Vec<BTreeSet<NodeId>>,
+    /// On the leader: the peers that do not make entries durable in time.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub late: Vec<NodeId>,
+    /// On the leader: whether its log stays too full for another entry.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub is_blocked: bool,
+}
+
+/// The inputs of [`health::assess`].
+#[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only nodes and commands assess health"))]
+impl ShardStatus {
+    /// Returns the report of a node that has these replicas.
+    pub(crate) fn report(replicas: &[ShardStatus], is_healing: bool) -> Report {
+        Report {
+            replicas: replicas.iter().map(|status| (status.shard, status.replica())).collect(),
+            is_healing,
+        }
+    }
+
+    fn replica(&self) -> health::Replica {
+        let role = self.known_role();
+        let follows =
+            matches!(role, Some(ReplicaRole::Leader | ReplicaRole::Follower | ReplicaRole::Learner));
+        health::Replica {
+            is_restarting: role == Some(ReplicaRole::Restarting),
+            leader: if follows { self.leader } else { None },
+            disk: self.disk,
+            lacks_space: self.limit.is_some_and(|limit| limit.is_far_below(self.bytes)),
+            leading: self.is_leader().then(|| self.leading()),
+        }
+    }
+
+    /// Returns what this replica knows as the leader.
+    pub(crate) fn leading(&self) -> Leading {
+        let unfilled = self.peers.iter().filter(|(_, matched)| *matched == 0).chain(&self.receiving);
+        let behind = unfilled.map(|(node, _)| node).chain(&self.unreachable).chain(&self.late);
+        let behind: BTreeSet<NodeId> = behind.copied().collect();
+        let learners: BTreeSet<NodeId> = self.learners.iter().copied().collect();
+        let mut quorums = self.quorums.clone();
+        if quorums.is_empty() && !self.members.is_empty() {
+            // Older leaders do not name their voters. During a change, the members that are behind may be new.
+            let is_learner =
+                |node: &NodeId| learners.contains(node) || (self.is_changing && behind.contains(node));
+            quorums.push(self.members.iter().copied().filter(|node| !is_learner(node)).collect());
+        }
+        Leading { term: self.term, quorums, learners, behind, is_blocked: self.is_blocked }
+    }
 }
 
 impl ShardStatus {

@@ -2,9 +2,12 @@
 //!
 //! This file delivers them. `ask` has the requests, `relay` those that this node passes on, `peers` the other
 //! nodes, `cluster` the cluster map, `rights` its users, and `trust` the checks of the nodes' data.
+//! `health` asks the nodes whether they work.
 
 mod ask;
 mod cluster;
+#[cfg(feature = "server")]
+mod health;
 mod peers;
 mod relay;
 mod rights;
@@ -52,6 +55,8 @@ pub struct Router {
     asked: Mutex<Asked>,
     undelivered: AtomicU64,
     integrity: Mutex<Integrity>,
+    #[cfg(feature = "server")]
+    health: health::HealthState,
     /// Whether clients may have certificates that pass for those of nodes, as with etcd's.
     pub(crate) shares_authority: AtomicBool,
     /// Whether clients of etcd need a certificate, so that those without one must not get in at another port.
@@ -87,6 +92,8 @@ impl Router {
             asked: Mutex::default(),
             undelivered: AtomicU64::new(0),
             integrity: Mutex::default(),
+            #[cfg(feature = "server")]
+            health: Default::default(),
             shares_authority: AtomicBool::new(false),
             needs_certificates: AtomicBool::new(false),
             memory: OnceLock::new(),
@@ -171,6 +178,8 @@ impl Router {
     /// not run are answered with an error.
     pub fn deliver_asks(&self, asks: Vec<Ask>) {
         for (service, asks) in group_by_address(asks, Ask::service) {
+            #[cfg(feature = "server")]
+            let asks = if service == Service::Admin { self.note_health_requests(asks) } else { asks };
             let sink = self.services.read().get(&service).cloned();
             match sink {
                 Some(sink) => sink(asks),

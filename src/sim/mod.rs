@@ -41,7 +41,7 @@
 //!   members. `limits`: one in which memory and disk shrink. `machines`: one in which processes call the replicated
 //!   machine of `chain`. `scenario`: selects the kind of run.
 //! * `shards`: a run in which a link stays cut, or a replica group stays dead. `reshard`: one in which a cluster is
-//!   copied to another number of shards.
+//!   copied to another number of shards. `health`: one in which probes and the status are compared with what works.
 //! * [`TestCluster`]: a cluster for the tests of a program, also in real time.
 //!
 //! Invariants:
@@ -58,6 +58,7 @@ mod damage;
 pub mod disk;
 mod etcd;
 pub mod faults;
+mod health;
 pub mod invariants;
 mod ledger;
 mod limits;

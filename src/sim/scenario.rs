@@ -10,7 +10,7 @@ use futures_util::FutureExt;
 use super::panics::PanicCollector;
 use super::run::{Outcome, RunPlan, run_store};
 use super::watch::Violation;
-use super::{damage, limits, machines, members, reshard, rights, shards, simulate};
+use super::{damage, health, limits, machines, members, reshard, rights, shards, simulate};
 
 /// What a run simulates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -33,6 +33,8 @@ pub enum Scenario {
     Reshard,
     /// Files rot and vanish, directories are emptied, rolled back and cloned, and the nodes heal
     Damage,
+    /// Disks hang or fill up and nodes fail, and the probes and the status must say what works
+    Health,
 }
 
 impl Scenario {
@@ -57,6 +59,7 @@ impl Scenario {
             Scenario::Limits => limits::run(plan, random).boxed_local(),
             Scenario::Machines => machines::run(plan, random).boxed_local(),
             Scenario::Damage => damage::run(plan, random).boxed_local(),
+            Scenario::Health => health::run(plan, random).boxed_local(),
             Scenario::Reshard => reshard::run(plan, random).boxed_local(),
         })
     }

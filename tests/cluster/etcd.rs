@@ -7,6 +7,7 @@ mod connections;
 mod export;
 mod faults;
 mod healing;
+mod health;
 mod import;
 mod leases;
 mod locks;

@@ -7,6 +7,7 @@ mod closures;
 mod coordinator;
 mod embedded;
 mod failover;
+mod health;
 mod jobs;
 mod labs;
 mod locks;

@@ -19,6 +19,7 @@
 //! * `watch`: polls that wait for changes of the store.
 //! * [`clerk_error`]: the errors of the client, which recorded histories contain.
 //! * [`capacity`]: how much data a node may store on its machine.
+//! * `health`: whether nodes can serve, and shards can commit.
 //! * `integrity`: the alarms of a node, damage to its files, and its healing.
 //! * [`verify`]: the linearizability checker.
 //!
@@ -59,6 +60,8 @@ pub mod cluster;
 pub mod comparison;
 pub mod features;
 pub mod founding;
+#[doc(hidden)]
+pub mod health;
 pub mod hex;
 pub mod ids;
 #[doc(hidden)]

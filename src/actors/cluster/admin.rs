@@ -3,7 +3,7 @@
 mod copies;
 mod disk_use;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -11,6 +11,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use actix_supervision::Port;
 use futures_util::FutureExt;
+use futures_util::future::join_all;
 
 use copies::Copies;
 pub use disk_use::DiskUse;
@@ -128,6 +129,7 @@ impl Admin {
             AdminRequest::Status => {
                 status(self.spec.clone(), self.etcd_ports.clone(), caller.user().is_some()).boxed_local()
             }
+            AdminRequest::Replicas { shards } => replicas(self.spec.clone(), shards).boxed_local(),
             AdminRequest::TransferLeader { to } => transfer(ports, self.spec.node, to).boxed_local(),
             AdminRequest::Backup { copy, revision, range } => {
                 self.copies.clone().read(ports, copy, revision, move |store| store.range(range)).boxed_local()
@@ -152,6 +154,7 @@ impl Admin {
             | AdminRequest::ClusterAt { .. }
             | AdminRequest::ChangeCluster(_)
             | AdminRequest::Roster { .. }
+            | AdminRequest::Integrity
             | AdminRequest::AwaitMap { .. }
             | AdminRequest::ChangeCatalog { .. } => {
                 return caller.answer(Err(ServerError::Invalid("not for the admin actor".into())));
@@ -254,11 +257,7 @@ async fn status(
     is_for_user: bool,
 ) -> AdminResult {
     let mut shards = Vec::with_capacity(spec.shards.len());
-    let is_here = |ports: &&ShardPorts| match spec.host_state.presence(ports.shard) {
-        Presence::Awaited | Presence::Here => true,
-        Presence::Creating | Presence::Deleting | Presence::Absent => false,
-    };
-    for ports in spec.shards.iter().filter(is_here) {
+    for ports in hosted(&spec) {
         let mut status = shard_status(ports).await;
         let watches = spec.host_state.watches(ports.shard);
         status.watchers = watches.waiting.load(Ordering::Relaxed);
@@ -281,16 +280,31 @@ async fn status(
     Ok(AdminReply::Status(if is_for_user { status.without_keys() } else { status }))
 }
 
-async fn shard_status(ports: &ShardPorts) -> ShardStatus {
-    let peer = ports.peer.ask(ObservePeer, TIMEOUT).await;
-    let applier = ports.applier.ask(ObserveApplier, TIMEOUT).await;
+/// Returns the shards of which the node has a replica.
+fn hosted(spec: &AdminSpec) -> impl Iterator<Item = &ShardPorts> {
+    spec.shards.iter().filter(|ports| match spec.host_state.presence(ports.shard) {
+        Presence::Awaited | Presence::Here => true,
+        Presence::Creating | Presence::Deleting | Presence::Absent => false,
+    })
+}
+
+async fn replicas(spec: AdminSpec, shards: BTreeSet<ShardId>) -> AdminResult {
+    let wanted = hosted(&spec).filter(|ports| shards.contains(&ports.shard));
+    Ok(AdminReply::Replicas(join_all(wanted.map(peer_status)).await))
+}
+
+async fn peer_status(ports: &ShardPorts) -> ShardStatus {
     let restarting = || ShardStatus {
         shard: ports.shard,
         role: ReplicaRole::Restarting.name().to_owned(),
         ..ShardStatus::default()
     };
-    let mut status = peer.map_or_else(|_| restarting(), |peer| peer.status);
-    if let Ok(Some(applier)) = applier {
+    ports.peer.ask(ObservePeer, TIMEOUT).await.map_or_else(|_| restarting(), |peer| peer.status)
+}
+
+async fn shard_status(ports: &ShardPorts) -> ShardStatus {
+    let mut status = peer_status(ports).await;
+    if let Ok(Some(applier)) = ports.applier.ask(ObserveApplier, TIMEOUT).await {
         status.applied = applier.applied;
         status.keys = applier.stats.keys;
         status.bytes = applier.stats.bytes;

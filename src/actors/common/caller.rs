@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use actix::Message;
 use actix_supervision::Port;
-use prometheus::{Histogram, HistogramTimer};
+use prometheus::{Histogram, HistogramTimer, IntCounter};
 
 use crate::logic::access::Principal;
-use crate::logic::kv::op::Outcome;
+use crate::logic::kv::limits::Exceeded;
+use crate::logic::kv::op::{KvError, Outcome};
 use crate::messages::admin::AdminReply;
 use crate::messages::client::{Answer, Response, ServerError};
 use crate::net::router::{Ask, Grounds, Responder, Sink};
@@ -55,8 +56,8 @@ pub(crate) struct Caller {
     reply: Option<Responder>,
     id: u64,
     kind: Kind,
-    /// Measures the time to the answer.
-    timer: Option<HistogramTimer>,
+    /// Measures the time to the answer, or counts a failure.
+    timer: Option<(HistogramTimer, IntCounter)>,
 }
 
 /// The kind of a request, which determines the answer when its caller is dropped.
@@ -77,9 +78,9 @@ impl Caller {
         Caller { reply: Some(reply), id, kind, timer: None }
     }
 
-    /// Measures the time to the answer.
-    pub(crate) fn timed(mut self, durations: &Histogram) -> Self {
-        self.timer = Some(durations.start_timer());
+    /// Measures the time to the answer, or counts a failure.
+    pub(crate) fn timed(mut self, durations: &Histogram, failures: &IntCounter) -> Self {
+        self.timer = Some((durations.start_timer(), failures.clone()));
         self
     }
 
@@ -171,12 +172,30 @@ impl Caller {
         if is_read && result.as_ref().is_ok_and(shows_data) && self.is_outdated() {
             result = Err(ServerError::rights_have_changed());
         }
+        if let Some((timer, failures)) = self.timer.take() {
+            record(&result, timer, &failures);
+        }
         if let Some(reply) = self.reply.take() {
             // The client may have disconnected.
             let _ = reply.tell(Response { id: self.id, result });
-            drop(self.timer.take());
         }
     }
+}
+
+/// Times only what the store has answered. Refusals are quick and repeated, so an outage would look like fast service.
+fn record(result: &Result<Answer, ServerError>, timer: HistogramTimer, failures: &IntCounter) {
+    match result {
+        Err(ServerError::Refused(KvError::Limit { limit, .. })) if Exceeded::of(limit).is_store_size() => {
+            failures.inc()
+        }
+        Err(ServerError::NotLeader { leader: None } | ServerError::Busy { .. } | ServerError::Unknown) => {
+            failures.inc()
+        }
+        Ok(_) | Err(ServerError::Refused(_)) => return timer.observe_duration(),
+        // A redirection, or the fault of the client.
+        Err(_) => {}
+    }
+    timer.stop_and_discard();
 }
 
 /// Whether an answer has keys or users.

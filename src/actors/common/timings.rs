@@ -2,7 +2,7 @@
 
 use prometheus::core::{Collector, Metric};
 use prometheus::proto::MetricFamily;
-use prometheus::{Histogram, HistogramOpts, exponential_buckets};
+use prometheus::{Histogram, HistogramOpts, IntCounter, Opts, exponential_buckets};
 
 use crate::messages::admin::Latencies;
 use crate::net::etcd::log_write_buckets;
@@ -19,6 +19,11 @@ pub struct Timings {
     pub writes: Histogram,
     /// Time to make a log frame durable. It also has the buckets that the etcd port shows.
     pub log_writes: Histogram,
+    /// The requests that the node could not serve. They are not timed.
+    #[doc(hidden)]
+    pub failed_reads: IntCounter,
+    #[doc(hidden)]
+    pub failed_writes: IntCounter,
 }
 
 /// Returns the upper bounds of the buckets: from 0.1 ms to 13 s.
@@ -49,7 +54,8 @@ impl Timings {
             let sums = buckets.chain([metric.get_histogram().get_sample_count()]);
             sums.map(|sum| sum.saturating_sub(std::mem::replace(&mut below, sum))).collect()
         };
-        Latencies { reads: counts(&self.reads), writes: counts(&self.writes) }
+        let failures = self.failed_reads.get() + self.failed_writes.get();
+        Latencies { reads: counts(&self.reads), writes: counts(&self.writes), failures }
     }
 }
 
@@ -65,10 +71,17 @@ impl Default for Timings {
             let options = HistogramOpts::new("quorate_request_duration_seconds", help);
             histogram(options.const_label("kind", kind), own_buckets())
         };
+        let failures = |kind| {
+            let help = "Requests that found no leader, space or capacity, or have an unknown outcome.";
+            let options = Opts::new("quorate_request_failures_total", help);
+            IntCounter::with_opts(options.const_label("kind", kind)).expect("valid names")
+        };
         let help = "Time to make a log frame durable on disk.";
         Timings {
             reads: requests("read"),
             writes: requests("write"),
+            failed_reads: failures("read"),
+            failed_writes: failures("write"),
             log_writes: histogram(
                 HistogramOpts::new("quorate_log_write_duration_seconds", help),
                 log_buckets,

@@ -12,6 +12,7 @@ use crate::logic::etcd::proto::{
     AlarmMember, AlarmRequest, AlarmResponse, CORRUPT, DEACTIVATE, GET, NO_SPACE,
 };
 use crate::logic::etcd::status::{Code, Status};
+use crate::logic::health::Commits;
 use crate::logic::ids::NodeId;
 use crate::logic::integrity::Alarm;
 use crate::logic::kv::Frozen;
@@ -98,7 +99,8 @@ impl CallContext<'_> {
         Ok(AlarmResponse { header: self.gateway.last_header(), alarms })
     }
 
-    /// Returns the alarms of the members that answer.
+    /// Returns the alarms of the members that answer. Tools take any alarm in the list for a failure of the member that
+    /// they ask, so it leaves out other members without which the shard goes on.
     async fn alarms(self) -> Vec<AlarmMember> {
         let router = &self.gateway.spec.router;
         let Some(map) = router.map() else { return Vec::new() };
@@ -116,7 +118,17 @@ impl CallContext<'_> {
         };
         let nodes: Vec<NodeId> = map.replicas(self.keys.shard).collect();
         let answers = join_all(nodes.iter().map(|node| is_full(*node))).await;
-        let full = nodes.into_iter().zip(answers).filter(|(_, is_full)| *is_full);
-        full.map(|(node, _)| AlarmMember { member_id: catalog.member_id(node), alarm: NO_SPACE }).collect()
+        let mut full: Vec<NodeId> =
+            nodes.into_iter().zip(answers).filter_map(|(node, is_full)| is_full.then_some(node)).collect();
+        if !full.is_empty()
+            && let Some(shard) =
+                router.measure_health(Some(self.keys.shard)).await.shards.get(&self.keys.shard)
+            && shard.commits == Commits::Yes
+        {
+            full.retain(|node| *node == router.me().node || shard.replicas.get(node) == Some(&Ok(())));
+        }
+        full.into_iter()
+            .map(|node| AlarmMember { member_id: catalog.member_id(node), alarm: NO_SPACE })
+            .collect()
     }
 }

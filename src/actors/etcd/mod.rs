@@ -304,6 +304,7 @@ impl Service for Gateway {
     fn metrics(self: Arc<Self>) -> LocalBoxFuture<'static, String> {
         Box::pin(async move {
             let spec = &self.spec;
+            let health = spec.router.measure_health(Some(spec.keys.shard)).await;
             let replica = self.local_status().await;
             let has_leader = match &replica {
                 Some(replica) => replica.leader.is_some(),
@@ -314,6 +315,7 @@ impl Service for Gateway {
                 version: &spec.version,
                 store: self.local_store().await,
                 has_leader,
+                health,
                 is_learner: self.is_learner_itself().await,
                 leader_changes: self.monitored.leader_changes(),
                 replica,

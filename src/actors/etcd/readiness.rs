@@ -1,11 +1,12 @@
-//! Checks whether the replica on this node has caught up and votes. A successful call does not show that, because the
-//! node forwards calls to the leader.
+//! Maps etcd's checks to the health of the port's shard. They also read from the replica on this node, as in etcd. A
+//! successful call would not do, because the node forwards calls to the leader.
 
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
 use super::Gateway;
+use crate::logic::health::{Commits, Unready};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::Revision;
 use crate::logic::raft::membership::Membership;
@@ -62,17 +63,30 @@ impl Gateway {
         match check {
             Check::Alive if !self.own().is_alive().await => Err(Unhealthy::Silent),
             // A removed node keeps running for a moment, and forwards calls.
-            Check::Voter | Check::Copy if self.is_removed() => Err(Unhealthy::Removed),
+            Check::Voter | Check::Copy | Check::Put if self.is_removed() => Err(Unhealthy::Removed),
             Check::Voter if self.is_learner_itself().await => Err(Unhealthy::Learner),
             Check::Alive | Check::Voter => Ok(()),
             Check::Leader => self.leader_revision().await.map(drop),
-            Check::Copy => {
+            Check::Copy | Check::Put => {
                 let revision = self.leader_revision().await?;
                 if self.should_have_replica() && !mutant!(ReadyWithoutCopy) && !self.reaches(revision).await {
                     return Err(Unhealthy::Behind);
                 }
-                Ok(())
+                self.check_health(check).await
             }
+        }
+    }
+
+    async fn check_health(&self, check: Check) -> Result<(), Unhealthy> {
+        let router = &self.spec.router;
+        let health = router.probe_health(Some(self.spec.keys.shard)).await;
+        if check == Check::Put && health.shards.values().any(|shard| shard.commits == Commits::OnlyDeletes) {
+            return Err(Unhealthy::Full);
+        }
+        match health.ready(router.me().node) {
+            // etcd has a separate check for the vote.
+            Ok(()) | Err(Unready::Joining) => Ok(()),
+            Err(reason) => Err(Unhealthy::Unready(reason)),
         }
     }
 

@@ -227,11 +227,12 @@ impl KvServer {
                             | Command::SetReadOnly { .. }
                     );
                 let kind = if is_repeatable { Kind::Stamped } else { Kind::Stateless };
-                self.handle_write(caller(kind).timed(&self.spec.timings.writes), stamp, command);
+                let caller = caller(kind).timed(&self.spec.timings.writes, &self.spec.timings.failed_writes);
+                self.handle_write(caller, stamp, command);
             }
             RequestBody::Read { op, consistency, wait_ms } => {
                 let caller = match wait_ms {
-                    0 => caller(Kind::Read).timed(&self.spec.timings.reads),
+                    0 => caller(Kind::Read).timed(&self.spec.timings.reads, &self.spec.timings.failed_reads),
                     _ => caller(Kind::Wait(wait_ms)),
                 };
                 self.handle_read(caller, op, consistency);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::ClerkError;
-use crate::logic::features::{FIRST, HISTORY, Level, REPLICAS, TRANSACTIONS};
+use crate::logic::features::{FIRST, HEALING, HISTORY, Level, REPLICAS, TRANSACTIONS};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::limits::check_depth;
@@ -135,6 +135,7 @@ impl Action {
                 AdminRequest::Latencies | AdminRequest::BackupLeases { .. } => HISTORY,
                 AdminRequest::ChangeCatalog { .. } | AdminRequest::Roster { .. } => REPLICAS,
                 AdminRequest::HoldCopies { .. } => TRANSACTIONS,
+                AdminRequest::Replicas { .. } | AdminRequest::Integrity => HEALING,
                 _ => FIRST,
             },
             Action::MapReduce(_) => FIRST,
@@ -171,6 +172,8 @@ impl Action {
                 AdminRequest::Status
                     | AdminRequest::Tree
                     | AdminRequest::Latencies
+                    | AdminRequest::Replicas { .. }
+                    | AdminRequest::Integrity
                     | AdminRequest::Cluster
                     | AdminRequest::ClusterAt { .. }
                     | AdminRequest::Roster { .. }

@@ -254,10 +254,28 @@ impl Clerk {
         let abandoned =
             |p: &Pending| matches!(p.owner, Owner::Caller(call) if calls.binary_search(&call).is_ok());
         for serial in self.serials(abandoned) {
-            self.cancel(serial, out);
+            self.give_up(serial, out);
             self.remove(serial);
         }
         self.flush_all(out);
+    }
+
+    /// Ends the attempt of a call that no longer waits. If all calls end before their attempts time out, a node that
+    /// hangs would never be noticed, so its silence adds up over them.
+    fn give_up(&mut self, serial: u64, out: &mut Output) {
+        self.cancel(serial, out);
+        let Some(pending) = self.pending.get(&serial).filter(|it| it.server_wait.is_zero()) else { return };
+        let State::Sent { to, at } = pending.state else { return };
+        let timeout = self.options.attempt_timeout;
+        if self.endpoints.unanswered(to, at).is_none_or(|since| self.now - since < timeout) {
+            return;
+        }
+        let route = &mut self.shards.entry(pending.shard).or_default().route;
+        if route.is_relevant(to, serial) {
+            route.lost(to, serial, self.now, &mut self.rng);
+            route.ignore(to, self.now + timeout);
+        }
+        self.avoid(pending.shard, to);
     }
 
     fn on_link_up(&mut self, endpoint: EndpointId, welcome: &Welcome, out: &mut Output) {
@@ -356,7 +374,7 @@ impl Clerk {
         if pending.deadline.is_some_and(|deadline| deadline <= self.now) {
             let maybe = pending.may_take_effect();
             let cause = self.cause(pending);
-            self.cancel(serial, out);
+            self.give_up(serial, out);
             return self.finish(serial, Err(ClerkError::Timeout { maybe, cause }), out);
         }
         // The timeout of an earlier call may have ended this attempt.

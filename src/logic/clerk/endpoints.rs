@@ -42,6 +42,8 @@ struct Endpoint {
     in_flight: usize,
     /// The time of the last response.
     heard_at: Option<Duration>,
+    /// When the first request was sent whose caller has given up, if there has been no response since.
+    silent_since: Option<Duration>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -107,7 +109,14 @@ impl Endpoints {
     pub(super) fn heard(&mut self, id: EndpointId, now: Duration) {
         if let Some(endpoint) = self.table.get_mut(&id) {
             endpoint.heard_at = Some(now);
+            endpoint.silent_since = None;
         }
+    }
+
+    /// Records that a request from the time `sent` is given up. Returns since when the endpoint owes a response.
+    pub(super) fn unanswered(&mut self, id: EndpointId, sent: Duration) -> Option<Duration> {
+        let endpoint = self.table.get_mut(&id).filter(|e| e.heard_at <= Some(sent))?;
+        Some(*endpoint.silent_since.get_or_insert(sent))
     }
 
     /// Whether the endpoint has responded to any request at this time or later.
@@ -184,6 +193,7 @@ impl Endpoints {
         endpoint.store = Some(welcome.store);
         endpoint.level = welcome.level;
         endpoint.failures = 0;
+        endpoint.silent_since = None;
         endpoint.failure = None;
         self.rejected = None;
         if duplicate.is_some() {

@@ -42,15 +42,21 @@ impl Clerk {
         candidates().nth(self.rng.usize(0..count.max(1)))
     }
 
+    /// Chooses other replicas than that on `node` for a while.
+    pub(super) fn avoid(&mut self, shard: ShardId, node: EndpointId) {
+        let until = self.now + self.options.attempt_timeout * AVOID_TIMEOUTS;
+        self.shards.entry(shard).or_default().avoided.insert(node, until);
+    }
+
     /// Turns a read that any replica may answer into one for the leader.
     pub(super) fn send_to_leader(&mut self, serial: u64, out: &mut Output) {
-        let Some(pending) = self.pending.get_mut(&serial) else { return };
+        let Some(pending) = self.pending.get(&serial) else { return };
         if let (State::Sent { to, .. }, Destination::Replica(None)) =
             (pending.state, pending.action.destination())
         {
-            let until = self.now + self.options.attempt_timeout * AVOID_TIMEOUTS;
-            self.shards.entry(pending.shard).or_default().avoided.insert(to, until);
+            self.avoid(pending.shard, to);
         }
+        let Some(pending) = self.pending.get_mut(&serial) else { return };
         let Action::Read { consistency, node, .. } = &mut pending.action else {
             unreachable!("only reads go to any replica")
         };

@@ -6,9 +6,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use prometheus::Histogram;
 use prometheus::core::Metric;
 
+use super::health_metrics;
 use super::metrics::{CODES, MethodMetrics, PortMetrics};
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::minor_version;
+use crate::logic::health::Health;
 use crate::logic::kv::Frozen;
 use crate::messages::admin::ShardStatus;
 use crate::net::router::Router;
@@ -23,6 +25,7 @@ pub(crate) fn log_write_buckets() -> Vec<f64> {
 pub(crate) struct Member<'a> {
     pub(crate) version: &'a str,
     pub(crate) has_leader: bool,
+    pub(crate) health: Health,
     pub(crate) is_learner: bool,
     pub(crate) leader_changes: u64,
     /// `None` if the node has no replica of the port's shard, or that does not answer.
@@ -44,7 +47,7 @@ impl Member<'_> {
         self.server(&mut page);
         self.peers(&mut page);
         self.calls(&mut page);
-        page.text
+        page.text + &health_metrics(self.router, &self.health, |_| String::new())
     }
 
     fn server(&self, page: &mut Page) {
@@ -76,11 +79,6 @@ impl Member<'_> {
                 .one(replica.last.saturating_sub(replica.commit));
             page.gauge("quorate_shard_members", "Replicas of the shard, also those without a vote.")
                 .one(replica.members.len() as u64);
-            if let Some(tolerated) = replica.tolerated_failures {
-                let help =
-                    "On the leader: how many more voters can fail before the shard loses its majority.";
-                page.gauge("quorate_shard_tolerated_failures", help).one(tolerated);
-            }
             for name in ["etcd_mvcc_db_total_size_in_bytes", "etcd_mvcc_db_total_size_in_use_in_bytes"] {
                 page.gauge(name, "Bytes of the store that count for its limit.").one(replica.bytes);
             }
@@ -177,8 +175,8 @@ fn labels(method: Method) -> String {
 
 /// The text so far. No label has a value from a client, so none needs escapes.
 #[derive(Default)]
-struct Page {
-    text: String,
+pub(super) struct Page {
+    pub(super) text: String,
     /// The metric to which samples belong.
     name: &'static str,
 }
@@ -190,11 +188,11 @@ impl Page {
         self
     }
 
-    fn gauge(&mut self, name: &'static str, help: &str) -> &mut Page {
+    pub(super) fn gauge(&mut self, name: &'static str, help: &str) -> &mut Page {
         self.family(name, "gauge", help)
     }
 
-    fn counter(&mut self, name: &'static str, help: &str) -> &mut Page {
+    pub(super) fn counter(&mut self, name: &'static str, help: &str) -> &mut Page {
         self.family(name, "counter", help)
     }
 
@@ -207,11 +205,11 @@ impl Page {
         writeln!(self.text, "{}{suffix}{open}{labels}{close} {value}", self.name).expect("a string grows");
     }
 
-    fn sample(&mut self, labels: &str, value: u64) {
+    pub(super) fn sample(&mut self, labels: &str, value: u64) {
         self.line("", labels, &value);
     }
 
-    fn one(&mut self, value: impl Into<u64>) {
+    pub(super) fn one(&mut self, value: impl Into<u64>) {
         self.sample("", value.into());
     }
 

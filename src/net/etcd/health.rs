@@ -12,6 +12,7 @@ use serde_json::json;
 use super::body::Body;
 use super::call::Service;
 use super::json;
+use crate::logic::health::Unready;
 
 /// What a probe asks of a member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,8 +21,10 @@ pub(crate) enum Check {
     Alive,
     /// A linearizable read succeeds.
     Leader,
-    /// Its own replica has the revision of such a read, too.
+    /// Its own replica has the revision of such a read, too, and its health allows it to serve.
     Copy,
+    /// The shard also has space for a put.
+    Put,
     /// It counts for the majority.
     Voter,
 }
@@ -41,6 +44,10 @@ pub(crate) enum Unhealthy {
     Learner,
     #[error("this member was removed from the cluster")]
     Removed,
+    #[error("ALARM NOSPACE")]
+    Full,
+    #[error("this member {0}")]
+    Unready(Unready),
 }
 
 /// etcd's name of a check; `None` for one that always passes.
@@ -86,8 +93,9 @@ pub(super) fn respond(
     let service = service.clone();
     Some(Box::pin(async move {
         if needs_space && service.clone().is_full().await {
-            return health(Some("ALARM NOSPACE"));
+            return health(Some(&Unhealthy::Full.to_string()));
         }
+        let checks = if needs_space { vec![(LINEARIZABLE.0, Some(Check::Put))] } else { checks };
         run(service, checks, is_json, is_verbose).await
     }))
 }

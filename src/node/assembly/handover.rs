@@ -8,6 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use crate::actors::cluster::admin::ShardPorts;
+use crate::logic::health::Unready;
 use crate::logic::ids::{Index, NodeId, ShardId};
 use crate::messages::shard::{Freeze, ObservePeer, PeerMessage, ReplicaStatus};
 use crate::net::router::Router;
@@ -23,20 +24,24 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 const START_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Returns when the cluster exists, and each replica that this node is meant to have has known a leader, has caught up,
-/// and has that on its disk.
+/// and has that on its disk, and when the node is healthy.
 pub(super) async fn wait_until_ready(shards: Vec<ShardPorts>, router: Arc<Router>) {
     let knows_cluster = || router.map().is_some() && !router.catalog().is_awaited;
     router.wait_until(|| knows_cluster().then_some(())).await;
     for shard in shards {
         let mut caught_up_at = None;
-        while !is_ready(&shard, &router, &mut caught_up_at).await {
+        while !is_caught_up(&shard, &router, &mut caught_up_at).await {
             sleep(START_INTERVAL).await;
         }
+    }
+    // A service manager kills a node that does not finish its start, which would free no space.
+    while !matches!(router.probe_health(None).await.ready(router.me().node), Ok(()) | Err(Unready::NoSpace)) {
+        sleep(START_INTERVAL).await;
     }
 }
 
 /// `caught_up_at` keeps the end of the log at the first call that found the replica caught up.
-async fn is_ready(shard: &ShardPorts, router: &Router, caught_up_at: &mut Option<Index>) -> bool {
+async fn is_caught_up(shard: &ShardPorts, router: &Router, caught_up_at: &mut Option<Index>) -> bool {
     let me = router.me().node;
     let should_vote = router.should_vote(shard.shard, me);
     if !router.should_have_replica(shard.shard) {

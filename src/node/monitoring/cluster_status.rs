@@ -1,19 +1,21 @@
 //! Collects the status of all nodes and derives problems and notes from it, for `quorate status` and the web page.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
+use super::survey::Survey;
 use crate::client::Client;
 use crate::logic::capacity::{common_limit, size_text};
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::{Index, NodeId, ShardId};
-use crate::messages::admin::{NodeStatus, ReplicaRole, ShardStatus};
+use crate::messages::admin::{NodeStatus, ShardStatus};
 
 /// The response of one node.
+#[derive(Clone)]
 pub struct NodeResponse<T> {
     /// The node.
     pub node: NodeId,
@@ -70,45 +72,9 @@ pub fn leaders(asked: &[NodeResponse<NodeStatus>]) -> BTreeMap<ShardId, (NodeId,
     led.map(|(node, shard)| (shard.shard, (node, shard))).collect()
 }
 
-/// Returns the shards without a leader. The map is needed because some shards may have no replica on a responding
-/// node.
-fn leaderless(asked: &[NodeResponse<NodeStatus>], map: Option<&ClusterMap>) -> Vec<String> {
-    let all = shards(asked);
-    let known = map.into_iter().flat_map(ClusterMap::all_shards);
-    let mut ids: BTreeSet<ShardId> = all.iter().map(|(_, shard)| shard.shard).chain(known).collect();
-    ids.retain(|id| !all.iter().any(|(_, shard)| shard.shard == *id && shard.is_leader()));
-    ids.iter().map(ToString::to_string).collect()
-}
-
-/// Returns the replicas that do not follow the leader of their shard: they are isolated, rejected by the others, or
-/// without a working disk.
-fn inactive_replicas(asked: &[NodeResponse<NodeStatus>]) -> Vec<String> {
-    let leaders = leaders(asked);
-    shards(asked)
-        .into_iter()
-        .filter_map(|(node, shard)| {
-            let (_, leader) = leaders.get(&shard.shard)?;
-            // A replica that was removed from its shard exists until its node has deleted it.
-            if !leader.members.is_empty() && !leader.members.contains(&node) {
-                return None;
-            }
-            let what = match shard.known_role() {
-                Some(ReplicaRole::Leader | ReplicaRole::Follower | ReplicaRole::Learner) => return None,
-                Some(ReplicaRole::Restarting) => "is restarting",
-                _ => "does not follow the leader",
-            };
-            Some(format!("{} on {node} {what}; see the log of {node}", shard.shard))
-        })
-        .collect()
-}
-
 /// Returns the problems of the cluster, one message each.
 pub fn missing(asked: &[NodeResponse<NodeStatus>], map: Option<&ClusterMap>) -> Vec<String> {
-    let silent = asked.iter().filter_map(|NodeResponse { node, answer, .. }| {
-        answer.as_ref().err().map(|error| format!("{node} does not answer: {}", error))
-    });
-    let leaderless = leaderless(asked, map).into_iter().map(|shard| format!("{shard} has no leader"));
-    silent.chain(leaderless).chain(inactive_replicas(asked)).collect()
+    Survey::of(asked.to_vec(), map).problems()
 }
 
 /// Returns warnings that need attention before they become problems, one message each.
@@ -279,15 +245,7 @@ fn waiting_transactions(asked: &[NodeResponse<NodeStatus>]) -> Vec<String> {
 
 /// Returns the responses, problems and notes as JSON.
 pub fn status_json(asked: &[NodeResponse<NodeStatus>], map: Option<&ClusterMap>) -> Value {
-    let nodes = asked.iter().map(|NodeResponse { node, address, answer }| match answer {
-        Ok(status) => json!({"node": node, "address": address, "up": true, "status": status}),
-        Err(error) => json!({"node": node, "address": address, "up": false, "error": error}),
-    });
-    json!({
-        "nodes": nodes.collect::<Value>(),
-        "shards_without_leader": leaderless(asked, map), "missing": missing(asked, map),
-        "notes": notes(asked, map), "transactions": transaction_totals(asked),
-    })
+    Survey::of(asked.to_vec(), map).json()
 }
 
 /// The progress value of a completed move.
@@ -326,6 +284,8 @@ pub fn step(shard: ShardId, leader: Option<&ShardStatus>, map: &ClusterMap) -> O
 
 #[cfg(test)]
 pub(crate) mod tests {
+    use serde_json::json;
+
     use super::*;
     use crate::logic::capacity::{Bound, StoreLimit};
 
@@ -405,8 +365,9 @@ pub(crate) mod tests {
     #[test]
     fn leaderless_shards_and_inactive_replicas_are_reported() {
         let good = [status(1, "leader"), status(2, "follower")];
-        assert_eq!(leaderless(&[status(1, "candidate"), status(2, "follower")], None), ["s1"]);
-        assert!(leaderless(&good, None).is_empty());
+        let leaderless = |asked: &[_]| status_json(asked, None)["shards_without_leader"].take();
+        assert_eq!(leaderless(&[status(1, "candidate"), status(2, "follower")]), json!(["s1"]));
+        assert_eq!(leaderless(&good), json!([]));
         assert_eq!(missing(&[status(1, "candidate"), status(2, "follower")], None), ["s1 has no leader"]);
         assert_eq!(
             missing(&[status(1, "leader"), status(2, "restarting"), status(3, "pre-candidate")], None),

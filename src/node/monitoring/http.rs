@@ -36,7 +36,6 @@ use tokio::sync::Semaphore;
 use tokio::time::{interval, timeout};
 
 use self::connection::Activity;
-use super::cluster_status;
 use crate::actors::common::listener::{Serve, bind, server_on};
 use crate::client::{Client, ClientOptions};
 use crate::logic::access::{Need, Principal, Token};
@@ -313,8 +312,10 @@ async fn live() -> &'static str {
     "ok\n"
 }
 
-/// Succeeds if a linearizable read through this node succeeds.
+/// Succeeds if this node can serve. The read shows that its main port and a store answer, too.
 async fn ready(State(state): State<Arc<AppState>>) -> Result<&'static str, Refusal> {
+    let health = state.shared.router.probe_health(None).await;
+    health.ready(state.shared.node).map_err(|_| unavailable("not ready"))?;
     let shard =
         state.shared.router.map().and_then(|map| {
             map.all_shards().find(|shard| map.replicas(*shard).any(|n| n == state.shared.node))
@@ -332,8 +333,8 @@ async fn metrics(State(state): State<Arc<AppState>>) -> Result<impl IntoResponse
 
 /// Returns the output of `quorate status --json`.
 async fn status(State(state): State<Arc<AppState>>) -> Result<impl IntoResponse, Refusal> {
-    let (map, asked) = overview::ask(&state).await.map_err(unavailable)?;
-    Ok(Json(cluster_status::status_json(&asked, Some(&map))))
+    let (_, survey) = overview::ask(&state).await.map_err(unavailable)?;
+    Ok(Json(survey.json()))
 }
 
 async fn tree(State(state): State<Arc<AppState>>, Path(node): Path<u64>) -> impl IntoResponse {

@@ -1,7 +1,9 @@
 //! What operators see of a running cluster.
 //!
 //! * [`cluster_status`]: the status of all nodes, and the problems that follow from it.
+//! * `survey`: their health and integrity.
 //! * `http`: metrics, health checks and the web page.
 
 pub mod cluster_status;
 pub(super) mod http;
+pub(crate) mod survey;

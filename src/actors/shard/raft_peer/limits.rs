@@ -74,8 +74,10 @@ impl RaftPeer {
         }
     }
 
-    /// Reports the limits to the leader and the KV server, about once a second and after each role change.
+    /// Reports the limits to the leader and the KV server, about once a second and after each role change. The
+    /// progress of the log is sampled at the same times.
     pub(super) fn report_limits(&mut self) {
+        self.follow_progress(&self.core.status());
         let me = self.replica.router.me().node;
         let shard = self.replica.shard;
         let now = self.replica.clock.now();

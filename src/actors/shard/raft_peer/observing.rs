@@ -1,21 +1,65 @@
-//! The status of the Raft actor.
+//! The status of the Raft actor, and the evidence of durable progress in it.
 
 use actix::prelude::*;
 
-use super::RaftPeer;
+use super::{LOG, RaftPeer};
+use crate::logic::health::Disk;
 use crate::logic::ids::NodeId;
 use crate::logic::raft::{self, PeerMode, Role};
 use crate::messages::admin::{ReplicaRole, ShardStatus};
 use crate::messages::shard::{ObservePeer, ReplicaStatus};
+use crate::storage::Batch;
 
 impl RaftPeer {
+    /// Samples the progress, so that writes pay nothing for it. Returns the state of the disk.
+    pub(super) fn follow_progress(&self, status: &raft::Status) -> Disk {
+        let now = self.replica.clock.now();
+        let (used, limit) = self.core.log_bytes();
+        let mut lags = self.replica.router.lags(status.shard);
+        let was_late = lags.is_disk_late();
+        lags.observe(now, status, used >= limit);
+        let is_late = lags.is_disk_late();
+        drop(lags);
+        if is_late && !was_late {
+            tracing::warn!(target: LOG, shard = %status.shard, "writes to the log do not complete; check the disk");
+        } else if was_late && !is_late {
+            tracing::info!(target: LOG, shard = %status.shard, "writes to the log complete again");
+        }
+        let mut evidence = self.replica.router.disk_evidence();
+        evidence.observe(now, self.replica.wal.used_bytes());
+        if is_late { Disk::Stalled } else { evidence.state(now) }
+    }
+
+    /// Tests the disk if that is due. The test writes the term and the vote again: that takes the path of every entry,
+    /// and changes nothing.
+    fn test_disk(&mut self, ctx: &mut Context<Self>) {
+        // On a full disk, the rest of the log is kept for deletes.
+        let may_write = self.full_since.is_none() && self.removed.is_none() && self.core.term() > 0;
+        if !may_write || !self.replica.router.disk_evidence().take_request() {
+            return;
+        }
+        // A new term must reach the log in the order that the core has chosen.
+        if self.flushing {
+            self.flush(ctx);
+        }
+        if !self.replica.router.disk_evidence().start_test(self.replica.clock.now()) {
+            return;
+        }
+        let batch =
+            Batch { hard_state: Some(self.core.status().hard_state), ..Batch::new(self.replica.shard) };
+        let router = self.replica.router.clone();
+        let clock = self.replica.clock.clone();
+        // A full disk is reported by the limit of the store, and any other error ends the process.
+        self.replica.wal.submit(batch, Box::new(move |_| router.disk_evidence().end_test(clock.now())));
+    }
+
     fn status(&self) -> ReplicaStatus {
         let status = self.core.status();
         let (_, max_log_bytes) = self.core.log_bytes();
         let connected = self.replica.router.connected();
         let is_unreachable = |node: &NodeId| !connected.contains(node) || self.core.is_unreachable(*node);
         let lasting = &status.membership.learners & &self.replica.router.catalog().learners();
-        ReplicaStatus {
+        let mut replica = ReplicaStatus {
             status: ShardStatus {
                 shard: self.replica.shard,
                 role: role_of(&status).name().to_owned(),
@@ -39,14 +83,28 @@ impl RaftPeer {
                     || status.membership.learners != lasting
                     || !status.is_membership_committed,
                 is_membership_committed: status.is_membership_committed,
-                unreachable: status.peers.iter().map(|peer| peer.node).filter(&is_unreachable).collect(),
-                tolerated_failures: tolerated_failures(&status, &is_unreachable),
+                unreachable: status.peers.iter().map(|peer| peer.node).filter(is_unreachable).collect(),
+                disk: Some(self.follow_progress(&status)),
                 learners: lasting.into_iter().collect(),
                 // The applier reports the rest.
                 ..ShardStatus::default()
             },
             membership: status.membership,
+        };
+        if replica.status.is_leader() {
+            self.add_leader_view(&mut replica);
         }
+        replica
+    }
+
+    fn add_leader_view(&self, ReplicaStatus { status, membership }: &mut ReplicaStatus) {
+        let quorums = [&membership.voters, &membership.outgoing];
+        status.quorums = quorums.into_iter().filter(|voters| !voters.is_empty()).cloned().collect();
+        let lags = self.replica.router.lags(status.shard);
+        status.late = lags.late_peers();
+        status.is_blocked = lags.is_blocked();
+        // An upper bound, for clients that do not ask the other voters about their disks.
+        status.tolerated_failures = Some(status.leading().spare(|_| true).unwrap_or(0));
     }
 
     /// Returns how many bytes of a snapshot the follower has stored, if it is receiving one.
@@ -58,25 +116,6 @@ impl RaftPeer {
             _ => None,
         }
     }
-}
-
-/// Returns `None` unless the replica leads. A voter counts if it answers and follows the log.
-fn tolerated_failures(status: &raft::Status, is_unreachable: &dyn Fn(&NodeId) -> bool) -> Option<u32> {
-    if status.role != Role::Leader {
-        return None;
-    }
-    let follows = |peer: &&raft::PeerStatus| {
-        peer.matched > 0 && !matches!(peer.mode, PeerMode::Snapshot { .. }) && !is_unreachable(&peer.node)
-    };
-    let working: Vec<NodeId> =
-        status.peers.iter().filter(follows).map(|peer| peer.node).chain([status.id]).collect();
-    // During a change, both the old and the new voters need a majority.
-    let groups = [&status.membership.voters, &status.membership.outgoing];
-    let spare = groups.into_iter().filter(|voters| !voters.is_empty()).map(|voters| {
-        let count = working.iter().filter(|node| voters.contains(node)).count();
-        count.saturating_sub(voters.len() / 2 + 1) as u32
-    });
-    spare.min()
 }
 
 fn role_of(status: &raft::Status) -> ReplicaRole {
@@ -92,7 +131,8 @@ fn role_of(status: &raft::Status) -> ReplicaRole {
 impl Handler<ObservePeer> for RaftPeer {
     type Result = ReplicaStatus;
 
-    fn handle(&mut self, _: ObservePeer, _: &mut Self::Context) -> ReplicaStatus {
+    fn handle(&mut self, _: ObservePeer, ctx: &mut Self::Context) -> ReplicaStatus {
+        self.test_disk(ctx);
         self.status()
     }
 }

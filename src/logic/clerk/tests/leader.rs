@@ -553,3 +553,21 @@ fn a_shard_with_many_calls_leaves_capacity_for_the_others() {
     }
     assert_eq!(order, [1, 1, 1, 2, 1, 1], "the order of the calls");
 }
+
+#[test]
+fn calls_that_end_before_their_attempts_time_out_leave_a_frozen_leader_but_not_a_slow_one() {
+    for (deadline, answers_late) in [(Some(ms(300)), false), (None, false), (Some(ms(300)), true)] {
+        let mut rig = Rig::stateless();
+        let asked = [1, 2, 3, 4, 5].map(|id| {
+            rig.call(id, put(None), deadline);
+            let sent = rig.next_sent();
+            rig.wait(ms(300));
+            rig.step(Input::Abandon(vec![CallId(id)]));
+            if answers_late {
+                rig.answer(&sent, version(1));
+            }
+            sent.0
+        });
+        assert_eq!(asked, [1, 1, 1, 1, if answers_late { 1 } else { 2 }], "{deadline:?}");
+    }
+}

@@ -8,6 +8,7 @@ use crate::logic::ids::NodeId;
 use crate::logic::mapreduce::coordinator::JobState;
 use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};
 use crate::messages::mapreduce::JobSummary;
+use crate::net::etcd::health_metrics;
 use crate::net::router::Router;
 
 /// Returns all metrics in the Prometheus text format.
@@ -25,6 +26,9 @@ pub(super) async fn text(state: &AppState) -> Result<String, ClerkError> {
     for histogram in [&state.shared.timings.reads, &state.shared.timings.writes] {
         metrics.0.register(Box::new(histogram.clone())).expect("each has its own name and labels");
     }
+    for counter in [&state.shared.timings.failed_reads, &state.shared.timings.failed_writes] {
+        metrics.0.register(Box::new(counter.clone())).expect("each has its own labels");
+    }
     for collector in state.shared.etcd_metrics.collectors() {
         metrics.0.register(collector).expect("each has its own name");
     }
@@ -34,7 +38,10 @@ pub(super) async fn text(state: &AppState) -> Result<String, ClerkError> {
     actors(&metrics, &tree);
     tasks(&metrics, &jobs);
     let families = [metrics.0.gather(), state.shared.timings.own_log_writes()].concat();
-    Ok(TextEncoder::new().encode_to_string(&families).expect("metrics are text"))
+    let router = &state.shared.router;
+    let health =
+        health_metrics(router, &router.measure_health(None).await, |shard| format!("shard=\"{}\"", shard.0));
+    Ok(TextEncoder::new().encode_to_string(&families).expect("metrics are text") + &health)
 }
 
 /// The metrics of one response.
@@ -133,10 +140,6 @@ fn shards(metrics: &Metrics, shards: &[ShardStatus]) {
     let limits = shards.iter().filter_map(|shard| Some((label(shard), shard.limit?.bytes as f64)));
     let help = "Maximum bytes of keys and values in the store on this node.";
     metrics.gauge("quorate_shard_store_limit_bytes", help, &["shard"], limits);
-    let tolerated =
-        shards.iter().filter_map(|shard| Some((label(shard), f64::from(shard.tolerated_failures?))));
-    let help = "On the leader: how many more voters can fail before the shard loses its majority.";
-    metrics.gauge("quorate_shard_tolerated_failures", help, &["shard"], tolerated);
     let help = "Replicas of the shard, also those without a vote.";
     gauge("quorate_shard_members", help, |shard| shard.members.len() as u64);
     let help = "Committed log entries, which is the commit index.";

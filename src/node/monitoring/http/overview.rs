@@ -15,8 +15,9 @@ use crate::logic::ids::{NodeId, ShardId};
 use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};
 use crate::messages::mapreduce::JobSummary;
 use crate::node::monitoring::cluster_status::{
-    NodeResponse, addresses, ask_all, missing, notes, shards, step, transaction_totals,
+    NodeResponse, ask_all, ask_statuses, shards, step, transaction_totals,
 };
+use crate::node::monitoring::survey::Survey;
 
 /// All open pages share one result for this time, so that their number does not add load to the nodes.
 const CACHE_TIME: Duration = Duration::from_millis(400);
@@ -29,12 +30,14 @@ const MAX_JOBS: usize = 20;
 pub(super) type Cache = Mutex<Option<(Instant, Arc<str>)>>;
 
 /// Returns the cluster map and the status of all nodes.
-pub(super) async fn ask(state: &AppState) -> Result<(ClusterMap, Vec<NodeResponse<NodeStatus>>), ClerkError> {
+pub(super) async fn ask(state: &AppState) -> Result<(ClusterMap, Survey), ClerkError> {
     let map = state.client.cluster().await?;
-    let status =
-        |client: Client, node| async move { client.status(node).await.map(NodeStatus::without_keys) };
-    let asked = ask_all(&state.client.failing_fast(), &addresses(&map), status).await;
-    Ok((map, asked))
+    let client = state.client.failing_fast();
+    let mut survey = Survey::of(ask_statuses(&client, &map).await, Some(&map)).complete(&client).await;
+    for asked in &mut survey.asked {
+        asked.answer = asked.answer.clone().map(NodeStatus::without_keys);
+    }
+    Ok((map, survey))
 }
 
 /// Returns the data of the page as JSON.
@@ -46,12 +49,12 @@ pub(super) async fn json(state: &AppState) -> Arc<str> {
     // Without MapReduce, or without a leader, there are no jobs to show.
     let (asked, jobs) = tokio::join!(ask(state), state.client.jobs());
     let value = match asked {
-        Ok((map, asked)) => {
+        Ok((map, survey)) => {
             let tree = |client: Client, node| async move { client.tree(node).await };
-            let up = asked.iter().filter(|asked| asked.answer.is_ok());
+            let up = survey.asked.iter().filter(|asked| asked.answer.is_ok());
             let up: Vec<_> = up.map(|asked| (asked.node, asked.address.clone())).collect();
             let trees = ask_all(&state.client, &up, tree).await;
-            overview(&map, &asked, &trees, &jobs.unwrap_or_default())
+            overview(&map, &survey, &trees, &jobs.unwrap_or_default())
         }
         Err(error) => json!({"error": error.to_string()}),
     };
@@ -62,10 +65,11 @@ pub(super) async fn json(state: &AppState) -> Arc<str> {
 
 fn overview(
     map: &ClusterMap,
-    asked: &[NodeResponse<NodeStatus>],
+    survey: &Survey,
     trees: &[NodeResponse<ActorStatus>],
     jobs: &[JobSummary],
 ) -> Value {
+    let asked = &survey.asked;
     let nodes = asked.iter().map(|NodeResponse { node, address, answer }| match answer {
         Ok(status) => json!({
             "id": node, "address": address, "up": true, "version": status.version, "uptime_ms": status.uptime_ms,
@@ -73,9 +77,11 @@ fn overview(
         }),
         Err(error) => json!({"id": node, "address": address, "up": false, "error": error}),
     });
+    let nodes = nodes.zip(asked).map(|(object, asked)| survey.with_health_of(asked.node, object));
     let replicas = shards(asked);
     let leader_of = |shard: ShardId| {
-        replicas.iter().find(|(_, status)| status.shard == shard && status.is_leader()).copied()
+        let leader = survey.health.shards.get(&shard)?.leader?;
+        replicas.iter().find(|(node, status)| status.shard == shard && *node == leader).copied()
     };
     let locks = replicas.iter().filter(|(_, status)| status.is_leader()).flat_map(|(_, status)| {
         status.locks.iter().map(|(name, lock)| {
@@ -83,15 +89,23 @@ fn overview(
         })
     });
     let moves = map.all_shards().filter_map(|shard| {
-        let (permille, text) = step(shard, leader_of(shard).map(|(_, status)| status), map)?;
+        // Without a leader, nothing moves.
+        let (permille, text) = step(shard, Some(leader_of(shard)?.1), map)?;
         Some(json!({"text": text, "permille": permille}))
+    });
+    let shards = survey.health.shards.iter().map(|(shard, health)| {
+        let mut object = shard_value(*shard, leader_of(*shard), &replicas);
+        object["can_commit"] = json!(health.commits.puts());
+        object["tolerated_failures"] = json!(health.tolerated_failures);
+        object
     });
     json!({
         "cluster": map.cluster,
         "nodes": nodes.collect::<Value>(),
-        "shards": map.all_shards().map(|shard| shard_value(shard, leader_of(shard), &replicas)).collect::<Value>(),
-        "missing": missing(asked, Some(map)),
-        "notes": notes(asked, Some(map)),
+        "shards": shards.collect::<Value>(),
+        "tolerated_failures": survey.health.tolerated_failures(),
+        "missing": survey.problems(),
+        "notes": survey.notes(),
         "transactions": (map.shards > 1).then(|| transaction_totals(asked)),
         "moves": moves.collect::<Value>(),
         "restarted": restarted(trees),
@@ -108,7 +122,7 @@ fn shard_value(
     let nodes = replicas.iter().filter(|(_, status)| status.shard == shard);
     let nodes: Vec<Value> = nodes
         .map(|(node, status)| {
-            let behind = leader.map_or(0, |(_, leader)| leader.commit.saturating_sub(status.applied));
+            let behind = leader.map(|(_, leader)| leader.commit.saturating_sub(status.applied));
             json!({"node": node, "role": status.role, "behind": behind})
         })
         .collect();

@@ -27,8 +27,8 @@ const SPAN: Duration = Duration::from_secs(300);
 pub(super) struct Traffic {
     /// The time of the last sample, and the counters of the nodes that answered.
     last: Option<(Instant, BTreeMap<NodeId, Latencies>)>,
-    /// The end of each period, with its reads and writes.
-    samples: VecDeque<(Instant, Summary, Summary)>,
+    /// The end of each period, with its reads, its writes, and its failures per second.
+    samples: VecDeque<(Instant, Summary, Summary, f64)>,
 }
 
 /// The requests of one kind in one period. Without requests, there are no latencies.
@@ -64,8 +64,9 @@ async fn ask(state: &AppState) -> BTreeMap<NodeId, Latencies> {
 /// Answers `/traffic`.
 pub(super) async fn samples(State(state): State<Arc<AppState>>) -> Json<Value> {
     let traffic = state.traffic.lock();
-    let samples = traffic.samples.iter().map(|(end, reads, writes)| {
-        json!({"age_ms": end.elapsed().as_millis() as u64, "reads": reads, "writes": writes})
+    let samples = traffic.samples.iter().map(|(end, reads, writes, failures)| {
+        let age_ms = end.elapsed().as_millis() as u64;
+        json!({"age_ms": age_ms, "reads": reads, "writes": writes, "failures": {"per_second": failures}})
     });
     let nodes = traffic.last.as_ref().map_or(0, |(_, counters)| counters.len());
     Json(json!({"span_ms": SPAN.as_millis() as u64, "nodes": nodes, "samples": samples.collect::<Value>()}))
@@ -79,7 +80,15 @@ impl Traffic {
             let reads = growth(both().map(|(old, new)| (&old.reads[..], &new.reads[..])));
             let writes = growth(both().map(|(old, new)| (&old.writes[..], &new.writes[..])));
             let period = now - *start;
-            self.samples.push_back((now, Summary::of(&reads, period), Summary::of(&writes, period)));
+            let failures =
+                both().map(|(old, new)| new.failures.checked_sub(old.failures).unwrap_or(new.failures));
+            let failures = failures.sum::<u64>() as f64 / period.as_secs_f64();
+            self.samples.push_back((
+                now,
+                Summary::of(&reads, period),
+                Summary::of(&writes, period),
+                failures,
+            ));
         }
         self.samples.retain(|(end, ..)| now - *end <= SPAN);
         self.last = Some((now, counters));
@@ -129,10 +138,11 @@ mod tests {
     fn a_sample_counts_only_the_requests_of_its_period() {
         let (mut traffic, start) = (Traffic::default(), Instant::now());
         let mut add = |second: u64, nodes: &[(u64, [u64; 3])]| {
-            let counters = |writes: &[u64; 3]| Latencies { reads: vec![0; 3], writes: writes.to_vec() };
+            let counters =
+                |writes: &[u64; 3]| Latencies { reads: vec![0; 3], writes: writes.to_vec(), failures: 0 };
             let nodes = nodes.iter().map(|(node, writes)| (NodeId(*node), counters(writes)));
             traffic.add(start + Duration::from_secs(second), nodes.collect());
-            let last = traffic.samples.back().map(|(_, reads, writes)| {
+            let last = traffic.samples.back().map(|(_, reads, writes, _)| {
                 assert_eq!(*reads, Summary { per_second: 0.0, median_ms: None, p99_ms: None });
                 (writes.per_second, writes.median_ms.map(|ms| (ms * 1000.0).round()))
             });

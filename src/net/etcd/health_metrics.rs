@@ -1,0 +1,52 @@
+//! The metrics of health and integrity, which the etcd port and the HTTP port share. An unknown value has no sample.
+
+use super::exposition::Page;
+use crate::logic::health::Health;
+use crate::logic::ids::ShardId;
+use crate::logic::integrity::{Alarm, Integrity};
+use crate::net::router::Router;
+
+/// Returns the metrics in the text format of Prometheus. `labels` returns those of a shard.
+pub(crate) fn health_metrics(router: &Router, health: &Health, labels: fn(ShardId) -> String) -> String {
+    let me = router.me().node;
+    let mut page = Page::default();
+    page.gauge("quorate_ready", "1 if this node is known to be able to serve.").one(health.ready(me).is_ok());
+    page.gauge("quorate_shard_can_commit", "1 if a put to the shard commits.");
+    for (id, shard) in &health.shards {
+        if let Some(commits) = shard.commits.puts() {
+            page.sample(&labels(*id), commits.into());
+        }
+    }
+    let help = "On the leader: how many more voters can fail before the shard loses its majority.";
+    page.gauge("quorate_shard_tolerated_failures", help);
+    for (id, shard) in health.shards.iter().filter(|(_, shard)| shard.leader == Some(me)) {
+        if let Some(tolerated) = shard.tolerated_failures {
+            page.sample(&labels(*id), tolerated.into());
+        }
+    }
+    add_integrity(&mut page, &router.integrity());
+    page.text
+}
+
+fn add_integrity(page: &mut Page, integrity: &Integrity) {
+    page.gauge("quorate_alarm", "1 while the alarm is raised on this node.");
+    for alarm in Alarm::ALL {
+        page.sample(&format!("alarm=\"{}\"", alarm.name()), integrity.alarms.contains_key(&alarm).into());
+    }
+    page.gauge("quorate_healing", "1 while this node is refilled by its peers.")
+        .one(integrity.healing.is_some());
+    page.counter("quorate_heals_total", "Times that this node has healed.").one(integrity.heals);
+    page.gauge("quorate_damaged", "1 while files have damage that is not repaired.")
+        .one(integrity.damage.is_some());
+    page.counter("quorate_damage_found_total", "Times that damage was found.").one(integrity.damage_found);
+    page.counter("quorate_repairs_total", "Times that damage was repaired from memory.")
+        .one(integrity.repairs);
+    page.counter("quorate_scrubs_total", "Complete scrubs of the files.").one(integrity.scrubs);
+    if let Some(unix_ms) = integrity.last_scrub_unix_ms {
+        page.gauge(
+            "quorate_last_scrub_timestamp_seconds",
+            "Unix time of the end of the last complete scrub.",
+        )
+        .one(unix_ms / 1000);
+    }
+}

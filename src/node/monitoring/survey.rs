@@ -1,0 +1,276 @@
+//! Asks all nodes for their status and integrity, and puts their health into words, for `quorate status` and the web
+//! page.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use serde_json::{Value, json};
+use tokio::time::{Instant, sleep};
+
+use super::cluster_status::{
+    MOVE_COMPLETE, NodeResponse, ask_all, leaders, notes, shards, transaction_totals,
+};
+use crate::client::Client;
+use crate::logic::clerk::ClerkError;
+use crate::logic::cluster::ClusterMap;
+use crate::logic::features::HEALING;
+use crate::logic::health::{Commits, Health, STALL, Unready, assess};
+use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::integrity::Integrity;
+use crate::messages::admin::{AdminReply, AdminRequest, NodeStatus, ShardStatus};
+
+/// How long a replica may take to find a new leader, before it counts as a problem.
+const SETTLING: Duration = Duration::from_secs(1);
+
+/// The first and the longest pause before the nodes are asked again.
+const FIRST_PAUSE: Duration = Duration::from_millis(10);
+const LONGEST_PAUSE: Duration = Duration::from_millis(500);
+
+/// What the nodes have said, and the health that follows from it.
+pub(crate) struct Survey {
+    pub(crate) map: Option<ClusterMap>,
+    pub(crate) asked: Vec<NodeResponse<NodeStatus>>,
+    /// Older nodes have no such record.
+    pub(crate) integrity: BTreeMap<NodeId, Integrity>,
+    pub(crate) health: Health,
+    /// Whether the disks have had the time for their tests, so that unknown health is a problem.
+    has_waited: bool,
+}
+
+impl Survey {
+    /// Assesses statuses without asking for more.
+    pub(crate) fn of(asked: Vec<NodeResponse<NodeStatus>>, map: Option<&ClusterMap>) -> Survey {
+        let mut survey = Survey {
+            map: map.cloned(),
+            asked,
+            integrity: BTreeMap::new(),
+            health: Health::default(),
+            has_waited: false,
+        };
+        survey.assess();
+        survey
+    }
+
+    /// Adds the integrity of the nodes, and waits for the tests of idle disks that the first requests have started.
+    pub(crate) async fn complete(mut self, client: &Client) -> Survey {
+        let started = Instant::now();
+        let mut pause = FIRST_PAUSE;
+        while started.elapsed() < self.patience() {
+            sleep(pause).await;
+            pause = (pause * 2).min(LONGEST_PAUSE);
+            let up = self.asked.iter_mut().filter(|asked| asked.answer.is_ok());
+            join_all(up.map(|asked| ask_again(client, asked)).collect::<Vec<_>>()).await;
+            self.assess();
+        }
+        let records: Vec<_> = self.asked.iter_mut().map(|asked| ask_integrity(client, asked)).collect();
+        self.integrity = join_all(records).await.into_iter().flatten().collect();
+        self.has_waited = true;
+        self.assess();
+        self
+    }
+
+    /// Returns for how long in all it is worth asking again.
+    fn patience(&self) -> Duration {
+        let led = self.health.shards.values().filter(|shard| shard.leader.is_some());
+        let times = led.flat_map(|shard| shard.replicas.values()).map(|state| match state {
+            Err(Unready::Unknown) => STALL + SETTLING,
+            Err(Unready::Behind | Unready::NotFollowing | Unready::Restarting) => SETTLING,
+            _ => Duration::ZERO,
+        });
+        times.max().unwrap_or_default()
+    }
+
+    fn assess(&mut self) {
+        let mut placement: BTreeMap<ShardId, BTreeSet<NodeId>> = BTreeMap::new();
+        if let Some(map) = &self.map {
+            placement.extend(map.all_shards().map(|shard| (shard, map.replicas(shard).collect())));
+        } else {
+            for (node, replica) in shards(&self.asked) {
+                placement.entry(replica.shard).or_default().insert(node);
+            }
+        }
+        let reports = self.asked.iter().filter_map(|NodeResponse { node, answer, .. }| {
+            Some((*node, ShardStatus::report(&answer.as_ref().ok()?.shards, self.is_healing(*node))))
+        });
+        self.health = assess(&placement, &reports.collect());
+        // A leader alone knows only an upper bound.
+        let statuses = self.asked.iter_mut().flat_map(|asked| &mut asked.answer);
+        for leader in statuses.flat_map(|status| &mut status.shards).filter(|replica| replica.is_leader()) {
+            leader.tolerated_failures =
+                self.health.shards.get(&leader.shard).and_then(|shard| shard.tolerated_failures);
+        }
+    }
+
+    fn is_healing(&self, node: NodeId) -> bool {
+        self.integrity.get(&node).is_some_and(|integrity| integrity.healing.is_some())
+    }
+
+    /// Returns how far the replicas of a healing node are refilled, out of [`MOVE_COMPLETE`]; `None` if it does not
+    /// heal, or if a leader is missing.
+    fn refilled(&self, node: NodeId) -> Option<u64> {
+        if !self.is_healing(node) {
+            return None;
+        }
+        let leaders = leaders(&self.asked);
+        let own = self.health.shards.iter().filter_map(|(id, shard)| Some((id, shard.replicas.get(&node)?)));
+        let mut parts = Vec::new();
+        for (id, state) in own {
+            let (_, leader) = leaders.get(id)?;
+            let part = |list: &[(NodeId, u64)], all: u64| {
+                let (_, done) = list.iter().find(|(peer, _)| *peer == node)?;
+                all.min(*done).saturating_mul(MOVE_COMPLETE).checked_div(all)
+            };
+            let received = part(&leader.receiving, leader.bytes).or_else(|| part(&leader.peers, leader.last));
+            parts.push(match state {
+                Ok(()) => MOVE_COMPLETE,
+                Err(Unready::Joining) => received.unwrap_or(0),
+                // The leader may still have the progress of the lost replica.
+                Err(_) => 0,
+            });
+        }
+        parts.iter().sum::<u64>().checked_div(parts.len() as u64)
+    }
+
+    /// Returns the problems of the cluster, one message each. The cluster is healthy if there is none.
+    pub(crate) fn problems(&self) -> Vec<String> {
+        let mut problems: Vec<String> = self.asked.iter().flat_map(|asked| self.problems_of(asked)).collect();
+        for (id, shard) in &self.health.shards {
+            let what = match shard.commits {
+                _ if shard.leader.is_none() => "has no leader",
+                Commits::OnlyDeletes => "refuses puts: too few of its voters have space",
+                Commits::NoMajority => "cannot commit: too few of its voters complete their writes",
+                Commits::Blocked => {
+                    "cannot commit: the log of its leader stays full; check the disk of the leader"
+                }
+                Commits::Unknown if self.has_waited => {
+                    "is not known to commit: too few of its voters have reported"
+                }
+                Commits::Yes | Commits::NoLeader | Commits::Unknown => continue,
+            };
+            problems.push(format!("{id} {what}"));
+        }
+        for (id, shard) in self.health.shards.iter().filter(|(_, shard)| shard.leader.is_some()) {
+            for (node, state) in shard.replicas.iter().filter(|(node, _)| !self.is_healing(**node)) {
+                if let Err(reason) = *state
+                    && !reason.is_lasting()
+                    && reason != Unready::Joining
+                    && (reason != Unready::Unknown || self.has_waited)
+                {
+                    problems.push(format!("{id} on {node} {reason}; see the log of {node}"));
+                }
+            }
+        }
+        problems
+    }
+
+    /// Returns the problems of a node as a whole.
+    fn problems_of(&self, NodeResponse { node, answer, .. }: &NodeResponse<NodeStatus>) -> Vec<String> {
+        if let Err(error) = answer {
+            return vec![format!("{node} does not answer: {error}")];
+        }
+        let faults = self.health.shards.values().filter_map(|shard| shard.replicas.get(node)?.err());
+        let lasting: BTreeSet<Unready> = faults.filter(|reason| reason.is_lasting()).collect();
+        let mut problems: Vec<String> = lasting.iter().map(|reason| format!("{node} {reason}")).collect();
+        let Some(integrity) = self.integrity.get(node) else { return problems };
+        for (alarm, text) in &integrity.alarms {
+            problems.push(format!("{node} has the alarm {}: {text}", alarm.name()));
+        }
+        if let Some(damage) = &integrity.damage {
+            problems.push(format!("{node} has damage that is not repaired yet: {damage}"));
+        }
+        if let Some(cause) = &integrity.healing {
+            let progress =
+                self.refilled(*node).map(|done| format!(" ({} % refilled)", done * 100 / MOVE_COMPLETE));
+            problems.push(format!("{node} is healing{}: {cause}", progress.unwrap_or_default()));
+        }
+        problems
+    }
+
+    /// Returns the warnings, one message each.
+    pub(crate) fn notes(&self) -> Vec<String> {
+        let mended = self.integrity.iter().filter(|(_, integrity)| integrity.repairs > 0);
+        let mended = mended
+            .map(|(node, _)| format!("{node} has repaired damaged files since its start; check its disk"));
+        notes(&self.asked, self.map.as_ref()).into_iter().chain(mended).collect()
+    }
+
+    /// Adds the health and the integrity of a node to an object. Unknown values are null.
+    pub(crate) fn with_health_of(&self, node: NodeId, mut object: Value) -> Value {
+        let ready = self.health.ready(node);
+        object["ready"] = json!((ready != Err(Unready::Unknown)).then_some(ready.is_ok()));
+        object["integrity"] = json!(self.integrity.get(&node));
+        object["refilled_permille"] = json!(self.refilled(node));
+        object
+    }
+
+    /// Returns the output of `quorate status --json`.
+    pub(crate) fn json(&self) -> Value {
+        let nodes = self.asked.iter().map(|NodeResponse { node, address, answer }| {
+            let object = match answer {
+                Ok(status) => json!({"node": node, "address": address, "up": true, "status": status}),
+                Err(error) => json!({"node": node, "address": address, "up": false, "error": error}),
+            };
+            self.with_health_of(*node, object)
+        });
+        let leaderless = self.health.shards.iter().filter(|(_, shard)| shard.leader.is_none());
+        let shards = self.health.shards.iter().map(|(id, shard)| {
+            json!({"shard": id, "can_commit": shard.commits.puts(), "tolerated_failures": shard.tolerated_failures})
+        });
+        json!({
+            "nodes": nodes.collect::<Value>(),
+            "shards_without_leader": leaderless.map(|(id, _)| id.to_string()).collect::<Value>(),
+            "missing": self.problems(), "notes": self.notes(), "transactions": transaction_totals(&self.asked),
+            "health": {"shards": shards.collect::<Value>(), "tolerated_failures": self.health.tolerated_failures()},
+        })
+    }
+}
+
+async fn ask_again(client: &Client, asked: &mut NodeResponse<NodeStatus>) {
+    let status = |client: Client, node| async move { client.status(node).await };
+    *asked = ask_all(client, &[(asked.node, asked.address.clone())], status).await.remove(0);
+}
+
+/// A node that should have a record and gives none counts as silent, because it may have an alarm.
+async fn ask_integrity(client: &Client, asked: &mut NodeResponse<NodeStatus>) -> Option<(NodeId, Integrity)> {
+    if asked.answer.as_ref().ok()?.level < HEALING {
+        return None;
+    }
+    asked.answer = Err(match client.admin(Some(asked.node), AdminRequest::Integrity).await {
+        Ok(AdminReply::Integrity(integrity)) => return Some((asked.node, *integrity)),
+        Ok(_) => "it has sent an unexpected response".to_owned(),
+        Err(ClerkError::Timeout { cause, .. }) => format!("timed out: {cause}"),
+        Err(error) => error.to_string(),
+    });
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::logic::integrity::Alarm;
+    use crate::node::monitoring::cluster_status::tests::status;
+
+    #[test]
+    fn alarms_damage_and_healing_are_problems_but_only_healing_makes_a_node_unready() {
+        let mut asked = vec![status(1, "leader"), status(2, "follower"), status(3, "learner")];
+        let leader = &mut asked[0].answer.as_mut().expect("it responded").shards[0];
+        leader.quorums = vec![[1, 2].map(NodeId).into()];
+        leader.receiving = vec![(NodeId(3), 512)];
+        let mut survey = Survey::of(asked, None);
+        assert!(survey.problems().is_empty());
+        survey.integrity.entry(NodeId(1)).or_default().alarms.insert(Alarm::Corrupt, "a".to_owned());
+        survey.integrity.entry(NodeId(2)).or_default().damage = Some("b".to_owned());
+        survey.integrity.entry(NodeId(3)).or_default().healing = Some("c".to_owned());
+        survey.assess();
+        let expected = [
+            "n1 has the alarm corrupt: a",
+            "n2 has damage that is not repaired yet: b",
+            "n3 is healing (25 % refilled): c",
+        ];
+        assert_eq!(survey.problems(), expected);
+        let json = survey.json();
+        assert_eq!([0, 1, 2].map(|at| json["nodes"][at]["ready"] == true), [true, true, false]);
+        assert_eq!(json["nodes"][0]["integrity"]["alarms"], json!({"corrupt": "a"}));
+    }
+}
