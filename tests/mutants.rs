@@ -65,6 +65,7 @@ const SCHEDULER: Suite =
     suite("histories of a job", "quorate_mapreduce", "coordinator::tests::liveness::a_job_ends");
 const JOBS: Suite = suite("simulated jobs", "store", "jobs::jobs_end");
 const LOG: Suite = suite("histories of the log", "storage", "histories::acknowledged");
+const ROT: Suite = suite("damage to the log", "storage", "damage::a_sealed_log");
 
 /// The suites that may detect a mutant, in the order in which they run. An entry also applies to the mutants that
 /// follow it in [`Mutant`], up to the next entry.
@@ -77,6 +78,7 @@ const SUITES: &[(Mutant, &[Suite])] = &[
     (Mutant::TimeFromLocalClock, &[PENDING]),
     (Mutant::NewNumberPerRetry, &[CLERK]),
     (Mutant::NeverSyncs, &[LOG]),
+    (Mutant::RotPassesForTornWrite, &[ROT]),
     (Mutant::ServesStaleReads, &[EMBEDDED]),
     (Mutant::FollowerReadsWithoutWaiting, &[FOLLOWERS]),
     (Mutant::HandsOverToDeadNode, &[FAILOVER]),

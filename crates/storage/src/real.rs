@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::HashMap;
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -223,6 +223,16 @@ impl Disk for RealDisk {
         Ok(names)
     }
 
+    fn is_in_place(&self, name: &str) -> io::Result<bool> {
+        // The lock keeps a rename by this process from falling between the two calls.
+        let files = self.files.lock();
+        let named = match std::fs::metadata(self.path.join(name)) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
+            named => named?,
+        };
+        files.get(name).map_or(Ok(true), |open| Ok(open.file.metadata()?.ino() == named.ino()))
+    }
+
     fn size(&self, name: &str) -> io::Result<u64> {
         Ok(self.file(name)?.file.metadata()?.len())
     }
@@ -388,6 +398,17 @@ mod tests {
         }
         let error = disk.read("a", 1, &mut vec![0; data.len()]).expect_err("too short");
         assert_eq!(error.kind(), io::ErrorKind::UnexpectedEof);
+    }
+
+    #[test]
+    fn a_file_that_another_program_replaces_or_deletes_is_not_in_place() {
+        let directory = tempfile::tempdir().expect("a temporary directory");
+        let disk = RealDisk::open(directory.path()).expect("a free directory");
+        disk.create("a").and_then(|()| disk.create("b")).expect("new");
+        let in_place = || ["a", "b"].map(|name| disk.is_in_place(name).expect("a directory"));
+        assert_eq!(in_place(), [true, true]);
+        std::fs::rename(directory.path().join("a"), directory.path().join("b")).expect("ours");
+        assert_eq!(in_place(), [false, false]);
     }
 
     #[test]

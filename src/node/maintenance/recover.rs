@@ -4,7 +4,7 @@
 //! the revision: new entries reuse the indices of lost ones, but fencing tokens and session IDs must not repeat.
 //!
 //! The other nodes are removed from the cluster. They do not know this yet, and may still have a majority. So the
-//! cluster map records the recovery, and nodes compare it in each handshake: those without it stop
+//! cluster map records the recovery, and nodes compare it in each handshake: the two sides refuse each other
 //! ([`crate::net::handshake::check_recovery`]).
 
 use std::collections::BTreeSet;
