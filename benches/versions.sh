@@ -1,11 +1,13 @@
 #!/usr/bin/env bash
-# Compares the puts and gets of two binaries: benches/versions.sh OLD NEW [PAIRS]
+# Compares the puts and gets of two binaries: benches/versions.sh [--tls] OLD NEW [PAIRS]
 #
 # Each binary runs a cluster of three nodes, and measures it with its own client: 64 clients on 4 connections. The
 # binaries take turns, and the order changes from pair to pair. Uses the ports 17101 to 17103 and 17111 to 17113.
 set -euo pipefail
 export LC_ALL=C
-[ $# -ge 2 ] || { echo "usage: $0 OLD NEW [PAIRS]" >&2; exit 2; }
+tls=
+if [ "${1-}" = --tls ]; then tls=1; shift; fi
+[ $# -ge 2 ] || { echo "usage: $0 [--tls] OLD NEW [PAIRS]" >&2; exit 2; }
 binaries=("$1" "$2")
 pairs=${3:-10}
 dir=$(mktemp -d)
@@ -17,11 +19,17 @@ rate() {
         grep -o '"operations_per_s":[0-9]*' | sed -n "1s/.*://p"
 }
 
+if [ -n "$tls" ]; then
+    "${binaries[0]}" cert "$dir/certificates" > /dev/null
+    export QUORATE_CERTIFICATES=$dir/certificates/node
+fi
+
 for side in 0 1; do
     for node in 1 2 3; do
         printf '[[cluster.nodes]]\nid = %s\naddress = "127.0.0.1:171%s%s"\n' $node $side $node
     done > "$dir/$side.toml"
     printf '[cluster]\nid = "bench"\n[log]\nlevel = "error"\n' >> "$dir/$side.toml"
+    if [ -n "$tls" ]; then printf '[security]\ncertificates = "%s"\n' "$QUORATE_CERTIFICATES" >> "$dir/$side.toml"; fi
     "${binaries[$side]}" up --config "$dir/$side.toml" --data "$dir/$side" &> /dev/null &
     "${binaries[$side]}" put ready yes --config "$dir/$side.toml" --timeout 60s > /dev/null
     # A new cluster is slower until it has created its log files, and faster until its history is full.
