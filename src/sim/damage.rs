@@ -72,6 +72,7 @@ pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
     config.cluster.shards = shards;
     config.healing.enabled = true;
     config.healing.max_per_day = 100;
+    config.scrub.interval_ms = [1000, 60_000][random.usize(..2)];
     config.healing.compare_interval_ms = [1000, 10_000][random.usize(..2)];
     config.raft.election_timeout_ms = [300, 600][random.usize(..2)];
     // A snapshot of the leader would replace a diverged replica before any comparison.

@@ -176,6 +176,7 @@ pub(crate) fn own_dir_of_member(path: &Path) -> Option<PathBuf> {
 pub fn check(path: &Path) -> Result<Checked, Failure> {
     let own_dir = own_dir_of_member(path).unwrap_or_else(|| path.to_owned());
     let data = NodeData::open(&own_dir)?;
+    data.files.check_trusted()?;
     if data.map.as_ref().is_some_and(|map| !map.nodes.contains_key(&data.node)) {
         let text = format!("the file cluster-map does not list {}; restore it from a copy", data.node);
         return Err(Failure::damaged(text));

@@ -141,7 +141,7 @@ impl Survey {
                 Commits::OnlyDeletes => "refuses puts: too few of its voters have space",
                 Commits::NoMajority => "cannot commit: too few of its voters complete their writes",
                 Commits::Blocked => {
-                    "cannot commit: the log of its leader stays full; check the disk of the leader"
+                    "cannot commit: its leader accepts no entries; check the alarms, and the disk of the leader"
                 }
                 Commits::Unknown if self.has_waited => {
                     "is not known to commit: too few of its voters have reported"
