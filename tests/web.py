@@ -294,6 +294,8 @@ def check_page(cluster, screenshots):
         browser.save_screenshot(screenshots / "down.png")
         cluster.start(2)
         wait_for("n2 is back", lambda: browser.run("document.querySelectorAll('.node.up').length") == 3)
+        holder.terminate()
+        holder.wait()
         check_outage(cluster, browser, screenshots)
         assert not browser.errors(), browser.errors()
         return took

@@ -327,15 +327,21 @@ impl Reader<'_> {
 }
 
 /// Sends pings to an idle peer, and returns when it does not respond.
-async fn keep_alive(Shared { settings, outbound, last_seen, open_ping, .. }: &Shared<'_>) -> Disconnect {
+async fn keep_alive(
+    Shared { settings, outbound, last_seen, open_ping, traffic, .. }: &Shared<'_>,
+) -> Disconnect {
     let mut number = 0;
+    let mut pinged_at = Instant::now();
     loop {
         let silent = last_seen.get().elapsed();
         if silent >= settings.idle_timeout {
             return Disconnect::IdleTimeout(settings.idle_timeout);
         }
         let mut next = settings.idle_timeout - silent;
-        if silent >= settings.ping_after {
+        // Frequent probes keep both connections with a node busy, and its round trips must still be measured.
+        let needs_sample = traffic.is_some() && pinged_at.elapsed() >= settings.idle_timeout;
+        if silent >= settings.ping_after || needs_sample {
+            pinged_at = Instant::now();
             number += 1;
             outbound.ping(number);
             open_ping.set(open_ping.get().or(Some(Instant::now())));
