@@ -59,7 +59,7 @@ groups:
       - alert: QuorateDamageFound
         expr: >-
           increase(quorate_damage_found_total[1h]) > 0 or increase(quorate_heals_total[1h]) > 0
-          or (quorate_damage_found_total + quorate_heals_total > 0 and quorate_uptime_seconds < 3600)
+          or (quorate_damage_found_total > 0 and quorate_uptime_seconds < 3600)
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has found damaged or lost data in the last hour"

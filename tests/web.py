@@ -221,7 +221,7 @@ def check_alerts(directory: pathlib.Path, names: set[str]) -> None:
         "NodeNotReady": {"ready": "0x30", "healing": "0x30"},
         "Alarm": {"alarm": "1x30"},
         "Damaged": {"damaged": "1x30"},
-        "DamageFound": {"damage_found_total": "0x30", "heals_total": "1x30", "uptime_seconds": "0+60x30"},
+        "DamageFound": {"damage_found_total": "0x30", "heals_total": "0x9 1x20", "uptime_seconds": "0+60x30"},
         "HealingIsSlow": {"ready": "0x30", "healing": "1x30"},
         "NoScrub": {"scrubs_total": "3x30", "uptime_seconds": "200000x30"},
         "LeaderChanges": {"shard_term": "1+1x30"},

@@ -441,7 +441,8 @@ fn status(shell: &Shell<'_>) {
     assert_eq!((run.code, &*run.stderr), (Some(0), ""));
     let text = String::from_utf8(run.stdout).expect("UTF-8");
     let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
-    assert_eq!(lines.len(), 9, "{text}");
+    assert_eq!(lines.len(), 10, "{text}");
+    assert!(lines[9].join(" ").starts_with("tolerated failures: 1; all nodes scrubbed: "), "{text}");
     assert_eq!(lines[0].join(" "), "NODE ADDRESS STATE UPTIME RESTARTS DISK MEMORY VERSION");
     assert_eq!(
         lines[5].join(" "),
@@ -452,7 +453,7 @@ fn status(shell: &Shell<'_>) {
         assert_eq!(lines[node + 1][..3], [&name, address, "up"], "{text}");
         assert_eq!(lines[node + 6][..2], ["s1", &name], "{text}");
     }
-    let leaders = lines[6..].iter().filter(|line| line[2] == "leader").count();
+    let leaders = lines[6..9].iter().filter(|line| line[2] == "leader").count();
     assert_eq!(leaders, 1, "{text}");
 
     let found = &shell.json(&["status"], 0)[0];

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// The integrity of the data of one node. The counters start at zero with each process.
+/// The integrity of the data of one node. All counters but `heals` start at zero with each process.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Integrity {
