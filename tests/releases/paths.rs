@@ -9,5 +9,9 @@ mod release_5d6c033;
 mod release_64dbc58;
 
 #[rustfmt::skip]
+#[path = "b8324ef/paths.rs"]
+mod release_b8324ef;
+
+#[rustfmt::skip]
 #[path = "d425237/paths.rs"]
 mod release_d425237;

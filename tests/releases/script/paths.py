@@ -38,6 +38,8 @@ ELSEWHERE = {
     "futures_core::stream::Stream": "futures_util::Stream",
     "tokio::runtime::JoinHandle": "tokio::task::JoinHandle",
 }
+# The macros that implement supertraits.
+DERIVES = {"Default": "Default", "Serialize": "serde::Serialize", "DeserializeOwned": "serde::Deserialize"}
 AUTO_TRAITS = {"Send", "Sync"}
 UNSTABLE_TRAITS = {"StructuralPartialEq", "TrivialClone"}
 HEADER = """\
@@ -231,13 +233,15 @@ class Generator:
         ((kind, inner),) = item["inner"].items()
         implementations = [self.item(number)["inner"]["impl"] for number in inner["impls"]]
         traits = {each["trait"]["path"].split("::")[-1] for each in implementations if each["trait"]}
-        is_closed = "non_exhaustive" not in str(item["attrs"])
+        is_closed = is_exhaustive(item)
         this = path + angled([parameter["name"] for parameter in inner["generics"]["params"]])
         if kind == "struct":
             arms = [self.fields(path, inner["kind"], is_closed and "Default" not in traits)]
         else:
             variants = map(self.item, inner["variants"])
-            arms = [self.fields(f"{path}::{v['name']}", v["inner"]["variant"]["kind"], True) for v in variants]
+            arms = [
+                self.fields(f"{path}::{v['name']}", v["inner"]["variant"]["kind"], is_exhaustive(v)) for v in variants
+            ]
             if not is_closed or "::".join(self.definitions[str(item["id"])]["path"]) in OPEN:
                 arms.append(("_", ""))
             elif inner["has_stripped_variants"]:
@@ -292,17 +296,23 @@ class Generator:
     def trait(self, path: str, trait: Item) -> str:
         """Implements a trait with only its required methods, and calls all of them."""
         self.self_type, required, calls = "S", [], []
+        path += angled(["()" for each in trait["generics"]["params"] if "type" in each["kind"]])
         for member in map(self.item, trait["items"]):
-            function = member["inner"]["function"]
+            ((kind, function),) = member["inner"].items()
+            if kind == "assoc_type":
+                required.append(f"    type {member['name']} = ();")
+                continue
             calls.append(self.member(f"<S as {path}>::{member['name']}", member, []))
-            if not function["has_body"]:
+            if kind == "function" and not function["has_body"]:
                 parameters, conditions = self.generics(function["generics"])
                 signature = function["sig"]
                 inputs = [f"{name if name == 'self' else '_'}: {self.type(t)}" for name, t in signature["inputs"]]
                 output = f" -> {self.type(signature['output'])}" if signature["output"] else ""
                 head = f"fn {member['name']}{angled(parameters)}({', '.join(inputs).replace('self: &S', '&self')})"
                 required.append(f"    {head}{output}{where(conditions)} {{ loop {{}} }}")
-        return "\n".join([f"const _: () = {{ struct S; impl {path} for S {{", *required, "}", *calls, "};"])
+        bounds = [bound["trait_bound"]["trait"]["path"] for bound in trait["bounds"] if "trait_bound" in bound]
+        derives = "".join(f"#[derive({DERIVES[bound]})] " for bound in bounds if bound in DERIVES)
+        return "\n".join([f"const _: () = {{ {derives}struct S; impl {path} for S {{", *required, "}", *calls, "};"])
 
     def lines(self) -> Iterator[str]:
         yield from (f"use {path} as _;" for path in sorted(self.foreign))
@@ -328,6 +338,10 @@ class Generator:
                     )
                 except Unnameable:
                     self.only_named.append(path)
+
+
+def is_exhaustive(item: Item) -> bool:
+    return "non_exhaustive" not in str(item["attrs"])
 
 
 def angled(words: list[str]) -> str:
