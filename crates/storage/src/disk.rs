@@ -14,8 +14,8 @@ pub trait Disk: Send + Sync {
     /// What the operating system reports.
     fn list(&self) -> io::Result<Vec<String>>;
 
-    /// Returns whether a name still leads to the file that this disk uses under it. An open file can be read and written
-    /// even after another program has deleted or replaced it.
+    /// Returns whether a name still leads to the file that this disk uses under it. An open file can be read
+    /// and written even after another program has deleted or replaced it.
     ///
     /// # Errors
     /// What the operating system reports.
