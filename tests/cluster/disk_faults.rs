@@ -114,16 +114,22 @@ async fn snapshots_do_not_pile_up_while_the_log_hangs() {
 
 #[tokio::test]
 async fn received_snapshots_do_not_pile_up_while_the_log_hangs() {
-    let short_log = "[supervision]\nhang_timeout_ms = 600000\n[raft]\nmax_log_bytes = 8388608\n";
-    let cluster = Cluster::start(3, &format!("{CONFIG}{short_log}"));
+    let patient = "[supervision]\nhang_timeout_ms = 600000\n[raft]\nelection_timeout_ms = 5000\n";
+    let short_log = CONFIG.replace("log_bytes = 1048576", "log_bytes = 65536");
+    let cluster = Cluster::start(3, &format!("{short_log}{patient}"));
     let client = cluster.client().await.with_deadline(Duration::from_secs(60));
     let leader = cluster.leader(&client).await;
     let follower = cluster.nodes().find(|node| *node != leader).expect("there are followers");
     client.put("key", "").await.expect("written");
     cluster.settled(&client).await;
     client.chaos(follower, Chaos::DiskHang { ms: 600_000 }).await.expect("the fault is injected");
-    for _ in 0..300 {
-        client.put("key", vec![b'v'; 200_000]).await.expect("the other disks work");
+    let other = cluster.nodes().find(|node| ![leader, follower].contains(node)).expect("there are three");
+    // Each new leader sends its own snapshot.
+    for next in [other, leader].repeat(3) {
+        client.transfer_leader(next).await.expect("the transfer starts");
+        for _ in 0..20 {
+            client.put("key", vec![b'v'; 100_000]).await.expect("the other disks work");
+        }
     }
     let files = std::fs::read_dir(cluster.data_dir(follower).join("snapshots")).expect("it exists");
     let names: Vec<_> = files.flatten().map(|file| file.file_name()).filter(|name| name != "LOCK").collect();

@@ -7,8 +7,11 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use bytes::Bytes;
+use futures_util::future::select_all;
 use quorate::Client;
 use quorate::logic::ids::NodeId;
+use quorate::logic::kv::op::Op;
 use serde_json::Value;
 
 use crate::common::wait::wait_until;
@@ -248,6 +251,24 @@ async fn a_salvage_fills_the_gaps_of_one_directory_from_another() {
     let unused = foreign.with_file_name("unused");
     let refusal = offline(&["salvage", text_of(&unused), text_of(&dirs[0]), text_of(&foreign)], 2);
     assert!(refusal.contains("different clusters"), "{refusal}");
+}
+
+#[tokio::test]
+async fn a_salvage_finishes_the_transactions_that_a_crash_has_interrupted() {
+    let mut cluster = Cluster::start_sharded(4, &[1], "").await;
+    let client = client(&cluster).await;
+    let put =
+        |number| Op::put(Bytes::from(format!("key-{number:03}")), Bytes::from(format!("value-{number:03}")));
+    let write = async |batch: u32| {
+        client.batch((10 * batch..10 * batch + 10).map(put).collect()).await.expect("written");
+    };
+    write(0).await;
+    // The node is killed at the first answer, while the others are at all stages.
+    select_all((1..100).map(|batch| Box::pin(write(batch)))).await;
+    cluster.kill_node(FIRST);
+    let (_, saved) = salvage(&[&cluster.data_dir(FIRST)], &[], 0).await;
+    let is_whole = saved.chunk_by(|one, next| one / 10 == next / 10).all(|batch| batch.len() == 10);
+    assert!(is_whole && saved.len() >= 20, "{saved:?}");
 }
 
 #[tokio::test]
