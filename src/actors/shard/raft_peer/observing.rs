@@ -2,13 +2,16 @@
 
 use actix::prelude::*;
 
-use super::{LOG, RaftPeer};
+use super::RaftPeer;
 use crate::logic::health::Disk;
 use crate::logic::ids::NodeId;
 use crate::logic::raft::{self, PeerMode, Role};
 use crate::messages::admin::{ReplicaRole, ShardStatus};
 use crate::messages::shard::{ObservePeer, ReplicaStatus};
 use crate::storage::Batch;
+
+/// The log target, which users filter by.
+const LOG: &str = "quorate::actors::raft_peer::observing";
 
 impl RaftPeer {
     /// Samples the progress, so that writes pay nothing for it. Returns the state of the disk.
