@@ -18,6 +18,9 @@ use crate::messages::integrity::{DigestTaken, StartComparison};
 use crate::messages::shard::{ObservePeer, ReplicaStatus};
 use crate::net::router::Router;
 
+/// The log target, which users filter by.
+const LOG: &str = "quorate::actors::auditor";
+
 const TICK: Duration = Duration::from_secs(1);
 /// How often a healing node checks whether its replicas vote.
 const HEALING_POLL: Duration = Duration::from_millis(100);
@@ -77,7 +80,7 @@ impl AuditorSpec {
             }
         }
         self.router.update_integrity(|integrity| integrity.healing = None);
-        tracing::info!("this node has healed");
+        tracing::info!(target: LOG, "this node has healed");
     }
 
     async fn is_refilled(&self, peer: &AuditedPeer) -> bool {

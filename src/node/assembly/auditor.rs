@@ -16,6 +16,9 @@ use crate::net::router::TrustSpec;
 use crate::node::exit::Failure;
 use crate::node::machine::environment::NodeFiles;
 
+/// The log target, which users filter by.
+const LOG: &str = "quorate::node::auditor";
+
 /// `process` is a random number. No actor may have written to the log yet.
 pub(super) fn auditor(
     shared: &Shared,
@@ -30,7 +33,7 @@ pub(super) fn auditor(
     let stop = move |distrust: Distrust| {
         // The files look intact, so after a restart only this record keeps the node from voting.
         if let Err(error) = files.write_distrust(Some(&distrust)) {
-            tracing::error!(%error, "cannot record that the data directory must not be used");
+            tracing::error!(target: LOG, %error, "cannot record that the data directory must not be used");
         }
         let _ = failures.send(Failure::distrusted(&distrust));
     };

@@ -23,6 +23,9 @@ use crate::node::exit::Failure;
 use crate::node::machine::environment::NodeFiles;
 use crate::node::machine::identity::Owner;
 
+/// The log target, which users filter by.
+const LOG: &str = "quorate::node::damaged";
+
 /// How long a node waits for a call if it knows of no majority that could heal it. Links dial once a second.
 const SHORT_WAIT: Duration = Duration::from_secs(3);
 /// How often the log says what the node waits for.
@@ -131,7 +134,7 @@ impl DamagedNode {
         loop {
             tokio::select! {
                 biased;
-                _ = reports.tick() => tracing::warn!("this node {}", self.note()),
+                _ = reports.tick() => tracing::warn!(target: LOG, "this node {}", self.note()),
                 () = &mut short_wait, if !self.expects_majority => {
                     let is_old = self.map.as_ref().is_some_and(|map| map.level < HEALING);
                     return Err(if is_old { HealError::Level } else { HealError::NoMajority }.into());
@@ -149,7 +152,8 @@ impl DamagedNode {
 
     fn note(&self) -> String {
         format!(
-            "waits for a working majority of the other replicas, and then heals by itself. Cause: {}",
+            "waits for a working majority of the other replicas, and then heals by itself. Only if no such majority \
+             can return do you need to act on the cause: {}",
             self.request.distrust.cause
         )
     }

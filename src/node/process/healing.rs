@@ -18,6 +18,9 @@ use crate::node::machine::environment::NodeFiles;
 use crate::node::machine::identity::{DistrustedDir, RealFiles, random_store};
 use crate::node::security::{check_exposure, peer_transport};
 
+/// The log target, which users filter by.
+const LOG: &str = "quorate::node::healing";
+
 /// Calls `run`, and again after each heal. `founder` is the ID of the node in the configuration, if it is listed.
 pub(super) fn run_and_heal(
     config: &Config,
@@ -47,7 +50,7 @@ pub(super) fn run_and_heal(
             None => return Ok(()),
             Some(Ok(Healed { node: id, store, map, catalog })) => {
                 let kept = dir.renew(&node.request.distrust, &map, &catalog, id, store)?;
-                tracing::warn!(old_files = %kept.display(), "the cluster refills this node");
+                tracing::warn!(target: LOG, old_files = %kept.display(), "the cluster refills this node");
             }
             Some(Err(NotHealed::Refused(HealError::TooOften(limit)))) => {
                 return Err(explain(&failure, &path, &HealError::TooOften(limit).into()));
@@ -55,7 +58,7 @@ pub(super) fn run_and_heal(
             // It may be a new node after all, which the cluster admits or refuses by its usual rules.
             Some(Err(why)) if node.is_empty => {
                 drop(dir);
-                tracing::warn!("this node does not heal: {why}");
+                tracing::warn!(target: LOG, "this node does not heal: {why}");
                 let mut config = config.clone();
                 config.healing.enabled = false;
                 return run(config);

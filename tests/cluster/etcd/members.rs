@@ -245,7 +245,8 @@ async fn members_are_replaced_while_others_stay_dead() {
     four.wait_for_vote(4).await;
     etcd.call("cluster/member/remove", json!({"ID": dead})).await;
 
-    // A member that has lost its disk must not vote again under its old ID.
+    // Without healing, a member that has lost its disk must not vote again under its old ID.
+    two.settings = "[healing]\nenabled = false\n".to_owned();
     two.kill();
     std::fs::remove_dir_all(two.data()).expect("deleted");
     two.start(&[&one, &four], "existing");

@@ -186,7 +186,9 @@ def stopped_nodes(r: Recording) -> None:
     node = "quorate node --config cluster.toml --data data"
     r.shell(f"QUORATE_NODE=3 {node}", code=66)
     r.shell(f"echo 'it was recovered' > data/node-2/outdated; {node} --id 2", code=67)
-    r.shell(f"rm -r data/node-4/log; {node} --id 4", code=65)
+    # A release that can heal would wait for the other nodes.
+    no_healing = r"quorate alarm --help > /dev/null && printf '[healing]\nenabled = false\n' >> cluster.toml"
+    r.shell(f"{no_healing}; rm -r data/node-4/log; {node} --id 4", code=65)
     r.shell("quorate check data/node-4 --json", "types", code=65)
 
 
