@@ -47,7 +47,8 @@ fn packets(router: &Router, cluster_id: u64, member_id: u64) -> Vec<Packet> {
         Some(_) => goodbye(
             format!(
                 "it has run as Quorate before. Put back the directory `quorate` in its data directory; or empty the \
-                 data directory, and run `etcdctl member remove {member_id:x}` and `etcdctl member add`. To restore a \
+                 data directory and start the member again, which then heals. If it cannot heal, run \
+                 `etcdctl member remove {member_id:x}` and `etcdctl member add`. To restore a \
                  snapshot, first stop all members"
             ),
             true,

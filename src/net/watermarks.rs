@@ -14,7 +14,7 @@ use crate::messages::integrity::IntegrityMessage;
 use crate::messages::wire::Packet;
 
 #[derive(Debug, Error)]
-#[error("{0} is still connected from another address")]
+#[error("{0} is still connected from another address; if two processes run as this node, stop the copy")]
 pub(super) struct AlreadyConnected(NodeId);
 
 #[derive(Clone, Copy, PartialEq, Eq)]

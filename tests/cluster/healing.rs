@@ -179,3 +179,18 @@ async fn a_node_heals_over_tls() {
     assert!(cluster.signal(node, libc::SIGKILL));
     wait_until_healed(&cluster, &client, node, old_store).await;
 }
+
+#[tokio::test]
+async fn a_running_node_is_not_displaced_by_an_empty_one_with_its_address() {
+    let cluster = Cluster::start_without_launcher(3, "").await;
+    let client = cluster.client().await.with_deadline(Duration::from_secs(30));
+    let store = store_of(&client, NodeId(3)).await;
+    let words = ["node", "--join", &cluster.addresses[0], "--address", &cluster.addresses[2], "--data"];
+    let (code, _, error) = run(quorate(&cluster.addresses, &words).arg(cluster.data_dir(NodeId(4))));
+    assert!(code == Some(2) && error.contains("is already the address of n3"), "{code:?} {error}");
+    assert_eq!(store_of(&client, NodeId(3)).await, store);
+    assert_eq!(
+        run(&mut quorate(&cluster.addresses, &["alarm", "clear", "--json"])).1,
+        "{\"cleared\":true}\n"
+    );
+}

@@ -152,8 +152,8 @@ impl DamagedNode {
 
     fn note(&self) -> String {
         format!(
-            "waits for a working majority of the other replicas, and then heals by itself. Only if no such majority \
-             can return do you need to act on the cause: {}",
+            "waits for a working majority of the other replicas to reach it at its address in the cluster, and \
+             then heals by itself. Act on the cause only if that cannot happen: {}",
             self.request.distrust.cause
         )
     }

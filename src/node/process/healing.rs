@@ -6,7 +6,6 @@ use std::time::UNIX_EPOCH;
 use actix::System;
 
 use super::damaged::{DamagedNode, Healed, NotHealed};
-use super::join::own_address;
 use super::listen::avoid_loopback;
 use super::run::stop_signal;
 use crate::logic::cluster::HealError;
@@ -73,9 +72,6 @@ fn explain(failure: &Failure, path: &Path, why: &NotHealed) -> Failure {
 }
 
 async fn wait(node: &DamagedNode, mut config: Config) -> Result<Result<Healed, NotHealed>, Failure> {
-    if node.addresses(&config).is_empty() && !config.cluster.join.is_empty() {
-        config.node.address = own_address(&config.cluster.join).await?;
-    }
     for address in node.addresses(&config) {
         check_exposure(&address, &config.security)?;
     }

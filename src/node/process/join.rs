@@ -104,6 +104,8 @@ pub(crate) async fn enter(
     if let Some((node, _)) =
         map.members().find(|(_, member)| member.address == address && member.store != store)
         && replace != Some(node)
+        // A port that this node has chosen because it was free may be that of a stopped node.
+        && !config.node.address.is_empty()
         && config.healing.enabled
         && map.level >= HEALING
     {
@@ -134,7 +136,7 @@ fn unavailable(endpoints: &[String], error: &dyn std::fmt::Display) -> Failure {
 }
 
 /// The local IP address that this machine uses to reach the cluster, with a free port.
-pub(super) async fn own_address(endpoints: &[String]) -> Result<String, Failure> {
+async fn own_address(endpoints: &[String]) -> Result<String, Failure> {
     let mut problem = "no address given".to_owned();
     for endpoint in endpoints {
         match timeout(Duration::from_secs(5), TcpStream::connect(endpoint)).await {
