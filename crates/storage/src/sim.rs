@@ -143,7 +143,10 @@ impl SimDisk {
         let offset = usize::try_from(offset).expect("an offset within a simulated file");
         let file = state.file(name).expect("a file of the simulated disk");
         file.cache.flip(offset, bit);
-        file.durable.flip(offset, bit);
+        // The end of a file that is being written may not have reached the device yet.
+        if offset < file.durable.len() {
+            file.durable.flip(offset, bit);
+        }
     }
 }
 
