@@ -179,8 +179,10 @@ fn transactions_over_several_shards_are_strictly_serializable() {
         duration: Duration::from_secs(4),
         ..RunPlan::new(seed)
     };
-    let committed: u64 = (0..seeds() / 2).map(|seed| run_checked(&plan(seed)).transactions).sum();
-    assert!(committed > 10 * seeds(), "{committed} transactions");
+    // Faults can take most of a short run, so fewer runs would check too few transactions.
+    let runs = (seeds() / 2).max(3);
+    let committed: u64 = (0..runs).map(|seed| run_checked(&plan(seed)).transactions).sum();
+    assert!(committed > 20 * runs, "{committed} transactions");
 }
 
 /// With three nodes and one of them dead, each mistake of the cluster costs its majority.
