@@ -195,6 +195,14 @@ impl DataDir {
         check(path, &file, &text).map(|identity| Some((identity.cluster, identity.node)))
     }
 
+    /// Returns the node and the store id of a directory, without locking it.
+    pub(crate) fn node_and_store(path: &Path) -> Result<Option<(NodeId, u64)>, Failure> {
+        let file = path.join(IDENTITY_FILE);
+        let Some(text) = read_text(&file)? else { return Ok(None) };
+        let identity = check(path, &file, &text)?;
+        Ok(Some((identity.node, parse_store(&file, &identity.store)?)))
+    }
+
     /// Whether this is the directory of a node whose identity file is damaged, or whose heal was interrupted.
     pub(crate) fn has_lost_owner(path: &Path) -> bool {
         match DataDir::owner(path) {

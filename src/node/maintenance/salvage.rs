@@ -96,12 +96,16 @@ impl Source {
                 dir.display()
             )));
         }
-        let owner = unless_damaged(DataDir::owner(dir), &dir.join("identity.toml"), damage)?.flatten();
+        let owner =
+            unless_damaged(DataDir::node_and_store(dir), &dir.join("identity.toml"), damage)?.flatten();
         let files = RealFiles(dir.to_owned());
-        let map = unless_damaged(files.read_map(), &dir.join("cluster-map"), damage)?.flatten();
+        let mut map = unless_damaged(files.read_map(), &dir.join("cluster-map"), damage)?.flatten();
         let catalog = unless_damaged(files.read_catalog(), &dir.join("cluster-map"), damage)?;
-        if let Some((map, (_, node))) = map.as_ref().zip(owner) {
+        if let Some((map, (node, store))) = map.as_mut().zip(owner) {
             check_level(map, NEWEST, node).map_err(refusal)?;
+            if let Some(member) = map.nodes.get_mut(&node).filter(|member| member.store == 0) {
+                member.store = store;
+            }
         }
         let log = LogRemains::read(&dir.join("log")).map_err(unreadable(dir))?;
         damage.extend(log.findings.iter().map(|finding| format!("{}: {finding}", dir.display())));
@@ -114,17 +118,27 @@ impl Source {
     }
 }
 
+/// Compares more than the names, because many clusters have the default name.
+fn have_same_history(map: &ClusterMap, other: &ClusterMap) -> bool {
+    if (&map.cluster, map.shards, map.recovery) != (&other.cluster, other.shards, other.recovery) {
+        return false;
+    }
+    let common = || map.nodes.iter().filter_map(|(node, member)| Some((member, other.nodes.get(node)?)));
+    if common().any(|(ours, theirs)| ours.store != 0 && ours.store == theirs.store) {
+        return true;
+    }
+    // Founders enter their directories into the map only after their start, so early maps may share none.
+    common().next().is_some()
+        && common()
+            .all(|(ours, theirs)| ours.address == theirs.address && (ours.store == 0 || theirs.store == 0))
+}
+
 /// Checks that equal terms and indexes mean equal entries in all directories.
 fn check_same_history(sources: &[Source]) -> Result<(), Failure> {
     let maps: Vec<_> =
         sources.iter().filter_map(|source| Some((&source.dir, source.map.as_ref()?))).collect();
-    for ((dir, map), (other_dir, other)) in maps.iter().zip(maps.iter().skip(1)) {
-        // Many clusters have the default name.
-        let is_shared = |store| store != 0 && other.nodes.values().any(|member| member.store == store);
-        let is_related = map.nodes.values().any(|member| is_shared(member.store));
-        if !is_related
-            || (&map.cluster, map.shards, map.recovery) != (&other.cluster, other.shards, other.recovery)
-        {
+    for (dir, map) in &maps {
+        if let Some((other_dir, _)) = maps.iter().find(|(_, other)| !have_same_history(map, other)) {
             return Err(Failure::usage(format!(
                 "{} and {} belong to different clusters, or a recovery has separated them; salvage each by itself",
                 dir.display(),
@@ -228,4 +242,28 @@ fn write_shard(machine: &Machine, shards: u32, output: &mut dyn Write) -> io::Re
         }
     }
     Ok(saver.keys)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::logic::cluster::Member;
+    use crate::logic::ids::{GroupId, NodeId};
+
+    fn map(host: &str, stores: [u64; 3]) -> ClusterMap {
+        let member =
+            |(id, store)| (NodeId(id), Member { address: format!("{host}:{id}"), store, removed: false });
+        let groups = [(GroupId(1), (1..=3).map(NodeId).collect())].into();
+        ClusterMap::initial("quorate", 1, NEWEST, (1..).zip(stores).map(member).collect(), groups)
+    }
+
+    #[test]
+    fn founders_belong_together_before_they_know_the_directories_of_each_other() {
+        let first = map("here", [11, 0, 0]);
+        assert!(have_same_history(&first, &map("here", [0, 12, 0])));
+        assert!(have_same_history(&first, &map("moved", [11, 12, 13])));
+        assert!(!have_same_history(&first, &map("there", [0, 22, 0])));
+        assert!(!have_same_history(&first, &map("here", [21, 22, 23])));
+        assert!(!have_same_history(&first, &first.recover(NodeId(1), 5)));
+    }
 }
