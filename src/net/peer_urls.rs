@@ -33,13 +33,17 @@ impl PeerUrls {
     /// Returns the URLs of the other member that has this address.
     fn urls_at(&self, address: &str) -> Option<Vec<String>> {
         let catalog = self.router.catalog();
-        let is_at = |profile: &&Profile| {
-            profile.peer_urls.first().and_then(|url| address_of(url)).is_some_and(|first| first == address)
+        let begin_there = |urls: &[String]| {
+            urls.first().and_then(|url| address_of(url)).is_some_and(|first| first == address)
         };
+        let is_at = |profile: &&Profile| begin_there(&profile.peer_urls);
         if self.router.map().is_none() || catalog.is_awaited {
             return self.from_flags.iter().find(is_at).map(|profile| profile.peer_urls.clone());
         }
-        let profile = catalog.profiles.iter().find(is_at)?;
+        let Some(profile) = catalog.profiles.iter().find(is_at) else {
+            // A recovered node looks for the nodes that it has left out.
+            return catalog.removed_peer_urls.iter().find(|urls| begin_there(urls)).cloned();
+        };
         (profile.node != Some(self.router.me().node)).then(|| profile.peer_urls.clone())
     }
 

@@ -37,6 +37,9 @@ pub struct Catalog {
     pub last_of_etcd: LogPosition,
     /// The members that have a profile.
     pub profiles: Vec<Profile>,
+    /// The peer URLs of each removed node that had several. The map keeps only the first, which may never have worked.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub removed_peer_urls: Vec<Vec<String>>,
     /// The IDs of the last requests that have changed the configuration.
     pub requests: VecDeque<u64>,
     /// Passwords and roles, and whether logins are on.

@@ -211,7 +211,13 @@ impl Configuration {
     /// Drops the profiles of removed nodes, and lets the shards follow a change of the learners.
     pub(super) fn reconcile_profiles(&mut self, before: &Catalog) {
         let Configuration { map, catalog, replaced } = self;
-        catalog.profiles.retain(|profile| profile.node.is_none_or(|node| map.is_member(node)));
+        let is_removed = |profile: &mut Profile| profile.node.is_some_and(|node| !map.is_member(node));
+        for Profile { peer_urls, .. } in catalog.profiles.extract_if(.., is_removed) {
+            catalog.removed_peer_urls.retain(|known| known.first() != peer_urls.first());
+            if peer_urls.len() > 1 {
+                catalog.removed_peer_urls.push(peer_urls);
+            }
+        }
         for profile in &mut catalog.profiles {
             let stays_out = |node| map.is_unassigned(node) && !replaced.contains(&node);
             profile.is_learner &= profile.node.is_none_or(stays_out);
