@@ -1,4 +1,4 @@
-//! The scrub: checks every second that the files of the node exist, and rereads them slowly at longer intervals.
+//! The scrub: checks every few seconds that the files of the node exist, and rereads them slowly at longer intervals.
 //!
 //! It writes the small files again itself. Damaged segments and snapshots are only marked: the log and the replicas
 //! replace them from memory, and the scrub reports when they are done.
@@ -27,8 +27,10 @@ const LOG: &str = "quorate::node::scrub";
 
 const MAP_FILE: &str = "cluster-map";
 
-/// How often the presence of the files and the progress of repairs are checked.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the presence of the files is checked. Each check wakes up to three threads of an idle node.
+const CHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The interval while something is missing or being repaired.
+const RECHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The pause after each 256 KiB that were read, which is a step in the log. It allows 16 MiB per second.
 const STEP_PAUSE: Duration = Duration::from_millis(16);
@@ -97,7 +99,8 @@ impl Scrub {
     async fn watch(self: &Arc<Self>) {
         let mut was_gone = false;
         loop {
-            sleep(CHECK_INTERVAL).await;
+            let is_suspect = was_gone || self.findings.lock().open.is_some();
+            sleep(if is_suspect { RECHECK_INTERVAL } else { CHECK_INTERVAL }).await;
             if self.is_removed() {
                 continue;
             }
