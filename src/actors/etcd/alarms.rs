@@ -8,9 +8,7 @@ use tokio::time::timeout;
 
 use super::{CallContext, Gateway};
 use crate::logic::cluster::CatalogChange;
-use crate::logic::etcd::proto::{
-    AlarmMember, AlarmRequest, AlarmResponse, CORRUPT, DEACTIVATE, GET, NO_SPACE,
-};
+use crate::logic::etcd::proto::{AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::health::Commits;
 use crate::logic::ids::NodeId;
@@ -49,7 +47,7 @@ impl Gateway {
         }
         nodes
             .into_iter()
-            .map(|node| AlarmMember { member_id: catalog.member_id(node), alarm: CORRUPT })
+            .map(|node| AlarmMember { member_id: catalog.member_id(node), alarm: AlarmType::Corrupt.into() })
             .collect()
     }
 
@@ -71,24 +69,24 @@ impl Gateway {
 impl CallContext<'_> {
     /// Disarming NOSPACE succeeds and clears nothing: a store accepts writes again as soon as it has space.
     pub(super) async fn alarm(self, request: AlarmRequest) -> Result<AlarmResponse, Status> {
-        let alarms = match request.action {
-            GET => {
+        let alarms = match AlarmAction::try_from(request.action) {
+            Ok(AlarmAction::Get) => {
                 let mut alarms = self.gateway.own().alarms().await;
                 alarms.extend(self.gateway.corrupt_members());
-                alarms.retain(|member| [0, member.alarm].contains(&request.alarm));
+                alarms.retain(|member| [AlarmType::None.into(), member.alarm].contains(&request.alarm));
                 alarms
             }
             _ if self.is_plain_etcd_user() => {
                 return Err(Status::PERMISSION_DENIED);
             }
-            DEACTIVATE if request.alarm == CORRUPT => {
+            Ok(AlarmAction::Deactivate) if request.alarm() == AlarmType::Corrupt => {
                 let cleared = self.gateway.corrupt_members();
                 if !cleared.is_empty() {
                     self.change_catalog(CatalogChange::ClearAlarms).await?;
                 }
                 cleared
             }
-            DEACTIVATE => Vec::new(),
+            Ok(AlarmAction::Deactivate) => Vec::new(),
             _ => {
                 return Err(Status::fixed(
                     Code::Unimplemented,
@@ -128,7 +126,7 @@ impl CallContext<'_> {
             full.retain(|node| *node == router.me().node || shard.replicas.get(node) == Some(&Ok(())));
         }
         full.into_iter()
-            .map(|node| AlarmMember { member_id: catalog.member_id(node), alarm: NO_SPACE })
+            .map(|node| AlarmMember { member_id: catalog.member_id(node), alarm: AlarmType::NoSpace.into() })
             .collect()
     }
 }

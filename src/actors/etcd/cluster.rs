@@ -13,9 +13,10 @@ use super::{CallContext, REQUEST_TIMEOUT};
 use crate::actors::shard::watching::FollowLeader;
 use crate::logic::capacity::{Bound, size_text};
 use crate::logic::etcd::proto::{
-    Done, HashKvResponse, HashResponse, MoveLeaderRequest, RevisionRequest, StatusResponse,
+    Done, DowngradeInfo, HashKvResponse, HashResponse, MoveLeaderRequest, RevisionRequest, StatusResponse,
 };
 use crate::logic::etcd::status::{Code, Status};
+use crate::logic::etcd::storage_version;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Op, Revision, Select};
 use crate::messages::admin::{AdminReply, AdminRequest, ShardStatus};
@@ -75,7 +76,9 @@ impl CallContext<'_> {
             errors,
             db_size_in_use: db_size,
             is_learner: self.gateway.is_learner_itself().await,
+            storage_version: storage_version(&self.gateway.spec.version),
             db_size_quota: shard.limit.map_or(0, |limit| i64::try_from(limit.bytes).unwrap_or(i64::MAX)),
+            downgrade_info: Some(DowngradeInfo::default()),
         })
     }
 

@@ -7,8 +7,8 @@ use prost::Message;
 
 use super::{CallContext, Channel};
 use crate::logic::etcd::proto::{
-    DeleteRangeRequest, DeleteRangeResponse, Done, PutRequest, PutResponse, RangeRequest, RangeResponse,
-    RangeStreamResponse, RequestOp, ResponseOp, RevisionRequest, TxnRequest, TxnResponse,
+    DeleteRangeRequest, DeleteRangeResponse, Done, Operation, Outcome, PutRequest, PutResponse, RangeRequest,
+    RangeResponse, RangeStreamResponse, RequestOp, ResponseOp, RevisionRequest, TxnRequest, TxnResponse,
 };
 use crate::logic::etcd::range::{self, Page};
 use crate::logic::etcd::status::Status;
@@ -210,15 +210,15 @@ impl CallContext<'_> {
             let Reply { revision, .. } = self.write(Command::Do(op)).await?;
             return Ok(PutResponse { header: self.header(revision), prev_kv: None });
         }
-        let (op, txn) =
-            Box::pin(self.single(RequestOp { request_put: Some(request), ..Default::default() })).await?;
-        Ok(PutResponse { header: txn.header, ..op.response_put.ok_or(Status::UNEXPECTED)? })
+        let (op, txn) = Box::pin(self.single(RequestOp::from(Operation::Put(request)))).await?;
+        let Some(Outcome::Put(response)) = op.response else { return Err(Status::UNEXPECTED) };
+        Ok(PutResponse { header: txn.header, ..response })
     }
 
     pub(super) async fn delete(self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Status> {
-        let (op, txn) =
-            self.single(RequestOp { request_delete_range: Some(request), ..Default::default() }).await?;
-        Ok(DeleteRangeResponse { header: txn.header, ..op.response_delete_range.ok_or(Status::UNEXPECTED)? })
+        let (op, txn) = self.single(RequestOp::from(Operation::DeleteRange(request))).await?;
+        let Some(Outcome::DeleteRange(response)) = op.response else { return Err(Status::UNEXPECTED) };
+        Ok(DeleteRangeResponse { header: txn.header, ..response })
     }
 
     pub(super) async fn compact(self, request: RevisionRequest) -> Result<Done, Status> {

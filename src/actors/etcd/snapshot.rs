@@ -10,6 +10,7 @@ use super::{CallContext, Channel};
 use crate::logic::access::{Need, Roster};
 use crate::logic::etcd::proto::{Empty, SnapshotResponse};
 use crate::logic::etcd::status::Status;
+use crate::logic::etcd::storage_version;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Op, Range, Revision};
 use crate::messages::backup::{Part, ShardSaver, head};
@@ -39,11 +40,17 @@ struct Sender {
     hasher: Context,
     /// The number of bytes that follow, without the hash at the end.
     remaining: usize,
+    version: String,
 }
 
 impl Sender {
-    fn new(responses: Responses, length: usize) -> Sender {
-        Sender { responses, hasher: Context::new(&SHA256), remaining: length }
+    fn new(responses: Responses, length: usize, version: &str) -> Sender {
+        Sender {
+            responses,
+            hasher: Context::new(&SHA256),
+            remaining: length,
+            version: storage_version(version),
+        }
     }
 
     /// Sends the hash.
@@ -57,7 +64,10 @@ impl Sender {
             let blob = bytes.split_to(bytes.len().min(BLOB_BYTES));
             self.hasher.update(&blob);
             self.remaining = self.remaining.saturating_sub(blob.len());
-            self.responses.send(&SnapshotResponse { remaining_bytes: self.remaining as u64, blob }).await?;
+            let remaining_bytes = self.remaining as u64;
+            self.responses
+                .send(&SnapshotResponse { remaining_bytes, blob, version: self.version.clone() })
+                .await?;
         }
         Ok(())
     }
@@ -99,7 +109,7 @@ impl CallContext<'_> {
         let mut tail = Part::End { keys }.encode();
         let length = (head.len() + bytes + tail.len()).next_multiple_of(BLOCK);
         tail.resize(length - head.len() - bytes, 0);
-        let mut sender = Sender::new(channel.responses, length);
+        let mut sender = Sender::new(channel.responses, length, &self.gateway.spec.version);
         sender.send(head).await?;
         while let Some(page) = parts {
             for encoded in page.into_iter().map(|part| part.encode()) {

@@ -17,7 +17,7 @@ use super::subscriber::Subscriber;
 use super::{CallContext, Channel};
 use crate::actors::shard::watching::{Delivery, Origin, Subscribe};
 use crate::logic::access::Rights;
-use crate::logic::etcd::proto::{WatchCreateRequest, WatchRequest, WatchResponse};
+use crate::logic::etcd::proto::{WatchAction, WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::etcd::watch::{self, Heads, NO_WATCHER, Watchers};
 use crate::logic::kv::op::{Changes, KvError, Op, Revision};
@@ -132,7 +132,8 @@ impl CallContext<'_> {
     }
 
     async fn with_current(self, batch: Vec<WatchRequest>) -> Turn {
-        let needs_revision = batch.iter().any(|request| request.cancel_request.is_none());
+        let needs_revision =
+            batch.iter().any(|request| !matches!(request.request, Some(WatchAction::Cancel(_))));
         let current =
             if needs_revision { self.current().await } else { Current { revision: 0, is_confirmed: false } };
         Turn::Current(batch, current)
@@ -196,21 +197,27 @@ impl Stream<'_> {
     }
 
     async fn handle(&mut self, request: WatchRequest, current: Current) -> Result<(), Status> {
-        if let Some(create) = request.create_request {
-            let (id, response) = match self.create(&create, current.revision) {
-                Ok(id) => (id, WatchResponse::default()),
-                Err(cancel_reason) => {
-                    (NO_WATCHER, WatchResponse { canceled: true, cancel_reason, ..Default::default() })
-                }
-            };
-            self.send(id, current.revision, WatchResponse { created: true, ..response }).await?;
-        } else if let Some(cancel) = request.cancel_request {
-            if self.cancel(cancel.watch_id) {
-                self.send_canceled(cancel.watch_id, String::new()).await?;
+        match request.request {
+            Some(WatchAction::Create(create)) => {
+                let (id, response) = match self.create(&create, current.revision) {
+                    Ok(id) => (id, WatchResponse::default()),
+                    Err(cancel_reason) => {
+                        (NO_WATCHER, WatchResponse { canceled: true, cancel_reason, ..Default::default() })
+                    }
+                };
+                self.send(id, current.revision, WatchResponse { created: true, ..response }).await?;
             }
-        } else if request.progress_request.is_some() && current.is_confirmed {
-            // Kubernetes takes the answer for at least as new as its last read, and asks again if none comes.
-            self.watchers.request_progress(current.revision);
+            Some(WatchAction::Cancel(cancel)) => {
+                let existed = self.cancel(cancel.watch_id);
+                if existed {
+                    self.send_canceled(cancel.watch_id, String::new()).await?;
+                }
+            }
+            Some(WatchAction::Progress(_)) if current.is_confirmed => {
+                // Kubernetes takes the answer for at least as new as its last read, and asks again if none comes.
+                self.watchers.request_progress(current.revision);
+            }
+            Some(WatchAction::Progress(_)) | None => {}
         }
         Ok(())
     }

@@ -7,8 +7,8 @@ use super::caller::Caller;
 use super::{end_of, revision_of};
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::proto::{
-    DeleteRangeRequest, DeleteRangeResponse, KeyValue, PutRequest, RangeRequest, RangeResponse, RequestOp,
-    TxnRequest, TxnResponse,
+    DeleteRangeRequest, DeleteRangeResponse, KeyValue, Operation, PutRequest, RangeRequest, RangeResponse,
+    RequestOp, TxnRequest, TxnResponse,
 };
 use crate::logic::etcd::status::Status;
 
@@ -68,7 +68,7 @@ async fn put(caller: &mut Caller) -> Result<(), Status> {
     let put = |number| {
         let put =
             PutRequest { key: format!("{KEYS}{number}").into(), value: value.clone(), ..Default::default() };
-        RequestOp { request_put: Some(put), ..Default::default() }
+        RequestOp::from(Operation::Put(put))
     };
     let request =
         TxnRequest { success: (caller.random.u8(0..3)..3).map(put).collect(), ..Default::default() };

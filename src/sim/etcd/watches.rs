@@ -8,7 +8,7 @@ use std::rc::Rc;
 use super::caller::{Caller, Stream};
 use super::{Shared, end_of, revision_of};
 use crate::logic::etcd::method::Method;
-use crate::logic::etcd::proto::{Empty, Event, WatchCreateRequest, WatchRequest, WatchResponse};
+use crate::logic::etcd::proto::{Empty, Event, WatchAction, WatchCreateRequest, WatchRequest, WatchResponse};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{self, Changes, Revision};
 use crate::sim::run::Broken;
@@ -74,7 +74,7 @@ impl Watcher {
                 progress_notify: true,
                 ..Default::default()
             };
-            let request = WatchRequest { create_request: Some(create), ..Default::default() };
+            let request = WatchRequest::from(WatchAction::Create(create));
             if let Some(mut stream) = self.caller.stream(Method::Watch, &request).await
                 && let Err((_, what)) = self.follow(&mut stream).await
             {
@@ -131,7 +131,7 @@ impl Watcher {
                 0 => break,
                 1..6 if requested.is_none() => {
                     requested = Some(shared.read.get());
-                    let request = WatchRequest { progress_request: Some(Empty {}), ..Default::default() };
+                    let request = WatchRequest::from(WatchAction::Progress(Empty {}));
                     // If the stream has failed, the next response is missing.
                     let _ = stream.answers.send(&request);
                 }

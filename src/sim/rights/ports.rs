@@ -21,9 +21,9 @@ use crate::client::{Client, Consistency, Op, OpResult, Range, Txn, WatchOptions}
 use crate::logic::access::{AccountChange, Token};
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::proto::{
-    AuthenticateRequest, AuthenticateResponse, Done, KeyValue, PutRequest, RangeRequest, RangeResponse,
-    RequestOp, TxnRequest, TxnResponse, UserAddOptions, UserAddRequest, WatchCreateRequest, WatchRequest,
-    WatchResponse,
+    AuthenticateRequest, AuthenticateResponse, Done, KeyValue, Operation, Outcome, PutRequest, RangeRequest,
+    RangeResponse, RequestOp, TxnRequest, TxnResponse, UserAddOptions, UserAddRequest, WatchAction,
+    WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use crate::logic::etcd::status::Status;
 use crate::logic::hex;
@@ -282,7 +282,7 @@ async fn call_etcd(etcd: &EtcdClient, Call { request, name, served }: Call<'_>) 
         Request::Watch(directory, _) => {
             let RangeRequest { key, range_end, .. } = range(directory);
             let create = WatchCreateRequest { key, range_end, ..Default::default() };
-            let request = WatchRequest { create_request: Some(create), ..Default::default() };
+            let request = WatchRequest::from(WatchAction::Create(create));
             let mut answers = etcd.stream(Method::Watch, &request).await?;
             while let Some(response) = answers.next::<WatchResponse>().await?.filter(|it| !it.canceled) {
                 served(newest_of(response.events.into_iter().filter_map(|event| event.kv).collect()));
@@ -294,12 +294,15 @@ async fn call_etcd(etcd: &EtcdClient, Call { request, name, served }: Call<'_>) 
             served(None);
         }
         Request::Txn { read, write } => {
-            let read = read.map(|it| RequestOp { request_range: Some(range(it)), ..Default::default() });
-            let write = write.map(|it| RequestOp { request_put: Some(put(it)), ..Default::default() });
+            let read = read.map(|it| RequestOp::from(Operation::Range(range(it))));
+            let write = write.map(|it| RequestOp::from(Operation::Put(put(it))));
             let request =
                 TxnRequest { success: read.into_iter().chain(write).collect(), ..Default::default() };
             let responses = etcd.call::<TxnResponse>(Method::Txn, &request).await?.responses;
-            let ranges = responses.into_iter().filter_map(|response| response.response_range);
+            let ranges = responses.into_iter().filter_map(|op| match op.response {
+                Some(Outcome::Range(range)) => Some(range),
+                _ => None,
+            });
             served(newest_of(ranges.flat_map(|range| range.kvs).collect()));
         }
         Request::AddUser => {

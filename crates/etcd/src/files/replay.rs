@@ -9,15 +9,16 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 use prost::Message;
+use quorate_logic::kv::op::Relation;
 
 use super::entries::{EntryError, Request, decode, field};
 use crate::logic::accounts::{Stored, apply_stored, permits};
 use crate::logic::proto::stored::{AlarmChange, Header};
 use crate::logic::proto::{
-    ACTIVATE, AlarmMember, CORRUPT, Compare, DEACTIVATE, DeleteRangeRequest, KeyValue, Lease,
-    LeaseGrantRequest, MAX_TTL, MIN_TTL, NO_SPACE, PutRequest, RequestOp, RevisionRequest, TxnRequest,
+    AlarmAction, AlarmMember, AlarmType, Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyValue,
+    Lease, LeaseGrantRequest, MAX_TTL, MIN_TTL, Operation, PutRequest, RequestOp, RevisionRequest,
+    TxnRequest,
 };
-use crate::logic::txn::RELATIONS;
 
 /// Whether etcd lets a request pass. That of several checks is the greatest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -61,9 +62,9 @@ fn all_ops(txn: &TxnRequest) -> impl Iterator<Item = &RequestOp> {
 
 /// Whether a transaction passes the alarm for a full database.
 fn passes_when_full(txn: &TxnRequest) -> Passes {
-    let of_op = |op: &RequestOp| match &op.request_txn {
+    let of_op = |op: &RequestOp| match op.as_txn() {
         Some(nested) => passes_when_full(nested).unless_unchecked(),
-        None => Passes::when(op.request_put.is_none()),
+        None => Passes::when(op.as_put().is_none()),
     };
     all_ops(txn).map(of_op).fold(Passes::Yes, Passes::max)
 }
@@ -90,9 +91,10 @@ impl Store {
     }
 
     pub fn change_alarm(&mut self, body: &Bytes) -> Result<(), EntryError> {
-        match decode(body)? {
-            AlarmChange { action: ACTIVATE, member, kind } => self.alarms.insert((kind, member)),
-            AlarmChange { action: DEACTIVATE, member, kind } => self.alarms.remove(&(kind, member)),
+        let AlarmChange { action, member, kind } = decode(body)?;
+        match AlarmAction::try_from(action) {
+            Ok(AlarmAction::Activate) => self.alarms.insert((kind, member)),
+            Ok(AlarmAction::Deactivate) => self.alarms.remove(&(kind, member)),
             _ => false,
         };
         Ok(())
@@ -128,17 +130,18 @@ impl Store {
         }
     }
 
-    fn has_alarm(&self, kind: i32) -> bool {
+    fn has_alarm(&self, kind: AlarmType) -> bool {
+        let kind = i32::from(kind);
         self.alarms.range((kind, 0)..=(kind, u64::MAX)).next().is_some()
     }
 
     pub(super) fn is_corrupt(&self) -> bool {
-        self.has_alarm(CORRUPT)
+        self.has_alarm(AlarmType::Corrupt)
     }
 
     /// Applies a request that concerns keys, leases or users.
     pub fn apply(&mut self, header: &Header, field: u64, body: &Bytes) -> Result<(), EntryError> {
-        let is_full = self.has_alarm(NO_SPACE);
+        let is_full = self.has_alarm(AlarmType::NoSpace);
         let before = self.revision;
         let passes = match field {
             field::PUT..=field::REVOKE if self.is_corrupt() => Passes::No,
@@ -146,22 +149,19 @@ impl Store {
             field::PUT => {
                 let put: PutRequest = decode(body)?;
                 let passes = self.may_put(header, &put, |further| further);
-                self.execute(passes, &[&RequestOp { request_put: Some(put), ..RequestOp::default() }])
+                self.execute(passes, &[&RequestOp::from(Operation::Put(put))])
             }
             field::DELETE => {
                 let delete: DeleteRangeRequest = decode(body)?;
                 let passes = self.during_alarm(self.may_delete(header, &delete));
-                self.execute(
-                    passes,
-                    &[&RequestOp { request_delete_range: Some(delete), ..RequestOp::default() }],
-                )
+                self.execute(passes, &[&RequestOp::from(Operation::DeleteRange(delete))])
             }
             field::TXN => {
                 let mut txn: TxnRequest = decode(body)?;
                 // Only the member that answers looks at the reads, which can make a transaction fail.
                 if header.id >> 48 != self.member & 0xffff {
-                    txn.success.retain(|op| op.request_range.is_none());
-                    txn.failure.retain(|op| op.request_range.is_none());
+                    txn.success.retain(|op| op.as_range().is_none());
+                    txn.failure.retain(|op| op.as_range().is_none());
                 }
                 let has_space = if is_full { passes_when_full(&txn) } else { Passes::Yes };
                 let passes = self.during_alarm(self.may_run(header, &txn)).max(has_space);
@@ -215,7 +215,7 @@ impl Store {
 
     /// Before 3.6, etcd checks no permissions from the start of an alarm until its own next start.
     fn during_alarm(&self, permitted: Passes) -> Passes {
-        if self.has_alarm(NO_SPACE) { permitted.unless_unchecked() } else { permitted }
+        if self.has_alarm(AlarmType::NoSpace) { permitted.unless_unchecked() } else { permitted }
     }
 
     fn may(&self, header: &Header, key: &[u8], end: &[u8], write: bool) -> Passes {
@@ -250,14 +250,12 @@ impl Store {
     }
 
     fn may_run(&self, header: &Header, txn: &TxnRequest) -> Passes {
-        let of_op = |op: &RequestOp| match op {
-            RequestOp { request_range: Some(range), .. } => {
-                self.may(header, &range.key, &range.range_end, false)
-            }
-            RequestOp { request_put: Some(put), .. } => self.may_put(header, put, Passes::unless_unchecked),
-            RequestOp { request_delete_range: Some(delete), .. } => self.may_delete(header, delete),
-            RequestOp { request_txn: Some(nested), .. } => self.may_run(header, nested).unless_unchecked(),
-            _ => Passes::Yes,
+        let of_op = |op: &RequestOp| match &op.request {
+            Some(Operation::Range(range)) => self.may(header, &range.key, &range.range_end, false),
+            Some(Operation::Put(put)) => self.may_put(header, put, Passes::unless_unchecked),
+            Some(Operation::DeleteRange(delete)) => self.may_delete(header, delete),
+            Some(Operation::Txn(nested)) => self.may_run(header, nested).unless_unchecked(),
+            None => Passes::Yes,
         };
         let conditions = txn.compare.iter().map(|it| self.may(header, &it.key, &it.range_end, false));
         conditions.chain(all_ops(txn).map(of_op)).fold(Passes::Yes, Passes::max)
@@ -278,29 +276,30 @@ impl Store {
     }
 
     fn holds(&self, compare: &Compare) -> bool {
-        const VALUE: i32 = 3;
+        let target = CompareTarget::try_from(compare.target);
+        let relation = CompareResult::try_from(compare.result).ok().map(Relation::from);
         let holds_for = |kv: &KeyValue| {
-            let order = match compare.target {
-                0 => kv.version.cmp(&compare.version),
-                1 => kv.create_revision.cmp(&compare.create_revision),
-                2 => kv.mod_revision.cmp(&compare.mod_revision),
-                VALUE => kv.value.cmp(&compare.value),
-                4 => kv.lease.cmp(&compare.lease),
-                _ => std::cmp::Ordering::Equal,
+            let order = match target {
+                Ok(CompareTarget::Version) => kv.version.cmp(&compare.number()),
+                Ok(CompareTarget::Create) => kv.create_revision.cmp(&compare.number()),
+                Ok(CompareTarget::Mod) => kv.mod_revision.cmp(&compare.number()),
+                Ok(CompareTarget::Value) => kv.value.cmp(&compare.value()),
+                Ok(CompareTarget::Lease) => kv.lease.cmp(&compare.number()),
+                Err(_) => std::cmp::Ordering::Equal,
             };
-            RELATIONS.get(compare.result as usize).is_none_or(|relation| relation.holds(order))
+            relation.is_none_or(|relation| relation.holds(order))
         };
         let mut found = self.range(&compare.key, &compare.range_end).peekable();
         match found.peek() {
             Some(_) => found.all(holds_for),
-            None => compare.target != VALUE && holds_for(&KeyValue::default()),
+            None => target != Ok(CompareTarget::Value) && holds_for(&KeyValue::default()),
         }
     }
 
     /// Adds the operations that a transaction executes. All its conditions see the state before it.
     fn choose_ops<'a>(&self, txn: &'a TxnRequest, ops: &mut Vec<&'a RequestOp>) {
         for op in if txn.compare.iter().all(|it| self.holds(it)) { &txn.success } else { &txn.failure } {
-            match &op.request_txn {
+            match op.as_txn() {
                 Some(nested) => self.choose_ops(nested, ops),
                 None => ops.push(op),
             }
@@ -308,13 +307,13 @@ impl Store {
     }
 
     fn is_possible(&self, op: &RequestOp) -> bool {
-        let revision = op.request_range.as_ref().map_or(0, |range| range.revision);
+        let revision = op.as_range().map_or(0, |range| range.revision);
         let can_put = |put: &PutRequest| {
             (put.lease == 0 || self.leases.contains_key(&put.lease))
                 && (!(put.ignore_value || put.ignore_lease) || self.keys.contains_key(&put.key))
         };
         (revision == 0 || (self.compacted..=self.revision).contains(&revision))
-            && op.request_put.as_ref().is_none_or(can_put)
+            && op.as_put().is_none_or(can_put)
     }
 
     /// Executes all operations in one revision, or none. Returns `passes`.
@@ -324,7 +323,7 @@ impl Store {
         }
         let next = self.revision + 1;
         for op in ops {
-            if let Some(put) = &op.request_put {
+            if let Some(put) = op.as_put() {
                 let old = self.keys.get(&put.key).cloned();
                 let old = old.unwrap_or(KeyValue { create_revision: next, ..KeyValue::default() });
                 self.set(KeyValue {
@@ -337,7 +336,7 @@ impl Store {
                 });
                 self.revision = next;
             }
-            if let Some(DeleteRangeRequest { key, range_end, .. }) = &op.request_delete_range {
+            if let Some(DeleteRangeRequest { key, range_end, .. }) = op.as_delete_range() {
                 self.delete(self.range(key, range_end).map(|kv| kv.key.clone()).collect(), next);
             }
         }
@@ -365,10 +364,7 @@ mod tests {
     use crate::logic::proto::RangeRequest;
 
     fn put(key: &'static str) -> RequestOp {
-        RequestOp {
-            request_put: Some(PutRequest { key: key.into(), ..PutRequest::default() }),
-            ..RequestOp::default()
-        }
+        RequestOp::from(Operation::Put(PutRequest { key: key.into(), ..PutRequest::default() }))
     }
 
     fn txn(success: Vec<RequestOp>) -> TxnRequest {
@@ -385,7 +381,7 @@ mod tests {
     fn a_failing_read_stops_a_transaction_only_at_the_member_that_answers() {
         let mut store = Store { member: 0xa_0007, revision: 1, ..Store::default() };
         let future = RangeRequest { key: "a".into(), revision: 9, ..RangeRequest::default() };
-        let request = txn(vec![RequestOp { request_range: Some(future), ..RequestOp::default() }, put("a")]);
+        let request = txn(vec![RequestOp::from(Operation::Range(future)), put("a")]);
         assert_eq!(run(&mut store, 7, &request), Ok(1));
         assert_eq!(run(&mut store, 8, &request), Ok(2));
     }
@@ -393,13 +389,15 @@ mod tests {
     #[test]
     fn an_alarm_stops_puts_and_a_write_that_depends_on_the_release_is_an_error() {
         let mut store = Store { revision: 1, ..Store::default() };
-        let alarm = |action| Bytes::from(AlarmChange { action, member: 5, kind: NO_SPACE }.encode_to_vec());
-        let nested = txn(vec![RequestOp { request_txn: Some(txn(vec![put("a")])), ..RequestOp::default() }]);
-        store.change_alarm(&alarm(ACTIVATE)).expect("valid");
+        let alarm = |action| {
+            Bytes::from(AlarmChange { action, member: 5, kind: AlarmType::NoSpace.into() }.encode_to_vec())
+        };
+        let nested = txn(vec![RequestOp::from(Operation::Txn(txn(vec![put("a")])))]);
+        store.change_alarm(&alarm(AlarmAction::Activate.into())).expect("valid");
         assert_eq!(run(&mut store, 0, &txn(vec![put("a")])), Ok(1));
-        store.change_alarm(&alarm(DEACTIVATE)).expect("valid");
+        store.change_alarm(&alarm(AlarmAction::Deactivate.into())).expect("valid");
         assert_eq!(run(&mut store, 0, &nested), Ok(2));
-        store.change_alarm(&alarm(ACTIVATE)).expect("valid");
+        store.change_alarm(&alarm(AlarmAction::Activate.into())).expect("valid");
         run(&mut store, 0, &nested).expect_err("only later releases see the put");
     }
 }

@@ -15,15 +15,11 @@ use ring::digest::{Context, SHA256};
 use super::keyspace::{ALL, Keyspace};
 use super::proto::stored::{StoredRole, StoredUser};
 use super::proto::{
-    self, GrantPermissionRequest, NameRequest, PasswordRequest, RevokePermissionRequest, UserAddOptions,
-    UserAddRequest, UserRoleRequest,
+    self, GrantPermissionRequest, NameRequest, PasswordRequest, PermissionType, RevokePermissionRequest,
+    UserAddOptions, UserAddRequest, UserRoleRequest,
 };
 
-/// The types of a permission.
-const READ: i32 = 0;
-const WRITE: i32 = 1;
-const READ_WRITE: i32 = 2;
-/// etcd stores any other number, which allows nothing.
+/// A number that is no [`PermissionType`]. etcd stores such a permission, which allows nothing.
 const NOTHING: i32 = 3;
 
 /// The cost with which etcd hashes passwords by default.
@@ -73,9 +69,10 @@ pub fn permission(keys: &Keyspace, granted: &proto::Permission) -> Permission {
         _ => keys.key(range_end),
     };
     let key = if key.is_empty() { Bytes::new() } else { keys.key(key) };
+    let kind = PermissionType::try_from(*kind);
     Permission {
-        read: matches!(*kind, READ | READ_WRITE),
-        write: matches!(*kind, WRITE | READ_WRITE),
+        read: matches!(kind, Ok(PermissionType::Read | PermissionType::ReadWrite)),
+        write: matches!(kind, Ok(PermissionType::Write | PermissionType::ReadWrite)),
         key,
         range_end,
     }
@@ -84,9 +81,9 @@ pub fn permission(keys: &Keyspace, granted: &proto::Permission) -> Permission {
 /// The inverse of [`permission`]. Returns the part that concerns the port, if there is one.
 pub fn permission_at(keys: &Keyspace, granted: &Permission) -> Option<proto::Permission> {
     let kind = match (granted.read, granted.write) {
-        (true, false) => READ,
-        (false, true) => WRITE,
-        (true, true) => READ_WRITE,
+        (true, false) => PermissionType::Read.into(),
+        (false, true) => PermissionType::Write.into(),
+        (true, true) => PermissionType::ReadWrite.into(),
         (false, false) => NOTHING,
     };
     let all = keys.all();
@@ -106,7 +103,7 @@ pub fn permission_at(keys: &Keyspace, granted: &Permission) -> Option<proto::Per
 
 /// Returns the permission that etcd shows for the role `root`.
 pub fn root_permission() -> proto::Permission {
-    proto::Permission { kind: READ_WRITE, key: Bytes::new(), range_end: ALL }
+    proto::Permission { kind: PermissionType::ReadWrite.into(), key: Bytes::new(), range_end: ALL }
 }
 
 /// Decodes the field `hashedPassword`.

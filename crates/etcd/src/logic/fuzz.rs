@@ -8,7 +8,7 @@ use quorate_logic::kv::Sharding;
 use super::framing::{self, Deframer};
 use super::keyspace::Keyspace;
 use super::method::Method;
-use super::proto::{RangeRequest, TxnRequest, WatchRequest};
+use super::proto::{RangeRequest, TxnRequest, WatchAction, WatchRequest};
 use super::status::Status;
 use super::watch::{self, Watchers};
 use super::{authority, range, txn};
@@ -47,7 +47,9 @@ fn translate(method: Method, name: &str, request: Bytes) -> Result<(), Status> {
         Method::Range => range::translate(&keys, &RangeRequest::decode(request)?).map(drop),
         Method::Txn => txn::translate(&keys, &TxnRequest::decode(request)?, 128).map(drop),
         Method::Watch => {
-            let Some(create) = WatchRequest::decode(request)?.create_request else { return Ok(()) };
+            let Some(WatchAction::Create(create)) = WatchRequest::decode(request)?.request else {
+                return Ok(());
+            };
             let cursor = watch::cursor(&keys, &create, 1);
             Watchers::default().create(&create, cursor).map(drop)
         }

@@ -43,6 +43,11 @@ pub fn reported_version(setting: &str) -> &str {
     if setting.is_empty() { VERSION } else { setting }
 }
 
+/// Returns the version of the cluster and of the storage, whose patch level is always 0.
+pub fn storage_version(version: &str) -> String {
+    format!("{}.0", minor_version(version))
+}
+
 /// Returns a version without its patch level.
 pub fn minor_version(version: &str) -> &str {
     version.rsplit_once('.').map_or(version, |(minor, _)| minor)

@@ -4,7 +4,7 @@ use quorate_logic::cluster::RESERVED_KEYS;
 use quorate_logic::kv::op::{Op, OpResult, Order, Range, Record, Revision, Revisions, Select};
 
 use super::keyspace::Keyspace;
-use super::proto::RangeRequest;
+use super::proto::{RangeRequest, SortOrder, SortTarget};
 use super::status::Status;
 
 /// The most records of one read, and the memory of each without its key and its value.
@@ -65,11 +65,14 @@ pub fn translate(keys: &Keyspace, request: &RangeRequest) -> Result<Op, Status> 
     if is_plain && !request.key.starts_with(RESERVED_KEYS.as_bytes()) {
         return Ok(Op::Get { key: keys.key(&request.key) });
     }
-    let orders = [Order::Key, Order::Version, Order::Created, Order::Modified, Order::Value];
-    let order = *orders.get(request.sort_target as usize).ok_or(Status::INVALID_SORT)?;
-    if !(0..=2).contains(&request.sort_order) {
-        return Err(Status::INVALID_SORT);
-    }
+    let order = match SortTarget::try_from(request.sort_target).map_err(|_| Status::INVALID_SORT)? {
+        SortTarget::Key => Order::Key,
+        SortTarget::Version => Order::Version,
+        SortTarget::Create => Order::Created,
+        SortTarget::Mod => Order::Modified,
+        SortTarget::Value => Order::Value,
+    };
+    let direction = SortOrder::try_from(request.sort_order).map_err(|_| Status::INVALID_SORT)?;
     let max_keys = u32::try_from(request.limit).unwrap_or(0);
     Ok(Op::Select(Box::new(Select {
         range: Range {
@@ -81,7 +84,7 @@ pub fn translate(keys: &Keyspace, request: &RangeRequest) -> Result<Op, Status> 
         count: true,
         count_only: request.count_only,
         order,
-        reverse: request.sort_order == 2,
+        reverse: direction == SortOrder::Descend,
         offset: 0,
         created: revisions(request.min_create_revision, request.max_create_revision),
         modified: revisions(request.min_mod_revision, request.max_mod_revision),

@@ -8,20 +8,28 @@ use quorate_logic::kv::op::{Compare, Op, OpResult, Range, Record, Relation, Revi
 
 use super::keyspace::Keyspace;
 use super::proto::{
-    self, DeleteRangeRequest, DeleteRangeResponse, PutRequest, PutResponse, RangeResponse, RequestOp,
-    ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
+    self, CompareResult, CompareTarget, DeleteRangeRequest, DeleteRangeResponse, Operation, Outcome,
+    PutRequest, PutResponse, RangeResponse, RequestOp, ResponseHeader, ResponseOp, TxnRequest, TxnResponse,
 };
 use super::range::{self, Page};
 use super::status::{Code, Status};
 
-/// The relations of conditions, by their numbers.
-pub const RELATIONS: [Relation; 4] = [Relation::Equal, Relation::Greater, Relation::Less, Relation::NotEqual];
+impl From<CompareResult> for Relation {
+    fn from(result: CompareResult) -> Relation {
+        match result {
+            CompareResult::Equal => Relation::Equal,
+            CompareResult::Greater => Relation::Greater,
+            CompareResult::Less => Relation::Less,
+            CompareResult::NotEqual => Relation::NotEqual,
+        }
+    }
+}
 
 /// Checks a transaction, and returns the one for the store. `max_ops` limits the length of each list.
 pub fn translate(keys: &Keyspace, request: &TxnRequest, max_ops: usize) -> Result<Txn, Status> {
     let txn = translate_nested(keys, request, max_ops)?;
     for ops in [&request.success, &request.failure] {
-        if !matches!(&ops[..], [RequestOp { request_txn: None, .. }]) {
+        if !matches!(&ops[..], [only] if only.as_txn().is_none()) {
             Writes::of(ops)?;
         }
     }
@@ -43,7 +51,7 @@ fn translate_nested(keys: &Keyspace, request: &TxnRequest, max_ops: usize) -> Re
             match operation(request)? {
                 Operation::Range(range) => ops.push(range::translate(keys, range)?),
                 Operation::Put(put) => add_put(keys, put, ops)?,
-                Operation::Delete(delete) => add_delete(keys, delete, ops)?,
+                Operation::DeleteRange(delete) => add_delete(keys, delete, ops)?,
                 Operation::Txn(nested) => {
                     ops.push(Op::Txn(Box::new(translate_nested(keys, nested, max_nested)?)))
                 }
@@ -67,7 +75,7 @@ pub fn check_conditions(
         };
         check(&read)?;
     }
-    let mut nested = request.success.iter().chain(&request.failure).filter_map(|op| op.request_txn.as_ref());
+    let mut nested = request.success.iter().chain(&request.failure).filter_map(RequestOp::as_txn);
     nested.try_for_each(|nested| check_conditions(keys, nested, check))
 }
 
@@ -75,7 +83,7 @@ pub fn check_conditions(
 pub fn returns_ranges(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).any(|op| match operation(op) {
         Ok(Operation::Range(range)) => !range.range_end.is_empty() && !range.count_only && range.limit != 1,
-        Ok(Operation::Delete(delete)) => returns_range(delete),
+        Ok(Operation::DeleteRange(delete)) => returns_range(delete),
         Ok(Operation::Txn(nested)) => returns_ranges(nested),
         Ok(Operation::Put(_)) | Err(_) => false,
     })
@@ -86,21 +94,10 @@ pub fn returns_range(delete: &DeleteRangeRequest) -> bool {
     delete.prev_kv && !delete.range_end.is_empty()
 }
 
-enum Operation<'a> {
-    Range(&'a proto::RangeRequest),
-    Put(&'a PutRequest),
-    Delete(&'a DeleteRangeRequest),
-    Txn(&'a TxnRequest),
-}
-
-fn operation(op: &RequestOp) -> Result<Operation<'_>, Status> {
-    match (&op.request_range, &op.request_put, &op.request_delete_range, &op.request_txn) {
-        (Some(range), None, None, None) => Ok(Operation::Range(range)),
-        (None, Some(put), None, None) => Ok(Operation::Put(put)),
-        (None, None, Some(delete), None) => Ok(Operation::Delete(delete)),
-        (None, None, None, Some(txn)) => Ok(Operation::Txn(txn)),
-        _ => Err(Status::invalid("each operation of a transaction must have exactly one request")),
-    }
+fn operation(op: &RequestOp) -> Result<&Operation, Status> {
+    op.request
+        .as_ref()
+        .ok_or_else(|| Status::invalid("each operation of a transaction must have exactly one request"))
 }
 
 fn add_condition(keys: &Keyspace, compare: &proto::Compare, all: &mut Vec<Compare>) -> Result<(), Status> {
@@ -134,21 +131,21 @@ fn add_condition(keys: &Keyspace, compare: &proto::Compare, all: &mut Vec<Compar
 
 /// Returns what a condition compares, how, and whether it holds for an absent key.
 fn comparison(keys: &Keyspace, compare: &proto::Compare) -> Result<(Target, Relation, bool), Status> {
-    let unknown = || Status::invalid("a condition has an unknown target or result");
-    let relation = *RELATIONS.get(compare.result as usize).ok_or_else(unknown)?;
-    let (target, number): (fn(u64) -> Target, i64) = match compare.target {
-        0 => (Target::Version, compare.version),
-        1 => (Target::Created, compare.create_revision),
-        2 => (Target::Modified, compare.mod_revision),
-        3 => return Ok((Target::Value(compare.value.clone()), relation, false)),
-        4 if compare.lease != 0 && matches!(relation, Relation::Less | Relation::Greater) => {
+    let unknown = |_| Status::invalid("a condition has an unknown target or result");
+    let relation = Relation::from(CompareResult::try_from(compare.result).map_err(unknown)?);
+    let number = compare.number();
+    let target: fn(u64) -> Target = match CompareTarget::try_from(compare.target).map_err(unknown)? {
+        CompareTarget::Version => Target::Version,
+        CompareTarget::Create => Target::Created,
+        CompareTarget::Mod => Target::Modified,
+        CompareTarget::Value => return Ok((Target::Value(compare.value()), relation, false)),
+        CompareTarget::Lease if number != 0 && matches!(relation, Relation::Less | Relation::Greater) => {
             return Err(Status::fixed(Code::Unimplemented, "lease IDs have no order; compare with = or !="));
         }
-        4 => {
-            let lease = (compare.lease != 0).then(|| keys.lease(compare.lease));
-            return Ok((Target::Lease(lease), relation, relation.holds(0.cmp(&compare.lease))));
+        CompareTarget::Lease => {
+            let lease = (number != 0).then(|| keys.lease(number));
+            return Ok((Target::Lease(lease), relation, relation.holds(0.cmp(&number))));
         }
-        _ => return Err(unknown()),
     };
     let holds_if_absent = relation.holds(0.cmp(&number));
     Ok(match u64::try_from(number) {
@@ -225,15 +222,15 @@ impl<'a> Writes<'a> {
     /// Refuses a put that overlaps another put or a delete. Like etcd, it accepts an overlap with a delete that has no
     /// end, and one between a nested put and the delete of a later nested transaction.
     fn of(ops: &'a [RequestOp]) -> Result<Writes<'a>, Status> {
-        let deletes = ops.iter().filter_map(|op| op.request_delete_range.as_ref()).collect();
+        let deletes = ops.iter().filter_map(RequestOp::as_delete_range).collect();
         let mut writes = Writes { puts: BTreeSet::new(), deletes };
-        for nested in ops.iter().filter_map(|op| op.request_txn.as_ref()) {
+        for nested in ops.iter().filter_map(RequestOp::as_txn) {
             let then = Writes::of(&nested.success)?;
             let or_else = Writes::of(&nested.failure)?;
             then.puts.union(&or_else.puts).try_for_each(|key| writes.put(key))?;
             writes.deletes.extend(then.deletes.into_iter().chain(or_else.deletes));
         }
-        ops.iter().filter_map(|op| op.request_put.as_ref()).try_for_each(|put| writes.put(&put.key))?;
+        ops.iter().filter_map(RequestOp::as_put).try_for_each(|put| writes.put(&put.key))?;
         Ok(writes)
     }
 
@@ -369,21 +366,20 @@ impl Responder<'_> {
         results: &mut std::vec::IntoIter<OpResult>,
     ) -> Result<ResponseOp, Status> {
         let mut next = || results.next().ok_or(Status::UNEXPECTED);
-        let mut response = ResponseOp::default();
-        match operation(op)? {
+        let outcome = match operation(op)? {
             Operation::Range(_) => {
                 let Page { records, more, count } = Page::try_from(next()?)?;
                 let header = self.header(false);
                 let kvs = self.keys.key_values(records);
-                response.response_range = Some(RangeResponse { header, kvs, more, count: count as i64 });
+                Outcome::Range(RangeResponse { header, kvs, more, count: count as i64 })
             }
             Operation::Put(put) => {
                 let previous = if put.prev_kv { Page::try_from(next()?)?.records.pop() } else { None };
                 next()?;
                 let prev_kv = previous.map(|record| self.keys.key_value(record));
-                response.response_put = Some(PutResponse { header: self.header(true), prev_kv });
+                Outcome::Put(PutResponse { header: self.header(true), prev_kv })
             }
-            Operation::Delete(delete) => {
+            Operation::DeleteRange(delete) => {
                 let previous = if delete.prev_kv { Page::try_from(next()?)?.records } else { Vec::new() };
                 let deleted = match next()? {
                     OpResult::Deleted(existed) => i64::from(existed),
@@ -392,11 +388,11 @@ impl Responder<'_> {
                 };
                 let header = self.header(deleted > 0);
                 let prev_kvs = self.keys.key_values(previous);
-                response.response_delete_range = Some(DeleteRangeResponse { header, deleted, prev_kvs });
+                Outcome::DeleteRange(DeleteRangeResponse { header, deleted, prev_kvs })
             }
-            Operation::Txn(nested) => response.response_txn = Some(self.txn(nested, next()?)?),
-        }
-        Ok(response)
+            Operation::Txn(nested) => Outcome::Txn(self.txn(nested, next()?)?),
+        };
+        Ok(ResponseOp { response: Some(outcome) })
     }
 
     fn header(&mut self, changes_keys: bool) -> Option<ResponseHeader> {

@@ -11,7 +11,7 @@ use quorate_logic::kv::op::{Changes, Event, Revision};
 
 use super::keyspace::Keyspace;
 use super::pair::{self, Pair};
-use super::proto::{ResponseHeader, WatchCreateRequest};
+use super::proto::{FilterType, ResponseHeader, WatchCreateRequest};
 use super::status::Status;
 
 /// The approximate memory of a watcher here and in the watch server, without its keys.
@@ -248,8 +248,8 @@ impl Watchers {
         let watcher = Watcher {
             id,
             cursor,
-            no_puts: request.filters.contains(&0),
-            no_deletions: request.filters.contains(&1),
+            no_puts: request.filters().any(|filter| filter == FilterType::NoPut),
+            no_deletions: request.filters().any(|filter| filter == FilterType::NoDelete),
             accepts_fragments: request.fragment,
             wants_progress: request.progress_notify,
             is_quiet: true,

@@ -66,7 +66,8 @@ impl CallContext<'_> {
                 Err(status) => report.send(Err(status)).unwrap_or_default(),
             }
         }));
-        let mut sender = Sender::new(responses, measured.await.map_err(|_| BROKEN)??);
+        let mut sender =
+            Sender::new(responses, measured.await.map_err(|_| BROKEN)??, &self.gateway.spec.version);
         while let Some(batch) = written.recv().await {
             timeout(STALL_TIMEOUT, sender.send(batch)).await.map_err(|_| STALLED)??;
         }

@@ -14,8 +14,8 @@ use crate::client::Client;
 use crate::logic::etcd::keyspace::{ALL, Keyspace};
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::proto::{
-    Empty, Event, KeyValue, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
-    RangeRequest, RangeResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+    Empty, Event, EventType, KeyValue, LeaseLeasesResponse, LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
+    RangeRequest, RangeResponse, WatchAction, WatchCreateRequest, WatchRequest, WatchResponse,
 };
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::kv::op::{Range, Revision};
@@ -129,7 +129,7 @@ async fn attempt(
         fragment: true,
         ..WatchCreateRequest::default()
     };
-    let request = WatchRequest { create_request: Some(create), ..WatchRequest::default() };
+    let request = WatchRequest::from(WatchAction::Create(create));
     let watch = etcd.stream(Method::Watch, &request).await?;
     let mut follower =
         Follower { destination, etcd, watch, revision, written_at: Instant::now(), idle, progress };
@@ -294,7 +294,7 @@ impl Follower<'_> {
         }
         for Event { kind, kv, prev_kv } in response.events {
             let kv = kv.ok_or(Status::UNEXPECTED)?;
-            let is_deletion = kind == 1;
+            let is_deletion = kind == i32::from(EventType::Delete);
             if !is_deletion || prev_kv.is_none_or(|previous| previous.lease == 0) {
                 self.written_at = Instant::now();
             }

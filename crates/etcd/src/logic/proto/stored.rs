@@ -4,6 +4,17 @@ use bytes::Bytes;
 
 use super::{Permission, UserAddOptions};
 
+/// Defines messages. A field has a number, a name, a type, and the type for prost.
+macro_rules! protobuf {
+    ($($(#[$doc:meta])* $name:ident { $($tag:tt $field:ident: $type:ty [$($kind:tt)*],)* })*) => {$(
+        $(#[$doc])*
+        #[derive(Clone, PartialEq, prost::Message)]
+        pub struct $name {
+            $(#[prost($($kind)*, tag = $tag)] pub $field: $type,)*
+        }
+    )*};
+}
+
 protobuf! {
     /// A record of the log.
     Record {

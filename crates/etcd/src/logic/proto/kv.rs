@@ -1,0 +1,279 @@
+//! The messages of the `KV` service.
+
+use bytes::Bytes;
+use prost::{Enumeration, Message, Oneof};
+
+use super::{KeyValue, ResponseHeader};
+
+#[derive(Clone, PartialEq, Message)]
+pub struct RangeRequest {
+    #[prost(bytes = "bytes", tag = 1)]
+    pub key: Bytes,
+    #[prost(bytes = "bytes", tag = 2)]
+    pub range_end: Bytes,
+    #[prost(int64, tag = 3)]
+    pub limit: i64,
+    #[prost(int64, tag = 4)]
+    pub revision: i64,
+    #[prost(enumeration = "SortOrder", tag = 5)]
+    pub sort_order: i32,
+    #[prost(enumeration = "SortTarget", tag = 6)]
+    pub sort_target: i32,
+    #[prost(bool, tag = 7)]
+    pub serializable: bool,
+    #[prost(bool, tag = 8)]
+    pub keys_only: bool,
+    #[prost(bool, tag = 9)]
+    pub count_only: bool,
+    #[prost(int64, tag = 10)]
+    pub min_mod_revision: i64,
+    #[prost(int64, tag = 11)]
+    pub max_mod_revision: i64,
+    #[prost(int64, tag = 12)]
+    pub min_create_revision: i64,
+    #[prost(int64, tag = 13)]
+    pub max_create_revision: i64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+pub enum SortOrder {
+    None = 0,
+    Ascend = 1,
+    Descend = 2,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+pub enum SortTarget {
+    Key = 0,
+    Version = 1,
+    Create = 2,
+    Mod = 3,
+    Value = 4,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct RangeResponse {
+    #[prost(message, optional, tag = 1)]
+    pub header: Option<ResponseHeader>,
+    #[prost(message, repeated, tag = 2)]
+    pub kvs: Vec<KeyValue>,
+    #[prost(bool, tag = 3)]
+    pub more: bool,
+    #[prost(int64, tag = 4)]
+    pub count: i64,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct RangeStreamResponse {
+    #[prost(message, optional, tag = 1)]
+    pub range_response: Option<RangeResponse>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct PutRequest {
+    #[prost(bytes = "bytes", tag = 1)]
+    pub key: Bytes,
+    #[prost(bytes = "bytes", tag = 2)]
+    pub value: Bytes,
+    #[prost(int64, tag = 3)]
+    pub lease: i64,
+    #[prost(bool, tag = 4)]
+    pub prev_kv: bool,
+    #[prost(bool, tag = 5)]
+    pub ignore_value: bool,
+    #[prost(bool, tag = 6)]
+    pub ignore_lease: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct PutResponse {
+    #[prost(message, optional, tag = 1)]
+    pub header: Option<ResponseHeader>,
+    #[prost(message, optional, tag = 2)]
+    pub prev_kv: Option<KeyValue>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct DeleteRangeRequest {
+    #[prost(bytes = "bytes", tag = 1)]
+    pub key: Bytes,
+    #[prost(bytes = "bytes", tag = 2)]
+    pub range_end: Bytes,
+    #[prost(bool, tag = 3)]
+    pub prev_kv: bool,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct DeleteRangeResponse {
+    #[prost(message, optional, tag = 1)]
+    pub header: Option<ResponseHeader>,
+    #[prost(int64, tag = 2)]
+    pub deleted: i64,
+    #[prost(message, repeated, tag = 3)]
+    pub prev_kvs: Vec<KeyValue>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct RequestOp {
+    #[prost(oneof = "Operation", tags = "1, 2, 3, 4")]
+    pub request: Option<Operation>,
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+pub enum Operation {
+    #[prost(message, tag = 1)]
+    Range(RangeRequest),
+    #[prost(message, tag = 2)]
+    Put(PutRequest),
+    #[prost(message, tag = 3)]
+    DeleteRange(DeleteRangeRequest),
+    #[prost(message, tag = 4)]
+    Txn(TxnRequest),
+}
+
+impl RequestOp {
+    pub fn as_range(&self) -> Option<&RangeRequest> {
+        match &self.request {
+            Some(Operation::Range(request)) => Some(request),
+            _ => None,
+        }
+    }
+
+    pub fn as_put(&self) -> Option<&PutRequest> {
+        match &self.request {
+            Some(Operation::Put(request)) => Some(request),
+            _ => None,
+        }
+    }
+
+    pub fn as_delete_range(&self) -> Option<&DeleteRangeRequest> {
+        match &self.request {
+            Some(Operation::DeleteRange(request)) => Some(request),
+            _ => None,
+        }
+    }
+
+    pub fn as_txn(&self) -> Option<&TxnRequest> {
+        match &self.request {
+            Some(Operation::Txn(request)) => Some(request),
+            _ => None,
+        }
+    }
+}
+
+impl From<Operation> for RequestOp {
+    fn from(request: Operation) -> RequestOp {
+        RequestOp { request: Some(request) }
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct ResponseOp {
+    #[prost(oneof = "Outcome", tags = "1, 2, 3, 4")]
+    pub response: Option<Outcome>,
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+pub enum Outcome {
+    #[prost(message, tag = 1)]
+    Range(RangeResponse),
+    #[prost(message, tag = 2)]
+    Put(PutResponse),
+    #[prost(message, tag = 3)]
+    DeleteRange(DeleteRangeResponse),
+    #[prost(message, tag = 4)]
+    Txn(TxnResponse),
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct Compare {
+    #[prost(enumeration = "CompareResult", tag = 1)]
+    pub result: i32,
+    #[prost(enumeration = "CompareTarget", tag = 2)]
+    pub target: i32,
+    #[prost(bytes = "bytes", tag = 3)]
+    pub key: Bytes,
+    #[prost(oneof = "Operand", tags = "4, 5, 6, 7, 8")]
+    pub operand: Option<Operand>,
+    #[prost(bytes = "bytes", tag = 64)]
+    pub range_end: Bytes,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+pub enum CompareResult {
+    Equal = 0,
+    Greater = 1,
+    Less = 2,
+    NotEqual = 3,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Enumeration)]
+pub enum CompareTarget {
+    Version = 0,
+    Create = 1,
+    Mod = 2,
+    Value = 3,
+    Lease = 4,
+}
+
+#[derive(Clone, PartialEq, Oneof)]
+pub enum Operand {
+    #[prost(int64, tag = 4)]
+    Version(i64),
+    #[prost(int64, tag = 5)]
+    CreateRevision(i64),
+    #[prost(int64, tag = 6)]
+    ModRevision(i64),
+    #[prost(bytes = "bytes", tag = 7)]
+    Value(Bytes),
+    #[prost(int64, tag = 8)]
+    Lease(i64),
+}
+
+impl Compare {
+    /// Returns the number that the target is compared with. As in etcd, the operand of another target counts as 0.
+    pub fn number(&self) -> i64 {
+        match (self.target(), &self.operand) {
+            (CompareTarget::Version, Some(Operand::Version(number)))
+            | (CompareTarget::Create, Some(Operand::CreateRevision(number)))
+            | (CompareTarget::Mod, Some(Operand::ModRevision(number)))
+            | (CompareTarget::Lease, Some(Operand::Lease(number))) => *number,
+            _ => 0,
+        }
+    }
+
+    /// Returns the bytes that a value is compared with. The operand of another target counts as empty.
+    pub fn value(&self) -> Bytes {
+        match &self.operand {
+            Some(Operand::Value(value)) => value.clone(),
+            _ => Bytes::new(),
+        }
+    }
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct TxnRequest {
+    #[prost(message, repeated, tag = 1)]
+    pub compare: Vec<Compare>,
+    #[prost(message, repeated, tag = 2)]
+    pub success: Vec<RequestOp>,
+    #[prost(message, repeated, tag = 3)]
+    pub failure: Vec<RequestOp>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub struct TxnResponse {
+    #[prost(message, optional, tag = 1)]
+    pub header: Option<ResponseHeader>,
+    #[prost(bool, tag = 2)]
+    pub succeeded: bool,
+    #[prost(message, repeated, tag = 3)]
+    pub responses: Vec<ResponseOp>,
+}
+
+/// The request of `Compact` and of `HashKV`. The field `physical` of `Compact` is ignored.
+#[derive(Clone, PartialEq, Message)]
+pub struct RevisionRequest {
+    #[prost(int64, tag = 1)]
+    pub revision: i64,
+}
