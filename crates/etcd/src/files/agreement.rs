@@ -14,6 +14,9 @@ use std::collections::BTreeSet;
 
 use serde::{Deserialize, Serialize};
 
+/// No agreement gets this far, because each round takes a write to disk.
+const MAX_ROUND: u64 = 1 << 48;
+
 /// An attempt to agree. The default precedes all attempts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Ballot {
@@ -60,6 +63,12 @@ pub enum Step {
 }
 
 impl Offer {
+    /// Whether a member that follows these rules can make this offer. Any other offer must be ignored: a promise is
+    /// stored, so one for the last round would block the agreement even after the faulty member has gone.
+    pub fn is_possible(&self) -> bool {
+        self.accepted <= self.promised && self.promised.round <= MAX_ROUND
+    }
+
     fn rank(&self) -> (Ballot, Progress, u64) {
         (self.accepted, self.progress, self.member)
     }
@@ -112,7 +121,7 @@ impl Offer {
     }
 
     pub fn may_accept(&self, ballot: Ballot) -> bool {
-        ballot > self.accepted && ballot >= self.promised
+        ballot > self.accepted && ballot >= self.promised && ballot.round <= MAX_ROUND
     }
 }
 
@@ -133,6 +142,9 @@ mod tests {
         let own = Offer { promised, ..offer(1, 3, 10) };
         let other = Offer { promised, ..offer(2, 1, 1) };
         assert_eq!(own.next_step(&quorum, &[other]), Step::Wait);
+        assert!(!other.is_possible());
+        assert!(!Offer { accepted: promised, ..offer(2, 1, 1) }.is_possible());
+        assert!(!offer(1, 3, 10).may_accept(promised));
     }
 
     #[test]
@@ -172,6 +184,7 @@ mod tests {
             }
             Step::Wait => {}
         }
+        assert!(next.offer.is_possible() && next.offer.promised >= members[own].offer.promised);
         members[own] = next;
         None
     }

@@ -148,6 +148,7 @@ impl Directory {
     }
 
     pub(super) fn promise(&mut self, ballot: Ballot) -> Result<(), Failure> {
+        assert!(ballot >= self.state.promised, "a promise never falls");
         self.state.promised = ballot;
         self.state.write(&self.path)
     }

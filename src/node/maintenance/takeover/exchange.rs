@@ -98,6 +98,9 @@ impl Exchange {
                     let Reply::Offer(offer) = receive(&mut stream, MAX_REQUEST).await? else {
                         return unexpected();
                     };
+                    if !offer.is_possible() {
+                        return Ok(Heard::Problem("its offer is invalid".to_owned()));
+                    }
                     Ok(Heard::Offer(offer))
                 }
                 Packet::Catalog(catalog) => {
