@@ -18,15 +18,14 @@ mod forecast;
 pub mod fuzz;
 mod participant;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use self::directory::Directory;
+use self::exchange::peers_at;
 pub(crate) use self::fence::{Fence, clean_up};
 use self::files::Files;
 pub(crate) use self::forecast::Forecast;
-use crate::logic::cluster::address_of;
 use crate::net::transport::Transport;
 use crate::node::config::Config;
 use crate::node::exit::{Failure, no_thread};
@@ -98,9 +97,7 @@ async fn take_over(
     // Afterwards, etcd could not start to delete keys.
     Sizing::before_first_start(config.clone())?.check_store(data.machine.stats().bytes)?;
     // The log of a new member may not list any others yet, and that of an outdated one may list only former ones.
-    let configured = bootstrap.members.iter().filter_map(|(name, urls)| Some((urls.iter().min()?, name)));
-    let configured: BTreeMap<String, String> =
-        configured.filter_map(|(url, name)| Some((address_of(url)?, name.clone()))).collect();
+    let configured = bootstrap.members.iter().flat_map(|(name, urls)| peers_at(urls, name)).collect();
     let directory = Directory::open(&config.node.data_dir, &files)?;
     participant::run(config, configured, data, directory, transport).await
 }

@@ -113,7 +113,10 @@ fn cluster_of(wal: &Wal, members: &Members) -> Result<Cluster, ConvertError> {
         Catalog { number: 1, cluster_id: wal.cluster, last_of_etcd: wal.last, ..Catalog::default() };
     let mut nodes = BTreeMap::new();
     for (node, (id, member)) in (1..).map(NodeId).zip(sorted) {
-        let Some(address) = member.peer_urls.first().and_then(|url| address_of(url)) else {
+        // The first URL is the address of the node, so those that no node can dial come last.
+        let mut peer_urls = member.peer_urls.clone();
+        peer_urls.sort_by_key(|url| address_of(url).is_none());
+        let Some(address) = peer_urls.first().and_then(|url| address_of(url)) else {
             return Err(ConvertError::PeerUrl(*id));
         };
         nodes.insert(node, Member { address, store: 0, removed: false });
@@ -121,7 +124,7 @@ fn cluster_of(wal: &Wal, members: &Members) -> Result<Cluster, ConvertError> {
             id: *id,
             node: Some(node),
             name: member.name.clone(),
-            peer_urls: member.peer_urls.clone(),
+            peer_urls,
             client_urls: member.client_urls.clone(),
             is_learner: member.is_learner,
         });

@@ -13,7 +13,7 @@ use quorate_etcd::files::agreement::{Ballot, Offer};
 use quorate_etcd::files::data::Plan;
 use serde::{Deserialize, Serialize};
 
-use crate::logic::cluster::{Catalog, ClusterMap};
+use crate::logic::cluster::{Catalog, ClusterMap, address_of};
 use crate::messages::wire::Packet;
 use crate::net::exchange::{
     self, DATA_TIMEOUT, MAX_REPLY, MAX_REQUEST, REQUEST_TIMEOUT, receive, send, unexpected, within,
@@ -23,12 +23,17 @@ use crate::net::transport::{Incoming, Security, Stream, Transport};
 use crate::storage::SnapshotStore;
 
 /// The maximum number of addresses at which a member looks for others, and of the connections that it serves.
-pub(super) const MAX_PEERS: usize = 128;
+pub(super) const MAX_PEERS: usize = 512;
 /// The maximum length of an address or a name, in bytes.
 const MAX_TEXT: usize = 300;
 
 /// The names of members, by their addresses.
 pub(super) type Peers = BTreeMap<String, String>;
+
+/// Returns an item of [`Peers`] for each peer URL of a member. Any of them may be the only one that works.
+pub(super) fn peers_at(urls: &[String], name: &str) -> impl Iterator<Item = (String, String)> {
+    urls.iter().filter_map(move |url| Some((address_of(url)?, name.to_owned())))
+}
 
 #[derive(Serialize, Deserialize)]
 enum Request {

@@ -13,8 +13,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::blocking;
 use super::directory::Directory;
-use super::exchange::{Exchange, Heard, MAX_PEERS, Peers, Reply, Served};
-use crate::logic::cluster::{Catalog, ClusterMap};
+use super::exchange::{Exchange, Heard, MAX_PEERS, Peers, Reply, Served, peers_at};
+use crate::logic::cluster::{Catalog, ClusterMap, address_of};
 use crate::logic::ids::LogPosition;
 use crate::logic::kv::Machine;
 use crate::logic::raft::entry::SnapshotMeta;
@@ -68,7 +68,7 @@ pub(super) async fn run(
         "read the data of etcd"
     );
     let is_own = |name: &String| *name == config.member.name;
-    let mut own_addresses = Vec::from_iter(address_in(&cluster, member));
+    let mut own_addresses = addresses_in(&cluster, member);
     own_addresses
         .extend(configured.iter().filter(|(_, name)| is_own(name)).map(|(address, _)| address.clone()));
     let mut served = Served::default();
@@ -91,26 +91,23 @@ pub(super) async fn run(
         reported: (String::new(), Instant::now()),
     };
     participant.publish();
-    let configured = Some(&config.listen.address).filter(|address| !address.is_empty());
-    let address = configured.or(own_addresses.first()).cloned().unwrap_or_default();
-    let acceptor = transport.bind(&address).await.map_err(|error| {
-        Failure::unavailable(format!("cannot listen for the other members on {address}: {error}"))
-    })?;
-    tokio::spawn(serve(acceptor, MAX_PEERS, move |incoming| exchange.clone().answer(incoming)));
+    for address in [&config.listen.address].into_iter().chain(&config.listen.further_addresses) {
+        let acceptor = transport.bind(address).await.map_err(|error| {
+            Failure::unavailable(format!("cannot listen for the other members on {address}: {error}"))
+        })?;
+        let exchange = exchange.clone();
+        tokio::spawn(serve(acceptor, MAX_PEERS, move |incoming| exchange.clone().answer(incoming)));
+    }
     participant.agree(&own_addresses).await
 }
 
-fn address_in(cluster: &Cluster, member: u64) -> Option<String> {
-    let node = cluster.catalog.profiles.iter().find(|profile| profile.id == member)?.node?;
-    Some(cluster.map.nodes.get(&node)?.address.clone())
+fn addresses_in(cluster: &Cluster, member: u64) -> Vec<String> {
+    let own = cluster.catalog.profiles.iter().filter(|profile| profile.id == member);
+    own.flat_map(|profile| &profile.peer_urls).filter_map(|url| address_of(url)).collect()
 }
 
 fn peers_of(cluster: &Cluster) -> impl Iterator<Item = (String, String)> {
-    cluster
-        .catalog
-        .profiles
-        .iter()
-        .filter_map(|profile| Some((address_in(cluster, profile.id)?, profile.name.clone())))
+    cluster.catalog.profiles.iter().flat_map(|profile| peers_at(&profile.peer_urls, &profile.name))
 }
 
 /// Asks one address again and again, so that a machine that is down does not delay the answers of the others.
@@ -281,10 +278,15 @@ impl Participant {
         if waited < NEWS_INTERVAL {
             return;
         }
+        let offers = self.heard.iter().filter(|(_, heard)| matches!(heard, Heard::Offer(_)));
+        let present: Vec<&String> = offers.filter_map(|(address, _)| peers.get(address)).collect();
         let absent = self.heard.iter().filter_map(|(address, heard)| {
             let Heard::Problem(problem) = heard else { return None };
-            let name =
-                peers.get(address).filter(|name| !name.is_empty()).map_or("a new member", String::as_str);
+            let name = match peers.get(address).filter(|name| !name.is_empty()) {
+                Some(name) if present.contains(&name) => return None,
+                Some(name) => name.as_str(),
+                None => "a new member",
+            };
             Some(format!("{} at {} ({problem})", printable(name), printable(address)))
         });
         let absent = absent.collect::<Vec<_>>().join(", ");
