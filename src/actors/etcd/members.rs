@@ -56,6 +56,10 @@ impl CallContext<'_> {
 
     fn member_list(self) -> MemberListResponse {
         let spec = &self.gateway.spec;
+        let map = spec.router.map();
+        let has_directory = |node: NodeId| {
+            map.as_ref().and_then(|map| map.nodes.get(&node)).is_some_and(|member| member.store != 0)
+        };
         let member = |profile: Profile| {
             let Profile { id, node, mut name, mut peer_urls, mut client_urls, is_learner } = profile;
             if let Some(node) = node {
@@ -69,11 +73,15 @@ impl CallContext<'_> {
                 if spec.is_further_port || (client_urls.is_empty() && peer_urls.is_empty()) {
                     client_urls = vec![(spec.client_url)(node, &address)];
                 }
+                if node == spec.router.me().node && name.is_empty() {
+                    name.clone_from(&own.name);
+                }
+                // Clients take a member with a name for started. After a takeover, every member has a node.
+                if name.is_empty() && (peer_urls.is_empty() || has_directory(node)) {
+                    name = node.to_string();
+                }
                 if peer_urls.is_empty() {
                     peer_urls.push(format!("quorate://{address}"));
-                }
-                if name.is_empty() {
-                    name = node.to_string();
                 }
             }
             Member { id, name, peer_urls, client_urls, is_learner }
