@@ -42,13 +42,14 @@ pub(super) fn run(mut given: Given, places: &Places, snapshot: Option<&Path>) ->
         None => Forecast::of_member(places),
     };
     let Some(forecast) = report.unless_refused(forecast) else { return report };
-    let Some(Forecast { keys, bytes, revision, warnings }) = forecast else {
+    let Some(Forecast { version, keys, bytes, revision, warnings }) = forecast else {
         let text =
             format!("{} has no files of etcd that are still to be taken over", places.data_dir.display());
         report.refusals.push(Failure::new(REFUSED, text));
         return report;
     };
     report.lines.extend(warnings.iter().map(|warning| format!("warning: {warning}")));
+    report.lines.push(format!("version of etcd: {version}"));
     report.lines.push(format!("data: {} at revision {revision}, {}", counted(keys, "key"), size_text(bytes)));
     if let Some(member) = member {
         if member.bootstrap.forces_new_cluster {

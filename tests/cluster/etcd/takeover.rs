@@ -224,7 +224,7 @@ fn files_that_are_damaged_endless_or_in_use_are_refused_and_nothing_is_written()
         damage(&member.path(file));
         check(&member, 65, words);
     }
-    check(&Member::new(&[nested(77, b"")]), 65, "a version after 3.6");
+    check(&Member::new(&[nested(77, b"")]), 65, "a version after 3.7");
     check(&Member::new(&[put_request("_quorate/cluster", 0)]), 65, "reserved");
     check(&Member::new(&[put_request(&"k".repeat(65_537), 0)]), 65, "exceeds 64 KiB");
     let alarm = nested(10, &[integer(1, 1), integer(2, 0xa1), integer(3, 2)].concat());

@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 use super::agreement::{Progress, Quorum};
 use super::members::Members;
 use super::replay::Store;
+use super::version::Version;
 use super::wal::Wal;
 use crate::logic::accounts::{self, StoredError};
 use crate::logic::keyspace::{Keyspace, record};
@@ -68,6 +69,7 @@ impl Plan {
 /// The converted data of one member.
 pub struct Data {
     pub member: u64,
+    pub version: Version,
     pub progress: Progress,
     /// The last entry that the member knows to be committed.
     pub committed: LogPosition,
@@ -100,8 +102,25 @@ impl Data {
         let membership = Membership::of_voters(cluster.map.first_voters(SHARD));
         let meta = SnapshotMeta { shard: SHARD, last, membership };
         let mut warnings = Vec::from_iter(members.has_v2_keys.then(|| V2_KEYS.to_owned()));
+        warnings.extend(store.disputed.map(|revision| {
+            format!(
+                "revision {revision} is a transaction whose client got an error for a read in it. Before 3.7, etcd \
+                 executes its writes on the other members and after a restart, so they are kept; check its keys"
+            )
+        }));
+        let version = store.version;
         let machine = machine_of(store, last.index, &mut warnings)?;
-        Ok(Data { member: wal.member, progress, committed, replayed, cluster, machine, meta, warnings })
+        Ok(Data {
+            member: wal.member,
+            version,
+            progress,
+            committed,
+            replayed,
+            cluster,
+            machine,
+            meta,
+            warnings,
+        })
     }
 }
 

@@ -2,52 +2,26 @@
 
 use bytes::Bytes;
 use prost::Message;
-use prost::encoding::decode_varint;
 
+use super::version::Version;
 use crate::logic::accounts::StoredError;
-use crate::logic::proto::stored::{Header, V2Request};
-
-/// The kinds of entries.
-pub const NORMAL: i32 = 0;
-pub const CHANGE_OF_MEMBERS: i32 = 1;
-
-/// The fields of a request, which say what it is.
-pub mod field {
-    pub const OF_V2: u64 = 2;
-    pub const RANGE: u64 = 3;
-    pub const PUT: u64 = 4;
-    pub const DELETE: u64 = 5;
-    pub const TXN: u64 = 6;
-    pub const COMPACT: u64 = 7;
-    pub const GRANT: u64 = 8;
-    pub const REVOKE: u64 = 9;
-    pub const ALARM: u64 = 10;
-    pub const CHECKPOINT: u64 = 11;
-    pub const HEADER: u64 = 100;
-    pub const FIRST_OF_AUTH: u64 = 1000;
-    pub const LAST_OF_AUTH: u64 = 1204;
-    pub const CLUSTER_VERSION: u64 = 1300;
-    pub const ATTRIBUTES: u64 = 1301;
-    pub const DOWNGRADE: u64 = 1302;
-    pub const DOWNGRADE_TEST: u64 = 9900;
-}
+use crate::logic::proto::stored::{
+    AccountRequest, ClusterRequest, Entry, EntryKind, Header, LoggedRequest, StoreRequest, V2Request,
+};
 
 /// The contents of a normal entry.
 pub enum Request {
     /// The first entry of a leader.
     Nothing,
-    V2(V2Request),
-    V3 {
-        header: Header,
-        field: u64,
-        body: Bytes,
-    },
+    Store(Header, StoreRequest),
+    Account(Header, AccountRequest),
+    Cluster(ClusterRequest),
 }
 
 /// Why an entry cannot be applied. The text is the rest of a sentence about the entry.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum EntryError {
-    #[error("cannot be read; a version after 3.6 may have written it")]
+    #[error("cannot be read; a version after {} may have written it", Version::NEWEST)]
     Unreadable,
     #[error("is a write that some releases of etcd execute and others refuse")]
     DependsOnRelease,
@@ -62,30 +36,27 @@ pub fn decode<M: Message + Default>(bytes: &Bytes) -> Result<M, EntryError> {
 }
 
 impl Request {
-    pub fn parse(data: &Bytes) -> Result<Request, EntryError> {
-        let mut rest = data.clone();
-        let mut header = Header::default();
-        let mut request = None;
-        while !rest.is_empty() {
-            let key = decode_varint(&mut rest).map_err(|_| EntryError::Unreadable)?;
-            let number = decode_varint(&mut rest).map_err(|_| EntryError::Unreadable)?;
-            match (key >> 3, key & 7) {
-                (1, 0) => {}
-                // Only a bare request of the v2 API has further numbers, and it always has them.
-                (_, 0) => return decode(data).map(Request::V2),
-                (field::HEADER, 2) if number <= rest.len() as u64 => {
-                    header = decode(&rest.split_to(number as usize))?;
-                }
-                (field, 2) if number <= rest.len() as u64 => {
-                    request = Some((field, rest.split_to(number as usize)));
-                }
-                _ => return Err(EntryError::Unreadable),
-            }
+    /// Reads a normal entry.
+    pub fn of(entry: &Entry) -> Result<Request, EntryError> {
+        if !entry.is(EntryKind::Normal) {
+            return Err(EntryError::Unreadable);
         }
-        match request {
-            None => Ok(Request::Nothing),
-            Some((field::OF_V2, body)) => decode(&body).map(Request::V2),
-            Some((field, body)) => Ok(Request::V3 { header, field, body }),
+        if entry.data.is_empty() {
+            return Ok(Request::Nothing);
+        }
+        let Ok(LoggedRequest { header, store, cluster, account }) = decode(&entry.data) else {
+            // Requests of the v2 API are mostly logged bare, and etcd tells them apart in the same way.
+            let bare: V2Request = decode(&entry.data)?;
+            if bare.method.is_empty() {
+                return Err(EntryError::Unreadable);
+            }
+            return Ok(Request::Cluster(ClusterRequest::V2(bare)));
+        };
+        match (store, cluster, account) {
+            (Some(request), None, None) => Ok(Request::Store(header, request)),
+            (None, Some(request), None) => Ok(Request::Cluster(request)),
+            (None, None, Some(request)) => Ok(Request::Account(header, request)),
+            _ => Err(EntryError::Unreadable),
         }
     }
 }

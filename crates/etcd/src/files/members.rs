@@ -1,7 +1,7 @@
 //! Finds the members of etcd. No I/O.
 //!
-//! Their record in the database is incomplete before etcd 3.6, and outdated after a restore by 3.4. But every version
-//! writes them into its snapshots of the v2 store, and has their later changes in the log.
+//! Since 3.6, etcd reads them from its database. Earlier versions leave that record incomplete, and a restore by 3.4
+//! leaves it outdated; they use their snapshots of the v2 store. Either way, the later changes are in the log.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,16 +10,11 @@ use serde::Deserialize;
 
 use super::agreement::Quorum;
 use super::entries::{EntryError, decode};
-use crate::logic::proto::stored::{Attributes, Change, SetAttributes, V2Request};
+use super::version::Version;
+use crate::logic::proto::stored::{Attributes, Change, ChangeKind, SetAttributes, V2Request};
 
 /// The maximum size of a replica group.
 const MAX_MEMBERS: usize = 31;
-
-/// The kinds of changes.
-const ADD: i32 = 0;
-const REMOVE: i32 = 1;
-const UPDATE: i32 = 2;
-const ADD_LEARNER: i32 = 3;
 
 /// A member, or a part of one, in JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
@@ -70,6 +65,10 @@ fn parse_member(json: &[u8]) -> Result<Member, EntryError> {
     serde_json::from_slice(json).map_err(|_| EntryError::Unreadable)
 }
 
+fn is_promotion(json: &[u8]) -> bool {
+    serde_json::from_slice(json).is_ok_and(|promotion: Promotion| promotion.is_promotion)
+}
+
 /// Returns the member whose name and client URLs a request sets.
 pub fn described_by(request: &V2Request) -> Option<u64> {
     let id = request.path.strip_prefix(b"/0/members/")?.strip_suffix(b"/attributes")?;
@@ -106,6 +105,16 @@ impl Members {
         (1..=MAX_MEMBERS).contains(&members.by_id.len()).then_some(members)
     }
 
+    /// Reads the buckets `members` and `members_removed`. They are empty until the first entries are applied.
+    pub fn of_buckets(present: &[(Bytes, Bytes)], removed: &[(Bytes, Bytes)]) -> Option<Members> {
+        let mut members = Members::default();
+        for (id, json) in present {
+            members.by_id.insert(parse_id(id)?, parse_member(json).ok()?);
+        }
+        members.removed.extend(removed.iter().filter_map(|(id, _)| parse_id(id)));
+        (members.by_id.len() <= MAX_MEMBERS).then_some(members)
+    }
+
     pub fn voters(&self) -> BTreeSet<u64> {
         self.by_id.iter().filter(|(_, member)| !member.is_learner).map(|(id, _)| *id).collect()
     }
@@ -117,13 +126,14 @@ impl Members {
     /// Applies a change of the members. etcd checks it only then, so the log also has those that it has refused.
     pub fn change(&mut self, data: &Bytes, is_committed: bool) -> Result<(), EntryError> {
         let Change { kind, id, json } = decode(data)?;
+        let kind = ChangeKind::try_from(kind).map_err(|_| EntryError::Unreadable)?;
         // A leader proposes a change only when the previous one is committed.
         self.earlier_voters = (!is_committed).then(|| self.voters()).filter(|voters| !voters.is_empty());
-        if kind == REMOVE {
+        if kind == ChangeKind::Remove {
             self.removed.extend(self.by_id.remove(&id).map(|_| id));
             return Ok(());
         }
-        if serde_json::from_slice(&json).is_ok_and(|promotion: Promotion| promotion.is_promotion) {
+        if is_promotion(&json) {
             self.by_id.entry(id).and_modify(|member| member.is_learner = false);
             return Ok(());
         }
@@ -134,13 +144,14 @@ impl Members {
         let has_learner = self.by_id.values().any(|member| member.is_learner);
         let is_too_many = new.is_learner && has_learner && !self.in_database.contains(&id);
         match (kind, self.by_id.get_mut(&id)) {
-            (ADD | ADD_LEARNER, None) if !(is_taken || is_too_many || self.removed.contains(&id)) => {
+            (ChangeKind::Add | ChangeKind::AddLearner, None)
+                if !(is_taken || is_too_many || self.removed.contains(&id)) =>
+            {
                 self.by_id.insert(id, new);
             }
-            // etcd would also forget that the member is a learner, although its Raft does not.
-            (UPDATE, Some(member)) if !is_taken => member.peer_urls = new.peer_urls,
-            (ADD | ADD_LEARNER | UPDATE, _) => {}
-            _ => return Err(EntryError::Unreadable),
+            // Some releases also forget that the member is a learner, although their Raft does not.
+            (ChangeKind::Update, Some(member)) if !is_taken => member.peer_urls = new.peer_urls,
+            _ => {}
         }
         if self.by_id.len() > MAX_MEMBERS {
             return Err(EntryError::TooManyMembers(MAX_MEMBERS));
@@ -148,11 +159,28 @@ impl Members {
         Ok(())
     }
 
+    /// Looks at a change that the members already include, for what their record may have lost.
+    pub fn recall(&mut self, data: &Bytes, version: Version) {
+        let Ok(change) = decode::<Change>(data) else { return };
+        let Some(member) = self.by_id.get_mut(&change.id) else { return };
+        // The snapshot of a restore has no names.
+        if member.name.is_empty() {
+            member.name = parse_member(&change.json).unwrap_or_default().name;
+        }
+        // An update may have recorded a learner as a voter. Only 3.7 builds the members of Raft from that record.
+        if version < Version::V3_7 {
+            if is_promotion(&change.json) {
+                member.is_learner = false;
+            } else if change.kind() == ChangeKind::AddLearner {
+                member.is_learner = true;
+            }
+        }
+    }
+
     /// Applies what a member has said about itself.
-    pub fn describe(&mut self, data: &Bytes) -> Result<(), EntryError> {
-        let SetAttributes { id, attributes: Attributes { name, client_urls } } = decode(data)?;
+    pub fn describe(&mut self, request: SetAttributes) {
+        let SetAttributes { id, attributes: Attributes { name, client_urls } } = request;
         self.by_id.entry(id).and_modify(|member| (member.name, member.client_urls) = (name, client_urls));
-        Ok(())
     }
 
     /// The same before etcd 3.6.
@@ -170,28 +198,41 @@ mod tests {
 
     use super::*;
 
-    fn change(members: &mut Members, kind: i32, id: u64, json: &str, is_committed: bool) {
-        let change = Change { kind, id, json: json.to_owned().into() };
+    fn change(members: &mut Members, kind: ChangeKind, id: u64, json: &str, is_committed: bool) {
+        let change = Change { kind: kind.into(), id, json: json.to_owned().into() };
         members.change(&change.encode_to_vec().into(), is_committed).expect("it can be read");
+    }
+
+    #[test]
+    fn a_learner_that_is_recorded_as_a_voter_votes_only_in_3_7_or_after_its_promotion() {
+        let added = Change { kind: ChangeKind::AddLearner.into(), id: 2, json: "{}".into() };
+        let promoted = Change { kind: ChangeKind::Add.into(), id: 2, json: r#"{"isPromote":true}"#.into() };
+        let mut members = Members::of_buckets(&[("2".into(), "{}".into())], &[]).expect("valid");
+        for (change, version, voters) in
+            [(&added, Version::V3_7, 1), (&added, Version::V3_6, 0), (&promoted, Version::V3_6, 1)]
+        {
+            members.recall(&change.encode_to_vec().into(), version);
+            assert_eq!(members.voters().len(), voters);
+        }
     }
 
     #[test]
     fn changes_that_etcd_refuses_have_no_effect() {
         let mut members = Members { in_database: [6].into(), ..Members::default() };
         let learner = |host| format!(r#"{{"peerURLs":["http://{host}:1"],"isLearner":true}}"#);
-        change(&mut members, ADD, 1, r#"{"peerURLs":["http://a:1"]}"#, true);
-        change(&mut members, ADD, 2, r#"{"peerURLs":["http://b:1"]}"#, true);
-        change(&mut members, ADD, 3, r#"{"peerURLs":["http://a:1"]}"#, true);
-        change(&mut members, UPDATE, 1, r#"{"peerURLs":["http://b:1"]}"#, true);
-        change(&mut members, REMOVE, 2, "", true);
-        change(&mut members, ADD, 2, r#"{"peerURLs":["http://b:1"]}"#, true);
+        change(&mut members, ChangeKind::Add, 1, r#"{"peerURLs":["http://a:1"]}"#, true);
+        change(&mut members, ChangeKind::Add, 2, r#"{"peerURLs":["http://b:1"]}"#, true);
+        change(&mut members, ChangeKind::Add, 3, r#"{"peerURLs":["http://a:1"]}"#, true);
+        change(&mut members, ChangeKind::Update, 1, r#"{"peerURLs":["http://b:1"]}"#, true);
+        change(&mut members, ChangeKind::Remove, 2, "", true);
+        change(&mut members, ChangeKind::Add, 2, r#"{"peerURLs":["http://b:1"]}"#, true);
         for id in 4..=6 {
-            change(&mut members, ADD_LEARNER, id, &learner(id), true);
+            change(&mut members, ChangeKind::AddLearner, id, &learner(id), true);
         }
         assert!(members.by_id.keys().eq(&[1, 4, 6]));
         assert_eq!(members.by_id[&1].peer_urls, ["http://a:1"]);
         assert_eq!(members.quorum(), Quorum(vec![[1].into()]));
-        change(&mut members, ADD, 4, r#"{"id":4,"peerURLs":null,"isPromote":true}"#, false);
+        change(&mut members, ChangeKind::Add, 4, r#"{"id":4,"peerURLs":null,"isPromote":true}"#, false);
         assert_eq!(members.quorum(), Quorum(vec![[1].into(), [1, 4].into()]));
     }
 }

@@ -3,7 +3,7 @@
 //! In reading order:
 //!
 //! * [`bolt`]: the buckets of a database. [`snapshot`]: the keys, leases and users in them.
-//! * [`wal`]: the log. [`entries`]: the requests in the log.
+//! * [`wal`]: the log. [`entries`]: the requests in the log. [`version`]: which etcd has written all this.
 //! * [`members`]: finds the members. [`replay`]: applies the entries that the database lacks.
 //! * [`state`]: passes the contents of the files to these two.
 //! * [`data`]: converts the result. [`agreement`]: decides which member's result the cluster gets.
@@ -16,6 +16,7 @@ pub mod members;
 pub mod replay;
 pub mod snapshot;
 pub mod state;
+pub mod version;
 pub mod wal;
 
 use std::io;
@@ -27,6 +28,8 @@ pub enum Error {
     /// It has no valid meta page.
     Foreign,
     Damaged(String),
+    /// It has this version, whose format and rules are not known.
+    UnknownVersion(String),
 }
 
 impl From<io::Error> for Error {

@@ -1,19 +1,19 @@
 //! Applies the entries that are only in etcd's log, as etcd would. No I/O.
 //!
 //! The log also has the requests that etcd has refused, and one wrong decision would shift all later revisions. So this
-//! follows etcd's rules instead of using the store, which has other limits. Where these rules differ between releases
-//! of etcd, an entry that would change a key is an error.
+//! follows etcd's rules instead of using the store, which has other limits. The files show the version of etcd, but
+//! not its patch release. Where the rules depend on that, an entry that would change a key is an error.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 
 use bytes::Bytes;
-use prost::Message;
 use quorate_logic::kv::op::Relation;
 
-use super::entries::{EntryError, Request, decode, field};
+use super::entries::{EntryError, Request, decode};
+use super::version::Version;
 use crate::logic::accounts::{Stored, apply_stored, permits};
-use crate::logic::proto::stored::{AlarmChange, Header};
+use crate::logic::proto::stored::{AccountRequest, AlarmChange, Header, StoreRequest};
 use crate::logic::proto::{
     AlarmAction, AlarmMember, AlarmType, Compare, CompareResult, CompareTarget, DeleteRangeRequest, KeyValue,
     Lease, LeaseGrantRequest, MAX_TTL, MIN_TTL, Operation, PutRequest, RequestOp, RevisionRequest,
@@ -42,7 +42,10 @@ impl Passes {
 /// The state of a member of etcd, without the history.
 #[derive(Default)]
 pub struct Store {
-    pub member: u64,
+    /// The version whose rules apply.
+    pub version: Version,
+    /// The first revision of a transaction that was executed although its client got an error.
+    pub(super) disputed: Option<i64>,
     pub revision: i64,
     /// The revision of the last compaction; -1 if there was none.
     pub compacted: i64,
@@ -60,7 +63,7 @@ fn all_ops(txn: &TxnRequest) -> impl Iterator<Item = &RequestOp> {
     txn.success.iter().chain(&txn.failure)
 }
 
-/// Whether a transaction passes the alarm for a full database.
+/// Whether a transaction passes the alarm for a full database. Up to 3.7.0, etcd overlooks nested puts.
 fn passes_when_full(txn: &TxnRequest) -> Passes {
     let of_op = |op: &RequestOp| match op.as_txn() {
         Some(nested) => passes_when_full(nested).unless_unchecked(),
@@ -90,14 +93,13 @@ impl Store {
         Ok(())
     }
 
-    pub fn change_alarm(&mut self, body: &Bytes) -> Result<(), EntryError> {
-        let AlarmChange { action, member, kind } = decode(body)?;
-        match AlarmAction::try_from(action) {
-            Ok(AlarmAction::Activate) => self.alarms.insert((kind, member)),
-            Ok(AlarmAction::Deactivate) => self.alarms.remove(&(kind, member)),
-            _ => false,
+    pub fn change_alarm(&mut self, change: &AlarmChange) {
+        let alarm = (change.kind, change.member);
+        match change.action() {
+            AlarmAction::Activate => self.alarms.insert(alarm),
+            AlarmAction::Deactivate => self.alarms.remove(&alarm),
+            AlarmAction::Get => false,
         };
-        Ok(())
     }
 
     /// Removes the leases that the database has from entries after its consistent index. etcd 3.4 advances that index
@@ -112,11 +114,10 @@ impl Store {
         let mut existed = BTreeMap::new();
         for (is_applied, request) in requests {
             match request {
-                Request::V3 { field: field::REVOKE, body, .. } if is_applied => {
-                    existed.extend(Lease::decode(body).ok().map(|lease| (lease.id, false)));
+                Request::Store(_, StoreRequest::Revoke(Lease { id })) if is_applied => {
+                    existed.insert(id, false);
                 }
-                Request::V3 { field: field::GRANT, body, .. } => {
-                    let Ok(LeaseGrantRequest { ttl, id }) = LeaseGrantRequest::decode(body) else { continue };
+                Request::Store(_, StoreRequest::Grant(LeaseGrantRequest { ttl, id })) => {
                     let is_this_lease =
                         self.leases.get(&id) == Some(&ttl.max(MIN_TTL)) && self.keys_of(id).next().is_none();
                     if is_applied {
@@ -139,45 +140,52 @@ impl Store {
         self.has_alarm(AlarmType::Corrupt)
     }
 
-    /// Applies a request that concerns keys, leases or users.
-    pub fn apply(&mut self, header: &Header, field: u64, body: &Bytes) -> Result<(), EntryError> {
-        let is_full = self.has_alarm(AlarmType::NoSpace);
+    pub fn change_accounts(&mut self, header: &Header, request: AccountRequest) -> Result<(), EntryError> {
+        if self.accounts.is_root(&header.user) {
+            apply_stored(&mut self.accounts, request)?;
+        }
+        Ok(())
+    }
+
+    /// Applies a request in a cluster with this number of voters.
+    pub fn apply(&mut self, header: &Header, request: StoreRequest, voters: usize) -> Result<(), EntryError> {
         let before = self.revision;
-        let passes = match field {
-            field::PUT..=field::REVOKE if self.is_corrupt() => Passes::No,
-            field::PUT | field::GRANT if is_full => Passes::No,
-            field::PUT => {
-                let put: PutRequest = decode(body)?;
-                let passes = self.may_put(header, &put, |further| further);
+        let passes = match request {
+            _ if self.is_corrupt() => Passes::No,
+            StoreRequest::Put(_) | StoreRequest::Grant(_) if self.has_alarm(AlarmType::NoSpace) => Passes::No,
+            StoreRequest::Put(put) => {
+                let passes = self.may(header, &put.key, b"", true).max(self.may_use_options(header, &put));
                 self.execute(passes, &[&RequestOp::from(Operation::Put(put))])
             }
-            field::DELETE => {
-                let delete: DeleteRangeRequest = decode(body)?;
+            StoreRequest::DeleteRange(delete) => {
                 let passes = self.during_alarm(self.may_delete(header, &delete));
                 self.execute(passes, &[&RequestOp::from(Operation::DeleteRange(delete))])
             }
-            field::TXN => {
-                let mut txn: TxnRequest = decode(body)?;
-                // Only the member that answers looks at the reads, which can make a transaction fail.
-                if header.id >> 48 != self.member & 0xffff {
-                    txn.success.retain(|op| op.as_range().is_none());
-                    txn.failure.retain(|op| op.as_range().is_none());
-                }
-                let has_space = if is_full { passes_when_full(&txn) } else { Passes::Yes };
-                let passes = self.during_alarm(self.may_run(header, &txn)).max(has_space);
-                let mut ops = Vec::new();
-                self.choose_ops(&txn, &mut ops);
-                self.execute(passes, &ops)
+            StoreRequest::Txn(txn) if self.version < Version::V3_7 && voters > 1 => {
+                self.run_without_reads(header, txn)
             }
-            field::REVOKE => {
-                let Lease { id } = decode(body)?;
+            StoreRequest::Txn(txn) => self.run(header, &txn),
+            StoreRequest::Revoke(Lease { id }) => {
                 let passes = self.during_alarm(self.may_use_lease(header, id));
                 if passes != Passes::No {
                     self.revoke(id);
                 }
                 passes
             }
-            _ => return self.apply_without_keys(header, field, body),
+            StoreRequest::Compact(RevisionRequest { revision, .. }) => {
+                if revision <= self.revision {
+                    self.compacted = self.compacted.max(revision);
+                }
+                Passes::Yes
+            }
+            StoreRequest::Grant(LeaseGrantRequest { ttl, id }) => {
+                if id != 0 && ttl <= MAX_TTL {
+                    self.leases.entry(id).or_insert(ttl.max(MIN_TTL));
+                }
+                Passes::Yes
+            }
+            // Every lease starts again with its whole time to live.
+            StoreRequest::Range(_) | StoreRequest::Checkpoint(_) => Passes::Yes,
         };
         assert!(matches!(self.revision - before, 0 | 1), "a request makes at most one revision");
         assert!(passes != Passes::No || self.revision == before, "a refused request changes no key");
@@ -187,35 +195,43 @@ impl Store {
         Ok(())
     }
 
-    fn apply_without_keys(&mut self, header: &Header, field: u64, body: &Bytes) -> Result<(), EntryError> {
-        match field {
-            field::COMPACT => {
-                let RevisionRequest { revision } = decode(body)?;
-                if revision <= self.revision {
-                    self.compacted = self.compacted.max(revision);
-                }
-            }
-            field::GRANT => {
-                let LeaseGrantRequest { ttl, id } = decode(body)?;
-                if id != 0 && ttl <= MAX_TTL {
-                    self.leases.entry(id).or_insert(ttl.max(MIN_TTL));
-                }
-            }
-            field::FIRST_OF_AUTH..=field::LAST_OF_AUTH if self.accounts.is_root(&header.user) => {
-                apply_stored(&mut self.accounts, field as u32, body)?;
-            }
-            field::FIRST_OF_AUTH..=field::LAST_OF_AUTH => {}
-            // Every lease starts again with its whole time to live.
-            field::RANGE | field::CHECKPOINT => {}
-            field::CLUSTER_VERSION | field::DOWNGRADE | field::DOWNGRADE_TEST => {}
-            _ => return Err(EntryError::Unreadable),
+    fn run(&mut self, header: &Header, txn: &TxnRequest) -> Passes {
+        let has_space = if self.has_alarm(AlarmType::NoSpace) { passes_when_full(txn) } else { Passes::Yes };
+        let passes = self.during_alarm(self.may_run(header, txn)).max(has_space);
+        let mut ops = Vec::new();
+        self.choose_ops(txn, &mut ops);
+        self.execute(passes, &ops)
+    }
+
+    /// Before 3.7, only the member that answers looks at the reads of a transaction. If a read fails, the other members
+    /// still execute the writes, and so does every member that replays the entry after a restart.
+    fn run_without_reads(&mut self, header: &Header, mut txn: TxnRequest) -> Passes {
+        let before = self.revision;
+        let answered = self.run(header, &txn);
+        if answered != Passes::No {
+            return answered;
         }
-        Ok(())
+        txn.success.retain(|op| op.as_range().is_none());
+        txn.failure.retain(|op| op.as_range().is_none());
+        let passes = self.run(header, &txn);
+        if self.revision != before {
+            self.disputed.get_or_insert(self.revision);
+        }
+        passes
+    }
+
+    /// Returns the result of a check that all releases make from this version on, and only some before.
+    fn checked_since(&self, version: Version, passes: Passes) -> Passes {
+        if self.version >= version { passes } else { passes.unless_unchecked() }
     }
 
     /// Before 3.6, etcd checks no permissions from the start of an alarm until its own next start.
     fn during_alarm(&self, permitted: Passes) -> Passes {
-        if self.has_alarm(AlarmType::NoSpace) { permitted.unless_unchecked() } else { permitted }
+        if self.has_alarm(AlarmType::NoSpace) {
+            self.checked_since(Version::V3_6, permitted)
+        } else {
+            permitted
+        }
     }
 
     fn may(&self, header: &Header, key: &[u8], end: &[u8], write: bool) -> Passes {
@@ -226,10 +242,11 @@ impl Store {
         )
     }
 
-    /// A user must be allowed to write all keys of a lease. Later releases do not ask this of `root`.
+    /// A user must be allowed to write all keys of a lease. Only some releases before 3.6 ask this of `root`.
     fn may_use_lease(&self, header: &Header, lease: i64) -> Passes {
         let is_root = self.accounts.is_root(&header.user);
-        if is_root && self.accounts.accepts_revision(header.auth_revision) {
+        if is_root && (self.version >= Version::V3_6 || self.accounts.accepts_revision(header.auth_revision))
+        {
             return Passes::Yes;
         }
         let passes =
@@ -237,11 +254,10 @@ impl Store {
         if is_root { passes.unless_unchecked() } else { passes }
     }
 
-    /// `further` says what becomes of the checks of the lease and the previous value.
-    fn may_put(&self, header: &Header, put: &PutRequest, further: fn(Passes) -> Passes) -> Passes {
+    /// Checks the lease of a put, and its read of the previous value.
+    fn may_use_options(&self, header: &Header, put: &PutRequest) -> Passes {
         let may_read = if put.prev_kv { self.may(header, &put.key, b"", false) } else { Passes::Yes };
-        self.may(header, &put.key, b"", true)
-            .max(further(may_read.max(self.may_use_lease(header, put.lease))))
+        may_read.max(self.may_use_lease(header, put.lease))
     }
 
     fn may_delete(&self, header: &Header, delete: &DeleteRangeRequest) -> Passes {
@@ -252,9 +268,12 @@ impl Store {
     fn may_run(&self, header: &Header, txn: &TxnRequest) -> Passes {
         let of_op = |op: &RequestOp| match &op.request {
             Some(Operation::Range(range)) => self.may(header, &range.key, &range.range_end, false),
-            Some(Operation::Put(put)) => self.may_put(header, put, Passes::unless_unchecked),
+            Some(Operation::Put(put)) => {
+                let options = self.checked_since(Version::V3_7, self.may_use_options(header, put));
+                self.may(header, &put.key, b"", true).max(options)
+            }
             Some(Operation::DeleteRange(delete)) => self.may_delete(header, delete),
-            Some(Operation::Txn(nested)) => self.may_run(header, nested).unless_unchecked(),
+            Some(Operation::Txn(nested)) => self.checked_since(Version::V3_7, self.may_run(header, nested)),
             None => Passes::Yes,
         };
         let conditions = txn.compare.iter().map(|it| self.may(header, &it.key, &it.range_end, false));
@@ -316,10 +335,10 @@ impl Store {
             && op.as_put().is_none_or(can_put)
     }
 
-    /// Executes all operations in one revision, or none. Returns `passes`.
+    /// Executes all operations in one revision, or none. Returns `passes`, unless an operation is impossible.
     fn execute(&mut self, passes: Passes, ops: &[&RequestOp]) -> Passes {
         if passes == Passes::No || !ops.iter().all(|op| self.is_possible(op)) {
-            return passes;
+            return Passes::No;
         }
         let next = self.revision + 1;
         for op in ops {
@@ -371,33 +390,59 @@ mod tests {
         TxnRequest { success, ..TxnRequest::default() }
     }
 
-    /// Applies a transaction that this member has received. Returns the revision after it.
-    fn run(store: &mut Store, member: u64, txn: &TxnRequest) -> Result<i64, EntryError> {
-        let header = Header { id: member << 48, ..Header::default() };
-        store.apply(&header, field::TXN, &txn.encode_to_vec().into()).map(|()| store.revision)
+    fn nested(op: RequestOp) -> TxnRequest {
+        txn(vec![RequestOp::from(Operation::Txn(txn(vec![op])))])
+    }
+
+    /// Applies a transaction of a client without a login. Returns the revision after it.
+    fn run(store: &mut Store, voters: usize, txn: &TxnRequest) -> Result<i64, EntryError> {
+        store.apply(&Header::default(), StoreRequest::Txn(txn.clone()), voters).map(|()| store.revision)
+    }
+
+    fn alarm(action: AlarmAction) -> AlarmChange {
+        AlarmChange { action: action.into(), member: 5, kind: AlarmType::NoSpace.into() }
     }
 
     #[test]
-    fn a_failing_read_stops_a_transaction_only_at_the_member_that_answers() {
-        let mut store = Store { member: 0xa_0007, revision: 1, ..Store::default() };
+    fn a_failing_read_stops_a_transaction_unless_other_members_have_executed_it() {
         let future = RangeRequest { key: "a".into(), revision: 9, ..RangeRequest::default() };
         let request = txn(vec![RequestOp::from(Operation::Range(future)), put("a")]);
-        assert_eq!(run(&mut store, 7, &request), Ok(1));
-        assert_eq!(run(&mut store, 8, &request), Ok(2));
+        for (version, voters, disputed) in
+            [(Version::V3_6, 1, None), (Version::V3_6, 3, Some(2)), (Version::V3_7, 3, None)]
+        {
+            let mut store = Store { version, revision: 1, ..Store::default() };
+            assert_eq!(run(&mut store, voters, &request), Ok(disputed.unwrap_or(1)));
+            assert_eq!(store.disputed, disputed);
+        }
+    }
+
+    #[test]
+    fn a_missing_permission_refuses_a_write_in_the_versions_that_always_check_it() {
+        let delete = DeleteRangeRequest { key: "a".into(), ..DeleteRangeRequest::default() };
+        let delete = RequestOp::from(Operation::DeleteRange(delete));
+        for (request, action, since) in [
+            (nested(delete.clone()), AlarmAction::Deactivate, Version::V3_7),
+            (txn(vec![delete]), AlarmAction::Activate, Version::V3_6),
+        ] {
+            for version in [Version::default(), Version::V3_6, Version::V3_7] {
+                let mut store = Store { version, revision: 1, ..Store::default() };
+                assert_eq!(run(&mut store, 3, &txn(vec![put("a")])), Ok(2));
+                store.accounts.is_enabled = true;
+                store.change_alarm(&alarm(action));
+                let expected = if version >= since { Ok(2) } else { Err(EntryError::DependsOnRelease) };
+                assert_eq!(run(&mut store, 3, &request), expected, "{version}");
+            }
+        }
     }
 
     #[test]
     fn an_alarm_stops_puts_and_a_write_that_depends_on_the_release_is_an_error() {
-        let mut store = Store { revision: 1, ..Store::default() };
-        let alarm = |action| {
-            Bytes::from(AlarmChange { action, member: 5, kind: AlarmType::NoSpace.into() }.encode_to_vec())
-        };
-        let nested = txn(vec![RequestOp::from(Operation::Txn(txn(vec![put("a")])))]);
-        store.change_alarm(&alarm(AlarmAction::Activate.into())).expect("valid");
-        assert_eq!(run(&mut store, 0, &txn(vec![put("a")])), Ok(1));
-        store.change_alarm(&alarm(AlarmAction::Deactivate.into())).expect("valid");
-        assert_eq!(run(&mut store, 0, &nested), Ok(2));
-        store.change_alarm(&alarm(AlarmAction::Activate.into())).expect("valid");
-        run(&mut store, 0, &nested).expect_err("only later releases see the put");
+        let mut store = Store { version: Version::V3_7, revision: 1, ..Store::default() };
+        store.change_alarm(&alarm(AlarmAction::Activate));
+        assert_eq!(run(&mut store, 1, &txn(vec![put("a")])), Ok(1));
+        store.change_alarm(&alarm(AlarmAction::Deactivate));
+        assert_eq!(run(&mut store, 1, &nested(put("a"))), Ok(2));
+        store.change_alarm(&alarm(AlarmAction::Activate));
+        run(&mut store, 1, &nested(put("a"))).expect_err("only later releases see the put");
     }
 }

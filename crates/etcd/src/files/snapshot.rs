@@ -139,11 +139,14 @@ impl<'a> Snapshot<'a> {
         Ok(entries)
     }
 
+    /// Returns the value of a key in a small bucket.
+    pub(super) fn value(&mut self, bucket: &str, key: &str) -> Result<Option<Bytes>, Error> {
+        Ok(self.entries(bucket)?.into_iter().find(|(found, _)| found == key).map(|(_, value)| value))
+    }
+
     /// Returns the number with which the value of a key begins.
     pub fn number(&mut self, bucket: &str, key: &str) -> Result<Option<u64>, Error> {
-        let Some((_, value)) = self.entries(bucket)?.into_iter().find(|(found, _)| found == key) else {
-            return Ok(None);
-        };
+        let Some(value) = self.value(bucket, key)? else { return Ok(None) };
         match value.first_chunk() {
             Some(number) => Ok(Some(u64::from_be_bytes(*number))),
             None => damaged(format!("its {key} is not a number")),

@@ -4,12 +4,13 @@
 use bytes::Bytes;
 use prost::Message;
 
-use super::entries::{CHANGE_OF_MEMBERS, EntryError, NORMAL, Request, field};
+use super::entries::{EntryError, Request};
 use super::members::{self, Members};
 use super::replay::Store;
 use super::snapshot::Snapshot;
+use super::version::Version;
 use super::{Error, damaged};
-use crate::logic::proto::stored::{Entry, SnapshotFile, V2Snapshot};
+use crate::logic::proto::stored::{ClusterRequest, Entry, EntryKind, SnapshotFile, StoreRequest, V2Snapshot};
 
 /// Returns the members in a file `TERM-INDEX.snap`.
 pub fn read_members(bytes: Vec<u8>) -> Result<Members, Error> {
@@ -21,9 +22,16 @@ pub fn read_members(bytes: Vec<u8>) -> Result<Members, Error> {
     members.map_or_else(|| damaged("it does not list 1 to 31 members"), Ok)
 }
 
+/// Returns the members in a database of etcd 3.6 or later.
+pub fn members_in(database: &mut Snapshot<'_>) -> Result<Members, Error> {
+    let members = Members::of_buckets(&database.entries("members")?, &database.entries("members_removed")?);
+    members.map_or_else(|| damaged("it has an invalid member, or more than 31"), Ok)
+}
+
 /// Returns the state that a database has.
-pub fn load(database: &mut Snapshot<'_>, members: &mut Members) -> Result<Store, Error> {
+pub fn load(database: &mut Snapshot<'_>, version: Version, members: &mut Members) -> Result<Store, Error> {
     let mut store = Store::default();
+    store.version = version;
     store.revision = database.revision as i64;
     store.compacted = database.number("meta", "scheduledCompactRev")?.map_or(-1, |revision| revision as i64);
     store.leases = std::mem::take(&mut database.leases);
@@ -46,18 +54,17 @@ pub fn load(database: &mut Snapshot<'_>, members: &mut Members) -> Result<Store,
 /// Whether a request matters even if the database has it.
 pub fn stays_important(request: &Request) -> bool {
     match request {
-        Request::Nothing => false,
-        Request::V2(request) => members::described_by(request).is_some(),
-        Request::V3 { field, .. } => {
-            matches!(*field, field::ATTRIBUTES | field::ALARM | field::GRANT | field::REVOKE)
-        }
+        Request::Cluster(ClusterRequest::V2(request)) => members::described_by(request).is_some(),
+        Request::Cluster(ClusterRequest::SetAttributes(_) | ClusterRequest::Alarm(_))
+        | Request::Store(_, StoreRequest::Grant(_) | StoreRequest::Revoke(_)) => true,
+        _ => false,
     }
 }
 
 /// The last entries that the members and the store have, and the last one that is known to be committed.
 #[derive(Clone, Copy)]
 pub struct Indexes {
-    pub snapshot: u64,
+    pub members: u64,
     pub applied: u64,
     pub committed: u64,
 }
@@ -69,21 +76,23 @@ pub fn apply(
     members: &mut Members,
     store: &mut Store,
 ) -> Result<(), EntryError> {
-    let request = match entry.kind {
-        NORMAL => Request::parse(&entry.data)?,
-        _ if entry.index <= indexes.snapshot => return Ok(()),
-        CHANGE_OF_MEMBERS => return members.change(&entry.data, entry.index <= indexes.committed),
-        _ => return Err(EntryError::Unreadable),
-    };
-    match request {
-        // The alarms in a database of etcd 3.4 may be ahead of its consistent index.
-        Request::V3 { field: field::ALARM, body, .. } => store.change_alarm(&body),
-        _ if entry.index <= indexes.snapshot => Ok(()),
-        Request::V2(request) => members.describe_v2(&request),
-        Request::V3 { field: field::ATTRIBUTES, body, .. } => members.describe(&body),
-        Request::V3 { header, field, body } if entry.index > indexes.applied => {
-            store.apply(&header, field, &body)
+    if entry.is(EntryKind::ChangeOfMembers) {
+        if entry.index > indexes.members {
+            return members.change(&entry.data, entry.index <= indexes.committed);
         }
-        Request::V3 { .. } | Request::Nothing => Ok(()),
+        members.recall(&entry.data, store.version);
+        return Ok(());
     }
+    match Request::of(entry)? {
+        // The alarms in a database of etcd 3.4 may be ahead of its consistent index.
+        Request::Cluster(ClusterRequest::Alarm(change)) => store.change_alarm(&change),
+        _ if entry.index <= indexes.members => {}
+        Request::Cluster(ClusterRequest::V2(request)) => members.describe_v2(&request)?,
+        Request::Cluster(ClusterRequest::SetAttributes(request)) => members.describe(request),
+        _ if entry.index <= indexes.applied => {}
+        Request::Store(header, request) => store.apply(&header, request, members.voters().len())?,
+        Request::Account(header, request) => store.change_accounts(&header, request)?,
+        Request::Cluster(_) | Request::Nothing => {}
+    }
+    Ok(())
 }

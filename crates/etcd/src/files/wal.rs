@@ -15,14 +15,7 @@ use prost::Message;
 use quorate_logic::ids::LogPosition;
 
 use super::{Error, damaged};
-use crate::logic::proto::stored::{Entry, Record, State};
-
-/// The kinds of records.
-const IDENTITY: i64 = 1;
-const ENTRY: i64 = 2;
-const STATE: i64 = 3;
-const CHECKSUM: i64 = 4;
-const SNAPSHOT: i64 = 5;
+use crate::logic::proto::stored::{Entry, EntryKind, Record, RecordKind, State};
 
 /// Four times the largest value of the store.
 const MAX_RECORD_BYTES: u64 = 32 << 20;
@@ -49,6 +42,8 @@ pub struct Wal {
     /// The entries that the caller wants to keep.
     pub entries: Vec<Entry>,
     pub last: LogPosition,
+    /// Whether the last normal entry lacks its kind.
+    pub(super) omits_kind: bool,
     /// The index from which on no entry is missing.
     first: u64,
     /// The first entry of each term.
@@ -103,7 +98,7 @@ impl Wal {
                 Ok(read) => read,
             };
             match Record::decode(frame.slice(..size as usize)).ok().filter(|record| self.follows(record)) {
-                Some(record) if offset > 0 || record.kind == CHECKSUM => {
+                Some(record) if offset > 0 || record.kind() == RecordKind::Checksum => {
                     if self.add(&record, keep).is_none() {
                         return damaged(format!("the record at byte {offset} is invalid"));
                     }
@@ -129,8 +124,8 @@ impl Wal {
 
     fn add(&mut self, record: &Record, keep: &mut dyn FnMut(&Entry) -> bool) -> Option<()> {
         let data = record.data.clone();
-        match record.kind {
-            IDENTITY => {
+        match record.kind() {
+            RecordKind::Identity => {
                 let Pair(member, cluster) = Pair::decode(data).ok()?;
                 if self.member != 0 && (self.member, self.cluster) != (member, cluster) {
                     return None;
@@ -138,28 +133,31 @@ impl Wal {
                 self.member = member;
                 self.cluster = cluster;
             }
-            ENTRY => {
+            RecordKind::Entry => {
                 let entry = Entry::decode(data).ok()?;
                 if entry.index == 0 || entry.index.max(entry.term) > MAX_NUMBER {
                     return None;
                 }
                 self.append(LogPosition { index: entry.index, term: entry.term });
+                if entry.is(EntryKind::Normal) {
+                    self.omits_kind = entry.kind.is_none();
+                }
                 if keep(&entry) {
                     self.entries.push(entry);
                 }
             }
-            STATE => {
+            RecordKind::State => {
                 let state = State::decode(data).ok().filter(|state| state.term <= MAX_NUMBER)?;
                 self.term = state.term;
                 self.commit = state.commit;
             }
-            SNAPSHOT => {
+            RecordKind::Snapshot => {
                 let Pair(index, term) =
                     Pair::decode(data).ok().filter(|pair| pair.0.max(pair.1) <= MAX_NUMBER)?;
                 self.snapshots.push(LogPosition { index, term });
             }
-            CHECKSUM => {}
-            _ => return None,
+            RecordKind::Checksum => {}
+            RecordKind::Invalid => return None,
         }
         Some(())
     }
@@ -214,6 +212,16 @@ impl Wal {
         self.first <= 1 && self.snapshots.iter().all(|snapshot| snapshot.term != 1)
     }
 
+    /// Whether etcd has run on the log. A restore writes only the first term.
+    pub fn has_election(&self) -> bool {
+        self.term.max(self.last.term) > 1
+    }
+
+    /// Returns the snapshots that count.
+    pub fn committed_snapshots(&self) -> impl Iterator<Item = LogPosition> {
+        self.snapshots.iter().copied().filter(|snapshot| snapshot.index <= self.commit)
+    }
+
     /// Returns the position of the entry with this index.
     pub fn position(&self, index: u64) -> LogPosition {
         let first = self.terms.iter().rfind(|first| first.index <= index);
@@ -235,14 +243,15 @@ mod tests {
     impl Segment {
         fn after(checksum: u32) -> Segment {
             let mut segment = Segment { bytes: Vec::new(), checksum };
-            segment.add(CHECKSUM, Vec::new());
-            segment.add(IDENTITY, Pair(7, 9).encode_to_vec());
+            segment.add(RecordKind::Checksum, Vec::new());
+            segment.add(RecordKind::Identity, Pair(7, 9).encode_to_vec());
             segment
         }
 
-        fn add(&mut self, kind: i64, data: Vec<u8>) {
+        fn add(&mut self, kind: RecordKind, data: Vec<u8>) {
             self.checksum = crc32c::crc32c_append(self.checksum, &data);
-            let record = Record { kind, checksum: self.checksum, data: data.into() }.encode_to_vec();
+            let record =
+                Record { kind: kind.into(), checksum: self.checksum, data: data.into() }.encode_to_vec();
             let padding = record.len().next_multiple_of(8) - record.len();
             let top = if padding == 0 { 0 } else { 128 + padding as u64 };
             self.bytes.extend((record.len() as u64 | (top << 56)).to_le_bytes());
@@ -251,7 +260,10 @@ mod tests {
 
         fn entries(mut self, term: u64, indexes: std::ops::RangeInclusive<u64>, bytes: usize) -> Segment {
             for index in indexes {
-                self.add(ENTRY, Entry { kind: 0, term, index, data: vec![1; bytes].into() }.encode_to_vec());
+                self.add(
+                    RecordKind::Entry,
+                    Entry { kind: Some(0), term, index, data: vec![1; bytes].into() }.encode_to_vec(),
+                );
             }
             self
         }

@@ -13,10 +13,10 @@ use quorate_logic::kv::op::Range;
 use ring::digest::{Context, SHA256};
 
 use super::keyspace::{ALL, Keyspace};
-use super::proto::stored::{StoredRole, StoredUser};
+use super::proto::stored::{AccountRequest, StoredRole, StoredUser};
 use super::proto::{
-    self, GrantPermissionRequest, NameRequest, PasswordRequest, PermissionType, RevokePermissionRequest,
-    UserAddOptions, UserAddRequest, UserRoleRequest,
+    self, GrantPermissionRequest, PasswordRequest, PermissionType, RevokePermissionRequest, UserAddOptions,
+    UserAddRequest, UserRoleRequest,
 };
 
 /// A number that is no [`PermissionType`]. etcd stores such a permission, which allows nothing.
@@ -34,10 +34,6 @@ pub enum StoredError {
     Merge(AccountError),
     #[error(transparent)]
     Limit(AccountError),
-    #[error("the request in field {0} of the entry is damaged")]
-    DamagedRequest(u32),
-    #[error("the entry has a request of an unknown kind, in field {0}")]
-    UnknownRequest(u32),
 }
 
 /// Users and roles as etcd stores them.
@@ -260,13 +256,13 @@ pub fn permits(stored: &Stored, user: &str, key: &[u8], range_end: &[u8], write:
     KeyRanges::from(allowing.filter_map(|it| it.range()).collect::<Vec<_>>()).covers(&start, &end)
 }
 
-/// Applies the request in a field of an entry of etcd's log, from 1000 to 1204. The caller has checked
+/// Applies a request in etcd's log. The caller has checked
 /// [`Stored::is_root`]. A request that only reads, or that etcd refuses, has no effect and is no error.
 ///
 /// # Errors
 /// If the request cannot be replayed.
-pub(crate) fn apply_stored(stored: &mut Stored, field: u32, request: &[u8]) -> Result<(), StoredError> {
-    let Some(change) = logged_change(stored, field, request)? else { return Ok(()) };
+pub(crate) fn apply_stored(stored: &mut Stored, request: AccountRequest) -> Result<(), StoredError> {
+    let Some(change) = logged_change(stored, request) else { return Ok(()) };
     let Roster { mut users, mut accounts } = roster(stored, &Keyspace::plain())?;
     match accounts.apply(&mut users, &change) {
         Ok(()) => *stored = export_port(&users, &accounts, &Keyspace::plain(), false),
@@ -278,9 +274,7 @@ pub(crate) fn apply_stored(stored: &mut Stored, field: u32, request: &[u8]) -> R
     Ok(())
 }
 
-fn logged_change(stored: &Stored, field: u32, request: &[u8]) -> Result<Option<AccountChange>, StoredError> {
-    let invalid = |_| StoredError::DamagedRequest(field);
-    let name = || NameRequest::decode(request).map(|request| request.name).map_err(invalid);
+fn logged_change(stored: &Stored, request: AccountRequest) -> Option<AccountChange> {
     // etcd 3.4 logs the password itself, and later versions its hash.
     let hash = |user: &str, password: &str, hashed: &str, may_be_empty: bool| {
         if hashed.is_empty() && (may_be_empty || !password.is_empty()) {
@@ -289,49 +283,39 @@ fn logged_change(stored: &Stored, field: u32, request: &[u8]) -> Result<Option<A
             decode_hash(hashed)
         }
     };
-    Ok(match field {
-        1000 => Some(AccountChange::Enable),
-        1011 => Some(AccountChange::Disable),
-        1012 | 1013 | 1102 | 1106 | 1107 | 1202 => None,
-        1100 => {
-            let UserAddRequest { name, password, options, hashed_password } =
-                UserAddRequest::decode(request).map_err(invalid)?;
-            if options.is_some_and(|options| options.no_password) {
-                Some(AccountChange::AddUser { user: name, password: None })
+    Some(match request {
+        AccountRequest::Enable(_) => AccountChange::Enable,
+        AccountRequest::Disable(_) => AccountChange::Disable,
+        AccountRequest::AddUser(UserAddRequest { name, password, options, hashed_password }) => {
+            let password = if options.is_some_and(|options| options.no_password) {
+                None
             } else {
-                hash(&name, &password, &hashed_password, true)
-                    .map(|hash| AccountChange::AddUser { user: name, password: Some(hash) })
-            }
+                Some(hash(&name, &password, &hashed_password, true)?)
+            };
+            AccountChange::AddUser { user: name, password }
         }
-        1101 => Some(AccountChange::RemoveUser { user: name()? }),
-        1103 => {
-            let PasswordRequest { name, password, hashed_password } =
-                PasswordRequest::decode(request).map_err(invalid)?;
-            hash(&name, &password, &hashed_password, false)
-                .map(|password| AccountChange::SetPassword { user: name, password })
+        AccountRequest::RemoveUser(user) => AccountChange::RemoveUser { user: user.name },
+        AccountRequest::SetPassword(PasswordRequest { name, password, hashed_password }) => {
+            let password = hash(&name, &password, &hashed_password, false)?;
+            AccountChange::SetPassword { user: name, password }
         }
-        1104 | 1105 => {
-            let UserRoleRequest { user, role } = UserRoleRequest::decode(request).map_err(invalid)?;
-            Some(match field {
-                1104 => AccountChange::GrantRole { user, role },
-                _ => AccountChange::RevokeRole { user, role },
-            })
+        AccountRequest::GrantRole(UserRoleRequest { user, role }) => AccountChange::GrantRole { user, role },
+        AccountRequest::RevokeRole(UserRoleRequest { user, role }) => {
+            AccountChange::RevokeRole { user, role }
         }
-        1200 => Some(AccountChange::AddRole { role: name()? }),
-        1201 => Some(AccountChange::RemoveRole { role: name()? }),
-        1203 => {
-            let GrantPermissionRequest { name, perm } =
-                GrantPermissionRequest::decode(request).map_err(invalid)?;
-            perm.map(|perm| AccountChange::Grant {
-                role: name,
-                permission: permission(&Keyspace::plain(), &perm),
-            })
+        AccountRequest::AddRole(role) => AccountChange::AddRole { role: role.name },
+        AccountRequest::RemoveRole(role) => AccountChange::RemoveRole { role: role.name },
+        AccountRequest::Grant(GrantPermissionRequest { name, perm }) => {
+            AccountChange::Grant { role: name, permission: permission(&Keyspace::plain(), &perm?) }
         }
-        1204 => {
-            let RevokePermissionRequest { role, key, range_end } =
-                RevokePermissionRequest::decode(request).map_err(invalid)?;
-            Some(AccountChange::Revoke { role, key, range_end })
+        AccountRequest::Revoke(RevokePermissionRequest { role, key, range_end }) => {
+            AccountChange::Revoke { role, key, range_end }
         }
-        _ => return Err(StoredError::UnknownRequest(field)),
+        AccountRequest::Authenticate(_)
+        | AccountRequest::Status(_)
+        | AccountRequest::GetUser(_)
+        | AccountRequest::ListUsers(_)
+        | AccountRequest::GetRole(_)
+        | AccountRequest::ListRoles(_) => return None,
     })
 }

@@ -4,6 +4,7 @@ use std::io::{Read, Seek};
 
 use quorate_etcd::files::Error;
 use quorate_etcd::files::snapshot::Snapshot;
+use quorate_etcd::files::version::Version;
 
 use super::{Destination, Imported, Stage, accounts, unfinished};
 use crate::client::Client;
@@ -17,6 +18,13 @@ impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
         let text = match error {
             Error::Io(error) => return Failure::unavailable(format!("cannot read the snapshot: {error}")),
+            Error::UnknownVersion(version) => {
+                return Failure::damaged(format!(
+                    "the data has the version \"{version}\" of etcd, and this program knows only those up to {}. \
+                     Nothing was changed. Use a newer release of Quorate, or first downgrade etcd",
+                    Version::NEWEST
+                ));
+            }
             Error::Foreign => {
                 "it was not written by etcd; if it is compressed, decompress it first".to_owned()
             }

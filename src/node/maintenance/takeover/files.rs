@@ -3,7 +3,7 @@
 //! | file in `member/` | contents |
 //! |---|---|
 //! | `wal/*.wal` | the log. It says which snapshots count |
-//! | `snap/TERM-INDEX.snap` | the members as of that entry |
+//! | `snap/TERM-INDEX.snap` | the members as of that entry, before etcd 3.6 and after a restore |
 //! | `snap/db` | all else, as of its *consistent index*, which lags behind the acknowledged writes |
 //! | `snap/db.outdated` | its name after the takeover, so that no tool and no runbook takes it for a backup |
 //! | `snap/INDEX.snap.db` | a database from the leader, which has not replaced `db` yet |
@@ -14,16 +14,17 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use quorate_etcd::files::data::Data;
-use quorate_etcd::files::entries::{NORMAL, Request};
+use quorate_etcd::files::entries::Request;
 use quorate_etcd::files::members::{self, Member, Members};
 use quorate_etcd::files::snapshot::Snapshot;
-use quorate_etcd::files::state::{Indexes, apply, load, read_members, stays_important};
+use quorate_etcd::files::state::{Indexes, apply, load, members_in, read_members, stays_important};
+use quorate_etcd::files::version::Version;
 use quorate_etcd::files::wal::{Wal, sequence_of};
 use quorate_etcd::files::{Error, damaged};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::Places;
-use crate::logic::etcd::proto::stored::Entry;
+use crate::logic::etcd::proto::stored::{ClusterRequest, Entry, EntryKind};
 use crate::logic::ids::LogPosition;
 use crate::node::exit::Failure;
 use crate::node::maintenance::import::open_snapshot;
@@ -66,6 +67,7 @@ fn refusal(path: &Path) -> impl Fn(Error) -> Failure + use<> {
                     format!("cannot read {path}: {error}; run this program as the user that has run etcd");
                 return Failure::unavailable(text);
             }
+            error @ Error::UnknownVersion(_) => return error.into(),
             Error::Foreign => "it is not a database of etcd".to_owned(),
             Error::Damaged(problem) => problem,
         };
@@ -77,8 +79,8 @@ fn refusal(path: &Path) -> impl Fn(Error) -> Failure + use<> {
     }
 }
 
-/// Opens and checks a database, and returns its consistent index.
-fn open_database(path: &Path) -> Result<(Snapshot<'static>, u64), Error> {
+/// Opens and checks a database, and returns its consistent index and its version.
+fn open_database(path: &Path) -> Result<(Snapshot<'static>, u64, Version), Error> {
     let (file, length) = open(path)?;
     // Unlike a saved snapshot, it has no hash, for which the whole of an endless file would be read.
     if length % 512 != 0 {
@@ -86,7 +88,8 @@ fn open_database(path: &Path) -> Result<(Snapshot<'static>, u64), Error> {
     }
     let mut database = Snapshot::check(Box::new(file))?;
     let applied = database.number("meta", "consistent_index")?.unwrap_or(0);
-    Ok((database, applied))
+    let version = Version::of_database(&mut database)?;
+    Ok((database, applied, version))
 }
 
 impl Files {
@@ -181,9 +184,13 @@ impl Files {
         let mut wal = Wal::default();
         let mut has_v2_keys = false;
         let mut keep = |entry: &Entry| {
-            let request = if entry.kind == NORMAL { Request::parse(&entry.data).ok() } else { None };
-            has_v2_keys |= matches!(&request, Some(Request::V2(request)) if members::writes_v2_key(request));
-            entry.index > applied || entry.kind != NORMAL || request.is_some_and(|it| stays_important(&it))
+            let request = Request::of(entry);
+            if let Ok(Request::Cluster(ClusterRequest::V2(request))) = &request {
+                has_v2_keys |= members::writes_v2_key(request);
+            }
+            entry.index > applied
+                || !entry.is(EntryKind::Normal)
+                || request.is_ok_and(|it| stays_important(&it))
         };
         for (position, (_, path)) in segments.iter().enumerate().skip(first) {
             let (file, length) = open(path).map_err(refusal(path))?;
@@ -194,11 +201,11 @@ impl Files {
         Ok((wal, has_v2_keys))
     }
 
-    /// Returns the newest snapshot that counts, or the state before the first entry.
+    /// Returns the newest snapshot that counts and has a file, or the state before the first entry.
     fn read_snapshot(&self, wal: &Wal) -> Result<(LogPosition, Members), Failure> {
         let path_of =
             |at: LogPosition| self.member.join(format!("snap/{:016x}-{:016x}.snap", at.term, at.index));
-        let committed = wal.snapshots.iter().copied().filter(|at| at.index <= wal.commit);
+        let committed = wal.committed_snapshots();
         let newest = committed.filter(|at| path_of(*at).symlink_metadata().is_ok()).max_by_key(|at| at.index);
         let Some(position) = newest else { return Ok(Default::default()) };
         let path = path_of(position);
@@ -217,15 +224,24 @@ impl Files {
     /// Reads and checks all files, and converts the state after the last entry of the log.
     pub(super) fn read(&self) -> Result<Data, Failure> {
         let mut path = self.database();
-        let (mut database, mut applied) = open_database(&path).map_err(refusal(&path))?;
+        let (mut database, mut applied, mut version) = open_database(&path).map_err(refusal(&path))?;
         let (mut wal, has_v2_keys) = self.read_log(applied)?;
-        let (snapshot, mut members) = self.read_snapshot(&wal)?;
-        wal.start_after(snapshot).map_err(refusal(&self.wal))?;
+        let mut snapshot = wal.committed_snapshots().max_by_key(|at| at.index).unwrap_or_default();
         let received = self.member.join(format!("snap/{:016x}.snap.db", snapshot.index));
         if applied < snapshot.index && received.exists() {
             path = received;
-            (database, applied) = open_database(&path).map_err(refusal(&path))?;
+            (database, applied, version) = open_database(&path).map_err(refusal(&path))?;
         }
+        version = version.max(Version::of_log(&wal, applied).map_err(refusal(&self.wal))?);
+        // An older tool may have restored a newer database, and left its members as they were.
+        let (mut members, members_index) = if version >= Version::V3_6 && wal.has_election() {
+            (members_in(&mut database).map_err(refusal(&path))?, applied)
+        } else {
+            let (position, members) = self.read_snapshot(&wal)?;
+            snapshot = position;
+            (members, position.index)
+        };
+        wal.start_after(snapshot).map_err(refusal(&self.wal))?;
         if applied < snapshot.index {
             let problem = format!(
                 "it has the entries up to {applied}, and the log only those after {}",
@@ -237,19 +253,19 @@ impl Files {
             let problem = format!("it ends at entry {}, before the database at {applied}", wal.last.index);
             return Err(refusal(&self.wal)(Error::Damaged(problem)));
         }
-        let mut store = load(&mut database, &mut members).map_err(refusal(&path))?;
-        store.member = wal.member;
+        let mut store = load(&mut database, version, &mut members).map_err(refusal(&path))?;
         members.has_v2_keys |= has_v2_keys;
 
         // Later versions store a term, and an exact index.
         if database.number("meta", "term").map_err(refusal(&path))?.is_none() {
-            let normal = wal.entries.iter().filter(|entry| entry.kind == NORMAL);
-            let requests =
-                normal.filter_map(|entry| Some((entry.index <= applied, Request::parse(&entry.data).ok()?)));
+            let requests = wal
+                .entries
+                .iter()
+                .filter_map(|entry| Some((entry.index <= applied, Request::of(entry).ok()?)));
             store.forget_later_leases(requests, wal.is_complete());
         }
         let committed = wal.position(wal.commit.max(applied));
-        let indexes = Indexes { snapshot: snapshot.index, applied, committed: committed.index };
+        let indexes = Indexes { members: members_index, applied, committed: committed.index };
         for entry in std::mem::take(&mut wal.entries) {
             apply(&entry, indexes, &mut members, &mut store).map_err(|problem| {
                 let text = format!(
@@ -282,7 +298,9 @@ pub(super) fn read_saved(path: &Path) -> Result<Data, Failure> {
 
 pub(super) fn convert_saved(file: impl Read + Seek) -> Result<Data, Failure> {
     let mut members = Members::default();
-    let store = load(&mut open_snapshot(file)?, &mut members)?;
+    let mut database = open_snapshot(file)?;
+    let version = Version::of_database(&mut database)?;
+    let store = load(&mut database, version, &mut members)?;
     members
         .by_id
         .insert(1, Member { peer_urls: vec!["http://localhost:2380".to_owned()], ..Member::default() });

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use quorate_etcd::files::data::Data;
+use quorate_etcd::files::version::Version;
 
 use super::files::{Files, read_saved};
 use super::{Places, directory};
@@ -14,6 +15,7 @@ const ATTEMPTS: usize = 3;
 
 /// What a takeover would start with.
 pub(crate) struct Forecast {
+    pub(crate) version: Version,
     pub(crate) keys: u64,
     /// The size of the store, as its limit counts it.
     pub(crate) bytes: u64,
@@ -24,7 +26,13 @@ pub(crate) struct Forecast {
 impl Forecast {
     fn of(data: Data) -> Forecast {
         let stats = data.machine.stats();
-        Forecast { keys: stats.keys, bytes: stats.bytes, revision: stats.revision, warnings: data.warnings }
+        Forecast {
+            version: data.version,
+            keys: stats.keys,
+            bytes: stats.bytes,
+            revision: stats.revision,
+            warnings: data.warnings,
+        }
     }
 
     /// Reads a file of `etcdctl snapshot save`.

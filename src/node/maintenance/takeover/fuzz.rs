@@ -7,6 +7,7 @@ use quorate_etcd::files::data::Data;
 use quorate_etcd::files::members::Members;
 use quorate_etcd::files::replay::Store;
 use quorate_etcd::files::state::{Indexes, apply};
+use quorate_etcd::files::version::Version;
 use quorate_etcd::files::wal::Wal;
 
 use super::files::convert_saved;
@@ -25,9 +26,11 @@ pub fn log(segment: &[u8]) -> bool {
         return false;
     }
     let committed = wal.position(wal.commit);
-    let indexes = Indexes { snapshot: 0, applied: 0, committed: committed.index };
+    let indexes = Indexes { members: 0, applied: 0, committed: committed.index };
     let mut members = Members::default();
     let mut store = Store::default();
+    let Ok(version) = Version::of_log(&wal, 0) else { return false };
+    store.version = version;
     wal.entries.iter().all(|entry| apply(entry, indexes, &mut members, &mut store).is_ok())
         && Data::convert(&wal, committed, wal.last.index, &members, store).is_ok()
 }

@@ -58,10 +58,11 @@ pub(super) async fn run(
     directory: Directory,
     transport: &Arc<dyn Transport>,
 ) -> Result<(), Failure> {
-    let Data { member, progress, committed, replayed, cluster, machine, meta, .. } = data;
+    let Data { member, version, progress, committed, replayed, cluster, machine, meta, .. } = data;
     tracing::info!(
         target: LOG,
         member = %format_args!("{member:x}"),
+        %version,
         revision = progress.revision,
         keys = machine.stats().keys,
         replayed,
