@@ -127,6 +127,9 @@ pub struct MemberConfig {
     /// The members according to the flags. A majority creates the cluster with these profiles.
     #[serde(skip)]
     pub(crate) founders: Vec<Profile>,
+    /// The ID that etcd would give the cluster of these members.
+    #[serde(skip)]
+    pub(crate) cluster_id: Option<u64>,
     /// Whether the node joins only a cluster that expects it.
     #[serde(skip)]
     pub(crate) was_added: bool,
@@ -444,7 +447,7 @@ impl Config {
 
     /// Returns the catalog with which a majority of the founders creates the cluster.
     pub(crate) fn initial_catalog(&self) -> Catalog {
-        let cluster_id = xxh3_64(self.cluster.id.as_bytes());
+        let cluster_id = self.member.cluster_id.unwrap_or_else(|| xxh3_64(self.cluster.id.as_bytes()));
         Catalog { number: 1, cluster_id, profiles: self.member.founders.clone(), ..Catalog::default() }
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, digest};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::healing::run_and_heal;
@@ -94,13 +95,22 @@ impl Bootstrap {
             config.member.was_added = true;
             return Ok(FirstStart::Join);
         }
-        let ids: Vec<u8> = profiles.iter().flat_map(|profile| profile.id.to_be_bytes()).collect();
-        config.cluster.id = format!("{:x}", xxh3_64(&ids));
+        config.cluster.id = self.cluster_name(&profiles);
+        config.member.cluster_id = Some(cluster_id(&profiles));
         let id = nodes[own].id;
         config.cluster.nodes = nodes;
         config.member.founders = profiles;
         config.member.found_with_majority = true;
         Ok(FirstStart::Found(id))
+    }
+
+    /// Returns the name by which the nodes recognize each other. It must be the same in all releases: a founder that
+    /// starts late, or has lost its data, finds its cluster by this name, and takes the IDs from there.
+    fn cluster_name(&self, founders: &[Profile]) -> String {
+        let hash =
+            |founder: &Profile| xxh3_64(format!("{} {}", founder.peer_urls.join(","), self.token).as_bytes());
+        let hashes: Vec<u8> = founders.iter().map(hash).flat_map(u64::to_be_bytes).collect();
+        format!("{:x}", xxh3_64(&hashes))
     }
 
     /// Returns the same on all members, whatever the order of their lists.
@@ -115,7 +125,7 @@ impl Bootstrap {
                 );
                 return Err(Failure::usage(text));
             };
-            let member_id = xxh3_64(format!("{} {}", peer_urls.join(","), self.token).as_bytes());
+            let member_id = etcd_id(format!("{}{}", peer_urls.concat(), self.token).as_bytes());
             let profile = Profile {
                 id: member_id,
                 node: Some(id),
@@ -126,5 +136,36 @@ impl Bootstrap {
             Ok((ClusterNode { id, address, ..ClusterNode::default() }, profile))
         };
         (1..).map(NodeId).zip(&self.members).map(founder).collect()
+    }
+}
+
+/// Derives an ID as etcd does, because scripts and dashboards know the IDs that their flags lead to.
+fn etcd_id(bytes: &[u8]) -> u64 {
+    let hash = digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes);
+    u64::from_be_bytes(*hash.as_ref().first_chunk().expect("SHA-1 has 20 bytes"))
+}
+
+fn cluster_id(founders: &[Profile]) -> u64 {
+    let mut ids: Vec<[u8; 8]> = founders.iter().map(|founder| founder.id.to_be_bytes()).collect();
+    ids.sort_unstable();
+    etcd_id(ids.as_flattened())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_cluster_has_the_ids_of_etcd_and_the_name_of_earlier_releases() {
+        let members = [("default".to_owned(), vec!["http://localhost:2380".to_owned()])].into();
+        let bootstrap = Bootstrap { token: "etcd-cluster".to_owned(), members, ..Bootstrap::default() };
+        let mut config = Config::default();
+        config.member.name = "default".to_owned();
+        assert!(bootstrap.configure(&mut config).is_ok());
+        let catalog = config.initial_catalog();
+        assert_eq!(catalog.profiles[0].id, 0x8e9e_05c5_2164_694d);
+        assert_eq!(catalog.cluster_id, 0xcdf8_1819_4e3a_8c32);
+        let earlier_id = xxh3_64(b"http://localhost:2380 etcd-cluster");
+        assert_eq!(config.cluster.id, format!("{:x}", xxh3_64(&earlier_id.to_be_bytes())));
     }
 }
