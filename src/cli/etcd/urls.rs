@@ -2,7 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
-use std::net::{IpAddr, Ipv6Addr, UdpSocket};
+use std::io;
+use std::net::{IpAddr, Ipv6Addr, ToSocketAddrs, UdpSocket};
+
+use socket2::{Domain, Socket, Type};
 
 use super::given::Given;
 use crate::logic::notation::parse_endpoint;
@@ -15,6 +18,8 @@ const CLIENT_URL: &str = "http://localhost:2379";
 const PEER_URL: &str = "http://localhost:2380";
 const ALL_IPV4: &str = "0.0.0.0";
 const ALL: &str = "[::]";
+/// The port that stands for any free port.
+const ANY_PORT: &str = "0";
 
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Url {
@@ -32,7 +37,7 @@ enum UrlError {
     Socket(String),
     #[error("{0:?} must begin with http:// or https://")]
     Scheme(String),
-    #[error("{0:?} must have a host and a port from 1 to 65535, and no path, such as {CLIENT_URL}")]
+    #[error("{0:?} must have a host and a port from 0 to 65535, and no path, such as {CLIENT_URL}")]
     Address(String),
 }
 
@@ -54,6 +59,11 @@ impl Url {
             _ => return Err(UrlError::Scheme(text.to_owned())),
         };
         let invalid = || UrlError::Address(text.to_owned());
+        if let Some(start) = text.strip_suffix(":0") {
+            // An endpoint needs a real port.
+            let url = Url::parse(&format!("{start}:1")).map_err(|_| invalid())?;
+            return Ok(Url { port: ANY_PORT.to_owned(), ..url });
+        }
         let address = parse_endpoint(text).map_err(|_| invalid())?;
         let (host, port) = address.rsplit_once(':').ok_or_else(invalid)?;
         Ok(Url { has_tls, host: host.to_owned(), port: port.to_owned(), socket: None })
@@ -123,6 +133,32 @@ fn of_flag(given: &Given, flag: &str, default: &[&str]) -> Result<Vec<Url>, Fail
     texts.iter().map(|text| parse(text).map_err(|problem| given.invalid(flag, problem))).collect()
 }
 
+/// Like [`of_flag`], with a free port in place of port 0. A node must know its ports before it listens, because it
+/// announces them and connects to itself.
+fn to_listen_on(given: &Given, flag: &str, default: &[&str]) -> Result<Vec<Url>, Failure> {
+    let mut urls = of_flag(given, flag, default)?;
+    for url in urls.iter_mut().filter(|url| url.port == ANY_PORT) {
+        let port = reserve_port(&url.clone().bound().address());
+        url.port = port
+            .map_err(|error| given.invalid(flag, format!("cannot listen on {url}: {error}")))?
+            .to_string();
+    }
+    Ok(urls)
+}
+
+fn reserve_port(address: &str) -> io::Result<u16> {
+    let address = address.to_socket_addrs()?.next().ok_or(io::ErrorKind::AddrNotAvailable)?;
+    let socket = Socket::new(Domain::for_address(address), Type::STREAM, None)?;
+    socket.set_reuse_address(true)?;
+    socket.bind(&address.into())?;
+    let bound = socket.local_addr()?.as_socket().expect("the socket has an IP address");
+    // While the socket is open, Linux chooses the port for no other program, but lets the node listen on it.
+    if cfg!(target_os = "linux") {
+        std::mem::forget(socket);
+    }
+    Ok(bound.port())
+}
+
 pub(super) fn texts_of(all: &[impl ToString]) -> Vec<String> {
     all.iter().map(ToString::to_string).collect()
 }
@@ -157,7 +193,7 @@ pub(super) struct Urls {
 
 impl Urls {
     pub(super) fn read(given: &mut Given, name: &str) -> Result<Urls, Failure> {
-        let for_peers = of_flag(given, "listen-peer-urls", &[PEER_URL])?;
+        let for_peers = to_listen_on(given, "listen-peer-urls", &[PEER_URL])?;
         let has_tls = for_peers[0].has_tls;
         if for_peers.iter().any(|url| url.has_tls != has_tls) {
             return Err(given.invalid("listen-peer-urls", "use either http or https for all of them"));
@@ -175,7 +211,7 @@ impl Urls {
             (!url.covers(own), is_loopback(&url.address()) != is_loopback(&own.address()))
         });
 
-        let for_clients = of_flag(given, "listen-client-urls", &[CLIENT_URL])?;
+        let for_clients = to_listen_on(given, "listen-client-urls", &[CLIENT_URL])?;
         let mut advertised_clients = of_flag(given, "advertise-client-urls", &[])?;
         if advertised_clients.is_empty() {
             let reachable = |url: &Url| Url {
@@ -185,7 +221,7 @@ impl Urls {
             advertised_clients = for_clients.iter().map(reachable).collect();
         }
         let for_grpc: Vec<Url> = for_clients.iter().cloned().map(Url::bound).collect();
-        let for_clients = [for_clients, of_flag(given, "listen-client-http-urls", &[])?].concat();
+        let for_clients = [for_clients, to_listen_on(given, "listen-client-http-urls", &[])?].concat();
         let exposed =
             for_clients.iter().chain(&for_peers).filter(|url| !url.has_tls && !is_loopback(&url.address()));
         let exposed = texts_of(&exposed.collect::<Vec<_>>());
@@ -197,7 +233,8 @@ impl Urls {
             ));
         }
         let clients = listeners(given, "listen-client-urls", &for_clients)?;
-        let metrics = listeners(given, "listen-metrics-urls", &of_flag(given, "listen-metrics-urls", &[])?)?;
+        let metrics =
+            listeners(given, "listen-metrics-urls", &to_listen_on(given, "listen-metrics-urls", &[])?)?;
         let lacks_grpc = |listener: &&Url| !for_grpc.iter().any(|url| listener.covers(url));
         let without_grpc = clients.iter().filter(lacks_grpc).cloned().collect();
         Ok(Urls { clients, without_grpc, metrics, peers, advertised_clients, advertised_peers })
@@ -235,6 +272,15 @@ impl Urls {
                 let origin = given.origin("listen-peer-urls");
                 return Err(given.invalid(FLAG, format!("{url} must have the same scheme as {origin}")));
             }
+        }
+        let is_alone = members.len() == 1;
+        for url in members.values_mut().flatten().filter(|url| url.port == ANY_PORT) {
+            if !is_alone {
+                return Err(
+                    given.invalid(FLAG, format!("the other members cannot reach {url}; choose a port"))
+                );
+            }
+            url.port.clone_from(&self.peers[0].port);
         }
         let token = given.text("initial-cluster-token").unwrap_or("etcd-cluster").to_owned();
         let members = members.into_iter().map(|(name, urls)| (name, texts_of(&urls))).collect();

@@ -167,7 +167,7 @@ fn what_cannot_be_honoured_is_refused_by_name() {
         ("--name", "--name needs a value"),
         ("--name a ETCD_NAME=b", "--name and ETCD_NAME are both set"),
         ("--force-new-cluster=soon", "--force-new-cluster: \"soon\" is neither"),
-        ("--listen-client-urls http://127.0.0.1:0", "a port from 1 to 65535"),
+        ("--listen-client-urls http://127.0.0.1:65536", "a port from 0 to 65535"),
         ("ETCD_DISCOVERY_SRV=example.invalid", "ETCD_DISCOVERY_SRV is not supported"),
         ("--enable-grpc-gateway=never", "--enable-grpc-gateway: \"never\" is neither"),
         ("--host-whitelist ,", "--host-whitelist: it allows no name"),

@@ -4,8 +4,8 @@ use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
-use super::client::put;
-use super::members::{Member, id_of};
+use super::client::{Etcd, put, range};
+use super::members::{Member, id_of, list};
 use crate::common::Reserved;
 use crate::common::wait::wait_until;
 
@@ -86,4 +86,33 @@ async fn clients_are_served_at_a_unix_socket_also_after_a_kill() {
     member.start(&[], "new");
     assert!(member.exit().await.contains("cannot listen on unix://"));
     assert_eq!(std::fs::read_to_string(&socket).expect("it is kept"), "no socket");
+}
+
+#[tokio::test]
+async fn port_0_stands_for_a_free_port() {
+    const ANY: &str = "http://127.0.0.1:0";
+    let mut member = Member::new("one");
+    member.flags = vec![
+        format!("--listen-client-urls={ANY},{}", member.client_url()),
+        format!("--listen-metrics-urls={ANY}"),
+        format!("--listen-peer-urls={ANY}"),
+        format!("--initial-advertise-peer-urls={ANY}"),
+        format!("--initial-cluster=one={ANY}"),
+        "--advertise-client-urls=".to_owned(),
+    ];
+    member.start(&[], "new");
+    let members = list(&member.etcd().await).await;
+    let chosen = members[0]["clientURLs"][0].as_str().expect("a URL");
+    assert!(chosen != ANY && chosen != member.client_url(), "{members:?}");
+    Etcd::connect(chosen.trim_start_matches("http://")).await.call("kv/put", put("key", "")).await;
+
+    member.kill();
+    member.flags.push(format!("--advertise-client-urls={ANY}"));
+    member.start(&[], "new");
+    assert_eq!(member.etcd().await.keys(range("key", "")).await, ["key"]);
+
+    let mut other = Member::new("two");
+    other.flags.push(format!("--initial-cluster=one={ANY},two={}", other.peer_url()));
+    other.start(&[], "new");
+    assert!(other.exit().await.contains("the other members cannot reach"));
 }
