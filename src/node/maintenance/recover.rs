@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use super::backup::unused_revision;
 use super::check::NodeData;
-use crate::logic::cluster::{ClusterMap, ReplicaGroup};
+use crate::logic::cluster::{ClusterMap, ReplicaGroup, address_of};
 use crate::logic::features::REVISIONS;
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
 use crate::logic::kv::op::{Command, LogCommand, Revision};
@@ -96,9 +96,14 @@ impl Recovery {
     /// Returns the other nodes with replicas whose addresses accept connections. Blocks until they have responded or
     /// timed out.
     fn answering(&self) -> BTreeSet<NodeId> {
+        let catalog = self.data.files.read_catalog().unwrap_or_default();
         let answers = |node: &NodeId| {
-            let addresses = self.map.nodes.get(node).and_then(|member| member.address.to_socket_addrs().ok());
-            addresses.into_iter().flatten().any(|to| TcpStream::connect_timeout(&to, CONNECT_TIMEOUT).is_ok())
+            let first = self.map.nodes.get(node).map(|member| member.address.clone());
+            let urls = catalog.profile(*node).into_iter().flat_map(|profile| &profile.peer_urls);
+            let addresses: BTreeSet<String> = urls.filter_map(|url| address_of(url)).chain(first).collect();
+            let mut resolved =
+                addresses.iter().filter_map(|address| address.to_socket_addrs().ok()).flatten();
+            resolved.any(|to| TcpStream::connect_timeout(&to, CONNECT_TIMEOUT).is_ok())
         };
         let replicas: BTreeSet<NodeId> =
             self.map.groups.values().flat_map(|group| group.nodes.iter().copied()).collect();

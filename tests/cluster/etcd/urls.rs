@@ -56,6 +56,11 @@ async fn a_member_is_reached_at_its_second_peer_url() {
     two.start(&[&one], "new");
     one.etcd().await.call("kv/put", put("key", "")).await;
     is_ready(&two).await;
+
+    one.kill();
+    one.flags.push("--force-new-cluster".to_owned());
+    one.start(&[&two], "new");
+    assert!(one.exit().await.contains("accept connections"));
 }
 
 #[tokio::test]
