@@ -28,6 +28,7 @@ import check_kubernetes
 import check_leases
 import check_patroni
 import check_recovery
+import check_replay
 import check_restart
 import check_small
 import check_takeover
@@ -44,6 +45,7 @@ PARTS: dict[str, Callable[[Context], str]] = {
     "export": check_export.run,
     "alerts": check_alerts.run,
     "takeover": check_takeover.run,
+    "replay": check_replay.run,
     "clients": check_clients.run_python,
     "go": check_clients.run_go,
     "restart": check_restart.run,
@@ -68,6 +70,7 @@ def main() -> int:
     parser.add_argument("parts", nargs="*", metavar="PART", help=f"{', '.join(PARTS)} (default: all)")
     parser.add_argument("--binary", type=Path, default=target / "debug/quorate", help="the program to test")
     parser.add_argument("--tools", type=Path, default=target / "interop", help="where programs are unpacked")
+    parser.add_argument("--etcd", type=Path, help="a folder with etcd and its tools (default: PATH, or else Debian's)")
     parser.add_argument(
         "--full", action="store_true", help="longer runs, and check perf must pass: for an idle machine"
     )
@@ -87,6 +90,7 @@ def main() -> int:
         directory, started = Path(tempfile.mkdtemp(prefix="quorate-interop-")), time.monotonic()
         context = Context(options.binary.resolve(), options.tools.resolve(), directory, options.requests, options.seed)
         context.is_full = options.full
+        context.etcd = options.etcd and options.etcd.resolve()
         context.objects = options.objects or (5000 if options.full else 300)
         context.leases = options.leases or (100_000 if options.full else 10_000)
         try:

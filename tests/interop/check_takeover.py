@@ -13,7 +13,7 @@ import subprocess
 import time
 import urllib.error
 import urllib.request
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
@@ -59,8 +59,8 @@ class Members:
             flags += f" --{side}client-cert-auth"
         return self.identity(member) + flags.split()
 
-    def start_etcd(self, *flags: str) -> None:
-        for member in MEMBERS:
+    def start_etcd(self, *flags: str, members: Iterable[int] = MEMBERS) -> None:
+        for member in members:
             command: Command = [self.context.etcd_program("etcd"), *self.flags(member), *flags]
             self.processes[member] = self.context.start(f"etcd-{member}", command)
 
@@ -87,6 +87,11 @@ class Members:
             process.kill()
         for process in processes:
             process.wait()
+
+    def restore(self, snapshot: str) -> None:
+        for member in MEMBERS:
+            shutil.rmtree(self.directory(member))
+            execute([self.context.etcdutl(), "snapshot", "restore", snapshot, *self.identity(member)])
 
     def forget_quorate(self) -> None:
         for member in MEMBERS:
@@ -165,8 +170,19 @@ class Api:
         return int(self.must("kv/range", {"key": "AA=="})["header"]["revision"])
 
 
-def change_at_random(apis: list[Api], draw: random.Random, count: int) -> None:
-    """Makes requests of all kinds. Many lack a permission, a key or a lease, and etcd logs these, too."""
+def change_at_random(
+    apis: list[Api],
+    draw: random.Random,
+    count: int,
+    reads: Sequence[int] = (),
+    *,
+    checks_all: bool = False,
+    keeps_leases: bool = False,
+) -> None:
+    """Makes requests of all kinds. Many lack a permission, a key or a lease, and etcd logs these, too.
+
+    Transactions read at the revisions in `reads`. `checks_all`: every release of this etcd checks all their parts.
+    """
 
     def key() -> str:
         return b64(f"/{draw.choice('aaab')}/{draw.randrange(12):02}")
@@ -182,10 +198,11 @@ def change_at_random(apis: list[Api], draw: random.Random, count: int) -> None:
         ]
         return draw.choice([plain, plain, plain | {"lease": lease}, *kept])
 
-    def txn(is_root: bool, depth: int) -> dict[str, Any]:
-        # What others may do with leases and nested transactions depends on the release of etcd.
-        ops = [{"request_put": put(draw.randrange(5) if is_root else 0)}, {"request_delete_range": keys()}]
-        ops += [{"request_txn": txn(is_root, depth - 1)}] if is_root and depth else []
+    def txn(uses_all: bool, depth: int) -> dict[str, Any]:
+        # Before 3.7, what users other than root may do with leases and nested transactions depends on the release.
+        ops = [{"request_put": put(draw.randrange(5) if uses_all else 0)}, {"request_delete_range": keys()}]
+        ops += [{"request_txn": txn(uses_all, depth - 1)}] if uses_all and depth else []
+        ops += [{"request_range": keys() | {"revision": draw.choice(reads)}}] if reads else []
         targets: list[dict[str, Any]] = [{"target": "VERSION", "version": draw.randrange(3)}]
         targets += [{"target": "VALUE", "value": b64("1")}, {"target": "LEASE", "lease": draw.randrange(3)}]
         targets += [{"target": "MOD", "mod_revision": 200}, {"target": "CREATE", "create_revision": 0}]
@@ -196,12 +213,12 @@ def change_at_random(apis: list[Api], draw: random.Random, count: int) -> None:
         api, lease = draw.choice(apis), draw.randrange(1, 5)
         requests: list[tuple[str, object]] = [
             ("kv/put", put(lease)),
-            ("kv/txn", txn(api is apis[0], 2)),
+            ("kv/txn", txn(checks_all or api is apis[0], 2)),
             ("kv/deleterange", keys()),
             ("lease/grant", {"ID": lease, "TTL": draw.randint(3600, 9000)}),
             ("lease/revoke", {"ID": lease}),
         ]
-        api.attempt(*draw.choices(requests, [10, 6, 1, 2, 1])[0])
+        api.attempt(*draw.choices(requests, [4, 12, 1, 0, 0] if keeps_leases else [10, 6, 1, 2, 1])[0])
 
 
 def check_logins(url: str, user: str) -> None:
@@ -276,9 +293,7 @@ def way_back(members: Members, wanted: dict[str, Any]) -> None:
     expect(members.files_of_etcd(), {}, "the files of etcd after the clean-up")
     exported = f"{context.directory}/data/exported"
     members.task(1, "export", exported)
-    for member in MEMBERS:
-        shutil.rmtree(members.directory(member))
-        execute([context.etcd_program("etcdctl"), "snapshot", "restore", exported, *members.identity(member)])
+    members.restore(exported)
     members.start_etcd()
     found = Api(members.clients[1], "root").contents()
     expect_same(without_members(found), without_members(wanted), "after the way back")
@@ -286,10 +301,7 @@ def way_back(members: Members, wanted: dict[str, Any]) -> None:
 
 
 def restored(members: Members, wanted: dict[str, Any]) -> None:
-    for member in MEMBERS:
-        shutil.rmtree(members.directory(member))
-        saved = f"{members.context.directory}/data/saved"
-        execute([members.context.etcd_program("etcdctl"), "snapshot", "restore", saved, *members.identity(member)])
+    members.restore(f"{members.context.directory}/data/saved")
     for name, words in (("snap/db", "truncated"), ("wal/*.wal", "truncated"), ("snap/*.snap", "checksum")):
         file = next((members.directory(1) / "member").glob(name))
         whole = file.rename(file.with_name("whole"))
@@ -298,7 +310,10 @@ def restored(members: Members, wanted: dict[str, Any]) -> None:
         members.expect_refusal(1, 65, words)
         whole.rename(file)
     expect((members.directory(1) / "quorate").exists(), False, "a directory after the refusals")
-    members.start_quorate()
+    members.start_quorate([1, 2])
+    listed = Api(members.clients[1], "root").must("cluster/member/list", {})["members"]
+    expect(sorted(it.get("name", "") for it in listed), ["m1", "m2", "m3"], "the names after a restore")
+    members.start_quorate([3])
     for url in members.clients.values():
         expect_same(without_members(Api(url, "root").contents()), without_members(wanted), "after a restore")
     members.kill()

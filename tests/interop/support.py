@@ -84,6 +84,7 @@ class Context:
     def __init__(self, binary: Path, tools: Path, directory: Path, requests: int, seed: int) -> None:
         self.binary, self.tools, self.directory, self.requests, self.seed = binary, tools, directory, requests, seed
         self.is_full = False
+        self.etcd: Path | None = None
         self.objects = 0
         self.leases = 0
         self.processes: list[subprocess.Popen[bytes]] = []
@@ -160,7 +161,14 @@ class Context:
 
     def etcd_program(self, name: str) -> Path:
         """Returns `etcd` or `etcdctl`."""
+        if self.etcd:
+            return self.etcd / name
         return Path(shutil.which(name) or self.debian("etcd", ["etcd-server", "etcd-client"]) / "usr/bin" / name)
+
+    def etcdutl(self) -> Path:
+        """Returns the program that restores snapshots. Before 3.5, that is `etcdctl`."""
+        program = self.etcd_program("etcd").with_name("etcdutl")
+        return program if program.exists() else self.etcd_program("etcdctl")
 
     def kubernetes_program(self, name: str) -> Path:
         return Path(shutil.which(name) or self.conda("conda", "kubernetes-server=1.34") / name)

@@ -1,5 +1,7 @@
 //! The start on the files of etcd, with a log that is written here. `tests/interop` has those of a real etcd.
 
+mod sources;
+
 use std::fs;
 use std::os::unix::fs::{PermissionsExt, symlink};
 use std::os::unix::process::CommandExt;
@@ -11,7 +13,7 @@ use serde_json::json;
 use tempfile::TempDir;
 
 use super::client::{Etcd, b64, number, put, range};
-use crate::common::wait::wait_until;
+use crate::common::wait::{wait_for, wait_until, with_details};
 use crate::common::{self, Reserved};
 
 /// See `import`. It has revision 50, and the leases 7 and -5.
@@ -47,12 +49,17 @@ fn log(peer: &str, requests: &[Vec<u8>]) -> Vec<u8> {
         [integer(1, kind), integer(2, 3), integer(3, index), nested(4, data)].concat()
     };
     let member = json!({"id": 0xa1, "name": "one", "peerURLs": [format!("http://{peer}")]}).to_string();
-    let mut records = vec![(4, Vec::new()), (1, [integer(1, 0xa1), integer(2, 0xc1)].concat())];
-    records.push((2, entry(1, 1, &[integer(3, 0xa1), nested(4, member.as_bytes())].concat())));
+    let mut records = vec![(2, entry(1, 1, &[integer(3, 0xa1), nested(4, member.as_bytes())].concat()))];
     records.extend((2..=applied()).map(|index| (2, entry(0, index, b""))));
     records.extend((applied() + 1..).zip(requests).map(|(index, request)| (2, entry(0, index, request))));
+    segment(0xa1, records)
+}
+
+/// Returns a file of the log of a member. Each record has a kind and data.
+fn segment(member: u64, records: Vec<(u64, Vec<u8>)>) -> Vec<u8> {
+    let head = [(4, Vec::new()), (1, [integer(1, member), integer(2, 0xc1)].concat())];
     let (mut bytes, mut checksum) = (Vec::new(), 0);
-    for (kind, data) in records {
+    for (kind, data) in head.into_iter().chain(records) {
         checksum = crc32c::crc32c_append(checksum, &data);
         let record = [integer(1, kind), integer(2, checksum.into()), nested(3, &data)].concat();
         let padding = record.len().next_multiple_of(8) - record.len();
@@ -115,6 +122,29 @@ impl Member {
         let address = &self.1.addresses[0];
         wait_until("the node listens", async || std::net::TcpStream::connect(address).is_ok()).await;
         (running, Etcd::connect(address).await)
+    }
+
+    /// Starts the member with further flags, which replace earlier ones.
+    fn spawn(&self, flags: &[String]) -> Running {
+        let output = fs::File::create(self.path("output")).expect("a file");
+        Running(self.command().args(flags).stderr(output).spawn().expect("it starts"))
+    }
+
+    fn output(&self) -> String {
+        fs::read_to_string(self.path("output")).unwrap_or_default()
+    }
+
+    async fn logs(&self, text: &str) {
+        wait_until(with_details(text, || self.output()), async || self.output().contains(text)).await;
+    }
+
+    /// Returns a connection when the member serves reads.
+    async fn serving(&self) -> Etcd {
+        wait_for(with_details("a read", || self.output()), async || {
+            let etcd = Etcd::try_connect(&self.1.addresses[0], None).await.ok()?;
+            etcd.try_call("kv/range", range("a", "")).await.ok().map(|_| etcd)
+        })
+        .await
     }
 
     /// Runs a task, and checks its exit code and its output.

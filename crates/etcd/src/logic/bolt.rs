@@ -26,6 +26,7 @@ pub(crate) const IS_BUCKET: u32 = 1;
 const FREELIST_PAGE: u64 = 2;
 
 /// The receiver of the pages wants no more.
+#[derive(Debug)]
 pub struct Stopped;
 
 /// Takes the pages that follow the head.
@@ -137,7 +138,7 @@ impl<'a> Writer<'a> {
     }
 
     /// Ends the current bucket, and gives it its name.
-    pub(crate) fn end_bucket(&mut self, name: &str) -> Result<(), Stopped> {
+    pub fn end_bucket(&mut self, name: &str) -> Result<(), Stopped> {
         let mut level = 0;
         while level + 1 < self.levels.len() {
             self.close(level)?;

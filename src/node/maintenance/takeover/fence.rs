@@ -1,7 +1,7 @@
 //! Keeps etcd and its tools from using outdated files, and deletes these files.
 //!
-//! etcd 3.4 to 3.6 refuse a data directory with both `member` and `proxy`. Without `member` they try to run as a proxy,
-//! which 3.6 cannot, and which fails in the others because `proxy` is not a directory.
+//! etcd 3.4 to 3.7 refuse a data directory with both `member` and `proxy`. Without `member` they try to run as a proxy,
+//! which 3.6 and 3.7 cannot, and which fails in the others because `proxy` is not a directory.
 
 use std::fs;
 use std::io;
