@@ -210,7 +210,8 @@ impl Gateway {
         ResponseHeader {
             cluster_id: cluster_id ^ self.restores.last(),
             member_id,
-            revision: revision as i64,
+            // An empty etcd has revision 1, so a member that has no copy yet reports that.
+            revision: revision.max(1) as i64,
             raft_term,
         }
     }

@@ -67,6 +67,7 @@ async fn a_member_without_a_copy_is_neither_ready_nor_a_voter() {
         "{status}"
     );
     assert_eq!(status["isLearner"], true);
+    assert_eq!(number(&status["header"]["revision"]), 1);
     for etcd in [&first, &second] {
         let members = list(etcd).await;
         assert!(members[0]["isLearner"].is_null() && members[1]["isLearner"] == true, "{members:?}");
