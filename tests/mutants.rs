@@ -50,6 +50,7 @@ const WATCHERS: Suite = suite("simulated watchers", "store", "simulation::watche
 const ETCD: Suite = suite("simulated clients of etcd", "store", "simulation::clients_of_etcd");
 const RIGHTS: Suite = suite("simulated changes of rights", "store", "simulation::rights_hold");
 const OPERATIONS: Suite = suite("simulated changes of members", "store", "simulation::members_keep");
+const LIMITS: Suite = suite("simulated limits", "store", "simulation::writes_are_acknowledged");
 const DAMAGE: Suite = suite("simulated damage", "store", "simulation::damaged_nodes");
 const MACHINES: Suite = suite("simulated machines", "store", "simulation::copies_of");
 const TRANSACTIONS: Suite = suite("simulated transactions", "store", "simulation::transactions");
@@ -92,6 +93,7 @@ const SUITES: &[(Mutant, &[Suite])] = &[
     (Mutant::ReadyWithoutCopy, &[OPERATIONS]),
     (Mutant::HealingReplicaVotes, &[DAMAGE]),
     (Mutant::LeavesQueueForOthers, &[ETCD]),
+    (Mutant::KeepsUnreadPages, &[LIMITS]),
     (Mutant::UnstartedReducersHoldSlots, &[SCHEDULER, JOBS]),
     (Mutant::QueriesWithoutWaiting, &[MACHINES]),
 ];

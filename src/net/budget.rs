@@ -2,7 +2,8 @@
 //! [plan](crate::logic::capacity) of its memory.
 //!
 //! Work takes a [`Share`] of a [`Budget`] before it allocates. It is refused if the budget is used up, or waits its
-//! turn. Memory that exists already is charged in any case, and then holds up further work.
+//! turn. Memory that exists already is charged in any case, and then holds up further work. Work that holds a
+//! share while it waits for a client must also wait [until the memory is wanted](Budget::wait_until_wanted).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -40,6 +41,8 @@ pub(crate) struct Memory {
     pub(crate) responses: Arc<Budget>,
     /// For the pages of lists and of large revisions.
     pub(crate) pages: Arc<Budget>,
+    /// For the snapshots that clients download. Those can take minutes, and cannot give their memory back.
+    pub(crate) snapshots: Arc<Budget>,
     /// For watchers, and for the calls that stay open, such as streams.
     pub(crate) watchers: Arc<Budget>,
 }
@@ -50,8 +53,8 @@ pub(crate) struct Budget {
     least: usize,
     pub(super) refusal: Exhausted,
     state: Mutex<State>,
-    /// Shared by the budgets of a node. Notified when one becomes short, or is no longer overdrawn.
-    changed: Arc<Notify>,
+    /// Notified when memory is wanted, or the budget is no longer overdrawn.
+    changed: Notify,
 }
 
 #[derive(Default)]
@@ -59,6 +62,8 @@ struct State {
     used: usize,
     /// As of the last look, because the limit changes without notice.
     is_overdrawn: bool,
+    /// The number of refusals of work that tries again instead of waiting.
+    refusals: u64,
     waiting: VecDeque<(usize, oneshot::Sender<Share>)>,
 }
 
@@ -72,7 +77,6 @@ pub(crate) struct Share {
 impl Memory {
     /// Each budget has at least a quarter of the memory for work, and room for a few of the largest requests.
     pub(crate) fn new(work: Work, max_request_bytes: usize) -> Arc<Memory> {
-        let changed = Arc::<Notify>::default();
         let least = max_request_bytes.saturating_mul(4);
         let budget = |refusal| {
             Arc::new(Budget {
@@ -80,13 +84,14 @@ impl Memory {
                 least,
                 refusal,
                 state: Mutex::default(),
-                changed: changed.clone(),
+                changed: Notify::new(),
             })
         };
         Arc::new(Memory {
             requests: budget(Exhausted::Requests),
             responses: budget(Exhausted::Responses),
             pages: budget(Exhausted::Responses),
+            snapshots: budget(Exhausted::Responses),
             watchers: budget(Exhausted::Watchers),
         })
     }
@@ -95,15 +100,6 @@ impl Memory {
     /// and the plan has memory for those.
     pub(crate) fn for_copies(&self) -> u64 {
         (self.watchers.work)() as u64 / 2
-    }
-
-    /// Whether work is held up by memory that clients would free by reading.
-    pub(crate) fn is_short(&self) -> bool {
-        self.responses.is_short() || self.pages.is_short()
-    }
-
-    pub(crate) async fn wait_until_short(&self) {
-        wait_until(&self.responses.changed, || self.is_short().then_some(())).await;
     }
 }
 
@@ -123,6 +119,18 @@ impl Budget {
 
     pub(crate) fn is_short(&self) -> bool {
         self.is_overdrawn() || !self.state.lock().waiting.is_empty()
+    }
+
+    pub(crate) fn is_far_overdrawn(&self) -> bool {
+        let limit = self.limit();
+        self.state.lock().used > limit.saturating_add(limit / 2)
+    }
+
+    /// Returns when other work waits for memory, or is told to try again.
+    pub(crate) async fn wait_until_wanted(&self) {
+        let refusals = || self.state.lock().refusals;
+        let before = refusals();
+        wait_until(&self.changed, || (self.is_short() || refusals() > before).then_some(())).await;
     }
 
     pub(crate) async fn wait_while_overdrawn(&self) {
@@ -187,6 +195,10 @@ impl Share {
         self.bytes
     }
 
+    pub(crate) fn budget(&self) -> &Arc<Budget> {
+        &self.budget
+    }
+
     /// Changes the size. Only growth can fail.
     pub(crate) fn resize(&mut self, bytes: usize) -> Result<(), Exhausted> {
         if bytes == self.bytes {
@@ -206,10 +218,18 @@ impl Share {
         self.change(bytes, SPARE_BYTES.min(self.budget.limit() / 2))
     }
 
-    /// Grows within half of the budget, or to any size if others hold little. Returns whether it has.
+    /// Grows the share of a queue of responses, and returns whether it has. Queues that are long already get only half
+    /// of the budget, so slow clients leave memory for the others. A short one may get any size if others hold little.
     pub(crate) fn resize_modestly(&mut self, bytes: usize) -> bool {
         let limit = self.budget.limit();
-        self.change(bytes, (limit / 2).max(bytes.saturating_add(limit / 8)))
+        let is_long = self.bytes > SMALL_BYTES;
+        let most = if is_long { limit / 2 } else { (limit / 4 * 3).max(bytes.saturating_add(limit / 8)) };
+        let has_grown = self.change(bytes, most);
+        if !has_grown && !is_long {
+            self.budget.state.lock().refusals += 1;
+            self.budget.changed.notify_waiters();
+        }
+        has_grown
     }
 
     /// Changes the size, even if that overdraws the budget.
@@ -267,17 +287,28 @@ mod tests {
     }
 
     #[test]
+    fn a_long_queue_leaves_memory_for_a_short_one_whose_refusal_wakes_the_holders() {
+        let budget = &Memory::new(Arc::new(|| 64 << 20), 0).responses;
+        let mut wanted = pin!(budget.wait_until_wanted());
+        assert!(wanted.as_mut().now_or_never().is_none());
+        let mut slow = budget.share();
+        assert!(slow.resize_modestly(8 << 20) && !slow.resize_modestly(9 << 20));
+        assert!(budget.share().resize_modestly(4 << 20) && wanted.as_mut().now_or_never().is_none());
+        assert!(!budget.share().resize_modestly(5 << 20) && wanted.now_or_never().is_some());
+    }
+
+    #[test]
     fn reservations_take_turns_and_one_that_has_left_holds_up_no_other() {
         let memory = memory();
         let held = memory.pages.overdraw(60);
         let mut left = Box::pin(memory.pages.reserve(90));
         let (mut large, mut small) = (pin!(memory.pages.reserve(500)), pin!(memory.pages.reserve(1)));
-        assert!(left.as_mut().now_or_never().is_none() && memory.is_short());
+        assert!(left.as_mut().now_or_never().is_none() && memory.pages.is_short());
         assert!(large.as_mut().now_or_never().is_none() && small.as_mut().now_or_never().is_none());
         drop((left, held));
         let large = large.now_or_never().expect("it is the only one");
         assert!(small.as_mut().now_or_never().is_none());
         drop(large);
-        assert!(small.now_or_never().is_some() && !memory.is_short());
+        assert!(small.now_or_never().is_some() && !memory.pages.is_short());
     }
 }

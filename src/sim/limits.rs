@@ -5,8 +5,9 @@
 //! * Deletes, compactions, revocations and changes of the cluster work under any limit, unless a disk is full.
 //! * After deletes, the store takes puts again.
 //!
-//! `room`: the limits of a node. `writes`: the clients.
+//! `room`: the limits of a node. `writes`: the clients. `readers`: the slow clients with which some runs end.
 
+mod readers;
 mod room;
 mod writes;
 
@@ -17,6 +18,7 @@ use tokio::time::Instant;
 use self::room::Room;
 use self::writes::{NOTICING, Writes};
 use super::cluster::{Cluster, ClusterOptions};
+use super::etcd::open_port;
 use super::faults::Fault;
 use super::run::{Broken, LIVENESS, Outcome, RECOVERY, RunPlan};
 use super::trace::Who;
@@ -78,7 +80,24 @@ impl Operator {
             self.set_room(node, Room { quota: self.room(node).quota, ..Room::AMPLE });
         }
         self.writes.check_keys().await?;
-        self.writes.empty_and_put().await
+        self.writes.empty_and_put().await?;
+        if self.random.bool() { self.read_slowly().await } else { Ok(()) }
+    }
+
+    /// Restarts the nodes with little memory and an etcd port, and lets slow clients read from one of them.
+    async fn read_slowly(&mut self) -> Result<(), Broken> {
+        for node in self.cluster.nodes() {
+            self.set_room(node, Room { memory: 128 << 20, ..Room::AMPLE });
+            self.cluster.kill(node, false);
+            self.cluster.start_node_with(node, &|config| {
+                open_port(config);
+                // The history must have room for all that the watchers read.
+                config.limits.max_store_bytes = 64 << 20;
+            });
+        }
+        self.wait_for_leaders().await?;
+        self.cluster.run_for(NOTICING).await;
+        readers::run(&self.cluster, &mut self.random).await
     }
 
     fn room(&self, node: NodeId) -> Room {

@@ -160,6 +160,7 @@ mutants! {
     ForgetsWatermarks: "a node accepts a peer whose data directory went back in time";
     // The etcd port.
     LeavesQueueForOthers: "a lock call that was given up deletes its key, although a later call uses the key";
+    KeepsUnreadPages: "a call keeps its pages while its client does not read, although others wait for the memory";
     // MapReduce.
     UnstartedReducersHoldSlots: "reducers that cannot start keep their slots from the map tasks that they wait for";
     // Replicated machines of the user.

@@ -1,10 +1,10 @@
-//! Reads and changes of keys.
+//! Reads and changes of keys. `lists` sends the ranges that may have many records.
+
+mod lists;
 
 use std::sync::atomic::Ordering;
 
-use bytes::Bytes;
-use prost::Message;
-
+use self::lists::List;
 use super::{CallContext, Channel};
 use crate::logic::etcd::proto::{
     DeleteRangeRequest, DeleteRangeResponse, Done, Operation, Outcome, PutRequest, PutResponse, RangeRequest,
@@ -13,9 +13,7 @@ use crate::logic::etcd::proto::{
 use crate::logic::etcd::range::{self, Page};
 use crate::logic::etcd::status::Status;
 use crate::logic::etcd::txn::{self, Incomplete};
-use crate::logic::kv::op::{Command, Op, OpResult, Range, Record, Reply, Revision, Select};
-use crate::net::budget::Share;
-use crate::net::etcd::Responses;
+use crate::logic::kv::op::{Command, Op, OpResult, Range, Reply, Revision, Select};
 
 /// The most that the ranges of a transaction may have beyond their first pages.
 const MAX_TXN_RESULT_BYTES: usize = 64 << 20;
@@ -42,23 +40,27 @@ impl<'a> Pages<'a> {
         Pages { client, next: Some(first), local_from, is_remote: false, is_local, is_own: false }
     }
 
-    /// Reads the request for a range. Waits for the memory of one page, unless that has at most one record.
+    /// Reads the request for a range. Also returns the memory for one page, unless that has at most one record.
     async fn requested(
         client: CallContext<'a>,
         channel: &mut Channel,
-    ) -> Result<(Option<Share>, Self), Status> {
+    ) -> Result<(Option<usize>, Self), Status> {
         let request: RangeRequest = channel.requests.only().await?;
         let op = range::translate(client.keys, &request)?;
-        let memory = match range::page_memory(&op, client.gateway.spec.max_request_bytes) {
-            Some(bytes) => Some(Box::pin(channel.responses.reserve_for_pages(bytes)).await?),
-            None => None,
-        };
+        let memory = range::page_memory(&op, client.gateway.spec.max_request_bytes);
         Ok((memory, Pages::new(client, op, request.serializable)))
     }
 
     /// Reads what the replica of this node has, however old that is.
     pub(super) fn of_own_replica(client: CallContext<'a>, first: Op) -> Self {
         Pages { is_own: true, ..Pages::new(client, first, false) }
+    }
+
+    /// Returns the response for a range with at most one record.
+    async fn only(&mut self) -> Result<RangeResponse, Status> {
+        let (Page { records, more, count }, revision) = self.next().await?.expect("there is a first page");
+        let kvs = self.client.keys.key_values(records);
+        Ok(RangeResponse { header: self.client.header(revision), kvs, more, count: count as i64 })
     }
 
     /// Returns the next page, with the current revision.
@@ -89,73 +91,19 @@ impl<'a> Pages<'a> {
 impl CallContext<'_> {
     pub(super) async fn range(self, mut channel: Channel) -> Result<(), Status> {
         let (memory, mut pages) = Pages::requested(self, &mut channel).await?;
-        let (Page { records, more, count }, revision) = pages.next().await?.expect("there is a first page");
-        let response =
-            RangeResponse { header: self.header(revision), kvs: Vec::new(), more, count: count as i64 };
-        let responses = &channel.responses;
-        match memory {
-            Some(memory) => Box::pin(self.long_range(response, records, pages, memory, responses)).await,
-            None => responses.send(&RangeResponse { kvs: self.keys.key_values(records), ..response }).await,
+        if let Some(bytes) = memory {
+            return Box::pin(List::new(channel, bytes).whole(pages)).await;
         }
+        let response = pages.only().await?;
+        channel.responses.send(&response).await
     }
 
-    /// Sends each page of a range as a response. Only the last has the fields that describe the whole range.
     pub(super) async fn range_stream(self, mut channel: Channel) -> Result<(), Status> {
-        let (_memory, mut pages) = Pages::requested(self, &mut channel).await?;
-        let mut first = None;
-        while let Some((Page { records, more, count }, revision)) = pages.next().await? {
-            let (count, revision) = *first.get_or_insert((count as i64, revision));
-            let mut part = RangeResponse { kvs: self.keys.key_values(records), ..Default::default() };
-            if pages.next.is_none() {
-                part = RangeResponse { header: self.header(revision), more, count, ..part };
-            }
-            channel.responses.send(&RangeStreamResponse { range_response: Some(part) }).await?;
+        let (memory, mut pages) = Pages::requested(self, &mut channel).await?;
+        if let Some(bytes) = memory {
+            return List::new(channel, bytes).stream(pages).await;
         }
-        Ok(())
-    }
-
-    /// Sends a range whose first page has these `records`; `memory` is for one page. A message begins with its length,
-    /// so the pages for which the node has no spare memory are read twice.
-    async fn long_range(
-        self,
-        mut response: RangeResponse,
-        records: Vec<Record>,
-        mut pages: Pages<'_>,
-        mut memory: Share,
-        responses: &Responses,
-    ) -> Result<(), Status> {
-        // Encoded messages can be joined: their repeated fields are appended.
-        let encode = |records: Vec<Record>| self.keys.encode_page(&records);
-        let first = encode(records);
-        let mut share = memory.another();
-        memory.set(first.len() + if pages.next.is_some() { memory.bytes() } else { 0 });
-        let mut kept = Vec::<Bytes>::new();
-        let mut kept_bytes = 0;
-        let mut rest = pages.clone();
-        let mut rest_bytes = 0;
-        while let Some((page, _)) = pages.next().await? {
-            response.more = page.more;
-            let length = self.keys.page_len(&page.records);
-            if rest_bytes == 0 && share.resize_if_spare(kept_bytes + length) {
-                kept.push(encode(page.records));
-                kept_bytes += length;
-                rest = pages.clone();
-            } else {
-                rest_bytes += length;
-            }
-        }
-        let head = response.encode_to_vec();
-        responses.begin(head.len() + first.len() + kept_bytes + rest_bytes, &head).await?;
-        responses.send_part(first).await;
-        for part in kept {
-            kept_bytes -= part.len();
-            responses.send_part(part).await;
-            share.set(kept_bytes);
-        }
-        while let Some((page, _)) = rest.next().await? {
-            responses.send_part(encode(page.records)).await;
-        }
-        Ok(())
+        channel.responses.send(&RangeStreamResponse { range_response: Some(pages.only().await?) }).await
     }
 
     pub(super) async fn txn(self, request: TxnRequest) -> Result<TxnResponse, Status> {

@@ -40,7 +40,7 @@ use actix_supervision::Port;
 use futures_util::future::LocalBoxFuture;
 use prometheus::Histogram;
 use prost::Message;
-use tokio::sync::{Semaphore, oneshot};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -81,9 +81,6 @@ const RANGES_BYTES: usize = 16 << 20;
 
 /// How long a call waits for a clerk before it has it started again. Its supervisor may have restarted meanwhile.
 const CLERK_TIMEOUT: Duration = Duration::from_millis(250);
-
-/// The number of snapshots in etcd's format that a port writes at a time. Each has a thread and a copy.
-const MAX_SNAPSHOTS: usize = 4;
 
 /// What a clerk sends. Renewals have clerks with connections of their own, on which they wait behind no other call.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -149,8 +146,6 @@ pub(crate) struct Gateway {
     /// The IDs of the cluster and of this member.
     ids: OnceLock<(u64, u64)>,
     restores: Restores,
-    /// Lets snapshots beyond [`MAX_SNAPSHOTS`] wait.
-    snapshots: Arc<Semaphore>,
     clean_ups: Unfinished,
     /// The highest revision in a reply of the store.
     revision: AtomicU64,
@@ -173,7 +168,6 @@ impl Gateway {
             monitored: MonitorState::default(),
             ids: OnceLock::new(),
             restores: Restores::default(),
-            snapshots: Arc::new(Semaphore::new(MAX_SNAPSHOTS)),
             clean_ups: Unfinished::default(),
             revision: AtomicU64::new(0),
         })
@@ -371,12 +365,10 @@ impl<'a> CallContext<'a> {
     ) -> LocalBoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {
             let request = requests.only().await?;
-            let bytes = RANGES_BYTES.min(self.gateway.spec.memory.pages.limit() / 2);
-            let _memory = if has_ranges(&request) {
-                Some(Box::pin(responses.reserve_for_pages(bytes)).await?)
-            } else {
-                None
-            };
+            if has_ranges(&request) {
+                let bytes = RANGES_BYTES.min(self.gateway.spec.memory.pages.limit() / 2);
+                return Box::pin(responses.send_ranges(bytes, handle(request))).await;
+            }
             responses.send(&handle(request).await?).await
         })
     }

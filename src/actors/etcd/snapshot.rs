@@ -14,6 +14,7 @@ use crate::logic::etcd::storage_version;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Op, Range, Revision};
 use crate::messages::backup::{Part, ShardSaver, head};
+use crate::net::budget::Share;
 use crate::net::etcd::Responses;
 
 /// The size of a response. Clients accept 4 MiB by default.
@@ -60,16 +61,22 @@ impl Sender {
 
     async fn send(&mut self, bytes: Vec<u8>) -> Result<(), Status> {
         let mut bytes = Bytes::from(bytes);
-        while !bytes.is_empty() {
-            let blob = bytes.split_to(bytes.len().min(BLOB_BYTES));
-            self.hasher.update(&blob);
-            self.remaining = self.remaining.saturating_sub(blob.len());
-            let remaining_bytes = self.remaining as u64;
-            self.responses
-                .send(&SnapshotResponse { remaining_bytes, blob, version: self.version.clone() })
-                .await?;
-        }
-        Ok(())
+        let sending = async {
+            while !bytes.is_empty() {
+                let blob = bytes.split_to(bytes.len().min(BLOB_BYTES));
+                self.hasher.update(&blob);
+                self.remaining = self.remaining.saturating_sub(blob.len());
+                self.responses
+                    .send(&SnapshotResponse {
+                        remaining_bytes: self.remaining as u64,
+                        blob,
+                        version: self.version.clone(),
+                    })
+                    .await?;
+            }
+            Ok(())
+        };
+        self.responses.unless_overdue(&self.responses.memory().snapshots, sending).await
     }
 }
 
@@ -80,8 +87,7 @@ impl CallContext<'_> {
             return self.send_database(channel.responses).await;
         }
         self.check(&Op::Range(self.keys.all()))?;
-        let _memory =
-            channel.responses.reserve_for_pages(PAGE_BYTES + self.gateway.spec.max_request_bytes).await?;
+        let _memory = self.reserve_for_snapshot(PAGE_BYTES + self.gateway.spec.max_request_bytes).await;
         let router = &self.gateway.spec.router;
         let map = router.map().ok_or(Status::NO_LEADER)?;
         let revision = self.revision_to_save().await?;
@@ -119,6 +125,13 @@ impl CallContext<'_> {
         }
         sender.send(tail).await?;
         sender.finish().await
+    }
+
+    /// Waits for the memory of a snapshot. Each also has a copy of the store, so at most four get theirs at a time:
+    /// reservations end at three quarters of a budget.
+    async fn reserve_for_snapshot(self, bytes: usize) -> Share {
+        let budget = &self.gateway.spec.memory.snapshots;
+        budget.reserve(bytes.max(budget.limit() / 6)).await
     }
 
     /// Returns the revision that a snapshot must have at least.

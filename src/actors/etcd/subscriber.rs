@@ -1,5 +1,6 @@
 //! A call's subscription to the changes of the shard.
 
+use std::collections::VecDeque;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -10,9 +11,13 @@ use tokio::time::timeout;
 use super::{CallContext, Gateway};
 use crate::actors::shard::watching::{Delivery, Inbox, Origin, Subscribe, WatchMessage};
 use crate::logic::kv::op::{Changes, Range, Revision};
+use crate::net::etcd::Responses;
 
 /// How long a call waits for the replica of this node to start or restart before it uses another node.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The most dropped events of a watcher that are read again together.
+const JOINED_BYTES: usize = 512 << 10;
 
 /// A watch server outlives the gateway, so IDs are unique in the process.
 static NEXT_ID: AtomicU64 = AtomicU64::new(0);
@@ -22,7 +27,9 @@ pub(super) struct Subscriber {
     id: u64,
     server: Port<WatchMessage>,
     /// Closes when the watch server ends.
-    pub(super) deliveries: UnboundedReceiver<Delivery>,
+    deliveries: UnboundedReceiver<Delivery>,
+    /// The deliveries before those, without their events.
+    earlier: VecDeque<Delivery>,
 }
 
 impl Gateway {
@@ -38,14 +45,62 @@ impl Gateway {
         let server = if spec.watches.is_up() { &spec.watches } else { &spec.mirror };
         server.up().await;
         let (sender, deliveries) = unbounded_channel();
-        let subscriber =
-            Subscriber { id: NEXT_ID.fetch_add(1, Ordering::Relaxed), server: server.clone(), deliveries };
+        let subscriber = Subscriber {
+            id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
+            server: server.clone(),
+            deliveries,
+            earlier: VecDeque::new(),
+        };
         subscriber.tell(Subscribe::Open(Inbox { deliveries: sender, unread: Default::default() }));
         subscriber
     }
 }
 
 impl Subscriber {
+    /// Returns the next delivery; `None` if the watch server has ended. Cancel-safe.
+    pub(super) async fn next(&mut self) -> Option<Delivery> {
+        if self.earlier.is_empty() { self.deliveries.recv().await } else { self.earlier.pop_front() }
+    }
+
+    pub(super) fn try_next(&mut self) -> Option<Delivery> {
+        self.earlier.pop_front().or_else(|| self.deliveries.try_recv().ok())
+    }
+
+    /// Runs a step that waits for the client. Meanwhile the waiting events are dropped whenever their memory is wanted.
+    pub(super) async fn await_client<T>(
+        &mut self,
+        responses: &Responses,
+        step: impl Future<Output = T>,
+    ) -> T {
+        let mut step = std::pin::pin!(step);
+        loop {
+            tokio::select! {
+                biased;
+                result = &mut step => return result,
+                () = responses.holds_up(&responses.memory().responses) => self.drop_events(),
+            }
+        }
+    }
+
+    /// Keeps only the revisions of the events that wait.
+    pub(super) fn drop_events(&mut self) {
+        while let Ok(delivery) = self.deliveries.try_recv() {
+            let Delivery::Events { number, page, upto, unread } = delivery else {
+                self.earlier.push_back(delivery);
+                continue;
+            };
+            match self.earlier.back_mut() {
+                Some(Delivery::Dropped { number: last, span, unread: joined })
+                    if *last == number && joined.bytes() + unread.bytes() <= JOINED_BYTES =>
+                {
+                    span.upto = upto;
+                    joined.join(unread);
+                }
+                _ => self.earlier.push_back(Delivery::Dropped { number, span: page.span(upto), unread }),
+            }
+        }
+    }
+
     /// Starts a watcher at a revision that was current a moment ago, or that it has reached before.
     pub(super) fn follow(&self, number: u64, changes: Changes) {
         self.tell(Subscribe::Start { number, changes, origin: Origin::Present });
@@ -68,6 +123,6 @@ impl CallContext<'_> {
     pub(super) async fn wait_for_change(self, range: &Range, after: Revision) {
         let mut subscriber = self.gateway.subscribe().await;
         subscriber.follow(0, Changes::of(range, after));
-        subscriber.deliveries.recv().await;
+        subscriber.next().await;
     }
 }

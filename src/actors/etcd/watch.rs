@@ -23,7 +23,7 @@ use crate::logic::etcd::watch::{self, Heads, NO_WATCHER, Watchers};
 use crate::logic::kv::op::{Changes, KvError, Op, Revision};
 use crate::logic::watch::Notice;
 use crate::net::budget::Share;
-use crate::net::etcd::{Requests, Responses};
+use crate::net::etcd::{Requests, Responses, Taken};
 
 /// The number of requests that share a read of the current revision, and their size in the call's own memory.
 const REQUESTS_PER_TURN: usize = 256;
@@ -73,7 +73,7 @@ impl CallContext<'_> {
         // How many deliveries may still be taken in this turn.
         let mut left = 0;
         loop {
-            let next = if left > 0 { stream.subscriber.deliveries.try_recv().ok() } else { None };
+            let next = if left > 0 { stream.subscriber.try_next() } else { None };
             left = if next.is_some() { left - 1 } else { DELIVERIES_PER_TURN };
             let turn = if next.is_some() {
                 Turn::Delivery(next)
@@ -91,7 +91,7 @@ impl CallContext<'_> {
                     request = channel.requests.next(), if takes_requests => Turn::Request(request?),
                     () = &mut report, if stream.watchers.wants_reports() => Turn::Report,
                     () = spec.memory.responses.wait_while_overdrawn(), if is_paused => Turn::Memory,
-                    delivery = stream.subscriber.deliveries.recv() => Turn::Delivery(delivery),
+                    delivery = stream.subscriber.next() => Turn::Delivery(delivery),
                 }
             };
             // The replica requires a map before it delivers the changes that follow it.
@@ -183,17 +183,25 @@ impl Drop for Stream<'_> {
 }
 
 impl Stream<'_> {
-    async fn send(&self, watch_id: i64, revision: Revision, response: WatchResponse) -> Result<(), Status> {
-        self.responses
-            .send(&WatchResponse { header: self.client.header(revision), watch_id, ..response })
+    async fn send(
+        &mut self,
+        watch_id: i64,
+        revision: Revision,
+        response: WatchResponse,
+    ) -> Result<(), Status> {
+        self.send_response(&WatchResponse { header: self.client.header(revision), watch_id, ..response })
             .await
     }
 
-    async fn send_canceled(&self, watch_id: i64, cancel_reason: String) -> Result<(), Status> {
+    async fn send_response(&mut self, response: &WatchResponse) -> Result<(), Status> {
+        Box::pin(self.subscriber.await_client(&self.responses, self.responses.send(response))).await
+    }
+
+    async fn send_canceled(&mut self, watch_id: i64, cancel_reason: String) -> Result<(), Status> {
         let header = self.client.gateway.last_header();
         let response =
             WatchResponse { header, watch_id, canceled: true, cancel_reason, ..Default::default() };
-        self.responses.send(&response).await
+        self.send_response(&response).await
     }
 
     async fn handle(&mut self, request: WatchRequest, current: Current) -> Result<(), Status> {
@@ -277,7 +285,11 @@ impl Stream<'_> {
     async fn receive(&mut self, delivery: Delivery) -> Result<(), Status> {
         match delivery {
             Delivery::Events { number, page, upto, unread: _unread } => {
-                self.send_page(number, &page, upto).await?
+                self.send_page(number, page, upto).await?
+            }
+            Delivery::Dropped { number, span, unread: _unread } => {
+                let header = self.client.gateway.header(span.upto);
+                Box::pin(self.send_again(number, span, header, Taken::default())).await?
             }
             Delivery::Large { number, revision } => Box::pin(self.send_large(number, revision)).await?,
             Delivery::Failed { number, error } => self.fail(number, *error).await?,

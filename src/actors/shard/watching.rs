@@ -57,7 +57,7 @@ pub(crate) enum Subscribe {
         least: Revision,
         tag: u64,
     },
-    /// Reads a part of a [large revision](Delivery::Large).
+    /// Reads a part of a [large revision](Delivery::Large), or of events that were [dropped](Delivery::Dropped).
     Read {
         number: u64,
         changes: Changes,
@@ -96,6 +96,12 @@ pub(crate) enum Delivery {
         upto: Revision,
         unread: Unread,
     },
+    /// What the subscriber keeps of events whose memory was wanted. They still take up its room.
+    Dropped {
+        number: u64,
+        span: Span,
+        unread: Unread,
+    },
     /// The next revision of the watcher does not fit into a page.
     Large {
         number: u64,
@@ -120,7 +126,19 @@ pub(crate) struct Page {
     pub(crate) memory: Share,
 }
 
+/// Consecutive revisions.
+#[derive(Clone, Copy)]
+pub(crate) struct Span {
+    pub(crate) after: Revision,
+    pub(crate) upto: Revision,
+}
+
 impl Page {
+    /// Returns the revisions from its first event up to this one.
+    pub(crate) fn span(&self, upto: Revision) -> Span {
+        Span { after: self.events().first().map_or(upto, |first| upto.min(first.revision() - 1)), upto }
+    }
+
     pub(crate) fn events(&self) -> &[Event] {
         let Ok(Reply { result: OpResult::Changes { events, .. }, .. }) = &*self.read else {
             unreachable!("a page is made from changes")
@@ -136,6 +154,17 @@ impl Inbox {
     pub(super) fn occupy(&self, bytes: usize) -> Unread {
         self.unread.fetch_add(bytes, Ordering::Relaxed);
         Unread(self.unread.clone(), bytes)
+    }
+}
+
+impl Unread {
+    pub(crate) fn bytes(&self) -> usize {
+        self.1
+    }
+
+    /// Takes over other bytes of the same subscriber.
+    pub(crate) fn join(&mut self, mut other: Unread) {
+        self.1 += std::mem::take(&mut other.1);
     }
 }
 

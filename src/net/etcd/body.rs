@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::pin::Pin;
+use std::rc::Rc;
 use std::task::{Context, Poll};
 
 use bytes::Bytes;
@@ -11,15 +12,26 @@ use hyper::body::{Frame, SizeHint};
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Response, StatusCode};
 
+use super::flow::Flow;
+
 pub(super) enum Body {
     /// The bytes that have not been sent yet.
     Whole(Bytes),
-    Frames(LocalBoxStream<'static, Frame<Bytes>>),
+    /// The frames, and the call that makes them.
+    Frames(LocalBoxStream<'static, Frame<Bytes>>, Option<Rc<Flow>>),
 }
 
 impl Body {
-    pub(super) fn of(frames: impl Stream<Item = Frame<Bytes>> + 'static) -> Body {
-        Body::Frames(frames.fuse().boxed_local())
+    pub(super) fn of(frames: impl Stream<Item = Frame<Bytes>> + 'static, flow: Option<Rc<Flow>>) -> Body {
+        Body::Frames(frames.fuse().boxed_local(), flow)
+    }
+
+    /// Returns the call that makes the frames, unless it has ended.
+    pub(super) fn flow(&self) -> Option<&Rc<Flow>> {
+        match self {
+            Body::Frames(_, Some(flow)) if flow.is_running() => Some(flow),
+            _ => None,
+        }
     }
 
     /// Returns the response with this body.
@@ -42,7 +54,7 @@ impl hyper::body::Body for Body {
         match self.get_mut() {
             Body::Whole(bytes) if bytes.is_empty() => Poll::Ready(None),
             Body::Whole(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
-            Body::Frames(frames) => frames.poll_next_unpin(cx).map(|frame| frame.map(Ok)),
+            Body::Frames(frames, _) => frames.poll_next_unpin(cx).map(|frame| frame.map(Ok)),
         }
     }
 

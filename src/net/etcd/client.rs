@@ -61,9 +61,10 @@ fn unavailable(error: impl std::fmt::Display) -> Status {
 
 async fn handshake(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    window_bytes: u32,
 ) -> Result<SendRequest<Bytes>, Status> {
     let mut builder = Builder::new();
-    builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(4 * WINDOW_BYTES);
+    builder.initial_window_size(window_bytes).initial_connection_window_size(4 * WINDOW_BYTES);
     let (sender, mut connection) = builder.handshake(stream).await.map_err(unavailable)?;
     let mut pings = connection.ping_pong().expect("it is taken once");
     // A server that expects TLS, or another certificate, ends the connection only now.
@@ -117,10 +118,14 @@ impl EtcdClient {
         let open = async {
             let tcp = TcpStream::connect((host, port)).await.map_err(unavailable)?;
             tcp.set_nodelay(true).map_err(unavailable)?;
-            let Some(tls) = tls else { return handshake(tcp).await };
+            let Some(tls) = tls else { return handshake(tcp, WINDOW_BYTES).await };
             let name = ServerName::try_from(host.to_owned()).map_err(unavailable)?;
             let secured = TlsConnector::from(tls).connect(name, tcp).await;
-            handshake(secured.map_err(|error| unavailable(explain_handshake(&error, "--etcd-cacert")))?).await
+            handshake(
+                secured.map_err(|error| unavailable(explain_handshake(&error, "--etcd-cacert")))?,
+                WINDOW_BYTES,
+            )
+            .await
         };
         let opened = timeout(patience, open).await.unwrap_or_else(|_| Err(unavailable("no answer in time")));
         let sender = opened.map_err(|Status { message, .. }| {
@@ -136,8 +141,17 @@ impl EtcdClient {
 
     /// Connects without TLS and without a user. The caller is responsible for a timeout.
     pub(crate) async fn dial(transport: &dyn Transport, address: &str) -> Result<EtcdClient, Status> {
+        EtcdClient::dial_with_window(transport, address, WINDOW_BYTES).await
+    }
+
+    /// Like [`dial`](Self::dial). The server may send this many bytes of a call before they are read.
+    pub(crate) async fn dial_with_window(
+        transport: &dyn Transport,
+        address: &str,
+        window_bytes: u32,
+    ) -> Result<EtcdClient, Status> {
         let stream = transport.dial(address).await.map_err(unavailable)?;
-        let sender = handshake(tokio::io::join(stream.reader, stream.writer)).await?;
+        let sender = handshake(tokio::io::join(stream.reader, stream.writer), window_bytes).await?;
         Ok(EtcdClient::new(sender, format!("http://{address}")))
     }
 
@@ -215,7 +229,7 @@ impl EtcdClient {
         let framed = framing::frame(request)?;
         let start = async {
             let (response, mut requests) = self.sender.clone().ready().await?.send_request(head, false)?;
-            requests.send_data(framed, !method.is_stream() || method == Method::Snapshot)?;
+            requests.send_data(framed, !method.is_stream() || method.is_download())?;
             Ok::<_, h2::Error>((response.await?.into_parts(), requests))
         };
         let started = timeout(self.timeout, start).await.map_err(|_| unavailable("no answer in time"))?;
@@ -235,6 +249,14 @@ impl Answers {
     /// Sends a further request of a stream.
     pub(crate) fn send(&mut self, request: &impl Message) -> Result<(), Status> {
         self.requests.send_data(framing::frame(&request.encode_to_vec())?, false).map_err(unavailable)
+    }
+
+    /// Takes one frame from the connection, as a slow client would, and keeps it for [`next`](Self::next).
+    #[cfg(feature = "simulation")]
+    pub(crate) async fn read_ahead(&mut self) -> Result<(), Status> {
+        let Some(data) = self.body.data().await.transpose().map_err(unavailable)? else { return Ok(()) };
+        self.deframer.push(&data);
+        self.body.flow_control().release_capacity(data.len()).map_err(unavailable)
     }
 
     /// Returns the next response; `None` after the last one. Cancel-safe.

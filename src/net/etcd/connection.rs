@@ -21,12 +21,14 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::backlog::Backlog;
 use super::body::Body;
-use super::call::{Call, Requests, Running, Service};
+use super::call::{Call, Requests, Service};
 use super::corked::Corked;
+use super::flow::Running;
 use super::health::Check;
 use super::incoming::Incoming;
 use super::metrics::{Meter, PortMetrics};
 use super::opening::Reader;
+use super::responses::Responses;
 use super::rules::HttpRules;
 use super::stop::Stop;
 use super::{grpc, grpc_health, health, http1, http2, json};
@@ -159,7 +161,10 @@ impl EtcdPort {
         };
         match opened {
             Ok((reader, writer, common_name)) => {
-                let backlog = Rc::new(Backlog::new(self.spec.memory.clone()));
+                let port = self.clone();
+                let client = remote.clone();
+                let report = move || port.report(&client, &Fault::Stalled, "ended a call at the etcd port");
+                let backlog = Rc::new(Backlog::new(self.spec.memory.clone(), report));
                 let connection = Connection { port: self.clone(), remote, common_name, backlog, entrance };
                 connection.run(reader, writer).await;
             }
@@ -254,9 +259,9 @@ impl Connection {
         let is_http2 = reader.is_http2();
         let io = tokio::io::join(&mut reader, writer.clone());
         let mut connection = if is_http2 {
-            http2::serve(io, &respond, &self.port.stop).boxed_local()
+            http2::serve(io, &respond, &self.backlog, &self.port.stop).boxed_local()
         } else {
-            http1::serve(io, &respond, &self.port.stop).boxed_local()
+            http1::serve(io, &respond, &self.backlog, &self.port.stop).boxed_local()
         };
         let mut stalled = pin!(self.backlog.stalled());
         // All responses of a turn are sent together.
@@ -361,8 +366,8 @@ impl Connection {
         let requests = Requests::new(body, method, is_json, spec)?;
         let remote = self.remote.clone();
         let call = |responses| Call { method, credentials, remote, needs_leader, requests, responses };
-        let work = |responses| {
-            let work = spec.service.clone().call(call(responses));
+        let work = |flow| {
+            let work = spec.service.clone().call(call(Responses(flow)));
             self.port.clone().execute(work, method, time_limit, self.remote.clone()).boxed_local()
         };
         Ok((method, Running::start(self.backlog.clone(), Meter::start(spec.metrics.clone(), method), work)))

@@ -10,7 +10,7 @@ use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue};
 use hyper::{HeaderMap, Response};
 
 use super::body::Body;
-use super::call::Running;
+use super::flow::Running;
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::status::Status;
 
@@ -29,6 +29,7 @@ pub(super) async fn respond(method: Method, mut running: Running) -> Response<Bo
     if let Some(Err(status)) = &first {
         return refuse(status);
     }
+    let flow = running.flow.clone();
     let frames = stream::unfold(Some(stream::iter(first).chain(running)), async |parts| {
         let mut parts = parts?;
         Some(match parts.next().await {
@@ -37,13 +38,13 @@ pub(super) async fn respond(method: Method, mut running: Running) -> Response<Bo
             None => (Frame::trailers(trailers(None)), None),
         })
     });
-    response(HeaderMap::new(), Body::of(frames))
+    response(HeaderMap::new(), Body::of(frames, Some(flow)))
 }
 
 /// Returns the response with this framed message, or with this error.
 pub(super) fn reply(result: Result<Bytes, Status>) -> Response<Body> {
     match result.map(|framed| [Frame::data(framed), Frame::trailers(trailers(None))]) {
-        Ok(frames) => response(HeaderMap::new(), Body::of(stream::iter(frames))),
+        Ok(frames) => response(HeaderMap::new(), Body::of(stream::iter(frames), None)),
         Err(status) => refuse(&status),
     }
 }

@@ -1,15 +1,22 @@
 //! Serves HTTP/1 with the library hyper.
 
+use std::cell::RefCell;
 use std::convert::Infallible;
+use std::future::poll_fn;
 use std::pin::pin;
+use std::rc::{Rc, Weak};
+use std::task::{Poll, ready};
 
-use futures_util::FutureExt;
+use futures_util::{FutureExt, StreamExt, stream};
 use hyper::Request;
 use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 
+use super::backlog::Backlog;
+use super::body::Body;
 use super::connection::{Fault, IDLE_TIMEOUT, Io, Respond};
+use super::flow::{Flow, TURN_BYTES};
 use super::incoming::Incoming;
 use super::stop::Stop;
 
@@ -17,10 +24,19 @@ use super::stop::Stop;
 const BUFFER_BYTES: usize = 64 << 10;
 
 /// Serves a connection until it ends.
-pub(super) async fn serve(io: Io<'_>, respond: Respond<'_>, stop: &Stop) -> Result<(), Fault> {
+pub(super) async fn serve(
+    io: Io<'_>,
+    respond: Respond<'_>,
+    backlog: &Rc<Backlog>,
+    stop: &Stop,
+) -> Result<(), Fault> {
+    let current = &RefCell::new(Weak::<Flow>::new());
     let service = service_fn(|request: Request<hyper::body::Incoming>| {
         let (head, body) = request.into_parts();
-        respond(head, Incoming::Http1(body)).map(Ok::<_, Infallible>)
+        respond(head, Incoming::Http1(body)).map(move |response| {
+            current.replace(response.body().flow().map(Rc::downgrade).unwrap_or_default());
+            Ok::<_, Infallible>(response.map(|body| paced(body, backlog.clone())))
+        })
     });
     let mut connection = pin!(
         Builder::new()
@@ -31,17 +47,44 @@ pub(super) async fn serve(io: Io<'_>, respond: Respond<'_>, stop: &Stop) -> Resu
             .max_buf_size(BUFFER_BYTES)
             .serve_connection(TokioIo::new(io), service)
     );
-    let ended = tokio::select! {
-        biased;
-        ended = &mut connection => ended,
-        () = stop.begun() => {
+    let mut stopping = pin!(stop.begun().fuse());
+    let ended = poll_fn(|cx| {
+        let mut ended = connection.as_mut().poll(cx);
+        if ended.is_pending() && stopping.as_mut().poll(cx).is_ready() {
             connection.as_mut().graceful_shutdown();
-            connection.await
+            ended = connection.as_mut().poll(cx);
         }
-    };
+        // hyper does not poll the body while its buffer is full.
+        if let Some(flow) = current.borrow().upgrade().filter(|flow| flow.room() == 0) {
+            flow.advance(cx);
+        }
+        ended
+    })
+    .await;
     ended.map_err(|error| match error {
         _ if error.is_timeout() => Fault::Idle,
         _ if error.is_parse() => Fault::Protocol(error.to_string()),
         _ => Fault::Lost(error.to_string()),
     })
+}
+
+/// Returns a body whose call has room only while hyper asks for a frame, and whose frames count until they are sent.
+fn paced(body: Body, backlog: Rc<Backlog>) -> Body {
+    let (mut frames, flow) = match body {
+        Body::Whole(bytes) => return Body::Whole(backlog.charge(bytes)),
+        Body::Frames(frames, flow) => (frames, flow),
+    };
+    let set_room = move |bytes| {
+        if let Some(flow) = &flow {
+            flow.set_room(bytes);
+        }
+    };
+    set_room(0);
+    let frames = stream::poll_fn(move |cx| {
+        set_room(TURN_BYTES);
+        let frame = ready!(frames.poll_next_unpin(cx));
+        set_room(0);
+        Poll::Ready(frame.map(|frame| frame.map_data(|data| backlog.charge(data))))
+    });
+    Body::of(frames, None)
 }

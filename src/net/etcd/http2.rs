@@ -2,22 +2,24 @@
 
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
-use std::task::Poll;
+use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
+use bytes::{Buf, Bytes};
 use futures_util::StreamExt;
 use futures_util::future::LocalBoxFuture;
 use futures_util::stream::FuturesUnordered;
 use h2::server::{Builder, SendResponse};
-use h2::{Ping, Reason};
+use h2::{Ping, Reason, SendStream};
 use hyper::Response;
 use hyper::body::Body as _;
 use hyper::header::CONTENT_LENGTH;
 use tokio::time::{sleep, timeout};
 
+use super::backlog::{Backlog, FREE_BYTES, PROGRESS_BYTES};
 use super::body::Body;
 use super::connection::{Fault, Io, Respond};
+use super::flow::{ASSUMED_BYTES, TURN_BYTES};
 use super::grpc;
 use super::incoming::{Inbox, Incoming};
 use super::stop::Stop;
@@ -32,14 +34,16 @@ const CONNECTION_WINDOW_BYTES: u32 = 2 << 20;
 
 const MAX_HEADER_BYTES: u32 = 16 << 10;
 
-/// The bytes of a response that h2 accepts before it has sent them.
-const SEND_BUFFER_BYTES: usize = 64 << 10;
-
 /// The time between two pings, and the time that a client has for the answer.
 const PING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// Serves a connection until it ends.
-pub(super) async fn serve(io: Io<'_>, respond: Respond<'_>, stop: &Stop) -> Result<(), Fault> {
+pub(super) async fn serve(
+    io: Io<'_>,
+    respond: Respond<'_>,
+    backlog: &Backlog,
+    stop: &Stop,
+) -> Result<(), Fault> {
     // As tasks of their own, the calls would run outside the supervised actor of the connection.
     let mut calls = FuturesUnordered::new();
     let handshake = Builder::new()
@@ -49,7 +53,7 @@ pub(super) async fn serve(io: Io<'_>, respond: Respond<'_>, stop: &Stop) -> Resu
         .max_concurrent_streams(MAX_STREAMS)
         // Clients cancel many calls at once when their deadline passes.
         .max_pending_accept_reset_streams(MAX_STREAMS as usize)
-        .max_send_buffer_size(SEND_BUFFER_BYTES)
+        .max_send_buffer_size(TURN_BYTES)
         // h2 ends a connection whose small frames exceed this budget. None of them waits for longer than a turn, but
         // those that arrive after the end of their call would use it up for good.
         .data_frame_budget(usize::MAX)
@@ -86,7 +90,7 @@ pub(super) async fn serve(io: Io<'_>, respond: Respond<'_>, stop: &Stop) -> Resu
                 let response = respond(head, Incoming::Http2(inbox.clone()));
                 calls.push(async move {
                     let mut sending = pin!(async {
-                        send(response, reply, &inbox).await?;
+                        send(response, reply, &inbox, backlog).await?;
                         // Dropping a stream that is still open resets it, and some clients then discard its response.
                         inbox.skip().await;
                         Some(())
@@ -115,6 +119,7 @@ async fn send(
     mut response: LocalBoxFuture<'static, Response<Body>>,
     mut reply: SendResponse<Bytes>,
     inbox: &Inbox,
+    backlog: &Backlog,
 ) -> Option<()> {
     let (mut stream, mut body) = {
         let response = poll_fn(|cx| match response.as_mut().poll(cx) {
@@ -136,10 +141,21 @@ async fn send(
         (reply.send_response(Response::from_parts(head, ()), body.is_end_stream()).ok()?, body)
     };
     drop(response);
+    let mut has_reserved = false;
     while !body.is_end_stream() {
-        let frame = poll_fn(|cx| match stream.poll_reset(cx) {
-            Poll::Ready(_) => Poll::Ready(None),
-            Poll::Pending => Pin::new(&mut body).poll_frame(cx).map(Some),
+        let frame = poll_fn(|cx| {
+            if stream.poll_reset(cx).is_ready() {
+                return Poll::Ready(None);
+            }
+            let frame = Pin::new(&mut body).poll_frame(cx);
+            if frame.is_pending() && std::mem::take(&mut has_reserved) {
+                // An idle call must leave the window of the connection to the others.
+                stream.reserve_capacity(0);
+                if let Some(flow) = body.flow() {
+                    flow.set_room(flow.room().min(ASSUMED_BYTES));
+                }
+            }
+            frame.map(Some)
         });
         let data = match frame.await? {
             None => return stream.send_data(Bytes::new(), true).ok(),
@@ -148,12 +164,69 @@ async fn send(
                 Err(trailers) => return stream.send_trailers(trailers.into_trailers().ok()?).ok(),
             },
         };
-        // h2 would buffer any amount. It has capacity again when the earlier parts are on their way.
-        stream.reserve_capacity(1);
-        while stream.capacity() == 0 {
-            poll_fn(|cx| stream.poll_capacity(cx)).await?.ok()?;
+        // h2 would buffer any amount. It gets only what the client has allowed, so that only the socket can hold it up.
+        stream.reserve_capacity(data.len().min(TURN_BYTES));
+        if stream.capacity() >= data.len() {
+            stream.send_data(backlog.charge(data), body.is_end_stream()).ok()?;
+        } else {
+            Box::pin(send_slowly(&mut stream, &data, &body, backlog)).await?;
+            drop(data);
         }
-        stream.send_data(data, body.is_end_stream()).ok()?;
+        if let Some(flow) = body.flow() {
+            stream.reserve_capacity(TURN_BYTES);
+            has_reserved = true;
+            let capacity = poll_fn(|cx| match poll_capacity(cx, &mut stream, &body) {
+                // Trailers need no capacity.
+                Poll::Pending if !flow.is_running() => Poll::Ready(Some(0)),
+                capacity => capacity,
+            });
+            flow.set_room(capacity.await?.max(FREE_BYTES));
+        }
+    }
+    Some(())
+}
+
+/// Returns the number of bytes that a stream can send; `None` if it has ended. Meanwhile its call runs without room.
+fn poll_capacity(cx: &mut Context<'_>, stream: &mut SendStream<Bytes>, body: &Body) -> Poll<Option<usize>> {
+    let capacity = stream.capacity();
+    if capacity > 0 {
+        return Poll::Ready(Some(capacity));
+    }
+    if let Some(flow) = body.flow() {
+        flow.set_room(0);
+        flow.advance(cx);
+    }
+    stream.poll_capacity(cx).map(|capacity| capacity?.ok())
+}
+
+/// Sends data piece by piece. Resets the stream if its client does not read while others wait for this memory.
+async fn send_slowly(
+    stream: &mut SendStream<Bytes>,
+    data: &[u8],
+    body: &Body,
+    backlog: &Backlog,
+) -> Option<()> {
+    let budget = &backlog.memory.responses;
+    let memory = (data.len() > FREE_BYTES).then(|| budget.overdraw(data.len()));
+    let mut left = data.len();
+    for mut rest in data.chunks(PROGRESS_BYTES) {
+        let mut overdue = pin!(backlog.overdue(budget));
+        while !rest.is_empty() {
+            stream.reserve_capacity(rest.len().min(TURN_BYTES));
+            let capacity = tokio::select! {
+                biased;
+                capacity = poll_fn(|cx| poll_capacity(cx, stream, body)) => capacity?,
+                () = &mut overdue, if memory.is_some() => {
+                    // After this code, unlike after most others, Go's client opens its watches again.
+                    stream.send_reset(Reason::INTERNAL_ERROR);
+                    return None;
+                }
+            };
+            // A slice would keep all of the data in memory.
+            let piece = rest.copy_to_bytes(capacity.min(rest.len()));
+            left -= piece.len();
+            stream.send_data(backlog.charge(piece), left == 0 && body.is_end_stream()).ok()?;
+        }
     }
     Some(())
 }

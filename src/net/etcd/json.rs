@@ -7,7 +7,7 @@ use hyper::body::Frame;
 use serde_json::{Value, json};
 
 use super::body::Body;
-use super::call::Running;
+use super::flow::Running;
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::status::Status;
 use crate::logic::etcd::transcode::Transcoder;
@@ -30,7 +30,7 @@ impl Messages {
         loop {
             if let Some(text) = self.transcoder.pop()? {
                 self.share.set(self.transcoder.buffered());
-                return Ok(Some(self.running.backlog.charge(text.into())));
+                return Ok(Some(text.into()));
             }
             match self.transcoder.buffered() {
                 // It is there as bytes, decoded, and as text.
@@ -44,7 +44,8 @@ impl Messages {
 }
 
 pub(super) async fn respond(method: Method, running: Running) -> Response<Body> {
-    let share = running.backlog.memory.responses.share();
+    let flow = running.flow.clone();
+    let share = flow.backlog.memory.responses.share();
     let mut messages = Messages { running, transcoder: Transcoder::new(method), share };
     let first = match messages.next().await {
         Ok(Some(first)) if method.is_stream() || messages.transcoder.is_within_message() => first,
@@ -63,7 +64,7 @@ pub(super) async fn respond(method: Method, running: Running) -> Response<Body> 
             Err(status) => (last_line(&status), None),
         })
     });
-    Body::of(stream::iter([first]).chain(rest).map(Frame::data)).respond(200, MEDIA_TYPE)
+    Body::of(stream::iter([first]).chain(rest).map(Frame::data), Some(flow)).respond(200, MEDIA_TYPE)
 }
 
 /// Returns the error of a stream, with the fields of all versions of etcd.

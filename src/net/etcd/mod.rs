@@ -1,6 +1,7 @@
 //! The port for clients of etcd: gRPC and JSON over HTTP.
 //!
-//! * `call`: a call as the [`Service`] sees it, in protobuf whatever the client speaks. `backlog`: unread responses.
+//! * `call`: a call as the [`Service`] sees it, in protobuf whatever the client speaks.
+//! * `responses`: how a call sends. `flow`: how its connection takes that. `backlog`: unread responses.
 //! * `connection`: serves a connection, and runs its calls within the same future. `opening`: its reading side.
 //!   `corked`: joins its writes. `http1`, `http2`: the two versions of HTTP. `stop`: ends connections in order.
 //! * `incoming`: the body of a request. `health`: the probes. `exposition`: the page `/metrics`.
@@ -15,6 +16,7 @@ mod client;
 mod connection;
 mod corked;
 mod exposition;
+mod flow;
 mod grpc;
 mod grpc_health;
 mod health;
@@ -25,14 +27,16 @@ mod incoming;
 mod json;
 mod metrics;
 mod opening;
+mod responses;
 mod rules;
 mod stop;
 
-pub(crate) use self::call::{Call, Requests, Responses, Service};
+pub(crate) use self::call::{Call, Requests, Service};
 pub(crate) use self::client::{Answers, EtcdClient};
 pub(crate) use self::connection::{Entrance, EtcdPort, PortSpec};
 pub(crate) use self::exposition::{Member, log_write_buckets};
 pub(crate) use self::health::{Check, Unhealthy};
 pub(crate) use self::health_metrics::health_metrics;
 pub(crate) use self::metrics::{EtcdMetrics, PortMetrics};
+pub(crate) use self::responses::{Responses, Taken};
 pub(crate) use self::rules::HttpRules;

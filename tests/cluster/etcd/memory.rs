@@ -1,5 +1,7 @@
 //! A node stays within `node.max_memory_bytes`, whatever its clients do.
 
+mod slow_readers;
+
 use std::cell::Cell;
 use std::time::Duration;
 
@@ -36,7 +38,7 @@ fn message(fields: &[(u32, &[u8])]) -> Vec<u8> {
 
 /// Reads a response without keeping it. Returns whether it is a success; a refusal has one of two codes.
 async fn is_served(etcd: &Etcd, path: &str, request: impl Into<Bytes>) -> bool {
-    // The node closes connections that do not read, and on a busy machine this may be one.
+    // The node ends calls whose clients do not read, and on a busy machine this may be one.
     let Ok(response) = etcd.post(path, request).await else { return false };
     let (head, mut body) = response.into_parts();
     let mut code = head.headers.get("grpc-status").cloned();

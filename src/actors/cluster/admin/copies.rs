@@ -25,6 +25,8 @@ pub(super) const KEEP_FOR: Duration = Duration::from_secs(60);
 /// Maximum number of copies; those with the same number count as one. Each keeps the data in memory that was replaced
 /// since it was taken.
 const MAX_COPIES: usize = 16;
+/// How long a copy may stay unread while another backup needs its place.
+const STALL: Duration = Duration::from_secs(3);
 
 /// Copies by number and shard. Clones share the same copies.
 #[derive(Clone, Default)]
@@ -132,7 +134,20 @@ impl Copies {
         self.drop_unused();
         let others: BTreeSet<u64> =
             self.0.lock().keys().map(|(of, _)| *of).filter(|of| *of != number).collect();
-        if others.len() >= MAX_COPIES { Err(ServerError::busy("concurrent backups")) } else { Ok(()) }
+        if others.len() < MAX_COPIES {
+            return Ok(());
+        }
+        let stalled = self.stalled().ok_or_else(|| ServerError::busy("concurrent backups"))?;
+        self.drop_if(|(of, _), _| *of == stalled);
+        Ok(())
+    }
+
+    /// Returns the number of the copy whose client has stopped reading first. A held copy may only wait for its turn.
+    fn stalled(&self) -> Option<u64> {
+        let copies = self.0.lock();
+        let unread =
+            copies.iter().filter(|(_, copy)| copy.store.at.is_none() && copy.read_at.elapsed() >= STALL);
+        unread.min_by_key(|(_, copy)| copy.read_at).map(|((number, _), _)| *number)
     }
 
     fn insert(&self, number: u64, shard: ShardId, store: Store) -> Arc<Store> {
@@ -144,7 +159,7 @@ impl Copies {
 
     fn find(&self, shard: ShardId, number: u64) -> Result<Arc<Store>, ServerError> {
         let mut copies = self.0.lock();
-        let gone = "the copy no longer exists: the node was restarted, or the backup paused for a minute";
+        let gone = "the copy no longer exists: the node was restarted, or the backup paused for too long";
         let copy = copies.get_mut(&(number, shard)).ok_or_else(|| ServerError::Invalid(gone.to_owned()))?;
         copy.read_at = Instant::now();
         Ok(copy.store.clone())

@@ -43,10 +43,8 @@ impl CallContext<'_> {
         let spec = &self.gateway.spec;
         // The database has the hashes of the passwords. Without them, a restored etcd would let everybody in.
         self.require(Need::Administer)?;
-        let turn = self.gateway.snapshots.clone().acquire_owned().await.expect("it is never closed");
-        let memory = responses
-            .reserve_for_pages(3 * BATCH_BYTES + 2 * spec.max_request_bytes + LEAST_SORT_BYTES)
-            .await?;
+        let memory =
+            self.reserve_for_snapshot(3 * BATCH_BYTES + 2 * spec.max_request_bytes + LEAST_SORT_BYTES).await;
         let store = self.freeze().await?;
         let (more_memory, sort_bytes) = self.more_memory(&store);
         timeout(REQUEST_TIMEOUT, spec.router.required_rights()).await.map_err(|_| LAGGING)?;
@@ -59,7 +57,7 @@ impl CallContext<'_> {
         let (batches, mut written) = mpsc::channel(1);
         drop(spawn_blocking(move || {
             // The thread may outlive the call.
-            let _held = (turn, memory, more_memory);
+            let _held = (memory, more_memory);
             let range = keys.all();
             match Database::new(&store, &keys, &range, &accounts, sort_bytes) {
                 Ok(database) => write(database, report, &batches).unwrap_or_default(),
@@ -100,7 +98,7 @@ impl CallContext<'_> {
     /// Takes the memory for the leases, and as much for sorting as is useful and free. Returns it with the size for
     /// sorting.
     fn more_memory(self, store: &Frozen) -> (Share, usize) {
-        let budget = &self.gateway.spec.memory.pages;
+        let budget = &self.gateway.spec.memory.snapshots;
         let (keys, leases) = store.counts();
         let mut share = budget.overdraw(leases * LEASE_BYTES);
         let useful = ((keys + 1) * ByRevision::ENTRY_BYTES).saturating_sub(LEAST_SORT_BYTES);

@@ -1,0 +1,175 @@
+//! Sends ranges with many records. A page is read when the client can take it. If others want its memory before the
+//! client has taken all of it, it is dropped, and later read again at the same revision.
+
+use std::collections::VecDeque;
+
+use bytes::Bytes;
+use prost::Message;
+use prost::encoding::{WireType, encode_key, encode_varint};
+
+use super::Pages;
+use crate::actors::etcd::Channel;
+use crate::logic::etcd::framing;
+use crate::logic::etcd::proto::RangeResponse;
+use crate::logic::etcd::range::Page;
+use crate::logic::etcd::status::Status;
+use crate::logic::kv::op::{Op, Order, Revision};
+use crate::net::budget::Share;
+use crate::net::etcd::Taken;
+
+/// The size of a page after one was dropped. It doubles with each page that the client takes.
+const LEAST_PAGE_BYTES: u32 = 32 << 10;
+
+/// The number of the only field of a `RangeStreamResponse`.
+const RANGE_RESPONSE: u32 = 1;
+
+/// A call that lists a range.
+pub(super) struct List<'a> {
+    channel: Channel,
+    /// The memory in which a page can be read and encoded.
+    reading_bytes: usize,
+    /// The pages that were read ahead.
+    kept: VecDeque<Encoded<'a>>,
+}
+
+/// A page as a `RangeResponse` that has only records. Messages can be joined: their repeated fields are appended.
+struct Encoded<'a> {
+    bytes: Bytes,
+    memory: Share,
+    more: bool,
+    /// Reads this page again.
+    again: Pages<'a>,
+    /// Reads the pages after it.
+    rest: Pages<'a>,
+}
+
+impl<'a> Encoded<'a> {
+    fn new(page: Page, mut memory: Share, again: Pages<'a>, rest: Pages<'a>) -> Self {
+        let bytes = rest.client.keys.encode_page(&page.records);
+        memory.set(bytes.len());
+        Encoded { bytes, memory, more: page.more, again, rest }
+    }
+
+    /// Reads the first page, and returns it with the fields that describe the whole range.
+    async fn first(mut pages: Pages<'a>, memory: Share) -> Result<(Self, RangeResponse), Status> {
+        let again = pages.clone();
+        let (page, revision) = pages.next().await?.expect("there is a first page");
+        let header = pages.client.header(revision);
+        let response = RangeResponse { header, kvs: Vec::new(), more: page.more, count: page.count as i64 };
+        Ok((Encoded::new(page, memory, again.at(revision), pages), response))
+    }
+}
+
+impl Pages<'_> {
+    /// Makes the read of a first page repeatable, given the revision of its reply.
+    fn at(mut self, revision: Revision) -> Self {
+        if let Some(Op::Select(select)) = &mut self.next {
+            select.count = false;
+            if select.at == 0 {
+                select.at = revision;
+            }
+            self.local_from = Some(select.at);
+        }
+        self
+    }
+
+    /// Changes the size of the following pages; 0 is the largest. In other orders than by key, a page may cost a sort.
+    fn resize(&mut self, change: impl FnOnce(u32) -> u32) {
+        if let Some(Op::Select(select)) = &mut self.next
+            && select.order == Order::Key
+        {
+            select.range.max_bytes = change(select.range.max_bytes);
+        }
+    }
+}
+
+impl<'a> List<'a> {
+    pub(super) fn new(channel: Channel, reading_bytes: usize) -> Self {
+        List { channel, reading_bytes, kept: VecDeque::new() }
+    }
+
+    /// Sends each page as a response. Only the last has the fields that describe the whole range.
+    pub(super) async fn stream(mut self, mut pages: Pages<'a>) -> Result<(), Status> {
+        let memory = self.channel.responses.reserve_for_pages(self.reading_bytes).await?;
+        if memory.budget().is_short() {
+            pages.resize(|_| LEAST_PAGE_BYTES);
+        }
+        let (first, mut response) = Encoded::first(pages, memory).await?;
+        let mut next = Some(first);
+        while let Some(page) = next {
+            response.more = page.more;
+            let fields = if page.rest.next.is_none() { response.encode_to_vec() } else { Vec::new() };
+            let mut head = Vec::new();
+            encode_key(RANGE_RESPONSE, WireType::LengthDelimited, &mut head);
+            encode_varint((fields.len() + page.bytes.len()) as u64, &mut head);
+            head.extend(fields);
+            let rest = self.send(begin(&head, page.bytes.len())?, page).await?;
+            next = self.next(rest).await?;
+        }
+        Ok(())
+    }
+
+    /// Sends all pages as one response. That begins with its length, so the pages for which the node has no spare
+    /// memory are read twice.
+    pub(super) async fn whole(mut self, pages: Pages<'a>) -> Result<(), Status> {
+        let reading = self.channel.responses.reserve_for_pages(self.reading_bytes).await?;
+        let (first, mut response) = Encoded::first(pages, reading.another()).await?;
+        let mut length = first.bytes.len();
+        let mut pages = first.rest.clone();
+        let mut has_spare = true;
+        loop {
+            let again = pages.clone();
+            let Some((page, _)) = pages.next().await? else { break };
+            response.more = page.more;
+            let bytes = pages.client.keys.page_len(&page.records);
+            length += bytes;
+            let mut memory = reading.another();
+            has_spare = has_spare && memory.resize_if_spare(bytes);
+            if has_spare {
+                self.kept.push_back(Encoded::new(page, memory, again, pages.clone()));
+            }
+        }
+        drop(reading);
+        let mut rest = self.send(begin(&response.encode_to_vec(), length)?, first).await?;
+        while let Some(page) = self.next(rest).await? {
+            rest = self.send(Bytes::new(), page).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the first of these pages. Unless it was kept, it is read when the client can take it.
+    async fn next(&mut self, pages: Pages<'a>) -> Result<Option<Encoded<'a>>, Status> {
+        if pages.next.is_none() || !self.kept.is_empty() {
+            return Ok(self.kept.pop_front());
+        }
+        let Channel { requests, responses } = &mut self.channel;
+        requests.stay_open(responses.memory());
+        responses.ready().await?;
+        let memory = responses.memory().pages.reserve(self.reading_bytes).await;
+        let mut rest = pages.clone();
+        let (page, _) = rest.next().await?.expect("there is another page");
+        Ok(Some(Encoded::new(page, memory, pages, rest)))
+    }
+
+    /// Sends `head` and a page. Returns the pages after it.
+    async fn send(&mut self, head: Bytes, mut page: Encoded<'a>) -> Result<Pages<'a>, Status> {
+        let mut taken = Taken::default();
+        let mut was_dropped = false;
+        loop {
+            let Encoded { bytes, memory, again, mut rest, .. } = page;
+            if self.channel.responses.offer(&[head.clone(), bytes], &memory, &mut taken).await? {
+                rest.resize(|bytes| if was_dropped { LEAST_PAGE_BYTES } else { bytes.saturating_mul(2) });
+                return Ok(rest);
+            }
+            drop(memory);
+            self.kept.clear();
+            was_dropped = true;
+            page = self.next(again).await?.expect("the page was read before");
+        }
+    }
+}
+
+/// Returns the beginning of a response in which this many bytes follow `head`.
+fn begin(head: &[u8], bytes: usize) -> Result<Bytes, Status> {
+    Ok([&framing::prefix(head.len() + bytes)?[..], head].concat().into())
+}
