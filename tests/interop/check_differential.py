@@ -1,4 +1,4 @@
-"""Sends the same random requests to Quorate and to etcd 3.4 or 3.6, and compares all answers and events.
+"""Sends the same random requests to Quorate and to etcd 3.4, 3.6 or 3.7, and compares all answers and events.
 
 Revisions are compared exactly, from a new store on, through changes of members, users and roles, and a restart.
 
@@ -9,6 +9,7 @@ Exceptions, with their reasons:
    answers about members and their status, only errors and revisions are compared. Where etcd leaves out the
    revision, a read after the call shows it. The status 412 of etcd 3.4 stands for 400, which 3.6 answers instead.
 2. A sort target with a limit always has an order. Without one, etcd sorts only the first `limit + 1` keys.
+   With `keys_only`, etcd 3.7 leaves out the leases unless it sorts by value; Quorate keeps them, like earlier versions.
 3. Enumerations have valid values, and operations of a transaction are not empty: etcd 3.4 crashes or guesses.
 4. If a put or an executed branch has several faults (missing keys or leases, unavailable revisions), either may be
    reported: etcd checks all puts before all reads, and Quorate goes by the order of the operations.
@@ -85,6 +86,19 @@ def normalize(value: Any) -> Any:
     return value
 
 
+def remove_unread_leases(request: Json, response: Json) -> None:
+    """Removes the leases from the ranges that etcd 3.7 answers from its index alone, also within transactions."""
+    if request.get("keys_only") and request.get("sort_target") != "VALUE":
+        for record in response.get("kvs", []):
+            record.pop("lease", None)
+    if "responses" in response:
+        branch = request.get("success" if response.get("succeeded") else "failure", [])
+        for operation, result in zip(branch, response["responses"], strict=True):
+            [nested_request] = operation.values()
+            [nested_response] = result.values()
+            remove_unread_leases(nested_request, nested_response)
+
+
 class Server:
     def __init__(self, *addresses: str) -> None:
         self.addresses = addresses
@@ -107,6 +121,19 @@ class Etcd(Server):
     def call(self, turn: int, path: str, request: Json, user: str = "") -> Json:
         answer = super().call(turn, path, request, user)
         return answer | {"status": 400} if answer["status"] == 412 else answer
+
+
+class Quorate(Server):
+    def __init__(self, reference: tuple[int, ...], *addresses: str) -> None:
+        super().__init__(*addresses)
+        # The version of the etcd that it is compared with.
+        self.reference = reference
+
+    def call(self, turn: int, path: str, request: Json, user: str = "") -> Json:
+        answer = super().call(turn, path, request, user)
+        if self.reference >= (3, 7):
+            remove_unread_leases(request, answer)
+        return answer
 
 
 class Watcher:
@@ -521,7 +548,9 @@ def run(context: Context) -> str:
     # Nodes with names announce them when they start.
     cluster = Cluster(context, etcd='password_cost = 4\n[member]\nname = "member-{id}"\n')
     wait_for("etcd", lambda: get_json(f"{url}/health")["health"] == "true")
-    comparison = Comparison(Etcd(address), Server(*cluster.etcd.values()), cluster, Generator(context.seed))
+    reference = tuple(int(part) for part in get_json(f"{url}/version")["etcdserver"].split(".")[:2])
+    quorate = Quorate(reference, *cluster.etcd.values())
+    comparison = Comparison(Etcd(address), quorate, cluster, Generator(context.seed))
     try:
         comparison.compare_revision("in a new store")
         while comparison.counts["requests"] < context.requests:
