@@ -170,7 +170,7 @@ impl File<'_> {
         let origin = self.origin(entry);
         let items =
             items.ok_or_else(|| Failure::usage(format!("{origin}: expected a value, but found keys")))?;
-        let without_flag = Flag { name: CLIENT_NAMES, is_switch: false, treatment: Treatment::Honoured };
+        let without_flag = Flag::value(CLIENT_NAMES, Treatment::Honoured);
         let flag = flags::find(name).unwrap_or(without_flag);
         let has_value = items.iter().any(|item| !item.is_empty());
         match &*entry.value {
