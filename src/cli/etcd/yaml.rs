@@ -88,8 +88,7 @@ impl File<'_> {
             return self.entries(entry)?.iter().try_for_each(|inner| self.security(side, inner));
         }
         if key == "discovery-config" {
-            let endpoints = self.entries(entry)?.iter().find(|inner| inner.key == "endpoints");
-            return endpoints.map_or(Ok(()), |endpoints| self.set("discovery-endpoints", endpoints));
+            return self.discovery(entry);
         }
         if let Some(side) = TLS_FIELDS.iter().position(|(field, _)| *field == key) {
             return self.entries(entry)?.iter().try_for_each(|inner| self.tls_field(side, inner));
@@ -114,6 +113,19 @@ impl File<'_> {
             let known =
                 SECTIONS.into_iter().find(is_section).map(str::to_owned).or_else(|| flags::closest(key));
             self.unknown(entry, known.map(|known| format!("did you mean {known}?")));
+        }
+        Ok(())
+    }
+
+    /// Finds the endpoints of discovery, which etcd has below `client`. If they were ignored, each member would start a
+    /// cluster of its own.
+    fn discovery(&mut self, section: &Entry) -> Result<(), Failure> {
+        for entry in self.entries(section)? {
+            match (entry.key.as_str(), &*entry.value) {
+                ("client", Node::Map(_)) => self.discovery(entry)?,
+                ("endpoints", _) => self.set("discovery-endpoints", entry)?,
+                _ => {}
+            }
         }
         Ok(())
     }

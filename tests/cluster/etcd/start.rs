@@ -228,6 +228,7 @@ fn a_damaged_file_is_refused() {
         ("name:\n  first: a", "name (etcd.yml, line 1): expected a value"),
         ("name: &a [*a]", "within its own anchor"),
         ("name: a\nproxy: readonly", "proxy (etcd.yml, line 2) is not supported"),
+        ("discovery-config:\n  client:\n    endpoints: [a]", "endpoints (etcd.yml, line 3) is not supported"),
         ("discovery-config:\n  endpoints: [a]", "endpoints (etcd.yml, line 2) is not supported"),
         ("name: a\n---\n---\nhost-whitelist: a", "line 3: a second document begins"),
         ("name: a\n...\nhost-whitelist: a", "a second document begins"),
