@@ -344,7 +344,7 @@ async fn bad_input_is_refused_and_the_connection_goes_on() {
         (RANGE, frame(&[0x0a, 1, b'a', 0x30, 9]), "3", "etcdserver: invalid sort option"),
         (TXN, frame(&nested), "3", "at most 12 deep"),
         (TXN, frame(&[0x12, 0].repeat(700_000)), "3", "etcdserver: too many operations in txn request"),
-        (TXN, frame(&[0x12, 0]), "3", "exactly one request"),
+        (TXN, frame(&[0x12, 0]), "3", "etcdserver: key not found"),
         ("/etcdserverpb.Cluster/MemberAdd", frame(&[]), "3", "etcdserver: given member URLs are invalid"),
         ("/etcdserverpb.Maintenance/Downgrade", frame(&[]), "12", "does not have this call"),
     ] {

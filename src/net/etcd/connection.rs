@@ -35,8 +35,8 @@ use super::{grpc, grpc_health, health, http1, http2, json};
 use crate::logic::access::Token;
 use crate::logic::etcd::auth::Credentials;
 use crate::logic::etcd::method::Method;
-use crate::logic::etcd::minor_version;
 use crate::logic::etcd::status::{Code, Status};
+use crate::logic::etcd::storage_version;
 use crate::net::LogLimiter;
 use crate::net::budget::Memory;
 use crate::net::listener::Accepted;
@@ -324,10 +324,14 @@ impl Connection {
         }
         if head.uri.path() == "/version" {
             let version = spec.service.version();
-            let of_cluster = format!("{}.0", minor_version(version));
+            let of_cluster = storage_version(version);
             return ready(json::object(
                 200,
-                &[("etcdserver", json!(version)), ("etcdcluster", json!(of_cluster))],
+                &[
+                    ("etcdserver", json!(version)),
+                    ("etcdcluster", json!(of_cluster)),
+                    ("storage", json!(of_cluster)),
+                ],
             ));
         }
         health::respond(&spec.service, &head).unwrap_or_else(|| match start(true) {

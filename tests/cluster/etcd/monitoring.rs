@@ -1,4 +1,4 @@
-//! etcd's metrics, its alarm, `Hash` and `RangeStream`. `tests/interop` has a real Prometheus.
+//! etcd's metrics, its version, its alarm, `Hash` and `RangeStream`. `tests/interop` has a real Prometheus.
 
 use std::collections::BTreeMap;
 
@@ -57,7 +57,7 @@ async fn the_metrics_of_etcd_follow_the_calls_the_peers_and_the_leader() {
     for (series, value) in [
         ("etcd_server_has_leader", 1.0),
         ("etcd_server_proposals_failed_total", 0.0),
-        ("etcd_cluster_version{cluster_version=\"3.6\"}", 1.0),
+        ("etcd_cluster_version{cluster_version=\"3.7\"}", 1.0),
         ("quorate_shard_members", 2.0),
         (&format!("etcd_server_id{{server_id=\"{me}\"}}"), 1.0),
         (&handled("OK", "KV", "Put", "unary"), 1.0),
@@ -89,6 +89,20 @@ async fn the_metrics_of_etcd_follow_the_calls_the_peers_and_the_leader() {
         found["etcd_server_has_leader"] + found["etcd_server_is_leader"] == 0.0 && found[&failures] > 0.0
     })
     .await;
+}
+
+#[tokio::test]
+async fn the_answers_have_the_version_fields_of_etcd_3_7() {
+    let (_cluster, etcd, port) = single_node("").await;
+    etcd.call("kv/put", put("key", "")).await;
+    let versions = r#"{"etcdserver":"3.7.1","etcdcluster":"3.7.0","storage":"3.7.0"}"#;
+    assert_eq!(get(&port.of(1), "/version").await.1, versions);
+    let status = etcd.call("maintenance/status", json!({})).await;
+    assert_eq!(status["version"], "3.7.1");
+    assert_eq!(status["storageVersion"], "3.7.0");
+    assert_eq!(status["downgradeInfo"], json!({}));
+    let snapshot = etcd.grpc("/etcdserverpb.Maintenance/Snapshot", frame(&[])).await.expect("saved");
+    assert!(snapshot.ends_with(b"\x22\x053.7.0"), "the last response must have the version in field 4");
 }
 
 #[tokio::test]

@@ -177,5 +177,8 @@ async fn a_member_reports_the_configured_version_and_its_own_puts() {
     assert!(after["etcd_server_proposals_applied_total"] > before["etcd_server_proposals_applied_total"]);
     assert_eq!(after["etcd_cluster_version{cluster_version=\"3.5\"}"], 1.0);
     assert_eq!(etcd.call("maintenance/status", json!({})).await["version"], "3.5.24");
-    assert_eq!(get(&port.of(1), "/version").await.1, r#"{"etcdserver":"3.5.24","etcdcluster":"3.5.0"}"#);
+    assert_eq!(
+        get(&port.of(1), "/version").await.1,
+        r#"{"etcdserver":"3.5.24","etcdcluster":"3.5.0","storage":"3.5.0"}"#
+    );
 }

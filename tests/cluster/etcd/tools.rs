@@ -106,7 +106,7 @@ async fn answers_in_json_have_the_statuses_and_the_order_of_etcd() {
         assert_eq!((status, &*names(&body)), (expected, "error code message"), "{path}: {body}");
     }
     assert_eq!(get(&port.of(1), "/v3/kv/range").await.0, 501);
-    assert_eq!(names(&get(&port.of(1), "/version").await.1), "etcdserver etcdcluster");
+    assert_eq!(names(&get(&port.of(1), "/version").await.1), "etcdserver etcdcluster storage");
 
     // A long response is converted in pieces.
     for length in [1, 400_000] {

@@ -5,6 +5,8 @@
 mod read;
 mod requests;
 mod responses;
+#[cfg(test)]
+mod tests;
 mod write;
 
 use bytes::Bytes;

@@ -26,7 +26,7 @@ pub enum Code {
 }
 
 impl Code {
-    /// Returns the HTTP status of a response in JSON, as in etcd 3.6.
+    /// Returns the HTTP status of a response in JSON, as in etcd since 3.6.
     pub fn http(self) -> u16 {
         match self {
             Code::InvalidArgument | Code::FailedPrecondition | Code::OutOfRange => 400,

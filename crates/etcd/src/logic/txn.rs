@@ -95,9 +95,8 @@ pub fn returns_range(delete: &DeleteRangeRequest) -> bool {
 }
 
 fn operation(op: &RequestOp) -> Result<&Operation, Status> {
-    op.request
-        .as_ref()
-        .ok_or_else(|| Status::invalid("each operation of a transaction must have exactly one request"))
+    // This is etcd's error for an operation without a request.
+    op.request.as_ref().ok_or(Status::KEY_NOT_FOUND)
 }
 
 fn add_condition(keys: &Keyspace, compare: &proto::Compare, all: &mut Vec<Compare>) -> Result<(), Status> {
