@@ -7,7 +7,7 @@ use prometheus::Histogram;
 use prometheus::core::Metric;
 
 use super::health_metrics;
-use super::metrics::{CODES, MethodMetrics, PortMetrics};
+use super::metrics::{CODES, MethodMetrics, PortMetrics, request_buckets};
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::minor_version;
 use crate::logic::health::Health;
@@ -47,6 +47,7 @@ impl Member<'_> {
         self.server(&mut page);
         self.peers(&mut page);
         self.calls(&mut page);
+        self.requests(&mut page);
         page.text + &health_metrics(self.router, &self.health, |_| String::new())
     }
 
@@ -94,10 +95,23 @@ impl Member<'_> {
                 .one(store.puts());
         }
         page.histogram("etcd_disk_wal_fsync_duration_seconds", "Time to make a log frame durable.")
-            .observations("", self.log_writes, &log_write_buckets());
+            .observations("", &[self.log_writes], &log_write_buckets());
+        page.histogram(
+            "etcd_disk_backend_commit_duration_seconds",
+            "Empty: there is no database file to commit.",
+        )
+        .observations("", &[], &log_write_buckets());
+        // A simulated node reports no memory. Its page must not depend on the real process, or runs would not repeat.
         if self.memory_bytes > 0 {
             page.gauge("process_resident_memory_bytes", "Resident memory of the process.")
                 .one(self.memory_bytes);
+            if let Some(seconds) = cpu_seconds() {
+                page.counter(
+                    "process_cpu_seconds_total",
+                    "CPU time of the process, in user and system mode.",
+                )
+                .line("", "", &seconds);
+            }
         }
     }
 
@@ -152,11 +166,58 @@ impl Member<'_> {
         }
         page.histogram("grpc_server_handling_seconds", "Duration of the calls that have a time limit.");
         for (labels, method) in &methods {
-            if let Some(durations) = method.durations.get() {
-                page.observations(labels, durations, prometheus::DEFAULT_BUCKETS);
+            let durations: Vec<&Histogram> =
+                method.success_durations.get().into_iter().chain(method.failure_durations.get()).collect();
+            if !durations.is_empty() {
+                page.observations(labels, &durations, prometheus::DEFAULT_BUCKETS);
             }
         }
     }
+
+    fn requests(&self, page: &mut Page) {
+        page.histogram("etcd_server_request_duration_seconds", "Duration of requests, by their type.");
+        let bounds = request_buckets();
+        for (method, metrics) in Method::all().zip(&self.port.methods) {
+            let Some(kind) = request_type(method) else { continue };
+            for (success, durations) in
+                [(false, &metrics.failure_durations), (true, &metrics.success_durations)]
+            {
+                if let Some(durations) = durations.get() {
+                    page.observations(
+                        &format!("success=\"{success}\",type=\"{kind}\""),
+                        &[durations],
+                        &bounds,
+                    );
+                }
+            }
+        }
+    }
+}
+
+/// Returns etcd's name for the requests of a method, if etcd times them: ranges, and the requests in its log.
+fn request_type(method: Method) -> Option<String> {
+    use Method::*;
+    let prefix = match method {
+        Compact => return Some("Compaction".to_owned()),
+        Range | Put | DeleteRange | Txn | LeaseGrant | LeaseRevoke | Alarm => "",
+        Authenticate | AuthEnable | AuthDisable | AuthStatus => "",
+        UserAdd | UserGet | UserList | UserDelete | UserChangePassword | UserGrantRole | UserRevokeRole => {
+            "Auth"
+        }
+        RoleAdd | RoleGet | RoleList | RoleDelete | RoleGrantPermission | RoleRevokePermission => "Auth",
+        _ => return None,
+    };
+    Some(format!("{prefix}{}", method.name()))
+}
+
+/// Returns the CPU time of all threads of this process, if the system reports it.
+fn cpu_seconds() -> Option<f64> {
+    // SAFETY: all zeros is a valid `timespec`, and the call writes only to it.
+    let (result, time) = unsafe {
+        let mut time: libc::timespec = std::mem::zeroed();
+        (libc::clock_gettime(libc::CLOCK_PROCESS_CPUTIME_ID, &raw mut time), time)
+    };
+    (result == 0).then_some(time.tv_sec as f64 + time.tv_nsec as f64 / 1e9)
 }
 
 fn load(counter: &AtomicU64) -> u64 {
@@ -224,14 +285,24 @@ impl Page {
         self.line("_count", labels, &count);
     }
 
-    /// Adds the buckets of a histogram that have these bounds.
-    fn observations(&mut self, labels: &str, histogram: &Histogram, bounds: &[f64]) {
-        let metric = histogram.metric();
-        let histogram = metric.get_histogram();
-        let buckets =
-            histogram.get_bucket().iter().map(|bucket| (bucket.upper_bound(), bucket.cumulative_count()));
-        let buckets: Vec<_> = buckets.filter(|(bound, _)| bounds.contains(bound)).collect();
-        self.buckets(labels, &buckets, histogram.get_sample_count(), histogram.get_sample_sum());
+    /// Adds the sum of some histograms, with those of their buckets that have these bounds.
+    fn observations(&mut self, labels: &str, histograms: &[&Histogram], bounds: &[f64]) {
+        let mut buckets: Vec<(f64, u64)> = bounds.iter().map(|bound| (*bound, 0)).collect();
+        let mut count = 0;
+        let mut sum = 0.0;
+        for histogram in histograms {
+            let metric = histogram.metric();
+            let histogram = metric.get_histogram();
+            for bucket in histogram.get_bucket() {
+                if let Some((_, total)) = buckets.iter_mut().find(|(bound, _)| *bound == bucket.upper_bound())
+                {
+                    *total += bucket.cumulative_count();
+                }
+            }
+            count += histogram.get_sample_count();
+            sum += histogram.get_sample_sum();
+        }
+        self.buckets(labels, &buckets, count, sum);
     }
 
     fn round_trips(&mut self, labels: &str, traffic: &Traffic) {

@@ -36,6 +36,21 @@ pub(super) const CODES: [&str; 17] = [
 const OK: usize = 0;
 const CANCELED: usize = 1;
 
+/// Returns the upper bounds of etcd's buckets for requests: from 1 ms to 8 s.
+pub(super) fn request_buckets() -> Vec<f64> {
+    exponential_buckets(0.001, 2.0, 14).expect("valid buckets")
+}
+
+/// Returns a histogram for the durations of a method. etcd has two metrics for them, with different buckets. This has
+/// the buckets of both, so that a call is recorded only once.
+fn call_durations() -> Histogram {
+    let mut buckets = request_buckets();
+    buckets.extend(prometheus::DEFAULT_BUCKETS);
+    buckets.sort_by(f64::total_cmp);
+    let options = HistogramOpts::new("durations", "The page of the port gives the names.");
+    Histogram::with_opts(options.buckets(buckets)).expect("valid options")
+}
+
 /// The metrics of all etcd ports of a node. Clones share the same counters.
 #[derive(Clone)]
 pub(crate) struct EtcdMetrics {
@@ -102,7 +117,8 @@ pub(super) struct MethodMetrics {
     pub(super) started: AtomicU64,
     /// By the number of their status.
     pub(super) handled: [AtomicU64; CODES.len()],
-    pub(super) durations: OnceLock<Histogram>,
+    pub(super) success_durations: OnceLock<Histogram>,
+    pub(super) failure_durations: OnceLock<Histogram>,
     /// The node's metrics for the calls that succeed, so that the common case needs no search by labels.
     successes: OnceLock<(IntCounter, Option<Histogram>)>,
 }
@@ -163,9 +179,8 @@ impl Drop for Meter {
         let code = self.outcome.map_or(CANCELED, |outcome| outcome.err().map_or(OK, |code| code as usize));
         method.handled[code].fetch_add(1, Ordering::Relaxed);
         if self.method.has_time_limit() {
-            // The page names it. The default buckets are etcd's.
-            let create = || Histogram::with_opts(HistogramOpts::new(name(), name())).expect("a valid name");
-            method.durations.get_or_init(create).observe(seconds);
+            let durations = if code == OK { &method.success_durations } else { &method.failure_durations };
+            durations.get_or_init(call_durations).observe(seconds);
         }
         if code != OK {
             return metrics.calls(name(), CODES[code]).inc();

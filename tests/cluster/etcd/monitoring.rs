@@ -58,6 +58,7 @@ async fn the_metrics_of_etcd_follow_the_calls_the_peers_and_the_leader() {
         ("etcd_server_has_leader", 1.0),
         ("etcd_server_proposals_failed_total", 0.0),
         ("etcd_cluster_version{cluster_version=\"3.7\"}", 1.0),
+        ("etcd_disk_backend_commit_duration_seconds_count", 0.0),
         ("quorate_shard_members", 2.0),
         (&format!("etcd_server_id{{server_id=\"{me}\"}}"), 1.0),
         (&handled("OK", "KV", "Put", "unary"), 1.0),
@@ -77,6 +78,7 @@ async fn the_metrics_of_etcd_follow_the_calls_the_peers_and_the_leader() {
         (&format!("etcd_network_peer_sent_bytes_total{{To=\"{other}\"}}"), 100.0),
         (&format!("etcd_network_peer_received_bytes_total{{From=\"{other}\"}}"), 100.0),
         ("process_resident_memory_bytes", 1e6),
+        ("process_cpu_seconds_total", f64::MIN_POSITIVE),
     ] {
         assert!(found.get(series).is_some_and(|value| *value >= least), "{series}: {:?}", found.get(series));
     }
@@ -89,6 +91,34 @@ async fn the_metrics_of_etcd_follow_the_calls_the_peers_and_the_leader() {
         found["etcd_server_has_leader"] + found["etcd_server_is_leader"] == 0.0 && found[&failures] > 0.0
     })
     .await;
+}
+
+#[tokio::test]
+async fn requests_are_timed_by_their_type_and_outcome() {
+    let (_cluster, etcd, port) = single_node("").await;
+    etcd.call("kv/put", put("key", "")).await;
+    etcd.call("kv/compaction", json!({"revision": 2})).await;
+    for _ in 0..2 {
+        etcd.try_call("kv/compaction", json!({"revision": 1000})).await.expect_err("it is in the future");
+    }
+    etcd.call("auth/role/list", json!({})).await;
+    let found = metrics(&port.of(1)).await;
+    for (success, kind, count) in
+        [(true, "Compaction", 1.0), (false, "Compaction", 2.0), (true, "AuthRoleList", 1.0)]
+    {
+        let labels = format!("success=\"{success}\",type=\"{kind}\"");
+        assert_eq!(found[&format!("etcd_server_request_duration_seconds_count{{{labels}}}")], count);
+        assert!(
+            found.contains_key(&format!(
+                "etcd_server_request_duration_seconds_bucket{{{labels},le=\"8.192\"}}"
+            ))
+        );
+        assert_eq!(found.keys().filter(|series| series.contains(&labels)).count(), 14 + 3);
+    }
+    let labels = r#"grpc_method="Compact",grpc_service="etcdserverpb.KV",grpc_type="unary""#;
+    assert_eq!(found[&format!("grpc_server_handling_seconds_count{{{labels}}}")], 3.0);
+    let bucket = format!("grpc_server_handling_seconds_bucket{{{labels}");
+    assert_eq!(found.keys().filter(|series| series.starts_with(&bucket)).count(), 11 + 1);
 }
 
 #[tokio::test]
