@@ -157,7 +157,9 @@ impl ServerError {
                                empty store with `quorate import --cancel`)";
         match error {
             KvError::Loading => ServerError::busy(LOADING),
-            KvError::Reserved { .. } | KvError::Deferred(_) => ServerError::Busy { limit: error.to_string() },
+            KvError::Reserved { .. } | KvError::Deferred(_) | KvError::UncheckedSession => {
+                ServerError::Busy { limit: error.to_string() }
+            }
             error => ServerError::Refused(error),
         }
     }

@@ -42,5 +42,9 @@ pub const RIGHTS: Level = 9;
 pub const PROGRESS: Level = 10;
 /// Lets replicas compare their hashes, and gives a node that has lost its data a new data directory.
 pub const HEALING: Level = 11;
+/// Lets the users of an etcd port share its connections and its session. The owner of a lease or session needs the
+/// right to write its keys.
+#[doc(hidden)]
+pub const VISITORS: Level = HEALING;
 /// The highest level that this program supports.
 pub const NEWEST: Level = HEALING;

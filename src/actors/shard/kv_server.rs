@@ -132,6 +132,9 @@ pub struct KvServer {
     parked: Queue<(Caller, Parked)>,
     redirects: Redirects,
     rejections: LogLimiter,
+    /// Whether the store has met a user's session with keys. Those are rare, so only from then on does each command
+    /// carry the keys that its user may write.
+    checks_sessions: bool,
     flushing: bool,
     /// The time of the next check for requests that have waited too long; `None`: no request waits.
     next_check: Option<Duration>,
@@ -196,6 +199,7 @@ impl KvServer {
             coordinating: Coordinating::default(),
             redirects: Redirects::default(),
             rejections: LogLimiter::default(),
+            checks_sessions: false,
             flushing: false,
             next_check: None,
         }
@@ -299,7 +303,10 @@ impl KvServer {
             Err(error) => return Err(error),
         };
         let restrictions = match user {
-            Some(name) if can_restrict && (command.uses_leases() || command.grants_lease()) => {
+            Some(name)
+                if can_restrict
+                    && (self.checks_sessions || command.uses_leases() || command.grants_lease()) =>
+            {
                 self.lease_restrictions(name, command)
             }
             _ => Restrictions::default(),
@@ -312,7 +319,7 @@ impl KvServer {
         let access = self.replica.router.users().borrow().get(user).map(|user| user.access.clone());
         let access = access.unwrap_or_default();
         let shared = Restrictions { shares_leases: access.etcd_rules, ..Restrictions::default() };
-        if command.grants_lease() {
+        if command.grants_lease() && !self.checks_sessions {
             shared
         } else {
             Restrictions { writable: Some(access.write), writable_ranges: access.writable, ..shared }
@@ -558,6 +565,7 @@ impl KvServer {
         match &outcome {
             // A closed store reports no events for the parts that it refuses.
             Err(KvError::Loading) => self.forget_proposed_parts(),
+            Err(KvError::UncheckedSession) => self.checks_sessions = true,
             Err(error @ (KvError::NotOwner { .. } | KvError::NotWriter { .. })) => {
                 let text = error.to_string();
                 self.log_denial(&caller, &text);

@@ -74,7 +74,7 @@ async fn an_imported_lease_serves_only_users_that_may_write_its_keys() {
     let native = Client::connect(ClientOptions { token, ..cluster.options() }).await.expect("it starts");
     for refused in [native.renew_lease(lease).await.err(), native.revoke_lease(lease).await.err()] {
         assert!(
-            matches!(&refused, Some(Error::PermissionDenied(text)) if text.contains("no owner")),
+            matches!(&refused, Some(Error::PermissionDenied(text)) if text.contains("write all its keys")),
             "{refused:?}"
         );
     }

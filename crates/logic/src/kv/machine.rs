@@ -394,11 +394,30 @@ impl Machine {
         match owner {
             _ if mutant!(IgnoresOwners) => Ok(()),
             Some(Some(owner)) if owner != user => Err(KvError::NotOwner { user: user.clone(), lease }),
+            Some(Some(_)) if self.state.level < features::VISITORS || mutant!(OwnersKeepKeys) => Ok(()),
             // A revocation deletes the keys, a renewal keeps them, and a foreign key would keep their writer from both.
-            Some(None) if !self.may_write_keys_of(lease) => {
+            Some(owner) if !self.may_write_keys_of(lease, owner.is_some()) => {
                 Err(KvError::NotWriter { user: user.clone(), lease })
             }
             _ => Ok(()),
+        }
+    }
+
+    /// Checks that the current entry may use a session. Each use renews the session, and so keeps its keys.
+    fn check_session(&self, session: LeaseId) -> Result<(), KvError> {
+        if self.user.as_ref().is_none_or(String::is_empty) {
+            return Ok(());
+        }
+        let may_have_lost_keys =
+            || self.state.rights > 0 && self.rows.keys_of_lease(session).next().is_some();
+        match self.check_owner(session) {
+            checked if self.state.level < features::VISITORS => checked,
+            // The client goes on in a new session, and this one expires with its keys.
+            Err(KvError::NotWriter { .. }) => Err(KvError::SessionExpired),
+            Ok(()) if self.restrictions.writable.is_none() && may_have_lost_keys() => {
+                Err(KvError::UncheckedSession)
+            }
+            checked => checked,
         }
     }
 
@@ -417,7 +436,7 @@ impl Machine {
         let is_session = self.leases.table().get(&stamp.session).is_some_and(|lease| lease.window > 0);
         // Another user may have chosen the ID of an expired session for a lease.
         if is_session || !self.state.has_history {
-            self.check_owner(stamp.session)?;
+            self.check_session(stamp.session)?;
         }
         if !is_session {
             return Err(KvError::SessionExpired);

@@ -405,10 +405,9 @@ pub enum KvError {
     /// Another load has begun since this one did.
     #[error("another restore or import has replaced this one; run only one at a time")]
     LoadReplaced,
-    /// The lease has no owner, and a key that the user may not write. Clients receive this as `PermissionDenied`.
+    /// The lease has a key that the user may not write. Clients receive this as `PermissionDenied`.
     #[error(
-        "the user {user} may not use the lease {lease}, which has no owner, without the right to write all its keys; \
-         ask an administrator"
+        "the user {user} may not use the lease {lease} without the right to write all its keys; ask an administrator"
     )]
     NotWriter {
         /// The user that sent the command.
@@ -429,6 +428,11 @@ pub enum KvError {
     #[doc(hidden)]
     #[error("{0}")]
     Deferred(String),
+    /// The session of the command has keys, and the entry does not say whether its user may still write them. The
+    /// leader adds that from then on, and clients receive this as `Busy`.
+    #[doc(hidden)]
+    #[error("requests before the keys of their session are checked")]
+    UncheckedSession,
 }
 
 impl KvError {
@@ -449,7 +453,7 @@ impl KvError {
             KvError::Reserved { key, .. } => key.len(),
             KvError::SessionExpired | KvError::Duplicate | KvError::LeaseExpired => 0,
             KvError::KeyNotFound { key } | KvError::NotEmpty { key } => key.len(),
-            KvError::Loading | KvError::LoadReplaced => 0,
+            KvError::Loading | KvError::LoadReplaced | KvError::UncheckedSession => 0,
             KvError::Compacted { .. } | KvError::FutureRevision { .. } | KvError::LeaseExists { .. } => 0,
         }
     }

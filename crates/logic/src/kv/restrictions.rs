@@ -24,8 +24,8 @@ pub const RIGHTS_HAVE_CHANGED: &str = "requests while a change of users or roles
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Restrictions {
-    /// The prefixes that the user may write. It may use a lease without an owner only if they cover all keys of the
-    /// lease. `None`: it may use every such lease.
+    /// The prefixes that the user may write. It may use a lease only if they cover all keys of the lease. Below level
+    /// [`features::VISITORS`], the owner of the lease is exempt. `None`: the keys are not checked.
     pub writable: Option<BTreeSet<String>>,
     /// Whether the command fails if it makes the records larger, because the store is full.
     pub no_growth: bool,
@@ -110,8 +110,15 @@ impl Machine {
         }
     }
 
-    /// Whether the key is the entry of a lease in the queue of a lock that the user may take.
-    fn may_leave_queue(&self, key: &[u8], lease: LeaseId, prefixes: &BTreeSet<String>) -> bool {
+    /// Whether the key is the entry of a lease in the queue of a lock that the user may take. The owner of the
+    /// lease may have put any key into that queue.
+    fn may_leave_queue(
+        &self,
+        key: &[u8],
+        lease: LeaseId,
+        is_owner: bool,
+        prefixes: &BTreeSet<String>,
+    ) -> bool {
         if self.state.level < features::RIGHTS {
             return begins_with_any(key, prefixes);
         }
@@ -119,11 +126,12 @@ impl Machine {
         let Some((name, rest)) = lock_in_braces(key) else { return false };
         let plain = [name, rest].concat();
         let has_prefix = prefixes.iter().any(|prefix| plain.starts_with(prefix.as_bytes()));
-        rest == entry.as_bytes() && (has_prefix || self.restrictions.writable_ranges.contains(&plain))
+        (is_owner || rest == entry.as_bytes())
+            && (has_prefix || self.restrictions.writable_ranges.contains(&plain))
     }
 
     /// Whether the user of the current entry may write all keys of a lease. One lookup covers all keys of a prefix.
-    pub(super) fn may_write_keys_of(&self, lease: LeaseId) -> bool {
+    pub(super) fn may_write_keys_of(&self, lease: LeaseId, is_owner: bool) -> bool {
         let Some(writable) = &self.restrictions.writable else { return true };
         let mut start = Vec::new();
         while let Some((_, key)) =
@@ -133,7 +141,7 @@ impl Machine {
             start = match writable.iter().find(|prefix| key.starts_with(prefix.as_bytes())) {
                 Some(prefix) if prefix.is_empty() => break,
                 Some(prefix) => Range::prefix(prefix.as_str()).end.into(),
-                None if self.may_leave_queue(key, lease, writable) => [key, &[0]].concat(),
+                None if self.may_leave_queue(key, lease, is_owner, writable) => [key, &[0]].concat(),
                 None => match self.restrictions.writable_ranges.end_after(key) {
                     Some(end) if end.is_empty() => break,
                     Some(end) => end.to_vec(),

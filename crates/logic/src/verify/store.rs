@@ -9,8 +9,8 @@ use bytes::Bytes;
 
 pub use self::steps::{Decided, Milestone};
 use super::model::{is_between, is_reserved};
-use crate::access::begins_with_any;
-use crate::features::{HISTORY, Level, PROGRESS, RIGHTS, TRANSACTIONS};
+use crate::access::{begins_with_any, lock_in_braces};
+use crate::features::{HISTORY, Level, PROGRESS, RIGHTS, TRANSACTIONS, VISITORS};
 use crate::ids::ShardId;
 use crate::kv::op::{
     Changes, Command, Event, KvError, LeaseId, Lifetime, LoadStep, LogCommand, OpResult, Outcome,
@@ -268,29 +268,50 @@ impl StoreModel {
         };
         match (self.user.as_deref(), owner) {
             (None | Some(""), _) => Ok(()),
-            (Some(user), None) => {
+            (Some(user), Some(owner)) if user != owner => {
+                Err(KvError::NotOwner { user: user.to_owned(), lease })
+            }
+            (Some(_), Some(_)) if self.level < VISITORS => Ok(()),
+            (Some(user), _) => {
                 let leased = self.model.records.values().filter(|it| it.lifetime == Lifetime::Lease(lease));
                 let mut keys = leased.filter(|it| !self.restrictions.writable_ranges.contains(&it.key));
+                let entry = owner.is_none().then(|| format!("//{lease}"));
                 match &self.restrictions.writable {
-                    Some(writable) if keys.any(|record| !self.may_write(&record.key, lease, writable)) => {
+                    Some(writable) if keys.any(|it| !self.may_write(&it.key, entry.as_deref(), writable)) => {
                         Err(KvError::NotWriter { user: user.to_owned(), lease })
                     }
                     _ => Ok(()),
                 }
             }
-            (Some(user), Some(owner)) if user == owner => Ok(()),
-            (Some(user), _) => Err(KvError::NotOwner { user: user.to_owned(), lease }),
         }
     }
 
-    /// Whether the prefixes cover a key of a lease, or the user may take the lock in whose queue the key is.
-    fn may_write(&self, key: &[u8], lease: LeaseId, prefixes: &BTreeSet<String>) -> bool {
+    fn check_session(&self, session: LeaseId) -> Result<(), KvError> {
+        let checked = self.check_owner(session);
+        if self.level < VISITORS || matches!(self.user.as_deref(), None | Some("")) {
+            return checked;
+        }
+        if let Err(KvError::NotWriter { .. }) = checked {
+            return Err(KvError::SessionExpired);
+        }
+        checked?;
+        let has_keys = self.model.records.values().any(|it| it.lifetime == Lifetime::Lease(session));
+        if has_keys && self.rights > 0 && self.restrictions.writable.is_none() {
+            return Err(KvError::UncheckedSession);
+        }
+        Ok(())
+    }
+
+    /// Whether the prefixes cover a key of a lease, or the user may take the lock in whose queue the key is. With an
+    /// `entry`, only that key of the queue counts.
+    fn may_write(&self, key: &[u8], entry: Option<&str>, prefixes: &BTreeSet<String>) -> bool {
         if self.level < RIGHTS {
             return begins_with_any(key, prefixes);
         }
         let has_prefix = |key: &[u8]| prefixes.iter().any(|prefix| key.starts_with(prefix.as_bytes()));
-        let lock = key.strip_prefix(b"{").and_then(|key| key.strip_suffix(format!("}}//{lease}").as_bytes()));
-        let plain = lock.map(|name| [name, format!("//{lease}").as_bytes()].concat());
+        let lock =
+            lock_in_braces(key).filter(|(_, rest)| entry.is_none_or(|entry| entry.as_bytes() == *rest));
+        let plain = lock.map(|(name, rest)| [name, rest].concat());
         has_prefix(key)
             || plain.is_some_and(|key| has_prefix(&key) || self.restrictions.writable_ranges.contains(&key))
     }
@@ -312,7 +333,7 @@ impl StoreModel {
     fn execute_once(&mut self, stamp: &Stamp, command: &Command) -> Outcome {
         if self.last_lease.is_none() || self.leases.get(&stamp.session).is_some_and(|lease| lease.window > 0)
         {
-            self.check_owner(stamp.session)?;
+            self.check_session(stamp.session)?;
         }
         let session = self.leases.get_mut(&stamp.session).filter(|lease| lease.window > 0);
         let session = session.ok_or(KvError::SessionExpired)?;

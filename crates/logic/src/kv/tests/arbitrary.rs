@@ -124,6 +124,7 @@ fn any_command() -> impl Strategy<Value = Command> {
         1 => Just(Command::use_level(crate::features::REPLICAS)),
         1 => prop_oneof![
             Just(Command::use_level(crate::features::RIGHTS)),
+            Just(Command::use_level(crate::features::VISITORS)),
             (0..3u64).prop_map(|map| Command::RequireRights { map }),
         ],
         1 => prop_oneof![

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::access::{KeyRange, KeyRanges};
-use crate::features::{RIGHTS, TRANSACTIONS};
+use crate::features::{PROGRESS, RIGHTS, TRANSACTIONS, VISITORS};
 
 const OWN: &str = "_quorate/cluster";
 
@@ -80,5 +80,29 @@ fn a_role_can_end_a_lease_whose_key_waits_for_its_lock() {
             is_allowed,
             "{key}"
         );
+    }
+}
+
+#[test]
+fn an_owner_needs_the_right_to_write_the_keys_of_its_lease_once_all_replicas_check_that() {
+    for (level, prefix, is_allowed) in
+        [(PROGRESS, "b/", true), (VISITORS, "b/", false), (VISITORS, "a/", true)]
+    {
+        let mut rig = Rig::new();
+        rig.run(Command::use_level(level)).unwrap();
+        rig.user = Some("ann");
+        let lease = rig.grant(1000, 0);
+        for key in ["a/1", "{a/lock}//any"] {
+            rig.op(put_for(key, "", Lifetime::Lease(lease))).unwrap();
+        }
+        let restrictions =
+            Restrictions { writable: Some([prefix.to_owned()].into()), ..Restrictions::default() };
+        for command in [Command::Renew { lease }, Command::Revoke { lease }] {
+            assert_eq!(
+                rig.run(command.restricted(restrictions.clone())).is_ok(),
+                is_allowed,
+                "{level} {prefix}"
+            );
+        }
     }
 }
