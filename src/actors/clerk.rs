@@ -18,9 +18,9 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
-use crate::logic::access::Token;
+use crate::logic::access::{Principal, Token};
 use crate::logic::clerk::{Action, Call, CallId, Clerk, ClerkOptions, EndpointId, Input, Outcome, Output};
-use crate::logic::features::RIGHTS;
+use crate::logic::features::{Level, RIGHTS, VISITORS};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{LeaseId, Stamp};
@@ -71,6 +71,11 @@ pub struct Invoke {
     pub reply: oneshot::Sender<Outcome>,
 }
 
+/// Like [`Invoke`], for a client of the clerk's node; see [`Clerk::call_as`].
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub(crate) struct InvokeAs(pub(crate) Invoke, pub(crate) Principal);
+
 /// Like [`Invoke`], for a write with a stamp of a session that the caller has opened.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
@@ -101,8 +106,8 @@ pub struct ClerkActor {
     settings: ClerkSettings,
     /// The node at the first endpoint, if it is in this process.
     node: Option<Arc<Router>>,
-    /// The node that passes the answers on to its own clients, and for whom; see [`Packet::Within`].
-    relay: Option<(Arc<Router>, Option<Visitor>)>,
+    /// The node that passes the answers on to its own clients; see [`Packet::Within`].
+    relay: Option<Arc<Router>>,
     clerk: Clerk,
     out: Output,
     started: Instant,
@@ -118,9 +123,10 @@ pub struct ClerkActor {
 struct Link {
     number: u64,
     outbound: Option<Outbound>,
-    /// Whether the other side knows [`Packet::Within`], and the map in the last one.
-    knows_rights: bool,
-    told_map: Option<u64>,
+    /// The feature level that the other side supports.
+    level: Level,
+    /// The map and the principal of the last [`Packet::Within`].
+    told: Option<(u64, Principal)>,
     task: JoinHandle<()>,
 }
 
@@ -144,6 +150,37 @@ enum LinkUpdate {
     Responses(Vec<Response>),
     Nodes(Vec<(NodeId, String)>),
     Down { reason: String, is_rejection: bool },
+}
+
+/// Why a request was not sent.
+enum Unsent {
+    Queue(SendError),
+    /// The other side cannot be told the principal, and would serve the request with the rights of a node.
+    Refused(ServerError),
+}
+
+impl From<SendError> for Unsent {
+    fn from(error: SendError) -> Unsent {
+        Unsent::Queue(error)
+    }
+}
+
+/// Describes a principal to a node that supports this feature level.
+fn visitor(principal: &Principal, level: Level) -> Result<Option<Visitor>, ServerError> {
+    match principal {
+        Principal::Node => Ok(None),
+        Principal::Anonymous if mutant!(LendsNodeRights) => Ok(None),
+        Principal::Anonymous => Ok(Some(Visitor::Anonymous)),
+        Principal::Certified => Ok(Some(Visitor::Certified)),
+        // The cluster has raised its level, so it no longer accepts that node.
+        Principal::User(_) if level < VISITORS => Err(ServerError::NotLeader { leader: None }),
+        Principal::User(login) => {
+            Ok(Some(Visitor::User { name: login.name.to_string(), seal: login.seal.to_string() }))
+        }
+        Principal::Unlisted | Principal::Newcomer => {
+            Err(ServerError::PermissionDenied(format!("{principal} may not use the store")))
+        }
+    }
 }
 
 /// The callers that wait for a result. The slot of a caller is the id of its call.
@@ -205,8 +242,8 @@ impl ClerkActor {
 
     /// Makes the clerk ask for the clients of this node, so that it gets no answer before the node has the rights that
     /// apply to that answer.
-    pub(crate) fn relaying(self, router: Arc<Router>, visitor: Option<Visitor>) -> Self {
-        ClerkActor { relay: Some((router, visitor)), ..self }
+    pub(crate) fn relaying(self, router: Arc<Router>) -> Self {
+        ClerkActor { relay: Some(router), ..self }
     }
 
     fn step(&mut self, input: Input) {
@@ -253,12 +290,15 @@ impl ClerkActor {
         let id = request.id;
         let error = match self.try_send(endpoint, request) {
             Ok(()) => return,
-            Err(SendError::TooLarge) => {
+            Err(Unsent::Refused(error)) => error,
+            Err(Unsent::Queue(SendError::TooLarge)) => {
                 let limit = self.settings.net.max_frame;
                 ServerError::Invalid(format!("the request does not fit in a frame of {limit} bytes"))
             }
-            Err(SendError::Full) => ServerError::Busy { limit: "bytes queued on the connection".to_owned() },
-            Err(reason @ (SendError::Closed | SendError::Down)) => {
+            Err(Unsent::Queue(SendError::Full)) => {
+                ServerError::Busy { limit: "bytes queued on the connection".to_owned() }
+            }
+            Err(Unsent::Queue(reason @ (SendError::Closed | SendError::Down))) => {
                 self.links.remove(&endpoint);
                 let reason = reason.to_string();
                 return self.step(Input::LinkDown { endpoint, reason, is_rejection: false });
@@ -269,19 +309,26 @@ impl ClerkActor {
         self.step(Input::Response { from: endpoint, response });
     }
 
-    fn try_send(&mut self, endpoint: EndpointId, request: Request) -> Result<(), SendError> {
+    fn try_send(&mut self, endpoint: EndpointId, request: Request) -> Result<(), Unsent> {
         let link = self.links.get_mut(&endpoint).ok_or(SendError::Closed)?;
         let outbound = link.outbound.as_ref().ok_or(SendError::Closed)?;
-        if let Some((router, visitor)) = &self.relay
-            && link.knows_rights
-        {
+        if let Some(router) = &self.relay {
+            let Some(principal) = self.clerk.principal_of(&request) else { return Ok(()) };
             let map = router.rights_number();
-            if link.told_map != Some(map) {
-                outbound.try_send(Packet::Within { map, visitor: *visitor })?;
-                link.told_map = Some(map);
+            if link.told.as_ref().is_none_or(|(told_map, told)| *told_map != map || told != principal) {
+                let is_of_user = self.settings.token.represented().is_some();
+                let visitor = if is_of_user {
+                    None
+                } else {
+                    visitor(principal, link.level).map_err(Unsent::Refused)?
+                };
+                if link.level >= RIGHTS {
+                    outbound.try_send(Packet::Within { map, visitor })?;
+                }
+                link.told = Some((map, principal.clone()));
             }
         }
-        outbound.try_send(request)
+        Ok(outbound.try_send(request)?)
     }
 
     /// Starts the task of a link, which connects and runs the connection until it ends.
@@ -291,13 +338,12 @@ impl ClerkActor {
         let settings = self.settings.clone();
         let clerk = ctx.address();
         let node = if settings.clerk.endpoints.first() == Some(&address) { self.node.clone() } else { None };
-        let relay = self.relay.as_ref().map(|(router, _)| router.clone());
+        let relay = self.relay.clone();
         let task = tokio::task::spawn_local(async move {
             let tell = |update| clerk.do_send(FromLink { endpoint, number, update });
             tell(run_link(&settings, &address, node, relay, tell).await);
         });
-        self.links
-            .insert(endpoint, Link { number, outbound: None, knows_rights: false, told_map: None, task });
+        self.links.insert(endpoint, Link { number, outbound: None, level: 0, told: None, task });
     }
 
     fn set_timer(&mut self, ctx: &mut Context<Self>) {
@@ -383,12 +429,21 @@ impl Handler<Invoke> for ClerkActor {
     type Result = ();
 
     fn handle(&mut self, invoke: Invoke, ctx: &mut Context<Self>) {
+        self.handle(InvokeAs(invoke, Principal::Node), ctx);
+    }
+}
+
+impl Handler<InvokeAs> for ClerkActor {
+    type Result = ();
+
+    fn handle(&mut self, InvokeAs(invoke, principal): InvokeAs, ctx: &mut Context<Self>) {
+        assert!(self.relay.is_some() || principal == Principal::Node, "only a node may ask for others");
         let Invoke { shard, action, deadline, fail_fast, reply } = invoke;
         if matches!(action, Action::Read { .. }) && reply.is_closed() {
             return;
         }
-        let id = self.callers.insert(reply);
-        self.step(Input::Call(Call { id, shard, action, deadline, fail_fast }));
+        let call = Call { id: self.callers.insert(reply), shard, action, deadline, fail_fast };
+        self.clerk.call_as(self.started.elapsed(), call, principal, &mut self.out);
         self.carry_out(ctx);
         self.fair.handled(ctx);
     }
@@ -449,7 +504,7 @@ impl Handler<FromLink> for ClerkActor {
         match update {
             LinkUpdate::Up(welcome, outbound) => {
                 link.outbound = Some(outbound);
-                link.knows_rights = welcome.level >= RIGHTS;
+                link.level = welcome.level;
                 tracing::debug!(node = %welcome.node, "connected");
                 self.step(Input::LinkUp { endpoint, welcome });
             }

@@ -7,6 +7,7 @@ use tokio::sync::oneshot;
 use super::errors::detailed_reply;
 use super::{Client, IntoBytes, unexpected_response};
 use crate::actors::clerk::renewer::Renew;
+use crate::logic::access::Principal;
 use crate::logic::clerk::{Action, ClerkError};
 use crate::logic::kv::op::{
     Command, Compare, LeaseId, Lifetime, Op, OpResult, Range, Record, Renewal, Reply, Target, Txn, Version,
@@ -241,8 +242,9 @@ impl Client {
         let (reply, renewed) = oneshot::channel();
         // If the renewer is restarting, the channel closes.
         let _ = self.runtime.renewals.tell(Renew {
-            user: String::new(),
-            clerk: self.runtime.calls.clone(),
+            // It stands for the rights of this client.
+            principal: Principal::Node,
+            clerk: self.runtime.clerk.port(),
             shard: self.shard.unwrap_or(id.shard),
             leases: vec![id],
             timeout: self.deadline,

@@ -102,7 +102,7 @@ impl ClerkRuntime {
             settings.clerk.seed = seed.wrapping_add(context.generation);
             let clerk = ClerkActor::new(settings);
             match &relay {
-                Some(router) => clerk.relaying(router.clone(), None),
+                Some(router) => clerk.relaying(router.clone()),
                 None => clerk,
             }
         });

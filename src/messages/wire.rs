@@ -71,7 +71,7 @@ pub enum Packet {
         /// The number of the cluster map that the client's node has. While it lacks a change of rights, the client is
         /// not served with the rights of a node, because that node decides what it passes on.
         map: u64,
-        /// The client of an etcd port for which the requests are made, unless that is a user.
+        /// The client of an etcd port for which the requests are made. It is ignored on the connection of a user.
         #[serde(default)]
         visitor: Option<Visitor>,
     },
@@ -89,15 +89,17 @@ pub enum Packet {
     Integrity(Box<IntegrityMessage>),
 }
 
-/// A client of an etcd port that is not a user.
+/// A client of an etcd port.
 #[doc(hidden)]
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub enum Visitor {
     /// It has proved nothing.
     Anonymous,
     /// The port trusts its certificate.
     Certified,
+    /// From feature level 11 on: a user, with the fields of its `Login`.
+    User { name: String, seal: String },
 }
 
 /// Introduces the side that opened the connection.

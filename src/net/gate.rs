@@ -12,6 +12,7 @@ use super::outbound::Outbound;
 use super::router::{Ask, Responder, Router};
 use crate::logic::access::{Denial, Login, Need, Principal, Rights};
 use crate::logic::admission::{Refusal, admit, need_of};
+use crate::logic::features::VISITORS;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::Command;
 use crate::logic::raft::message::Envelope;
@@ -105,19 +106,33 @@ impl<'a> Gate<'a> {
         // No user has the empty name, so the answers show nothing that only users may see.
         let name = principal.login().map_or_else(|| "".into(), |login| login.name.clone());
         self.limited_to = if is_unlimited { None } else { Some(name) };
-        let grounds = self.router.grounds(principal, rights, self.within.map(|(map, _)| map));
+        let is_visiting_user = self.login.is_none() && principal.login().is_some();
+        let grounds = self.router.grounds(principal, rights, self.map_within(), is_visiting_user);
         self.outbound = self.outbound.on_grounds(grounds);
+    }
+
+    fn map_within(&self) -> Option<u64> {
+        self.within.as_ref().map(|(map, _)| *map)
+    }
+
+    /// Whether the client asks for a user, but this node lacks the map with the client's node or with the feature level.
+    fn is_behind_visitor(&self, principal: &Principal) -> bool {
+        matches!(self.within, Some((_, Some(Visitor::User { .. }))))
+            && (principal.login().is_none() || self.router.level() < VISITORS)
     }
 
     fn principal(&self) -> Principal {
         if let Some(login) = &self.login {
             return Principal::User(login.clone());
         }
-        match (self.authentication, self.within) {
+        match (self.authentication, &self.within) {
             (Authentication::Joining, _) => Principal::Newcomer,
             (Authentication::Unproven(store), _) if !self.router.knows_store(store) => Principal::Anonymous,
             (_, Some((_, Some(Visitor::Anonymous)))) => Principal::Anonymous,
             (_, Some((_, Some(Visitor::Certified)))) => Principal::Certified,
+            (_, Some((_, Some(Visitor::User { name, seal })))) => {
+                Principal::User(Login { name: name.as_str().into(), seal: seal.as_str().into() })
+            }
             (_, Some((_, None)) | None) => Principal::Node,
         }
     }
@@ -244,6 +259,9 @@ impl<'a> Gate<'a> {
             Ok(()) if grounds.are_outdated() && !asks_for_status(request, rights) => {
                 return Err(Rejection::Answer(ServerError::rights_have_changed()));
             }
+            Ok(()) if self.is_behind_visitor(&grounds.principal) => {
+                return Err(Rejection::Answer(ServerError::rights_have_changed()));
+            }
             Ok(()) => return Ok(()),
             Err(refusal) => refusal,
         };
@@ -264,7 +282,7 @@ impl<'a> Gate<'a> {
         // This node may lack a grant that the client's node has. And that node can explain a denial only if it has the
         // change that causes it.
         let here = rights.number();
-        let there = self.within.map_or(here, |(there, _)| there);
+        let there = self.map_within().unwrap_or(here);
         if there > here || there < self.router.required_map() {
             return Err(Rejection::Answer(ServerError::rights_have_changed()));
         }

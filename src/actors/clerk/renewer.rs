@@ -14,7 +14,8 @@ use actix_supervision::{Fair, Port};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use super::Invoke;
+use super::{Invoke, InvokeAs};
+use crate::logic::access::Principal;
 use crate::logic::clerk::renewals::{Renewed, Round};
 use crate::logic::clerk::{Action, ClerkError};
 use crate::logic::ids::ShardId;
@@ -33,9 +34,9 @@ const MESSAGES_PER_TURN: NonZeroU32 = NonZeroU32::new(256).expect("256 is not ze
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct Renew {
-    /// Identifies the user. Requests with the same user and shard are joined, and one of their clerks sends them.
-    pub(crate) user: String,
-    pub(crate) clerk: Port<Invoke>,
+    /// Requests with the same principal and shard are joined, and one of their clerks sends them.
+    pub(crate) principal: Principal,
+    pub(crate) clerk: Port<InvokeAs>,
     pub(crate) shard: ShardId,
     pub(crate) leases: Vec<LeaseId>,
     /// `None`: wait forever.
@@ -54,8 +55,7 @@ impl AsRef<[LeaseId]> for Waiter {
     }
 }
 
-/// A user and a shard.
-type QueueId = (String, ShardId);
+type QueueId = (Principal, ShardId);
 
 #[derive(Default)]
 struct Queue {
@@ -133,9 +133,9 @@ impl Renewer {
 
 /// Sends a round and answers its callers. Returns them if it fails. It is cancelled when none of them waits.
 async fn run(mut round: Round, mut waiters: Vec<Waiter>) -> Option<(Vec<Waiter>, ClerkError)> {
-    let Renew { clerk, shard, .. } = &waiters.last().expect("a round has a caller").request;
+    let Renew { clerk, principal, shard, .. } = &waiters.last().expect("a round has a caller").request;
     let deadline = waiters.iter().filter_map(|waiter| waiter.deadline).min();
-    let sent = send(&mut round, clerk.clone(), *shard, deadline);
+    let sent = send(&mut round, clerk.clone(), principal.clone(), *shard, deadline);
     let abandoned = async {
         for waiter in &mut waiters {
             waiter.request.reply.closed().await;
@@ -157,7 +157,8 @@ async fn run(mut round: Round, mut waiters: Vec<Waiter>) -> Option<(Vec<Waiter>,
 
 async fn send(
     round: &mut Round,
-    clerk: Port<Invoke>,
+    clerk: Port<InvokeAs>,
+    principal: Principal,
     shard: ShardId,
     deadline: Option<Instant>,
 ) -> Result<(), ClerkError> {
@@ -170,8 +171,9 @@ async fn send(
             let (reply, outcome) = oneshot::channel();
             let deadline = deadline.map(|at| at.saturating_duration_since(Instant::now()));
             let action = Action::Write(command);
+            let invoke = Invoke { shard: Some(shard), action, deadline, fail_fast: false, reply };
             // If the clerk is gone, the channel closes.
-            let _ = clerk.tell(Invoke { shard: Some(shard), action, deadline, fail_fast: false, reply });
+            let _ = clerk.tell(InvokeAs(invoke, principal.clone()));
             in_flight.push_back(outcome);
         }
         let Some(outcome) = in_flight.pop_front() else { return Ok(()) };
@@ -187,7 +189,7 @@ impl Handler<Renew> for Renewer {
     type Result = ();
 
     fn handle(&mut self, request: Renew, ctx: &mut Context<Self>) {
-        let id = (request.user.clone(), request.shard);
+        let id = (request.principal.clone(), request.shard);
         let deadline = request.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         self.queues.entry(id.clone()).or_default().waiting.push_back(Waiter { request, deadline });
         self.start_round(id, None, ctx);
@@ -202,6 +204,7 @@ mod tests {
     use tokio::time::sleep;
 
     use super::*;
+    use crate::logic::access::Login;
     use crate::logic::kv::op::{Command, OpResult, Renewal, Reply};
     use crate::messages::client::Answer;
 
@@ -212,17 +215,17 @@ mod tests {
         type Context = Context<Self>;
     }
 
-    impl Handler<Invoke> for Calls {
+    impl Handler<InvokeAs> for Calls {
         type Result = ();
 
-        fn handle(&mut self, call: Invoke, _: &mut Context<Self>) {
+        fn handle(&mut self, InvokeAs(call, _): InvokeAs, _: &mut Context<Self>) {
             self.0.send(call).expect("the test runs");
         }
     }
 
     struct Rig {
         renewer: actix::Addr<Renewer>,
-        clerk: Port<Invoke>,
+        clerk: Port<InvokeAs>,
         calls: mpsc::UnboundedReceiver<Invoke>,
     }
 
@@ -239,7 +242,7 @@ mod tests {
         ) -> oneshot::Receiver<Result<Renewed, ClerkError>> {
             let (reply, renewed) = oneshot::channel();
             self.renewer.do_send(Renew {
-                user: user.to_owned(),
+                principal: Principal::User(Login { name: user.into(), seal: "".into() }),
                 clerk: self.clerk.clone(),
                 shard: ShardId(1),
                 leases: vec![lease(number)],

@@ -48,8 +48,8 @@ pub(crate) use self::feed::Feed;
 pub(crate) use self::monitor::Monitor;
 use self::monitor::{AskRevision, Detach, MonitorState};
 use self::restores::Restores;
-use super::clerk::Invoke;
 use super::clerk::renewer::Renew;
+use super::clerk::{Invoke, InvokeAs};
 use crate::actors::shard::watching::{FollowLeader, WatchMessage};
 use crate::logic::access::{AccountChange, Principal};
 use crate::logic::clerk::{Action, ClerkError, Outcome};
@@ -89,10 +89,10 @@ pub(crate) enum Purpose {
     Renewals,
 }
 
-/// The clerks of a gateway. Each acts as one principal, so the node that serves a request decides on it.
+/// The clerks of a gateway. Each request names its principal, so the node that serves the request decides on it.
 pub(crate) trait Clerks: Send + Sync {
     /// Returns the clerk for a principal. It may not be running.
-    fn get(&self, principal: &Principal, purpose: Purpose) -> Port<Invoke>;
+    fn get(&self, principal: &Principal, purpose: Purpose) -> Port<InvokeAs>;
 
     /// Stops the clerks that have been outdated for this time. Until then their calls can get their answers, such as
     /// that to the very change. Returns whether an outdated clerk is left.
@@ -447,7 +447,7 @@ impl<'a> CallContext<'a> {
         Some(self.gateway.header(revision))
     }
 
-    /// Passes a request to the clerk of this client. Dropping the future cancels it.
+    /// Passes a request of this client to a clerk. Dropping the future cancels it.
     async fn send(self, action: Action) -> Result<Outcome, Status> {
         self.check_at_named_port(&action)?;
         let clerk = self.running_clerk().await?;
@@ -466,15 +466,16 @@ impl<'a> CallContext<'a> {
         // The controller answers `Busy` until a member has left.
         let fail_fast = !is_for_controller;
         // If the clerk is gone, the channel closes.
-        let _ = clerk.tell(Invoke { shard, action, deadline, fail_fast, reply });
+        let _ = clerk
+            .tell(InvokeAs(Invoke { shard, action, deadline, fail_fast, reply }, self.principal.clone()));
         outcome.await.map_err(|_| Status::TIMED_OUT)
     }
 
-    fn clerk(self) -> Port<Invoke> {
+    fn clerk(self) -> Port<InvokeAs> {
         self.gateway.spec.clerks.get(self.principal, Purpose::Calls)
     }
 
-    async fn running_clerk(self) -> Result<Port<Invoke>, Status> {
+    async fn running_clerk(self) -> Result<Port<InvokeAs>, Status> {
         self.verify()?;
         let mut clerk = self.clerk();
         if !clerk.is_up() {

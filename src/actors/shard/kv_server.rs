@@ -360,6 +360,9 @@ impl KvServer {
             Some(grounds) if user.is_some() && self.stats.rights > 0 => command.judged_by(grounds.map),
             _ => command,
         };
+        let borrows_session =
+            stamp.is_some() && caller.grounds().is_some_and(|grounds| grounds.is_visiting_user);
+        let command = if borrows_session { command.in_borrowed_session() } else { command };
         if !is_urgent && let Some((want, claims)) = self.wait_of_write(stamp, &command) {
             self.park(caller, Parked::Write(self.encode(user, stamp, command)), want, claims);
             return None;

@@ -6,9 +6,10 @@ use std::time::Duration;
 use super::ClerkError;
 use super::call::{Call, CallId, Destination, Outcome};
 use super::endpoints::{EndpointId, Endpoints};
-use super::pending::{Owner, Pending, State};
+use super::pending::{Owner, Pending, State, parse_request_id};
 use super::route::Route;
 use super::session::Session;
+use crate::logic::access::Principal;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{LeaseId, Stamp};
@@ -186,7 +187,7 @@ impl Clerk {
     pub fn step(&mut self, now: Duration, input: Input, out: &mut Output) {
         self.now = self.now.max(now);
         match input {
-            Input::Call(call) => self.on_call(call, None, out),
+            Input::Call(call) => self.on_call(call, Principal::Node, None, out),
             Input::Abandon(calls) => self.on_abandon(&calls, out),
             Input::Response { from, response } => self.on_response(from, response, out),
             Input::LinkUp { endpoint, welcome } => self.on_link_up(endpoint, &welcome, out),
@@ -205,7 +206,23 @@ impl Clerk {
     /// [`Answer::Rejected`](crate::messages::client::Answer::Rejected).
     pub(crate) fn call_stamped(&mut self, now: Duration, call: Call, stamp: Stamp, out: &mut Output) {
         self.now = self.now.max(now);
-        self.on_call(call, Some(stamp), out);
+        self.on_call(call, Principal::Node, Some(stamp), out);
+    }
+
+    /// Starts a call for a client of the clerk's node. All other requests are those of [`Principal::Node`], which
+    /// stands for all rights of the clerk's connections.
+    pub(crate) fn call_as(&mut self, now: Duration, call: Call, principal: Principal, out: &mut Output) {
+        self.now = self.now.max(now);
+        self.on_call(call, principal, None, out);
+    }
+
+    /// Returns the principal of a request in [`Output::send`]; `None` if its call has ended since.
+    pub(crate) fn principal_of(&self, request: &Request) -> Option<&Principal> {
+        match parse_request_id(request.id) {
+            // It only asks for a sign of life.
+            (0, _) => Some(&Principal::Node),
+            (serial, _) => self.pending.get(&serial).map(|pending| &pending.principal),
+        }
     }
 
     /// Returns the latest changes whose outcome is unknown, and leaves their sessions, which then keep the replies

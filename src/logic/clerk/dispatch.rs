@@ -8,6 +8,7 @@ use super::call::{Action, Call, Destination, Outcome};
 use super::core::{Clerk, Output, Shard};
 use super::endpoints::EndpointId;
 use super::pending::{Owner, Pending, State, request_id};
+use crate::logic::access::Principal;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{Command, OpResult, Reply, Stamp};
@@ -17,7 +18,13 @@ use crate::messages::client::{Answer, Request, RequestBody};
 const MAX_UNSETTLED: usize = 16;
 
 impl Clerk {
-    pub(super) fn on_call(&mut self, call: Call, own_stamp: Option<Stamp>, out: &mut Output) {
+    pub(super) fn on_call(
+        &mut self,
+        call: Call,
+        principal: Principal,
+        own_stamp: Option<Stamp>,
+        out: &mut Output,
+    ) {
         if let Err(error) = self.check_room(&call) {
             return out.done.push((call.id, Err(error)));
         }
@@ -39,6 +46,7 @@ impl Clerk {
         let mut pending =
             Pending::new(Owner::Caller(call.id), shard.unwrap_or(ShardId::SYSTEM), call.action, deadline);
         pending.fail_fast = call.fail_fast;
+        pending.principal = principal;
         pending.own_stamp = own_stamp;
         pending.needs_session &= own_stamp.is_none();
         if shard.is_none() {

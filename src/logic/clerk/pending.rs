@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::call::{Action, CallId};
 use super::endpoints::EndpointId;
+use crate::logic::access::Principal;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, LeaseId, Stamp};
 
@@ -42,6 +43,8 @@ pub(super) enum State {
 #[derive(Debug)]
 pub(super) struct Pending {
     pub(super) owner: Owner,
+    /// See [`Clerk::call_as`](super::Clerk::call_as).
+    pub(super) principal: Principal,
     /// The shard of the call; meaningless while the state is `Unrouted`.
     pub(super) shard: ShardId,
     pub(super) action: Action,
@@ -90,6 +93,7 @@ impl Pending {
         Pending {
             needs_session,
             owner,
+            principal: Principal::Node,
             shard,
             action,
             deadline,

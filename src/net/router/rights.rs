@@ -27,10 +27,12 @@ pub(super) struct RightsState {
 #[derive(Debug)]
 pub(crate) struct Grounds {
     pub(crate) principal: Principal,
+    /// Whether the principal is a user for which a node asks, on the connection and in the session of that node.
+    pub(crate) is_visiting_user: bool,
     /// The number of the cluster map that has allowed them.
     pub(crate) map: u64,
     /// What that map gives the principal, if it is a user. An idle connection must not keep all users of an old map.
-    permissions: Option<Permissions>,
+    permissions: Option<Arc<Permissions>>,
     required: Arc<AtomicU64>,
     newest: watch::Receiver<Arc<Rights>>,
 }
@@ -136,12 +138,20 @@ impl Router {
         principal: Principal,
         rights: &Rights,
         relay_map: Option<u64>,
+        is_visiting_user: bool,
     ) -> Arc<Grounds> {
         // No change of users concerns a node itself.
         let map = if principal == Principal::Node { relay_map.unwrap_or(u64::MAX) } else { rights.number() };
         let permissions = principal.login().and_then(|login| rights.permissions(login)).cloned();
         let required = self.access.required.clone();
-        Arc::new(Grounds { principal, map, permissions, required, newest: self.follow_rights() })
+        Arc::new(Grounds {
+            principal,
+            is_visiting_user,
+            map,
+            permissions,
+            required,
+            newest: self.follow_rights(),
+        })
     }
 
     /// Returns whether logins are on; `None` while this node cannot tell, because it has just joined or started.

@@ -1,5 +1,8 @@
-//! The clerks of the gateway: one with the rights of the node for its own requests, and one for each principal that has
-//! made a call. Each of them that has renewed a lease has a second one for that.
+//! The clerks of the gateway: one for its own requests, one for the calls of all its clients, and one for their
+//! renewals. So a client leaves nothing behind.
+//!
+//! Nodes that lack feature level [`VISITORS`] learn the user only from the handshake. Until the cluster has that level,
+//! each user therefore has clerks of its own.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -9,11 +12,11 @@ use actix_supervision::{ActorSlot, Child, Port, Tree, TreeRef};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::actors::clerk::{ClerkActor, ClerkSettings, Invoke};
+use crate::actors::clerk::{ClerkActor, ClerkSettings, InvokeAs};
 use crate::actors::etcd::{Clerks, Purpose};
-use crate::logic::access::{Need, Principal, Rights, Token};
+use crate::logic::access::{Login, Principal, Token};
 use crate::logic::clerk::ClerkOptions;
-use crate::messages::wire::Visitor;
+use crate::logic::features::VISITORS;
 use crate::net::router::Router;
 use crate::node::assembly::shared::Shared;
 use crate::node::config::settings;
@@ -23,13 +26,16 @@ pub(super) struct UserClerks {
     router: Arc<Router>,
     supervisor: TreeRef,
     own: ActorSlot<ClerkActor>,
+    /// They start with their first request.
+    calls: ActorSlot<ClerkActor>,
+    renewals: ActorSlot<ClerkActor>,
     users: Mutex<Table>,
 }
 
-/// What a clerk is for.
+/// What the clerk of a user is for.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Key {
-    principal: Principal,
+    login: Login,
     purpose: Purpose,
     session: Session,
 }
@@ -44,18 +50,17 @@ enum Session {
 }
 
 impl Key {
-    const OWN: Key =
-        Key { principal: Principal::Node, purpose: Purpose::Calls, session: Session::OfAdministrators };
-
-    /// Returns `None` if the principal can make no request.
-    fn of(principal: &Principal, purpose: Purpose, rights: &Rights) -> Option<Key> {
-        rights.decide(principal, Need::Keys).ok()?;
-        let session = match principal.login().and_then(|login| rights.permissions(login)) {
-            Some(user) if !user.may_have_leases() => Session::None,
-            Some(user) if !user.admin => Session::OfUser,
+    /// Returns `None` if the login has ended, or users need no clerks of their own.
+    fn of(login: &Login, purpose: Purpose, router: &Router) -> Option<Key> {
+        if router.level() >= VISITORS {
+            return None;
+        }
+        let session = match router.rights().permissions(login)? {
+            user if !user.may_have_leases() => Session::None,
+            user if !user.admin => Session::OfUser,
             _ => Session::OfAdministrators,
         };
-        Some(Key { principal: principal.clone(), purpose, session })
+        Some(Key { login: login.clone(), purpose, session })
     }
 }
 
@@ -95,40 +100,45 @@ impl UserClerks {
             router: shared.router.clone(),
             supervisor: supervisor.handle(),
             own: ActorSlot::new("clerk"),
+            calls: ActorSlot::new("calls"),
+            renewals: ActorSlot::new("renewals"),
             users: Mutex::default(),
         });
-        let own = clerks.child("clerk", &Key::OWN).slot(&clerks.own);
+        let own = clerks.child("clerk", Purpose::Calls, None).slot(&clerks.own);
         (clerks, supervisor.child(own))
     }
 
-    fn child(&self, name: &str, key: &Key) -> Child<ClerkActor> {
+    fn child(&self, name: &str, purpose: Purpose, user: Option<&Key>) -> Child<ClerkActor> {
         let router = self.router.clone();
         let mut settings = self.settings.clone();
-        settings.clerk.stateless = key.session == Session::None || key.purpose == Purpose::Renewals;
-        let visitor = match &key.principal {
-            Principal::Node => None,
-            Principal::User(login) => {
-                settings.token = login.on_behalf().within_node(router.me().store);
-                None
-            }
-            Principal::Certified => Some(Visitor::Certified),
-            _ if mutant!(LendsNodeRights) => None,
-            Principal::Anonymous | Principal::Unlisted | Principal::Newcomer => Some(Visitor::Anonymous),
-        };
+        settings.clerk.stateless = purpose == Purpose::Renewals;
+        if let Some(user) = user {
+            settings.clerk.stateless |= user.session == Session::None;
+            settings.token = user.login.on_behalf().within_node(router.me().store);
+        }
         Child::new(name, move |_| {
-            ClerkActor::new(settings.clone()).within_node(router.clone()).relaying(router.clone(), visitor)
+            ClerkActor::new(settings.clone()).within_node(router.clone()).relaying(router.clone())
         })
     }
-}
 
-impl Clerks for UserClerks {
-    fn get(&self, principal: &Principal, purpose: Purpose) -> Port<Invoke> {
-        if *principal == Principal::Node && purpose == Purpose::Calls {
-            return self.own.port();
+    /// Returns the port of a clerk, and starts the clerk unless it runs.
+    fn started(
+        &self,
+        slot: &ActorSlot<ClerkActor>,
+        child: impl FnOnce() -> Child<ClerkActor>,
+    ) -> Port<InvokeAs> {
+        let port = slot.port();
+        if !port.is_up() {
+            // This has no effect if it is starting or restarting. After a restart of the supervisor it is not.
+            self.supervisor.start_child(child().slot(slot));
         }
+        port
+    }
+
+    fn of_user(&self, login: &Login, purpose: Purpose) -> Port<InvokeAs> {
         let mut table = self.users.lock();
         // A call may have begun before its user was removed. It must not start a clerk that nothing would stop.
-        let Some(key) = Key::of(principal, purpose, &self.router.rights()) else {
+        let Some(key) = Key::of(login, purpose, &self.router) else {
             return ActorSlot::<ClerkActor>::vacant("clerk").port();
         };
         if !table.clerks.contains_key(&key) {
@@ -138,20 +148,25 @@ impl Clerks for UserClerks {
             table.clerks.insert(key.clone(), clerk);
         }
         let clerk = &table.clerks[&key];
-        let port = clerk.slot.port();
-        if !port.is_up() {
-            // This has no effect if it is starting or restarting. After a restart of the supervisor it is not.
-            self.supervisor.start_child(self.child(&clerk.name, &key).slot(&clerk.slot));
+        self.started(&clerk.slot, || self.child(&clerk.name, purpose, Some(&key)))
+    }
+}
+
+impl Clerks for UserClerks {
+    fn get(&self, principal: &Principal, purpose: Purpose) -> Port<InvokeAs> {
+        match (principal, purpose) {
+            (Principal::User(login), _) if self.router.level() < VISITORS => self.of_user(login, purpose),
+            (Principal::Node, Purpose::Calls) => self.own.port(),
+            (_, Purpose::Calls) => self.started(&self.calls, || self.child("calls", purpose, None)),
+            (_, Purpose::Renewals) => self.started(&self.renewals, || self.child("renewals", purpose, None)),
         }
-        port
     }
 
     fn retire(&self, after: Duration) -> bool {
         let mut table = self.users.lock();
-        let rights = self.router.rights();
         let now = Instant::now();
         table.clerks.retain(|key, clerk| {
-            if Key::of(&key.principal, key.purpose, &rights).as_ref() == Some(key) {
+            if Key::of(&key.login, key.purpose, &self.router).as_ref() == Some(key) {
                 clerk.outdated_since = None;
                 return true;
             }

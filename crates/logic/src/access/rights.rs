@@ -98,7 +98,7 @@ pub struct Rights {
 
 #[derive(Debug, Default)]
 struct Directory {
-    by_name: BTreeMap<Arc<str>, (Login, Permissions)>,
+    by_name: BTreeMap<Arc<str>, (Login, Arc<Permissions>)>,
     by_seal: BTreeMap<Arc<str>, Login>,
 }
 
@@ -189,7 +189,7 @@ impl Rights {
         let mut directory = Directory::default();
         for (name, user) in users {
             let login = Login { name: name.as_str().into(), seal: user.token.as_str().into() };
-            let permissions = Permissions::of(&user.access, self.ports.clone());
+            let permissions = Arc::new(Permissions::of(&user.access, self.ports.clone()));
             directory.by_seal.entry(login.seal.clone()).or_insert_with(|| login.clone());
             directory.by_name.insert(login.name.clone(), (login, permissions));
         }
@@ -229,7 +229,7 @@ impl Rights {
     }
 
     /// Returns what a user may do, unless its login has ended.
-    pub fn permissions(&self, login: &Login) -> Option<&Permissions> {
+    pub fn permissions(&self, login: &Login) -> Option<&Arc<Permissions>> {
         let (current, permissions) = self.users.by_name.get(&login.name)?;
         (current.seal == login.seal).then_some(permissions)
     }

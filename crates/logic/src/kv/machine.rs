@@ -405,7 +405,7 @@ impl Machine {
 
     /// Checks that the current entry may use a session. Each use renews the session, and so keeps its keys.
     fn check_session(&self, session: LeaseId) -> Result<(), KvError> {
-        if self.user.as_ref().is_none_or(String::is_empty) {
+        if self.restrictions.borrows_session || self.user.as_ref().is_none_or(String::is_empty) {
             return Ok(());
         }
         let may_have_lost_keys =

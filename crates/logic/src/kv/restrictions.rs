@@ -40,11 +40,21 @@ pub struct Restrictions {
     /// [`Command::RequireRights`].
     #[serde(default, skip_serializing_if = "is_default")]
     pub judged_by: u64,
+    /// Whether the command is stamped in the session of a node, which has sent it for the user. That gives the user no
+    /// other use of the session.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub borrows_session: bool,
 }
 
 impl Restrictions {
     pub(super) fn level(&self) -> Level {
-        if self.judged_by > 0 { features::RIGHTS } else { features::REPLICAS }
+        if self.borrows_session {
+            features::VISITORS
+        } else if self.judged_by > 0 {
+            features::RIGHTS
+        } else {
+            features::REPLICAS
+        }
     }
 }
 
@@ -54,6 +64,13 @@ impl Command {
     pub fn judged_by(self, map: u64) -> Command {
         let (command, restrictions) = self.without_restrictions();
         command.restricted(Restrictions { judged_by: map, ..restrictions })
+    }
+
+    /// Sets [`Restrictions::borrows_session`].
+    #[doc(hidden)]
+    pub fn in_borrowed_session(self) -> Command {
+        let (command, restrictions) = self.without_restrictions();
+        command.restricted(Restrictions { borrows_session: true, ..restrictions })
     }
 
     /// Returns the command without its restrictions.

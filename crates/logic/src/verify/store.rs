@@ -287,6 +287,9 @@ impl StoreModel {
     }
 
     fn check_session(&self, session: LeaseId) -> Result<(), KvError> {
+        if self.restrictions.borrows_session {
+            return Ok(());
+        }
         let checked = self.check_owner(session);
         if self.level < VISITORS || matches!(self.user.as_deref(), None | Some("")) {
             return checked;

@@ -16,8 +16,9 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::actors::clerk::Invoke;
+use crate::actors::clerk::{Invoke, InvokeAs};
 use crate::actors::etcd::{CallContext, Detach, REQUEST_TIMEOUT, reply_of};
+use crate::logic::access::Principal;
 use crate::logic::clerk::{Action, ClerkError, Outcome};
 use crate::logic::etcd::status::Status;
 use crate::logic::ids::ShardId;
@@ -38,7 +39,8 @@ pub(super) struct Waiting<'a> {
 
 #[derive(Clone)]
 struct Queue {
-    clerk: Port<Invoke>,
+    clerk: Port<InvokeAs>,
+    principal: Principal,
     shard: ShardId,
     keys: Range,
 }
@@ -58,7 +60,8 @@ enum Attempt {
 
 impl<'a> Waiting<'a> {
     pub(super) async fn new(client: CallContext<'a>, keys: Range) -> Result<Self, Status> {
-        let queue = Queue { clerk: client.running_clerk().await?, shard: client.keys.shard, keys };
+        let clerk = client.running_clerk().await?;
+        let queue = Queue { clerk, principal: client.principal.clone(), shard: client.keys.shard, keys };
         Ok(Waiting { client, queue, claim: None })
     }
 
@@ -107,7 +110,9 @@ impl Drop for Waiting<'_> {
     fn drop(&mut self) {
         if let Some(claim) = self.claim.take() {
             let gateway = self.client.gateway;
-            let leave = self.queue.clone().leave(claim, gateway.clean_ups.begin());
+            // An upgrade may have replaced the clerk while the call waited.
+            let queue = Queue { clerk: self.client.clerk(), ..self.queue.clone() };
+            let leave = queue.leave(claim, gateway.clean_ups.begin());
             // While the monitor restarts, the work is dropped.
             let _ = gateway.spec.monitor.tell(Detach(Box::pin(leave)));
         }
@@ -131,8 +136,9 @@ impl Queue {
         let (reply, outcome) = oneshot::channel();
         let action = Action::Write(Command::Txn(txn));
         let deadline = Some(WRITE_TIMEOUT);
+        let invoke = Invoke { shard: Some(self.shard), action, deadline, fail_fast: true, reply };
         // If the clerk is gone, the channel closes.
-        let _ = self.clerk.tell(Invoke { shard: Some(self.shard), action, deadline, fail_fast: true, reply });
+        let _ = self.clerk.tell(InvokeAs(invoke, self.principal.clone()));
         outcome
     }
 
@@ -145,6 +151,7 @@ impl Queue {
                 _ => return,
             },
         };
+        let _ = timeout(REQUEST_TIMEOUT, self.clerk.up()).await;
         // The session of the clerk may expire while its node is cut off. Repeating this deletion is harmless.
         while let Ok(Err(ClerkError::Maybe)) = self.write(self.deletion(&record)).await {}
     }

@@ -103,16 +103,11 @@ impl CallContext<'_> {
         }
     }
 
-    /// Returns a text that only the clients with the same clerk share, because their renewals are joined.
-    fn clerk_name(self) -> String {
-        self.principal.login().map_or_else(|| self.principal.to_string(), |login| login.seal.to_string())
-    }
-
     async fn renew(self, ids: &[i64]) -> Result<Renewed, Status> {
         let (reply, renewed) = oneshot::channel();
         // If the renewer is restarting, the channel closes.
         let _ = self.gateway.spec.renewer.tell(Renew {
-            user: self.clerk_name(),
+            principal: self.principal.clone(),
             clerk: self.gateway.spec.clerks.get(self.principal, Purpose::Renewals),
             shard: self.keys.shard,
             leases: ids.iter().map(|id| self.keys.lease(*id)).collect(),

@@ -148,15 +148,17 @@ fn restrictions() -> impl Strategy<Value = Restrictions> {
     let bound = || proptest::sample::select(KEYS).prop_map(bytes::Bytes::from);
     let range = (bound(), bound()).prop_map(|(start, end)| crate::access::KeyRange(start, end));
     let ranges = proptest::collection::vec(range, 0..3).prop_map(crate::access::KeyRanges::from);
-    (proptest::option::of(prefixes), any::<bool>(), ranges, any::<bool>(), 0..4u64).prop_map(
-        |(writable, no_growth, writable_ranges, shares_leases, judged_by)| Restrictions {
-            writable,
-            no_growth,
-            writable_ranges,
-            shares_leases,
-            judged_by,
-        },
+    (
+        proptest::option::of(prefixes),
+        any::<bool>(),
+        ranges,
+        any::<bool>(),
+        0..4u64,
+        proptest::bool::weighted(0.2),
     )
+        .prop_map(|(writable, no_growth, writable_ranges, shares_leases, judged_by, borrows_session)| {
+            Restrictions { writable, no_growth, writable_ranges, shares_leases, judged_by, borrows_session }
+        })
 }
 
 /// A step of one of two loads.
