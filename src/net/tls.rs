@@ -39,6 +39,7 @@ use tokio::sync::Mutex;
 use tokio::time::{Instant, sleep, timeout};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
+use self::admission::Admission;
 use self::chain::{Verifiers, is_of_node};
 pub(crate) use self::peer::PeerFiles;
 pub(crate) use self::pem::{is_encrypted, read_pem};
@@ -185,9 +186,11 @@ impl Acceptor for TlsListener {
                 {
                     address::check(certificate, &remote, &own.verifiers.dialling(&own.chain)[0]).await?;
                 }
-                if let Source::Peer(_, Some(port)) = &certificates.source {
-                    port.admission(&chain).await.report();
-                }
+                let admission = match &certificates.source {
+                    Source::Peer(_, Some(port)) => port.admission(&chain).await,
+                    Source::Peer(_, None) | Source::Node(_) | Source::Client(_) => Admission::Accepted,
+                };
+                admission.report();
                 Ok(stream(tls, remote, security))
             };
             Ok(Incoming { remote, stream: Box::pin(open) })
