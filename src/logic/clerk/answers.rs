@@ -74,7 +74,8 @@ impl Clerk {
     }
 
     /// Handles the result of a request to open a session. If there is no session, the commands that wait for it fail.
-    /// If the shard has too many sessions, those that delete or renew are sent without one.
+    /// If the shard has too many sessions, those that delete or renew are sent without one. So are those that only
+    /// read, if the user may not open a session.
     pub(super) fn on_opened(&mut self, open: &Pending, outcome: Outcome, out: &mut Output) {
         let error = match outcome {
             Ok(Answer::Kv(Reply {
@@ -92,9 +93,11 @@ impl Clerk {
         let Some(shard) = self.shards.get_mut(&open.shard) else { return };
         let is_at_limit = matches!(&error, ClerkError::Limit { limit, .. }
             if Exceeded::of(limit) == Exceeded::Limit(Limit::Leases));
+        let is_denied = matches!(error, ClerkError::PermissionDenied(_));
+        let goes_on =
+            |action: &Action| (is_at_limit && action.is_essential()) || (is_denied && action.only_reads());
         for serial in std::mem::take(&mut shard.unstamped) {
-            match self.pending.get_mut(&serial).filter(|pending| is_at_limit && pending.action.is_essential())
-            {
+            match self.pending.get_mut(&serial).filter(|pending| goes_on(&pending.action)) {
                 Some(pending) => {
                     pending.needs_session = false;
                     self.enqueue(serial, out);

@@ -161,6 +161,11 @@ impl Action {
             if matches!((&txn.then[..], &txn.or_else[..]), ([Op::Moment { .. }], [])))
     }
 
+    /// Whether the call is a command that only reads.
+    pub(super) fn only_reads(&self) -> bool {
+        matches!(self, Action::Write(command @ (Command::Do(_) | Command::Txn(_))) if command.ops().all(Op::is_read))
+    }
+
     /// Whether the call may change anything.
     pub fn has_effect(&self) -> bool {
         match self {
