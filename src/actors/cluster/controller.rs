@@ -127,10 +127,10 @@ impl Change {
         )
     }
 
-    fn takes_rights_away(&self) -> bool {
+    fn takes_rights_away(&self, catalog: &Catalog) -> bool {
         match self {
             Change::Map(change) => matches!(change, ClusterChange::RemoveUser { .. }),
-            Change::Catalog(_, CatalogChange::Account(change)) => change.takes_rights_away(),
+            Change::Catalog(_, CatalogChange::Account(change)) => change.takes_rights_away(&catalog.accounts),
             Change::Catalog(..) => false,
         }
     }
@@ -511,7 +511,7 @@ impl Task {
             if changes_users || change.concerns_rights() || change.concerns_all_nodes() {
                 self.tell_nodes(&next.map).await;
             }
-            if change.takes_rights_away()
+            if change.takes_rights_away(&newest.catalog)
                 && let Some(error) = self.tell_shards(&next.map).await?
             {
                 return Ok(Err(error));

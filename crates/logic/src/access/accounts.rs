@@ -168,8 +168,9 @@ pub enum AccountError {
 }
 
 impl AccountChange {
-    /// Whether the change can deny a request that was allowed before.
-    pub fn takes_rights_away(&self) -> bool {
+    /// Whether the change can deny a request that was allowed before. It may be a repetition, whose first attempt is
+    /// already in `accounts`.
+    pub fn takes_rights_away(&self, accounts: &Accounts) -> bool {
         match self {
             AccountChange::Enable
             | AccountChange::RemoveUser { .. }
@@ -178,7 +179,11 @@ impl AccountChange {
             | AccountChange::RemoveRole { .. }
             | AccountChange::Revoke { .. } => true,
             // It replaces a permission with the same keys.
-            AccountChange::Grant { permission, .. } => !(permission.read && permission.write),
+            AccountChange::Grant { role, permission: new } => {
+                let mut granted = accounts.roles.get(role).into_iter().flatten();
+                !(new.read && new.write)
+                    && granted.any(|old| old.key == new.key && old.range_end == new.range_end)
+            }
             AccountChange::Disable
             | AccountChange::AddUser { .. }
             | AccountChange::GrantRole { .. }
