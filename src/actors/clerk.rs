@@ -174,9 +174,11 @@ fn visitor(principal: &Principal, level: Level) -> Result<Option<Visitor>, Serve
         Principal::Certified => Ok(Some(Visitor::Certified)),
         // The cluster has raised its level, so it no longer accepts that node.
         Principal::User(_) if level < VISITORS => Err(ServerError::NotLeader { leader: None }),
-        Principal::User(login) => {
-            Ok(Some(Visitor::User { name: login.name.to_string(), seal: login.seal.to_string() }))
-        }
+        Principal::User(login) => Ok(Some(Visitor::User {
+            name: login.name.to_string(),
+            seal: login.seal.to_string(),
+            password: login.password.as_deref().map(str::to_owned),
+        })),
         Principal::Unlisted | Principal::Newcomer => {
             Err(ServerError::PermissionDenied(format!("{principal} may not use the store")))
         }

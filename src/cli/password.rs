@@ -5,13 +5,11 @@ use std::io::{self, BufRead, IsTerminal, Read, Write};
 use std::mem::MaybeUninit;
 
 use super::input::unreadable;
-use crate::logic::access::{PASSWORD_BYTES, PasswordHash};
-use crate::logic::etcd::accounts::{DEFAULT_COST, hash_password};
-use crate::net::tls::random_secret;
+use crate::logic::access::PASSWORD_BYTES;
 use crate::node::exit::Failure;
 
-/// Returns the hash of the first line. A terminal is asked twice.
-pub(super) fn read_new() -> Result<PasswordHash, Failure> {
+/// Returns the first line. A terminal is asked twice.
+pub(super) fn read_new() -> Result<String, Failure> {
     let password = if io::stdin().is_terminal() {
         let first = ask("Password: ")?;
         if first != ask("Password again: ")? {
@@ -27,7 +25,7 @@ pub(super) fn read_new() -> Result<PasswordHash, Failure> {
         );
         return Err(Failure::usage(text));
     }
-    Ok(hash_password(&password, DEFAULT_COST, &random_secret()))
+    Ok(password)
 }
 
 fn line() -> Result<String, Failure> {

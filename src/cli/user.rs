@@ -10,12 +10,13 @@ use super::password;
 use super::role::shown;
 use super::text::aligned;
 use crate::client::Client;
-use crate::logic::access::{Access, AccountChange, PasswordHash, ROOT, Roster, Secret, Token, User};
+use crate::logic::access::{Access, AccountChange, ROOT, Roster, Secret, Token, User};
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::ClusterChange;
-use crate::logic::features::REPLICAS;
-use crate::logic::features::RIGHTS;
+use crate::logic::etcd::accounts::DEFAULT_COST;
+use crate::logic::features::{REPLICAS, RIGHTS, VISITORS};
 use crate::messages::client::Consistency;
+use crate::net::passwords::rehash;
 use crate::net::tls::random_secret;
 use crate::node::exit::{self, Failure};
 
@@ -117,6 +118,7 @@ impl Args {
         match self.action {
             Action::Add { name, admin, password, no_password, .. } if password || no_password => {
                 let password = password.then(password::read_new).transpose()?;
+                let password = password.map(|password| rehash(&password, DEFAULT_COST, None));
                 let add = AccountChange::AddUser { user: name.clone(), password };
                 let grant =
                     admin.then(|| AccountChange::GrantRole { user: name.clone(), role: ROOT.to_owned() });
@@ -130,7 +132,7 @@ impl Args {
             }
             Action::Passwd { name } => {
                 let password = password::read_new()?;
-                self.cluster.run(async |client| set_password(client, &name, password).await)?;
+                self.cluster.run(async |client| set_password(client, &name, &password).await)?;
                 print_changed(json, &name)
             }
             Action::Grant { name, role } => {
@@ -194,12 +196,16 @@ fn print_changed(json: bool, name: &str) -> Result<u8, Failure> {
     print(json, format_args!("changed user {}", shown(name)), &json!({"changed": name}))
 }
 
-async fn set_password(client: &Client, name: &str, password: PasswordHash) -> Result<(), Failure> {
+async fn set_password(client: &Client, name: &str, password: &str) -> Result<(), Failure> {
+    // At the first levels, only another hash ends the tokens.
+    let may_keep_hash = client.cluster().await?.level >= VISITORS;
+    let accounts = client.roster(may_keep_hash).await?.accounts;
     // The cluster accepts the change without an effect, as etcd does.
-    if *client.roster(false).await?.accounts.secret_of(name) == Secret::NoPassword {
+    if *accounts.secret_of(name) == Secret::NoPassword {
         let text = "the user was added without a password; remove it, and add it with --password";
         return Err(Failure::new(exit::REFUSED, text));
     }
+    let password = rehash(password, DEFAULT_COST, accounts.password_of(name).cloned());
     Ok(client.change_accounts(AccountChange::SetPassword { user: name.to_owned(), password }).await?)
 }
 

@@ -99,7 +99,12 @@ pub enum Visitor {
     /// The port trusts its certificate.
     Certified,
     /// From feature level 11 on: a user, with the fields of its `Login`.
-    User { name: String, seal: String },
+    User {
+        name: String,
+        seal: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        password: Option<String>,
+    },
 }
 
 /// Introduces the side that opened the connection.

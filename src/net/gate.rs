@@ -59,8 +59,7 @@ impl<'a> Gate<'a> {
         let changes = router.follow_rights();
         let rights = router.rights();
         // A user without an entry was removed a moment ago: the first request fails.
-        let login = user
-            .map(|name| rights.user(&name).cloned().unwrap_or(Login { name: name.into(), seal: "".into() }));
+        let login = user.map(|name| rights.user(&name).cloned().unwrap_or_else(|| Login::new(&name, "")));
         let gate = Gate {
             router,
             peer,
@@ -115,7 +114,7 @@ impl<'a> Gate<'a> {
         self.within.as_ref().map(|(map, _)| *map)
     }
 
-    /// Whether the client asks for a user, but this node lacks the map with the client's node or with the feature level.
+    /// Whether the client asks for a user, but this node lacks the map with the client's node or the feature level.
     fn is_behind_visitor(&self, principal: &Principal) -> bool {
         matches!(self.within, Some((_, Some(Visitor::User { .. }))))
             && (principal.login().is_none() || self.router.level() < VISITORS)
@@ -130,9 +129,10 @@ impl<'a> Gate<'a> {
             (Authentication::Unproven(store), _) if !self.router.knows_store(store) => Principal::Anonymous,
             (_, Some((_, Some(Visitor::Anonymous)))) => Principal::Anonymous,
             (_, Some((_, Some(Visitor::Certified)))) => Principal::Certified,
-            (_, Some((_, Some(Visitor::User { name, seal })))) => {
-                Principal::User(Login { name: name.as_str().into(), seal: seal.as_str().into() })
-            }
+            (_, Some((_, Some(Visitor::User { name, seal, password })))) => Principal::User(Login {
+                password: password.as_deref().map(Arc::from),
+                ..Login::new(name, seal)
+            }),
             (_, Some((_, None)) | None) => Principal::Node,
         }
     }

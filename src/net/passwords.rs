@@ -172,6 +172,12 @@ fn stand_in(accounts: &Accounts) -> Option<&PasswordHash> {
     usable(accounts.secret_of(ROOT)).or_else(|| accounts.users.values().find_map(|it| usable(&it.secret)))
 }
 
+/// Hashes a password that is being set. The same password keeps its `old` hash, by which open streams recognize it.
+pub(crate) fn rehash(password: &str, cost: u32, old: Option<PasswordHash>) -> PasswordHash {
+    old.filter(|old| old.cost() == Some(cost) && bcrypt::verify(password, old.expose()).unwrap_or(false))
+        .unwrap_or_else(|| hash_password(password, cost, &random_secret()))
+}
+
 impl Passwords {
     /// Makes the callers do the work, as a simulation needs it.
     #[cfg(feature = "simulation")]
@@ -209,9 +215,14 @@ impl Passwords {
         }
     }
 
-    /// Hashes a new password. Returns `None` if too many others are waiting.
-    pub(crate) async fn hash(&self, password: String, cost: u32) -> Option<PasswordHash> {
-        let work: Work = Box::new(move |_| Some(hash_password(&password, cost, &random_secret())));
+    /// Runs [`rehash`] in its turn. Returns `None` if too many others are waiting.
+    pub(crate) async fn hash(
+        &self,
+        password: String,
+        cost: u32,
+        old: Option<PasswordHash>,
+    ) -> Option<PasswordHash> {
+        let work: Work = Box::new(move |_| Some(rehash(&password, cost, old)));
         self.submit(Sources::default(), work).await.ok().flatten()
     }
 }

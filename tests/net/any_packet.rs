@@ -403,7 +403,7 @@ pub fn packet(rng: &mut Rng) -> Packet {
         9 => Packet::Nodes(list(rng, |rng| (NodeId(number(rng)), text(rng)))),
         10 => Packet::Founding(number(rng)),
         11 => Packet::Map(Box::new(map(rng))),
-        12 if rng.bool() => Packet::Within { map: number(rng), visitor: some(rng, |_| Visitor::Certified) },
+        12 if rng.bool() => Packet::Within { map: number(rng), visitor: some(rng, visitor) },
         12 => Packet::Cancel(number(rng)),
         _ => Packet::Raft(Envelope {
             shard: shard(rng),
@@ -414,4 +414,11 @@ pub fn packet(rng: &mut Rng) -> Packet {
             body: raft(rng),
         }),
     }
+}
+
+fn visitor(rng: &mut Rng) -> Visitor {
+    if rng.bool() {
+        return Visitor::Certified;
+    }
+    Visitor::User { name: text(rng), seal: text(rng), password: some(rng, text) }
 }

@@ -242,7 +242,7 @@ mod tests {
         ) -> oneshot::Receiver<Result<Renewed, ClerkError>> {
             let (reply, renewed) = oneshot::channel();
             self.renewer.do_send(Renew {
-                principal: Principal::User(Login { name: user.into(), seal: "".into() }),
+                principal: Principal::User(Login::new(user, "")),
                 clerk: self.clerk.clone(),
                 shard: ShardId(1),
                 leases: vec![lease(number)],

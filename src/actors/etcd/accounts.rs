@@ -11,7 +11,7 @@ use crate::logic::etcd::proto::{
     RevokePermissionRequest, RoleGetResponse, RoleRequest, RolesResponse, UserAddRequest, UsersResponse,
 };
 use crate::logic::etcd::status::{Code, Status};
-use crate::logic::features::REPLICAS;
+use crate::logic::features::{REPLICAS, VISITORS};
 
 const LONG_PASSWORD: Status = Status::fixed(Code::Unknown, "bcrypt: password length exceeds 72 bytes");
 const OLDER_NODE: Status =
@@ -56,7 +56,12 @@ impl CallContext<'_> {
     }
 
     /// Returns the hash for a request. A password overrides a hash.
-    async fn new_hash(self, password: String, hashed: &str) -> Result<PasswordHash, Status> {
+    async fn new_hash(
+        self,
+        password: String,
+        hashed: &str,
+        old: Option<PasswordHash>,
+    ) -> Result<PasswordHash, Status> {
         if password.is_empty() && !hashed.is_empty() {
             return decode_hash(hashed).filter(PasswordHash::is_usable).ok_or_else(|| {
                 let most = PASSWORD_COSTS.end();
@@ -69,14 +74,14 @@ impl CallContext<'_> {
             return Err(LONG_PASSWORD);
         }
         let spec = &self.gateway.spec;
-        spec.router.passwords.hash(password, spec.password_cost).await.ok_or(Status::TOO_MANY_REQUESTS)
+        spec.router.passwords.hash(password, spec.password_cost, old).await.ok_or(Status::TOO_MANY_REQUESTS)
     }
 
     pub(super) async fn add_user(self, request: UserAddRequest) -> Result<Done, Status> {
         let password = if request.options.is_some_and(|options| options.no_password) {
             None
         } else {
-            Some(self.new_hash(request.password, &request.hashed_password).await?)
+            Some(self.new_hash(request.password, &request.hashed_password, None).await?)
         };
         self.change_accounts(AccountChange::AddUser { user: request.name, password }).await
     }
@@ -86,7 +91,11 @@ impl CallContext<'_> {
         let password = if request.password.is_empty() && request.hashed_password.is_empty() {
             PasswordHash::default()
         } else {
-            self.new_hash(request.password, &request.hashed_password).await?
+            let router = &self.gateway.spec.router;
+            let old = router.catalog().accounts.password_of(&request.name).cloned();
+            // At the first levels, only another hash ends the tokens.
+            let old = old.filter(|_| router.level() >= VISITORS);
+            self.new_hash(request.password, &request.hashed_password, old).await?
         };
         self.change_accounts(AccountChange::SetPassword { user: request.name, password }).await
     }

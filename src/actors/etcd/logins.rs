@@ -15,6 +15,7 @@ use crate::logic::cluster::CatalogChange;
 use crate::logic::etcd::auth::Credentials;
 use crate::logic::etcd::proto::{AuthenticateRequest, AuthenticateResponse};
 use crate::logic::etcd::status::{Code, Status};
+use crate::logic::features::VISITORS;
 use crate::logic::kv::op::Op;
 use crate::net::passwords::LoginError;
 
@@ -62,6 +63,17 @@ impl Gateway {
                 admit()
             }
             admitted => admitted,
+        }
+    }
+
+    /// Returns the principal for a call without a time limit; see [`Rights::lasting`].
+    pub(super) fn lasting(&self, principal: Principal) -> Principal {
+        let router = &self.spec.router;
+        match &principal {
+            Principal::User(login) if router.level() >= VISITORS => {
+                Principal::User(router.rights().lasting(login))
+            }
+            _ => principal,
         }
     }
 
@@ -140,7 +152,19 @@ impl CallContext<'_> {
     pub(super) fn identify_again(self) -> Result<Option<Principal>, Status> {
         let Some(credentials) = self.credentials else { return Ok(None) };
         let now = self.gateway.principal(credentials, &self.gateway.spec.router.rights())?;
-        Ok(Some(now).filter(|now| now != self.principal))
+        let is_same = match (&now, self.principal) {
+            (Principal::User(now), Principal::User(before)) => now.seal == before.seal,
+            (now, before) => now == before,
+        };
+        Ok((!is_same).then_some(now))
+    }
+
+    /// Returns the error with which a stream of watches ends. After an invalid token, Go's client gives up its watchers,
+    /// although its certificate or its password may still be right.
+    pub(super) fn end_of_watches(self, error: Status) -> Status {
+        let rights = self.gateway.spec.router.rights();
+        let is_user = self.principal.login().is_some_and(|login| rights.user(&login.name).is_some());
+        if error == Status::INVALID_TOKEN && is_user { REPEAT } else { error }
     }
 
     /// Whether the client would be a user if this node knew that logins are on.

@@ -252,6 +252,7 @@ impl Gateway {
             }
         }
         let principal = admitted?;
+        let principal = if method.has_time_limit() { principal } else { self.lasting(principal) };
         let client = CallContext { principal: &principal, credentials: Some(&credentials), ..self.own() };
         let check_leader =
             || if needs_leader && self.monitored.is_leaderless() { Err(Status::NO_LEADER) } else { Ok(()) };
@@ -276,6 +277,7 @@ impl Gateway {
             }
         })
         .await
+        .map_err(|error| if method == Method::Watch { client.end_of_watches(error) } else { error })
     }
 }
 

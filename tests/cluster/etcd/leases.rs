@@ -69,8 +69,8 @@ async fn an_imported_lease_serves_only_users_that_may_write_its_keys() {
     for (path, request) in calls("web/a") {
         assert_eq!(reader.try_call(path, request).await, Err(DENIED.to_owned()), "{path}");
     }
-    let seal = admin.cluster().await.expect("the map").users["web"].token.as_str().into();
-    let token = Login { name: "web".into(), seal }.on_behalf();
+    let seal = admin.cluster().await.expect("the map").users["web"].token.clone();
+    let token = Login::new("web", &seal).on_behalf();
     let native = Client::connect(ClientOptions { token, ..cluster.options() }).await.expect("it starts");
     for refused in [native.renew_lease(lease).await.err(), native.revoke_lease(lease).await.err()] {
         assert!(

@@ -125,7 +125,7 @@ async fn no_port_serves_what_the_etcd_port_denies_and_none_shows_a_hash() {
 
     let root = native(&cluster, Token::of_password("root", password("root").as_bytes())).await;
     let users = root.cluster().await.expect("the map").users;
-    let as_root = Login { name: "root".into(), seal: users["root"].token.as_str().into() };
+    let as_root = Login::new("root", &users["root"].token);
     let strangers = [
         early,
         native(&cluster, Token::of_password("root", b"guess")).await,
@@ -226,7 +226,10 @@ async fn changes_of_roles_reach_open_streams_and_leases_have_no_owner() {
 
     let hash = b64(bcrypt::hash_with_salt(password(OPS), 4, [1; 16]).expect("hashed").to_string());
     root.call("auth/user/changepw", json!({"name": OPS, "hashedPassword": hash})).await;
-    assert_eq!(stream.next().await, Err("etcdserver: invalid auth token".to_owned()));
+    assert_eq!(
+        stream.next().await,
+        Err("the rights of this client have changed; repeat the call".to_owned())
+    );
     log_in(&second, OPS).await.call("kv/put", put("b", "")).await;
     assert!(!cluster.log().contains(&hash) && !cluster.log().contains(HASH));
 }

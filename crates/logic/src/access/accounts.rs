@@ -234,6 +234,12 @@ impl Accounts {
         self.users.get(name).map_or(&Secret::Token, |account| &account.secret)
     }
 
+    /// Returns the hash of a user's password, if the user can log in with one.
+    pub fn password_of(&self, name: &str) -> Option<&PasswordHash> {
+        let Secret::Password(hash) = self.secret_of(name) else { return None };
+        hash.is_usable().then_some(hash)
+    }
+
     /// Returns the token that a user gets for its password while tokens are not signed.
     pub(super) fn derived_token(&self, name: &str) -> Option<Token> {
         let Secret::Password(hash) = self.secret_of(name) else { return None };

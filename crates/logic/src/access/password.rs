@@ -30,10 +30,14 @@ impl PasswordHash {
         &self.0
     }
 
+    /// Returns the cost with which the hash was computed.
+    pub fn cost(&self) -> Option<u32> {
+        self.0.get(4..6)?.parse().ok()
+    }
+
     /// Whether a node checks passwords against this hash.
     pub fn is_usable(&self) -> bool {
-        let cost = self.0.get(4..6).and_then(|digits| digits.parse().ok());
-        self.0.len() == HASH_BYTES && cost.is_some_and(|cost| PASSWORD_COSTS.contains(&cost))
+        self.0.len() == HASH_BYTES && self.cost().is_some_and(|cost| PASSWORD_COSTS.contains(&cost))
     }
 
     /// Returns the token of the user with this hash below feature level [`RIGHTS`](crate::features::RIGHTS).

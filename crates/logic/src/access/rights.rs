@@ -41,6 +41,9 @@ pub struct Login {
     /// [`User::token`](super::User::token), which is no secret. It changes when the password is set, and when another
     /// user gets the name.
     pub seal: Arc<str>,
+    /// For an open stream, the digest of the password's hash. The login then lasts while the user has this hash,
+    /// whatever its seal.
+    pub password: Option<Arc<str>>,
 }
 
 /// What a request needs.
@@ -103,6 +106,11 @@ struct Directory {
 }
 
 impl Login {
+    /// Creates a login that ends with its seal.
+    pub fn new(name: &str, seal: &str) -> Login {
+        Login { name: name.into(), seal: seal.into(), password: None }
+    }
+
     /// Returns the token with which a client that has the rights of a node restricts itself to those of this user. It
     /// is no secret, and gives no other client any rights.
     pub fn on_behalf(&self) -> Token {
@@ -188,7 +196,7 @@ impl Rights {
     pub fn with_users(&self, users: &Users) -> Rights {
         let mut directory = Directory::default();
         for (name, user) in users {
-            let login = Login { name: name.as_str().into(), seal: user.token.as_str().into() };
+            let login = Login::new(name, &user.token);
             let permissions = Arc::new(Permissions::of(&user.access, self.ports.clone()));
             directory.by_seal.entry(login.seal.clone()).or_insert_with(|| login.clone());
             directory.by_name.insert(login.name.clone(), (login, permissions));
@@ -231,7 +239,21 @@ impl Rights {
     /// Returns what a user may do, unless its login has ended.
     pub fn permissions(&self, login: &Login) -> Option<&Arc<Permissions>> {
         let (current, permissions) = self.users.by_name.get(&login.name)?;
-        (current.seal == login.seal).then_some(permissions)
+        let has_same_password =
+            || login.password.is_some() && login.password == self.password_of(&login.name);
+        (current.seal == login.seal || has_same_password()).then_some(permissions)
+    }
+
+    /// Returns the login for a stream, which goes on if the same password is set again.
+    pub fn lasting(&self, login: &Login) -> Login {
+        // Otherwise the catalog may have a password that the client has never known.
+        let is_current = self.catalog.number <= self.number && self.user(&login.name) == Some(login);
+        Login { password: self.password_of(&login.name).filter(|_| is_current), ..login.clone() }
+    }
+
+    fn password_of(&self, name: &str) -> Option<Arc<str>> {
+        let hash = self.catalog.accounts.password_of(name)?;
+        Some(Token::from(hash.expose()).digest().into())
     }
 
     /// Returns the user with this name.
