@@ -29,7 +29,7 @@ impl CallContext<'_> {
     }
 
     pub(super) async fn auth_status(self) -> Result<AuthStatusResponse, Status> {
-        self.require_newest(Need::Maintenance).await?;
+        self.gateway.catch_up().await;
         Ok(AuthStatusResponse {
             header: self.gateway.last_header(),
             enabled: self.gateway.needs_login(),

@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::{CallContext, Gateway};
+use crate::logic::access::Need;
 use crate::logic::cluster::CatalogChange;
 use crate::logic::etcd::proto::{AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
 use crate::logic::etcd::status::{Code, Status};
@@ -76,9 +77,7 @@ impl CallContext<'_> {
                 alarms.retain(|member| [AlarmType::None.into(), member.alarm].contains(&request.alarm));
                 alarms
             }
-            _ if self.is_plain_etcd_user() => {
-                return Err(Status::PERMISSION_DENIED);
-            }
+            _ if let Err(refusal) = self.require(Need::Maintenance) => return Err(refusal),
             Ok(AlarmAction::Deactivate) if request.alarm() == AlarmType::Corrupt => {
                 let cleared = self.gateway.corrupt_members();
                 if !cleared.is_empty() {

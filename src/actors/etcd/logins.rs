@@ -53,7 +53,7 @@ impl Gateway {
         let admit = || {
             let rights = self.spec.router.rights();
             let principal = self.principal(credentials, &rights)?;
-            rights.decide(&principal, need)?;
+            credentials.require(&rights, &principal, need)?;
             Ok(principal)
         };
         match admit() {
@@ -123,7 +123,10 @@ impl CallContext<'_> {
     pub(super) fn require(self, need: Need<'_>) -> Result<(), Status> {
         let rights = self.gateway.spec.router.rights();
         self.verify_with(&rights)?;
-        Ok(rights.decide(self.principal, need)?)
+        match self.credentials {
+            Some(credentials) => credentials.require(&rights, self.principal, need),
+            None => Ok(rights.decide(self.principal, need)?),
+        }
     }
 
     /// Checks a read whose result does not come from a request of this client.
@@ -159,8 +162,8 @@ impl CallContext<'_> {
         Ok((!is_same).then_some(now))
     }
 
-    /// Returns the error with which a stream of watches ends. After an invalid token, Go's client gives up its watchers,
-    /// although its certificate or its password may still be right.
+    /// Returns the error with which a stream of watches ends. After an invalid token, Go's client gives up its
+    /// watchers, although its certificate or its password may still be right.
     pub(super) fn end_of_watches(self, error: Status) -> Status {
         let rights = self.gateway.spec.router.rights();
         let is_user = self.principal.login().is_some_and(|login| rights.user(&login.name).is_some());

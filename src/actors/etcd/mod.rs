@@ -244,6 +244,10 @@ impl Gateway {
             let response = Box::pin(self.authenticate(&remote, requests.only().await?)).await?;
             return responses.send(&response).await;
         }
+        // A client asks this to find out whether it must log in.
+        if method == Method::AuthStatus && credentials.token.is_empty() {
+            return self.own().serve(method, Channel { requests, responses }).await;
+        }
         let admitted = self.admit(&credentials, method.need()).await;
         if admitted.is_err() {
             Box::pin(requests.skip()).await;

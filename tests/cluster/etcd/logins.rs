@@ -202,7 +202,6 @@ async fn changes_of_roles_reach_open_streams_and_leases_have_no_owner() {
         ("lease/leases", json!({})),
         ("kv/txn", nested),
         ("kv/compaction", json!({"revision": 2})),
-        ("auth/status", json!({})),
         ("maintenance/alarm", json!({"action": "DEACTIVATE"})),
         ("maintenance/defragment", json!({})),
         ("maintenance/hash", json!({})),
@@ -211,7 +210,7 @@ async fn changes_of_roles_reach_open_streams_and_leases_have_no_owner() {
     ] {
         assert_eq!(idle.try_call(path, request).await, Err(DENIED.to_owned()), "{path}");
     }
-    for path in ["maintenance/status", "maintenance/alarm", "cluster/member/list"] {
+    for path in ["auth/status", "maintenance/status", "maintenance/alarm", "cluster/member/list"] {
         idle.call(path, json!({})).await;
     }
 

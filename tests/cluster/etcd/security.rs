@@ -15,13 +15,14 @@ use serde_json::json;
 
 use super::Port;
 use super::client::{Etcd, b64, frame, put, range, text, with};
+use super::logins::NO_USER;
 use super::ports::http1;
 use crate::common::Cluster;
 use crate::common::wait::wait_until;
 
 const DENIED: &str = "etcdserver: permission denied";
 
-/// Every call that needs a user, in JSON and in gRPC. `tools` tests what the list of members shows without one.
+/// The calls that check the user, in JSON and in gRPC. `tools` tests what the list of members shows without one.
 const CALLS: [(&str, &str); 26] = [
     ("kv/range", "/etcdserverpb.KV/Range"),
     ("kv/put", "/etcdserverpb.KV/Put"),
@@ -64,6 +65,10 @@ async fn assert_calls_fail_except(etcd: &Etcd, message: &str, allowed: &[&str]) 
             etcd.call(json, json!({})).await;
             continue;
         }
+        // etcd looks for the user before it checks for the role `root`.
+        let needs_root = json.starts_with("maintenance/") || json == "kv/compaction";
+        let message =
+            if message == DENIED && needs_root { "etcdserver: user name not found" } else { message };
         assert_eq!(etcd.try_call(json, range("secret", "")).await, Err(message.to_owned()), "{json}");
         assert_eq!(etcd.grpc(grpc, frame(SECRET)).await.expect_err(grpc).1, message, "{grpc}");
     }
@@ -82,9 +87,14 @@ impl Authority {
     }
 
     fn sign(&self, name: &str) -> (rcgen::Certificate, KeyPair) {
-        let (key, params) = (KeyPair::generate().expect("a key"), CertificateParams::new([name.to_owned()]));
-        let mut params = params.expect("a name");
-        params.distinguished_name.push(DnType::CommonName, name);
+        let key = KeyPair::generate().expect("a key");
+        let host = if name.is_empty() { "nameless" } else { name };
+        let mut params = CertificateParams::new([host.to_owned()]).expect("a name");
+        if name.is_empty() {
+            params.distinguished_name.remove(DnType::CommonName);
+        } else {
+            params.distinguished_name.push(DnType::CommonName, name);
+        }
         (params.signed_by(&key, &self.issuer).expect("signed"), key)
     }
 
@@ -256,7 +266,18 @@ async fn a_user_has_its_permissions_and_its_leases_at_every_node() {
 
         // A certificate without a user gives only what a check of health needs, even that for the name of the nodes.
         let unknown = authority.client(&address, quorate::net::tls::NODE_NAME).await;
-        assert_calls_fail_except(&unknown, DENIED, &["maintenance/status", "maintenance/alarm"]).await;
+        assert_calls_fail_except(
+            &unknown,
+            DENIED,
+            &["auth/status", "maintenance/status", "maintenance/alarm"],
+        )
+        .await;
+        let nameless = authority.client(&address, "").await;
+        nameless.call("maintenance/status", json!({})).await;
+        assert_eq!(nameless.try_call("kv/put", put("app/a", "")).await, Err(NO_USER.to_owned()));
+        for (path, message) in [("/etcdserverpb.KV/Put", DENIED), ("/etcdserverpb.Auth/UserGet", NO_USER)] {
+            assert_eq!(nameless.grpc(path, frame(SECRET)).await.expect_err(path).1, message);
+        }
         // The name of a user counts only in a certificate of the authority.
         let forger = Authority::new();
         assert!(authority.connect(&address, Some((&forger, "rival")), &TLS13).await.is_none());
@@ -325,7 +346,7 @@ async fn a_cluster_with_users_has_no_anonymous_clients_even_on_a_port_without_tl
     let port = Port::reserve();
     let _cluster = Cluster::start_secure(1, &port.config(""));
     let stranger = Etcd::connect(&port.of(1)).await;
-    assert_all_calls_fail(&stranger, "etcdserver: user name is empty").await;
+    assert_calls_fail_except(&stranger, NO_USER, &["auth/status"]).await;
     assert_all_calls_fail(&stranger.with_header("token", "guess"), "etcdserver: invalid auth token").await;
     let response = http1(&port.of(1), "POST /v3/kv/range", "").await.expect("a response");
     assert!(response.starts_with("HTTP/1.1 400") && response.contains("user name is empty"), "{response}");

@@ -231,6 +231,7 @@ impl Caller {
         match cell.as_str() {
             "yes" => true,
             "no" => false,
+            "without a token" => self.token.as_ref().is_none_or(Token::is_empty),
             "token" => self.has_token,
             "password" => !self.has_token,
             other => panic!("the table has the cell {other:?}"),
@@ -263,6 +264,7 @@ impl Caller {
             ["permission denied", "user name is empty", "invalid auth token"]
                 .iter()
                 .any(|it| text.contains(it))
+                || (self.column == "unlisted" && text.contains("user name not found"))
         };
         let Some((_, grpc, path)) = CALLS.iter().find(|(known, ..)| known == name) else {
             return self.etcd.get(name).await.expect("the connection is open").status() == 200;

@@ -1,6 +1,6 @@
 //! Determines who a client is.
 
-use quorate_logic::access::{Denial, Principal, Rights, Token};
+use quorate_logic::access::{Denial, Need, Principal, Rights, Token};
 
 use super::status::Status;
 
@@ -10,6 +10,23 @@ pub struct Credentials {
     pub token: Token,
     /// The common name of a verified certificate.
     pub common_name: Option<String>,
+    /// Whether the call is in JSON, where etcd ignores the certificate.
+    pub is_json: bool,
+}
+
+impl Credentials {
+    /// Like [`Rights::decide`], with etcd's errors for a certificate that names no user.
+    pub fn require(&self, rights: &Rights, principal: &Principal, need: Need<'_>) -> Result<(), Status> {
+        rights.decide(principal, need).map_err(|denial| {
+            let is_nameless = self.common_name.as_deref() == Some("");
+            let is_for_keys = matches!(need, Need::Keys | Need::Op(_) | Need::Command(_));
+            match principal {
+                Principal::Unlisted if is_nameless && (self.is_json || !is_for_keys) => Status::USER_EMPTY,
+                Principal::Unlisted if !is_for_keys => Status::USER_NOT_FOUND,
+                _ => denial.into(),
+            }
+        })
+    }
 }
 
 /// Whom a port admits.
