@@ -214,15 +214,17 @@ impl Monitor {
         }
     }
 
-    /// Acts on the present users, and again when they change.
+    /// Acts on the present users, and again when they or the feature level change.
     fn follow_users(&mut self, ctx: &mut Context<Self>) {
         let gateway = self.gateway.clone();
         let seen = gateway.spec.router.rights();
+        let level = gateway.spec.router.level();
         gateway.monitored.changed.notify_waiters();
         self.retire_clerks(ctx);
         let change = async move {
             let router = &gateway.spec.router;
-            router.wait_until(|| router.rights().differ_from(&seen).then_some(())).await;
+            let has_changed = || router.rights().differ_from(&seen) || router.level() != level;
+            router.wait_until(|| has_changed().then_some(())).await;
         };
         ctx.spawn(change.into_actor(self).map(|(), monitor, ctx| monitor.follow_users(ctx)));
     }

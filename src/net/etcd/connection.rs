@@ -364,7 +364,7 @@ impl Connection {
             |name: HeaderName| head.headers.iter().find(|(found, _)| **found == name)?.1.to_str().ok();
         let token = header(TOKEN).or(header(AUTHORIZATION)).unwrap_or_default();
         let token = Token::from(if token.is_empty() { token } else { token.trim_start_matches("Bearer ") });
-        let credentials = Credentials { token, common_name: self.common_name.clone() };
+        let credentials = Credentials { token, common_name: self.common_name.clone(), is_json };
         let needs_leader = header(HAS_LEADER).or(header(HAS_LEADER_IN_JSON)) == Some("true");
         let time_limit = header(TIMEOUT).and_then(grpc::parse_timeout);
         let requests = Requests::new(body, method, is_json, spec)?;

@@ -132,14 +132,14 @@ impl Method {
     pub fn need(self) -> Need<'static> {
         use Method::*;
         match self {
-            Authenticate => Need::Nothing,
+            Authenticate | AuthStatus => Need::Nothing,
             Status | MemberList | Alarm => Need::Status,
             Range | RangeStream | Put | DeleteRange | Txn | Watch => Need::Keys,
             LeaseGrant | LeaseRevoke | LeaseKeepAlive | LeaseTimeToLive | LeaseLeases => Need::Keys,
             Lock | Unlock | Campaign | Proclaim | Leader | Observe | Resign => Need::Keys,
             // Each user may read its own.
-            UserGet | RoleGet => Need::Keys,
-            Defragment | Hash | HashKv | Snapshot | AuthStatus => Need::Maintenance,
+            UserGet | RoleGet => Need::Status,
+            Defragment | Hash | HashKv | Snapshot => Need::Maintenance,
             Compact | MoveLeader => Need::Operate,
             MemberAdd | MemberRemove | MemberUpdate | MemberPromote => Need::Administer,
             AuthEnable | AuthDisable => Need::Administer,
@@ -152,8 +152,7 @@ impl Method {
 
     /// Whether the call gets the revision for its header from a request to the store.
     pub fn asks_store(self) -> bool {
-        let is_of_users = matches!(self, Method::UserGet | Method::RoleGet);
-        (matches!(self.need(), Need::Keys) && !is_of_users) || self == Method::Compact
+        matches!(self.need(), Need::Keys) || self == Method::Compact
     }
 
     pub fn all() -> impl Iterator<Item = Method> {
