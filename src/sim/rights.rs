@@ -8,11 +8,13 @@
 //! * `model`: who may do what. `history`: the rights that may have been in force at each time.
 //! * `operator`: draws and makes the changes. `outages`: the faults around them. `restore`: begins a run with a backup.
 //! * `callers`: the clients, and the check of their answers. `ports`: their requests at each port.
+//! * `leases`: the requests that keep or delete a key through its lease.
 //! * `audit`: checks the effects of failed calls, and the service after the last fault.
 
 mod audit;
 mod callers;
 mod history;
+mod leases;
 mod model;
 mod operator;
 mod outages;
@@ -70,6 +72,8 @@ struct Shared {
     credentials: RefCell<Vec<Credential>>,
     /// The first token that a login has returned for each password.
     tokens: RefCell<BTreeMap<Credential, Token>>,
+    /// Whether a password was set again, which has ended its tokens.
+    has_reset_password: Cell<bool>,
     /// The writes that are not known to have taken effect, by the numbers of their calls.
     unconfirmed: RefCell<BTreeMap<u64, Claim>>,
     /// The number of transactions over several shards that have committed.
@@ -91,6 +95,7 @@ impl Shared {
             outages: Outages::new(aimed, has_other_faults),
             credentials: RefCell::default(),
             tokens: RefCell::default(),
+            has_reset_password: Cell::new(false),
             unconfirmed: RefCell::default(),
             transactions: Cell::new(0),
             cluster,

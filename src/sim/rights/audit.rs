@@ -72,7 +72,7 @@ fn draw_wish(shared: &Shared, port: Port, is_allowed: bool) -> Option<Wish> {
 async fn check_served(shared: &Rc<Shared>, place: (Port, NodeId), deadline: Instant) -> Result<(), Broken> {
     let Some((credential, request)) = draw_wish(shared, place.0, true) else { return Ok(()) };
     // A password that was set twice, once with an unknown outcome, has ended its first tokens.
-    let reuses_login = shared.history.borrow().unknown() == 0;
+    let reuses_login = shared.history.borrow().unknown() == 0 && !shared.has_reset_password.get();
     loop {
         let outcome = Caller::new(shared, 0, credential, place, reuses_login).call(request, PATIENCE).await;
         match outcome {

@@ -12,6 +12,7 @@ use super::{RULE, Shared, Signal};
 use crate::client::Client;
 use crate::logic::access::Token;
 use crate::logic::ids::NodeId;
+use crate::logic::kv::op::LeaseId;
 use crate::messages::client::Consistency;
 use crate::net::etcd::EtcdClient;
 use crate::sim::trace::{Kind, Who};
@@ -91,6 +92,8 @@ fn vary(shared: &Shared, request: Request) -> Request {
         Request::Put(directory) => shared.choose(&[
             request,
             request,
+            Request::Hold(directory),
+            Request::Hold(directory),
             Request::Txn { read: None, write: Some(directory) },
             Request::Txn { read: Some(other), write: Some(directory) },
         ]),
@@ -109,6 +112,8 @@ pub(super) struct Caller {
     pub(super) token: Token,
     pub(super) native: Option<Client>,
     pub(super) etcd: Option<EtcdClient>,
+    /// The lease under which it has put a key.
+    pub(super) lease: Option<LeaseId>,
 }
 
 impl Caller {
@@ -124,7 +129,17 @@ impl Caller {
             Some(it) if reuses_login && let Some(login) = shared.tokens.borrow().get(&it) => login.clone(),
             _ => credential.map_or_else(Token::default, token_of),
         };
-        Caller { shared: shared.clone(), number, credential, port, node, token, native: None, etcd: None }
+        Caller {
+            shared: shared.clone(),
+            number,
+            credential,
+            port,
+            node,
+            token,
+            native: None,
+            etcd: None,
+            lease: None,
+        }
     }
 
     /// Returns a random client and its request. Most of them have one of the `preferred` wishes, and call `victim`.
@@ -218,7 +233,7 @@ impl Caller {
             Request::LogIn | Request::Read(_, Consistency::Stale) | Request::Watch(_, Consistency::Stale) => {
                 history.known_at(node)
             }
-            Request::Put(_) | Request::Txn { write: Some(_), .. } => began,
+            Request::Put(_) | Request::Hold(_) | Request::Txn { write: Some(_), .. } => began,
             _ if history.is_restoring => 0,
             _ => began,
         };

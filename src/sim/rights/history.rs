@@ -52,6 +52,11 @@ impl History {
         self.unknown.len()
     }
 
+    /// Whether a change was sent, and its outcome is unknown.
+    pub(super) fn is_unknown(&self, change: Change) -> bool {
+        self.unknown.contains(&change)
+    }
+
     /// Records that a change is sent. Its outcome is unknown until [`acknowledge`](Self::acknowledge).
     pub(super) fn send(&mut self, change: Change) {
         self.unknown.push(change);

@@ -45,6 +45,8 @@ pub(super) enum Request {
     Read(Directory, Consistency),
     Watch(Directory, Consistency),
     Put(Directory),
+    /// Puts a key under a new lease, or renews or revokes that lease.
+    Hold(Directory),
     Txn {
         read: Option<Directory>,
         write: Option<Directory>,
@@ -142,7 +144,7 @@ impl Rights {
         match request {
             Request::LogIn => user.is_some(),
             Request::Read(directory, _) | Request::Watch(directory, _) => may(Access::Read, directory),
-            Request::Put(directory) => may(Access::Write, directory),
+            Request::Put(directory) | Request::Hold(directory) => may(Access::Write, directory),
             Request::Txn { read, write } => {
                 read.is_none_or(|it| may(Access::Read, it)) && write.is_none_or(|it| may(Access::Write, it))
             }

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::history::Epoch;
-use super::model::{Access, Change, Credential, DIRECTORIES, Name, ROOT, SPREAD, Secret};
+use super::model::{Access, Change, Credential, DIRECTORIES, Name, ROOT, Request, SPREAD, Secret};
 use super::ports::{self, CallError, GIVEN_UP, password_of, token_of};
 use super::{Shared, callers};
 use crate::client::Client;
@@ -63,7 +63,12 @@ pub(super) async fn set_up(shared: &Shared, has_logins: bool) -> Result<(), Brok
         Change::GrantRole { user: ROOT, role: ROOT },
         user(USERS[0], shared.choose(&[Secret::Password(1), Secret::Token(1)])),
         Change::GrantRole { user: USERS[0], role: ROOT },
-        user(USERS[1], shared.choose(&[Secret::Password(2), Secret::Token(2)])),
+        shared.choose(&[
+            user(USERS[1], Secret::Password(2)),
+            user(USERS[1], Secret::Token(2)),
+            // Without its role, this user may still have leases.
+            Change::AddUser(Credential { user: USERS[1], secret: Secret::Token(2) }, Some(SPREAD)),
+        ]),
         Change::AddRole(ROLES[0]),
         Change::Grant { role: ROLES[0], directory: shared.choose(&DIRECTORIES), access: Access::ReadWrite },
         Change::GrantRole { user: USERS[1], role: ROLES[0] },
@@ -87,7 +92,20 @@ pub(super) fn draw(shared: &Shared) -> Option<Change> {
     if states.iter().all(|rights| !rights.has_logins) && shared.chance(0.8) {
         return Some(Change::Logins(true));
     }
+    let credential = shared.choose(&shared.credentials.borrow()[..]);
+    let is_valid = states.iter().all(|rights| rights.allows(Some(credential), Request::LogIn));
+    if is_valid && matches!(credential.secret, Secret::Password(_)) && shared.chance(0.3) {
+        // The streams that outlive this must still follow later changes.
+        shared.has_reset_password.set(true);
+        return Some(Change::SetPassword(credential));
+    }
     let is_useful = |change: &Change| {
+        // The model would take the grant for a replacement, which confirms the revocation. It may only add.
+        if let Change::Grant { role, directory, .. } = *change
+            && history.is_unknown(Change::Revoke { role, directory })
+        {
+            return false;
+        }
         states.iter().all(|rights| rights.after(*change).is_some())
             && states.iter().any(|rights| rights.after(*change).as_ref() != Some(rights))
     };

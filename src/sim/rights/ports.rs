@@ -69,7 +69,10 @@ impl Port {
                 shared.has_http && matches!(request, Request::Read(_, Consistency::Linearizable))
             }
             (Port::Etcd, Request::LogIn | Request::AddUser) => true,
-            (Port::Etcd, Request::Read(directory, _) | Request::Put(directory)) => directory != SPREAD,
+            (
+                Port::Etcd,
+                Request::Read(directory, _) | Request::Put(directory) | Request::Hold(directory),
+            ) => directory != SPREAD,
             // A watch of etcd follows the replica of its node, however old that is.
             (Port::Etcd, Request::Watch(directory, it)) => directory != SPREAD && it == Consistency::Stale,
             (Port::Etcd, Request::Txn { read, write }) => ![read, write].contains(&Some(SPREAD)),
@@ -189,6 +192,10 @@ impl Caller {
                 shared.transactions.update(|count| count + u64::from(shards.len() > 1));
                 served(newest(results.into_iter().filter_map(value_of)));
             }
+            Request::Hold(directory) => {
+                self.hold_at_native_port(&client, directory, &name).await?;
+                served(None);
+            }
             Request::AddUser => {
                 client.change_accounts(AccountChange::AddUser { user: name, password: None }).await?;
                 served(None);
@@ -209,6 +216,11 @@ impl Caller {
         }
         if call.request == Request::LogIn {
             self.log_in(&etcd, call.served).await?;
+        } else if let Request::Hold(directory) = call.request {
+            self.hold_at_etcd_port(&etcd, directory, &call.name).await?;
+            (call.served)(None);
+            // A renewal leaves its stream open, so the connection is closed, too.
+            return Ok(());
         } else {
             call_etcd(&etcd, call).await?;
         }
@@ -273,7 +285,7 @@ async fn call_etcd(etcd: &EtcdClient, Call { request, name, served }: Call<'_>) 
     let put = |directory| PutRequest { key: format!("{directory}{name}").into(), ..Default::default() };
     let newest_of = |kvs: Vec<KeyValue>| newest(kvs.into_iter().map(|kv| kv.value));
     match request {
-        Request::LogIn => unreachable!("the connection logs in"),
+        Request::LogIn | Request::Hold(_) => unreachable!("the caller keeps the token and the lease"),
         Request::Read(directory, consistency) => {
             let request =
                 RangeRequest { serializable: consistency == Consistency::Stale, ..range(directory) };
