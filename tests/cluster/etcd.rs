@@ -30,6 +30,7 @@ mod table;
 mod takeover;
 mod tools;
 mod urls;
+mod users;
 mod watches;
 
 use std::time::Duration;

@@ -12,7 +12,7 @@ use quorate::logic::kv::op::{Changes, Command, Op, Range};
 use quorate::messages::client::{Consistency, Request, RequestBody, ServerError};
 use quorate::messages::wire::{Hello, Packet, Visitor};
 use quorate::net::handshake::client_hello;
-use quorate::{Client, Error};
+use quorate::{Client, ClientOptions, Error};
 use serde_json::{Value, json};
 
 use super::client::{Etcd, b64, number, put, range};
@@ -26,9 +26,9 @@ use crate::common::wait::{wait_for, wait_until};
 use crate::common::{self, Cluster, Reserved};
 use crate::raw_connection::{RawConnection, SHARD, encode};
 
-const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
+pub(super) const INVALID_TOKEN: &str = "etcdserver: invalid auth token";
 
-async fn root(cluster: &Cluster) -> Client {
+pub(super) async fn root(cluster: &Cluster) -> Client {
     native(cluster, Token::of_password("root", password("root").as_bytes())).await
 }
 
@@ -162,7 +162,8 @@ async fn a_read_that_waits_is_sent_back_only_if_the_rights_of_its_user_have_chan
 async fn a_change_that_a_shard_has_not_confirmed_names_it_and_holds_when_it_is_back() {
     let mut cluster = Cluster::start_sharded(2, &[1, 2], "").await;
     let first = cluster.client().await;
-    let admin = native(&cluster, add_admin(&first).await).await;
+    let token = add_admin(&first).await;
+    let admin = native(&cluster, token.clone()).await;
     let user = add_user(&first, "app", &[""]).await;
     first.turn_logins_on().await.expect("they are on");
     let map = admin.cluster().await.expect("the map");
@@ -173,6 +174,16 @@ async fn a_change_that_a_shard_has_not_confirmed_names_it_and_holds_when_it_is_b
     cluster.kill_node(node);
 
     add_user(&admin, "late", &[]).await;
+    // A repeated grant could not be told from one that has replaced a permission.
+    let options = ClientOptions { token, attempt_timeout: Duration::from_secs(60), ..cluster.options() };
+    let patient = Client::connect(options).await.expect("the client starts");
+    let grant = |read: bool| {
+        let permission = Permission { read, write: !read, key: "a".into(), range_end: "b".into() };
+        patient.change_accounts(AccountChange::Grant { role: "app".to_owned(), permission })
+    };
+    admin.change_accounts(AccountChange::AddRole { role: "app".to_owned() }).await.expect("added");
+    grant(true).await.expect("it takes nothing away");
+    assert!(matches!(grant(false).await, Err(Error::Timeout { maybe: true, .. })));
     let refusal = admin.change_accounts(AccountChange::RemoveUser { user: "app".to_owned() }).await;
     assert!(matches!(refusal, Err(Error::Timeout { maybe: true, .. })), "{refusal:?}");
     let refusal = refusal.expect_err("the shard may be serving elsewhere").to_string();
@@ -189,7 +200,7 @@ async fn a_change_that_a_shard_has_not_confirmed_names_it_and_holds_when_it_is_b
 }
 
 /// Adds a user with a token that may write these prefixes.
-async fn add_user(client: &Client, name: &str, write: &[&str]) -> Token {
+pub(super) async fn add_user(client: &Client, name: &str, write: &[&str]) -> Token {
     let token = Token::from(format!("token of {name}").as_str());
     let access = Access { write: write.iter().map(ToString::to_string).collect(), ..Access::default() };
     let user = User { token: token.digest(), access };
@@ -198,7 +209,7 @@ async fn add_user(client: &Client, name: &str, write: &[&str]) -> Token {
 }
 
 /// Adds `root` with a token.
-async fn add_admin(client: &Client) -> Token {
+pub(super) async fn add_admin(client: &Client) -> Token {
     let token = add_user(client, "root", &[]).await;
     let grant = AccountChange::GrantRole { user: "root".to_owned(), role: "root".to_owned() };
     client.change_accounts(grant).await.expect("granted");
