@@ -9,7 +9,6 @@ use tokio::sync::oneshot;
 use super::event::Events;
 use super::mailbox::{Mailbox, MailboxMetrics};
 use super::port::Gone;
-use super::relay::Relay;
 
 /// Sends messages to a child, from any thread. Get it from [`Child::address`](super::Child::address).
 ///
@@ -23,6 +22,7 @@ pub struct Address<A: Actor> {
 
 impl<A: Actor<Context = Context<A>>> Address<A> {
     pub(crate) fn new(name: Arc<str>, mailbox: Arc<Mailbox<A>>) -> Self {
+        mailbox.note_address();
         Self { name, mailbox }
     }
 
@@ -86,18 +86,15 @@ impl<A: Actor<Context = Context<A>>> Address<A> {
 
     /// Returns an actix `Recipient` that stays valid across restarts, for code that takes one.
     ///
-    /// A task on the current thread moves its messages into the mailbox, in order, as [`send`](Self::send) does. While
-    /// that is full, they wait in the recipient. The recipient is disconnected when this thread ends, or when a message
-    /// finds that the child has ended for good.
-    ///
-    /// # Panics
-    /// If there is no tokio runtime with a `LocalSet`. An actix `System` or arbiter has one.
+    /// All recipients of an address are equal, and work on any thread. Their messages are drained and counted like
+    /// those of the address. As in actix, only `try_send` is limited by the capacity. They are disconnected when the
+    /// mailbox is closed, and stay so if a child is started at this address again.
     pub fn recipient<M>(&self) -> Recipient<M>
     where
         A: Handler<M>,
         M: Message<Result: Send> + Send + 'static,
     {
-        Relay(self.mailbox.clone()).start().recipient()
+        self.mailbox.recipient()
     }
 
     /// Returns the starts, exits and planned restarts of this child from now on. The stream ends when the child has

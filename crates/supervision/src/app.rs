@@ -43,7 +43,8 @@ impl App {
         }
     }
 
-    /// Stops all children in reverse order. Each handles the messages behind its address first.
+    /// Stops all children in reverse order. Each handles the messages behind its address first. Messages that are
+    /// left at its shutdown timeout are [counted](super::MailboxMetrics::dropped) and logged, and are not an error.
     ///
     /// # Errors
     /// The exit of the tree, if it had failed.

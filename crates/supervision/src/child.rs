@@ -13,7 +13,7 @@ use super::current::ActorId;
 use super::delivery::{Delivery, Pump};
 use super::future::FutureActor;
 use super::incarnation::{Building, Incarnation, SupervisorLink, start_actor};
-use super::mailbox::{AnyMailbox, Mailbox};
+use super::mailbox::{Claim, Mailbox};
 use super::port::ActorSlot;
 use super::tree::Tree;
 
@@ -50,6 +50,8 @@ pub(crate) struct ChildOptions {
     pub unlimited_restarts: bool,
     /// A failure after it has taken a message leads to a restart at once, and is not counted.
     pub tolerates_bad_messages: bool,
+    /// It has an address, and handles the messages there before it is stopped for good.
+    pub drains: bool,
     /// Each incarnation has a thread of its own, which it may block. This replaces `place`.
     pub has_own_thread: bool,
     /// `None`: that of its supervisor.
@@ -63,8 +65,8 @@ pub(crate) struct ChildOptions {
 pub struct AnyChild {
     pub(crate) name: Arc<str>,
     pub(crate) options: ChildOptions,
-    /// The mailbox of an actor that has an [`Address`].
-    pub(crate) mailbox: Option<Arc<AnyMailbox>>,
+    /// The claim to its mailbox, if it is an actor that has an [`Address`].
+    pub(crate) claim: Option<Arc<Claim>>,
     /// The static children of a supervisor.
     pub(crate) below: Arc<[AnyChild]>,
     /// Returns the future that runs an incarnation.
@@ -74,14 +76,25 @@ pub struct AnyChild {
 impl AnyChild {
     /// Lets the mailboxes of this child and of all below it accept messages.
     pub(crate) fn open_mailboxes(&self) {
-        self.mailbox.iter().for_each(|mailbox| mailbox.open());
+        self.claim.iter().for_each(|claim| claim.open());
         self.below.iter().for_each(Self::open_mailboxes);
     }
 
-    /// Closes and empties the mailboxes of this child and of all below it.
-    pub(crate) fn close_mailboxes(&self) {
-        self.mailbox.iter().for_each(|mailbox| mailbox.close());
-        self.below.iter().for_each(Self::close_mailboxes);
+    /// Notes that this child and all below it will be stopped for good.
+    pub(crate) fn leave_mailboxes(&self) {
+        self.claim.iter().for_each(|claim| claim.leave());
+        self.below.iter().for_each(Self::leave_mailboxes);
+    }
+
+    /// Closes and empties the mailboxes of this child and of all below it, unless other children use them.
+    pub(crate) fn close_mailboxes(&self, path: &str) {
+        let messages = self.claim.as_deref().map_or(0, Claim::release);
+        if messages > 0 && self.options.drains {
+            tracing::warn!(actor = path, messages, "actor ended, dropping its waiting messages");
+        }
+        for child in self.below.iter() {
+            child.close_mailboxes(&format!("{path}/{}", child.name));
+        }
     }
 
     /// Whether the name can be a part of a path.
@@ -96,15 +109,6 @@ impl fmt::Debug for AnyChild {
     }
 }
 
-/// Closes the mailbox of a child that is dropped, and so can never start again.
-struct MailboxOwner<A: Actor>(Arc<Mailbox<A>>);
-
-impl<A: Actor> Drop for MailboxOwner<A> {
-    fn drop(&mut self) {
-        AnyMailbox::close(&*self.0);
-    }
-}
-
 /// How to build an actor and how to supervise it. Every incarnation starts with a new actor from the factory.
 #[must_use = "a child runs only as part of a tree"]
 pub struct Child<A: Actor> {
@@ -112,7 +116,8 @@ pub struct Child<A: Actor> {
     build: Box<dyn Fn(Arc<ActorId>) -> Building<A> + Send + Sync>,
     options: ChildOptions,
     slot: Option<ActorSlot<A>>,
-    mailbox: MailboxOwner<A>,
+    mailbox: Arc<Mailbox<A>>,
+    claim: Claim,
     drain: bool,
 }
 
@@ -149,8 +154,9 @@ impl<A: Actor<Context = Context<A>>> Child<A> {
             Box::pin(async move { factory(actor).await.map_err(|error| error.to_string()) }) as Building<A>
         };
         let options = ChildOptions { shutdown: Some(Duration::from_secs(5)), ..ChildOptions::default() };
-        let mailbox = MailboxOwner(Arc::default());
-        Self { name: name.into(), build: Box::new(build), options, slot: None, mailbox, drain: true }
+        let mailbox = Arc::<Mailbox<A>>::default();
+        let claim = Claim::new(mailbox.clone());
+        Self { name: name.into(), build: Box::new(build), options, slot: None, mailbox, claim, drain: true }
     }
 
     /// A child that can be built only once, because its factory consumes something, such as an accepted connection.
@@ -170,14 +176,16 @@ impl<A: Actor<Context = Context<A>>> Child<A> {
     /// Returns the address of this child. It can be used at once: messages wait in the mailbox until the actor is up,
     /// and while it restarts.
     pub fn address(&self) -> Address<A> {
-        Address::new(self.name.clone(), self.mailbox.0.clone())
+        Address::new(self.name.clone(), self.mailbox.clone())
     }
 
     /// Gives this child an address from [`Address::vacant`]. Call it before [`address`](Self::address) and
-    /// [`capacity`](Self::capacity): an address that was taken earlier is closed.
+    /// [`capacity`](Self::capacity): an address that was taken earlier is closed. Children with the same address
+    /// share its messages, and the last one that ends closes it.
     pub fn at(mut self, address: &Address<A>) -> Self {
-        if !Arc::ptr_eq(&self.mailbox.0, &address.mailbox) {
-            self.mailbox = MailboxOwner(address.mailbox.clone());
+        if !Arc::ptr_eq(&self.mailbox, &address.mailbox) {
+            self.mailbox = address.mailbox.clone();
+            self.claim = Claim::new(address.mailbox.clone());
         }
         self
     }
@@ -186,9 +194,9 @@ impl<A: Actor<Context = Context<A>>> Child<A> {
     ///
     /// # Panics
     /// If `messages` is zero.
-    pub fn capacity(self, messages: usize) -> Self {
+    pub fn capacity(mut self, messages: usize) -> Self {
         assert!(messages > 0, "the mailbox of {} needs a capacity of at least 1", self.name);
-        self.mailbox.0.set_capacity(messages);
+        self.claim.set_capacity(messages);
         self
     }
 
@@ -244,7 +252,7 @@ impl<A: Actor<Context = Context<A>>> Child<A> {
 
     /// Blames failures on the messages behind its [`address`](Self::address). An incarnation that fails after it has
     /// taken a message is restarted at once, and does not count towards the restart limit. So bad requests neither
-    /// delay good ones nor end the tree. A failure before the first message counts as usual.
+    /// delay good ones nor end the tree or a [drain](Self::drain). A failure before the first message counts as usual.
     pub fn tolerate_bad_messages(mut self) -> Self {
         self.options.tolerates_bad_messages = true;
         self
@@ -254,6 +262,9 @@ impl<A: Actor<Context = Context<A>>> Child<A> {
     /// has a thread of its own, and takes the next message behind the child's [`address`](Self::address) when it is
     /// free. Their names are `1`, `2` and so on.
     ///
+    /// As in actix's `SyncArbiter`, the workers belong to the `System` of the program, and their factory, hooks and
+    /// handlers may call `block_on`. A worker that stops itself after a message is replaced at once.
+    ///
     /// A handler may block for any time. Only if it still blocks for the limit of the watchdog after its
     /// [shutdown timeout](Self::shutdown_timeout) does the process end.
     ///
@@ -262,7 +273,7 @@ impl<A: Actor<Context = Context<A>>> Child<A> {
     pub fn pool(mut self, workers: usize) -> Tree {
         assert!(workers > 0, "the pool {} needs at least one worker", self.name);
         assert!(self.slot.is_none(), "a slot cannot lead to the workers of {}; use its address", self.name);
-        // A worker that ends for good would close the mailbox of all.
+        // Otherwise the pool would shrink unnoticed.
         assert_eq!(
             self.options.restart,
             Restart::Permanent,
@@ -273,7 +284,8 @@ impl<A: Actor<Context = Context<A>>> Child<A> {
         let worker = AnyChild::from(self);
         let mut pool = Tree::new(worker.name.clone());
         for number in 1..=workers {
-            pool = pool.child(AnyChild { name: number.to_string().into(), ..worker.clone() });
+            let claim = worker.claim.as_ref().map(|claim| Arc::new(claim.for_sibling()));
+            pool = pool.child(AnyChild { name: number.to_string().into(), claim, ..worker.clone() });
         }
         pool
     }
@@ -312,19 +324,20 @@ impl<A: Actor> fmt::Debug for Child<A> {
 
 impl<A: Actor<Context = Context<A>>> From<Child<A>> for AnyChild {
     fn from(child: Child<A>) -> Self {
-        let Child { name, build, options, slot, mailbox, drain } = child;
+        let Child { name, build, mut options, slot, mailbox, claim, drain } = child;
         // No address can be taken from here on, so an actor without one need not look at its mailbox.
-        let owner = (Arc::strong_count(&mailbox.0) > 1).then_some(mailbox);
-        let mailbox = owner.as_ref().map(|owner| owner.0.clone() as Arc<AnyMailbox>);
+        let mailbox = mailbox.has_address().then_some(mailbox);
+        let claim = mailbox.is_some().then(|| Arc::new(claim));
+        options.drains = drain && mailbox.is_some();
         let drain_for = drain.then(|| options.shutdown.map_or(Duration::MAX, |timeout| timeout / 10 * 9));
         let run = move |link: SupervisorLink| {
-            let pump = owner.as_ref().map(|MailboxOwner(mailbox)| {
+            let pump = mailbox.as_ref().map(|mailbox| {
                 Pump(mailbox.clone(), Delivery::new(mailbox.clone(), drain_for, link.signals.clone()))
             });
             let delivery = pump.as_ref().map(|Pump(_, delivery)| delivery.clone());
             let starting = start_actor(build(link.actor.clone()), slot.clone(), pump);
             Incarnation::new(Box::pin(starting), delivery, link).boxed_local()
         };
-        AnyChild { name, options, mailbox, below: Arc::new([]), run: Arc::new(run) }
+        AnyChild { name, options, claim, below: Arc::new([]), run: Arc::new(run) }
     }
 }

@@ -20,6 +20,7 @@ pub(crate) use member::Phase;
 
 mod agenda;
 mod decision;
+mod drain;
 mod member;
 
 /// A child that takes longer than this to start no longer delays siblings that do not depend on it. It is reported
@@ -178,7 +179,7 @@ impl Core {
         let alive = if is_group { alive.min(self.stable_for(now)) } else { alive };
         let member = self.members.get_mut(&child).expect("the member that ended exists");
         let stopped_itself_before = std::mem::replace(&mut member.stopped_itself, !exit.is_failure());
-        if exit.is_failure() && member.took_message && member.options.tolerates_bad_messages {
+        if member.blames_message(exit.is_failure()) {
             // Each of these restarts uses up a message, so they cannot go on by themselves.
             return Decision::Restart(Duration::ZERO);
         }
@@ -358,13 +359,8 @@ impl Core {
         }
         due.sort_unstable();
         for child in due {
-            self.change(child, |member| {
-                member.phase = Phase::Starting;
-                member.deadline = Some(now.saturating_add(SLOW_START));
-                member.generation += 1;
-                member.took_message = false;
-                actions.push(Action::Start { child, generation: member.generation });
-            });
+            let generation = self.change(child, |member| member.start(now));
+            actions.push(Action::Start { child, generation });
         }
     }
 

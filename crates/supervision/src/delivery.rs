@@ -4,13 +4,13 @@ use std::cell::{Cell, RefCell};
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context as TaskContext, Poll, Waker};
+use std::task::{Context as TaskContext, Poll};
 use std::time::Duration;
 
 use actix::{Actor, ActorContext, ActorFuture, AsyncContext, Context};
-use tokio::sync::oneshot;
 use tokio::time::{Instant, Sleep, sleep};
 
+use super::answers::Answers;
 use super::mailbox::{AnyMailbox, Mailbox};
 use super::signals::Signals;
 
@@ -24,12 +24,11 @@ pub(crate) struct Pump<A: Actor>(pub Arc<Mailbox<A>>, pub Rc<Delivery>);
 
 /// The state of the delivery, which the incarnation shares with its [`Pump`].
 pub(crate) struct Delivery {
-    mailbox: Arc<AnyMailbox>,
+    pub mailbox: Arc<AnyMailbox>,
     signals: Arc<Signals>,
-    /// The number of messages whose asynchronous handlers have not finished.
-    owed: Cell<usize>,
-    /// The incarnation, if it waits for the last answer.
-    waiting: Cell<Option<Waker>>,
+    pub answers: Answers,
+    /// The actor is stopping, and leaves the waiting messages to other actors of its mailbox.
+    leaves_messages: Cell<bool>,
     /// How long a drain waits for asynchronous handlers; `None`: the actor does not drain.
     drain_for: Option<Duration>,
     /// Set during a drain. The actor is stopped when its mailbox is empty, and it owes no answer or this time is over.
@@ -46,8 +45,8 @@ impl Delivery {
         Rc::new(Self {
             mailbox,
             signals,
-            owed: Cell::new(0),
-            waiting: Cell::new(None),
+            answers: Answers::default(),
+            leaves_messages: Cell::new(false),
             drain_for,
             drain_ends: RefCell::new(None),
             is_up: Cell::new(false),
@@ -62,28 +61,31 @@ impl Delivery {
         self.busy_since.set(None);
     }
 
+    /// Passes on the answers of this turn. The pump cannot, because actix does not poll it while the actor waits.
+    pub fn end_turn(&self, cx: &mut TaskContext<'_>) {
+        if self.answers.poll(cx) && self.drain_ends.borrow().is_some() {
+            cx.waker().wake_by_ref();
+        }
+    }
+
     pub fn set_up(&self, up: bool) {
         if self.is_up.replace(up) != up {
             self.mailbox.count_up(up);
         }
     }
 
-    /// Refuses further messages. Returns whether the pump will stop the actor, after the waiting ones.
-    pub fn drain(&self) -> bool {
-        self.mailbox.seal();
+    /// Joins a drain that has lasted for `elapsed`. Returns whether the pump will stop the actor.
+    pub fn drain(&self, elapsed: Duration) -> bool {
         let Some(time) = self.drain_for else { return false };
-        self.drain_ends.replace(Some(Box::pin(sleep(time))));
+        self.leaves_messages.set(!self.mailbox.is_closed());
+        self.drain_ends.replace(Some(Box::pin(sleep(time.saturating_sub(elapsed)))));
         true
     }
 
     /// Whether a drain has ended, given that the mailbox is empty.
     fn is_drained(&self, cx: &mut TaskContext<'_>) -> bool {
         let mut ends = self.drain_ends.borrow_mut();
-        let has_ended = |ends: &mut Pin<Box<Sleep>>| {
-            self.waiting.set(Some(cx.waker().clone()));
-            self.owed.get() == 0 || ends.as_mut().poll(cx).is_ready()
-        };
-        ends.take_if(has_ended).is_some()
+        ends.take_if(|ends| self.answers.is_empty() || ends.as_mut().poll(cx).is_ready()).is_some()
     }
 
     /// Counts a message, before it is handled. `more`: others wait behind it.
@@ -105,39 +107,6 @@ impl Delivery {
             self.handled.set(MESSAGES_PER_TURN);
         }
     }
-
-    /// Passes on the answer of an asynchronous handler. The incarnation owes it until then.
-    pub fn forward<R: 'static>(
-        self: &Rc<Self>,
-        mut answered: oneshot::Receiver<R>,
-        reply: Option<oneshot::Sender<R>>,
-    ) {
-        if let Ok(answer) = answered.try_recv() {
-            return pass_on(answer, reply);
-        }
-        self.owed.set(self.owed.get() + 1);
-        let delivery = self.clone();
-        // A future in the actor's context would hold the answer back while the actor waits, and lose it at a stop.
-        tokio::task::spawn_local(async move {
-            match answered.await {
-                Ok(answer) => pass_on(answer, reply),
-                Err(_) => delivery.mailbox.count_dropped(),
-            }
-            delivery.owed.set(delivery.owed.get() - 1);
-            if delivery.owed.get() == 0
-                && let Some(waker) = delivery.waiting.take()
-            {
-                waker.wake();
-            }
-        });
-    }
-}
-
-fn pass_on<R>(answer: R, reply: Option<oneshot::Sender<R>>) {
-    if let Some(reply) = reply {
-        // The sender may have given up.
-        let _ = reply.send(answer);
-    }
 }
 
 impl<A: Actor<Context = Context<A>>> ActorFuture<A> for Pump<A> {
@@ -155,6 +124,8 @@ impl<A: Actor<Context = Context<A>>> ActorFuture<A> for Pump<A> {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         }
+        // The next handler may take long, so the answer of an `AtomicResponse` must not wait for the end of the turn.
+        delivery.answers.poll(cx);
         // actix polls this again when the wait is over.
         while !context.waiting() {
             if delivery.handled.get() >= MESSAGES_PER_TURN {
@@ -162,7 +133,8 @@ impl<A: Actor<Context = Context<A>>> ActorFuture<A> for Pump<A> {
                 let _ = pin!(tokio::task::yield_now()).poll(cx);
                 break;
             }
-            let Some((letter, more)) = mailbox.pop(cx.waker()) else {
+            let next = if delivery.leaves_messages.get() { None } else { mailbox.pop(cx.waker()) };
+            let Some((letter, more)) = next else {
                 if delivery.is_drained(cx) {
                     context.stop();
                 }

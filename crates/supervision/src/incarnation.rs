@@ -10,6 +10,7 @@ use std::pin::Pin;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context as TaskContext, Poll, Waker, ready};
+use std::time::Duration;
 
 use actix::dev::ContextFut;
 use actix::fut::wrap_future;
@@ -225,14 +226,11 @@ impl Incarnation {
         while let Some(signal) = self.link.signals.take() {
             match signal {
                 Signal::Kill => return Some(Exit::Killed),
-                Signal::Stop | Signal::Drain => match &mut self.state {
+                Signal::Drain(elapsed) if self.begin_drain(elapsed) => self.stop_requested = true,
+                Signal::Stop | Signal::Drain(_) => match &mut self.state {
                     ActorState::Running(actor) => {
                         self.stop_requested = true;
-                        let drains =
-                            signal == Signal::Drain && self.delivery.as_deref().is_some_and(Delivery::drain);
-                        if !drains {
-                            actor.stop();
-                        }
+                        actor.stop();
                     }
                     _ => return Some(Exit::Stopped),
                 },
@@ -247,6 +245,13 @@ impl Incarnation {
         None
     }
 
+    /// Returns whether the pump will stop the actor. A factory is waited for only if messages need its actor.
+    fn begin_drain(&self, elapsed: Duration) -> bool {
+        let Some(delivery) = &self.delivery else { return false };
+        let is_running = matches!(self.state, ActorState::Running(_));
+        (is_running || delivery.mailbox.needs_drain()) && delivery.drain(elapsed)
+    }
+
     fn advance(&mut self, cx: &mut TaskContext<'_>) -> Poll<Exit> {
         match self.fault.take() {
             Some(Signal::Crash(text)) => current::inject_panic(&text),
@@ -259,7 +264,11 @@ impl Incarnation {
                     if let Some(delivery) = &self.delivery {
                         delivery.begin_turn();
                     }
-                    ready!(actor.poll(cx));
+                    let polled = actor.poll(cx);
+                    if let Some(delivery) = &self.delivery {
+                        delivery.end_turn(cx);
+                    }
+                    ready!(polled);
                     return Poll::Ready(if self.stop_requested { Exit::Stopped } else { Exit::Normal });
                 }
                 ActorState::Building(building) => match ready!(building.as_mut().poll(cx)) {
@@ -346,9 +355,15 @@ impl Incarnation {
                 }
             }
         });
+        // The counts of the mailbox must be complete when a shutdown returns.
+        let thread_goes_on = exit != Exit::Lost && !self.link.signals.has_own_thread();
+        let settled = match self.delivery.take() {
+            Some(delivery) => self.catch_panic(|_| delivery.answers.end(thread_goes_on)),
+            None => Ok(()),
+        };
         // The next actor of this thread must not find these reports.
         current::take_progress();
-        let exit = match (current::take_failure(), dropped) {
+        let exit = match (current::take_failure(), dropped.and(settled)) {
             (Some(text), _) if !exit.is_failure() => Exit::Failed(text),
             (_, Err(text)) if !exit.is_failure() => Exit::Panicked(text),
             _ => exit,

@@ -45,8 +45,9 @@
 //! The implementation:
 //!
 //! * `incarnation.rs`: the future that runs one incarnation of an actor and catches its panics.
-//! * `mailbox.rs`, `letter.rs`, `delivery.rs`: the queue behind an address, and how it reaches the handlers.
-//! * `relay.rs`: the actix `Recipient` of an address.
+//! * `mailbox.rs`, `queue.rs`, `relay.rs`: the queue behind an address and its actix `Recipient`s.
+//! * `letter.rs`, `delivery.rs`, `answers.rs`: how a message reaches its handler, and the answer its sender.
+//! * `worker.rs`: the thread of a worker of a pool.
 //! * `hang.rs`: the start timeout and the hang timeout.
 //! * `signals.rs`: control signals from a supervisor to a child, which bypass the mailbox.
 //! * `core.rs`: all decisions of a supervisor, as a state machine without tasks or clocks.
@@ -79,6 +80,7 @@ pub mod guide {}
 pub mod restart;
 
 mod address;
+mod answers;
 mod app;
 mod child;
 mod core;
@@ -94,6 +96,7 @@ mod incarnation;
 mod letter;
 mod mailbox;
 mod port;
+mod queue;
 mod registry;
 mod relay;
 mod runner;
@@ -103,6 +106,7 @@ mod status;
 mod testing;
 mod tree;
 mod watchdog;
+mod worker;
 
 /// Runs the code of the README as tests.
 #[cfg(doctest)]

@@ -3,14 +3,12 @@
 //! actix's own mailbox cannot serve: it is dropped with its actor, every clone of an `Addr` may exceed its bound, and
 //! it does not tell its length.
 
-use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::mem;
 use std::pin::pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
 
-use actix::{Actor, Context, Handler, Message};
+use actix::{Actor, Context, Handler, Message, Recipient};
 use tokio::sync::Notify;
 
 use super::address::TellError;
@@ -18,16 +16,26 @@ use super::current;
 use super::event::{self, Events, Subscribers};
 use super::letter::{Letter, ReplyTo};
 use super::port::Gone;
+use super::queue::{Letters, Queue};
+use super::relay::Relay;
+
+pub(crate) use claim::Claim;
+use claim::Roles;
+
+mod claim;
 
 const DEFAULT_CAPACITY: usize = 1024;
 
 /// The figures of a mailbox. Counts cover all incarnations of its actor.
+///
+/// Every message that an address or its recipients accept is handled to its end, or counted once, in `dropped` or in
+/// `panicked`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct MailboxMetrics {
-    /// The maximum number of waiting messages.
+    /// The maximum number of waiting messages. Only recipients can exceed it.
     pub capacity: usize,
-    /// The messages that are waiting now.
+    /// The messages that are waiting now. Those that recipients have sent beyond the capacity may be missing.
     pub queued: usize,
     /// The highest number of messages that have waited at once.
     pub peak: usize,
@@ -35,11 +43,13 @@ pub struct MailboxMetrics {
     pub waiting_senders: usize,
     /// The messages that the actor has taken.
     pub delivered: u64,
-    /// The messages that were returned to their senders.
+    /// The messages that the address has returned to their senders.
     pub refused: u64,
-    /// The messages that were still waiting when the child ended for good, and those whose asynchronous handler was
-    /// dropped before it had finished.
+    /// The messages that were still waiting when the child ended for good, those whose asynchronous handler did not
+    /// finish, and requests that their senders withdrew.
     pub dropped: u64,
+    /// The messages for which `Handler::handle` panicked.
+    pub panicked: u64,
 }
 
 /// A mailbox as its senders and its actor see it.
@@ -48,24 +58,6 @@ pub(crate) type Mailbox<A> = Shared<Letters<A>>;
 pub(crate) type AnyMailbox = Shared<dyn Queue>;
 
 type Locked<'a, Q> = MutexGuard<'a, Inner<Q>>;
-type Letters<A> = VecDeque<Box<dyn Letter<A>>>;
-
-/// The waiting messages of any actor.
-pub(crate) trait Queue: Send {
-    fn count(&self) -> usize;
-    /// Removes all messages, so that they can be dropped.
-    fn take_all(&mut self) -> Vec<Box<dyn Send>>;
-}
-
-impl<A: Actor> Queue for Letters<A> {
-    fn count(&self) -> usize {
-        self.len()
-    }
-
-    fn take_all(&mut self) -> Vec<Box<dyn Send>> {
-        mem::take(self).into_iter().map(|letter| letter as Box<dyn Send>).collect()
-    }
-}
 
 pub(crate) struct Shared<Q: ?Sized> {
     /// Senders wait for room in the order in which they get this lock, so that a fast one cannot starve the others.
@@ -81,6 +73,9 @@ pub(crate) struct Shared<Q: ?Sized> {
 struct Inner<Q: ?Sized> {
     /// All figures but `queued`.
     metrics: MailboxMetrics,
+    roles: Roles,
+    /// An address was created for it.
+    has_address: bool,
     closed: bool,
     /// The child has ended for good. During a drain, the mailbox is only closed.
     ended: bool,
@@ -126,6 +121,33 @@ impl<Q: Queue + ?Sized> Inner<Q> {
         !self.closed && (self.is_full() || self.metrics.waiting_senders > 0)
     }
 
+    /// Takes messages from the recipients until `limit` messages wait. Returns whether they may have more.
+    #[inline]
+    fn admit(&mut self, limit: usize) -> bool {
+        if !self.queue.has_relay() {
+            return false;
+        }
+        let more = self.queue.admit(limit, self.metrics.capacity);
+        self.note_peak();
+        more
+    }
+
+    /// Gives the free room to the recipients, unless senders wait for it. Returns whether they may have more messages.
+    #[inline]
+    fn fill(&mut self) -> bool {
+        self.admit(if self.metrics.waiting_senders == 0 { self.metrics.capacity } else { 0 })
+    }
+
+    fn note_peak(&mut self) {
+        self.metrics.peak = self.metrics.peak.max(self.queue.count());
+    }
+
+    fn refuse_messages(&mut self) {
+        self.closed = true;
+        self.queue.disconnect();
+        self.note_peak();
+    }
+
     /// Lets the next message wake `receiver`.
     fn add_receiver(&mut self, receiver: &Waker) {
         if self.receiver.is_none() {
@@ -163,6 +185,7 @@ impl<A: Actor<Context = Context<A>>> Mailbox<A> {
         M: Message<Result: Send> + Send + 'static,
     {
         let mut inner = self.inner();
+        inner.fill();
         if inner.must_wait() {
             inner.metrics.refused += 1;
             return Err(TellError::Full(message));
@@ -178,6 +201,8 @@ impl<A: Actor<Context = Context<A>>> Mailbox<A> {
     {
         let _in_line = {
             let mut inner = self.inner();
+            // What recipients have sent so far stays ahead of this message. What they send later cannot starve it.
+            inner.admit(usize::MAX);
             if !inner.must_wait() {
                 return Self::enqueue(inner, message, reply);
             }
@@ -207,17 +232,21 @@ impl<A: Actor<Context = Context<A>>> Mailbox<A> {
             inner.metrics.refused += 1;
             return Err(message);
         }
-        inner.queue.push_back(Box::new((message, reply)));
-        inner.metrics.peak = inner.metrics.peak.max(inner.queue.len());
+        inner.queue.waiting.push_back(Box::new((message, reply)));
+        inner.note_peak();
         wake_receivers(inner);
         Ok(())
     }
 
-    /// Returns the next message, and whether more are waiting. If none are, the next one wakes `receiver`.
+    /// Returns the next message, and whether more may be waiting. If not, the next one wakes `receiver`.
     pub fn pop(&self, receiver: &Waker) -> Option<(Box<dyn Letter<A>>, bool)> {
         let mut inner = self.inner();
-        let letter = inner.queue.pop_front();
-        let more = !inner.queue.is_empty();
+        if let Some(relay) = &inner.queue.relay {
+            relay.listen(receiver);
+            inner.admit(1);
+        }
+        let letter = inner.queue.waiting.pop_front();
+        let more = letter.is_some() && (inner.fill() || inner.queue.count() > 0);
         if !more {
             inner.add_receiver(receiver);
         }
@@ -226,6 +255,25 @@ impl<A: Actor<Context = Context<A>>> Mailbox<A> {
         wake_sender(inner);
         Some((letter, more))
     }
+
+    pub fn recipient<M>(&self) -> Recipient<M>
+    where
+        A: Handler<M>,
+        M: Message<Result: Send> + Send + 'static,
+    {
+        let mut inner = self.inner();
+        if let Some(relay) = &inner.queue.relay {
+            return relay.recipient();
+        }
+        let recipient = inner.queue.relay.insert(Relay::new()).recipient();
+        if inner.closed {
+            inner.queue.disconnect();
+        }
+        inner.fill();
+        // Idle actors do not listen to the relay yet.
+        wake_receivers(inner);
+        recipient
+    }
 }
 
 impl<Q: Queue + ?Sized> Shared<Q> {
@@ -233,16 +281,34 @@ impl<Q: Queue + ?Sized> Shared<Q> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn set_capacity(&self, capacity: usize) {
+    pub fn note_address(&self) {
+        self.inner().has_address = true;
+    }
+
+    pub fn has_address(&self) -> bool {
+        self.inner().has_address
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.inner().closed
+    }
+
+    /// Whether messages wait that only a drain can handle.
+    pub fn needs_drain(&self) -> bool {
+        let inner = self.inner();
+        inner.closed && inner.queue.count() > 0
+    }
+
+    fn set_capacity(&self, capacity: usize) {
         let mut inner = self.inner();
         inner.metrics.capacity = capacity;
+        inner.fill();
         wake_sender(inner);
     }
 
     /// Refuses further messages, but keeps the waiting ones.
-    pub fn seal(&self) {
-        let mut inner = self.inner();
-        inner.closed = true;
+    fn seal(&self, mut inner: Locked<'_, Q>) {
+        inner.refuse_messages();
         wake_sender(inner);
         self.changes.notify_waiters();
     }
@@ -257,6 +323,7 @@ impl<Q: Queue + ?Sized> Shared<Q> {
         let mut inner = self.inner();
         inner.up -= 1;
         // The wakers of ended actors must not pile up. The actors that still run add theirs again.
+        inner.queue.wake_listeners();
         wake_receivers(inner);
     }
 
@@ -285,22 +352,15 @@ impl<Q: Queue + ?Sized> Shared<Q> {
         }
     }
 
-    /// Accepts messages again.
-    pub fn open(&self) {
-        let mut inner = self.inner();
-        inner.closed = false;
-        inner.ended = false;
-    }
-
-    /// Refuses further messages, and drops the waiting ones.
-    pub fn close(&self) {
-        self.seal();
-        let waiting = {
-            let mut inner = self.inner();
-            inner.ended = true;
-            inner.metrics.dropped += inner.queue.count() as u64;
-            inner.queue.take_all()
-        };
+    /// Refuses further messages, and drops the waiting ones. Returns their number.
+    fn close(&self, mut inner: Locked<'_, Q>) -> usize {
+        inner.refuse_messages();
+        inner.ended = true;
+        let waiting = inner.queue.take_all();
+        let dropped = waiting.len();
+        inner.metrics.dropped += dropped as u64;
+        wake_sender(inner);
+        self.changes.notify_waiters();
         self.monitors.clear();
         for letter in waiting {
             // The destructor of a message must not end the supervisor.
@@ -308,14 +368,20 @@ impl<Q: Queue + ?Sized> Shared<Q> {
                 tracing::error!("dropping a message panicked: {text}");
             }
         }
+        dropped
     }
 
     pub fn metrics(&self) -> MailboxMetrics {
-        let inner = self.inner();
+        let mut inner = self.inner();
+        inner.fill();
         MailboxMetrics { queued: inner.queue.count(), ..inner.metrics }
     }
 
-    /// Counts a message whose handler was dropped.
+    pub fn count_panicked(&self) {
+        self.inner().metrics.panicked += 1;
+    }
+
+    /// Counts a message that the actor has taken, but not finished.
     pub fn count_dropped(&self) {
         self.inner().metrics.dropped += 1;
     }

@@ -6,7 +6,6 @@ use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
 
-use actix::System;
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -24,7 +23,9 @@ use super::registry::{Record, Registry};
 use super::signals::{Signal, Signals};
 use super::status::State;
 use super::tree::TreeSpec;
+use super::worker;
 
+mod drain;
 mod events;
 mod task;
 
@@ -74,17 +75,14 @@ fn spawn(
 ) {
     let has_own_thread = options.has_own_thread && !registry.single_thread;
     if has_own_thread {
-        signals.allow_blocking();
+        signals.note_own_thread();
     }
     let task = move || {
         signals.enter_thread();
         task()
     };
     if has_own_thread {
-        let run = move || System::new().block_on(async { task().await });
-        if let Err(error) = thread::Builder::new().name("pool-worker".to_owned()).spawn(run) {
-            tracing::error!("cannot start the thread of a worker: {error}");
-        }
+        worker::spawn(task);
     } else if let Place::On(arbiter) = &options.place
         && !registry.single_thread
     {
@@ -104,6 +102,8 @@ struct ChildEntry {
     start: Option<Reply<u64>>,
     /// Requests to stop it, which are answered when it has ended.
     stops: Vec<Reply<Exit>>,
+    /// When it was first asked to drain.
+    drain_began: Option<Duration>,
     /// Whether it was started before. Another start then counts as a restart.
     started: bool,
     dynamic: bool,
@@ -165,7 +165,7 @@ impl Runner {
         let floor = if dynamic { self.link.record.inner().generation_floor } else { 0 };
         let generation = record.inner().generation.max(floor);
         record.set_state(State::Starting);
-        record.inner().mailbox = child.mailbox.clone();
+        record.inner().mailbox = child.claim.as_ref().map(|claim| claim.mailbox.clone());
         child.open_mailboxes();
         self.core.add(id, child.options.clone(), dynamic, generation);
         self.names.insert(child.name.clone(), id);
@@ -178,6 +178,7 @@ impl Runner {
             signals: Arc::default(),
             start: request,
             stops: Vec::new(),
+            drain_began: None,
         };
         self.entries.insert(id, entry);
     }
@@ -233,7 +234,7 @@ impl Runner {
     async fn handle_signal(&mut self, signal: Signal) {
         match signal {
             Signal::Stop => self.close(Exit::Stopped, false),
-            Signal::Drain => self.shut_down(),
+            Signal::Drain(_) => self.shut_down(),
             Signal::Kill => self.close(Exit::Killed, true),
             Signal::Crash(text) => self.close(Exit::Panicked(text), true),
             Signal::Block(duration) => thread::sleep(duration),
@@ -243,6 +244,10 @@ impl Runner {
 
     fn shut_down(&mut self) {
         self.draining = true;
+        let children: Vec<ChildId> = self.entries.keys().copied().collect();
+        for child in children {
+            self.prepare_drain(child);
+        }
         self.close(Exit::Stopped, false);
     }
 
@@ -265,13 +270,11 @@ impl Runner {
 
     fn perform(&mut self, action: Action) {
         match action {
-            Action::Start { child, generation } => self.start(child, generation),
-            Action::Stop(child) => {
-                let entry = &self.entries[&child];
-                entry.record.set_state(State::Stopping);
-                let for_good = self.draining || !entry.stops.is_empty();
-                entry.signals.send(if for_good { Signal::Drain } else { Signal::Stop });
+            Action::Start { child, generation } => {
+                self.entries[&child].child.open_mailboxes();
+                self.start(child, generation);
             }
+            Action::Stop(child) => self.stop(child),
             Action::Kill(child) => {
                 let entry = &self.entries[&child];
                 let ActorId { path, generation } = &*entry.actor;
@@ -295,7 +298,6 @@ impl Runner {
         let report = Report::new(self.sender.clone(), child, generation);
         let timeouts = self.link.timeouts.overridden_by(&entry.child.options);
         let link = SupervisorLink::new(&self.link.registry, &entry.record, generation, report, timeouts);
-        entry.child.open_mailboxes();
         entry.actor = link.actor.clone();
         entry.signals = link.signals.clone();
         let run = entry.child.run.clone();
@@ -307,7 +309,7 @@ impl Runner {
         for child in self.core.take_removed() {
             let entry = self.entries.remove(&child).expect("the core refers to known children only");
             self.names.remove(&entry.child.name);
-            entry.child.close_mailboxes();
+            entry.child.close_mailboxes(&entry.record.path);
             self.link.registry.forget(&self.link.record, child, entry.actor.generation);
         }
     }
@@ -354,7 +356,7 @@ impl Runner {
     /// root may start again, so they are left to its parent.
     fn close_mailboxes(&self, is_root: bool) {
         for entry in self.entries.values().filter(|entry| is_root || entry.dynamic) {
-            entry.child.close_mailboxes();
+            entry.child.close_mailboxes(&entry.record.path);
         }
     }
 }

@@ -12,8 +12,9 @@ use std::time::Duration;
 pub(crate) enum Signal {
     /// Stop gracefully, with all hooks.
     Stop,
-    /// Like `Stop`, but no restart will follow: handle the waiting messages first.
-    Drain,
+    /// Like `Stop`, but no restart will follow: handle the waiting messages first. Earlier incarnations have used
+    /// this much of the shutdown timeout.
+    Drain(Duration),
     /// Drop the actor immediately, without hooks.
     Kill,
     /// Panic with this message.
@@ -39,8 +40,9 @@ pub(crate) struct Signals {
     has_taken_message: AtomicBool,
     /// The count of its thread, once it has one.
     thread_messages: OnceLock<Arc<AtomicU64>>,
-    /// The watchdog leaves it alone, until it is killed.
-    may_block: AtomicBool,
+    /// It is a worker of a pool, whose thread ends with it.
+    has_own_thread: AtomicBool,
+    is_killed: AtomicBool,
 }
 
 #[derive(Debug, Default)]
@@ -56,7 +58,7 @@ impl Signals {
 
     pub fn send(&self, signal: Signal) {
         if signal == Signal::Kill {
-            self.may_block.store(false, Ordering::Relaxed);
+            self.is_killed.store(true, Ordering::Relaxed);
         }
         let mut inner = self.inner();
         inner.queue.push_back(signal);
@@ -129,12 +131,17 @@ impl Signals {
         self.thread_messages.get().map_or(0, |count| count.load(Ordering::Relaxed))
     }
 
-    pub fn allow_blocking(&self) {
-        self.may_block.store(true, Ordering::Relaxed);
+    pub fn note_own_thread(&self) {
+        self.has_own_thread.store(true, Ordering::Relaxed);
     }
 
+    pub fn has_own_thread(&self) -> bool {
+        self.has_own_thread.load(Ordering::Relaxed)
+    }
+
+    /// Whether the watchdog leaves it alone.
     pub fn may_block(&self) -> bool {
-        self.may_block.load(Ordering::Relaxed)
+        self.has_own_thread() && !self.is_killed.load(Ordering::Relaxed)
     }
 
     /// The number of times that a poll began or ended.

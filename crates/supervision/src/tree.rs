@@ -201,6 +201,6 @@ impl From<Tree> for AnyChild {
         let spec = Arc::new(tree.spec);
         let name = spec.name.clone();
         let run = Arc::new(move |link| Runner::new(spec.clone(), link).run());
-        AnyChild { name, options: tree.options, mailbox: None, below, run }
+        AnyChild { name, options: tree.options, claim: None, below, run }
     }
 }

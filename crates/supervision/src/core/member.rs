@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::SLOW_START;
 use crate::child::ChildOptions;
 use crate::restart::Streak;
 
@@ -59,6 +60,25 @@ impl Member {
             took_message: false,
             stopped_itself: false,
         }
+    }
+
+    /// Begins the next incarnation, and returns its generation. A stop that is in progress keeps its deadline.
+    pub fn start(&mut self, now: Duration) -> u64 {
+        if self.phase != Phase::Stopping {
+            self.phase = Phase::Starting;
+            self.deadline = Some(now.saturating_add(SLOW_START));
+        }
+        self.took_message = false;
+        self.generation += 1;
+        self.generation
+    }
+
+    /// Whether the end of its incarnation is put down to a message: a tolerated failure, or a worker of a pool that
+    /// stops itself to get a new state.
+    pub fn blames_message(&self, failed: bool) -> bool {
+        let is_expected =
+            if failed { self.options.tolerates_bad_messages } else { self.options.has_own_thread };
+        self.took_message && is_expected
     }
 
     pub fn alive(&self) -> bool {

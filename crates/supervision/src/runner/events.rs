@@ -14,6 +14,13 @@ impl Runner {
     pub(super) fn child_up(&mut self, child: ChildId, generation: u64) {
         let now = self.now();
         if !self.core.up(child, generation, now) {
+            // An incarnation that starts for a drain stays in the state `Stopping`.
+            if let Some(entry) = self.entries.get(&child)
+                && entry.child.options.drains
+                && entry.drain_began.is_some()
+            {
+                entry.publish(&self.link.registry, EventKind::Started);
+            }
             return;
         }
         let entry = self.entries.get_mut(&child).expect("the core refers to known children only");
@@ -27,9 +34,12 @@ impl Runner {
 
     pub(super) fn child_exited(&mut self, child: ChildId, generation: u64, exit: Exit) {
         let now = self.now();
-        let Some(entry) = self.entries.get_mut(&child) else { return };
+        let Some(entry) = self.entries.get(&child) else { return };
         if entry.signals.has_taken_message() {
             self.core.took_message(child, generation);
+        }
+        if self.continue_drain(child, generation, &exit) {
+            return;
         }
         let outcome = self.core.exited(child, generation, &exit, now);
         if outcome == Outcome::Stale {
@@ -41,15 +51,11 @@ impl Runner {
             Outcome::Restart(_) => State::BackingOff,
             _ => State::Starting,
         };
-        entry.record.note_exit(state, Some(&exit));
-        log_exit(&entry.actor, &exit, &outcome);
-        entry.publish(&self.link.registry, EventKind::Exited(exit.clone()));
-        if let Outcome::Restart(delay) = outcome {
-            entry.publish(&self.link.registry, EventKind::Restarting(delay));
-        }
+        let entry = self.entries.get_mut(&child).expect("the entry was found above");
+        entry.report_exit(&self.link.registry, state, &exit, &outcome);
         // A child that ends with its supervisor may also start again with it.
         if done && (!self.core.is_closing() || !entry.stops.is_empty()) {
-            entry.child.close_mailboxes();
+            entry.child.close_mailboxes(&entry.record.path);
         }
         for reply in entry.stops.drain(..) {
             let _ = reply.send(Ok(exit.clone()));
@@ -79,13 +85,14 @@ impl Runner {
             let _ = reply.send(Err(ChildError::Unknown(name.to_owned())));
             return;
         };
+        self.prepare_drain(id);
         let alive = self.core.stop_child(id);
         let entry = self.entries.get_mut(&id).expect("named children have an entry");
         if alive {
             entry.stops.push(reply);
         } else {
             entry.record.set_state(State::Stopped);
-            entry.child.close_mailboxes();
+            entry.child.close_mailboxes(&entry.record.path);
             entry.fail_start(Exit::Stopped);
             let _ = reply.send(Ok(Exit::Stopped));
         }
@@ -93,9 +100,18 @@ impl Runner {
 }
 
 impl ChildEntry {
+    pub(super) fn report_exit(&self, registry: &Registry, state: State, exit: &Exit, outcome: &Outcome) {
+        self.record.note_exit(state, Some(exit));
+        log_exit(&self.actor, exit, outcome);
+        self.publish(registry, EventKind::Exited(exit.clone()));
+        if let Outcome::Restart(delay) = outcome {
+            self.publish(registry, EventKind::Restarting(*delay));
+        }
+    }
+
     fn publish(&self, registry: &Registry, kind: EventKind) {
-        if let Some(mailbox) = &self.child.mailbox {
-            mailbox.monitors.publish(&self.actor, &kind);
+        if let Some(claim) = &self.child.claim {
+            claim.mailbox.monitors.publish(&self.actor, &kind);
         }
         registry.subscribers.publish(&self.actor, &kind);
     }
