@@ -143,6 +143,9 @@ const FORBIDDEN_EVERYWHERE: &[&str] = &[
     ".changed()",
 ];
 
+/// The test that compares `actix_supervision` with what it replaces, and so uses the names above.
+const ACTIX_COMPARISON: &str = "crates/supervision/tests/supervision/parity.rs";
+
 /// Leftovers of development.
 const LEFTOVERS: &[&str] = &["dbg!(", "todo!(", "unimplemented!(", "FIXME", "#[ignore"];
 
@@ -495,8 +498,8 @@ fn no_forbidden_names_leftovers_or_long_lines() {
     for folder in ["src", "crates", "tests", "benches", "examples", "fuzz/src"] {
         for source in rust_files(folder).iter().filter(|s| s.name != "tests/tidy.rs") {
             for (number, line) in source.text.lines().enumerate() {
-                let is_comment = line.trim_start().starts_with("//");
-                let words = LEFTOVERS.iter().chain(FORBIDDEN_EVERYWHERE.iter().filter(|_| !is_comment));
+                let is_exempt = line.trim_start().starts_with("//") || source.name == ACTIX_COMPARISON;
+                let words = LEFTOVERS.iter().chain(FORBIDDEN_EVERYWHERE.iter().filter(|_| !is_exempt));
                 for word in words.filter(|word| line.contains(**word)) {
                     problems.push(format!("{}:{}: {word}", source.name, number + 1));
                 }

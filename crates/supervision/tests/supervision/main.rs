@@ -1,6 +1,8 @@
 //! Tests supervision trees, with a paused clock where possible.
 
+mod accounting;
 mod addresses;
+mod drains;
 mod events;
 mod failures;
 mod hangs;
@@ -9,6 +11,7 @@ mod kit;
 mod lifecycle;
 mod load;
 mod panics;
+mod parity;
 mod pools;
 mod process;
 mod readme;

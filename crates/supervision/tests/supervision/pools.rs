@@ -7,6 +7,7 @@ use std::thread::{self, ThreadId};
 use actix::prelude::*;
 use actix_supervision::{Child, Registry, TestKit, Tree, Watchdog};
 use futures_util::future::join_all;
+use tokio::time::sleep;
 
 use crate::support::{Journal, ms};
 use crate::worker::{Do, SECOND, noting_worker, worker};
@@ -88,5 +89,37 @@ fn a_pool_loses_only_the_bad_message_and_drains() {
         assert_eq!(journal.take().len(), 10);
         assert_eq!(pool.metrics().dropped, 0);
         assert!(!pool.is_up());
+    });
+}
+
+/// Uses a timer, a local task, a task of the runtime and the arbiter.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct UseRuntime;
+
+impl Handler<UseRuntime> for Blocker {
+    type Result = ResponseActFuture<Self, ()>;
+
+    fn handle(&mut self, _: UseRuntime, _: &mut Context<Self>) -> Self::Result {
+        let tasks = [actix::spawn(sleep(ms(1))), tokio::spawn(sleep(ms(1)))];
+        let (send, receive) = tokio::sync::oneshot::channel();
+        Arbiter::current().spawn_fn(move || send.send(thread::current().id()).expect("the worker waits"));
+        Box::pin(fut::wrap_future(async {
+            sleep(ms(1)).await;
+            assert!(join_all(tasks).await.iter().all(Result::is_ok));
+            assert_eq!(receive.await, Ok(thread::current().id()));
+        }))
+    }
+}
+
+#[test]
+fn a_worker_is_an_ordinary_actor_even_if_the_program_has_no_system() {
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
+    tokio::task::LocalSet::new().block_on(&runtime, async {
+        let child = Child::new("pool", |_| Blocker);
+        let pool = child.address();
+        let app = child.pool(1).start().await.expect("it starts");
+        pool.ask(UseRuntime).await.expect("it answers");
+        app.shutdown().await.expect("it stops");
     });
 }

@@ -90,3 +90,21 @@ fn a_monitor_shows_one_child_until_it_has_ended() {
         assert_eq!(a.monitor().recv().await, None);
     });
 }
+
+#[test]
+fn a_waiting_sender_is_behind_earlier_messages_of_a_recipient_and_ahead_of_later_ones() {
+    TestKit::run(1, async |kit| {
+        let journal = Journal::new();
+        let (child, a) = noting_worker("a", &journal);
+        let app = kit.start(Tree::new("top").child(child.capacity(1))).await.expect("it starts");
+        let relay = |number| {
+            a.recipient().do_send(Do::Note(number));
+            a.recipient().do_send(Do::Wait(SECOND));
+        };
+        (1..=2).for_each(relay);
+        let (sent, ()) = tokio::join!(biased; a.send(Do::Note(3)), async { (4..=5).for_each(relay) });
+        sent.expect("it is open");
+        app.shutdown().await.expect("it stops");
+        assert_eq!(journal.text(), "1 2 3 4 5");
+    });
+}
