@@ -80,6 +80,7 @@ pub(crate) fn need_of<'a>(body: &'a RequestBody, rights: &Rights) -> Need<'a> {
             AdminRequest::ClusterAt { .. } | AdminRequest::Replicas { .. } | AdminRequest::Integrity => {
                 Need::Status
             }
+            AdminRequest::Usage => Need::Status,
             AdminRequest::Cluster => Need::Map,
             AdminRequest::TransferLeader { .. }
             | AdminRequest::Backup { .. }

@@ -103,6 +103,9 @@ pub enum AdminRequest {
     /// The alarms of the node, its damage and its healing. Needs feature level 11.
     #[doc(hidden)]
     Integrity,
+    /// The size and the limit of the store of the request's shard, and the clock of its leader. Needs feature level 11.
+    #[doc(hidden)]
+    Usage,
 }
 
 /// A fault that can be injected into a running node.
@@ -188,6 +191,24 @@ pub enum AdminReply {
     /// To `Integrity`.
     #[doc(hidden)]
     Integrity(Box<Integrity>),
+    /// To `Usage`.
+    #[doc(hidden)]
+    Usage(Usage),
+}
+
+/// How full the store of a shard is, as its leader sees it.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Usage {
+    /// The size of the store.
+    pub bytes: u64,
+    /// The size above which the leader refuses growth.
+    pub max_bytes: u64,
+    /// The name of that limit in errors.
+    pub limit: String,
+    /// The clock of the leader.
+    pub unix_ms: Option<u64>,
 }
 
 /// The numbers of requests that a node has answered since it started, by their duration. Element `i` counts those that

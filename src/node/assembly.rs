@@ -203,6 +203,7 @@ impl Node {
             sizing,
             stored: Arc::default(),
             clock,
+            wall_clock: environment.wall_clock(),
             observer: environment.observer(),
             timings,
             etcd_metrics: Default::default(),

@@ -47,6 +47,8 @@ pub struct Machine {
     pub clock: RefCell<Option<Arc<Skew>>>,
     /// The start of the simulation.
     started_at: Instant,
+    /// The Unix time in milliseconds at that start.
+    started_at_ms: Arc<AtomicU64>,
     store: Cell<u64>,
     is_rolled_back: Cell<bool>,
     memory_bytes: Arc<AtomicU64>,
@@ -89,6 +91,7 @@ impl Machine {
             clock_rate: RefCell::new(1.0),
             clock: RefCell::new(None),
             started_at: Instant::now(),
+            started_at_ms: Arc::default(),
             store: Cell::new(random.u64(1..)),
             is_rolled_back: Cell::new(false),
             memory_bytes: Arc::new(AtomicU64::new(u64::MAX)),
@@ -107,6 +110,12 @@ impl Machine {
     /// Sets the limit of the memory that the node sees. Nothing enforces it.
     pub(super) fn limit_memory(&self, bytes: u64) {
         self.memory_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Sets the wall clock to this Unix time.
+    pub(super) fn set_wall_clock(&self, now: Duration) {
+        let at_start = now.saturating_sub(self.started_at.elapsed());
+        self.started_at_ms.store(at_start.as_millis() as u64, Ordering::Relaxed);
     }
 
     /// Handles the end of the process: the page cache survives.
@@ -159,7 +168,8 @@ impl Environment for Machine {
 
     fn wall_clock(&self) -> WallClock {
         let started_at = self.started_at;
-        Arc::new(move || u64::try_from(started_at.elapsed().as_millis()).unwrap_or(u64::MAX))
+        let started_at_ms = self.started_at_ms.clone();
+        Arc::new(move || started_at_ms.load(Ordering::Relaxed) + started_at.elapsed().as_millis() as u64)
     }
 
     fn identify(&self, _: &Config, _: NodeId) -> Result<NodeIdentity, Failure> {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::{LocalBoxFuture, join_all};
 use tokio::sync::{mpsc, oneshot};
@@ -68,7 +68,11 @@ impl TestCluster {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
             let runtime = runtime.expect("a runtime without I/O can always be built");
             LocalSet::new().block_on(&runtime, async {
-                serve(Cluster::start_unobserved(options(fastrand::u64(..), nodes)), requests).await;
+                let cluster = Cluster::start_unobserved(options(fastrand::u64(..), nodes));
+                for node in cluster.nodes() {
+                    cluster.machine(node).set_wall_clock(UNIX_EPOCH.elapsed().unwrap_or_default());
+                }
+                serve(cluster, requests).await;
             });
         };
         std::thread::Builder::new()

@@ -155,6 +155,7 @@ impl Admin {
             | AdminRequest::ChangeCluster(_)
             | AdminRequest::Roster { .. }
             | AdminRequest::Integrity
+            | AdminRequest::Usage
             | AdminRequest::AwaitMap { .. }
             | AdminRequest::ChangeCatalog { .. } => {
                 return caller.answer(Err(ServerError::Invalid("not for the admin actor".into())));

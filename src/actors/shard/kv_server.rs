@@ -26,6 +26,7 @@ use super::reads::{LeaderCommitted, Scans};
 use super::replica::Replica;
 use super::watching::WatchMessage;
 use crate::actors::common::caller::{Caller, Incoming, Kind};
+use crate::actors::common::clock::WallClock;
 use crate::actors::common::timings::Timings;
 use crate::logic::admission::{self, Refusal};
 use crate::logic::features::{OWNERS, REPLICAS, RIGHTS};
@@ -43,6 +44,7 @@ use crate::logic::requests::pacing::{Pace, Pacer, Room};
 use crate::logic::requests::pending::{Fate, Pending};
 use crate::logic::requests::retention::Retention;
 use crate::logic::requests::waits::Waits;
+use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Request, RequestBody, ServerError};
 use crate::messages::shard::{
     Applied, ApplierMessage, Leadership, PeerMessage, Proposal, ProposalError, ProposalResults, ServerMessage,
@@ -103,6 +105,8 @@ pub(crate) struct Wiring {
     /// Lets the commands of a busy shard gather to larger batches. That suits the shard of an etcd port. Native clients
     /// spread their commands over the shards, each of which might then wait for those that the others hold back.
     pub(crate) gathers: bool,
+    /// The clock that the leader reports with the usage of its store.
+    pub(crate) wall_clock: Option<WallClock>,
 }
 
 /// The KV server of a shard. All its state belongs to requests in flight, so it starts empty after a restart.
@@ -242,6 +246,7 @@ impl KvServer {
                 self.handle_read(caller, op, consistency);
             }
             RequestBody::ReadIndex => self.handle_read_index(caller(Kind::Read)),
+            RequestBody::Admin(AdminRequest::Usage) => self.report_usage(caller(Kind::Read)),
             RequestBody::Admin(_) | RequestBody::MapReduce(_) => {
                 caller(Kind::Read).answer(Err(ServerError::Invalid("not for a shard".into())));
             }

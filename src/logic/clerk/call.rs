@@ -90,6 +90,7 @@ impl Action {
             Action::Admin { node: Some(node), .. } => Destination::Node(*node),
             Action::Admin { request, .. } => match request {
                 AdminRequest::TransferLeader { .. }
+                | AdminRequest::Usage
                 | AdminRequest::ClusterAt { .. }
                 | AdminRequest::ChangeCluster(_)
                 | AdminRequest::Roster { stale: false, .. }
@@ -109,6 +110,7 @@ impl Action {
             Action::Admin {
                 request: TransferLeader { .. } | Backup { .. } | BackupLeases { .. }, ..
             } => {}
+            Action::Admin { request: AdminRequest::Usage, .. } => {}
             Action::Admin { .. } | Action::MapReduce(_) => return Ok(Some(ShardId::SYSTEM)),
             Action::Write(_) | Action::Read { .. } => {}
         }
@@ -135,7 +137,7 @@ impl Action {
                 AdminRequest::Latencies | AdminRequest::BackupLeases { .. } => HISTORY,
                 AdminRequest::ChangeCatalog { .. } | AdminRequest::Roster { .. } => REPLICAS,
                 AdminRequest::HoldCopies { .. } => TRANSACTIONS,
-                AdminRequest::Replicas { .. } | AdminRequest::Integrity => HEALING,
+                AdminRequest::Replicas { .. } | AdminRequest::Integrity | AdminRequest::Usage => HEALING,
                 _ => FIRST,
             },
             Action::MapReduce(_) => FIRST,
@@ -179,6 +181,7 @@ impl Action {
                     | AdminRequest::Latencies
                     | AdminRequest::Replicas { .. }
                     | AdminRequest::Integrity
+                    | AdminRequest::Usage
                     | AdminRequest::Cluster
                     | AdminRequest::ClusterAt { .. }
                     | AdminRequest::Roster { .. }

@@ -84,6 +84,7 @@ impl Ask {
                 | AdminRequest::Roster { .. }
                 | AdminRequest::AwaitMap { .. },
             ) => Service::Controller,
+            RequestBody::Admin(AdminRequest::Usage) => Service::Kv(self.request.shard),
             RequestBody::Admin(_) => Service::Admin,
             RequestBody::MapReduce(request) if request.is_for_worker() => Service::Worker,
             RequestBody::MapReduce(_) => Service::Coordinator,

@@ -203,6 +203,7 @@ impl Shard {
             max_reply_bytes: config.net.queue_bytes / 2,
             starts_closed: config.restore.start_closed && replica.shard != ShardId::SYSTEM,
             gathers: crate::node::etcd::has_port(config, replica.shard),
+            wall_clock: Some(self.shared.wall_clock.clone()),
         };
         let build = move |_: &_| KvServer::new(replica.clone(), spec.clone()).with_wiring(wiring.clone());
         Child::new("kv", build).slot(&self.server)

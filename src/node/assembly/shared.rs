@@ -10,7 +10,7 @@ use crate::actors::cluster::admin::PeerLinkFaults;
 use crate::actors::cluster::host::Host;
 use crate::actors::cluster::host_state::HostState;
 use crate::actors::common::background::Background;
-use crate::actors::common::clock::NodeClock;
+use crate::actors::common::clock::{NodeClock, WallClock};
 use crate::actors::common::timings::Timings;
 use crate::actors::shard::observer::ObserverHandle;
 use crate::actors::shard::watch_server::WatchServerSpec;
@@ -60,6 +60,7 @@ pub(crate) struct Shared {
     pub resident: Arc<AtomicU64>,
     pub memory: Arc<Memory>,
     pub clock: NodeClock,
+    pub wall_clock: WallClock,
     pub observer: ObserverHandle,
     pub timings: Timings,
     pub etcd_metrics: EtcdMetrics,

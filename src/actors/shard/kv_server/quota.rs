@@ -9,6 +9,7 @@ use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Stats;
 use crate::logic::kv::limits::Exceeded;
 use crate::logic::kv::op::{Command, KvError};
+use crate::messages::admin::{AdminReply, Usage};
 use crate::messages::client::ServerError;
 use crate::messages::shard::StoreLimits;
 
@@ -40,6 +41,19 @@ impl KvServer {
     /// Returns an upper bound for the size of the store once all commands in flight are applied.
     pub(super) fn expected_stats(&self) -> Stats {
         Stats { bytes: self.stats.bytes.saturating_add(self.pending.bytes() as u64), ..self.stats }
+    }
+
+    /// Only the leader answers, because it knows the limits of all members.
+    pub(super) fn report_usage(&mut self, caller: Caller) {
+        if !self.leadership.leads {
+            return self.redirect(caller);
+        }
+        caller.answer_admin(Ok(AdminReply::Usage(Usage {
+            bytes: self.stats.bytes,
+            max_bytes: self.spec.limits.max_store_bytes,
+            limit: self.spec.limits.store_limit.clone(),
+            unix_ms: self.wiring.wall_clock.as_ref().map(|clock| clock()),
+        })));
     }
 
     pub(super) fn set_limits(&mut self, StoreLimits { members, voters }: StoreLimits) {
