@@ -117,6 +117,7 @@
 //! ```
 //!
 //! * [`logic`]: pure state machines. No actors, sockets, files, clocks or threads.
+//! * `encoding`: turns values of the user into bytes, and checks that they return unchanged.
 //! * [`messages`]: the messages between actors and between processes, and how they are encoded.
 //! * [`net`]: connections between processes, and message routing to actors on other nodes.
 //! * `storage`: the write-ahead log and snapshots, on a real or a simulated disk.
@@ -143,6 +144,7 @@ pub mod actors;
 pub mod cli;
 pub mod client;
 mod compat;
+mod encoding;
 #[cfg(feature = "server")]
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod launcher;

@@ -61,20 +61,24 @@ impl ClerkRuntime {
             keeper.await;
             drop(running);
         };
+        self.run(task)
+    }
+
+    /// Runs a task on the thread of the clerk.
+    pub(super) fn run(&self, task: impl Future<Output = ()> + Send + 'static) -> Result<(), ClerkError> {
         self.tasks.send(Box::pin(task)).map_err(|_| unavailable("the client's thread has ended"))
     }
 
-    /// Runs a task on a new thread with this name, or beside the clerk if that has no thread of its own.
+    /// Runs code of the user on a new thread with this name, or beside the clerk if that has no thread of its own.
     pub(super) fn run_beside(
         &self,
         name: &str,
         task: impl Future<Output = ()> + Send + 'static,
     ) -> Result<(), ClerkError> {
         if !self.has_own_thread {
-            return self.tasks.send(Box::pin(task)).map_err(|_| unavailable("the client's thread has ended"));
+            return self.run(task);
         }
-        let thread = std::thread::Builder::new().name(name.to_owned());
-        let spawned = thread.spawn(move || actix::System::new().block_on(task));
+        let spawned = crate::encoding::spawn_deep_thread(name, move || actix::System::new().block_on(task));
         spawned
             .map(drop)
             .map_err(|error| unavailable(format!("the thread {name} could not be started: {error}")))

@@ -168,6 +168,13 @@ mutants! {
     QueriesWithoutWaiting: "a query runs before its copy has reached the head of the log";
     FreesLogEarly: "a snapshot also deletes the entries that were written while it was taken";
     SubmitsAgain: "a copy writes commands again although the outcome of their first write is unknown";
+    TrustsOwnClock: "a copy writes the time of its own clock, however far that is ahead of the store";
+    BeginsWithOwnDefault: "a copy begins with its own default instead of the recorded first state";
+    StoresPartialState: "a copy writes snapshots although its code has ignored a field";
+    IgnoresDigests: "a copy goes on although its state differs from the snapshot";
+    DigestsOrderOfSets: "the digest of a state depends on the order of its sets";
+    KeepsNoRoom: "a machine accepts commands until the store is full";
+    OpensBeforeSnapshot: "a new copy serves before it has written the snapshot that is due";
 }
 
 /// Whether this mutant is the selected one.

@@ -1,0 +1,132 @@
+//! Turns values of the user into bytes. A value returns as it was, or [`encode`] fails.
+//!
+//! A value has one of two encodings, which their first byte tells apart. The *plain* one is MessagePack with the names
+//! of fields and variants. It cannot carry some values, such as `Some(None)`, and these get the *exact* one.
+//!
+//! Two values count as equal if they tell a serializer the same. So nothing here sees a field that serde skips.
+//! Panics of the user's code are not caught.
+//!
+//! | file | contents |
+//! |---|---|
+//! | `walk` | the serializer behind the others, which turns a value into tokens |
+//! | `digest` | a hash of a value that does not depend on the order of its maps and sets |
+//! | `exact` | the exact encoding |
+//! | `leaves` | finds data that a type has ignored while it was decoded |
+//! | `outline` | the names that a type expects |
+
+mod digest;
+mod exact;
+mod leaves;
+mod outline;
+#[cfg(test)]
+mod tests;
+mod walk;
+
+use std::cell::Cell;
+use std::fmt::Display;
+use std::marker::PhantomData;
+use std::mem::discriminant;
+use std::thread::JoinHandle;
+
+use serde::Serialize;
+use serde::de::{DeserializeOwned, DeserializeSeed};
+
+pub(crate) use self::digest::Digest;
+pub(crate) use self::leaves::has_all_of;
+pub(crate) use self::outline::{Outline, variant_of};
+
+/// The deepest nesting for a stack of 2 MiB. Each struct, collection, variant and `Some` is one level.
+const DEPTH: u32 = if cfg!(debug_assertions) { 256 } else { 2048 };
+
+/// The same for a thread from [`spawn_deep_thread`]. Only the pages of its stack that are used take memory.
+const DEEP_THREAD_DEPTH: u32 = 8192;
+const DEEP_THREAD_STACK_BYTES: usize = 128 << 20;
+
+thread_local! {
+    static MAX_DEPTH: Cell<u32> = const { Cell::new(DEPTH) };
+}
+
+/// Why a value cannot be encoded or decoded.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("{0}")]
+    Serde(String),
+    #[error("it is nested more than {0} levels deep; use a flat collection")]
+    TooDeep(u32),
+    #[error("its encoding cannot be decoded: {0}")]
+    Undecodable(Box<Error>),
+    #[error(
+        "it would be decoded as another value; check its untagged enums, its flattened fields, and the fields that \
+         serde skips in one direction"
+    )]
+    Changed,
+}
+
+impl Error {
+    fn of(message: impl Display) -> Error {
+        Error::Serde(message.to_string())
+    }
+}
+
+impl serde::ser::Error for Error {
+    fn custom<T: Display>(message: T) -> Error {
+        Error::of(message)
+    }
+}
+
+impl serde::de::Error for Error {
+    fn custom<T: Display>(message: T) -> Error {
+        Error::of(message)
+    }
+}
+
+/// Starts a thread on which deeply nested values can be encoded and decoded.
+pub(crate) fn spawn_deep_thread(
+    name: &str,
+    run: impl FnOnce() + Send + 'static,
+) -> std::io::Result<JoinHandle<()>> {
+    std::thread::Builder::new().name(name.to_owned()).stack_size(DEEP_THREAD_STACK_BYTES).spawn(|| {
+        MAX_DEPTH.set(DEEP_THREAD_DEPTH);
+        run();
+    })
+}
+
+/// Returns bytes that decode to an equal value, and the digest of the value.
+pub(crate) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<(Vec<u8>, Digest), Error> {
+    // This comes first, because it checks the depth.
+    let (digest, has_readable_form) = Digest::of_form(value, false)?;
+    // The compact form of some types leaves something out, such as the scope of an IPv6 address.
+    let readable = |value: &T| Digest::of_form(value, true).ok().map(|(digest, _)| digest.content);
+    let verify = |bytes: Vec<u8>| {
+        let decoded: T = decode(&bytes).map_err(|error| Error::Undecodable(Box::new(error)))?;
+        let is_equal = discriminant(&decoded) == discriminant(value)
+            && Digest::of(&decoded)?.content == digest.content
+            && (!has_readable_form || readable(&decoded) == readable(value));
+        if is_equal { Ok((bytes, digest)) } else { Err(Error::Changed) }
+    };
+    plain(value).and_then(verify).or_else(|_| verify(exact::encode(value)?))
+}
+
+fn plain<T: Serialize>(value: &T) -> Result<Vec<u8>, Error> {
+    // Most values are small, and then need a single allocation.
+    let mut bytes = Vec::with_capacity(128);
+    rmp_serde::encode::write_named(&mut bytes, value).map_err(Error::of)?;
+    Ok(bytes)
+}
+
+/// Decodes what [`encode`] has returned. Plain bytes from an untrusted sender need a check of their depth first.
+pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
+    decode_with(bytes, PhantomData)
+}
+
+fn decode_with<'de, S: DeserializeSeed<'de>>(bytes: &'de [u8], seed: S) -> Result<S::Value, Error> {
+    if is_exact(bytes) {
+        return exact::decode(bytes, seed);
+    }
+    seed.deserialize(&mut rmp_serde::Deserializer::from_read_ref(bytes)).map_err(Error::of)
+}
+
+/// Whether the bytes have the exact encoding.
+pub(crate) fn is_exact(bytes: &[u8]) -> bool {
+    bytes.first() == Some(&exact::MARK)
+}
