@@ -2,12 +2,12 @@
 //!
 //! Such code may be slow. So it gets a second thread, where it delays neither requests nor the renewal of locks.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use actix_supervision::{AnyChild, Registry, Tree, TreeRef};
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::Instant;
 
 use super::Client;
@@ -15,11 +15,15 @@ use super::runtime::{ClerkRuntime, unavailable};
 use crate::logic::clerk::ClerkError;
 use crate::net::tls::random_secret;
 
+/// The requests that these actors may have in progress without a caller. The rest of the clerk is left to the callers.
+const MAX_CHORES: usize = 256;
+
 /// The supervisor of these actors. Dropping this stops it, and its thread.
 #[derive(Debug)]
 pub(super) struct Host {
     tree: TreeRef,
     guests: AtomicU64,
+    chores: Semaphore,
     _stop: oneshot::Sender<()>,
 }
 
@@ -39,6 +43,7 @@ impl Drop for Guest {
 #[derive(Debug)]
 pub(super) struct Simulated {
     epoch: Instant,
+    error_ms: AtomicI64,
     random: Mutex<fastrand::Rng>,
 }
 
@@ -57,7 +62,7 @@ impl Host {
         };
         runtime.run_beside("quorate-machines", run)?;
         let tree = ready.await.map_err(|_| unavailable("the client's thread has ended"))?;
-        Ok(Host { tree, guests: AtomicU64::new(0), _stop: stop })
+        Ok(Host { tree, guests: AtomicU64::new(0), chores: Semaphore::new(MAX_CHORES), _stop: stop })
     }
 }
 
@@ -72,19 +77,39 @@ impl Client {
         Ok(guest)
     }
 
+    /// Waits until an actor may make a request of its own accord.
+    pub(crate) async fn begin_chore(&self) -> Option<SemaphorePermit<'_>> {
+        self.runtime.host.get()?.chores.acquire().await.ok()
+    }
+
     /// Makes the client repeatable: its Unix time begins at `epoch`, and `seed` determines its random numbers.
     pub(crate) fn simulate(&self, epoch: Instant, seed: u64) {
-        self.runtime
-            .simulated
-            .get_or_init(|| Simulated { epoch, random: fastrand::Rng::with_seed(seed).into() });
+        self.runtime.simulated.get_or_init(|| Simulated {
+            epoch,
+            error_ms: 0.into(),
+            random: fastrand::Rng::with_seed(seed).into(),
+        });
+    }
+
+    /// Makes the clock of a simulated client wrong by this many milliseconds.
+    pub(crate) fn shift_clock(&self, error_ms: i64) {
+        let simulated = self.runtime.simulated.get().expect("only a simulated clock can be set");
+        simulated.error_ms.store(error_ms, Ordering::Relaxed);
     }
 
     pub(crate) fn unix_time_ms(&self) -> u64 {
-        let time = match self.runtime.simulated.get() {
-            Some(simulated) => simulated.epoch.elapsed(),
-            None => SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default(),
+        let Some(Simulated { epoch, error_ms, .. }) = self.runtime.simulated.get() else {
+            return SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         };
-        time.as_millis() as u64
+        (epoch.elapsed().as_millis() as u64).saturating_add_signed(error_ms.load(Ordering::Relaxed))
+    }
+
+    /// Runs a task that slow code of the user must not delay.
+    pub(crate) fn run_timer(
+        &self,
+        task: impl Future<Output = ()> + Send + 'static,
+    ) -> Result<(), ClerkError> {
+        self.runtime.run(task)
     }
 
     /// Returns a number that no other client gets, even if it has the same `seed` in its options.

@@ -1,11 +1,10 @@
-//! The commands and queries that wait in a copy. Times are durations since the copy started.
+//! The commands and queries that wait in a copy. Times are durations since the copy was opened.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::StateMachine;
 use super::error::Error;
 use super::format::EntryId;
 use crate::logic::clerk::ClerkError;
@@ -43,6 +42,8 @@ impl<C: Caller> Submission<C> {
 /// An entry of this copy that it has not applied yet.
 struct Written<C> {
     submissions: VecDeque<Submission<C>>,
+    /// The size of its commands.
+    bytes: usize,
     /// Its index in the log, once the store has acknowledged it.
     index: Option<u64>,
 }
@@ -51,7 +52,7 @@ struct Written<C> {
 pub(super) struct Commands<C> {
     queued: VecDeque<Submission<C>>,
     written: BTreeMap<EntryId, Written<C>>,
-    last_id: EntryId,
+    last_number: u64,
     /// Shrinks if the store has a lower limit.
     entry_bytes: usize,
 }
@@ -65,9 +66,17 @@ pub(super) struct Batch {
 }
 
 impl<C: Caller> Commands<C> {
-    pub fn new(writer: u64) -> Commands<C> {
-        let last_id = EntryId { writer, number: 0 };
-        Commands { queued: VecDeque::new(), written: BTreeMap::new(), last_id, entry_bytes: ENTRY_BYTES }
+    pub fn new() -> Commands<C> {
+        Commands {
+            queued: VecDeque::new(),
+            written: BTreeMap::new(),
+            last_number: 0,
+            entry_bytes: ENTRY_BYTES,
+        }
+    }
+
+    pub fn has_queued(&self) -> bool {
+        !self.queued.is_empty()
     }
 
     pub fn is_empty(&self) -> bool {
@@ -78,31 +87,48 @@ impl<C: Caller> Commands<C> {
         self.queued.push_back(submission);
     }
 
-    /// Takes the commands for one entry, if any wait. Those whose callers have gone are dropped.
-    pub fn next_batch(&mut self) -> Option<Batch> {
+    fn written_bytes(&self) -> usize {
+        self.written.values().map(|written| written.bytes).sum()
+    }
+
+    /// Takes the commands for one entry, up to the first that `admits` rejects. That also gets the size of the earlier
+    /// commands that are not applied yet. Commands whose callers have gone are dropped.
+    pub fn next_batch(&mut self, writer: u64, admits: impl Fn(&Bytes, u64) -> bool) -> Option<Batch> {
+        let written_bytes = self.written_bytes();
         let mut submissions = VecDeque::new();
         let mut bytes = 0;
         while let Some(next) = self.queued.pop_front() {
             if next.caller.as_ref().is_none_or(C::has_gone) {
                 continue;
             }
-            bytes += next.command.as_ref().map_or(0, Bytes::len) + COMMAND_OVERHEAD_BYTES;
-            if bytes > self.entry_bytes && !submissions.is_empty() {
+            let size = next.command.as_ref().map_or(0, Bytes::len) + COMMAND_OVERHEAD_BYTES;
+            let fits = bytes + size <= self.entry_bytes || submissions.is_empty();
+            let pending = (written_bytes + bytes) as u64;
+            if !fits || next.command.as_ref().is_some_and(|command| !admits(command, pending)) {
                 self.queued.push_front(next);
                 break;
             }
+            bytes += size;
             submissions.push_back(next);
         }
         let deadline = submissions.iter().map(|submission| submission.deadline).max()?;
         let commands = submissions.iter().map(|submission| submission.command.clone()).collect();
-        self.last_id.number += 1;
-        self.written.insert(self.last_id, Written { submissions, index: None });
-        Some(Batch { id: self.last_id, commands, deadline })
+        self.last_number += 1;
+        let id = EntryId { writer, number: self.last_number };
+        self.written.insert(id, Written { submissions, bytes, index: None });
+        Some(Batch { id, commands, deadline })
     }
 
-    /// Returns whether this copy has written the entry, and still waits for it.
-    pub fn is_written(&self, id: EntryId) -> bool {
-        self.written.contains_key(&id)
+    /// Returns the first queued command, and the size of those that are written but not applied.
+    pub fn first(&self) -> Option<(Bytes, u64)> {
+        Some((self.queued.front()?.command.clone()?, self.written_bytes() as u64))
+    }
+
+    /// Fails the first queued command, unless it has timed out and left its place to another.
+    pub fn refuse_first(&mut self, command: &Bytes, error: ClerkError) {
+        if let Some(mut first) = self.queued.pop_front_if(|first| first.command.as_ref() == Some(command)) {
+            first.fail(&error.into());
+        }
     }
 
     pub fn acknowledged(&mut self, id: EntryId, index: u64) {
@@ -121,7 +147,8 @@ impl<C: Caller> Commands<C> {
         self.write_again(id);
     }
 
-    fn write_again(&mut self, id: EntryId) {
+    /// Queues the commands of an entry that the store has not written.
+    pub fn write_again(&mut self, id: EntryId) {
         let submissions = self.written.remove(&id).map(|written| written.submissions).unwrap_or_default();
         submissions.into_iter().rev().for_each(|submission| self.queued.push_front(submission));
     }
@@ -190,15 +217,30 @@ pub(super) struct Queries<M> {
     reading: Option<Vec<Query<M>>>,
     /// By the number of entries that the copy must have applied.
     waiting: BTreeMap<u64, Vec<Query<M>>>,
+    /// Those that run on any state.
+    stale: Vec<Query<M>>,
+    /// The calls of `close`, which only an error ends.
+    closers: Vec<Query<M>>,
 }
 
-impl<M: StateMachine> Queries<M> {
+impl<M> Queries<M> {
     pub fn new() -> Queries<M> {
-        Queries { arrived: Vec::new(), reading: None, waiting: BTreeMap::new() }
+        Queries {
+            arrived: Vec::new(),
+            reading: None,
+            waiting: BTreeMap::new(),
+            stale: Vec::new(),
+            closers: Vec::new(),
+        }
     }
 
     pub fn is_empty(&self) -> bool {
-        self.arrived.is_empty() && self.reading.is_none() && self.waiting.is_empty()
+        self.are_answered() && self.closers.is_empty()
+    }
+
+    pub fn are_answered(&self) -> bool {
+        let is_reading = self.reading.as_ref().is_some_and(|queries| !queries.is_empty());
+        self.arrived.is_empty() && !is_reading && self.waiting.is_empty() && self.stale.is_empty()
     }
 
     pub fn push(&mut self, look: Look<M>, deadline: Duration) {
@@ -207,7 +249,11 @@ impl<M: StateMachine> Queries<M> {
 
     /// Adds a query that needs no entry.
     pub fn push_stale(&mut self, look: Look<M>, deadline: Duration) {
-        self.waiting.entry(0).or_default().push(Query { look, deadline });
+        self.stale.push(Query { look, deadline });
+    }
+
+    pub fn push_closer(&mut self, look: Look<M>, deadline: Duration) {
+        self.closers.push(Query { look, deadline });
     }
 
     /// Begins a read of the head if one is needed, and returns its deadline.
@@ -223,22 +269,30 @@ impl<M: StateMachine> Queries<M> {
     pub fn read(&mut self, head: Result<u64, Error>) {
         let queries = self.reading.take().expect("the head was being read");
         match head {
+            _ if queries.is_empty() => {}
             Ok(_) if mutant!(QueriesWithoutWaiting) => self.waiting.entry(0).or_default().extend(queries),
             Ok(head) => self.waiting.entry(head).or_default().extend(queries),
             Err(error) => queries.into_iter().for_each(|query| (query.look)(Err(error.clone()))),
         }
     }
 
-    /// Runs the queries that need no more than these entries.
-    pub fn run(&mut self, machine: &M, entries: u64) {
-        for (_, queries) in self.waiting.extract_if(..=entries, |_, _| true) {
-            queries.into_iter().for_each(|query| (query.look)(Ok(machine)));
+    /// Takes a query that needs no more than these entries. `None`: the copy does not follow the log.
+    pub fn next_ready(&mut self, entries: Option<u64>) -> Option<Look<M>> {
+        if let Some(query) = self.stale.pop() {
+            return Some(query.look);
         }
+        let mut first = self.waiting.first_entry().filter(|first| Some(*first.key()) <= entries)?;
+        let query = first.get_mut().pop().expect("no list of waiting queries is empty");
+        if first.get().is_empty() {
+            first.remove();
+        }
+        Some(query.look)
     }
 
     /// Fails the queries whose deadline is at most `until`.
     pub fn expire(&mut self, until: Duration, error: &Error) {
-        for queries in self.waiting.values_mut().chain(&mut self.reading).chain([&mut self.arrived]) {
+        let others = [&mut self.arrived, &mut self.stale, &mut self.closers];
+        for queries in self.waiting.values_mut().chain(&mut self.reading).chain(others) {
             let expired = queries.extract_if(.., |query| query.deadline <= until);
             expired.for_each(|query| (query.look)(Err(error.clone())));
         }

@@ -4,6 +4,7 @@ use thiserror::Error;
 
 use super::state::{CodecError, decode, encode, seed};
 use super::{Meta, StateMachine};
+use crate::encoding;
 
 /// The time of the first command. Each further one is a second later.
 const FIRST_TIME_MS: u64 = 1_700_000_000_000;
@@ -41,9 +42,9 @@ pub enum Flaw {
 }
 
 /// Applies commands to two copies of a machine, and compares them, and a snapshot, after each. Call it in a test, with
-/// commands that reach all branches of [`StateMachine::apply`].
+/// commands that reach all branches of [`StateMachine::apply`]. A third copy gets the commands without encoding.
 ///
-/// Both copies run in this process, one right after the other. So it misses what they have in common, such as the host
+/// The copies run in this process, one right after the other. So it misses what they have in common, such as the host
 /// name or the day.
 ///
 /// # Errors
@@ -58,18 +59,26 @@ where
 {
     let mut first = M::default();
     let mut second = M::default();
+    let mut direct = M::default();
     compare(&first, &second, 0)?;
     for (position, command) in (1..).zip(commands) {
         let cannot_be_stored =
             |error: CodecError| Flaw::CannotBeStored { position, message: error.to_string() };
-        let bytes = encode(&command).map_err(cannot_be_stored)?;
+        let (bytes, _) = encode(&command).map_err(cannot_be_stored)?;
         let time_ms = FIRST_TIME_MS + 1000 * (position - 1);
         let meta = Meta { position, time_ms, seed: seed(0, position), version: M::VERSION };
         let apply = |copy: &mut M| decode(&bytes).map(|command| copy.apply(command, &meta));
-        if apply(&mut first).map_err(cannot_be_stored)? != apply(&mut second).map_err(cannot_be_stored)? {
+        let reply = apply(&mut first).map_err(cannot_be_stored)?;
+        if reply != apply(&mut second).map_err(cannot_be_stored)? {
             return Err(Flaw::NotDeterministic { position });
         }
         compare(&first, &second, position)?;
+        // This finds what no serializer sees, such as a skipped field.
+        if direct.apply(command, &meta) != reply || direct != first {
+            let message =
+                "the command has another effect once it is decoded, or `apply` is not deterministic";
+            return Err(Flaw::CannotBeStored { position, message: message.to_owned() });
+        }
     }
     Ok(())
 }
@@ -78,9 +87,11 @@ fn compare<M: StateMachine + PartialEq>(first: &M, second: &M, position: u64) ->
     if first != second {
         return Err(Flaw::NotDeterministic { position });
     }
-    let restored = encode(first).and_then(|snapshot| decode::<M>(&snapshot));
-    if restored.map_err(|error| Flaw::CannotBeStored { position, message: error.to_string() })? != *first {
-        return Err(Flaw::SnapshotLosesState { position });
+    match encode(first).and_then(|(snapshot, _)| decode::<M>(&snapshot)) {
+        Ok(restored) if restored == *first => Ok(()),
+        Ok(_) | Err(CodecError::Encoding(encoding::Error::Changed)) => {
+            Err(Flaw::SnapshotLosesState { position })
+        }
+        Err(error) => Err(Flaw::CannotBeStored { position, message: error.to_string() }),
     }
-    Ok(())
 }

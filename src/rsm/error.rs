@@ -14,7 +14,7 @@ pub enum Error {
     /// The command has taken effect, but this copy has caught up from a snapshot, and so has not computed its reply.
     #[error("the command has taken effect, but its reply is lost; query the machine")]
     ReplyLost,
-    /// This copy has stopped for good. Nothing is lost: correct the cause, and open the machine again.
+    /// This copy has stopped for good. Correct the cause, and open the machine again.
     #[error(
         "this copy of the machine {machine:?} has stopped: {reason}{}",
         if *.maybe { " (the submitted command may still take effect)" } else { "" }
@@ -28,6 +28,15 @@ pub enum Error {
         /// Whether the command of this call may be in the log.
         maybe: bool,
     },
+    /// The copy is closed, but could not write the snapshot that was due. No command is lost.
+    #[error("the log of the machine {machine:?} keeps growing, because its snapshot has failed: {message}")]
+    #[non_exhaustive]
+    Snapshot {
+        /// The name of the machine.
+        machine: String,
+        /// Why the snapshot has failed.
+        message: String,
+    },
 }
 
 impl Error {
@@ -37,6 +46,7 @@ impl Error {
             Error::Store(error) => error.is_maybe(),
             Error::ReplyLost => true,
             Error::Stopped { maybe, .. } => *maybe,
+            Error::Snapshot { .. } => false,
         }
     }
 }
@@ -103,4 +113,45 @@ pub enum Reason {
     /// The store no longer lets this client read the machine.
     #[error("{0}")]
     Refused(ClerkError),
+    /// The name belongs to a machine of another type.
+    #[error(
+        "the store has a machine of the type `{stored}`, and this program has `{own}`; choose another name, or if the \
+         type was renamed, keep its old name with `#[serde(rename)]` and its old KIND"
+    )]
+    #[non_exhaustive]
+    OtherType {
+        /// The [kind](super::StateMachine::KIND) of the stored machine, or else its state and its commands.
+        stored: String,
+        /// The same for this program.
+        own: String,
+    },
+    /// The machine began with another state than the `Default` of this program, which was too large to be recorded.
+    #[error(
+        "the machine began with another state than the `Default` of this program; let the program that has created it \
+         submit a command, which stores a snapshot"
+    )]
+    OtherFirstState,
+    /// The state of this copy differs from the snapshot of another copy. Either may have given wrong replies.
+    #[error(
+        "its state after command {position} differs from that of another copy; make `apply` deterministic and the \
+         same in all processes (see `rsm::check`). A new copy continues from the other copy's state"
+    )]
+    #[non_exhaustive]
+    Diverged {
+        /// The position at which the states were compared. The cause is a command since the previous snapshot.
+        position: u64,
+    },
+    /// The store no longer has the commands that this copy has applied.
+    #[error(
+        "the store no longer has its commands up to {position}: the machine was deleted, or the cluster was restored \
+         or replaced; open the machine again to continue with what the store has now"
+    )]
+    #[non_exhaustive]
+    Replaced {
+        /// The position of this copy.
+        position: u64,
+    },
+    /// The program has [closed](super::Replicated::close) the copy.
+    #[error("it was closed; open the machine again")]
+    Closed,
 }

@@ -1,14 +1,20 @@
 //! The keys and values of a machine in the store. They are a stored format: `docs/rsm.md` describes it, and a test
 //! has its bytes.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use super::error::Reason;
+use super::identity::Description;
 use crate::logic::kv::op::{Op, Range, Record, Revision};
 
-/// The first byte of each entry and of the manifest.
+/// The first byte of each entry, of the manifest and of the description.
 const FORMAT: u8 = 1;
+
+/// The longest name of a machine. Each of its keys has the name twice.
+pub(super) const MAX_NAME_BYTES: usize = 1024;
 
 /// What the store needs for an entry besides its value, roughly.
 pub(super) const ENTRY_OVERHEAD_BYTES: u64 = 200;
@@ -22,8 +28,18 @@ pub(super) struct Keys {
 impl Keys {
     /// The name comes first for the sake of permissions, and again as a hash tag to keep all keys in one shard.
     pub fn new(name: &str) -> Keys {
-        assert!(!name.is_empty() && !name.contains(['{', '}']), "the name must be a valid hash tag");
+        assert!(Keys::is_valid(name), "the name must be a valid hash tag");
         Keys { prefix: format!("{name}/{{{name}}}/") }
+    }
+
+    pub fn is_valid(name: &str) -> bool {
+        (1..=MAX_NAME_BYTES).contains(&name.len()) && !name.contains(['{', '}'])
+    }
+
+    /// Returns the name of the machine whose head this key is.
+    pub fn name_in_head(key: &[u8]) -> Option<&str> {
+        let (name, tag) = std::str::from_utf8(key.strip_suffix(b"}/head")?).ok()?.split_once("/{")?;
+        (name == tag && Keys::is_valid(name)).then_some(name)
     }
 
     fn key(&self, rest: &str) -> Bytes {
@@ -43,6 +59,16 @@ impl Keys {
     /// The [`Manifest`] of the snapshot.
     pub fn manifest(&self) -> Bytes {
         self.key("snapshot")
+    }
+
+    /// The [`Description`] of the machine.
+    pub fn description(&self) -> Bytes {
+        self.key("type")
+    }
+
+    /// Exists if commands and snapshots may have the exact encoding.
+    pub fn exact(&self) -> Bytes {
+        self.key("is-exact")
     }
 
     /// Exists while a copy writes a snapshot.
@@ -79,7 +105,11 @@ impl Keys {
 
     /// All keys but the chunks, which come first.
     pub fn followed(&self) -> Range {
-        Range { start: self.head(), ..Range::prefix(self.prefix.clone()) }
+        Range { start: self.head(), ..self.all() }
+    }
+
+    pub fn all(&self) -> Range {
+        Range::prefix(self.prefix.clone())
     }
 
     /// Returns what follows the prefix of the machine in a key. It is empty for a key without that prefix.
@@ -87,9 +117,18 @@ impl Keys {
         key.strip_prefix(self.prefix.as_bytes()).unwrap_or_default()
     }
 
-    pub fn is_entry(&self, key: &[u8]) -> bool {
-        self.suffix(key).starts_with(b"log/")
+    /// Returns the segment of an entry, and `None` for any other key.
+    pub fn segment_of_entry(&self, key: &[u8]) -> Option<u64> {
+        let digits = self.suffix(key).strip_prefix(b"log/")?.get(..16)?;
+        u64::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
     }
+}
+
+/// An encoded entry.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct Stored {
+    pub segment: u64,
+    pub bytes: Bytes,
 }
 
 /// Identifies an entry.
@@ -147,7 +186,7 @@ pub(super) fn encode(value: &impl Serialize) -> Bytes {
     bytes.into()
 }
 
-/// Decodes an entry or the manifest. `what` names it in an error.
+/// Decodes an entry, the manifest or the description. `what` names it in an error.
 pub(super) fn decode<'a, T: Deserialize<'a>>(what: &str, bytes: &'a [u8]) -> Result<T, Reason> {
     let problem = match bytes.split_first() {
         Some((&FORMAT, rest)) => match crate::logic::messagepack::from_slice(rest) {
@@ -169,22 +208,34 @@ pub(super) fn number(record: Option<&Record>) -> Result<u64, Reason> {
 }
 
 /// The keys of a machine besides its entries and chunks.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Marks {
     pub head: u64,
+    /// The revision that created the head; 0 if there is none.
+    pub created: Revision,
     pub segment: u64,
     /// Has only zeros if there is no snapshot.
     pub manifest: Manifest,
     /// The revision that wrote the manifest; 0 if there is none.
     pub manifest_revision: Revision,
     pub is_claimed: bool,
+    pub description: Option<Arc<Description>>,
+    pub is_exact: bool,
 }
 
 impl Marks {
     /// Takes note of the key with this [suffix](Keys::suffix) as it is now. `None`: it was deleted.
     pub fn note(&mut self, suffix: &[u8], record: Option<&Record>) -> Result<(), Reason> {
         match suffix {
-            b"head" => self.head = number(record)?,
+            b"head" => {
+                self.head = number(record)?;
+                self.created = record.map_or(0, |record| record.created);
+            }
+            b"is-exact" => self.is_exact = record.is_some(),
+            b"type" => {
+                let description = record.map(|record| decode("the type of the machine", &record.value));
+                self.description = description.transpose()?.map(Arc::new);
+            }
             b"segment" => self.segment = number(record)?,
             b"writing" => self.is_claimed = record.is_some(),
             b"snapshot" => {
@@ -203,7 +254,7 @@ impl Marks {
 pub(super) struct Log {
     pub marks: Marks,
     /// The entries after `marks.manifest.freed`, in order.
-    entries: Vec<Bytes>,
+    entries: Vec<Stored>,
 }
 
 impl Log {
@@ -214,8 +265,8 @@ impl Log {
         let mut entries = Vec::new();
         for record in records {
             marks.note(keys.suffix(&record.key), Some(&record))?;
-            if keys.is_entry(&record.key) {
-                entries.push(record.value);
+            if let Some(segment) = keys.segment_of_entry(&record.key) {
+                entries.push(Stored { segment, bytes: record.value });
             }
         }
         let Manifest { freed, progress, .. } = marks.manifest;
@@ -236,12 +287,20 @@ impl Log {
         let Some(offset) = progress.entries.checked_sub(self.marks.manifest.freed + 1) else {
             return *progress == self.marks.manifest.progress;
         };
-        let last = self.entries.get(offset as usize).map(|bytes| decode::<Entry<&[u8]>>("an entry", bytes));
+        let last =
+            self.entries.get(offset as usize).map(|last| decode::<Entry<&[u8]>>("an entry", &last.bytes));
         last.is_some_and(|entry| entry.is_ok_and(|entry| entry.id == progress.last))
     }
 
+    /// Whether the log cannot be that of which a copy has applied this much. `created` is the revision of its head.
+    pub fn contradicts(&self, progress: &Progress, created: Revision) -> bool {
+        let Manifest { freed, progress: snapshot, .. } = self.marks.manifest;
+        let can_tell = progress.entries > freed || progress.entries == snapshot.entries;
+        progress.entries > 0 && (created != self.marks.created || (can_tell && !self.continues(progress)))
+    }
+
     /// Returns the entries after the first `applied`.
-    pub fn after(&self, applied: u64) -> &[Bytes] {
+    pub fn after(&self, applied: u64) -> &[Stored] {
         &self.entries[(applied - self.marks.manifest.freed) as usize..]
     }
 }

@@ -12,51 +12,50 @@ use bytes::Bytes;
 use futures_util::stream::{self, BoxStream, Stream, StreamExt};
 use tokio::sync::oneshot;
 
-use super::StateMachine;
 use super::calls::Look;
-use super::copy::{Call, Copy, Shared};
-use super::error::Error;
-use super::format::Keys;
-use super::state::encode;
+use super::copy::{Copy, Wake};
+use super::error::{Error, Reason};
+use super::identity::Identity;
+use super::shared::{Call, Shared};
+use super::state::{CodecError, encode};
 use super::store::Store;
-use crate::client::{Client, Consistency, Guest};
+use super::{StateMachine, Status};
+use crate::client::{Client, Guest};
 use crate::logic::clerk::ClerkError;
 use crate::net::wait::wait_until;
-
-/// The longest name of a machine. Each of its keys has the name twice.
-const MAX_NAME_BYTES: usize = 1024;
-
-/// The calls that may wait until the copy takes them.
-const MAX_CALLS: usize = 1 << 20;
 
 impl Client {
     /// Opens a copy of the replicated machine with this name, and returns when it has caught up. A machine that does
     /// not exist begins as `M::default()`. The user needs the right to the keys that begin with the name and `/`.
+    /// If a snapshot is due, the copy writes it first.
     ///
     /// All machines of a client from [`connect`](Self::connect) share one thread of their own. Those of a
     /// [`local`](Self::local) client run on its thread.
     ///
     /// # Errors
     /// [`Error::Store`] if the store refuses or does not answer, or if the name is empty, has braces or has more than
-    /// 1024 bytes. [`Error::Stopped`] if this code cannot apply what is stored.
+    /// 1024 bytes. [`Error::Stopped`] if the machine has another type, or this code cannot apply what is stored.
     pub async fn replicate<M: StateMachine>(&self, name: impl AsRef<str>) -> Result<Replicated<M>, Error> {
         let name = name.as_ref();
-        if name.is_empty() || name.len() > MAX_NAME_BYTES || name.contains(['{', '}']) {
-            let text = format!("the name of a machine must have 1 to {MAX_NAME_BYTES} bytes, and no braces");
-            return Err(ClerkError::Invalid(text).into());
-        }
-        let store = Store { client: self.with_consistency(Consistency::Linearizable), keys: Keys::new(name) };
-        let shared =
-            Arc::new(Shared { name: name.to_owned(), status: None.into(), changed: Default::default() });
+        let store = Store::new(self, name)?;
+        let shared = Arc::new(Shared::new(name));
         let address = Address::vacant(name);
-        let for_copy = shared.clone();
         let child = |name: String| {
-            let build = move |_: &_| Copy::<M>::new(store.clone(), for_copy.clone());
-            Child::new(name, build).at(&address).capacity(MAX_CALLS).drain(false).unlimited_restarts().into()
+            let store = store.clone();
+            let shared = shared.clone();
+            let identity = Identity::of::<M>();
+            let build = move |_: &_| Copy::<M>::new(store.clone(), shared.clone(), identity.clone());
+            Child::new(name, build).at(&address).drain(false).unlimited_restarts().into()
         };
         let guest = self.host(child).await?;
-        wait_until(&shared.changed, || shared.status.lock().clone()).await?;
-        Ok(Replicated { address, shared, deadline: self.deadline(), _guest: Arc::new(guest) })
+        wait_until(&shared.changed, || shared.position()).await?;
+        Ok(Replicated {
+            address,
+            shared,
+            store: Arc::new(store),
+            deadline: self.deadline(),
+            _guest: Arc::new(guest),
+        })
     }
 }
 
@@ -64,7 +63,8 @@ impl Client {
 /// ends with the last of them. Any number of calls may run at once, from any thread.
 pub struct Replicated<M: StateMachine> {
     address: Address<Copy<M>>,
-    shared: Arc<Shared>,
+    shared: Arc<Shared<M>>,
+    store: Arc<Store>,
     deadline: Option<Duration>,
     _guest: Arc<Guest>,
 }
@@ -77,8 +77,7 @@ impl<M: StateMachine> Replicated<M> {
     /// # Errors
     /// See [`Error`]. Unless [`Error::is_maybe`] holds, the command has no effect.
     pub async fn submit(&self, command: M::Command) -> Result<M::Reply, Error> {
-        let bytes = encode(&command)
-            .map_err(|error| ClerkError::Invalid(format!("the command cannot be stored: {error}")))?;
+        let (bytes, _) = encode(&command).map_err(CodecError::of_command)?;
         Ok(self.write(Some(bytes.into())).await?.expect("a command has a reply"))
     }
 
@@ -91,9 +90,51 @@ impl<M: StateMachine> Replicated<M> {
         self.write(None).await.map(drop)
     }
 
+    /// Lets a machine that Quorate 0.3.0 has created take the values that MessagePack cannot carry, such as
+    /// `Some(None)`. Later machines take them from the start. Call this when no process uses that release any more: its
+    /// copies stop at the first such value.
+    ///
+    /// # Errors
+    /// See [`Error`]. It is safe to repeat.
+    pub async fn allow_exact_encoding(&self) -> Result<(), Error> {
+        let store =
+            Store { client: self.store.client.with_deadline(self.deadline), keys: self.store.keys.clone() };
+        // The copy learns of the key through its watch, and each query gives that a round trip to catch up.
+        self.query(|_| ()).await?;
+        if !self.status().allows_exact_encoding {
+            store.allow_exact().await?;
+        }
+        while !self.status().allows_exact_encoding {
+            self.query(|_| ()).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the version and the position of this copy, and the state of its log. It asks nothing, and never waits.
+    pub fn status(&self) -> Status {
+        self.shared.status.lock().clone().and_then(Result::ok).expect("a copy with a handle has opened")
+    }
+
+    /// Finishes the running calls, writes a snapshot if one is due, and stops the copy, also for the clones of this
+    /// handle. Call it before a process ends.
+    ///
+    /// # Errors
+    /// [`Error::Snapshot`] if the snapshot has failed, [`Error::Stopped`] if the copy had stopped for another reason,
+    /// and a timeout at the deadline of this handle. The copy takes no more calls in any case.
+    pub async fn close(self) -> Result<(), Error> {
+        match self.look(Call::Close, |_| ()).await {
+            Ok(()) | Err(Error::Stopped { reason: Reason::Closed, .. }) => match self.status().snapshot_error
+            {
+                Some(message) => Err(Error::Snapshot { machine: self.shared.name.clone(), message }),
+                None => Ok(()),
+            },
+            Err(error) => Err(error),
+        }
+    }
+
     async fn write(&self, command: Option<Bytes>) -> Result<Option<M::Reply>, Error> {
         let (reply, replied) = oneshot::channel();
-        self.send(Call::Submit(command, reply, self.deadline))?;
+        self.send(Call::Submit(command, reply))?;
         replied.await.unwrap_or(Err(ClerkError::Maybe.into()))
     }
 
@@ -129,7 +170,7 @@ impl<M: StateMachine> Replicated<M> {
 
     async fn look<R: Send + 'static>(
         &self,
-        call: fn(Look<M>, Option<Duration>) -> Call<M>,
+        call: fn(Look<M>) -> Call<M>,
         look: impl FnOnce(&M) -> R + Send + 'static,
     ) -> Result<R, Error> {
         let (reply, replied) = oneshot::channel();
@@ -137,17 +178,23 @@ impl<M: StateMachine> Replicated<M> {
             // The caller may have given up.
             let _ = reply.send(machine.map(|machine| catch_unwind(AssertUnwindSafe(|| look(machine)))));
         };
-        self.send(call(Box::new(look), self.deadline))?;
+        self.send(call(Box::new(look)))?;
         let restarted =
             |_| ClerkError::Unavailable("the copy of the machine was restarted; try again".to_owned());
         Ok(replied.await.map_err(restarted)??.unwrap_or_else(|panic| resume_unwind(panic)))
     }
 
-    fn send(&self, call: Call<M>) -> Result<(), ClerkError> {
-        self.address.tell(call).map_err(|error| match error {
-            TellError::Full(_) => ClerkError::Overloaded { limit: MAX_CALLS },
-            TellError::Closed(_) => ClerkError::Unavailable("the client's thread has ended".to_owned()),
-        })
+    fn send(&self, call: Call<M>) -> Result<(), Error> {
+        let needs = self.shared.push(call, self.deadline)?;
+        if needs.timer {
+            // Without the thread of the clerk, the requests of the copy fail at once.
+            let _ = self.store.client.run_timer(self.shared.clone().run_timer());
+        }
+        if needs.wake && matches!(self.address.tell(Wake), Err(TellError::Closed(_))) {
+            self.shared.abandon_calls();
+            return Err(ClerkError::Unavailable("the client's thread has ended".to_owned()).into());
+        }
+        Ok(())
     }
 
     /// Returns a stream that yields the position of this copy: at once, and then whenever it has changed. A slow reader
@@ -158,7 +205,7 @@ impl<M: StateMachine> Replicated<M> {
             if matches!(last, Some(Err(_))) {
                 return None;
             }
-            let changed = || copy.shared.status.lock().clone().filter(|now| Some(now) != last.as_ref());
+            let changed = || copy.shared.position().filter(|now| Some(now) != last.as_ref());
             let status = wait_until(&copy.shared.changed, changed).await;
             Some((status.clone(), (copy, Some(status))))
         };
@@ -176,6 +223,7 @@ impl<M: StateMachine> Clone for Replicated<M> {
         Replicated {
             address: self.address.clone(),
             shared: self.shared.clone(),
+            store: self.store.clone(),
             deadline: self.deadline,
             _guest: self._guest.clone(),
         }

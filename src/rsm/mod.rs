@@ -38,6 +38,11 @@
 //! | `format` | core: the keys and values in the store |
 //! | `state` | core: applies entries to the user's machine, and takes and restores its snapshots |
 //! | `calls` | core: the commands and queries that wait |
+//! | `identity` | core: what a machine is, and which code belongs to it |
+//! | `room` | core: keeps room in the store for the next snapshot |
+//! | `shared` | what the handles share with the copy, and the timer for their deadlines |
+//! | `status` | [`Status`] |
+//! | `inspect` | reads machines without their code, for `quorate machine` |
 //! | `store` | the requests to the store |
 //! | `copy` | the actor around these |
 //! | `check` | finds machines that are not deterministic |
@@ -48,7 +53,12 @@ mod copy;
 mod error;
 mod format;
 mod handle;
+mod identity;
+pub(crate) mod inspect;
+mod room;
+mod shared;
 mod state;
+mod status;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -59,8 +69,10 @@ use serde::de::DeserializeOwned;
 pub use self::check::{Flaw, check};
 pub use self::error::{Error, Reason};
 pub use self::handle::{Changes, Replicated};
+pub use self::status::{Snapshot, Status};
 
-/// A deterministic state machine. It begins as its `Default`, and its serialized form is its snapshot.
+/// A deterministic state machine. It begins as the `Default` of the code that submits its first command, and its
+/// serialized form is its snapshot.
 pub trait StateMachine: Default + Serialize + DeserializeOwned + 'static {
     /// A change of the state. Commands are stored, so later versions of the program must still decode them.
     type Command: Serialize + DeserializeOwned;
@@ -70,6 +82,10 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + 'static {
 
     /// The newest version of the rules that this code has; see [`Replicated::upgrade`].
     const VERSION: u32 = 1;
+
+    /// A name for what the machine is, which stays the same in all releases of the program. Code of another kind cannot
+    /// open it. Without a kind, the names of the type, its fields and its commands decide.
+    const KIND: &'static str = "";
 
     /// A snapshot is taken when the log has this size, and is at least as large as the last snapshot.
     const SNAPSHOT_AFTER_BYTES: u64 = 256 << 10;
@@ -91,7 +107,8 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + 'static {
 pub struct Meta {
     /// The number of this command: 1, 2 and so on. An upgrade has a number, too.
     pub position: u64,
-    /// Unix time in milliseconds: the highest that the clock of any submitter has shown so far. It never falls.
+    /// Unix time in milliseconds: the highest that the clock of any submitter has shown so far, but at most a second
+    /// ahead of the store's clock. It never falls.
     pub time_ms: u64,
     /// A random number, which differs from command to command. It is no secret.
     pub seed: u64,

@@ -4,9 +4,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::format::{self, Entry, EntryId, Keys, Log, Manifest, Progress};
+use super::format::{self, Entry, EntryId, Keys, Log, Manifest, Progress, Stored};
+use super::identity::Identity;
 use super::state::{State, encode};
 use super::{Flaw, Meta, Reason, StateMachine, check};
+use crate::encoding::Digest;
 use crate::logic::hex;
 use crate::logic::kv::op::Record;
 
@@ -26,12 +28,12 @@ impl StateMachine for Sum {
 }
 
 fn entry(number: u64, after: u64, time_ms: u64, commands: &[u64]) -> Bytes {
-    let commands = commands.iter().map(|command| Some(Bytes::from(encode(command).unwrap()))).collect();
+    let commands = commands.iter().map(|command| Some(Bytes::from(encode(command).unwrap().0))).collect();
     format::encode(&Entry { id: EntryId { writer: 7, number }, after, time_ms, version: 1, commands })
 }
 
 fn empty() -> State<Sum> {
-    State::restore(Progress::default(), &[]).unwrap()
+    State::restore(Progress::default(), &[], None).unwrap()
 }
 
 /// Stored data must open in every later release, so these bytes never change.
@@ -51,16 +53,38 @@ fn the_stored_format_is_the_documented_one() {
     assert_eq!(hex::write(&entry), "019592071a00cd03e80192c40105c0");
     let mut state = empty();
     let mut replies = Vec::new();
-    state.apply(&entry, |_, reply| replies.push(reply)).unwrap();
+    state.apply(&entry, 7, |_, reply| replies.push(reply)).unwrap();
     assert_eq!(
         replies,
         [Some(Meta { position: 1, time_ms: 1000, seed: 0x63cb_e1e4_5932_0dd7, version: 1 }), None]
     );
 
-    let snapshot = encode(&state.machine).unwrap();
+    let snapshot = encode(&state.machine).unwrap().0;
     assert_eq!(hex::write(&snapshot), "81a5746f74616c05");
     let manifest = Manifest { segment: 3, freed: 1, bytes: 8, checksum: 9, progress: state.progress };
     assert_eq!(hex::write(&format::encode(&manifest)), "019503010809960192071accd702cd03e801");
+
+    assert_eq!(keys.description(), "app/sum/{app/sum}/type");
+    assert_eq!(keys.exact(), "app/sum/{app/sum}/is-exact");
+    let mut description = empty().describe_first(Identity::of::<Sum>());
+    description.digest = Some(Digest { content: 1, order: 2, fields: 3 });
+    let expected = b"\x01\x94\x94\xa0\x01\x93\xa3Sum\xa6struct\x91\xa5total\x93\xa0\xa6number\x90\
+                     \x00\x93\x01\x02\x03\xc4\x08\x81\xa5total\x00";
+    assert_eq!(format::encode(&description), expected[..]);
+}
+
+#[test]
+fn releases_of_a_machine_are_told_from_other_machines() {
+    let identity = |kind: &str, name: &str, fields: &str| {
+        let mut identity = Identity { kind: kind.to_owned(), ..Identity::of::<Sum>() };
+        identity.state.name = name.to_owned();
+        identity.state.members = fields.chars().map(String::from).collect();
+        identity
+    };
+    let opens =
+        |kind, name, fields| identity(kind, name, fields).check(&identity("sum", "Sum", "ab")).is_ok();
+    assert!(opens("", "Sum", "bc") && opens("", "Renamed", "abc") && opens("sum", "Renamed", "x"));
+    assert!(!opens("", "Sum", "x") && !opens("", "Other", "bc") && !opens("other", "Sum", "ab"));
 }
 
 #[test]
@@ -68,7 +92,7 @@ fn time_never_falls() {
     let mut state = empty();
     let mut times = Vec::new();
     for time_ms in [5, 3, 8] {
-        state.apply(&entry(1, 0, time_ms, &[1]), |_, meta| times.push(meta.unwrap().time_ms)).unwrap();
+        state.apply(&entry(1, 0, time_ms, &[1]), 7, |_, meta| times.push(meta.unwrap().time_ms)).unwrap();
     }
     assert_eq!(times, [5, 5, 8]);
 }
@@ -79,7 +103,7 @@ fn an_entry_out_of_order_or_of_a_later_format_stops_the_copy() {
     later[0] = 2;
     for bytes in [&entry(2, 1, 0, &[1])[..], &later, &[], &entry(1, 0, 0, &[1])[..5]] {
         let mut state = empty();
-        assert!(matches!(state.apply(bytes, |_, _| {}), Err(Reason::Damaged(_))));
+        assert!(matches!(state.apply(bytes, 7, |_, _| {}), Err(Reason::Damaged(_))));
         assert_eq!(state.machine.total, 0);
     }
 }
@@ -96,15 +120,15 @@ fn a_log_is_ordered_by_revisions_and_continues_only_its_own_states() {
     ];
     assert!(matches!(Log::parse(&keys, records[..2].to_vec()), Err(Reason::Damaged(_))));
     let log = Log::parse(&keys, records).unwrap();
-    assert_eq!(log.after(0), entries);
+    assert_eq!(log.after(0), entries.clone().map(|bytes| Stored { segment: 0, bytes }));
 
     let mut state = empty();
     assert!(log.continues(&state.progress));
-    state.apply(&entries[0], |_, _| {}).unwrap();
+    state.apply(&entries[0], 7, |_, _| {}).unwrap();
     assert!(log.continues(&state.progress));
-    state.apply(&entry(3, 1, 0, &[2]), |_, _| {}).unwrap();
+    state.apply(&entry(3, 1, 0, &[2]), 7, |_, _| {}).unwrap();
     assert!(!log.continues(&state.progress), "it has applied another second entry");
-    state.apply(&entry(4, 2, 0, &[2]), |_, _| {}).unwrap();
+    state.apply(&entry(4, 2, 0, &[2]), 7, |_, _| {}).unwrap();
     assert!(!log.continues(&state.progress), "it is ahead of the log");
 }
 
@@ -130,6 +154,7 @@ enum Step {
     PickAny,
     Cache,
     Open,
+    Set(#[serde(skip)] u64, ()),
 }
 
 impl StateMachine for Flawed {
@@ -142,6 +167,7 @@ impl StateMachine for Flawed {
             Step::Fill => self.set.extend((0..100).chain([meta.seed, meta.time_ms])),
             Step::ReadShared => self.number = SHARED.fetch_add(1, Ordering::Relaxed),
             Step::PickAny => return self.set.iter().copied().collect(),
+            Step::Set(number, ()) => self.number = number,
             Step::Cache => self.cache = 1,
             Step::Open => self.handle = Some(1),
         }
@@ -156,6 +182,7 @@ fn the_check_finds_each_flaw_at_its_command() {
     assert_eq!(after_a_good_one(Step::ReadShared), Err(Flaw::NotDeterministic { position: 2 }));
     assert_eq!(after_a_good_one(Step::PickAny), Err(Flaw::NotDeterministic { position: 2 }));
     assert_eq!(after_a_good_one(Step::Cache), Err(Flaw::SnapshotLosesState { position: 2 }));
+    assert!(matches!(after_a_good_one(Step::Set(1, ())), Err(Flaw::CannotBeStored { position: 2, .. })));
     let message = "it is a handle".to_owned();
     assert_eq!(after_a_good_one(Step::Open), Err(Flaw::CannotBeStored { position: 2, message }));
 }

@@ -1,5 +1,8 @@
 //! Tests state machines of the user, and the cluster that users test them with.
 
+mod changes;
+mod upkeep;
+
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
@@ -52,6 +55,11 @@ impl StateMachine for Blobs {
         self.0.push(blob);
         self.0.len()
     }
+}
+
+/// Runs a test in the simulation.
+fn on_one_node(test: impl AsyncFnOnce(Client)) {
+    TestCluster::simulate(1, 1, async |cluster| test(cluster.client().await).await);
 }
 
 async fn open<M: StateMachine>(client: &Client) -> Replicated<M> {
@@ -154,9 +162,17 @@ fn a_panic_stops_only_its_machine_until_the_code_is_corrected() {
     });
 }
 
-/// Like `Sum`, but also knows commands that are text, and has another state.
+/// Like `Sum`, but also knows commands that are text, and cannot read a snapshot with a total of 10 or more.
 #[derive(Default, Serialize, Deserialize)]
-struct Tolerant(u64);
+struct Tolerant {
+    #[serde(deserialize_with = "digit")]
+    total: u64,
+}
+
+fn digit<'de, D: serde::Deserializer<'de>>(deserializer: D) -> Result<u64, D::Error> {
+    let total = u64::deserialize(deserializer)?;
+    if total < 10 { Ok(total) } else { Err(serde::de::Error::custom("it is not a digit")) }
+}
 
 #[derive(Serialize, Deserialize)]
 #[serde(untagged)]
@@ -170,11 +186,11 @@ impl StateMachine for Tolerant {
     type Reply = u64;
 
     fn apply(&mut self, count: Count, _: &Meta) -> u64 {
-        self.0 += match count {
+        self.total += match count {
             Count::Number(number) => number,
             Count::Text(text) => text.len() as u64,
         };
-        self.0
+        self.total
     }
 }
 
@@ -188,7 +204,7 @@ fn an_unknown_command_stops_the_old_copies_and_is_never_skipped() {
         assert_eq!(new.submit(Count::Text("four".into())).await, Ok(5));
         assert_eq!(new.submit(Count::Number(2)).await, Ok(7));
         assert!(matches!(reason(total(&old).await), Reason::UnknownCommand { position: 2, .. }));
-        assert_eq!(open::<Tolerant>(&client).await.query(|it| it.0).await, Ok(7));
+        assert_eq!(open::<Tolerant>(&client).await.query(|it| it.total).await, Ok(7));
     });
 }
 
@@ -213,7 +229,7 @@ fn a_damaged_snapshot_stops_new_copies_until_a_running_one_replaces_it() {
 }
 
 #[test]
-fn a_missing_entry_is_damage_and_a_deleted_machine_begins_again() {
+fn a_missing_entry_is_damage_and_a_deleted_machine_stops_its_copies() {
     TestCluster::simulate(1, 3, async |cluster| {
         let client = cluster.client().await;
         let running = open::<Sum>(&client).await;
@@ -225,8 +241,9 @@ fn a_missing_entry_is_damage_and_a_deleted_machine_begins_again() {
         assert!(matches!(reason(client.replicate::<Sum>("m").await), Reason::Damaged(_)));
 
         client.delete_prefix("m/{m}/").await.expect("the store serves");
-        assert_eq!(total(&running).await, Ok(0));
-        assert_eq!(running.submit(5).await, Ok(5));
+        assert!(matches!(reason(running.submit(4).await), Reason::Replaced { position: 2, .. }));
+        assert_eq!(count_keys(&client, "").await, 0);
+        assert_eq!(open::<Sum>(&client).await.submit(5).await, Ok(5));
     });
 }
 

@@ -1,0 +1,114 @@
+//! How a copy compares its state with each snapshot.
+//!
+//! A snapshot has the state at the end of a segment, so every copy takes a digest there. Another digest than the
+//! writer's proves nothing yet, because the writer may be another release. The copy then reads the snapshot.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use actix::prelude::*;
+
+use super::Copy;
+use crate::encoding::Digest;
+use crate::rsm::StateMachine;
+use crate::rsm::error::Reason;
+use crate::rsm::state::Comparison;
+use crate::rsm::store::Failure;
+
+/// The digests that are kept. Only the last segments can still get a snapshot.
+const MAX_DIGESTS: usize = 4;
+
+/// The delay after a snapshot could not be read.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+#[derive(Default)]
+pub(super) struct Comparisons {
+    /// By the number of applied entries.
+    digests: BTreeMap<u64, Digest>,
+    /// The segment of the last snapshot that was compared or loaded.
+    pub segment: u64,
+    pub is_in_progress: bool,
+    /// Whether that snapshot lacks data of this copy, because older code has written it.
+    pub lacks_data: bool,
+}
+
+impl Comparisons {
+    pub fn remember(&mut self, entries: u64, digest: Digest) {
+        self.digests.insert(entries, digest);
+        if self.digests.len() > MAX_DIGESTS {
+            self.digests.pop_first();
+        }
+    }
+
+    /// Forgets the old state, because the copy has loaded the snapshot of this segment.
+    pub fn restart(&mut self, segment: u64) {
+        *self = Comparisons { segment, is_in_progress: self.is_in_progress, ..Comparisons::default() };
+    }
+}
+
+impl<M: StateMachine> Copy<M> {
+    /// Handles that the next entry belongs to a later segment.
+    pub(super) fn end_segment(&mut self, next: u64) {
+        if next >= self.marks.segment || self.entries() == self.marks.manifest.progress.entries {
+            self.take_digest();
+        }
+    }
+
+    fn take_digest(&mut self) {
+        // A state without a digest has no snapshot either, which the next claim reports.
+        if !self.comparisons.digests.contains_key(&self.entries())
+            && let Ok(digest) = self.state().digest()
+        {
+            self.comparisons.remember(self.entries(), digest);
+        }
+    }
+
+    pub(super) fn compare(&mut self, ctx: &mut Context<Self>) {
+        let manifest = self.marks.manifest;
+        let is_new = manifest.segment > self.comparisons.segment;
+        if !is_new || self.comparisons.is_in_progress || self.entries() < manifest.progress.entries {
+            return;
+        }
+        self.comparisons.lacks_data = false;
+        // Release 0.3.0 writes snapshots without a digest.
+        let description = self.marks.description.as_ref().filter(|it| it.segment == manifest.segment);
+        let Some(theirs) = description.and_then(|description| description.digest) else { return };
+        if self.entries() == manifest.progress.entries {
+            self.take_digest();
+        }
+        let own = self.comparisons.digests.get(&manifest.progress.entries).copied();
+        if own == Some(theirs) {
+            self.comparisons.segment = manifest.segment;
+            return;
+        }
+        self.comparisons.is_in_progress = true;
+        let store = self.store.clone();
+        let marks = self.marks.clone();
+        let read = async move { store.read_snapshot(&marks).await };
+        ctx.spawn(read.into_actor(self).map(move |snapshot, copy, ctx| {
+            match (snapshot, &mut copy.state) {
+                (Ok(Some(snapshot)), Some(state)) => {
+                    match state.compare(own, theirs, &snapshot, manifest.progress) {
+                        Comparison::Differs if !mutant!(IgnoresDigests) => {
+                            copy.stop(Reason::Diverged { position: manifest.progress.position }, ctx);
+                        }
+                        comparison => copy.comparisons.lacks_data = comparison == Comparison::LacksFields,
+                    }
+                }
+                (Err(Failure::Store(_)), _) => {
+                    ctx.run_later(RETRY_DELAY, Self::end_comparison);
+                    return;
+                }
+                // The snapshot was replaced, or it is damaged and the next one will replace it.
+                _ => {}
+            }
+            copy.comparisons.segment = copy.comparisons.segment.max(manifest.segment);
+            copy.end_comparison(ctx);
+        }));
+    }
+
+    fn end_comparison(&mut self, ctx: &mut Context<Self>) {
+        self.comparisons.is_in_progress = false;
+        self.advance(ctx);
+    }
+}
