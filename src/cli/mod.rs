@@ -8,7 +8,7 @@
 //!   `config.rs`: config; `verify.rs`: verify; `cert.rs`: cert; `user.rs`, `password.rs`: user; `role.rs`: role;
 //!   `backup.rs`: backup, restore, check; `salvage.rs`: salvage;
 //!   `migrate.rs`: migrate; `generate.rs`: generate; `compact.rs`: compact; `import.rs`: import;
-//!   `alarm.rs`: alarm;
+//!   `alarm.rs`: alarm; `machine.rs`: machine;
 //!   `reshard.rs`: reshard, read-only; `settle.rs`: settle.
 //! * Shared: `cluster.rs` (finds and calls the cluster), `input.rs`, `output.rs`, `progress.rs`, `signals.rs`,
 //!   `text.rs`.
@@ -46,6 +46,7 @@ mod input;
 mod kv;
 mod lease;
 mod lock;
+mod machine;
 mod migrate;
 mod mr;
 mod node;
@@ -160,6 +161,7 @@ enum Command {
     Alarm(alarm::Args),
     Lease(lease::Args),
     Lock(lock::Args),
+    Machine(machine::Args),
     Status(admin::StatusArgs),
     Tree(admin::TreeArgs),
     Leader(admin::LeaderArgs),
@@ -315,6 +317,7 @@ impl Command {
             Self::Alarm(args) => args.run(),
             Self::Lease(args) => args.run(),
             Self::Lock(args) => args.run(),
+            Self::Machine(args) => args.run(),
             Self::Status(args) => args.run(),
             Self::Tree(args) => args.run(),
             Self::Leader(args) => args.run(),

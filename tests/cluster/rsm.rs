@@ -193,6 +193,42 @@ async fn a_user_needs_the_right_to_the_keys_of_a_machine() {
 }
 
 #[tokio::test]
+async fn an_operator_lists_shows_and_deletes_machines() {
+    let cluster = Cluster::launch(2, &[1], "", |_| {});
+    let client = cluster.client().await.with_deadline(None);
+    let machine = |words: &[&str]| run(quorate(&cluster.addresses, &["machine"]).args(words));
+    let json =
+        |words: &[&str]| serde_json::from_str::<serde_json::Value>(&machine(words).1).expect("it is JSON");
+    let chain = open(&client).await;
+    for command in 1..=30 {
+        chain.submit(command).await.expect("the store serves");
+    }
+    wait_until("a snapshot", async || chain.status().snapshot.is_some()).await;
+    client.put("app/chain/{other}/head", "1").await.expect("the store serves");
+    client.put("bad\x1b/{bad\x1b}/head", "1").await.expect("the store serves");
+
+    let shown = json(&["show", "app/chain", "--json"]);
+    assert_eq!(shown["type"], "Chain {links} / number");
+    assert!(
+        shown["version"] == 1 && shown["position"] == 30 && shown["snapshot_position"].is_u64(),
+        "{shown}"
+    );
+    assert_eq!(json(&["list", "app/", "--json"])["machines"].as_array().map(Vec::len), Some(1));
+    let (code, table, _) = machine(&["list"]);
+    assert!(code == Some(0) && table.contains("damaged") && !table.contains('\x1b'), "{table}");
+    assert_eq!(machine(&["show", "bad\x1b"]).0, Some(1));
+
+    for name in ["app/chain", "bad\x1b"] {
+        assert_eq!(machine(&["delete", name]).0, Some(0));
+        assert_eq!(machine(&["delete", name]).0, Some(1));
+        assert_eq!(machine(&["show", name]).0, Some(1));
+    }
+    let stopped = wait_for("the copy to stop", async || chain.status().stopped).await;
+    assert!(matches!(stopped, Reason::Replaced { position: 30, .. }), "{stopped}");
+    assert_eq!(client.count(Range::prefix("app/"), 0).await, Ok(1));
+}
+
+#[tokio::test]
 async fn a_machine_survives_a_restore_into_more_shards() {
     let directory = tempfile::tempdir().expect("a directory can be created");
     let file = directory.path().join("backup").display().to_string();
