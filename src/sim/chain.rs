@@ -24,7 +24,7 @@ pub struct Seen {
 }
 
 impl Chain {
-    fn seen(&self) -> Seen {
+    pub(super) fn seen(&self) -> Seen {
         self.seen_at(self.links.len()).expect("a chain has its own length")
     }
 
@@ -77,11 +77,17 @@ impl Request {
     /// # Errors
     /// Only if the copy has stopped.
     pub async fn send(self, chain: &Replicated<Chain>) -> Result<Answer, rsm::Error> {
-        let outcome = match self {
+        Answer::of(match self {
             Request::Submit(command) => chain.submit(command).await,
             Request::Query => chain.query(Chain::seen).await,
             Request::StaleQuery => chain.query_stale(Chain::seen).await,
-        };
+        })
+    }
+}
+
+impl Answer {
+    /// Fails only if the copy has stopped.
+    pub(super) fn of(outcome: Result<Seen, rsm::Error>) -> Result<Answer, rsm::Error> {
         match outcome {
             Ok(seen) => Ok(Answer::Seen(seen)),
             Err(rsm::Error::ReplyLost) => Ok(Answer::ReplyLost),

@@ -1,9 +1,14 @@
-//! A run in which processes call a replicated machine while they and the nodes fail. Four rules hold:
+//! A run in which processes call a replicated machine while they and the nodes fail. The processes have wrong
+//! clocks, and run two `releases`. Some runs have one of the `neighbors`, too. These rules hold:
 //!
 //! * Each acknowledged command takes effect once, and a refused one never. Replies and queries are linearizable.
 //! * No copy stops, and in the end all copies, and a new one, have the same state.
 //! * After the faults, each copy serves again.
 //! * After the faults, the store has one snapshot, and only the log that has followed it.
+//! * The first state and the added field are kept, and the time is not ahead of the store.
+
+mod neighbors;
+mod releases;
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -13,7 +18,9 @@ use std::time::Duration;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
-use super::chain::{self, Answer, Call, Chain, Request};
+use self::neighbors::{Neighbor, SMALL_STORE_BYTES};
+use self::releases::{AnyCopy, Common, NAME, Second};
+use super::chain::{self, Answer, Call, Request};
 use super::cluster::{Cluster, ClusterOptions, address};
 use super::faults::Fault;
 use super::nemesis::Nemesis;
@@ -23,14 +30,17 @@ use super::trace::{Kind, Who};
 use crate::client::{Client, ClientOptions};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::Range;
-use crate::rsm::{Error, Replicated};
+use crate::rsm::{Error, Replicated, StateMachine};
 
-const NAME: &str = "chain";
 const PROCESSES: usize = 3;
 
 /// How long the copies may take after the last fault until they serve, and again until they have cleaned up.
 const RECOVERY: Duration = Duration::from_secs(120);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// By how much the clock of a process is wrong, and by how much the time of a machine may be ahead.
+const CLOCK_ERRORS_MS: [i64; 5] = [0, 0, -3_600_000, 600_000, 365 * 86_400_000];
+const MAX_LEAD: Duration = Duration::from_millis(1001);
 
 /// The faults that also hit the processes.
 const FAULTS: [Fault; 3] = [Fault::Crash, Fault::Freeze, Fault::Partition];
@@ -42,6 +52,9 @@ struct World {
     callers: u32,
     think: Duration,
     calls: RefCell<Vec<Call>>,
+    /// Of four processes that start, how many have the second release, and the numbers of their calls.
+    second_in_four: u8,
+    marked: RefCell<BTreeSet<u64>>,
     processes: [RefCell<Option<Process>>; PROCESSES],
     is_stopped: Cell<bool>,
 }
@@ -49,23 +62,31 @@ struct World {
 struct Process {
     tasks: ProcessTasks,
     /// `None` until it has opened the machine.
-    copy: Option<Replicated<Chain>>,
+    copy: Option<AnyCopy>,
 }
 
 pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
     let kinds = plan.faults.draw(&mut random);
-    let cluster = Cluster::start(options(plan, &mut random));
+    let neighbor =
+        [Neighbor::Queue, Neighbor::ShortLived, Neighbor::Diverging].get(random.usize(..4)).copied();
+    let mut options = options(plan, &mut random);
+    if neighbor == Some(Neighbor::Queue) {
+        options.config.limits.max_store_bytes = SMALL_STORE_BYTES;
+    }
+    let cluster = Cluster::start(options);
     let world = Rc::new(World {
         cluster: cluster.clone(),
         callers: plan.clients.div_ceil(2),
         think: Duration::from_millis([50, 300, 1000][random.usize(..3)]),
+        second_in_four: random.u8(..4),
+        marked: RefCell::default(),
         random: RefCell::new(random),
         calls: RefCell::default(),
         processes: Default::default(),
         is_stopped: Cell::new(false),
     });
     let nemesis = Nemesis::new(&cluster, kinds.clone());
-    cluster.watch().check(world.run(&nemesis, plan.duration).await);
+    cluster.watch().check(world.run(&nemesis, plan.duration, neighbor).await);
     let outcome = Outcome::finish(&cluster, kinds);
     (0..PROCESSES).for_each(|number| world.kill(number));
     outcome
@@ -85,13 +106,23 @@ fn options(plan: &RunPlan, random: &mut fastrand::Rng) -> ClusterOptions {
 }
 
 impl World {
-    async fn run(self: &Rc<Self>, nemesis: &Nemesis, duration: Duration) -> Result<(), Broken> {
+    async fn run(
+        self: &Rc<Self>,
+        nemesis: &Nemesis,
+        duration: Duration,
+        neighbor: Option<Neighbor>,
+    ) -> Result<(), Broken> {
         let kinds: Vec<Fault> = FAULTS.into_iter().filter(|kind| nemesis.injects(*kind)).collect();
         let mut troubles = Vec::new();
         for number in 0..PROCESSES {
             self.start(number);
             troubles.push(spawn_local(self.clone().trouble(number, kinds.clone())));
         }
+        let world = self.clone();
+        let beside = spawn_local(async move {
+            let Some(neighbor) = neighbor else { return Ok(()) };
+            neighbor.run(&world.client("neighbor", Duration::from_secs(10)).await, &world.is_stopped).await
+        });
         nemesis.run(duration).await;
         self.is_stopped.set(true);
         for trouble in troubles {
@@ -100,24 +131,59 @@ impl World {
         if self.cluster.watch().is_violated() {
             return Ok(());
         }
+        let late = |what: &str| (LIVENESS, format!("{what} {RECOVERY:?} after the faults"));
+        let ended = timeout(RECOVERY, beside)
+            .await
+            .map_err(|_| late(&format!("the neighbor {neighbor:?} is stuck")))?;
+        ended.expect("the neighbor does not panic")?;
         let client = self.cluster.start_client("c0", |_| {}).await;
-        let states = timeout(RECOVERY, self.final_states(&client)).await;
-        let states =
-            states.map_err(|_| (LIVENESS, format!("a copy does not serve {RECOVERY:?} after the faults")))?;
-        let states = states.map_err(|error| ("no copy stops", error.to_string()))?;
-        // A command with an unknown outcome may have arrived between two of the queries.
-        let last = states.last().expect("there are copies");
-        if !states.iter().all(|state| last.links.starts_with(&state.links)) {
-            return Err(("copies agree", "two copies have applied different commands".to_owned()));
-        }
-        chain::check(&self.calls.borrow(), last)
-            .map_err(|violation| ("linearizability", violation.to_string()))?;
-        let cleaned = timeout(RECOVERY, wait_for_one_segment(&client)).await;
+        let read = async {
+            let states = self.final_states().await?;
+            let copy = persist(async || client.replicate::<Second>(NAME).await).await?;
+            let last = persist(async || copy.query(Second::clone).await).await?;
+            Ok((states, copy, last))
+        };
+        let read = timeout(RECOVERY, read).await.map_err(|_| late("a copy does not serve"))?;
+        let (states, copy, last) = read.map_err(stopped)?;
+        self.check(&states, &last)?;
+        let cleaned = timeout(RECOVERY, wait_for_short_log(&client, &copy)).await;
         cleaned.map_err(|_| ("the log is freed", format!("old keys are left {RECOVERY:?} after the faults")))
     }
 
-    /// Returns the state of each process, and then that of a new copy.
-    async fn final_states(&self, client: &Client) -> Result<Vec<Chain>, Error> {
+    /// Checks the states of the processes, and that of a new copy, against the calls.
+    fn check(&self, states: &[Common], last: &Second) -> Result<(), Broken> {
+        let links = &last.common.chain.links;
+        // A command with an unknown outcome may have arrived between two of the queries.
+        if !states.iter().all(|state| links.starts_with(&state.chain.links)) {
+            return Err(("copies agree", "two copies have applied different commands".to_owned()));
+        }
+        let marked = self.marked.borrow();
+        for state in states.iter().chain([&last.common]) {
+            if state
+                .chain
+                .links
+                .first()
+                .is_some_and(|(first, _)| marked.contains(first) != state.began_as_second)
+            {
+                return Err((
+                    "copies agree",
+                    "a copy lacks the first state of the first submitter".to_owned(),
+                ));
+            }
+        }
+        let expected = links.iter().filter(|(command, _)| marked.contains(command)).count();
+        if last.marked != expected {
+            return Err(("no field is erased", format!("{} of {expected} marks are left", last.marked)));
+        }
+        if Duration::from_millis(last.common.time_ms) > self.cluster.watch().now() + MAX_LEAD {
+            return Err(("time is bounded", format!("the machine has the time {} ms", last.common.time_ms)));
+        }
+        chain::check(&self.calls.borrow(), &last.common.chain)
+            .map_err(|violation| ("linearizability", violation.to_string()))
+    }
+
+    /// Returns the state of each process.
+    async fn final_states(&self) -> Result<Vec<Common>, Error> {
         let mut states = Vec::new();
         for process in &self.processes {
             let opened = || process.borrow().as_ref().and_then(|process| process.copy.clone());
@@ -125,11 +191,19 @@ impl World {
                 sleep(RETRY_DELAY).await;
             }
             let copy = opened().expect("the process has opened the machine");
-            states.push(persist(async || copy.query(Chain::clone).await).await?);
+            states.push(persist(async || copy.query(Common::clone).await).await?);
         }
-        let copy = persist(async || client.replicate::<Chain>(NAME).await).await?;
-        states.push(persist(async || copy.query(Chain::clone).await).await?);
         Ok(states)
+    }
+
+    async fn client(&self, host: &str, deadline: Duration) -> Client {
+        // The operator may replace all nodes that a paused process knows, so it also gets those that join later.
+        let machines = (self.cluster.nodes().len() + self.cluster.spares()) as u64;
+        let adjust = |options: &mut ClientOptions| {
+            options.deadline = Some(deadline);
+            options.endpoints = (1..=machines).map(NodeId).map(address).collect();
+        };
+        self.cluster.start_client(host, adjust).await
     }
 
     fn start(self: &Rc<Self>, number: usize) {
@@ -137,16 +211,11 @@ impl World {
         self.processes[number].replace(Some(Process { tasks: tasks.clone(), copy: None }));
         let world = self.clone();
         tasks.spawn(async move {
-            let deadline =
-                Some(Duration::from_millis([300, 2000, 10_000][world.random.borrow_mut().usize(..3)]));
-            // The operator may replace all nodes that a paused process knows, so it also gets those that join later.
-            let machines = (world.cluster.nodes().len() + world.cluster.spares()) as u64;
-            let adjust = |options: &mut ClientOptions| {
-                options.deadline = deadline;
-                options.endpoints = (1..=machines).map(NodeId).map(address).collect();
-            };
-            let client = world.cluster.start_client(&host(number), adjust).await;
-            match persist(async || client.replicate::<Chain>(NAME).await).await {
+            let deadline = Duration::from_millis([300, 2000, 10_000][world.random.borrow_mut().usize(..3)]);
+            let client = world.client(&host(number), deadline).await;
+            client.shift_clock(CLOCK_ERRORS_MS[world.random.borrow_mut().usize(..CLOCK_ERRORS_MS.len())]);
+            let is_second = world.random.borrow_mut().u8(..4) < world.second_in_four;
+            match persist(async || AnyCopy::open(&client, is_second).await).await {
                 Ok(copy) => {
                     for _ in 0..world.callers {
                         spawn_local(world.clone().call(Who::Client(number as u32 + 1), copy.clone()));
@@ -166,17 +235,20 @@ impl World {
     }
 
     /// Makes calls until the run ends. Some callers give up early.
-    async fn call(self: Rc<Self>, who: Who, copy: Replicated<Chain>) {
+    async fn call(self: Rc<Self>, who: Who, copy: AnyCopy) {
         let watch = self.cluster.watch();
         while !self.is_stopped.get() {
             let index = self.calls.borrow().len();
             let request = Request::draw(index as u64, &mut self.random.borrow_mut());
             let call = Call { request, begun: watch.event().1, ended: u64::MAX, answer: Answer::Unknown };
             self.calls.borrow_mut().push(call);
+            if matches!(copy, AnyCopy::Second(_)) {
+                self.marked.borrow_mut().insert(index as u64);
+            }
             watch.counts().calls += 1;
             let gives_up = self.random.borrow_mut().u8(..20) == 0;
             let patience = if gives_up { self.random_time(Duration::from_millis(10)) } else { Duration::MAX };
-            match timeout(patience, request.send(&copy)).await {
+            match timeout(patience, copy.send(request)).await {
                 Ok(Ok(answer)) => {
                     self.calls.borrow_mut()[index] = Call { ended: watch.event().1, answer, ..call };
                     watch.counts().acknowledged += u64::from(matches!(answer, Answer::Seen(_)));
@@ -232,32 +304,29 @@ fn host(number: usize) -> String {
     format!("p{number}")
 }
 
+fn stopped(error: Error) -> Broken {
+    ("no copy stops", error.to_string())
+}
+
 /// Repeats a call for as long as the store fails.
 async fn persist<T>(call: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
     loop {
         match call().await {
-            Err(Error::Store(_)) => sleep(RETRY_DELAY).await,
+            Err(Error::Store(_) | Error::ReplyLost) => sleep(RETRY_DELAY).await,
             outcome => return outcome,
         }
     }
 }
 
-/// Waits until all entries and chunks belong to one segment, and a log of many entries has a snapshot.
-async fn wait_for_one_segment(client: &Client) {
+/// Waits until all entries and chunks belong to one segment, and no snapshot is due.
+async fn wait_for_short_log(client: &Client, copy: &Replicated<Second>) {
     loop {
         if let Ok(records) = client.pages(Range::prefix(NAME)).all().await {
-            let mut segments = BTreeSet::new();
-            let mut entries = 0;
-            let mut chunks = 0;
-            for record in &records {
-                if let [_, _, kind, segment, _] =
-                    record.key.split(|byte| *byte == b'/').collect::<Vec<_>>()[..]
-                {
-                    segments.insert(segment);
-                    *(if kind == b"log" { &mut entries } else { &mut chunks }) += 1;
-                }
-            }
-            if segments.len() <= 1 && (entries < 20 || chunks > 0) {
+            let segments: BTreeSet<&[u8]> =
+                records.iter().filter_map(|record| record.key.split(|byte| *byte == b'/').nth(3)).collect();
+            let status = copy.status();
+            let snapshot_bytes = status.snapshot.map_or(0, |snapshot| snapshot.bytes);
+            if segments.len() <= 1 && status.log_bytes < snapshot_bytes.max(Second::SNAPSHOT_AFTER_BYTES) {
                 return;
             }
         }

@@ -1,0 +1,149 @@
+//! Further machines, of which a run has at most one. Each works through the faults, and is checked after them.
+
+use std::cell::Cell;
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::{join_all, try_join_all};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+use super::{RETRY_DELAY, persist, stopped};
+use crate::client::Client;
+use crate::logic::clerk::ClerkError;
+use crate::rsm::{Error, Meta, Reason, Replicated, StateMachine};
+use crate::sim::run::Broken;
+
+const NAME: &str = "neighbor";
+
+/// The limit of the store in a run with a queue.
+pub(super) const SMALL_STORE_BYTES: u64 = 128 << 10;
+const JOB: &[u8] = &[7; 700];
+
+const PAUSE: Duration = Duration::from_millis(500);
+
+/// The commands that a counter gets after the faults, at most. About five make a snapshot due.
+const COMMANDS: u64 = 80;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Neighbor {
+    /// Grows until the store is full. It must then be possible to empty it.
+    Queue,
+    /// Each copy ends right after one command. The log must be freed all the same.
+    ShortLived,
+    /// Two copies compute different states, and one must say so.
+    Diverging,
+}
+
+impl Neighbor {
+    pub async fn run(self, client: &Client, is_healed: &Cell<bool>) -> Result<(), Broken> {
+        match self {
+            Neighbor::Queue => fill_and_empty(client, is_healed).await.map_err(stopped),
+            Neighbor::ShortLived => come_and_go(client, is_healed).await,
+            Neighbor::Diverging => diverge(client, is_healed).await,
+        }
+    }
+}
+
+async fn open<M: StateMachine>(client: &Client) -> Result<Replicated<M>, Error> {
+    persist(async || client.replicate(NAME).await).await
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Queue(VecDeque<Bytes>);
+
+impl StateMachine for Queue {
+    /// `None` takes a job.
+    type Command = Option<Bytes>;
+    type Reply = ();
+
+    fn apply(&mut self, job: Option<Bytes>, _: &Meta) {
+        match job {
+            Some(job) => self.0.push_back(job),
+            None => drop(self.0.pop_front()),
+        }
+    }
+}
+
+async fn fill(copy: &Replicated<Queue>, is_healed: &Cell<bool>) -> Result<(), Error> {
+    loop {
+        match copy.submit(Some(JOB.into())).await {
+            Ok(()) => sleep(RETRY_DELAY).await,
+            Err(Error::Store(ClerkError::Limit { .. })) if is_healed.get() => return Ok(()),
+            Err(error @ Error::Stopped { .. }) => return Err(error),
+            Err(_) => sleep(4 * PAUSE).await,
+        }
+    }
+}
+
+async fn fill_and_empty(client: &Client, is_healed: &Cell<bool>) -> Result<(), Error> {
+    let copies = [open::<Queue>(client).await?, open(client).await?];
+    try_join_all(copies.iter().map(|copy| fill(copy, is_healed))).await?;
+    while persist(async || copies[0].query(|queue| queue.0.len()).await).await? > 0 {
+        let taken = join_all(copies.iter().cycle().take(8).map(|copy| copy.submit(None))).await;
+        if taken.iter().any(Result::is_err) {
+            sleep(PAUSE).await;
+        }
+    }
+    persist(async || copies[1].submit(Some(JOB.into())).await).await
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Counter {
+    count: u64,
+    /// Stands for a clock, or the order of a hash map.
+    #[serde(skip)]
+    error: Cell<u64>,
+}
+
+impl StateMachine for Counter {
+    type Command = ();
+    type Reply = ();
+
+    const SNAPSHOT_AFTER_BYTES: u64 = 1000;
+
+    fn apply(&mut self, (): (), _: &Meta) {
+        self.count += 1 + self.error.get();
+    }
+}
+
+async fn come_and_go(client: &Client, is_healed: &Cell<bool>) -> Result<(), Broken> {
+    let visit = async |pause: Duration| {
+        sleep(pause).await;
+        let copy = open::<Counter>(client).await?;
+        let status = copy.status();
+        persist(async || copy.submit(()).await).await.map(|()| status)
+    };
+    while !is_healed.get() {
+        visit(2 * PAUSE).await.map_err(stopped)?;
+    }
+    let healed_at = visit(PAUSE).await.map_err(stopped)?.position;
+    for _ in 0..COMMANDS {
+        let status = visit(PAUSE / 2).await.map_err(stopped)?;
+        if status.snapshot.is_some_and(|snapshot| snapshot.position > healed_at + 10) {
+            return Ok(());
+        }
+    }
+    Err(("the log is freed", format!("{COMMANDS} short-lived copies have not finished a snapshot")))
+}
+
+async fn diverge(client: &Client, is_healed: &Cell<bool>) -> Result<(), Broken> {
+    let right = open::<Counter>(client).await.map_err(stopped)?;
+    let wrong = open::<Counter>(client).await.map_err(stopped)?;
+    let step = async || {
+        // The copy loses the error whenever it loads a snapshot.
+        persist(async || wrong.query(|counter| counter.error.set(1)).await).await?;
+        persist(async || right.submit(()).await).await
+    };
+    let mut commands = 0;
+    while commands < COMMANDS {
+        match step().await {
+            Ok(()) => commands += u64::from(is_healed.get()),
+            Err(Error::Stopped { reason: Reason::Diverged { .. }, .. }) => return Ok(()),
+            Err(error) => return Err(stopped(error)),
+        }
+        sleep(PAUSE).await;
+    }
+    Err(("differences are reported", format!("two copies still differ silently after {COMMANDS} commands")))
+}
