@@ -72,7 +72,9 @@ def check(commits: list[str], binaries: dict[str, Path]) -> None:
         # A release that cannot share a cluster with the present program has scenarios of its own.
         own = RELEASES / commit / "check.py"
         scenarios = runpy.run_path(str(own))["check"] if own.exists() else beside.check
-        scenarios(build.release(commit, binaries.get(commit)), new)
+        old = build.release(commit, binaries.get(commit))
+        scenarios(old, new)
+        machine.check(old, new)
 
 
 def named_binary(text: str) -> tuple[str, Path]:

@@ -250,6 +250,22 @@ class Libraries:
         output([*command, *options, target["src_path"]], ROOT, **variables)
 
 
+def link_with_present(binary: Path, main: Path, packages: Sequence[str]) -> Path:
+    """Builds a program that uses the present library, and these of its dependencies."""
+    externs = {}
+    for artifact in present_artifacts():
+        name = artifact["target"]["name"]
+        file = Path(artifact["filenames"][0])
+        is_linked = name in packages and file.stem.removeprefix("lib") in linked_by_present()
+        if artifact["target"]["kind"] == ["lib"] and (name == "quorate" or is_linked):
+            externs[name] = file
+    command = ["rustc", "--edition=2024", "--cap-lints=allow", *CODE_OPTIONS]
+    command += [f"-Ldependency={directory}" for directory in {file.parent for file in externs.values()}]
+    command += [f"--extern={name}={file}" for name, file in externs.items()]
+    output([*command, "-o", binary, main])
+    return binary
+
+
 def build_with_rustc(source: Path) -> Path | None:
     """Returns nothing if the release does not compile with the dependencies of the present tree."""
     try:
