@@ -290,11 +290,11 @@ impl<M> Queries<M> {
     }
 
     /// Fails the queries whose deadline is at most `until`.
-    pub fn expire(&mut self, until: Duration, error: &Error) {
+    pub fn expire(&mut self, until: Duration, error: impl Fn() -> Error) {
         let others = [&mut self.arrived, &mut self.stale, &mut self.closers];
         for queries in self.waiting.values_mut().chain(&mut self.reading).chain(others) {
             let expired = queries.extract_if(.., |query| query.deadline <= until);
-            expired.for_each(|query| (query.look)(Err(error.clone())));
+            expired.for_each(|query| (query.look)(Err(error())));
         }
         self.waiting.retain(|_, queries| !queries.is_empty());
     }

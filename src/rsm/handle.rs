@@ -186,9 +186,9 @@ impl<M: StateMachine> Replicated<M> {
 
     fn send(&self, call: Call<M>) -> Result<(), Error> {
         let needs = self.shared.push(call, self.deadline)?;
-        if needs.timer {
+        if let Some(timeout) = needs.timer {
             // Without the thread of the clerk, the requests of the copy fail at once.
-            let _ = self.store.client.run_timer(self.shared.clone().run_timer());
+            let _ = self.store.client.run_timer(self.shared.clone().run_timer(timeout));
         }
         if needs.wake && matches!(self.address.tell(Wake), Err(TellError::Closed(_))) {
             self.shared.abandon_calls();

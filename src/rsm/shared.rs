@@ -16,8 +16,11 @@ use super::error::{Error, Reason};
 use super::{StateMachine, Status};
 use crate::logic::clerk::ClerkError;
 
-/// How often calls are compared with their deadlines.
-const EXPIRY_INTERVAL: Duration = Duration::from_millis(50);
+/// Calls are compared with their deadlines this many times within their timeout, but at an interval between the next
+/// two. Thousands of machines may have a timer at once.
+const TICKS: u32 = 32;
+const SHORTEST_TICK: Duration = Duration::from_millis(50);
+const LONGEST_TICK: Duration = Duration::from_secs(5);
 
 /// The calls that may wait until the copy or the timer takes them.
 const MAX_CALLS: usize = 1 << 20;
@@ -61,14 +64,15 @@ struct Inbox<M: StateMachine> {
     /// With their timeouts.
     calls: Vec<(Call<M>, Option<Duration>)>,
     is_copy_woken: bool,
-    has_timer: bool,
+    /// The timeout for which the running timer was started. A call with half as much replaces that timer.
+    timer: Option<Duration>,
     is_closed: bool,
 }
 
 /// What the sender of a call must start.
 pub(super) struct Needs {
     pub wake: bool,
-    pub timer: bool,
+    pub timer: Option<Duration>,
 }
 
 pub(super) struct Waiting<M: StateMachine> {
@@ -87,14 +91,14 @@ impl<M: StateMachine> Waiting<M> {
 
     /// Fails the calls whose deadline is at most `until`. `error` learns whether a command may be in the log.
     pub fn expire(&mut self, until: Duration, error: impl Fn(bool) -> Error) {
-        self.queries.expire(until, &error(false));
+        self.queries.expire(until, || error(false));
         self.commands.expire(until, error);
     }
 }
 
 impl<M: StateMachine> Shared<M> {
     pub fn new(name: &str) -> Shared<M> {
-        let inbox = Inbox { calls: Vec::new(), is_copy_woken: false, has_timer: false, is_closed: false };
+        let inbox = Inbox { calls: Vec::new(), is_copy_woken: false, timer: None, is_closed: false };
         let waiting =
             Waiting { commands: Commands::new(), queries: Queries::new(), is_closing: false, epoch: None };
         Shared {
@@ -138,7 +142,10 @@ impl<M: StateMachine> Shared<M> {
         }
         inbox.calls.push((call, timeout));
         let wake = !std::mem::replace(&mut inbox.is_copy_woken, true);
-        let timer = !std::mem::replace(&mut inbox.has_timer, true);
+        let timeout = timeout.unwrap_or(Duration::MAX);
+        let timer =
+            inbox.timer.is_none_or(|running| timeout.saturating_add(timeout) < running).then_some(timeout);
+        inbox.timer = timer.or(inbox.timer);
         Ok(Needs { wake, timer })
     }
 
@@ -183,22 +190,22 @@ impl<M: StateMachine> Shared<M> {
     }
 
     /// Ends calls at their deadlines, until none waits.
-    pub async fn run_timer(self: Arc<Self>) {
+    pub async fn run_timer(self: Arc<Self>, timeout: Duration) {
         // The deadline of a call counts from here, unless the copy is quicker.
         drop(self.take_calls());
         loop {
-            sleep(EXPIRY_INTERVAL).await;
-            if !self.expire_calls() {
+            sleep((timeout / TICKS).clamp(SHORTEST_TICK, LONGEST_TICK)).await;
+            if !self.expire_calls(timeout) {
                 return;
             }
         }
     }
 
-    /// Returns whether calls are left.
-    fn expire_calls(&self) -> bool {
+    /// Returns whether the timer for this timeout is still needed.
+    fn expire_calls(&self, timeout: Duration) -> bool {
         let mut waiting = self.take_calls();
         // A request to the store that ends at the same deadline knows more about the cause, so it goes first.
-        if let Some(until) = waiting.now().checked_sub(EXPIRY_INTERVAL) {
+        if let Some(until) = waiting.now().checked_sub(SHORTEST_TICK) {
             waiting.expire(until, |maybe| {
                 let cause =
                     format!("the machine {:?} waits for the store, a snapshot or a slow machine", self.name);
@@ -206,8 +213,9 @@ impl<M: StateMachine> Shared<M> {
             });
         }
         let mut inbox = self.inbox.lock();
-        inbox.has_timer =
-            !(inbox.calls.is_empty() && waiting.commands.is_empty() && waiting.queries.is_empty());
-        inbox.has_timer
+        if inbox.calls.is_empty() && waiting.commands.is_empty() && waiting.queries.is_empty() {
+            inbox.timer = None;
+        }
+        inbox.timer == Some(timeout)
     }
 }

@@ -130,12 +130,17 @@ fn another_type_is_refused_before_it_writes() {
     on_one_node(async |client| {
         let sum = open::<Sum>(&client).await;
         let blobs = open::<Blobs>(&client).await;
-        let (added, stored) = tokio::join!(sum.submit(1), blobs.submit(Bytes::new()));
-        assert_eq!(added, Ok(1));
-        assert!(matches!(reason(stored), Reason::OtherType { .. }));
+        assert_eq!(sum.submit(1).await, Ok(1));
+        assert!(matches!(reason(blobs.submit(Bytes::new()).await), Reason::OtherType { .. }));
         assert!(matches!(reason(client.replicate::<Blobs>("m").await), Reason::OtherType { .. }));
         assert_eq!(force_snapshot(&sum).await, 101);
         assert!(matches!(reason(client.replicate::<Blobs>("m").await), Reason::OtherType { .. }));
+
+        let sum = client.replicate::<Sum>("race").await.expect("the machine opens");
+        let blobs = client.replicate::<Blobs>("race").await.expect("the machine opens");
+        let (added, stored) = tokio::join!(sum.submit(1), blobs.submit(Bytes::new()));
+        assert_ne!(added.is_ok(), stored.is_ok());
+        assert_eq!(client.count(Range::prefix("race/{race}/log/"), 0).await, Ok(1));
     });
 }
 
