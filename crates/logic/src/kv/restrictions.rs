@@ -5,7 +5,8 @@
 
 use std::collections::BTreeSet;
 
-use serde::{Deserialize, Serialize};
+use serde::ser::SerializeStruct;
+use serde::{Deserialize, Serialize, Serializer};
 
 use super::limits::{Limit, STORE_SIZE, at_most};
 use super::machine::Machine;
@@ -13,7 +14,6 @@ use super::op::{Command, KvError, LeaseId, Range};
 use super::two_phase::Step;
 use crate::access::{KeyRanges, begins_with_any, lock_in_braces};
 use crate::features::{self, Level};
-use crate::is_default;
 
 /// The limit that a request has reached if it was judged before a change of rights. Its client sends it again.
 #[doc(hidden)]
@@ -21,7 +21,7 @@ pub const RIGHTS_HAVE_CHANGED: &str = "requests while a change of users or roles
 
 /// What a command may not do.
 #[doc(hidden)]
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Restrictions {
     /// The prefixes that the user may write. It may use a lease only if they cover all keys of the lease. Below level
@@ -38,12 +38,35 @@ pub struct Restrictions {
     pub shares_leases: bool,
     /// The number of the cluster map whose users have allowed the command. It is left out until the store has a
     /// [`Command::RequireRights`].
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(default)]
     pub judged_by: u64,
     /// Whether the command is stamped in the session of a node, which has sent it for the user. That gives the user no
     /// other use of the session.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(default)]
     pub borrows_session: bool,
+}
+
+/// Older nodes refuse fields that they do not know, so those are left out while they are unused. The log identifies
+/// fields by their position, so only the last ones can be left out.
+impl Serialize for Restrictions {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let Restrictions { writable, no_growth, writable_ranges, shares_leases, judged_by, borrows_session } =
+            self;
+        let has_judged_by = *judged_by > 0 || *borrows_session;
+        let count = 4 + usize::from(has_judged_by) + usize::from(*borrows_session);
+        let mut fields = serializer.serialize_struct("Restrictions", count)?;
+        fields.serialize_field("writable", writable)?;
+        fields.serialize_field("no_growth", no_growth)?;
+        fields.serialize_field("writable_ranges", writable_ranges)?;
+        fields.serialize_field("shares_leases", shares_leases)?;
+        if has_judged_by {
+            fields.serialize_field("judged_by", judged_by)?;
+        }
+        if *borrows_session {
+            fields.serialize_field("borrows_session", borrows_session)?;
+        }
+        fields.end()
+    }
 }
 
 impl Restrictions {

@@ -106,3 +106,14 @@ fn an_owner_needs_the_right_to_write_the_keys_of_its_lease_once_all_replicas_che
         }
     }
 }
+
+#[test]
+fn restrictions_have_only_the_fields_of_their_level_and_each_in_its_position() {
+    const EMPTY_ARRAY: u8 = 0x90;
+    for (judged_by, borrows_session, fields) in [(0, false, 4), (7, false, 5), (0, true, 6), (7, true, 6)] {
+        let restrictions = Restrictions { judged_by, borrows_session, ..Restrictions::default() };
+        let encoded = rmp_serde::to_vec(&restrictions).unwrap();
+        assert_eq!(encoded[0], EMPTY_ARRAY + fields);
+        assert_eq!(crate::messagepack::from_slice::<Restrictions>(&encoded).unwrap(), restrictions);
+    }
+}
