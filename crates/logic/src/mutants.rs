@@ -84,6 +84,7 @@ mutants! {
     SnapshotWithoutReplies: "snapshots do not contain the replies of sessions";
     SnapshotWithoutOwners: "snapshots do not contain the owners of leases";
     IgnoresOwners: "a user can use the leases and sessions of other users";
+    OwnersKeepKeys: "the owner of a lease renews and revokes it without the right to write its keys";
     DeadSessionsServe: "expired sessions are accepted";
     TxnByHalves: "a failed transaction keeps the changes of the operations before the failure";
     DeleteLeavesTheKey: "a deleted key remains, with an empty value";
@@ -150,7 +151,6 @@ mutants! {
     ServesBeforeReplay: "a node that restarts goes by the users in its file, and ignores those in its log";
     LendsNodeRights: "the etcd port sends the requests of clients without a login with the rights of its node";
     IgnoresRightsNumber: "a request is executed although it was judged before the last change of rights";
-    OwnersKeepKeys: "the owner of a lease renews and revokes it without the right to write its keys";
     OpensBeforeLogins: "a restore opens the store before it turns logins on";
     // Members.
     ReadyWithoutCopy: "a member is ready, and is listed as a voter, as soon as it reaches a leader";
