@@ -2,7 +2,8 @@
 
 Three members have 256 MiB each. Every user connects to one of them, logs in, puts a key under a lease, renews and
 revokes the lease, and disconnects. The open files and the idle CPU time are measured before and after. The exit code is
-1 if a call fails or if either has grown. Needs the package msgpack, and takes up to two minutes.
+1 if a call fails or if either has grown, apart from the files of the log. Needs the package msgpack, and takes up to
+two minutes.
 """
 
 import argparse
@@ -32,8 +33,7 @@ TIMEOUT_S = 30
 # The time for which the members may finish their work before a measurement, and the length of a measurement.
 SETTLE_S = 5
 IDLE_S = 15
-# The growth that counts as noise. The log of a member takes further files as it grows.
-SPARE_FILES = 4
+# The growth that counts as noise.
 SPARE_CPU_FACTOR = 1.5
 
 
@@ -49,7 +49,8 @@ class Member(NamedTuple):
 
 class Usage(NamedTuple):
     files: int
-    sockets: int
+    # The segments of the log, whose number follows the writes since the last snapshot, and a few other files.
+    on_disk: int
     cpu_ms_per_s: float
     memory_mib: float
 
@@ -179,9 +180,9 @@ def measure(members: Sequence[Member], label: str) -> Usage:
     cpu_ms_per_s = 1000 * (sum(map(cpu_seconds, members)) - before) / IDLE_S
     files = [file for member in members for file in Path(f"/proc/{member.pid}/fd").iterdir()]
     pages = sum(int(Path(f"/proc/{member.pid}/statm").read_text().split()[1]) for member in members)
-    usage = Usage(len(files), sum(map(Path.is_socket, files)), cpu_ms_per_s, pages * os.sysconf("SC_PAGE_SIZE") / 2**20)
+    usage = Usage(len(files), sum(map(Path.is_file, files)), cpu_ms_per_s, pages * os.sysconf("SC_PAGE_SIZE") / 2**20)
     print(
-        f"{label}: {usage.files} open files ({usage.sockets} sockets), idle CPU time {usage.cpu_ms_per_s:.1f} ms/s, "
+        f"{label}: {usage.files} open files ({usage.on_disk} on disk), idle CPU time {usage.cpu_ms_per_s:.1f} ms/s, "
         f"{usage.memory_mib:.0f} MiB resident, in {MEMBERS} members together",
         flush=True,
     )
@@ -203,7 +204,7 @@ def main() -> None:
             list(clients.map(visit, members * len(names), names))
         print(f"{len(names)} users have come and gone in {time.monotonic() - began:.0f} s", flush=True)
         after = measure(members, "after")
-    if after.sockets > before.sockets or after.files > before.files + MEMBERS * SPARE_FILES:
+    if after.files - after.on_disk > before.files - before.on_disk:
         sys.exit("the users have left open files behind")
     if after.cpu_ms_per_s > SPARE_CPU_FACTOR * before.cpu_ms_per_s:
         sys.exit("the idle CPU time has grown")
