@@ -11,7 +11,7 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpStream, lookup_host};
+use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 use tokio::time::timeout;
 
 #[cfg(unix)]
@@ -51,6 +51,12 @@ pub trait Transport: Send + Sync {
     /// # Errors
     /// When the address is in use or invalid.
     fn bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Acceptor>>>;
+
+    /// Checks that [`bind`](Self::bind) would succeed now.
+    #[doc(hidden)]
+    fn check_bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move { self.bind(address).await.map(drop) })
+    }
 
     /// Returns when this node's certificate expires, in seconds since the Unix epoch; `None` without a certificate.
     fn certificate_expiry(&self) -> Option<u64> {
@@ -156,6 +162,16 @@ impl Transport for TcpTransport {
             Ok(Box::new(TcpAcceptor { listener, local }) as Box<dyn Acceptor>)
         })
     }
+
+    /// Avoids listening, which would let clients connect, and then reset them.
+    fn check_bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<()>> {
+        Box::pin(async move {
+            let Ok(local) = address.parse::<SocketAddr>() else { return self.bind(address).await.map(drop) };
+            let socket = if local.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
+            socket.set_reuseaddr(true)?;
+            socket.bind(local)
+        })
+    }
 }
 
 /// Returns the current addresses of `host:port`. They are not cached, because a name may move. A name that does not
@@ -220,8 +236,6 @@ fn tcp_stream(remote: SocketAddr, stream: TcpStream) -> io::Result<Stream> {
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::TcpSocket;
-
     use super::*;
 
     #[tokio::test]

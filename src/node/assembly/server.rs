@@ -38,8 +38,8 @@ pub(crate) async fn probe(transport: &dyn Transport, address: &str) -> Result<()
     let mut attempts = 1;
     let mut deadline = None;
     loop {
-        match transport.bind(address).await {
-            Ok(_) => return Ok(()),
+        match transport.check_bind(address).await {
+            Ok(()) => return Ok(()),
             Err(error) if error.kind() == ErrorKind::AddrNotAvailable => {
                 let failure = bind_failure(address, &error);
                 let deadline = *deadline.get_or_insert_with(|| {
