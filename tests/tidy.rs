@@ -150,6 +150,9 @@ const FORBIDDEN_EVERYWHERE: &[&str] = &[
 /// The test that compares `actix_supervision` with what it replaces, and so uses the names above.
 const ACTIX_COMPARISON: &str = "crates/supervision/tests/supervision/parity.rs";
 
+/// Fields of etcd's API whose names look like those of limits.
+const ETCD_FIELDS: &[&str] = &["max_create_revision", "max_mod_revision"];
+
 /// Leftovers of development.
 const LEFTOVERS: &[&str] = &["dbg!(", "todo!(", "unimplemented!(", "FIXME", "#[ignore"];
 
@@ -485,6 +488,7 @@ fn configuration_keys_in_messages_exist() {
                         *word == literal
                             && word.starts_with("max_")
                             && !FIXED_LIMITS.contains(word)
+                            && !ETCD_FIELDS.contains(word)
                             && !reference.keys().any(|section| has_key(section, word))
                     }
                 };
