@@ -100,7 +100,7 @@ async fn lists_watches_and_large_writes_are_served_or_refused_within_the_limit()
         .await;
         watch.events(1).await;
     }
-    assert!(cluster.log().contains("does not read"), "{}", cluster.log());
+    wait_until("a stalled call is ended", async || cluster.log().contains("does not read")).await;
     drop(stalled);
 }
 
