@@ -17,7 +17,9 @@ use super::subscriber::Subscriber;
 use super::{CallContext, Channel};
 use crate::actors::shard::watching::{Delivery, Origin, Subscribe};
 use crate::logic::access::Rights;
-use crate::logic::etcd::proto::{WatchAction, WatchCreateRequest, WatchRequest, WatchResponse};
+use crate::logic::etcd::proto::{
+    ResponseHeader, WatchAction, WatchCreateRequest, WatchRequest, WatchResponse,
+};
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::etcd::watch::{self, Heads, NO_WATCHER, Watchers};
 use crate::logic::kv::op::{Changes, KvError, Op, Revision};
@@ -317,12 +319,12 @@ impl Stream<'_> {
             return Err(Status::new(Code::Unavailable, error.to_string()));
         };
         self.cancel(id);
-        self.send(
-            id,
-            0,
-            WatchResponse { canceled: true, compact_revision: oldest as i64, ..Default::default() },
-        )
-        .await
+        // As in etcd, this response has no revision. All other headers have at least revision 1.
+        let header = Some(ResponseHeader { revision: 0, ..self.client.gateway.header(oldest) });
+        let compact_revision = oldest as i64;
+        let response =
+            WatchResponse { header, watch_id: id, canceled: true, compact_revision, ..Default::default() };
+        self.send_response(&response).await
     }
 
     fn ask_for_progress(&mut self) {
