@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A small client of Quorate, written from docs/wire.md and the pages that it lists.
+"""A small client of Quorate, written from docs/reference/wire.md and the pages that it lists.
 
 Needs Python 3.9 and the package `msgpack`. Usage:
 
@@ -8,7 +8,7 @@ Needs Python 3.9 and the package `msgpack`. Usage:
     client.py [--nodes HOST:PORT,...] cas KEY VERSION VALUE      (version 0: only if the key is absent)
     client.py [--nodes HOST:PORT,...] list PREFIX
     client.py [--nodes HOST:PORT,...] watch PREFIX [--from SHARD:REVISION,...] [--count N]
-    client.py check docs/wire.md     (compares the frames of this client with those of these pages)
+    client.py check docs/reference/wire.md     (compares the frames of this client with those of these pages)
 
 Each request goes to the leader of the shard that has the key. Writes go through a session, so that a write that is
 sent again takes effect once.
@@ -457,7 +457,7 @@ class Client:
 
 
 def check(page):
-    """Compares the frames of this client with the examples of the page, and of the `wire-*.md` beside it."""
+    """Compares the frames of this client with the examples of the page, and of the `wire*.md` in its directory."""
     stamp = {"session": [1, 7], "seq": 1, "acked_below": 1}
     expected = {
         "hello": hello("demo"),
@@ -468,7 +468,7 @@ def check(page):
         "open-session": request(7, write(OPEN_SESSION)),
         "put-in-session": request(8, write({"do": put(b"greeting", b"hello")}, stamp)),
     }
-    pages = [Path(page), *Path(page).parent.glob("wire-*.md")]
+    pages = [Path(page), *Path(page).parent.rglob("wire*.md")]
     text = "".join(path.read_text(encoding="utf-8") for path in pages)
     blocks = dict(re.findall(r"```hex ([\w-]+)\n(.*?)```", text, re.DOTALL))
     wrong = 0

@@ -264,7 +264,7 @@ fn every_feature_level_is_listed() {
 
 #[test]
 fn every_field_of_the_status_is_listed() {
-    let page = read(&root().join("docs/wire-admin.md"));
+    let page = read(&root().join("docs/reference/wire-admin.md"));
     let code = section(&page, "Status").split('`').skip(1).step_by(2);
     let listed: BTreeSet<&str> =
         code.flat_map(|text| text.split(|c: char| !c.is_alphanumeric() && c != '_')).collect();
@@ -275,7 +275,7 @@ fn every_field_of_the_status_is_listed() {
         let body = rest.lines().take_while(|line| *line != "}");
         let fields = body.filter_map(|line| line.strip_prefix("    pub ")?.split(':').next());
         for field in fields.filter(|field| !listed.contains(field)) {
-            problems.push(format!("docs/wire-admin.md does not list `{field}` of {status}"));
+            problems.push(format!("docs/reference/wire-admin.md does not list `{field}` of {status}"));
         }
     }
     report(&problems);

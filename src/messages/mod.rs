@@ -16,7 +16,8 @@
 //! Invariants:
 //! 1. Messages within a shard carry batches, to pay for a hop between actors once per batch, not once per request.
 //! 2. Types that cross the wire may gain variants, and fields that have a default. Any other change requires a new
-//!    [`PROTOCOL_VERSION`](wire::PROTOCOL_VERSION). `docs/wire.md` documents every byte, and a test compares it.
+//!    [`PROTOCOL_VERSION`](wire::PROTOCOL_VERSION). `docs/reference/wire.md` documents every byte, and a test compares
+//!    it.
 //! 3. No message on the wire holds anything process-local, such as a channel or the address of an actor.
 //!
 //! This module only checks that bytes decode to a packet. [`net::gate`](crate::net::gate) decides whether to accept it.

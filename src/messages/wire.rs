@@ -1,4 +1,4 @@
-//! The packets that two processes exchange, one per frame. `docs/wire.md` describes every byte.
+//! The packets that two processes exchange, one per frame. `docs/reference/wire.md` describes every byte.
 
 use serde::{Deserialize, Serialize};
 

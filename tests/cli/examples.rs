@@ -124,7 +124,7 @@ fn the_python_client_works_with_a_cluster() {
     says(&["cas", "user/1", "1", "carol"], "version 2\n");
     fails(&["cas", "user/1", "1", "dave"], "refused: another version: 2\n");
     says(&["list", "user/"], "user/1 = carol (version 2)\nuser/2 = bob (version 1)\n");
-    let page = project_file("docs/wire.md");
+    let page = project_file("docs/reference/wire.md");
     let page = page.to_str().expect("UTF-8");
     says(&["check", page], &format!("7 of 7 frames are as in {page}\n"));
     // The client works with any order of nodes, and with an unreachable one among them.

@@ -406,7 +406,7 @@ fn blocks_have_known_languages_and_named_tests_exist() {
 fn pages() -> Vec<String> {
     let mut pages: Vec<String> =
         ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "CHANGELOG.md"].map(str::to_owned).to_vec();
-    for folder in ["docs", "docs/internals"] {
+    for folder in ["docs", "docs/internals", "docs/reference"] {
         for entry in std::fs::read_dir(project_file(folder)).expect("there are documents") {
             let name = entry.expect("readable").file_name().to_string_lossy().into_owned();
             if name.ends_with(".md") {

@@ -1,4 +1,4 @@
-//! Compares the examples and limits in `docs/wire.md` and the pages that it lists with the program.
+//! Compares the examples and limits in `docs/reference/wire.md` and the pages that it lists with the program.
 
 use bytes::BytesMut;
 use quorate::logic::access::Token;
@@ -214,11 +214,12 @@ fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-const PAGE: &str = include_str!("../../docs/wire.md");
+const PAGE: &str = include_str!("../../docs/reference/wire.md");
 
 /// Returns all pages of the protocol as one text.
 fn all_pages() -> String {
-    let docs = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/docs")).expect("there are pages");
+    let docs =
+        std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference")).expect("there are pages");
     docs.map(|entry| entry.expect("readable"))
         .filter(|entry| entry.file_name().to_string_lossy().starts_with("wire"))
         .map(|entry| std::fs::read_to_string(entry.path()).expect("readable"))
@@ -244,7 +245,7 @@ fn the_examples_match_the_program() {
             wrong.push(format!("{name}: exists only in the page"));
         }
     }
-    assert!(wrong.is_empty(), "docs/wire*.md and the program differ:\n{}", wrong.join("\n"));
+    assert!(wrong.is_empty(), "docs/reference/wire*.md and the program differ:\n{}", wrong.join("\n"));
 }
 
 #[test]
@@ -261,6 +262,6 @@ fn the_limits_match_the_program() {
         ("unanswered requests of a connection", settings.max_in_flight as u64),
     ] {
         let row = format!("| {name} | {value} ");
-        assert!(PAGE.contains(&row), "docs/wire.md should have a row that begins with `{row}`");
+        assert!(PAGE.contains(&row), "docs/reference/wire.md should have a row that begins with `{row}`");
     }
 }

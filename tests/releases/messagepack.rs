@@ -29,7 +29,7 @@ impl<'de> Visitor<'de> for Converter {
     type Value = Value;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a type of docs/wire.md")
+        f.write_str("a type of docs/reference/wire.md")
     }
 
     fn visit_unit<E>(self) -> Result<Value, E> {

@@ -1,6 +1,6 @@
 //! Generates the load without the client library. Each connection goes directly to a leader and uses the protocol of
-//! `docs/wire.md`, like the benchmarks of other stores. This measures the cluster without the routing and retries of
-//! the library. A client stops at its first error, which is part of the report.
+//! `docs/reference/wire.md`, like the benchmarks of other stores. This measures the cluster without the routing and
+//! retries of the library. A client stops at its first error, which is part of the report.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};

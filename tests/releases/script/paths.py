@@ -14,8 +14,8 @@ from workspace import Item, join
 
 # The crates that programs depend on. They reach the others of the workspace through these.
 LIBRARIES = ("quorate", "actix_supervision")
-# The enums that docs/wire.md declares open: packets, requests, commands, errors and replies, and the parts of these.
-# Every other enum is matched without a wildcard, unless it is `non_exhaustive`.
+# The enums that docs/reference/wire.md declares open: packets, requests, commands, errors and replies, and the parts of
+# these. Every other enum is matched without a wildcard, unless it is `non_exhaustive`.
 OPEN = {
     f"{module}::{name}"
     for module, names in {

@@ -339,7 +339,7 @@ def record(
     extra = f'{storage}[http]\naddress = "{host}:{HTTP_PORTS // 10}{{id}}"\n{extra.replace("{host}", host)}'
     if secure:
         extra += '[security]\ncertificates = "certs/node"\n'
-    # The name of the cluster is that in the examples of docs/wire.md.
+    # The name of the cluster is that in the examples of docs/reference/wire.md.
     with socket.create_server((host, GUARD_PORT)), Cluster(groups, shards, extra, addresses, "demo") as cluster:
         recording = Recording(program, cluster, host, secure)
         if secure:

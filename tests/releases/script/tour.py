@@ -239,8 +239,8 @@ def record_tour(program: Program, directory: Path, commands: list[str]) -> None:
 
 
 def record_wire(program: Program, directory: Path) -> None:
-    """Saves the examples of the release's docs/wire*.md, and records a new node's answers to those of clients."""
-    pages = "".join(page.read_text() for page in sorted(program.source.glob("docs/wire*.md")))
+    """Saves the examples of the release's wire*.md, and records a new node's answers to those of clients."""
+    pages = "".join(page.read_text() for page in sorted(program.source.glob("docs/**/wire*.md")))
     blocks = re.findall(r"```hex ([\w-]+)\n(.*?)```", pages, re.DOTALL)
     frames = {name: bytes.fromhex(re.sub("#.*", "", digits)) for name, digits in blocks}
     write_json(directory / "frames.json", {name: frame.hex() for name, frame in frames.items()})

@@ -1,10 +1,10 @@
 //! Commands and operations of the store.
 //!
 //! Each operation is defined once, here. These types are the entries of the log, the requests of the client protocol
-//! (`docs/wire.md`), the lines of `quorate batch` and of recorded histories, and the workload of the simulation.
-//! Files contain them as JSON; the log and the wire protocol as MessagePack, with structs as arrays or maps. So new
-//! fields can be added only at the end and with a default, and only the last field may be omitted when it has its
-//! default value.
+//! (`docs/reference/wire.md`), the lines of `quorate batch` and of recorded histories, and the workload of the
+//! simulation. Files contain them as JSON; the log and the wire protocol as MessagePack, with structs as arrays or
+//! maps. So new fields can be added only at the end and with a default, and only the last field may be omitted when it
+//! has its default value.
 
 use std::borrow::Cow;
 
