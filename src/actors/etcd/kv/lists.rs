@@ -12,7 +12,7 @@ use crate::actors::etcd::Channel;
 use crate::logic::etcd::framing;
 use crate::logic::etcd::proto::RangeResponse;
 use crate::logic::etcd::range::Page;
-use crate::logic::etcd::status::Status;
+use crate::logic::etcd::status::{Code, Status};
 use crate::logic::kv::op::{Op, Order, Revision};
 use crate::net::budget::Share;
 use crate::net::etcd::Taken;
@@ -22,6 +22,11 @@ const LEAST_PAGE_BYTES: u32 = 32 << 10;
 
 /// The number of the only field of a `RangeStreamResponse`.
 const RANGE_RESPONSE: u32 = 1;
+
+/// etcd reads a whole range at once, so its clients expect no compaction during the call. They repeat a read after
+/// this code.
+const OVERTAKEN: Status =
+    Status::fixed(Code::Unavailable, "the history was compacted while the range was read; try again");
 
 /// A call that lists a range.
 pub(super) struct List<'a> {
@@ -109,11 +114,21 @@ impl<'a> List<'a> {
         Ok(())
     }
 
-    /// Sends all pages as one response. That begins with its length, so the pages for which the node has no spare
-    /// memory are read twice.
-    pub(super) async fn whole(mut self, pages: Pages<'a>) -> Result<(), Status> {
+    /// Sends all pages as one response.
+    pub(super) async fn whole(self, pages: Pages<'a>) -> Result<(), Status> {
         let reading = self.channel.responses.reserve_for_pages(self.reading_bytes).await?;
-        let (first, mut response) = Encoded::first(pages, reading.another()).await?;
+        let (first, response) = Encoded::first(pages, reading.another()).await?;
+        let sent = self.send_whole(first, response, reading).await;
+        sent.map_err(|status| if status == Status::COMPACTED { OVERTAKEN } else { status })
+    }
+
+    /// A response begins with its length, so the pages for which the node has no spare memory are read twice.
+    async fn send_whole(
+        mut self,
+        first: Encoded<'a>,
+        mut response: RangeResponse,
+        reading: Share,
+    ) -> Result<(), Status> {
         let mut length = first.bytes.len();
         let mut pages = first.rest.clone();
         let mut has_spare = true;

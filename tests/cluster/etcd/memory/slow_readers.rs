@@ -163,6 +163,22 @@ async fn stalled_lists_and_watches_block_no_other_call_and_complete_when_they_re
 }
 
 #[tokio::test]
+async fn a_list_that_a_compaction_overtakes_can_be_repeated() {
+    let (cluster, etcd, port) = single_node(LIMIT).await;
+    fill(&cluster, 130).await;
+    let connection = Connection::open(&port.of(1)).await;
+    // The node cannot keep the pages of so many lists.
+    let request = message(&[(1, b"k"), (2, b"l")]);
+    let calls = join_all((0..60).map(|_| connection.stall(RANGE, &request))).await;
+    let revision = &etcd.call("kv/put", put("later", "")).await["header"]["revision"];
+    etcd.call("kv/compaction", json!({"revision": revision})).await;
+    let mut codes = join_all(calls.into_iter().map(Stalled::finish)).await;
+    codes.retain(|code| code.as_deref() != Ok("0"));
+    codes.dedup();
+    assert_eq!(codes, [Ok("14".to_owned())]);
+}
+
+#[tokio::test]
 async fn stalled_lists_over_http1_block_no_other_call_and_complete_when_they_resume() {
     let (cluster, etcd, port) = single_node(LIMIT).await;
     // More than the buffers of a socket hold.
