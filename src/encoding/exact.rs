@@ -1,5 +1,5 @@
 //! The exact encoding: [`MARK`], and then each token of the value as a tag and its data. It is a stored format, which
-//! `docs/rsm.md` describes.
+//! `docs/reference/rsm-format.md` describes.
 //!
 //! Unlike MessagePack, it tells `None`, `Some` and `()` apart. It has the readable form of values, because serde
 //! expects that within tagged, untagged and flattened types, whatever the format says.

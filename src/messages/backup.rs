@@ -1,4 +1,5 @@
-//! The format of a backup, and the requests that read a shard for one. `docs/backup.md` describes the format.
+//! The format of a backup, and the requests that read a shard for one. `docs/reference/backup-format.md` describes the
+//! format.
 //!
 //! A line names the format. Each new one makes a release that would omit its contents reject the backup: format 2 adds
 //! the users, format 3 versions, revisions and leases, and format 4 passwords and roles.

@@ -1,5 +1,5 @@
-//! The keys and values of a machine in the store. They are a stored format: `docs/rsm.md` describes it, and a test
-//! has its bytes.
+//! The keys and values of a machine in the store. They are a stored format: `docs/reference/rsm-format.md` describes
+//! it, and a test has its bytes.
 
 use std::sync::Arc;
 

@@ -28,7 +28,7 @@
 //! ```
 //!
 //! The store is the log of the machine. Each process that opens the machine has a *copy*, which applies the log in
-//! order. `docs/rsm.md` has the guarantees, the limits and the stored format.
+//! order. `docs/rsm.md` has the guarantees and the limits.
 //!
 //! # Files
 //!
