@@ -4,6 +4,7 @@
 //! |---|---|
 //! | read and write keys, or hold a lock | [`client`], [`Client`] |
 //! | replicate a state machine of your own | [`rsm`] |
+//! | send messages to actors in other processes, or run an actor in only one | [`remote`] |
 //! | run nodes in a program | [Embed a node](#embed-a-node) |
 //! | run a whole cluster in a test | [`sim::TestCluster`] |
 //! | restart your own actors when they fail | the crate [`actix_supervision`] |
@@ -112,7 +113,7 @@
 //! Imports go from left to right, except that some cores in `logic` use the client protocol in `messages`:
 //!
 //! ```text
-//! cli, main -> { sim, launcher } -> { node, rsm } -> client -> actors
+//! cli, main -> { sim, launcher } -> { node, remote, rsm } -> client -> actors
 //!     -> { net, storage, mapreduce } -> messages -> logic
 //! ```
 //!
@@ -126,6 +127,7 @@
 //! * `compat`: the formats and types of earlier releases. Other layers use it only at their edges.
 //! * [`client`]: the client library.
 //! * [`rsm`]: state machines of the user, whose log is in the store. It uses the client.
+//! * [`remote`]: messages between the actors of the user, whose names are in the store. It uses the client.
 //! * [`node`]: configuration, and the assembly of a node.
 //! * `launcher`: runs several node processes and restarts them when they fail.
 //! * [`sim`]: deterministic simulation of whole clusters in virtual time.
@@ -153,6 +155,7 @@ pub mod messages;
 pub mod net;
 #[cfg(feature = "server")]
 pub mod node;
+pub mod remote;
 pub mod rsm;
 #[cfg(feature = "simulation")]
 pub mod sim;

@@ -19,8 +19,12 @@ const MODULES: &[(&str, &[&str])] = &[
     ("client", &["actors", "net", "messages", "encoding", "logic"]),
     ("node", &["client", "compat", "actors", "mapreduce", "net", "storage", "messages", "logic"]),
     ("rsm", &["client", "net", "messages", "encoding", "logic"]),
+    ("remote", &["client", "net", "encoding", "logic"]),
     ("launcher", &["node", "logic"]),
-    ("sim", &["node", "rsm", "client", "actors", "mapreduce", "net", "storage", "messages", "logic"]),
+    (
+        "sim",
+        &["node", "remote", "rsm", "client", "actors", "mapreduce", "net", "storage", "messages", "logic"],
+    ),
     (
         "cli",
         &[
@@ -43,6 +47,7 @@ const MODULES: &[(&str, &[&str])] = &[
 /// Where the pure cores are.
 const CORES: &[&str] = &[
     "src/logic/",
+    "src/remote/frame.rs",
     "src/rsm/calls.rs",
     "src/rsm/format.rs",
     "src/rsm/identity.rs",

@@ -139,7 +139,9 @@ impl Client {
             return Err(ClerkError::Invalid(text.to_owned()));
         }
         let has_conditions = !txn.compare.is_empty();
-        txn.compare.extend(fence.conditions());
+        if !mutant!(IgnoresFences) {
+            txn.compare.extend(fence.conditions());
+        }
         // Shows whether the fence was the condition that failed.
         txn.or_else.push(Op::Range(Range::version_of(&fence.place)));
         let (succeeded, mut results) = outcome(self.write(Command::Txn(txn)).await?)?;

@@ -33,6 +33,9 @@ pub(crate) const SEPARATOR: &[u8] = b"//";
 /// The default time to live of a lock whose holder has stopped responding.
 const DEFAULT_TTL: Duration = Duration::from_secs(10);
 
+/// A guard, or `None` if another client holds the lock and the caller did not want to wait.
+type Claimed = Result<Option<LockGuard>, ClerkError>;
+
 /// Identifies the holder of a lock to the store.
 ///
 /// Changes of a client that [`Client::fenced`] returned are rejected once this entry no longer holds the lock. A
@@ -59,6 +62,11 @@ impl Fence {
     /// Returns the length of the lock's name, which is the part of the key before the separator.
     fn name_length(&self) -> Option<usize> {
         self.place.windows(SEPARATOR.len()).rposition(|bytes| bytes == SEPARATOR)
+    }
+
+    /// Returns the lease that the key of the holder names.
+    pub(crate) fn lease(&self) -> Option<LeaseId> {
+        str::from_utf8(&self.place[self.name_length()? + SEPARATOR.len()..]).ok()?.parse().ok()
     }
 
     /// Returns the error for a lost lock.
@@ -187,14 +195,28 @@ impl Lock {
         self.claim(false).await
     }
 
-    async fn claim(&self, wait: bool) -> Result<Option<LockGuard>, ClerkError> {
+    async fn claim(&self, wait: bool) -> Claimed {
+        let (keeper, acquired) = self.prepare(wait).await?;
+        self.client.runtime.run_keeper(keeper)?;
+        acquired.await
+    }
+
+    /// Returns the future that maintains an entry in the queue, and the future that waits for the guard. The first must
+    /// run for the second to end. It leaves the queue and ends when the second future, or its guard, is dropped.
+    pub(crate) async fn prepare(
+        &self,
+        wait: bool,
+    ) -> Result<(impl Future<Output = ()> + use<>, impl Future<Output = Claimed> + use<>), ClerkError> {
         let prefix = self.prefix().await?;
         let state = Arc::new(SharedState::default());
         let (release, ended) = oneshot::channel();
         let keeper = Keeper { lock: self.clone(), prefix, wait, state: state.clone() };
-        self.client.runtime.run_keeper(keeper.run(ended))?;
-        let fence = state.acquired().await?;
-        Ok(fence.map(|fence| LockGuard { fence, state, release, clock: self.clock }))
+        let clock = self.clock;
+        let acquired = async move {
+            let fence = state.acquired().await?;
+            Ok(fence.map(|fence| LockGuard { fence, state, release, clock }))
+        };
+        Ok((keeper.run(ended), acquired))
     }
 
     /// Checks the name, and returns the common prefix of all keys in the queue.

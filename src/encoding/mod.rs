@@ -28,8 +28,8 @@ use std::marker::PhantomData;
 use std::mem::discriminant;
 use std::thread::JoinHandle;
 
-use serde::Serialize;
-use serde::de::{DeserializeOwned, DeserializeSeed};
+use serde::de::{DeserializeOwned, DeserializeSeed, IgnoredAny};
+use serde::{Deserialize, Serialize};
 
 pub(crate) use self::digest::Digest;
 pub(crate) use self::leaves::has_all_of;
@@ -114,7 +114,31 @@ fn plain<T: Serialize>(value: &T) -> Result<Vec<u8>, Error> {
     Ok(bytes)
 }
 
-/// Decodes what [`encode`] has returned. Plain bytes from an untrusted sender need a check of their depth first.
+/// Lowers the deepest nesting while `work` runs, which must not panic.
+pub(crate) fn with_depth<T>(depth: u32, work: impl FnOnce() -> T) -> T {
+    let outer = MAX_DEPTH.replace(depth);
+    let outcome = work();
+    MAX_DEPTH.set(outer);
+    outcome
+}
+
+/// Like [`decode`], for bytes that may be nested deeply enough to overflow the stack.
+pub(crate) fn decode_untrusted<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
+    // A variant with fields is one level of a value, and two of MessagePack. Each level takes at least one byte.
+    let levels = 2 * MAX_DEPTH.get() as usize;
+    // The exact decoder counts levels itself. rmp-serde does not count those of enums, unless it ignores the types.
+    if !is_exact(bytes) && bytes.len() > levels {
+        let mut scanner = rmp_serde::Deserializer::from_read_ref(bytes);
+        scanner.set_max_depth(levels + 1);
+        match IgnoredAny::deserialize(&mut scanner) {
+            Err(rmp_serde::decode::Error::DepthLimitExceeded) => return Err(Error::TooDeep(MAX_DEPTH.get())),
+            scanned => scanned.map_err(Error::of)?,
+        };
+    }
+    decode(bytes)
+}
+
+/// Decodes what [`encode`] has returned.
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Error> {
     decode_with(bytes, PhantomData)
 }

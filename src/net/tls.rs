@@ -143,6 +143,10 @@ impl Transport for TlsTransport {
         })
     }
 
+    fn without_tls(&self) -> Option<Arc<dyn Transport>> {
+        Some(self.inner.clone())
+    }
+
     fn certificate_expiry(&self) -> Option<u64> {
         self.certificates.current().expires_s
     }

@@ -58,6 +58,12 @@ pub trait Transport: Send + Sync {
         Box::pin(async move { self.bind(address).await.map(drop) })
     }
 
+    /// Returns the transport below this one, if this one adds the TLS of a cluster.
+    #[doc(hidden)]
+    fn without_tls(&self) -> Option<Arc<dyn Transport>> {
+        None
+    }
+
     /// Returns when this node's certificate expires, in seconds since the Unix epoch; `None` without a certificate.
     fn certificate_expiry(&self) -> Option<u64> {
         None

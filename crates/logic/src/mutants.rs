@@ -175,6 +175,11 @@ mutants! {
     DigestsOrderOfSets: "the digest of a state depends on the order of its sets";
     KeepsNoRoom: "a machine accepts commands until the store is full";
     OpensBeforeSnapshot: "a new copy serves before it has written the snapshot that is due";
+    // Remote actors of the user.
+    RepeatsAsks: "an ask is sent again although its first attempt may have been delivered";
+    KeepsEarlierConnections: "a provider keeps delivering the messages of a connection that its caller has replaced";
+    TimeoutsAreNotDelivered: "a message that has timed out is reported as not delivered, although it was written";
+    IgnoresFences: "the writes of a singleton are accepted after it has lost its lock";
 }
 
 /// Whether this mutant is the selected one.

@@ -66,9 +66,20 @@ impl<A: Actor<Context = Context<A>>> Address<A> {
         A: Handler<M>,
         M: Message<Result: Send> + Send + 'static,
     {
-        let (reply, answer) = oneshot::channel();
-        self.mailbox.push(message, Some(reply)).await.map_err(NoAnswer::Closed)?;
+        let answer = self.begin_ask(message).await.map_err(|Closed(message)| NoAnswer::Closed(message))?;
         answer.await.map_err(|_| NoAnswer::Lost)
+    }
+
+    /// The first half of [`ask`](Self::ask): queues the message, and returns the channel of its answer.
+    #[doc(hidden)]
+    pub async fn begin_ask<M>(&self, message: M) -> Result<oneshot::Receiver<M::Result>, Closed<M>>
+    where
+        A: Handler<M>,
+        M: Message<Result: Send> + Send + 'static,
+    {
+        let (reply, answer) = oneshot::channel();
+        self.mailbox.push(message, Some(reply)).await.map_err(Closed)?;
+        Ok(answer)
     }
 
     /// Waits until the actor is up. Sending does not need this.

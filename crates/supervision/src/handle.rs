@@ -81,6 +81,15 @@ impl TreeRef {
         Pending(stopped)
     }
 
+    /// Like [`stop_child`](Self::stop_child), for a child that is a supervisor. Its actors are killed: they neither
+    /// handle their waiting messages nor run their hooks.
+    #[doc(hidden)]
+    pub fn kill_subtree(&self, name: impl Into<String>) -> Pending<Exit> {
+        let (reply, stopped) = oneshot::channel();
+        self.send(Input::KillSubtree(name.into(), reply));
+        Pending(stopped)
+    }
+
     /// Stops all children in reverse order, then the supervisor. The future returns how it ended. The request is sent
     /// immediately; the future may be dropped. Use this only for the root of a tree: any other supervisor would be
     /// restarted by its parent.

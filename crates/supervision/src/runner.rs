@@ -48,6 +48,8 @@ pub(crate) enum Input {
     StartChild(AnyChild, Reply<u64>),
     /// A request. The reply follows the end of the child.
     StopChild(String, Reply<Exit>),
+    /// Like `StopChild`, without a drain.
+    KillSubtree(String, Reply<Exit>),
     Shutdown,
 }
 
@@ -263,6 +265,13 @@ impl Runner {
             Input::Shutdown => self.shut_down(),
             Input::StartChild(child, reply) => self.start_child(child, reply),
             Input::StopChild(name, reply) => self.stop_child(&name, reply),
+            Input::KillSubtree(name, reply) => {
+                // The kill reaches the child before the request to stop, which only keeps it from being restarted.
+                if let Some(child) = self.names.get(&*name) {
+                    self.entries[child].signals.send(Signal::Kill);
+                }
+                self.stop_child(&name, reply);
+            }
         }
         // The next event may concern a new child of the same name.
         self.remove_finished();

@@ -1,0 +1,321 @@
+//! The listener of a process, and the supervised child that runs all its connections.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::panic::resume_unwind;
+use std::pin::pin;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+use std::{fmt, io};
+
+use actix::{Actor, Context};
+use actix_supervision::{Address, AnyChild};
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::{Notify, mpsc};
+use tokio::task::{JoinError, JoinSet};
+use tokio::time::sleep;
+
+use super::frame::to_bytes;
+use super::link::Links;
+use super::members::Contact;
+use super::names::{MAX_TTL, Name, RETRY_DELAY};
+use super::outbox::{Destination, Outbox};
+use super::service::Service;
+use super::task::{Signal, Task};
+use super::tls::Identity;
+use super::{Exposed, Members, Reason, Remote, RemoteMessage, Singleton, inbound};
+use crate::client::{Client, Consistency, Fence};
+use crate::net::listener::Listener;
+use crate::net::transport::Transport;
+use crate::net::wait::Unfinished;
+use crate::net::{LogLimiter, NetSettings};
+
+/// The shortest lease that a cluster grants.
+const MIN_TTL: Duration = Duration::from_millis(500);
+/// The deadline of each request to the store.
+const STORE_DEADLINE: Duration = Duration::from_secs(5);
+
+/// The options of a [`Bridge`]. Begin with the default, and set the fields that you need.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct BridgeOptions {
+    /// The address (`host:port`) at which this process listens for callers. Default: a free port of loopback.
+    pub listen: String,
+    /// The address (`host:port`) that callers dial, if it differs from `listen`, as behind NAT or in a container. Port
+    /// 0 stands for the port of the listener.
+    pub advertise: Option<String>,
+    /// The time to live of the leases of this process, from 500 ms to 60 s. This long after the process has died, hung
+    /// or lost the cluster, its names are no longer listed, and its singletons move. Default: 10 s.
+    pub ttl: Duration,
+    /// The network. The bridge adds its own TLS. Default: the transport of the client, without the cluster's TLS.
+    pub transport: Option<Arc<dyn Transport>>,
+}
+
+impl Default for BridgeOptions {
+    fn default() -> BridgeOptions {
+        let listen = "127.0.0.1:0".to_owned();
+        BridgeOptions { listen, advertise: None, ttl: Duration::from_secs(10), transport: None }
+    }
+}
+
+/// Connects the actors of this process with those of others. Clones refer to the same bridge, and work on any thread.
+///
+/// No message moves until its [`child`](Self::child) runs in a supervision tree.
+#[derive(Clone)]
+pub struct Bridge {
+    pub(super) shared: Arc<Shared>,
+}
+
+/// The state of a bridge, which outlives the restarts of its child.
+pub(super) struct Shared {
+    pub client: Client,
+    pub transport: Arc<dyn Transport>,
+    pub identity: Identity,
+    pub ttl: Duration,
+    /// The address that callers dial.
+    pub address: String,
+    /// The actors that this process serves, by the numbers of their offers.
+    pub services: Mutex<BTreeMap<u64, Arc<Service>>>,
+    /// Counts the tasks of links, views and connections.
+    pub tasks: Unfinished,
+    /// The address of the listener, and the listener until the first incarnation of the child takes it.
+    local_address: String,
+    listener: Mutex<Option<Listener>>,
+    outboxes: Mutex<Outboxes>,
+    has_new_outbox: Notify,
+    last_number: AtomicU64,
+    log: LogLimiter,
+}
+
+#[derive(Default)]
+struct Outboxes {
+    all: BTreeMap<Destination, Arc<Outbox>>,
+    /// Those that have no link yet.
+    new: Vec<Arc<Outbox>>,
+}
+
+impl Bridge {
+    /// Creates the key pair of this process, and listens for callers. It sends no request to the store.
+    ///
+    /// # Errors
+    /// If the address is in use, or an option is not valid.
+    pub async fn bind(client: &Client, options: BridgeOptions) -> io::Result<Bridge> {
+        let BridgeOptions { listen, advertise, ttl, transport } = options;
+        if !(MIN_TTL..=MAX_TTL).contains(&ttl) {
+            return Err(invalid(format!(
+                "the time to live {ttl:?} is not between {MIN_TTL:?} and {MAX_TTL:?}"
+            )));
+        }
+        let transport = transport.or_else(|| client.transport.without_tls());
+        let transport = transport.unwrap_or_else(|| client.transport.clone());
+        let listener = self::listen(&*transport, &listen).await?;
+        let local_address = listener.local_address();
+        let mut secret = [0; 32];
+        for word in secret.chunks_mut(8) {
+            word.copy_from_slice(&client.random().to_le_bytes());
+        }
+        let shared = Shared {
+            client: client.with_consistency(Consistency::Linearizable).with_deadline(STORE_DEADLINE),
+            transport,
+            identity: Identity::new(secret),
+            ttl,
+            address: advertised(&local_address, advertise)?,
+            services: Mutex::default(),
+            tasks: Unfinished::default(),
+            local_address,
+            listener: Mutex::new(Some(listener)),
+            outboxes: Mutex::default(),
+            has_new_outbox: Notify::new(),
+            last_number: AtomicU64::new(0),
+            log: LogLimiter::default(),
+        };
+        Ok(Bridge { shared: Arc::new(shared) })
+    }
+
+    /// Returns the child `bridge`, which runs all connections. Add it to a tree before the children that use the
+    /// bridge, so that it stops after them. When it is stopped, it first delivers the queued messages, for up to 4 s.
+    pub fn child(&self) -> AnyChild {
+        let shared = self.shared.clone();
+        Task::child("bridge", move |stop| shared.clone().run(stop)).into()
+    }
+
+    /// Returns the child `expose-NAME`, which provides an actor under a name. Add it to a tree after that actor, and
+    /// name the messages that it [accepts](Exposed::accept). Several processes may provide the same name.
+    ///
+    /// The child fails if the name is not valid or the user lacks the permission. While the cluster is unavailable,
+    /// it waits. When it is stopped, it first handles the messages that are under way, for up to 4 s.
+    pub fn expose<A: Actor<Context = Context<A>>>(&self, name: &str, address: &Address<A>) -> Exposed<A> {
+        Exposed::new(self.shared.clone(), Name(name.into()), address.clone())
+    }
+
+    /// Returns the child `singleton-NAME`. Of all processes that offer this name, one runs an actor from the factory,
+    /// and provides it under the name. When that process dies, hangs or loses the cluster, another takes over.
+    ///
+    /// A holder that was paused may run for a moment beside its successor. So make the actor's writes with
+    /// [`Client::fenced`], and pass the token of the fence to other systems that it changes.
+    pub fn singleton<A, F>(&self, name: &str, factory: F) -> Singleton<A>
+    where
+        A: Actor<Context = Context<A>>,
+        F: Fn(Fence) -> A + Send + Sync + 'static,
+    {
+        Singleton::new(self.shared.clone(), Name(name.into()), Arc::new(factory))
+    }
+
+    /// Returns a handle to the actor with this name, which may be in any process, or not have started yet. If the name
+    /// has several providers, all such handles of this bridge use the same one until it fails.
+    pub fn remote<M: RemoteMessage>(&self, name: &str) -> Remote<M> {
+        Remote::new(self.shared.clone(), Destination { name: Name(name.into()), member: None })
+    }
+
+    /// Follows the providers of a name. [`Remote::to`] sends to one of them.
+    ///
+    /// # Errors
+    /// If the name is not valid, the user may not read its providers, or the cluster does not answer.
+    pub async fn members(&self, name: &str) -> Result<Members, Reason> {
+        Members::follow(&self.shared.client, &Name(name.into())).await
+    }
+
+    /// Returns the address that callers dial.
+    pub fn address(&self) -> &str {
+        &self.shared.address
+    }
+
+    /// Returns the number of tasks of links, names and connections, so that tests can see that none is left.
+    #[doc(hidden)]
+    pub fn tasks(&self) -> usize {
+        self.shared.tasks.count()
+    }
+}
+
+impl fmt::Debug for Bridge {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Bridge({})", self.address())
+    }
+}
+
+fn invalid(text: String) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidInput, text)
+}
+
+async fn listen(transport: &dyn Transport, address: &str) -> io::Result<Listener> {
+    let listener = Listener::bind(transport, address, &NetSettings::default()).await;
+    listener.map_err(|error| io::Error::new(error.kind(), format!("cannot listen on {address}: {error}")))
+}
+
+/// Returns the address that callers dial.
+fn advertised(local_address: &str, advertise: Option<String>) -> io::Result<String> {
+    let address = advertise.unwrap_or_else(|| local_address.to_owned());
+    if address.parse::<SocketAddr>().is_ok_and(|address| address.ip().is_unspecified()) {
+        return Err(invalid(format!(
+            "other processes cannot dial {address}; set `advertise` to a name or address of this machine"
+        )));
+    }
+    let port_of = |address: &str| address.rsplit_once(':')?.1.parse::<u16>().ok();
+    match (address.strip_suffix(":0"), port_of(local_address)) {
+        (Some(host), Some(port)) => Ok(format!("{host}:{port}")),
+        _ if port_of(&address).is_some() => Ok(address),
+        _ => Err(invalid(format!(
+            "{address:?} has no port; use HOST:PORT, or HOST:0 for the port of the listener"
+        ))),
+    }
+}
+
+/// Passes the panic of a task on to the supervised child.
+fn check(outcome: Result<(), JoinError>) {
+    if let Err(error) = outcome
+        && error.is_panic()
+    {
+        resume_unwind(error.into_panic());
+    }
+}
+
+impl Shared {
+    async fn run(self: Arc<Self>, stop: Signal) -> Result<(), String> {
+        let first = self.listener.lock().take();
+        let listener = match first {
+            Some(listener) => listener,
+            None => listen(&*self.transport, &self.local_address).await.map_err(|error| error.to_string())?,
+        };
+        let (arrive, mut arrivals) = mpsc::unbounded_channel();
+        let mut accepting = pin!(listener.run(|accepted| drop(arrive.send(accepted))));
+        let mut connections = JoinSet::new();
+        let links = Links::new(self.clone(), stop.clone());
+        let mut running_links = JoinSet::new();
+        {
+            // The links of an earlier incarnation have ended with it.
+            let mut outboxes = self.outboxes.lock();
+            outboxes.new = outboxes.all.values().cloned().collect();
+        }
+        loop {
+            for outbox in std::mem::take(&mut self.outboxes.lock().new) {
+                running_links.spawn_local(links.clone().run(outbox));
+            }
+            if stop.is_raised() && running_links.is_empty() {
+                return Ok(());
+            }
+            tokio::select! {
+                biased;
+                () = stop.raised(), if !stop.is_raised() => {}
+                () = self.has_new_outbox.notified() => {}
+                Some(outcome) = running_links.join_next() => check(outcome),
+                Some(outcome) = connections.join_next() => check(outcome),
+                Some(accepted) = arrivals.recv() => {
+                    connections.spawn_local(inbound::accept(self.clone(), accepted));
+                }
+                never = &mut accepting => match never {},
+            }
+        }
+    }
+
+    /// Returns a number that this bridge has not used before, and that is higher than those.
+    pub fn next_number(&self) -> u64 {
+        self.last_number.fetch_add(1, Ordering::Relaxed) + 1
+    }
+
+    /// Returns the value of the key of a provider.
+    pub fn contact(&self, offer: u64) -> Bytes {
+        let public_key = self.identity.public_key.clone();
+        to_bytes(&Contact { address: self.address.clone(), public_key, offer }).into()
+    }
+
+    pub fn outbox(&self, destination: Destination) -> Arc<Outbox> {
+        let mut outboxes = self.outboxes.lock();
+        if let Some(outbox) = outboxes.all.get(&destination) {
+            return outbox.clone();
+        }
+        let outbox = Arc::new(Outbox::new(destination.clone(), self.next_number()));
+        outboxes.all.insert(destination, outbox.clone());
+        outboxes.new.push(outbox.clone());
+        self.has_new_outbox.notify_one();
+        outbox
+    }
+
+    /// Forgets an outbox that is no longer used. Returns whether it did.
+    pub fn remove_if_idle(&self, outbox: &Arc<Outbox>) -> bool {
+        // The lock keeps new handles away.
+        let mut outboxes = self.outboxes.lock();
+        outbox.is_idle() && outboxes.all.remove(&outbox.destination).is_some()
+    }
+
+    /// Refreshes the key of a provider three times in each time to live, until that fails for good.
+    pub async fn repeat(&self, name: &Name, refresh: impl AsyncFn() -> Result<(), Reason>) -> Reason {
+        loop {
+            match refresh().await {
+                Ok(()) => sleep(self.ttl / 3).await,
+                Err(reason) if reason.is_permanent() => return reason,
+                Err(reason) => {
+                    self.report_delay(name, &reason);
+                    sleep(RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+
+    pub fn report_delay(&self, name: &Name, reason: &Reason) {
+        if let Some(repeats) = self.log.admit(&name.0) {
+            tracing::warn!(name = &*name.0, %reason, repeats, "cannot register as a provider; retrying");
+        }
+    }
+}

@@ -1,0 +1,150 @@
+//! The keys of a name in the store.
+//!
+//! Each provider and each caller has a key that ends with the ID of its lease. The permission to write such a key is
+//! the permission to serve or call the name. A user that loses it can no longer renew the lease, so its key disappears.
+//! To keep that true for a hostile user, a key counts only if it has never been changed, is under the lease that it
+//! names, and that lease is short.
+
+use std::cell::Cell;
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::Reason;
+use crate::client::{Client, LeaseId, Lifetime, Op, Record};
+use crate::logic::clerk::ClerkError;
+
+/// The longest time to live of a registration, and so the longest time for which a revoked user stays connected.
+pub(super) const MAX_TTL: Duration = Duration::from_secs(60);
+/// The pause after a request to the store has failed.
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(250);
+const MAX_NAME_BYTES: usize = 200;
+
+/// The name of an actor.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Name(pub Arc<str>);
+
+impl Name {
+    pub fn check(&self) -> Result<(), Reason> {
+        let name = &*self.0;
+        if name.len() > MAX_NAME_BYTES || name.contains(['{', '}']) || name.split('/').any(str::is_empty) {
+            return Err(Reason::InvalidName(format!(
+                "{name:?} is not a valid name; use 1 to {MAX_NAME_BYTES} bytes without braces, and a slash only \
+                 between two other characters"
+            )));
+        }
+        Ok(())
+    }
+
+    /// The name comes first, so that a permission for a prefix of names covers it. The braces keep all keys of a name
+    /// in one shard.
+    fn key(&self, rest: &str) -> String {
+        format!("{self}/{{{self}}}/{rest}")
+    }
+
+    pub fn providers(&self) -> Folder {
+        Folder(self.key("providers/"))
+    }
+
+    pub fn callers(&self) -> Folder {
+        Folder(self.key("callers/"))
+    }
+
+    /// Returns the name of the lock that the holder of a singleton has.
+    pub fn lock(&self) -> String {
+        self.key("singleton")
+    }
+
+    /// Returns a name for a supervised child, which must not contain a slash.
+    pub fn child(&self, role: &str) -> String {
+        format!("{role}-{}", self.0.replace('/', "%2F"))
+    }
+}
+
+impl fmt::Display for Name {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.0.fmt(f)
+    }
+}
+
+/// The common prefix of the keys of the providers, or of the callers, of one name.
+#[derive(Clone, Debug)]
+pub(super) struct Folder(pub String);
+
+impl Folder {
+    pub fn key(&self, lease: LeaseId) -> Bytes {
+        format!("{}{lease}", self.0).into()
+    }
+
+    /// Returns the lease of a key of this folder, or `None` if the key does not count.
+    pub fn lease_of(&self, record: &Record) -> Option<LeaseId> {
+        let Lifetime::Lease(lease) = record.lifetime else { return None };
+        (record.version == 1 && record.key == self.key(lease)).then_some(lease)
+    }
+
+    /// Creates the key of a lease, unless it exists. Returns false if another client has changed it.
+    pub async fn publish(&self, client: &Client, lease: LeaseId, value: &Bytes) -> Result<bool, ClerkError> {
+        let key = self.key(lease);
+        if let Some(record) = client.get(key.clone()).await? {
+            return Ok(self.lease_of(&record).is_some() && record.value == value);
+        }
+        // The condition keeps a late request of an earlier attempt from changing the key.
+        client.execute_if(0, Op::Put { key, value: value.clone(), lifetime: Lifetime::Lease(lease) }).await?;
+        Ok(true)
+    }
+}
+
+/// Whether a lease exists, and ends soon enough when its user may no longer renew it.
+pub(super) async fn is_short_lived(client: &Client, lease: LeaseId) -> Result<bool, ClerkError> {
+    let status = client.lease_status(lease).await?;
+    Ok(status.is_some_and(|status| Duration::from_millis(status.ttl_ms) <= MAX_TTL))
+}
+
+/// A key under a lease of its own.
+pub(super) struct Registration {
+    client: Client,
+    folder: Folder,
+    value: Bytes,
+    ttl: Duration,
+    lease: Cell<Option<LeaseId>>,
+}
+
+impl Registration {
+    pub fn new(client: Client, folder: Folder, value: Bytes, ttl: Duration) -> Registration {
+        Registration { client, folder, value, ttl, lease: Cell::new(None) }
+    }
+
+    /// Renews the lease, and creates the key again if it has expired, was deleted, or is missing after a restore.
+    pub async fn refresh(&self) -> Result<LeaseId, ClerkError> {
+        loop {
+            let lease = self.renew_or_grant().await?;
+            if self.folder.publish(&self.client, lease, &self.value).await? {
+                return Ok(lease);
+            }
+            self.withdraw().await;
+        }
+    }
+
+    async fn renew_or_grant(&self) -> Result<LeaseId, ClerkError> {
+        if let Some(lease) = self.lease.get() {
+            match self.client.renew_lease(lease).await {
+                // After a restore, the ID may belong to another user. If this user has
+                // lost its permission instead, the new attempt is denied, too.
+                Err(ClerkError::LeaseExpired | ClerkError::PermissionDenied(_)) => self.lease.set(None),
+                renewed => return renewed.map(|_| lease),
+            }
+        }
+        let lease = self.client.grant_lease_for(self.folder.0.as_bytes(), self.ttl).await?.id;
+        self.lease.set(Some(lease));
+        Ok(lease)
+    }
+
+    /// Deletes the key. If that fails, the key expires.
+    pub async fn withdraw(&self) {
+        if let Some(lease) = self.lease.take() {
+            let _ = self.client.revoke_lease(lease).await;
+        }
+    }
+}

@@ -1,0 +1,95 @@
+//! Turns bytes into the messages that an actor accepts, and its results into bytes.
+
+use std::collections::BTreeMap;
+use std::future::ready;
+use std::sync::Arc;
+
+use actix::{Actor, Context, Handler};
+use actix_supervision::{Address, Events};
+use bytes::Bytes;
+use futures_util::future::LocalBoxFuture;
+
+use super::frame::{Envelope, Failure, Mode, brief};
+use super::{RemoteMessage, value};
+
+/// Waits for the encoded result of a handler. Dropping it withdraws a message that is still in the mailbox.
+pub(super) type Answer = LocalBoxFuture<'static, Result<Bytes, Failure>>;
+/// Waits for room in the mailbox, and puts a message there. Only an ask has an answer.
+pub(super) type Delivery = LocalBoxFuture<'static, Result<Option<Answer>, Failure>>;
+
+/// An actor with its type erased.
+pub(super) trait Target: Send + Sync {
+    fn deliver(&self, envelope: &Envelope) -> Delivery;
+    /// Returns a stream that ends when the actor has ended for good.
+    fn monitor(&self) -> Events;
+}
+
+type Route<A> = fn(&Address<A>, &Envelope) -> Delivery;
+
+/// The messages that an actor accepts, by their names. No other type is ever decoded.
+pub(super) struct Routes<A: Actor>(BTreeMap<&'static [u8], Route<A>>);
+
+impl<A: Actor<Context = Context<A>>> Routes<A> {
+    pub fn new() -> Routes<A> {
+        Routes(BTreeMap::new())
+    }
+
+    pub fn add<M: RemoteMessage>(&mut self)
+    where
+        A: Handler<M>,
+    {
+        let earlier = self.0.insert(M::NAME.as_bytes(), deliver::<A, M>);
+        assert!(earlier.is_none(), "two accepted messages have the name {:?}", M::NAME);
+    }
+
+    pub fn to(&self, address: Address<A>) -> Arc<dyn Target> {
+        Arc::new((Routes(self.0.clone()), address))
+    }
+}
+
+impl<A: Actor<Context = Context<A>>> Target for (Routes<A>, Address<A>) {
+    fn deliver(&self, envelope: &Envelope) -> Delivery {
+        let (Routes(routes), address) = self;
+        match routes.get(&*envelope.label) {
+            Some(route) => route(address, envelope),
+            None => refuse(Failure::UnknownMessage(String::from_utf8_lossy(&envelope.label).into_owned())),
+        }
+    }
+
+    fn monitor(&self) -> Events {
+        self.1.monitor()
+    }
+}
+
+fn refuse(failure: Failure) -> Delivery {
+    Box::pin(ready(Err(failure)))
+}
+
+fn deliver<A, M>(address: &Address<A>, envelope: &Envelope) -> Delivery
+where
+    A: Actor<Context = Context<A>> + Handler<M>,
+    M: RemoteMessage,
+{
+    let message: M = match value::decode(&envelope.body) {
+        Ok(message) => message,
+        Err(problem) => {
+            let text = format!("the provider cannot decode {:?}: {problem}", M::NAME);
+            return refuse(Failure::BadMessage(brief(&text)));
+        }
+    };
+    let address = address.clone();
+    let mode = envelope.mode;
+    Box::pin(async move {
+        if mode != Mode::Ask {
+            return address.send(message).await.map(|()| None).map_err(|_| Failure::Closed);
+        }
+        let result = address.begin_ask(message).await.map_err(|_| Failure::Closed)?;
+        let answer: Answer = Box::pin(async move {
+            let result = result.await.map_err(|_| Failure::Lost)?;
+            value::encode(&result).map_err(|problem| {
+                Failure::BadReply(brief(&format!("the reply to {:?} cannot be sent: {problem}", M::NAME)))
+            })
+        });
+        Ok(Some(answer))
+    })
+}

@@ -1,0 +1,177 @@
+//! A name that this process provides: its actor, and the callers that are connected to it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::time::{sleep, timeout};
+
+use super::Reason;
+use super::bridge::Shared;
+use super::frame::{Failure, Hello};
+use super::names::{Folder, Name, is_short_lived};
+use super::routes::Target;
+use super::task::{DRAIN_TIMEOUT, OnDrop, Signal};
+use crate::client::{Client, LeaseId, Range, Revision};
+use crate::logic::clerk::ClerkError;
+use crate::net::wait::{Piece, Unfinished};
+
+/// How often a provider checks that its connected callers are still registered.
+const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+
+pub(super) struct Service {
+    pub target: Arc<dyn Target>,
+    /// Raised when the provider begins to stop. It then admits no caller.
+    pub closing: Signal,
+    client: Client,
+    folder: Folder,
+    /// By the public key of the caller and the number of its outbox.
+    callers: Mutex<BTreeMap<(Bytes, u64), Caller>>,
+    connections: Unfinished,
+}
+
+#[derive(Clone)]
+struct Caller {
+    connection: u64,
+    /// The lease that names its key, and the revision that created the key.
+    lease: LeaseId,
+    registered: Revision,
+    evicted: Signal,
+}
+
+/// The permission of one connection to deliver messages.
+pub(super) struct Admission {
+    pub service: Arc<Service>,
+    /// Raised when the connection must deliver nothing more.
+    pub evicted: Signal,
+    caller: (Bytes, u64),
+    connection: u64,
+    _open: Piece,
+}
+
+impl Drop for Admission {
+    fn drop(&mut self) {
+        let mut callers = self.service.callers.lock();
+        if callers.get(&self.caller).is_some_and(|caller| caller.connection == self.connection) {
+            callers.remove(&self.caller);
+        }
+    }
+}
+
+/// Serves an actor under the number `offer` while `advertise` keeps its key in the store.
+///
+/// After `stop`, or the end of the actor, this lets the callers finish and returns `Ok`. If it fails or is dropped, the
+/// connections are closed at once.
+pub(super) async fn provide(
+    shared: &Shared,
+    name: &Name,
+    offer: u64,
+    target: Arc<dyn Target>,
+    stop: &Signal,
+    advertise: impl Future<Output = Reason>,
+) -> Result<(), Reason> {
+    let mut events = target.monitor();
+    let service = Arc::new(Service {
+        target,
+        closing: Signal::default(),
+        client: shared.client.clone(),
+        folder: name.callers(),
+        callers: Mutex::default(),
+        connections: Unfinished::default(),
+    });
+    shared.services.lock().insert(offer, service.clone());
+    let _evicts = OnDrop(|| {
+        shared.services.lock().remove(&offer);
+        service.closing.raise();
+        for caller in service.callers.lock().values() {
+            caller.evicted.raise();
+        }
+    });
+    tokio::select! {
+        biased;
+        () = stop.raised() => {}
+        () = async { while events.recv().await.is_some() {} } => {}
+        reason = advertise => return Err(reason),
+        Err(reason) = service.check_callers() => return Err(reason),
+    }
+    service.closing.raise();
+    let _ = timeout(DRAIN_TIMEOUT, service.connections.ended()).await;
+    Ok(())
+}
+
+impl Service {
+    /// Checks that the store lists the owner of this public key as a caller.
+    pub async fn admit(self: Arc<Self>, hello: Hello, public_key: Bytes) -> Result<Admission, Failure> {
+        let rejected = |text: &str| Failure::Rejected(text.to_owned());
+        let registered = match self.look_up(hello, &public_key).await {
+            Ok(registered) => {
+                registered.ok_or_else(|| rejected("this process is not registered as a caller"))?
+            }
+            Err(_) => return Err(rejected("it cannot look up its callers in the store")),
+        };
+        let mut callers = self.callers.lock();
+        // This check is under the lock, so that the end of the service cannot miss this caller.
+        if self.closing.is_raised() {
+            return Err(rejected("it is stopping"));
+        }
+        let caller = (public_key, hello.outbox);
+        let connection = hello.connection;
+        if let Some(earlier) = callers.get(&caller) {
+            if earlier.connection >= connection {
+                return Err(rejected("the caller has a newer connection"));
+            }
+            // Messages may still wait in the earlier connection. They must not follow those of this one.
+            if !mutant!(KeepsEarlierConnections) {
+                earlier.evicted.raise();
+            }
+        }
+        let evicted = Signal::default();
+        callers.insert(
+            caller.clone(),
+            Caller { connection, lease: hello.caller, registered, evicted: evicted.clone() },
+        );
+        let open = self.connections.begin();
+        drop(callers);
+        Ok(Admission { service: self, evicted, caller, connection, _open: open })
+    }
+
+    /// Returns the revision that created the key of a caller, if that key is valid.
+    async fn look_up(&self, hello: Hello, public_key: &Bytes) -> Result<Option<Revision>, ClerkError> {
+        let Some(record) = self.client.get(self.folder.key(hello.caller)).await? else { return Ok(None) };
+        let is_valid = self.folder.lease_of(&record).is_some()
+            && record.value == public_key
+            && is_short_lived(&self.client, hello.caller).await?;
+        Ok(is_valid.then_some(record.created))
+    }
+
+    /// Evicts the callers whose keys have disappeared. One listing for all costs less than the renewals of these keys.
+    async fn check_callers(&self) -> Result<Infallible, Reason> {
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            // A caller that is admitted later may be missing from the listing.
+            let connected: Vec<Caller> = self.callers.lock().values().cloned().collect();
+            if connected.is_empty() {
+                continue;
+            }
+            let keys = Range { keys_only: true, ..Range::prefix(&*self.folder.0) };
+            let records = match self.client.pages(keys).all().await.map_err(Reason::of) {
+                Ok(records) => records,
+                Err(reason) if reason.is_permanent() => return Err(reason),
+                // Without a majority, open connections continue.
+                Err(_) => continue,
+            };
+            let listed: BTreeSet<(LeaseId, Revision)> = records
+                .iter()
+                .filter_map(|record| Some((self.folder.lease_of(record)?, record.created)))
+                .collect();
+            for Caller { lease, registered, evicted, .. } in connected {
+                if !listed.contains(&(lease, registered)) {
+                    evicted.raise();
+                }
+            }
+        }
+    }
+}

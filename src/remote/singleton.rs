@@ -1,0 +1,237 @@
+//! An actor that runs in only one of the processes that offer it.
+//!
+//! ```text
+//! singleton-NAME ─┬─ campaign              waits for the lock, renews it, and starts and kills the tenure
+//!                 └─ tenure ─┬─ actor      exists only while this process holds the lock
+//!                            └─ expose     lists this process as the provider, under the lease of the lock
+//! ```
+//!
+//! Children stop in reverse order. So at a shutdown the callers finish, the actor handles its mailbox, and only then
+//! is the lock released.
+
+use std::fmt;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix::{Actor, Context, Handler};
+use actix_supervision::{AnyChild, Child, Exit, RestartPolicy, Tree, TreeRef};
+use futures_util::future::join;
+use tokio::sync::mpsc;
+use tokio::time::timeout;
+
+use super::bridge::Shared;
+use super::names::{Name, RETRY_DELAY};
+use super::routes::{Routes, Target};
+use super::service::provide;
+use super::task::{OnDrop, Signal, Task};
+use super::{Reason, RemoteMessage};
+use crate::client::{Fence, LockGuard};
+use crate::logic::clerk::ClerkError;
+
+const TENURE: &str = "tenure";
+
+/// A holder resigns if its actor needs more restarts than this within `RESTART_WINDOW`, or in a row.
+const MAX_RESTARTS: u32 = 5;
+const RESTART_WINDOW: Duration = Duration::from_secs(30);
+
+type Configure<A> = Box<dyn Fn(Child<A>) -> Child<A> + Send + Sync>;
+/// Returns the child for one tenure, which has a fresh mailbox.
+type Build = Box<dyn Fn(Fence) -> (AnyChild, Arc<dyn Target>) + Send + Sync>;
+
+/// The offer to run a singleton; see [`Bridge::singleton`](super::Bridge::singleton). Add it to a supervision tree.
+#[must_use = "a singleton is offered only while this is a child of a running tree"]
+pub struct Singleton<A: Actor> {
+    shared: Arc<Shared>,
+    name: Name,
+    factory: Arc<dyn Fn(Fence) -> A + Send + Sync>,
+    configure: Configure<A>,
+    routes: Routes<A>,
+}
+
+impl<A: Actor<Context = Context<A>>> Singleton<A> {
+    pub(super) fn new(
+        shared: Arc<Shared>,
+        name: Name,
+        factory: Arc<dyn Fn(Fence) -> A + Send + Sync>,
+    ) -> Self {
+        Singleton { shared, name, factory, configure: Box::new(|child| child), routes: Routes::new() }
+    }
+
+    /// Lets callers send messages of this type.
+    ///
+    /// # Panics
+    /// If a message with the same [name](RemoteMessage::NAME) is already accepted.
+    pub fn accept<M: RemoteMessage>(mut self) -> Singleton<A>
+    where
+        A: Handler<M>,
+    {
+        self.routes.add::<M>();
+        self
+    }
+
+    /// Sets the options of the actor's child in each tenure, such as its [capacity](Child::capacity) or its
+    /// [hang timeout](Child::hang_timeout).
+    pub fn configure(self, configure: impl Fn(Child<A>) -> Child<A> + Send + Sync + 'static) -> Singleton<A> {
+        Singleton { configure: Box::new(configure), ..self }
+    }
+}
+
+impl<A: Actor<Context = Context<A>>> From<Singleton<A>> for AnyChild {
+    fn from(Singleton { shared, name, factory, configure, routes }: Singleton<A>) -> AnyChild {
+        let build: Build = Box::new(move |fence| {
+            let factory = factory.clone();
+            let child = configure(Child::new("actor", move |_| factory(fence.clone())));
+            let target = routes.to(child.address());
+            (child.into(), target)
+        });
+        let tree = Tree::new(name.child("singleton"));
+        let candidate = Arc::new(Candidate { shared, name, build, supervisor: tree.handle() });
+        tree.child(Task::child("campaign", move |stop| candidate.clone().campaign(stop))).into()
+    }
+}
+
+impl<A: Actor> fmt::Debug for Singleton<A> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "Singleton({})", self.name)
+    }
+}
+
+struct Candidate {
+    shared: Arc<Shared>,
+    name: Name,
+    build: Build,
+    supervisor: TreeRef,
+}
+
+/// Why a candidate has left the queue of the lock.
+enum End {
+    /// It was stopped, or has lost the lock.
+    Ordinary,
+    Store(Reason),
+    /// It has resigned, for this reason.
+    Resigned(String),
+}
+
+impl Candidate {
+    async fn campaign(self: Arc<Self>, stop: Signal) -> Result<(), String> {
+        self.name.check().map_err(|reason| reason.to_string())?;
+        let name = &*self.name.0;
+        // The actor must not outlive the renewals of its lock.
+        let _kills = OnDrop(|| drop(self.supervisor.kill_subtree(TENURE)));
+        while !stop.is_raised() {
+            match self.contend(&stop).await {
+                End::Ordinary => {}
+                End::Store(reason) if reason.is_permanent() => {
+                    return Err(format!("cannot offer {name:?}: {reason}"));
+                }
+                End::Store(reason) => {
+                    self.shared.report_delay(&self.name, &reason);
+                    let _ = timeout(RETRY_DELAY, stop.raised()).await;
+                }
+                // The supervisor restarts the campaign, at the end of the queue. So it also limits such failures.
+                End::Resigned(reason) => return Err(format!("resigned from {name:?}: {reason}")),
+            }
+        }
+        Ok(())
+    }
+
+    /// Waits for the lock, holds it, and releases it.
+    async fn contend(self: &Arc<Self>, stop: &Signal) -> End {
+        let Shared { client, ttl, address, .. } = &*self.shared;
+        let lock = client.lock(self.name.lock()).with_ttl(*ttl).with_owner(&**address);
+        // The keeper runs on this thread instead of the client's. So a process whose actors hang loses the lock.
+        let (keeper, acquired) = match lock.prepare(true).await {
+            Ok(claim) => claim,
+            Err(error) => return End::Store(Reason::of(error)),
+        };
+        let hold = async {
+            let guard = tokio::select! {
+                biased;
+                () = stop.raised() => return End::Ordinary,
+                guard = acquired => guard,
+            };
+            match guard {
+                Ok(guard) => self.hold(&guard.expect("a claim that waits gets the lock"), stop).await,
+                Err(error) => End::Store(Reason::of(error)),
+            }
+        };
+        join(keeper, hold).await.1
+    }
+
+    /// Runs the actor until the lock is lost or should be released.
+    async fn hold(self: &Arc<Self>, guard: &LockGuard, stop: &Signal) -> End {
+        let name = &*self.name.0;
+        // The tenure of an earlier campaign may not have ended yet.
+        let _ = self.supervisor.kill_subtree(TENURE).await;
+        let (resign, mut resigned) = mpsc::unbounded_channel();
+        // This fails only if the supervisor is stopping, which then stops this campaign, too.
+        drop(self.supervisor.start_child(self.tenure(guard.fence(), resign.clone())));
+        tracing::info!(name, token = guard.token(), "singleton started");
+        let end = tokio::select! {
+            biased;
+            () = stop.raised() => End::Ordinary,
+            () = guard.lost() => {
+                tracing::warn!(name, token = guard.token(), "singleton lost its lock; killing the actor");
+                End::Ordinary
+            }
+            Some(reason) = resigned.recv() => End::Resigned(reason),
+        };
+        let _ = self.supervisor.kill_subtree(TENURE).await;
+        end
+    }
+
+    fn tenure(self: &Arc<Self>, fence: Fence, resign: mpsc::UnboundedSender<String>) -> Tree {
+        let (actor, target) = (self.build)(fence.clone());
+        let offer = self.shared.next_number();
+        let expose = {
+            let candidate = self.clone();
+            let resign = resign.clone();
+            Task::child("expose", move |stop| {
+                let provided = candidate.clone().provide(fence.clone(), offer, target.clone(), stop);
+                let resign = resign.clone();
+                async move {
+                    if let Err(reason) = provided.await {
+                        let _ = resign.send(reason);
+                    }
+                    Ok(())
+                }
+            })
+        };
+        let supervisor = self.supervisor.clone();
+        let give_up = move |exit: &Exit| {
+            // The supervisor gets this request before the exit, and so does not restart the tenure.
+            drop(supervisor.kill_subtree(TENURE));
+            let _ = resign.send(exit.to_string());
+        };
+        let policy = RestartPolicy::intensity(MAX_RESTARTS, RESTART_WINDOW);
+        Tree::new(TENURE).policy(policy).on_give_up(give_up).child(actor).child(expose)
+    }
+
+    /// Serves callers until `stop`. An error says why the holder should resign.
+    async fn provide(
+        self: Arc<Self>,
+        fence: Fence,
+        offer: u64,
+        target: Arc<dyn Target>,
+        stop: Signal,
+    ) -> Result<(), String> {
+        let Candidate { shared, name, .. } = &*self;
+        let lease = fence.lease().expect("the fence of a lock names its lease");
+        let fenced = shared.client.fenced(fence.clone());
+        let contact = shared.contact(offer);
+        let publish = async || {
+            // The keeper renews the lease, but would not notice that an operator has deleted its key.
+            let has_place = fenced.get(fence.place.clone()).await.map_err(Reason::of)?.is_some();
+            match name.providers().publish(&fenced, lease, &contact).await {
+                Ok(true) if has_place => Ok(()),
+                Ok(_) | Err(ClerkError::LockLost { .. }) => Err(Reason::Denied(
+                    "its keys in the store have expired, or were changed or deleted".to_owned(),
+                )),
+                Err(error) => Err(Reason::of(error)),
+            }
+        };
+        let outcome = provide(shared, name, offer, target, &stop, shared.repeat(name, publish)).await;
+        outcome.map_err(|reason| reason.to_string())?;
+        if stop.is_raised() { Ok(()) } else { Err("the actor has ended for good".to_owned()) }
+    }
+}
