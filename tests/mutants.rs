@@ -53,6 +53,8 @@ const OPERATIONS: Suite = suite("simulated changes of members", "store", "simula
 const LIMITS: Suite = suite("simulated limits", "store", "simulation::writes_are_acknowledged");
 const DAMAGE: Suite = suite("simulated damage", "store", "simulation::damaged_nodes");
 const MACHINES: Suite = suite("simulated machines", "store", "simulation::copies_of");
+const REMOTE: Suite = suite("simulated remote actors", "store", "simulation::remote_actors");
+const REMOTE_ORDER: Suite = suite("order of messages", "store", "remote::a_replaced_connection");
 const TRANSACTIONS: Suite = suite("simulated transactions", "store", "simulation::transactions");
 const PROGRESS: Suite = suite("simulated lasting faults", "store", "simulation::shards_make");
 const COPIES: Suite = suite("simulated changes of shards", "store", "simulation::a_copy_to");
@@ -96,6 +98,7 @@ const SUITES: &[(Mutant, &[Suite])] = &[
     (Mutant::KeepsUnreadPages, &[LIMITS]),
     (Mutant::UnstartedReducersHoldSlots, &[SCHEDULER, JOBS]),
     (Mutant::QueriesWithoutWaiting, &[MACHINES]),
+    (Mutant::RepeatsAsks, &[REMOTE, REMOTE_ORDER]),
 ];
 
 fn suites(mutant: Mutant) -> &'static [Suite] {
@@ -133,6 +136,7 @@ fn run(programs: &BTreeMap<String, PathBuf>, suite: &Suite, mutant: &str) -> Opt
         .env("QUORATE_MEMBERS_SEEDS", "300")
         .env("QUORATE_SIM_SEEDS", "12")
         .env("QUORATE_MACHINES_SEEDS", "40")
+        .env("QUORATE_REMOTE_SEEDS", "60")
         .env("QUORATE_RESHARD_SEEDS", "24")
         .env("QUORATE_SIM_JOBS", "10")
         .env("QUORATE_MR_HISTORIES", "300")

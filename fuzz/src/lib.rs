@@ -23,7 +23,7 @@ use quorate::storage::{Disk, Log, LogOptions, SimDisk, SnapshotStore};
 pub type Body = fn(&[u8]);
 
 /// All bodies, by the names of their targets.
-pub const BODIES: [(&str, Body); 18] = [
+pub const BODIES: [(&str, Body); 19] = [
     ("stream", stream),
     ("packet", packet),
     ("command", command),
@@ -42,6 +42,7 @@ pub const BODIES: [(&str, Body); 18] = [
     ("etcd_snapshot", etcd_snapshot),
     ("etcd_log", etcd_log),
     ("etcd_yaml", etcd_yaml),
+    ("remote_frames", remote_frames),
 ];
 
 /// Largest frame of [`stream`]; the limit is the receiver's choice.
@@ -62,6 +63,11 @@ pub fn stream(data: &[u8]) {
             }
         }
     }
+}
+
+/// What arrives on a connection between remote actors, in pieces; the first byte says how long they are.
+pub fn remote_frames(data: &[u8]) {
+    quorate::remote::fuzz(data);
 }
 
 /// The inside of a frame: any message. What is understood is written as it is read.

@@ -10,7 +10,7 @@ use futures_util::FutureExt;
 use super::panics::PanicCollector;
 use super::run::{Outcome, RunPlan, run_store};
 use super::watch::Violation;
-use super::{damage, health, limits, machines, members, reshard, rights, shards, simulate};
+use super::{damage, health, limits, machines, members, remote, reshard, rights, shards, simulate};
 
 /// What a run simulates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -35,6 +35,8 @@ pub enum Scenario {
     Damage,
     /// Disks hang or fill up and nodes fail, and the probes and the status must say what works
     Health,
+    /// Processes send messages to remote actors and offer a singleton, while they and the nodes fail
+    Remote,
 }
 
 impl Scenario {
@@ -60,6 +62,7 @@ impl Scenario {
             Scenario::Machines => machines::run(plan, random).boxed_local(),
             Scenario::Damage => damage::run(plan, random).boxed_local(),
             Scenario::Health => health::run(plan, random).boxed_local(),
+            Scenario::Remote => remote::run(plan, random).boxed_local(),
             Scenario::Reshard => reshard::run(plan, random).boxed_local(),
         })
     }

@@ -88,6 +88,37 @@ fn the_job_queue_retries_jobs_and_survives_the_death_of_a_process() {
     assert_eq!(printed().lines().count(), 7, "{}", printed());
 }
 
+#[test]
+fn the_scheduler_of_the_example_continues_in_another_process() {
+    let program = example("scheduler");
+    let cluster = Cluster::start(1, "");
+    let directory = tempfile::tempdir().expect("a directory can be created");
+    let command = |arguments: &[&str]| {
+        let mut command = Command::new(&program);
+        command.args(arguments).env("QUORATE_ENDPOINTS", cluster.addresses.join(","));
+        command
+    };
+    let start = |role, output: &str| {
+        let output = std::fs::File::create(directory.path().join(output)).expect("it is writable");
+        Process(command(&[role]).stdout(output).spawn().expect("it starts"))
+    };
+    let expect = |output: &str, line: &str| {
+        let printed = || std::fs::read_to_string(directory.path().join(output)).expect("it is readable");
+        block_until(with_details(line, printed), || printed().contains(line));
+    };
+    let add = |job| assert_eq!(run(&mut command(&["add", job])), (Some(0), String::new(), String::new()));
+
+    let first = start("scheduler", "first");
+    add("early");
+    let _second = start("scheduler", "second");
+    drop(first);
+    let _worker = start("worker", "worker");
+    add("late");
+    expect("worker", "running early");
+    expect("second", "finished early");
+    expect("second", "finished late");
+}
+
 pub(super) fn has_msgpack() -> bool {
     let import = Command::new("python3").args(["-c", "import msgpack"]).output();
     import.is_ok_and(|output| output.status.success())

@@ -19,6 +19,7 @@ mod members;
 mod random_faults;
 mod raw_connection;
 mod reads;
+mod remote;
 mod rsm;
 mod security;
 mod snapshots;

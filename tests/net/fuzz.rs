@@ -104,6 +104,26 @@ fn streams_of_frames() {
 }
 
 #[test]
+fn frames_of_remote_actors() {
+    let bodies: [&[u8]; 5] = [
+        b"\x84\xa5offer\x01\xa6caller\x92\x01\x02\xa6outbox\x03\xaaconnection\x04",
+        b"\x81\xa8rejected\xa2no",
+        b"\xc1\x0c\x03\x02\x0a\x01a\x0d\x06\x01\x01\x00\x00",
+        &[0x91; 300],
+        b"",
+    ];
+    fuzz("remote_frames", 1, |rng| {
+        let mut data = vec![rng.u8(..)];
+        for _ in 0..rng.usize(1..4) {
+            let body = bodies[rng.usize(..bodies.len())];
+            let rest = [&[rng.u8(..12)], &rng.u64(..).to_be_bytes()[..], b"\x03add", body].concat();
+            data.extend((rest.len() as u32).to_be_bytes().into_iter().chain(rest));
+        }
+        data
+    });
+}
+
+#[test]
 fn messages() {
     fuzz("packet", 1, |rng| frame(rng).split_off(HEADER));
 }

@@ -13,6 +13,7 @@ mod labs;
 mod locks;
 mod members;
 mod reads;
+mod remote;
 mod rsm;
 mod scale;
 mod simulation;

@@ -427,6 +427,20 @@ fn copies_of_a_machine_agree_and_are_linearizable() {
     }
 }
 
+/// It runs 6 seeds, unless `QUORATE_REMOTE_SEEDS` is set.
+#[test]
+fn remote_actors_get_messages_at_most_once_and_singletons_are_fenced() {
+    let outcomes = run_seeds(Scenario::Remote, "QUORATE_REMOTE_SEEDS", 6);
+    let runs = outcomes.len() as u64;
+    let answered: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
+    let failed = outcomes.iter().map(|outcome| outcome.calls).sum::<u64>() - answered;
+    assert!(answered > 100 * runs && failed > runs, "{answered} answers, {failed} failures");
+    for outcome in outcomes.iter().take(3) {
+        let again = Scenario::Remote.run(&members_plan(outcome.seed));
+        assert_eq!(again.hash, outcome.hash, "a seed repeats its run");
+    }
+}
+
 /// It runs 6 seeds, unless `QUORATE_RESHARD_SEEDS` is set.
 #[test]
 fn a_copy_to_other_shards_loses_no_write_and_keeps_one_holder() {

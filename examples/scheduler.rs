@@ -1,0 +1,192 @@
+//! A scheduler that runs in one process at a time, with its queue in a replicated state machine, and workers in other
+//! processes. Any of them may be killed: each job is finished at least once.
+//!
+//! ```sh
+//! quorate up
+//! cargo run --example scheduler -- scheduler       # in two terminals; one of them is active
+//! cargo run --example scheduler -- worker          # in any number of terminals
+//! cargo run --example scheduler -- add greet
+//! ```
+//!
+//! `QUORATE_ENDPOINTS` names another cluster than that of `quorate up`.
+
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::time::Duration;
+
+use actix::prelude::*;
+use actix_supervision::{Child, Tree};
+use futures_util::StreamExt;
+use quorate::client::Fence;
+use quorate::remote::{Bridge, BridgeOptions, RemoteMessage};
+use quorate::rsm::{Meta, Replicated, StateMachine};
+use quorate::{Client, ClientOptions};
+use serde::{Deserialize, Serialize};
+use tokio::time::sleep;
+
+/// The jobs by their names, with their results once they are finished.
+#[derive(Default, Serialize, Deserialize)]
+struct Jobs {
+    results: BTreeMap<String, Option<String>>,
+    /// The fencing token of the newest scheduler.
+    token: u64,
+}
+
+#[derive(Serialize, Deserialize)]
+enum Change {
+    Add(String),
+    Finish { job: String, result: String, token: u64 },
+}
+
+impl StateMachine for Jobs {
+    type Command = Change;
+    type Reply = ();
+
+    fn apply(&mut self, change: Change, _: &Meta) {
+        match change {
+            Change::Add(job) => drop(self.results.entry(job).or_default()),
+            // A scheduler that was paused may not know yet that it has a successor.
+            Change::Finish { token, .. } if token < self.token => {}
+            Change::Finish { job, result, token } => {
+                self.token = token;
+                self.results.insert(job, Some(result));
+            }
+        }
+    }
+}
+
+/// Asks the scheduler to add a job. Adding a job again changes nothing, so any failed ask may be repeated.
+#[derive(Message, Serialize, Deserialize)]
+#[rtype(result = "Result<(), String>")]
+struct Add(String);
+
+impl RemoteMessage for Add {
+    const NAME: &str = "scheduler.add";
+}
+
+/// Asks a worker to run a job, and to reply with its result.
+#[derive(Message, Serialize, Deserialize)]
+#[rtype(result = "String")]
+struct Run(String);
+
+impl RemoteMessage for Run {
+    const NAME: &str = "worker.run";
+}
+
+#[derive(Clone)]
+struct Scheduler {
+    jobs: Replicated<Jobs>,
+    bridge: Bridge,
+    fence: Fence,
+}
+
+impl Actor for Scheduler {
+    type Context = Context<Scheduler>;
+
+    fn started(&mut self, context: &mut Context<Scheduler>) {
+        println!("active with token {}", self.fence.token);
+        let scheduler = self.clone();
+        // Futures in the context end with the actor, when this process loses the singleton.
+        let schedule = async move {
+            loop {
+                if let Err(error) = scheduler.run_open_jobs().await {
+                    eprintln!("{error}");
+                }
+                sleep(Duration::from_millis(200)).await;
+            }
+        };
+        context.spawn(schedule.into_actor(self));
+    }
+}
+
+impl Scheduler {
+    /// Spreads the open jobs over the workers. A job that fails stays open.
+    async fn run_open_jobs(&self) -> Result<(), Box<dyn Error>> {
+        let open = |jobs: &Jobs| {
+            Vec::from_iter(
+                jobs.results.iter().filter(|(_, result)| result.is_none()).map(|(job, _)| job.clone()),
+            )
+        };
+        let open = self.jobs.query(open).await?;
+        if open.is_empty() {
+            return Ok(());
+        }
+        let workers = self.bridge.members("workers").await?.next().await?;
+        let runs = futures_util::stream::iter(open.into_iter().zip(workers.iter().cycle()));
+        runs.for_each_concurrent(workers.len(), async |(job, member)| {
+            let run = async {
+                let result = self.bridge.remote("workers").to(member).ask(Run(job.clone())).await?;
+                self.jobs
+                    .submit(Change::Finish { job: job.clone(), result, token: self.fence.token })
+                    .await?;
+                Ok::<_, Box<dyn Error>>(())
+            };
+            match run.await {
+                Ok(()) => println!("finished {job}"),
+                Err(error) => eprintln!("{job}: {error}"),
+            }
+        })
+        .await;
+        Ok(())
+    }
+}
+
+impl Handler<Add> for Scheduler {
+    type Result = ResponseFuture<Result<(), String>>;
+
+    fn handle(&mut self, Add(job): Add, _: &mut Context<Scheduler>) -> Self::Result {
+        let jobs = self.jobs.clone();
+        Box::pin(async move { jobs.submit(Change::Add(job)).await.map_err(|error| error.to_string()) })
+    }
+}
+
+struct Worker;
+
+impl Actor for Worker {
+    type Context = Context<Worker>;
+}
+
+impl Handler<Run> for Worker {
+    type Result = String;
+
+    fn handle(&mut self, Run(job): Run, _: &mut Context<Worker>) -> String {
+        println!("running {job}");
+        job.to_uppercase()
+    }
+}
+
+#[actix::main]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let endpoints = std::env::var("QUORATE_ENDPOINTS").unwrap_or_else(|_| "127.0.0.1:7101".to_owned());
+    let client = Client::connect(ClientOptions::new(endpoints.split(','))).await?;
+    let bridge = Bridge::bind(&client, BridgeOptions::default()).await?;
+    let tree = Tree::new("app").child(bridge.child());
+
+    let arguments: Vec<String> = std::env::args().skip(1).collect();
+    let tree = match Vec::from_iter(arguments.iter().map(String::as_str))[..] {
+        ["scheduler"] => {
+            // Each candidate keeps a copy of the machine, so a successor starts without loading it.
+            let jobs = client.replicate::<Jobs>("jobs").await?;
+            let own = bridge.clone();
+            let scheduler = move |fence| Scheduler { jobs: jobs.clone(), bridge: own.clone(), fence };
+            tree.child(bridge.singleton("scheduler", scheduler).accept::<Add>())
+        }
+        ["worker"] => {
+            let worker = Child::new("worker", |_| Worker);
+            let exposed = bridge.expose("workers", &worker.address()).accept::<Run>();
+            tree.child(worker).child(exposed)
+        }
+        ["add", job] => {
+            let app = tree.start().await?;
+            let added = bridge
+                .remote("scheduler")
+                .with_deadline(Duration::from_secs(30))
+                .ask(Add(job.to_owned()))
+                .await;
+            app.shutdown().await?;
+            return Ok(added??);
+        }
+        _ => return Err("usage: scheduler (scheduler | worker | add JOB)".into()),
+    };
+    Ok(tree.start().await?.run_until(tokio::signal::ctrl_c()).await?)
+}

@@ -1,0 +1,273 @@
+//! A run in which processes with remote actors send each other messages, while they and the nodes fail. The rules of
+//! [`messaging::check`] hold, and these:
+//!
+//! * After the faults, each name answers each process, although one process may stay dead.
+//! * Then exactly one process runs the singleton.
+//! * After all processes have stopped, the names have no keys.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::task::spawn_local;
+use tokio::time::{sleep, timeout};
+
+use super::cluster::{Cluster, address};
+use super::faults::Fault;
+use super::messaging::{self, Event, NAMES, PLANS, Program};
+use super::nemesis::Nemesis;
+use super::process::ProcessTasks;
+use super::run::{Broken, LIVENESS, Outcome, RECOVERY, RunPlan};
+use super::trace::{Kind, Who};
+use crate::client::{Client, ClientOptions, NodeId, Range};
+use crate::remote::BridgeOptions;
+
+const PROCESSES: usize = 3;
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The faults that also hit the processes. A transfer is a clean stop and a new start.
+const FAULTS: [Fault; 7] = [
+    Fault::Crash,
+    Fault::Freeze,
+    Fault::Partition,
+    Fault::OneWay,
+    Fault::Reset,
+    Fault::Panic,
+    Fault::Transfer,
+];
+
+struct World {
+    cluster: Cluster,
+    random: RefCell<fastrand::Rng>,
+    ttl: Duration,
+    events: Arc<Mutex<Vec<Event>>>,
+    processes: [RefCell<Option<Process>>; PROCESSES],
+    is_stopped: Cell<bool>,
+}
+
+#[derive(Clone)]
+struct Process {
+    number: u64,
+    tasks: ProcessTasks,
+    program: Program,
+}
+
+pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
+    let kinds = plan.faults.draw(&mut random);
+    let mut options = plan.cluster_options(random.u64(..), plan.nodes);
+    options.spares = 6;
+    options.config.cluster.shards = plan.shards.unwrap_or_else(|| [1, 1, 2][random.usize(..3)]);
+    options.config.history.max_bytes = [2 << 10, 64 << 20][random.usize(..2)];
+    let cluster = Cluster::start(options);
+    let world = Rc::new(World {
+        cluster: cluster.clone(),
+        ttl: Duration::from_secs([1, 3, 10][random.usize(..3)]),
+        random: RefCell::new(random),
+        events: Arc::default(),
+        processes: Default::default(),
+        is_stopped: Cell::new(false),
+    });
+    let nemesis = Nemesis::new(&cluster, kinds.clone());
+    cluster.watch().check(world.run(&nemesis, plan.duration).await);
+    let outcome = Outcome::finish(&cluster, kinds);
+    (0..PROCESSES).for_each(|slot| world.kill(slot));
+    outcome
+}
+
+impl World {
+    async fn run(self: &Rc<Self>, nemesis: &Nemesis, duration: Duration) -> Result<(), Broken> {
+        let kinds: Vec<Fault> = FAULTS.into_iter().filter(|kind| nemesis.injects(*kind)).collect();
+        let mut troubles = Vec::new();
+        for slot in 0..PROCESSES {
+            for other in 0..PROCESSES {
+                let longest = self.random_time(Duration::from_millis(20));
+                self.cluster.network().set_delay(&host(slot), &host(other), Duration::ZERO..=longest);
+            }
+            self.start(slot).await;
+            troubles.push(spawn_local(self.clone().trouble(slot, kinds.clone())));
+        }
+        nemesis.run(duration).await;
+        self.is_stopped.set(true);
+        for trouble in troubles {
+            trouble.await.expect("faults are injected without a panic");
+        }
+        if self.cluster.watch().is_violated() {
+            return Ok(());
+        }
+        let victim = self.random.borrow_mut().usize(..2 * PROCESSES);
+        if victim < PROCESSES && nemesis.injects(Fault::Crash) {
+            self.kill(victim);
+        }
+        let late = |what: &str| (LIVENESS, format!("{what} {RECOVERY:?} after the faults"));
+        timeout(RECOVERY, self.wait_for_answers()).await.map_err(|_| late("a name does not answer"))?;
+        timeout(RECOVERY, self.wait_for_one_holder())
+            .await
+            .map_err(|_| late("there is not one singleton"))?;
+        for slot in 0..PROCESSES {
+            self.stop(slot).await;
+        }
+        let client = self.client("c0").await;
+        let plans = timeout(RECOVERY, plans_after_cleanup(&client)).await;
+        let plans = plans.map_err(|_| late("the keys of a name are left"))?;
+        messaging::check(&self.events.lock(), &plans)
+    }
+
+    fn running(&self) -> impl Iterator<Item = Process> {
+        self.processes.iter().filter_map(|process| process.borrow().clone())
+    }
+
+    async fn wait_for_answers(&self) {
+        let healed = self.events.lock().len();
+        while !self
+            .running()
+            .all(|process| messaging::has_answers(&self.events.lock()[healed..], process.number))
+        {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn wait_for_one_holder(&self) {
+        let holds =
+            |process: &Process| process.program.registry.actors().iter().any(|it| it.ends_with("/actor"));
+        while self.running().filter(holds).count() != 1 {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    async fn client(&self, host: &str) -> Client {
+        // The operator may replace all nodes that a paused process knows, so it also gets those that join later.
+        let machines = (self.cluster.nodes().len() + self.cluster.spares()) as u64;
+        let adjust = |options: &mut ClientOptions| {
+            options.endpoints = (1..=machines).map(NodeId).map(address).collect()
+        };
+        self.cluster.start_client(host, adjust).await
+    }
+
+    async fn start(self: &Rc<Self>, slot: usize) {
+        let tasks = ProcessTasks::start();
+        let number = self.random.borrow_mut().u64(..);
+        let events = self.events.clone();
+        let watch = self.cluster.watch().clone();
+        let record = move |event| {
+            events.lock().push(event);
+            let is_answer = matches!(event, Event::Answered(..));
+            if !matches!(event, Event::Handled(..)) {
+                watch.counts().calls += 1;
+                watch.counts().acknowledged += u64::from(is_answer);
+            }
+            watch.note(who(slot), Kind::Call, format!("{event:?}"));
+        };
+        // The next process takes the same address, so callers may dial it in place of its predecessor.
+        let options =
+            BridgeOptions { listen: format!("{}:1", host(slot)), ttl: self.ttl, ..BridgeOptions::default() };
+        let world = self.clone();
+        let started = tasks.spawn(async move {
+            Program::start(world.client(&host(slot)).await, number, options, Arc::new(record)).await
+        });
+        let program = started.await.expect("the program starts");
+        self.processes[slot].replace(Some(Process { number, tasks, program }));
+    }
+
+    fn kill(&self, slot: usize) {
+        if let Some(process) = self.processes[slot].take() {
+            process.tasks.kill();
+        }
+    }
+
+    async fn stop(&self, slot: usize) {
+        let process = self.processes[slot].borrow().clone();
+        if let Some(process) = process {
+            process.program.tree.shutdown().await;
+        }
+        self.kill(slot);
+    }
+
+    /// Injects faults into one process until the run ends.
+    async fn trouble(self: Rc<Self>, slot: usize, kinds: Vec<Fault>) {
+        loop {
+            sleep(self.random_time(Duration::from_secs(5))).await;
+            let kind = self.random.borrow_mut().choice(&kinds).copied();
+            let Some(kind) = kind else { return };
+            if self.is_stopped.get() {
+                return;
+            }
+            self.cluster.watch().fault(who(slot), format!("its process meets the fault {}", kind.name()));
+            self.inject(slot, kind).await;
+            self.cluster.watch().note(who(slot), Kind::Heal, "its process is healed".to_owned());
+        }
+    }
+
+    async fn inject(self: &Rc<Self>, slot: usize, kind: Fault) {
+        let process = self.processes[slot].borrow().clone().expect("the process runs between its faults");
+        let network = self.cluster.network();
+        let longest = Duration::from_secs([1, 4, 15][self.random.borrow_mut().usize(..3)]);
+        let duration = self.random_time(longest);
+        let own = host(slot);
+        let mut others: Vec<String> = (0..PROCESSES).filter(|other| *other != slot).map(host).collect();
+        match kind {
+            Fault::Crash | Fault::Transfer => {
+                if kind == Fault::Transfer {
+                    self.stop(slot).await;
+                }
+                self.kill(slot);
+                sleep(duration).await;
+                self.start(slot).await;
+            }
+            Fault::Freeze => {
+                process.tasks.freeze(true);
+                sleep(duration).await;
+                process.tasks.freeze(false);
+            }
+            Fault::Panic => process.program.inject_panic(&mut self.random.borrow_mut()),
+            Fault::Reset => others.iter().for_each(|other| network.break_connections(&own, other)),
+            _ => {
+                // The process loses the other processes, the nodes, or both.
+                let scope = self.random.borrow_mut().u8(..3);
+                if scope == 0 {
+                    others.clear();
+                }
+                if scope <= 1 {
+                    others.extend(self.cluster.nodes().iter().map(NodeId::to_string));
+                }
+                for other in &others {
+                    network.cut(&own, other);
+                    if kind == Fault::Partition {
+                        network.cut(other, &own);
+                    }
+                }
+                sleep(duration).await;
+                let others: Vec<&str> = others.iter().map(String::as_str).collect();
+                network.partition(&[&own], &others, false);
+            }
+        }
+    }
+
+    fn random_time(&self, longest: Duration) -> Duration {
+        Duration::from_millis(self.random.borrow_mut().u64(0..=longest.as_millis() as u64))
+    }
+}
+
+fn host(slot: usize) -> String {
+    format!("p{slot}")
+}
+
+fn who(slot: usize) -> Who {
+    Who::Client(slot as u32 + 1)
+}
+
+/// Waits until the names have no keys, and returns what the singletons have written.
+async fn plans_after_cleanup(client: &Client) -> Vec<u8> {
+    for name in NAMES {
+        while !client.pages(Range::prefix(name)).all().await.is_ok_and(|keys| keys.is_empty()) {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+    loop {
+        match client.get(PLANS).await {
+            Ok(plans) => return plans.map(|record| record.value.to_vec()).unwrap_or_default(),
+            Err(_) => sleep(POLL_INTERVAL).await,
+        }
+    }
+}
