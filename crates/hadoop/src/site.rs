@@ -6,8 +6,8 @@ use super::paths::FileSystem;
 use super::setup;
 use crate::Error;
 
-/// The files whose properties can concern a command.
-const FILES: [&str; 2] = ["core-site.xml", "mapred-site.xml"];
+/// The files that Hadoop reads. It accepts any property in any of them, and a later file overrides an earlier one.
+const FILES: [&str; 4] = ["core-site.xml", "hdfs-site.xml", "yarn-site.xml", "mapred-site.xml"];
 
 /// The configuration that applies before the options of a command.
 #[derive(Default)]

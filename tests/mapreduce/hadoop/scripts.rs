@@ -155,3 +155,22 @@ fn errors_of_file_commands_are_those_of_hadoop() {
     }
     assert_eq!(shell.ok("fs -cat e/a"), "abc\n", "an error about one path does not stop the command");
 }
+
+#[test]
+fn every_site_file_can_turn_the_trash_on() {
+    let property = |name: &str, value: &str| format!("<property name='{name}' value='{value}'/>");
+    for site in ["hdfs", "yarn", "mapred"] {
+        let shell = Shell::new("a\n").with_hdfs();
+        let write = |site: &str, property: String| {
+            shell.write(
+                &format!("conf/{site}-site.xml"),
+                format!("<configuration>{property}</configuration>"),
+            );
+        };
+        write("core", property("fs.defaultFS", "hdfs://localhost:9000"));
+        write(site, property("fs.trash.interval", "1440"));
+        shell.ok("--config conf fs -put in /sales/totals");
+        shell.ok("--config conf fs -rm -r /sales");
+        assert_eq!(shell.ok("--config conf fs -cat .Trash/Current/sales/totals"), "a\n", "{site}");
+    }
+}
