@@ -541,6 +541,14 @@ async fn worker(shared: &Arc<Shared>) -> Result<Option<Tree>, Failure> {
         }
         opened => opened.map_err(|error| Failure::new(UNAVAILABLE, error.to_string()))?,
     };
+    let wal = shared.storage.wal.clone();
+    let resident = shared.resident.clone();
+    let used = move || (resident.load(Ordering::Relaxed), wal.disk_bytes());
+    let store = match shared.sizing.reserve(&config.data_dir(shared.node), used) {
+        Ok(reserve) => store.with_reserve(reserve),
+        // The disk of a simulated node has no directory.
+        Err(_) => store,
+    };
     let others = config.cluster.nodes.iter().map(|node| node.address.clone());
     let others = others.filter(|other| *other != address);
     let endpoints = [address.clone()].into_iter().chain(others).collect();

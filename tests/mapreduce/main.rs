@@ -23,6 +23,7 @@ mod reference;
 mod scenarios;
 mod secure;
 mod shared;
+mod space;
 #[cfg(feature = "object-store")]
 mod store_clients;
 mod survival;

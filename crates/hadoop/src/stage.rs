@@ -1,16 +1,20 @@
 //! Gathers the files and archives of a job in a temporary directory, under their new names.
 
-use std::fs::{self, DirBuilder};
-use std::os::unix::fs::{DirBuilderExt, symlink};
+use std::fs::{self, Permissions};
+use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 
 use quorate_mapreduce::archive;
 use quorate_mapreduce::job_files::JobFiles;
 use quorate_mapreduce::logic::shipped::{Archive, MAX_BYTES};
+use quorate_mapreduce::scratch::ScratchDirectory;
 
 use super::options::Shipped;
 use super::paths::{FileSystem, utf8};
 use crate::Error;
+
+/// The start of the names of temporary directories.
+const PREFIX: &str = "quorate-hadoop";
 
 /// Where a job runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -23,9 +27,9 @@ pub enum Place {
 
 /// The directory, which is removed when this is dropped.
 pub struct Stage {
-    directory: PathBuf,
+    directory: ScratchDirectory,
     /// The directory in HDFS for archives that are too large to be shipped, if there are any.
-    shared: Option<PathBuf>,
+    shared: Option<ScratchDirectory>,
     /// The name of each entry, and the file that the user has named.
     sources: Vec<(String, PathBuf)>,
     /// The paths of the entries, for [`Job::files`](quorate_mapreduce::logic::job::Job::files).
@@ -35,9 +39,7 @@ pub struct Stage {
 
 impl Stage {
     pub fn create(shipped: &[Shipped], file_system: &FileSystem, place: Place) -> Result<Self, Error> {
-        let directory = std::env::temp_dir().join(unique_name());
-        let created = DirBuilder::new().mode(0o700).create(&directory);
-        created.map_err(|error| Error::Path(format!("cannot create {}: {error}", directory.display())))?;
+        let directory = ScratchDirectory::create(&std::env::temp_dir(), PREFIX).map_err(Error::path)?;
         let mut stage =
             Self { directory, shared: None, sources: Vec::new(), files: Vec::new(), archives: Vec::new() };
         let mut archives = Vec::new();
@@ -89,7 +91,7 @@ impl Stage {
     }
 
     fn add_link(&mut self, name: &str, source: &Path) -> Result<(), Error> {
-        let target = self.directory.join(name);
+        let target = self.directory.path().join(name);
         symlink(source, &target).map_err(|error| cannot_ship(source, &error))?;
         self.files.push(utf8(&target)?);
         Ok(())
@@ -107,7 +109,7 @@ impl Stage {
         // Checks the whole archive before anything is written or shipped.
         unpack(None).map_err(Error::path)?;
         if place == Place::OldCluster {
-            let target = self.directory.join(&archive.name);
+            let target = self.directory.path().join(&archive.name);
             unpack(Some(&target)).map_err(Error::path)?;
             self.files.push(utf8(&target)?);
             return Ok(());
@@ -134,8 +136,14 @@ impl Stage {
             Some(root) if !file_system.is_in_hdfs(source) => root,
             _ => return Ok(source.to_owned()),
         };
-        let directory = self.shared.get_or_insert_with(|| root.join(format!(".{}", unique_name())));
-        fs::create_dir_all(&*directory)?;
+        let shared = match &self.shared {
+            Some(shared) => shared,
+            None => self.shared.insert(ScratchDirectory::create(root, &format!(".{PREFIX}"))?),
+        };
+        // Workers may have other accounts. They can enter the directory, but need the path from the job to find a file.
+        fs::set_permissions(shared.path(), Permissions::from_mode(0o711))?;
+        let directory = shared.path().join(format!("{:032x}", fastrand::u128(..)));
+        fs::create_dir(&directory)?;
         let source = fs::canonicalize(source)?;
         let target = directory.join(name);
         fs::hard_link(&source, &target).or_else(|_| fs::copy(&source, &target).map(drop))?;
@@ -148,22 +156,9 @@ impl Stage {
         // A name may be the start of another one.
         sources.sort_by_key(|(name, _)| std::cmp::Reverse(name.len()));
         sources.into_iter().fold(message, |message, (name, source)| {
-            message.replace(&*self.directory.join(name).to_string_lossy(), &source.to_string_lossy())
+            message.replace(&*self.directory.path().join(name).to_string_lossy(), &source.to_string_lossy())
         })
     }
-}
-
-impl Drop for Stage {
-    fn drop(&mut self) {
-        for directory in self.shared.iter().chain([&self.directory]) {
-            // What is left does no harm.
-            let _ = fs::remove_dir_all(directory);
-        }
-    }
-}
-
-fn unique_name() -> String {
-    format!("quorate-hadoop-{:016x}", fastrand::u64(..))
 }
 
 fn cannot_ship(source: &Path, error: &std::io::Error) -> Error {

@@ -23,6 +23,7 @@
 //! * [`output`]: the output directory. `part_writer`: writes one file in it. [`checksum`]: computes its checksum.
 //!   `encoder`: compresses it.
 //! * [`shared_output`]: an output directory that all workers of a cluster share.
+//! * `scratch`: private directories for temporary files. `disk_reserve`: the space that jobs leave to a store.
 //! * [`local`], `task_pool`: run a whole job on this machine. [`generate`]: test input.
 //!
 //! Invariants:
@@ -48,6 +49,6 @@ pub mod logic;
 
 #[cfg(feature = "engine")]
 pub use self::engine::{
-    archive, builtin, cat, checksum, encoder, function, generate, hadoop_classes, input, job_files, local,
-    map, output, plan, reduce, run_file, shared_output, task, workspace,
+    archive, builtin, cat, checksum, disk_reserve, encoder, function, generate, hadoop_classes, input,
+    job_files, local, map, output, plan, reduce, run_file, scratch, shared_output, task, workspace,
 };

@@ -16,6 +16,26 @@ use crate::net::router::{Ask, Responder, Router};
 /// A store that does not answer within this time has lost its leader.
 const TIMEOUT: Duration = Duration::from_secs(10);
 
+/// The prefix of the keys of the MapReduce coordinator.
+pub(crate) const JOURNAL_PREFIX: &str = "_quorate/mapreduce/";
+/// The size of the record that cancels a job, with some slack. The records of attempts are larger.
+const MAX_ESSENTIAL_BYTES: usize = 32;
+
+/// Returns whether the MapReduce coordinator has sent a command. Clients cannot write its keys.
+pub(crate) fn is_of_journal(command: &Command) -> bool {
+    command.ops().any(|op| !op.is_read() && op.key().starts_with(JOURNAL_PREFIX.as_bytes()))
+}
+
+/// Returns whether a command starts the MapReduce coordinator or ends a job. A full store accepts these few bytes,
+/// because the end of a job frees space.
+pub(crate) fn is_essential(command: &Command) -> bool {
+    let Command::Txn(Txn { then, or_else, .. }) = command else { return false };
+    let ([Op::Put { key, value, .. }], []) = (&then[..], &or_else[..]) else { return false };
+    let Some(name) = key.strip_prefix(JOURNAL_PREFIX.as_bytes()) else { return false };
+    let is_record = name.split(|byte| *byte == b'/').nth(2) == Some(b"log");
+    (name == b"coordinator" || is_record) && value.len() <= MAX_ESSENTIAL_BYTES
+}
+
 /// Why a request to the store failed. Unless it was refused, a change may have taken effect.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum StoreError {

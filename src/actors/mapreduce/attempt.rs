@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::mpsc::{RecvTimeoutError, Sender, channel};
 use std::time::Duration;
@@ -11,18 +11,19 @@ use super::file_cache::FileCache;
 use super::shuffle_client::{FetchError, Fetcher, Outputs, Wanted};
 use super::task_store::TaskStore;
 use crate::actors::common::background::Background;
-use crate::logic::mapreduce::failure::TaskFailure;
+use crate::logic::mapreduce::failure::{Cause, TaskFailure};
 use crate::logic::mapreduce::job::{self, Setup, TaskId};
 use crate::logic::mapreduce::record::TaskResult;
 use crate::logic::mapreduce::report::{Ending, Work, WorkerOutputs};
+use crate::mapreduce::disk_reserve::Reserves;
 use crate::mapreduce::function::Functions;
 use crate::mapreduce::map::run_map;
 use crate::mapreduce::reduce::run_reduce;
-use crate::mapreduce::run_file::Source;
+use crate::mapreduce::run_file::{Source, cannot_write};
 use crate::mapreduce::shared_output::SharedOutput;
 use crate::mapreduce::task::{CancelOnDrop, Control, Env, Task, catch_panics};
 use crate::mapreduce::workspace::WORK;
-use crate::messages::mapreduce::{Extent, Order, TaskInput};
+use crate::messages::mapreduce::{Extent, MAX_CHUNK, Order, TaskInput};
 
 /// The interval at which a waiting attempt checks whether it should stop.
 const STOP_INTERVAL: Duration = Duration::from_millis(100);
@@ -92,16 +93,44 @@ pub fn start(
 
 impl Attempt {
     fn run(&self, input: TaskInput) -> Result<TaskResult, Ending> {
-        let AttemptContext { store, files, memory_bytes, functions, .. } = &self.context;
-        let setup = &self.setup;
-        let attempt = self.work.attempt;
-        let control = &*self.control;
-        let shared = SharedOutput::new(&setup.job.output);
+        let store = &self.context.store;
+        let shared = SharedOutput::new(&self.setup.job.output);
         if let TaskInput::Accepted(accepted) = &input {
             return self.commit_shared(shared, accepted);
         }
         shared.iter().try_for_each(|shared| shared.check(store.worker()))?;
         let scratch = store.create_scratch_dir(self.work).map_err(|error| disk_failure(&error))?;
+        let reserves = Reserves::of(&scratch);
+        let result = match reserves.check(0) {
+            Err(error) => Err(cannot_write(&scratch, &error).into()),
+            // Commands write files of their own, and their archives are unpacked.
+            Ok(()) if self.setup.job.runs_commands() => {
+                reserves.watch(&self.control, || self.run_task(input, shared, scratch))
+            }
+            Ok(()) => self.run_task(input, shared, scratch),
+        };
+        match result {
+            // The job keeps its space until it ends. If it tried all its other tasks here, that would take long.
+            Err(Ending::Failed(TaskFailure { cause: Cause::Machine, message }))
+                if reserves.check(MAX_CHUNK.into()).is_err() && store.has_most_data(self.work.job) =>
+            {
+                Err(TaskFailure::new(Cause::Unsuitable, message).into())
+            }
+            result => result,
+        }
+    }
+
+    /// Runs a map or reduce task, and keeps its output.
+    fn run_task(
+        &self,
+        input: TaskInput,
+        shared: Option<SharedOutput>,
+        scratch: PathBuf,
+    ) -> Result<TaskResult, Ending> {
+        let AttemptContext { store, files, memory_bytes, functions, .. } = &self.context;
+        let setup = &self.setup;
+        let attempt = self.work.attempt;
+        let control = &*self.control;
         let files_dir = store.files_dir(self.work.job);
         let directories = files.directories(self.work.job, setup, &files_dir, control)?;
         let shared = if setup.writes_output(attempt.task) { shared } else { None };

@@ -1,6 +1,8 @@
 //! The MapReduce coordinator. Every node has this actor; it is active on the leader of the system shard.
 //!
 //! It processes all waiting requests with the state machine, persists the resulting records, and only then responds.
+//! If the store refuses the records, as when it is full, the coordinator reads its state again and pauses. It then only
+//! answers queries and ends jobs.
 //!
 //! * `active`: the state of the active coordinator. Everything in it is in the store or reported again by the workers.
 //! * `answers`: responses to queries.
@@ -18,10 +20,12 @@ use actix::prelude::*;
 use actix_supervision::Port;
 
 use self::active::ActiveCoordinator;
+use super::journal::Journal;
 use crate::actors::common::caller::{Caller, Incoming, Kind};
 use crate::actors::common::clock::{NodeClock, WallClock};
-use crate::actors::common::store::LocalStore;
+use crate::actors::common::store::{LocalStore, StoreError};
 use crate::logic::ids::NodeId;
+use crate::logic::kv::op::KvError;
 use crate::logic::mapreduce::coordinator::JobTimeouts;
 use crate::messages::client::{RequestBody, ServerError};
 use crate::messages::mapreduce::MapReduceRequest;
@@ -109,19 +113,23 @@ impl CoordinatorActor {
         if !self.leads {
             self.step_down("this node is no longer the leader");
         } else if self.active.is_none() && !self.starting {
-            self.become_active(ctx);
+            self.become_active(None, ctx);
         }
     }
 
-    fn become_active(&mut self, ctx: &mut Context<Self>) {
+    /// Reads the state from the store. `refused` are the journal and the error of a write that the store has refused.
+    fn become_active(&mut self, refused: Option<(Journal, KvError)>, ctx: &mut Context<Self>) {
+        let is_new = refused.is_none();
         self.starting = true;
-        let started = ActiveCoordinator::load(self.spec.clone());
+        let started = ActiveCoordinator::load(self.spec.clone(), refused);
         ctx.spawn(started.into_actor(self).map(|started, coordinator, ctx| {
             coordinator.starting = false;
             match started {
                 Ok(active) if coordinator.leads => {
-                    let jobs = active.jobs.len();
-                    tracing::info!(token = active.token(), jobs, "MapReduce coordinator started");
+                    if is_new {
+                        let jobs = active.jobs.len();
+                        tracing::info!(token = active.token(), jobs, "MapReduce coordinator started");
+                    }
                     coordinator.active = Some(active);
                     coordinator.process_requests(ctx);
                 }
@@ -155,6 +163,13 @@ impl CoordinatorActor {
                 Ok(written) => {
                     active.complete_writes(coordinator.spec.clock.now(), written);
                     coordinator.process_requests(ctx);
+                }
+                Err(StoreError::Refused(error)) => {
+                    tracing::debug!(%error, "jobs pause, because the store refuses their records");
+                    // The state machine is ahead of the store. A new token would cost a write on each retry.
+                    let journal = active.journal.clone();
+                    coordinator.active = None;
+                    coordinator.become_active(Some((journal, error)), ctx);
                 }
                 Err(error) => coordinator.step_down(&error.to_string()),
             }

@@ -15,7 +15,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use crate::actors::common::store::{LocalStore, StoreError};
+use crate::actors::common::store::{JOURNAL_PREFIX, LocalStore, StoreError};
 use crate::logic::features::Level;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Op, Range, Version};
@@ -24,7 +24,7 @@ use crate::logic::mapreduce::record::{JobEvent, JobId};
 use crate::logic::messagepack::from_slice;
 
 /// The prefix of all keys of MapReduce.
-pub const PREFIX: &str = "_quorate/mapreduce/";
+pub const PREFIX: &str = JOURNAL_PREFIX;
 
 /// The size of a piece of a plan, and the approximate maximum size of a value with records. Only a single record with
 /// very many counters may be larger.
@@ -453,5 +453,21 @@ mod tests {
         let chunk = chunk_key(u64::MAX, 12);
         assert_eq!((parse_upload(&chunk), parse_key(&chunk)), (Some(u64::MAX), None));
         assert!(chunk.len() as i64 <= MIN_STORE_LIMITS[0].1);
+    }
+
+    #[test]
+    fn a_full_store_accepts_only_the_records_that_end_a_job() {
+        use crate::actors::common::store::is_essential;
+        use crate::logic::kv::op::{Command, Txn};
+        use crate::logic::mapreduce::job::{Attempt, TaskId};
+
+        let accepts = |name: &str, record: JobEvent| {
+            let then = vec![Op::put(job_key(JobId(1), name), encode(&[(u64::MAX, record)]))];
+            is_essential(&Command::Txn(Txn { compare: Vec::new(), then, or_else: Vec::new() }))
+        };
+        assert!(accepts("log/1", JobEvent::Cancelled) && accepts("log/1", JobEvent::Collected));
+        assert!(!accepts("plan/1", JobEvent::Cancelled));
+        let attempt = Attempt { task: TaskId::map(0), number: 1 };
+        assert!(!accepts("log/1", JobEvent::Lost { attempt, why: String::new() }));
     }
 }

@@ -11,8 +11,9 @@
 //! was damaged by a power failure fails its checksums and is produced again.
 
 use std::collections::BTreeMap;
-use std::fs::{self, File};
+use std::fs::{self, DirBuilder, File};
 use std::io::{self, Read, Seek, SeekFrom};
+use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -21,11 +22,17 @@ use parking_lot::Mutex;
 use crate::logic::mapreduce::job::Phase;
 use crate::logic::mapreduce::record::{JobId, WorkerId};
 use crate::logic::mapreduce::report::Work;
+use crate::mapreduce::disk_reserve::DiskReserve;
 use crate::mapreduce::run_file::Index;
+use crate::mapreduce::scratch::{PRIVATE, remove};
 use crate::messages::mapreduce::Extent;
+use crate::storage::free_bytes;
 
 /// The maximum number of map output indices to keep in memory.
 const MAX_INDICES: usize = 256;
+/// A worker that knows of no store leaves a quarter of the free space to a node that may share its disk, up to this
+/// many bytes.
+const MAX_DEFAULT_RESERVE: u64 = 1 << 30;
 
 /// The directory of a worker.
 #[derive(Clone, Debug)]
@@ -34,6 +41,7 @@ pub struct TaskStore {
     worker: WorkerId,
     indices: Arc<Mutex<BTreeMap<Work, Arc<Index>>>>,
     _lock: Arc<File>,
+    _reserve: Option<DiskReserve>,
 }
 
 impl TaskStore {
@@ -55,9 +63,27 @@ impl TaskStore {
             io::Error::other(format!("the worker's directory {shown} is used by another process"))
         })?;
         let worker = read_or_create_id(&path).map_err(failed)?;
-        let store = TaskStore { dir, worker, indices: Arc::default(), _lock: Arc::new(file) };
+        let store = TaskStore { dir, worker, indices: Arc::default(), _lock: Arc::new(file), _reserve: None };
         store.remove_scratch_dirs();
         Ok(store)
+    }
+
+    /// Makes tasks leave this reserve free for as long as the directory is open.
+    pub(crate) fn with_reserve(self, reserve: DiskReserve) -> TaskStore {
+        TaskStore { _reserve: Some(reserve), ..self }
+    }
+
+    /// Like [`with_reserve`](Self::with_reserve), for a worker outside a node.
+    pub(crate) fn with_default_reserve(self) -> io::Result<TaskStore> {
+        let bytes = (free_bytes(&self.dir)? / 4).min(MAX_DEFAULT_RESERVE);
+        let reserve = DiskReserve::new(&self.dir, move || bytes)?;
+        Ok(self.with_reserve(reserve))
+    }
+
+    /// Returns whether no other job has more data in the directory.
+    pub(super) fn has_most_data(&self, job: JobId) -> bool {
+        let own = bytes_below(&self.job_dir(job));
+        self.jobs().into_iter().all(|other| other == job || bytes_below(&self.job_dir(other)) <= own)
     }
 
     /// Returns the ID of the worker that owns the directory.
@@ -81,10 +107,8 @@ impl TaskStore {
     /// If the file system fails.
     pub fn create_scratch_dir(&self, work: Work) -> io::Result<PathBuf> {
         let scratch = self.job_dir(work.job).join(format!("_{}", work.attempt));
-        if scratch.exists() {
-            fs::remove_dir_all(&scratch)?;
-        }
-        fs::create_dir_all(&scratch)?;
+        remove(&scratch)?;
+        DirBuilder::new().recursive(true).mode(PRIVATE).create(&scratch)?;
         Ok(scratch)
     }
 
@@ -98,7 +122,7 @@ impl TaskStore {
 
     /// Deletes the scratch directory of an attempt. If this fails, the next start of the worker deletes it.
     pub fn remove_scratch_dir(&self, work: Work) {
-        let _ = fs::remove_dir_all(self.job_dir(work.job).join(format!("_{}", work.attempt)));
+        let _ = remove(&self.job_dir(work.job).join(format!("_{}", work.attempt)));
     }
 
     /// Deletes all data of a job.
@@ -107,7 +131,7 @@ impl TaskStore {
     /// If the file system fails.
     pub fn remove_job(&self, job: JobId) -> io::Result<()> {
         self.indices.lock().retain(|work, _| work.job != job);
-        match fs::remove_dir_all(self.job_dir(job)) {
+        match remove(&self.job_dir(job)) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             _ => Ok(()),
         }
@@ -179,12 +203,21 @@ impl TaskStore {
             for entry in
                 entries.flatten().filter(|entry| entry.file_name().to_string_lossy().starts_with('_'))
             {
-                if let Err(error) = fs::remove_dir_all(entry.path()) {
+                if let Err(error) = remove(&entry.path()) {
                     tracing::warn!(path = %entry.path().display(), %error, "cannot remove an unfinished attempt");
                 }
             }
         }
     }
+}
+
+/// Returns the size of all files below a directory. Does not follow links.
+fn bytes_below(dir: &Path) -> u64 {
+    let size = |entry: fs::DirEntry| match entry.metadata() {
+        Ok(found) if found.is_dir() => bytes_below(&entry.path()),
+        found => found.map_or(0, |found| found.len()),
+    };
+    fs::read_dir(dir).into_iter().flatten().flatten().map(size).fold(0, u64::saturating_add)
 }
 
 /// Reads the ID in this file. If there is none, draws and writes it.

@@ -27,6 +27,7 @@ use super::replica::Replica;
 use super::watching::WatchMessage;
 use crate::actors::common::caller::{Caller, Incoming, Kind};
 use crate::actors::common::clock::WallClock;
+use crate::actors::common::store::{is_essential, is_of_journal};
 use crate::actors::common::timings::Timings;
 use crate::logic::admission::{self, Refusal};
 use crate::logic::features::{OWNERS, REPLICAS, RIGHTS};
@@ -281,6 +282,8 @@ impl KvServer {
         let can_restrict = used >= REPLICAS && self.replica.shard != ShardId::SYSTEM;
         match self.check_limits(&mut command, caller.user(), can_restrict) {
             Ok(restrictions) => self.propose(caller, user, stamp, command.restricted(restrictions)),
+            // The coordinator of jobs must know that nothing was written, and why.
+            Err(error) if is_of_journal(&command) => caller.answer(Err(ServerError::Refused(error))),
             Err(error) => self.reject(caller, error),
         }
     }
@@ -304,6 +307,7 @@ impl KvServer {
     ) -> Result<Restrictions, KvError> {
         let no_growth = match self.spec.limits.check(command, &self.expected_stats()) {
             Ok(()) => false,
+            Err(error) if quota::is_full(&error) && is_essential(command) => false,
             Err(error) if can_restrict && self.may_still_fit(command, &error) => true,
             Err(error) => return Err(error),
         };

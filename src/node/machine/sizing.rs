@@ -11,6 +11,7 @@ pub(crate) use self::tracking::Sources;
 use super::resources::{DiskSpace, Resources};
 use crate::logic::capacity::{self, Bound, CapacityPlan, Sizes, StoreLimit, Stored, size_text};
 use crate::logic::ids::NodeId;
+use crate::mapreduce::disk_reserve::DiskReserve;
 use crate::net::budget::Memory;
 use crate::net::listener::Slots;
 use crate::node::config::{ClusterNode, Config, settings};
@@ -18,6 +19,8 @@ use crate::node::exit::{Failure, REFUSED};
 
 /// A node that accepts fewer connections says so.
 const FEW_CONNECTIONS: u64 = 1024;
+/// The bounds of the space that jobs leave to an empty store, in bytes. Within them, it is a quarter of the node's disk.
+const HEADROOM_BYTES: [u64; 2] = [16 << 20, 1 << 30];
 
 /// The sizes of a node, adapted to its machine.
 #[derive(Clone)]
@@ -106,6 +109,22 @@ impl Sizing {
         Err(Failure::new(REFUSED, text))
     }
 
+    /// Returns the space that jobs must leave free on the file system of the data directory. `used` returns the size of
+    /// all stores, and the size of the log on disk.
+    pub(crate) fn reserve(
+        &self,
+        data_dir: &Path,
+        used: impl Fn() -> (u64, u64) + Send + Sync + 'static,
+    ) -> std::io::Result<DiskReserve> {
+        // Nodes that share a disk divide its free space.
+        let nodes = (self.resources.disk)()?.nodes;
+        let disk_bytes = self.disk_bytes;
+        DiskReserve::new(data_dir, move || {
+            let (stored, log_bytes) = used();
+            reserved_bytes(disk_bytes, stored, log_bytes).saturating_mul(nodes)
+        })
+    }
+
     /// Returns the budgets for calls and watchers. `resident` is the size of all stores with their histories.
     pub(crate) fn memory(&self, config: &Config, resident: Arc<AtomicU64>) -> Arc<Memory> {
         let plan = self.plan;
@@ -138,6 +157,13 @@ pub(crate) fn needs(config: &Config, peers: usize, bytes: u64) -> (u64, u64) {
 /// injection.
 fn node_share(space: DiskSpace, free: u64) -> u64 {
     space.free.min(free).saturating_add(space.stored) / space.nodes
+}
+
+/// Returns the free space with which a node's stores and log stay well below their limits. The limit of the stores is
+/// about a third of the node's space, and the limit of the log is a quarter.
+fn reserved_bytes(disk_bytes: u64, stored: u64, log_bytes: u64) -> u64 {
+    let headroom = (disk_bytes / 4).clamp(HEADROOM_BYTES[0], HEADROOM_BYTES[1]);
+    stored.max(log_bytes).saturating_mul(4).saturating_add(headroom)
 }
 
 fn sizes(config: &Config) -> Sizes {
@@ -190,6 +216,22 @@ mod tests {
             assert!(config.storage.segment_bytes < configured || disk_mib == 5000);
             let raft = settings::raft(&config, ShardId(1), NodeId(1), 1);
             assert_eq!(raft.validate(), Ok(()), "{disk_mib} MiB");
+        }
+    }
+
+    #[test]
+    fn the_space_that_jobs_leave_keeps_the_store_and_the_log_below_their_limits() {
+        for (disk_mib, stored_mib, log_mib) in [(128, 0, 3), (128, 10, 8), (9000, 900, 100), (9000, 1, 1000)]
+        {
+            let mut config = Config::local();
+            config.node.max_disk_bytes = disk_mib * MIB;
+            config.limits.max_store_bytes = u64::MAX;
+            let plan = Sizing::new(&mut config, Resources::unlimited()).expect("the disk is readable").plan;
+            let (stored, log) = (stored_mib * MIB, log_mib * MIB);
+            let free = reserved_bytes(disk_mib * MIB, stored, log);
+            let allowance = plan.allowance(free + log, Stored { shard: stored, node: stored });
+            assert!(!allowance.store.is_near(stored + MIB), "{disk_mib} {allowance:?}");
+            assert!(log + MIB < allowance.log_disk_bytes / 8 * 7, "{disk_mib} {allowance:?}");
         }
     }
 }

@@ -179,7 +179,7 @@ impl Worker {
             failures: ending.clone(),
             policy: RestartPolicy::default(),
         };
-        let store = TaskStore::open(&options.directory);
+        let store = TaskStore::open(&options.directory).and_then(TaskStore::with_default_reserve);
         let store = store.map_err(|error| Failure::new(UNAVAILABLE, error.to_string()))?;
         let hang_timeout = options.hang_timeout;
         let address = Arc::new(move || address.lock().clone());

@@ -6,7 +6,8 @@ use std::time::{Duration, Instant};
 
 use super::paths::snapshot;
 use super::{HDFS, Shell, everywhere, job_with_files};
-use crate::common::binary;
+use crate::common::wait::block_until;
+use crate::common::{binary, signal};
 
 /// Prints its input and all that it finds, and then spoils all of it.
 const VANDAL: &str = r#"#!/bin/sh
@@ -202,4 +203,24 @@ fn the_end_of_the_standard_error_of_each_attempt_is_kept() {
             assert!((512 << 10..1100 << 10).contains(&text.len()) && text.ends_with("\n299999\n300000\n"));
         }
     });
+}
+
+#[test]
+fn copies_of_files_are_private_and_are_removed_when_the_job_is_killed() {
+    let shell = Shell::new("a\n");
+    shell.write("diary.txt", "private\n");
+    let started = shell.home.path().join("started");
+    let count = |condition: &str| shell.script(&format!("find out tmp {condition} -name diary.txt -print")).1;
+    for options in ["", "-file diary.txt"] {
+        let (_, process, _) = shell.script(&format!(
+            "umask 022; rm -rf out '{0}'; bin/hadoop streaming {options} -input in -output out \
+             -mapper \"sh -c 'touch {0}; exec sleep 600'\" > /dev/null 2>&1 & echo $!",
+            started.display()
+        ));
+        block_until("the mapper", || started.exists());
+        let (all, readable) = (count(""), count("-type d ! -perm -o=x -prune -o"));
+        assert!(signal(process.trim().parse().expect("a process ID"), libc::SIGKILL));
+        assert!(!all.is_empty() && readable.is_empty(), "{all} {readable}");
+        block_until("the removal of the copies", || count("").is_empty());
+    }
 }

@@ -9,6 +9,7 @@ use super::function::Functions;
 use super::job_files::JobFiles;
 use super::output::OutputDirectory;
 use super::plan::{Planning, plan};
+use super::scratch::ScratchDirectory;
 use super::task_pool::TaskPool;
 use super::workspace::Directories;
 use crate::logic::coordinator::JobStatus;
@@ -154,18 +155,12 @@ fn run_plan(
     watch: &mut dyn FnMut(&JobStatus),
 ) -> Result<JobStatus, JobFailure> {
     let parent = options.scratch.clone().unwrap_or_else(|| output.attempts());
-    let scratch = parent.join(format!("quorate-{}", plan.setup.id));
-    std::fs::create_dir_all(&scratch).map_err(|error| {
-        JobFailure::Refused(format!("cannot create the scratch directory {}: {error}", scratch.display()))
-    })?;
-    let result = directories(&plan.setup.job, files, &scratch, cancel).and_then(|directories| {
-        let mut pool = TaskPool::new(plan, options, scratch.clone(), directories, slots, output);
-        let result = pool.run(cancel, watch);
-        pool.stop_tasks();
-        result
-    });
-    // This can fail if a thread hangs and still writes to the directory.
-    let _ = std::fs::remove_dir_all(scratch);
+    let scratch = ScratchDirectory::create(&parent, "quorate");
+    let scratch = scratch.map_err(|error| JobFailure::Refused(error.to_string()))?;
+    let directories = directories(&plan.setup.job, files, scratch.path(), cancel)?;
+    let mut pool = TaskPool::new(plan, options, scratch.path().to_owned(), directories, slots, output);
+    let result = pool.run(cancel, watch);
+    pool.stop_tasks();
     result
 }
 

@@ -12,6 +12,8 @@ mod collector;
 mod combine;
 mod decompress;
 #[doc(hidden)]
+pub mod disk_reserve;
+#[doc(hidden)]
 pub mod encoder;
 mod external_sort;
 pub mod function;
@@ -31,6 +33,8 @@ mod part_writer;
 pub mod plan;
 pub mod reduce;
 pub mod run_file;
+#[doc(hidden)]
+pub mod scratch;
 pub mod shared_output;
 mod sink;
 mod sorter;

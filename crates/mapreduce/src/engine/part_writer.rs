@@ -5,6 +5,7 @@ use std::io::{self, BufWriter, Write};
 use std::path::{Path, PathBuf};
 
 use super::checksum::ChecksumWriter;
+use super::disk_reserve::Meter;
 use super::encoder::Encoder;
 use super::run_file::{Index, cannot_write};
 use super::sink::Sink;
@@ -23,6 +24,7 @@ const WRITEBACK_BYTES: u64 = 16 << 20;
 /// Writes the output of an attempt to a file, which is deleted unless it is finished.
 pub(super) struct PartWriter {
     file: BufWriter<Encoder<ChecksumWriter<File>>>,
+    meter: Meter,
     path: PathBuf,
     separator: u8,
     /// The separator of a job of Hadoop Streaming, which follows every key.
@@ -44,6 +46,7 @@ impl PartWriter {
         let file = File::create(&path).and_then(encode).map_err(|error| cannot_write(&path, &error))?;
         Ok(Self {
             file: BufWriter::with_capacity(OUTPUT_BUFFER, file),
+            meter: Meter::new(&path),
             path,
             separator: task.setup.job.output_separator(),
             streaming: task.options.streaming.as_ref().map(|rules| rules.output.clone()),
@@ -56,6 +59,7 @@ impl PartWriter {
     }
 
     fn write(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+        self.meter.add((key.len() + value.len() + 2) as u64)?;
         self.bytes += match &self.streaming {
             None => write_pair(&mut self.file, key, self.separator, value)?,
             Some(separator) => write_joined(&mut self.file, key, separator.as_bytes(), value)?,

@@ -9,9 +9,10 @@ use super::input::{Found, find};
 use super::job_files::JobFiles;
 use super::line_reader::{LineReader, LineRules};
 use super::map::run_mapper;
+use super::scratch::ScratchDirectory;
 use super::sink::Sink;
 use super::task::{Control, RunningTask, Task};
-use super::workspace::Directories;
+use super::workspace::{Directories, WORK};
 use crate::logic::failure::{Cause, TaskFailure};
 use crate::logic::job::{Attempt, Function, Job, Plan, Setup, TaskId};
 use crate::logic::key_fields::Order;
@@ -232,14 +233,13 @@ fn sample_with_files(
     let task = Task { setup: Arc::new(setup.clone()), attempt, worker: None };
     let task = RunningTask::new(&task, functions, control)?;
     let files = JobFiles::find(&setup.job.files).map_err(TaskFailure::permanent)?;
-    let directory = std::env::temp_dir().join(format!("quorate-sample-{:016x}", fastrand::u64(..)));
-    let directories = Directories::local(&setup.job, files, task.options.isolated, &directory);
-    let keys = directories.run(&directory, control, || sample(task, splits));
-    // Workspaces remove themselves, even if a command has taken the rights to its directories.
-    drop(directories);
-    // A command that was killed may still write there.
-    let _ = std::fs::remove_dir_all(directory);
-    keys
+    if setup.job.files.is_empty() && !task.options.isolated {
+        return sample(task, splits);
+    }
+    let scratch = ScratchDirectory::create(&std::env::temp_dir(), "quorate-sample");
+    let scratch = scratch.map_err(|error| TaskFailure::machine(error.to_string()))?;
+    let directories = Directories::local(&setup.job, files, task.options.isolated, scratch.path());
+    directories.run(&scratch.path().join(WORK), control, || sample(task, splits))
 }
 
 /// Returns the keys that the mapper emits for a sample of the input.

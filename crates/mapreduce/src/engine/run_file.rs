@@ -12,6 +12,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use super::block::{BLOCK, BlockBuilder, HEADER, MAX_BLOCK, corrupt};
+use super::disk_reserve::Meter;
 use super::groups::Pairs;
 use crate::logic::extent::Extent;
 use crate::logic::failure::TaskFailure;
@@ -97,6 +98,7 @@ impl Extent {
 #[derive(Debug)]
 pub(super) struct RunWriter {
     file: File,
+    meter: Meter,
     path: PathBuf,
     block: BlockBuilder,
     index: Index,
@@ -109,6 +111,7 @@ impl RunWriter {
         let file = File::create(&path).map_err(|error| cannot_write(&path, &error))?;
         Ok(Self {
             file,
+            meter: Meter::new(&path),
             path,
             block: BlockBuilder::new(compress),
             index: Index(Vec::with_capacity(partitions as usize)),
@@ -159,7 +162,8 @@ impl RunWriter {
         }
         let bytes = self.block.seal();
         assert!(bytes.len() >= HEADER);
-        self.file.write_all(bytes).map_err(|error| cannot_write(&self.path, &error))?;
+        let written = self.meter.add(bytes.len() as u64).and_then(|()| self.file.write_all(bytes));
+        written.map_err(|error| cannot_write(&self.path, &error))?;
         self.current.length += bytes.len() as u64;
         self.current.raw_bytes += raw;
         self.current.longest_block = self.current.longest_block.max(raw);
@@ -180,7 +184,8 @@ impl RunWriter {
             self.close_partition()?;
         }
         let trailer = self.index.encode();
-        self.file.write_all(&trailer).map_err(|error| cannot_write(&self.path, &error))?;
+        let written = self.meter.add(trailer.len() as u64).and_then(|()| self.file.write_all(&trailer));
+        written.map_err(|error| cannot_write(&self.path, &error))?;
         Ok((self.path, self.index))
     }
 

@@ -18,6 +18,7 @@ use parking_lot::Mutex;
 
 use super::job_files::JobFiles;
 use super::mentions::Mentions;
+use super::scratch::remove;
 use super::stream::{make_runnable, wait_for_starts};
 use super::task::Control;
 use crate::logic::failure::TaskFailure;
@@ -455,17 +456,4 @@ fn copy(source: &Path, found: &Metadata, path: &Path, is_shipped: bool) -> io::R
 
 fn set_time(path: &Path, time: SystemTime) -> io::Result<()> {
     File::open(path)?.set_modified(time)
-}
-
-/// Removes whatever is at a path, even if a command has taken the rights to its directories.
-fn remove(path: &Path) -> io::Result<()> {
-    match path.symlink_metadata() {
-        Ok(found) if found.is_dir() => fs::remove_dir_all(path).or_else(|_| {
-            fs::set_permissions(path, Permissions::from_mode(0o700))?;
-            fs::read_dir(path)?.try_for_each(|child| remove(&child?.path()))?;
-            fs::remove_dir(path)
-        }),
-        Ok(_) => fs::remove_file(path),
-        Err(_) => Ok(()),
-    }
 }

@@ -17,8 +17,9 @@ use crate::actors::common::store::StoreError;
 use crate::actors::mapreduce::journal::{
     History, JobHeader, Journal, StoredJob, Unreadable, check_counts, pieces, plan_bytes,
 };
+use crate::logic::kv::op::KvError;
 use crate::logic::mapreduce::coordinator::{Coordinator, Input, JobSpec, Records};
-use crate::logic::mapreduce::job::{Phase, Plan};
+use crate::logic::mapreduce::job::{Output, Phase, Plan};
 use crate::logic::mapreduce::record::{JobEvent, JobId, WorkerId};
 use crate::logic::mapreduce::report::{Report, Work, WorkerOutputs};
 use crate::logic::mapreduce::uploads::Uploads;
@@ -34,6 +35,8 @@ pub(super) const MAX_ENDED: usize = 100;
 const MAX_ENDED_BYTES: usize = 64 << 20;
 /// The maximum number of running jobs. Jobs whose output waits to be collected have their own limit.
 const MAX_RUNNING: usize = 1000;
+/// The time after which the coordinator tries again to write records that the store has refused.
+const PAUSE: Duration = Duration::from_secs(3);
 
 /// The active coordinator.
 pub(super) struct ActiveCoordinator {
@@ -51,6 +54,14 @@ pub(super) struct ActiveCoordinator {
     /// Requests to answer once the write is complete.
     queries: Vec<PendingRequest>,
     reports: BTreeMap<WorkerId, PendingReport>,
+    pause: Option<Pause>,
+}
+
+/// A time in which the state machine gets no input that would add records, except for the end of a job.
+struct Pause {
+    until: Duration,
+    /// The error with which the store has refused records.
+    error: KvError,
 }
 
 /// A job, except for the state of its tasks.
@@ -74,6 +85,8 @@ struct PendingReport {
     due: Duration,
     /// Jobs whose setup the worker has; see [`Report::knows`].
     knows: Vec<JobId>,
+    /// Jobs whose data the worker stores.
+    keeps: Vec<JobId>,
 }
 
 /// A submitted job. Its callers get an answer when it is persisted.
@@ -127,9 +140,16 @@ impl Writes {
 }
 
 impl ActiveCoordinator {
-    /// Takes over from the previous coordinator, with the jobs and uploads from the store.
-    pub(super) async fn load(spec: CoordinatorSpec) -> Result<Self, StoreError> {
-        let journal = Journal::acquire(spec.store, spec.node).await?;
+    /// Takes over from the previous coordinator, with the jobs and uploads from the store. After a `refused` write, it
+    /// continues with the same journal, and pauses.
+    pub(super) async fn load(
+        spec: CoordinatorSpec,
+        refused: Option<(Journal, KvError)>,
+    ) -> Result<Self, StoreError> {
+        let (journal, error) = match refused {
+            Some((journal, error)) => (journal, Some(error)),
+            None => (Journal::acquire(spec.store, spec.node).await?, None),
+        };
         let (jobs, last_job) = journal.load().await?;
         let uploads = journal.uploads().await?;
         let now = spec.clock.now();
@@ -144,6 +164,7 @@ impl ActiveCoordinator {
             processed: now,
             queries: Vec::new(),
             reports: BTreeMap::new(),
+            pause: error.map(|error| Pause { until: now + PAUSE, error }),
         };
         for (job, stored) in jobs {
             active.add_job(now, job, stored);
@@ -178,13 +199,34 @@ impl ActiveCoordinator {
         if self.writing {
             return None;
         }
-        // After a long write, or a pause of the whole process, some reports are still on their way.
-        self.core.extend_deadlines(now.saturating_sub(self.processed));
-        self.processed = now;
+        if self.pause.take_if(|pause| now >= pause.until).is_some() {
+            // The state machine has not seen these reports, so a regular answer must not acknowledge them.
+            for pending in std::mem::take(&mut self.reports).into_values() {
+                answer(pending.caller, MapReduceReply::Orders(Box::default()));
+            }
+        }
+        self.core.set_paused(self.pause.is_some());
+        if self.pause.is_none() {
+            // After a long write, or a pause of the whole process, some reports are still on their way.
+            self.core.extend_deadlines(now.saturating_sub(self.processed));
+            self.processed = now;
+        }
         let mut records = Records::new();
         let mut jobs: Vec<NewJob> = Vec::new();
         while let Some((caller, request)) = self.queue.pop_front() {
+            if let Some(Pause { error, .. }) = &self.pause
+                && matches!(request, MapReduceRequest::Submit { .. } | MapReduceRequest::Workers)
+                && !self.is_submitted(&request)
+            {
+                caller.answer(Err(ServerError::Refused(error.clone())));
+                continue;
+            }
             match request {
+                MapReduceRequest::Missing { .. } if self.pause.is_some() => {
+                    caller.answer(Err(ServerError::busy(
+                        "requests until the store accepts the records of jobs",
+                    )));
+                }
                 MapReduceRequest::Report(report) => self.handle_report(now, caller, *report, &mut records),
                 MapReduceRequest::Submit { token, plan } => {
                     self.handle_submission((now, wall), caller, token, *plan, &mut jobs);
@@ -197,7 +239,9 @@ impl ActiveCoordinator {
                 }
             }
         }
-        self.core.step(now, Input::Tick, &mut records);
+        if self.pause.is_none() {
+            self.core.step(now, Input::Tick, &mut records);
+        }
         let uploads = self.take_unneeded_uploads(now);
         let removals = self.remove_old_jobs(&records);
         if records.is_empty() && jobs.is_empty() && removals.is_empty() && uploads.is_empty() {
@@ -206,6 +250,12 @@ impl ActiveCoordinator {
         }
         self.writing = true;
         Some(Writes { jobs, records: self.group_by_job(records, wall), removals, uploads })
+    }
+
+    /// Returns whether a request repeats the submission of an existing job.
+    fn is_submitted(&self, request: &MapReduceRequest) -> bool {
+        let MapReduceRequest::Submit { token, .. } = request else { return false };
+        self.jobs.values().any(|entry| entry.head.token == *token)
     }
 
     fn group_by_job(&self, records: Records, wall: u64) -> BTreeMap<JobId, (u64, Vec<(u64, JobEvent)>)> {
@@ -237,10 +287,12 @@ impl ActiveCoordinator {
 
     fn handle_report(&mut self, now: Duration, caller: Caller, report: Report, records: &mut Records) {
         let worker = report.incarnation.worker;
-        let due = if report.ended.is_empty() { now + MAX_REPORT_DELAY } else { now };
-        let knows = report.knows.clone();
-        self.core.receive(now, Input::Report(report), records);
-        let pending = PendingReport { caller, due, knows };
+        let is_paused = self.pause.is_some();
+        let due = if report.ended.is_empty() || is_paused { now + MAX_REPORT_DELAY } else { now };
+        let pending = PendingReport { caller, due, knows: report.knows.clone(), keeps: report.keeps.clone() };
+        if !is_paused {
+            self.core.receive(now, Input::Report(report), records);
+        }
         if let Some(earlier) = self.reports.insert(worker, pending) {
             answer(earlier.caller, MapReduceReply::Orders(Box::default()));
         }
@@ -330,7 +382,10 @@ impl ActiveCoordinator {
         let mut sources = Sources::new();
         for worker in due {
             let Some(pending) = self.reports.get(&worker) else { continue };
-            let orders = self.orders(worker, &pending.knows, &mut sources);
+            let orders = match self.pause {
+                Some(_) => self.orders_in_pause(&pending.keeps),
+                None => self.orders(worker, &pending.knows, &mut sources),
+            };
             let idle = orders.start.is_empty() && orders.stop.is_empty() && orders.forget.is_empty();
             if (waited(pending) || !idle)
                 && let Some(pending) = self.reports.remove(&worker)
@@ -344,11 +399,7 @@ impl ActiveCoordinator {
         let orders = self.core.orders(worker);
         let token = self.token();
         let stop = orders.stop;
-        let shared_output = |job: &JobId| {
-            let output = &self.jobs.get(job)?.plan.as_ref()?.setup.job.output;
-            output.shared.is_some().then(|| output.clone())
-        };
-        let forget = orders.forget.into_iter().map(|job| (job, shared_output(&job))).collect();
+        let forget = orders.forget.into_iter().map(|job| (job, self.shared_output(job))).collect();
         let start = orders.start.into_iter().filter_map(|work| {
             let input = self.input(work, sources)?;
             Some(Order { work, input })
@@ -359,6 +410,21 @@ impl ActiveCoordinator {
         let setups = jobs.into_iter().filter(|job| !knows.contains(job));
         let setup = |job| Some((job, self.jobs.get(&job)?.plan.as_ref()?.setup.clone()));
         TaskOrders { token, start, setups: setups.filter_map(setup).collect(), sources, stop, forget }
+    }
+
+    /// Returns only the jobs that a worker may delete, which frees space. A worker obeys only orders with a token, and
+    /// these also acknowledge its results. The attempts are still assigned to the worker, so it will repeat them.
+    fn orders_in_pause(&self, keeps: &[JobId]) -> TaskOrders {
+        let ended = keeps.iter().filter(|job| self.core.has_ended(**job).unwrap_or(true));
+        let forget: Vec<_> = ended.map(|job| (*job, self.shared_output(*job))).collect();
+        let token = if forget.is_empty() { 0 } else { self.token() };
+        TaskOrders { token, forget, ..TaskOrders::default() }
+    }
+
+    /// Returns the output directory of a job, if the workers write to it.
+    fn shared_output(&self, job: JobId) -> Option<Output> {
+        let output = &self.jobs.get(&job)?.plan.as_ref()?.setup.job.output;
+        output.shared.is_some().then(|| output.clone())
     }
 
     /// Returns the input of an attempt. `None` if the output of an earlier phase is not available at the moment.

@@ -14,6 +14,7 @@ use crate::logic::mapreduce::failure::TaskFailure;
 use crate::logic::mapreduce::job::Attempt;
 use crate::logic::mapreduce::record::JobId;
 use crate::logic::mapreduce::shuffle::{Fetch, GiveUp, Part, Shuffle, ShuffleLimits, Step, What};
+use crate::mapreduce::disk_reserve::Meter;
 use crate::mapreduce::run_file::cannot_write;
 use crate::mapreduce::task::Control;
 use crate::messages::client::ServerError;
@@ -106,6 +107,7 @@ impl Fetcher {
             port: &self.port,
             wanted,
             file: File::create(path).map_err(write_error)?,
+            meter: Meter::new(path),
             control,
             started: Instant::now(),
             shuffle: Shuffle::new(wanted.seed, &counts, limits),
@@ -155,6 +157,7 @@ struct Transfer<'a> {
     port: &'a Port<AskWorker>,
     wanted: &'a Wanted<'a>,
     file: File,
+    meter: Meter,
     control: &'a Control,
     started: Instant,
     shuffle: Shuffle,
@@ -270,6 +273,7 @@ impl Transfer<'_> {
         for parts in parts.chunk_by(is_adjacent) {
             let length: u64 = parts.iter().map(|part| part.length).sum();
             let (now, later) = bytes.split_at(usize::try_from(length).expect("part of the response"));
+            self.meter.add(length)?;
             self.file.seek(SeekFrom::Start(position(&parts[0])))?;
             self.file.write_all(now)?;
             bytes = later;

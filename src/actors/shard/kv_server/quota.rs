@@ -106,7 +106,7 @@ impl KvServer {
     pub(super) fn reject(&mut self, caller: Caller, error: KvError) {
         if is_full(&error) {
             self.warn_of_full_store();
-            // The journal of a job must outlast a full disk, so the actors that write to this shard retry.
+            // A full disk may have space again soon, so the actors that write to this shard retry.
             if let Some(node) = self.quota.full_disk
                 && self.replica.shard == ShardId::SYSTEM
             {

@@ -28,5 +28,5 @@ mod programs;
 mod stderr;
 
 pub(super) use command::Command;
-pub(super) use programs::{add_file, make_runnable, wait_for_starts};
+pub(super) use programs::{SHELL, add_file, make_runnable, spawn, wait_for_starts};
 pub(super) use stderr::Remarks;

@@ -15,7 +15,7 @@ use parking_lot::RwLock;
 use crate::logic::text::UTF8_MARK;
 
 /// The shell, with a path, because a shipped file may have its name.
-pub(super) const SHELL: &str = "/bin/sh";
+pub(crate) const SHELL: &str = "/bin/sh";
 /// Where programs are searched if there is no `PATH`.
 const DEFAULT_PATH: &str = "/usr/local/bin:/usr/bin:/bin";
 /// Commands that shells run without searching `PATH`, and whose names a script may have.
@@ -35,7 +35,7 @@ const MAX_SCRIPT_BYTES: u64 = 16 << 20;
 static STARTING: RwLock<()> = RwLock::new(());
 
 /// Starts a process; see [`wait_for_starts`].
-pub(super) fn spawn(command: &mut std::process::Command) -> io::Result<Child> {
+pub(crate) fn spawn(command: &mut std::process::Command) -> io::Result<Child> {
     let _starting = STARTING.read();
     command.spawn()
 }

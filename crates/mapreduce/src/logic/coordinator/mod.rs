@@ -162,6 +162,8 @@ pub struct Coordinator {
     checked: Duration,
     /// The events of the current input. Empty between inputs.
     records: Records,
+    /// See [`Coordinator::set_paused`].
+    is_paused: bool,
 }
 
 /// A job and the observations about it.
@@ -222,6 +224,7 @@ impl Coordinator {
             changed: BTreeSet::new(),
             checked: Duration::ZERO,
             records: Records::new(),
+            is_paused: false,
         }
     }
 
@@ -267,6 +270,13 @@ impl Coordinator {
             entry.plan = Some(plan);
             entry.level = level;
         }
+    }
+
+    /// Tells the coordinator whether the caller withholds reports and ticks, because it cannot store records. The status
+    /// of each running job then says so.
+    #[doc(hidden)]
+    pub fn set_paused(&mut self, is_paused: bool) {
+        self.is_paused = is_paused;
     }
 
     /// Extends the deadlines of all workers and attempts after a pause in which the coordinator received no reports,

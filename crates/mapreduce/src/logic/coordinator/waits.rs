@@ -16,7 +16,7 @@ pub struct Wait {
     /// Their number.
     pub tasks: u32,
     /// The reason, for programs: `no_worker`, `old_workers`, `no_slot`, `avoided_workers`, `other_worker`,
-    /// `earlier_phase`, `lost_input` or `failover`. Later releases may add others.
+    /// `earlier_phase`, `lost_input`, `failover` or `store_full`. Later releases may add others.
     pub reason: String,
     /// The reason, for users.
     pub why: String,
@@ -42,12 +42,18 @@ const OTHER_WORKER: Reason = (
 const EARLIER_PHASE: Reason = ("earlier_phase", "the tasks of an earlier phase must finish first");
 const LOST_INPUT: Reason = ("lost_input", "the output of earlier tasks was lost, and is produced again");
 const FAILOVER: Reason = ("failover", "some workers have not reported to the new coordinator yet");
+const STORE_FULL: Reason =
+    ("store_full", "the store refuses the records of jobs; see `quorate status`, or cancel the job");
 
 impl Coordinator {
     /// Returns why tasks of a job do not run, in the order of their phases.
     pub(super) fn waits(&self, job: JobId, table: &Table) -> Vec<Wait> {
         if table.outcome().is_some() || table.succeeded() {
             return Vec::new();
+        }
+        if self.is_paused {
+            let running = table.running().map(|(attempt, _)| attempt.task);
+            return wait(table.ready().chain(running), STORE_FULL).into_iter().collect();
         }
         let mut waits = Vec::new();
         if table.ready().next().is_some() {
