@@ -541,3 +541,40 @@ fn cat_prints_the_lines_that_a_mapper_would_read() {
     let run = Finished::new(cat.wait_with_output().expect("it ends"));
     assert_eq!(run.stderr, "", "a closed pipe is not an error");
 }
+
+#[test]
+fn a_job_reads_standard_input_and_writes_to_standard_output() {
+    let dir = TestDir::new();
+    let lines: Vec<String> = (100..200).map(|n| format!("{n}\n")).collect();
+    dir.write("in", lines.iter().rev().cloned().collect::<String>());
+    let mut sort =
+        dir.command(&["run", "sort", "-i", "-", "-o", "-", "--reducers", "12", "--scratch", "tmp"]);
+    sort.stdin(fs::File::open(dir.path("in")).expect("readable"));
+    assert_eq!(Finished::new(sort.output().expect("the binary runs")).ok().stdout, lines.concat());
+    assert!(!dir.path("-").exists() && fs::read_dir(dir.path("tmp")).expect("readable").count() == 0);
+    for options in [["-i", "-", "-o", "out", "--cluster"], ["-i", "in", "-o", "-", "--json"]] {
+        assert_eq!(dir.mr(&[&["run", "sort"], &options[..]].concat()).code, Some(2), "{options:?}");
+    }
+}
+
+#[test]
+fn binary_formats_are_refused_by_name() {
+    let dir = TestDir::new();
+    fs::create_dir(dir.path("in")).expect("created");
+    dir.write("in/text", "ORCA\n");
+    for (name, start) in [
+        ("Parquet", &b"PAR1\x15\0\x15\x14"[..]),
+        ("ORC", b"ORC\x11\0\0"),
+        ("Avro", b"Obj\x01\x04\x16avro.schema"),
+        ("SequenceFile", b"SEQ\x06\x19org.apache.hadoop.io.Text\0\0"),
+    ] {
+        let mut gzip = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
+        std::io::Write::write_all(&mut gzip, start).expect("in memory");
+        dir.write("data.gz", gzip.finish().expect("in memory"));
+        dir.write("in/data", start);
+        for input in [&["in/data"][..], &["in", "--strict-input"], &["data.gz"]] {
+            let run = dir.mr(&[&["run", "wc", "-o", "out", "-i"], input].concat());
+            assert!(run.code == Some(1) && run.stderr.contains(&format!("binary format {name},")), "{run:?}");
+        }
+    }
+}

@@ -646,3 +646,17 @@ fn words_in_a_bucket_are_counted() {
         assert!(message.contains(expected) && !message.contains("secrecy"), "{message}");
     }
 }
+
+#[test]
+fn an_empty_object_with_the_name_of_a_folder_does_not_hide_the_folder() {
+    let store = Arc::new(InMemory::new());
+    register("memory://folders", store.clone()).expect("a valid URL");
+    for (key, content) in [("table", ""), ("table/part-0", "a\n"), ("empty", "")] {
+        put(&*store, key, content);
+    }
+    for (input, expected) in [("table", "table/part-0"), ("empty", "empty")] {
+        let found = find(&[format!("memory://folders/{input}")], &[]).expect("found");
+        let paths: Vec<String> = found.files.into_iter().map(|file| file.path).collect();
+        assert_eq!(paths, [format!("memory://folders/{expected}")]);
+    }
+}

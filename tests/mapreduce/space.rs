@@ -124,7 +124,7 @@ fn on_a_full_store_jobs_are_shown_and_cancelled_and_later_continue() {
     assert_eq!(call(&["mr", "cancel", "1"]).1, "cancelled\n");
     wait("the space of the job", &|| !data("job-1").exists());
 
-    assert_eq!(call(&["delete", "k0"]).0, Some(0));
+    assert_eq!(call(&["del", "k0"]).0, Some(0));
     let (code, _, error) = call(&["mr", "collect", "2"]);
     assert_eq!(code, Some(0), "{error}");
     assert_eq!(crate::text::sorted_output(&dir.path().join("2")), "a\n");

@@ -62,6 +62,11 @@ pub fn progress(text: &str) {
 
 /// Logs the counters of a job, which `all` has by group and name.
 pub fn counters(all: &BTreeMap<&str, BTreeMap<&str, Value>>, has_reducers: bool) {
+    write("INFO", JOB, &counters_text(all, has_reducers));
+}
+
+/// Formats the counters of a job as Hadoop does.
+pub fn counters_text(all: &BTreeMap<&str, BTreeMap<&str, Value>>, has_reducers: bool) -> String {
     let mut groups: BTreeMap<&str, BTreeMap<&str, String>> = BTreeMap::new();
     for (group, name, amount) in
         all.iter().flat_map(|(group, names)| names.iter().map(move |(name, amount)| (*group, *name, amount)))
@@ -83,5 +88,5 @@ pub fn counters(all: &BTreeMap<&str, BTreeMap<&str, Value>>, has_reducers: bool)
             names.into_iter().map(|(name, amount)| format!("\n\t\t{}={amount}", terminal::field(name))),
         );
     }
-    write("INFO", JOB, &text);
+    text
 }

@@ -49,6 +49,10 @@ pub struct Record {
     pub permille: [u16; 2],
     /// Its number, if it was submitted to a cluster.
     pub number: Option<JobId>,
+    /// Its last known status, with the counters once it has ended. `None` in the records of earlier releases.
+    pub status: Option<JobStatus>,
+    /// Why it has failed.
+    pub failure: Option<String>,
 }
 
 impl State {
@@ -107,6 +111,7 @@ impl Registered {
         let mut record: Record = serde_json::from_slice(&fs::read(self.0.join(RECORD)).ok()?).ok()?;
         if record.state == State::Running && !is_alive {
             record.state = State::Failed;
+            record.failure = Some("the process that ran the job has ended unexpectedly".to_owned());
         }
         Some(record)
     }
@@ -173,12 +178,14 @@ impl Registration {
 
     pub fn report(&mut self, status: &JobStatus) {
         self.record.permille = [status.map.permille, status.reduce.permille];
+        self.record.status = Some(status.clone());
         if self.written.is_some_and(|written| written.elapsed() >= REPORT_INTERVAL) {
             self.write();
         }
     }
 
-    pub fn end(&mut self, state: State) {
+    pub fn end(&mut self, state: State, failure: Option<String>) {
+        self.record.failure = failure;
         self.record.state = state;
         if state == State::Succeeded {
             self.record.permille = [1000; 2];

@@ -122,7 +122,7 @@ impl CoordinatorActor {
         let is_new = refused.is_none();
         self.starting = true;
         let started = ActiveCoordinator::load(self.spec.clone(), refused);
-        ctx.spawn(started.into_actor(self).map(|started, coordinator, ctx| {
+        ctx.spawn(started.into_actor(self).map(move |started, coordinator, ctx| {
             coordinator.starting = false;
             match started {
                 Ok(active) if coordinator.leads => {

@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use super::problems;
 use super::reading::ReadingArgs;
+use super::{pipes, problems};
 use crate::cli::output::Output;
 use crate::mapreduce::cat::cat_with;
 use crate::node::exit::{self, Failure};
@@ -17,7 +17,7 @@ use crate::node::exit::{self, Failure};
   quorate mr cat 'logs/*.gz' | head
   quorate mr cat s3://bucket/logs/today.txt --bytes 1048576-2097152")]
 pub(super) struct Args {
-    /// File, directory, quoted pattern, or object (s3://bucket/key)
+    /// File, directory, quoted pattern, object (s3://bucket/key), or - for standard input
     #[arg(required = true, value_name = "INPUT")]
     inputs: Vec<String>,
     /// Print only lines that begin at or after byte FROM and before byte TO of the decompressed file
@@ -28,7 +28,8 @@ pub(super) struct Args {
 }
 
 impl Args {
-    pub(super) fn run(self) -> Result<u8, Failure> {
+    pub(super) fn run(mut self) -> Result<u8, Failure> {
+        let _stdin = pipes::copy_stdin(&mut self.inputs, None)?;
         let mut out = Output::new(false);
         let to_error = |text| Failure::new(exit::REFUSED, text);
         let written = cat_with(&self.inputs, self.bytes, self.reading.options(), to_error, |line| {

@@ -3,8 +3,11 @@
 use std::cell::Cell;
 use std::path::{Path, PathBuf};
 
+use quorate_hadoop::registry::State;
 use serde_json::{Value, json};
 
+use super::hadoop::Found;
+use super::pipes::{self, PrintedOutput};
 use super::reading::warn_about_input;
 use super::{hadoop, problems, show};
 use crate::cli::cluster::ClusterArgs;
@@ -28,7 +31,8 @@ pub(super) enum Command {
     List(ClusterArgs),
     /// Show the state of a job.
     #[command(after_help = "Examples:
-  quorate mr status 7")]
+  quorate mr status 7
+  quorate mr status job_1767225600000_0001    a job of `quorate hadoop`")]
     Status(JobArgs),
     /// Show the history of a job: every attempt, its worker, and how it ended.
     #[command(after_help = "Examples:
@@ -54,7 +58,8 @@ pub(super) enum Command {
   quorate mr collect 7
   quorate mr collect 7 --output out")]
     Collect {
-        /// Directory for the output on this machine; it must not exist [default: as given when the job was submitted]
+        /// Directory for the output on this machine; it must not exist. - is standard output [default: as given when
+        /// the job was submitted]
         #[arg(long, short, value_name = "DIR")]
         output: Option<PathBuf>,
         #[command(flatten)]
@@ -69,11 +74,20 @@ pub(super) enum Command {
 // Not a doc comment, which would replace the descriptions of the commands.
 #[derive(Debug, clap::Args)]
 pub(super) struct JobArgs {
-    /// Number of the job
-    #[arg(value_parser = parse_job)]
-    job: JobId,
+    /// Number of the job, or the ID that a job of `quorate hadoop` has printed
+    #[arg(value_parser = parse_any_job)]
+    job: AnyJob,
     #[command(flatten)]
     cluster: ClusterArgs,
+}
+
+impl JobArgs {
+    fn locate(&self) -> Result<Found, Failure> {
+        match &self.job {
+            AnyJob::Number(number) => Ok(Found::OnCluster(self.cluster.clone().into(), *number)),
+            AnyJob::OfHadoop(id) => hadoop::locate(id, &self.cluster),
+        }
+    }
 }
 
 /// Parses a job number: `7` or `job-7`.
@@ -110,17 +124,41 @@ impl Command {
                 rows.extend(jobs.iter().map(show::row));
                 print(cluster.json, aligned(&rows), &jobs.iter().map(show::value).collect())
             }
-            Self::Status(JobArgs { job, cluster }) => {
-                let job = cluster.run(async |client| Ok(client.job(job).await?))?;
-                print(cluster.json, show::full(&job), &show::value(&job))
+            Self::Status(args) => {
+                let (text, value) = match args.locate()? {
+                    Found::OnCluster(cluster, job) => {
+                        let job = cluster.run(async |client| Ok(client.job(job).await?))?;
+                        (show::full(&job), show::value(&job))
+                    }
+                    Found::Recorded(record) => show::recorded(*record),
+                };
+                print(args.cluster.json, text, &value)
             }
             Self::Logs { job: AnyJob::Number(job), cluster, failures } => logs(job, &cluster, failures),
             Self::Logs { job: AnyJob::OfHadoop(_), failures: true, .. } => Err(Failure::usage(
                 "--failures needs the number of a job on a cluster; see `quorate mr list`",
             )),
             Self::Logs { job: AnyJob::OfHadoop(id), cluster, .. } => hadoop_logs(&id, cluster.json),
-            Self::Cancel(args) => cancel(&args),
-            Self::Collect { args, output } => collect_job(&args, output),
+            Self::Cancel(args) => match args.locate()? {
+                Found::OnCluster(cluster, job) => cancel(job, &cluster),
+                Found::Recorded(record) => {
+                    let state = hadoop::cancel(&record)?;
+                    let name = show::state_name(state);
+                    let id = format!("job_{}", record.id);
+                    print(
+                        args.cluster.json,
+                        name,
+                        &json!({"job": id, "state": name, "cancelled": state == State::Killed}),
+                    )
+                }
+            },
+            Self::Collect { args, output } => match args.locate()? {
+                Found::OnCluster(cluster, job) => collect_job(job, &cluster, output),
+                Found::Recorded(record) => Err(Failure::new(
+                    exit::REFUSED,
+                    format!("job_{0} has no output on a cluster; see `quorate mr status job_{0}`", record.id),
+                )),
+            },
             Self::Workers(cluster) => {
                 let workers = cluster.run(async |client| Ok(client.workers().await?))?;
                 let mut rows = vec![["WORKER", "ADDRESS", "SLOTS"].map(str::to_owned)];
@@ -169,10 +207,10 @@ fn hadoop_logs(id: &str, is_json: bool) -> Result<u8, Failure> {
     out.finish()
 }
 
-fn cancel(JobArgs { job, cluster }: &JobArgs) -> Result<u8, Failure> {
+fn cancel(job: JobId, cluster: &ClusterArgs) -> Result<u8, Failure> {
     let summary = cluster.run(async |client| {
-        client.cancel_job(*job).await?;
-        Ok(client.job(*job).await?)
+        client.cancel_job(job).await?;
+        Ok(client.job(job).await?)
     })?;
     // A job that has already failed or been collected keeps its state.
     let state = summary.status.state.name();
@@ -184,23 +222,33 @@ fn cancel(JobArgs { job, cluster }: &JobArgs) -> Result<u8, Failure> {
     print(cluster.json, state, &json!({"job": job.0, "state": state, "cancelled": is_cancelled}))
 }
 
-fn collect_job(JobArgs { job, cluster }: &JobArgs, output: Option<PathBuf>) -> Result<u8, Failure> {
-    let summary = cluster.run(async |client| Ok(client.job(*job).await?))?;
+fn collect_job(job: JobId, cluster: &ClusterArgs, output: Option<PathBuf>) -> Result<u8, Failure> {
+    let summary = cluster.run(async |client| Ok(client.job(job).await?))?;
     // The directory of a shared output exists, and must not be reported as being in the way.
     if let Some(text) = shared_output(&summary) {
         return Err(Failure::new(exit::REFUSED, text));
     }
-    let directory = output.unwrap_or_else(|| summary.output.directory.into());
-    let files =
-        with_output_directory(cluster, &directory, &Cell::new(Some(*job)), async |client, output| {
-            let files = collect_output(client, *job, output).await?;
-            // The output is complete, so the command succeeds even if the cluster does not answer any more.
-            if let Ok(summary) = client.job(*job).await {
-                problems::warn_of_commands(&summary.status);
-                warn_about_input(&summary.status.counters, true);
-            }
-            Ok(files)
-        })?;
+    let is_printed = output.as_deref().is_some_and(pipes::is_stdout);
+    if is_printed && cluster.json {
+        return Err(Failure::usage("with --json, the output cannot go to standard output; name a directory"));
+    }
+    let printed = is_printed.then(|| PrintedOutput::create(None)).transpose()?;
+    let directory = match &printed {
+        Some(printed) => printed.path.clone().into(),
+        None => output.unwrap_or_else(|| summary.output.directory.into()),
+    };
+    let files = with_output_directory(cluster, &directory, &Cell::new(Some(job)), async |client, output| {
+        let files = collect_output(client, job, output).await?;
+        // The output is complete, so the command succeeds even if the cluster does not answer any more.
+        if let Ok(summary) = client.job(job).await {
+            problems::warn_of_commands(&summary.status);
+            warn_about_input(&summary.status.counters, true);
+        }
+        Ok(files)
+    })?;
+    if let Some(printed) = printed {
+        return printed.print();
+    }
     let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
     let directory = show::field(&directory.to_string_lossy());
     let text = format!("job {job}: {} in {directory}", counted(files.len() as u64, "file"));

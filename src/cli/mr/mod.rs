@@ -2,7 +2,7 @@
 //!
 //! * `run.rs`: describes a job; `options.rs`: options for its tasks; `files.rs`: checks that its commands find their
 //!   files; `local.rs` and `submit.rs`: run it on this machine and on a cluster; `problems.rs`: warns of input files
-//!   that were not read, and of what commands reported.
+//!   that were not read, and of what commands reported; `pipes.rs`: standard input and output.
 //! * `jobs.rs`: list, status, logs, cancel, collect, workers; `worker.rs`: worker; `show.rs`: formats jobs.
 //! * `generate.rs`: test input; `cat.rs`: the lines of inputs.
 //! * `hadoop/`: hadoop, which translates the command lines of Hadoop Streaming.
@@ -14,6 +14,7 @@ pub(super) mod hadoop;
 mod jobs;
 mod local;
 mod options;
+mod pipes;
 mod problems;
 mod reading;
 mod run;

@@ -6,6 +6,7 @@ use clap::builder::Resettable;
 use clap::{Arg, ArgGroup};
 
 use super::options::WorkArgs;
+use super::pipes::{self, PrintedOutput};
 use super::reading::{ReadingArgs, warn_about_input};
 use super::{files, local, problems, show, submit};
 use crate::cli::cluster::ClusterArgs;
@@ -75,10 +76,11 @@ pub(super) struct Args {
     name: Option<String>,
 
     /// File, directory, quoted pattern such as 'books/*.txt', or object (s3://bucket/key); compressed files are
-    /// decompressed. Can be repeated. All workers of a cluster must find it under the same path
+    /// decompressed. Can be repeated. All workers of a cluster must find it under the same path. - is standard
+    /// input
     #[arg(long, short, required = true, value_name = "PATH", help_heading = "Files")]
     input: Vec<String>,
-    /// Directory for the output on this machine; it must not exist
+    /// Directory for the output on this machine; it must not exist. - is standard output
     #[arg(long, short, value_name = "DIR", help_heading = "Files")]
     output: String,
     #[command(flatten)]
@@ -178,6 +180,13 @@ fn restrict(arg: Arg) -> Arg {
 impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let mut job = self.job()?;
+        self.check_pipes()?;
+        let scratch = self.scratch.as_deref();
+        let _stdin = pipes::copy_stdin(&mut job.inputs, scratch)?;
+        let printed =
+            pipes::is_stdout(self.output.as_ref()).then(|| PrintedOutput::create(scratch)).transpose()?;
+        let output = printed.as_ref().map_or(&self.output, |printed| &printed.path);
+        job.output.directory.clone_from(output);
         let ships = self.on_cluster || !job.files.is_empty();
         if ships || self.isolate {
             // Commands run in other directories, and see these paths in their environment.
@@ -195,7 +204,7 @@ impl Args {
                 return submit::submit_detached(job, &self.cluster);
             }
             let (finished, report) =
-                submit::run_on_cluster(job, Path::new(&self.output), &self.cluster, &mut |_| ())?;
+                submit::run_on_cluster(job, Path::new(output), &self.cluster, &mut |_| ())?;
             (Some(finished), report)
         } else {
             let report = local::run_locally(job, &self.local_options(), &mut |_| true)?;
@@ -205,8 +214,31 @@ impl Args {
         problems::warn("damaged input files, read up to the damage", &report.status.damaged);
         warn_about_input(&report.status.counters, true);
         problems::warn_of_commands(&report.status);
+        if let Some(printed) = printed {
+            return printed.print();
+        }
         let text = show::report(finished.as_ref().map(|finished| finished.job), &report);
         print(self.cluster.json, text, &show::report_value(finished, &report))
+    }
+
+    /// Refuses standard input and output if the job cannot use them.
+    fn check_pipes(&self) -> Result<(), Failure> {
+        if self.on_cluster && self.input.iter().any(|input| pipes::is_stdin(input)) {
+            return Err(Failure::usage(
+                "workers cannot read standard input; save it in a file that they all find, or leave out --cluster",
+            ));
+        }
+        let others = [
+            ("--json", self.cluster.json),
+            ("--detach", self.detach),
+            ("--shared-output", self.shared_output),
+        ];
+        match others.into_iter().find(|(_, is_set)| *is_set) {
+            Some((option, _)) if pipes::is_stdout(self.output.as_ref()) => Err(Failure::usage(format!(
+                "with {option}, the output cannot go to standard output; name a directory"
+            ))),
+            _ => Ok(()),
+        }
     }
 
     /// Returns the job with paths as the user wrote them.

@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::UNIX_EPOCH;
 
+use quorate_hadoop::registry::{Record, State};
 use serde_json::{Value, json};
 
 use super::submit::Finished;
 use crate::cli::text::{Keep, age_text, counted, printable, size_text};
 use crate::logic::mapreduce::coordinator::{JobState, JobStatus, PhaseProgress, StandardError, Wait};
 use crate::logic::mapreduce::counters::{OUTPUT_BYTES, OUTPUT_RECORDS, TASK};
+use crate::logic::mapreduce::job::{Form, Output};
 use crate::logic::mapreduce::problems::FileProblems;
 use crate::logic::mapreduce::record::{JobEvent, JobId};
 pub(super) use crate::logic::terminal::{field, indented, message};
@@ -35,12 +37,64 @@ fn submitted(job: &JobSummary) -> String {
 
 /// Formats all details of a job.
 pub(super) fn full(job: &JobSummary) -> String {
+    let JobSummary { job: number, status, .. } = job;
+    let outcome = match &status.state {
+        JobState::Failed { attempt, why } => Some(format!("{attempt} failed: {why}")),
+        JobState::Cancelled | JobState::Unreadable { .. } => no_output(*number, status),
+        JobState::Succeeded if !is_output_written(job) => {
+            Some(format!("the output is still on the workers; fetch it with `quorate mr collect {number}`"))
+        }
+        JobState::Running | JobState::Succeeded | JobState::Collected => None,
+    };
+    details(&format!("job {number}"), status.state.name(), outcome.as_deref(), job)
+}
+
+fn is_output_written(job: &JobSummary) -> bool {
+    let state = &job.status.state;
+    *state == JobState::Collected || (*state == JobState::Succeeded && job.output.shared.is_some())
+}
+
+/// Returns the name that `quorate mr` has for the state of a job of `quorate hadoop`.
+pub(super) fn state_name(state: State) -> &'static str {
+    match state {
+        State::Running => "running",
+        State::Succeeded => "succeeded",
+        State::Failed => "failed",
+        State::Killed => "cancelled",
+    }
+}
+
+/// Formats the record of a job of `quorate hadoop` like a job of a cluster, as text and as JSON.
+pub(super) fn recorded(record: Record) -> (String, Value) {
+    let id = format!("job_{}", record.id);
+    let submitted_ms = record.start_ms().parse().unwrap_or_default();
+    let Record { name, output, state, status, failure, .. } = record;
+    let mut status = status.unwrap_or_default();
+    if state != State::Running {
+        // The last status of a job that was killed still has these.
+        status.waiting.clear();
+        status.stragglers.clear();
+    }
+    let output = Output { directory: output, form: Form::Parts, shared: None };
+    let job =
+        JobSummary { job: JobId(0), name, output, submitted_ms, skipped: FileProblems::default(), status };
+    let mut value = value(&job);
+    value["job"] = json!(id);
+    value["state"] = json!(state_name(state));
+    value["output_written"] = json!(state == State::Succeeded);
+    if let Some(why) = &failure {
+        value["failed"]["why"] = json!(why);
+    }
+    (details(&id, state_name(state), failure.as_deref(), &job), value)
+}
+
+/// `outcome` says why the job has no output.
+fn details(id: &str, state: &str, outcome: Option<&str>, job: &JobSummary) -> String {
     let status = &job.status;
     let mut text = format!(
-        "job {} ({}): {}\n  submitted   {}\n  input       {}\n  output      {}\n",
-        job.job.0,
+        "{} ({}): {state}\n  submitted   {}\n  input       {}\n  output      {}\n",
+        field(id),
         field(&job.name),
-        status.state.name(),
         submitted(job),
         size_text(status.input_bytes),
         field(&job.output.directory),
@@ -57,13 +111,7 @@ pub(super) fn full(job: &JobSummary) -> String {
         let seconds = slow.running_ms / 1000;
         text += &format!("\n  slow        {} on {} for {seconds} s", slow.attempt, slow.worker);
     }
-    match &status.state {
-        JobState::Failed { attempt, why } => text += &format!("\n{attempt} failed: {}", message(why)),
-        JobState::Cancelled | JobState::Unreadable { .. } => {
-            text.extend(no_output(job.job, status).map(|why| format!("\n{}", message(&why))))
-        }
-        JobState::Running | JobState::Succeeded | JobState::Collected => {}
-    }
+    text.extend(outcome.map(|why| format!("\n{}", message(why))));
     for (what, files) in [("skipped", &job.skipped), ("damaged", &status.damaged)] {
         if files.count > 0 {
             text += &format!("\n  {what}     {} input files", files.count);
@@ -183,6 +231,7 @@ pub(super) fn value(job: &JobSummary) -> Value {
     value["output"] = json!(job.output.directory);
     value["submitted_ms"] = json!(job.submitted_ms);
     value["shared_output"] = json!(job.output.shared.is_some());
+    value["output_written"] = json!(is_output_written(job));
     value["waiting"] = job.status.waiting.iter().map(wait_value).collect();
     if let JobState::Failed { attempt, why } = &job.status.state {
         value["failed"] = json!({"attempt": attempt.to_string(), "why": why});

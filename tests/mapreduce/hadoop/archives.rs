@@ -197,3 +197,29 @@ fn variants_of_tar_are_unpacked_or_refused() {
     shell.write("a.tgz", gzip(&[header(EntryType::new(b'M'), "continued", 0o644, 0, "")]));
     shell.fails("-archives a.tgz -mapper cat", "has the type 'M'");
 }
+
+#[test]
+fn long_names_are_kept_if_the_headers_have_no_version() {
+    let old = |kind: EntryType, name: &str, prefix: &str, text: &str| {
+        let mut bytes = header(kind, name, 0o644, text.len() as u64, "");
+        bytes[257..265].copy_from_slice(b"ustar\0\0\0");
+        bytes[345..345 + prefix.len()].copy_from_slice(prefix.as_bytes());
+        let mut header = tar::Header::from_byte_slice(&bytes).clone();
+        header.set_cksum();
+        let mut bytes = [header.as_bytes(), text.as_bytes()].concat();
+        bytes.resize(bytes.len().next_multiple_of(512), 0);
+        bytes
+    };
+    let long = "n".repeat(110);
+    let entries = [
+        old(GNULongName, "././@LongLink", "", &format!("{long}\0")),
+        old(Regular, "cut", "", "a"),
+        old(EntryType::XHeader, "pax", "", "12 path=pax\n"),
+        old(Regular, "cut", "", "b"),
+        old(Regular, "name", "prefix", "c"),
+    ];
+    let shell = Shell::new("a\n");
+    shell.write("old.tgz", gzip(&entries));
+    let found = shell.text("-archives old.tgz#a -mapper 'find a/ -type f'");
+    assert_eq!(found, format!("a/{long}\t\na/pax\t\na/prefix/name\t\n"));
+}

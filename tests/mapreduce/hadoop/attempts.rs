@@ -8,6 +8,7 @@ use super::paths::snapshot;
 use super::{HDFS, Shell, everywhere, job_with_files};
 use crate::common::wait::block_until;
 use crate::common::{binary, signal};
+use crate::processes::{FileSystems, JobTest};
 
 /// Prints its input and all that it finds, and then spoils all of it.
 const VANDAL: &str = r#"#!/bin/sh
@@ -223,4 +224,74 @@ fn copies_of_files_are_private_and_are_removed_when_the_job_is_killed() {
         assert!(!all.is_empty() && readable.is_empty(), "{all} {readable}");
         block_until("the removal of the copies", || count("").is_empty());
     }
+}
+
+/// Runs `quorate mr`, and returns its output.
+fn mr(shell: &Shell, line: &str) -> String {
+    let (code, output, error) = shell.script(&format!("'{}' mr {line}", binary().display()));
+    assert_eq!(code, Some(0), "{line}: {error}");
+    output
+}
+
+fn job_id(text: &str) -> &str {
+    text.split_whitespace().find(|word| word.starts_with("job_")).expect("an ID")
+}
+
+#[test]
+fn both_command_lines_show_the_counters_and_the_cause_of_a_failure() {
+    everywhere("a\n", |shell| {
+        let (_, log) = shell.try_job("-mapper \"sh -c 'echo reporter:counter:own,seen,7 >&2; cat'\"");
+        assert!(shell.ok(&format!("job -status {}", job_id(&log))).contains("\town\n\t\tseen=7"));
+        let status = mr(&shell, &format!("status {} --json", job_id(&log)));
+        let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
+        assert!(status["counters"]["own"]["seen"] == 7 && status["output_written"] == true, "{status}");
+
+        let log = shell.fails("-D mapred.map.max.attempts=1 -mapper \"sh -c 'exit 9'\"", "code 9");
+        let id = job_id(&log);
+        let shown = [shell.ok(&format!("job -status {id}")), shell.ok(&format!("application -status {id}"))];
+        for text in shown.into_iter().chain([mr(&shell, &format!("status {id}"))]) {
+            assert!(text.contains("exited with code 9"), "{text}");
+        }
+        assert!(shell.ok("application -appTypes spark,mapreduce -list -appStates ALL").contains("):2\n"));
+        assert!(shell.ok("application -list -appStates ALL -appTypes SPARK").contains("):0\n"));
+
+        let started = shell.home.path().join("started");
+        let mapper = format!("-mapper \"sh -c 'touch {}; exec sleep 600'\"", started.display());
+        std::thread::scope(|threads| {
+            let running = threads.spawn(|| shell.try_job(&mapper));
+            block_until("the mapper", || started.exists());
+            // For a moment after the submission, the record and the cluster may list the job separately.
+            let list = wait_for(&shell, "job -list", "Total jobs:1\n");
+            assert_eq!(mr(&shell, &format!("cancel {}", job_id(&list))), "cancelled\n");
+            assert_eq!(running.join().expect("no panic").0, Some(1));
+        });
+    });
+}
+
+#[test]
+fn a_job_has_succeeded_only_when_its_output_is_there() {
+    let test = JobTest::new(1, FileSystems::Shared);
+    let _worker = test.worker("w");
+    test.wait_for_workers(1);
+    let shell = Shell::new("a\n").on(&test.cluster);
+    let open = shell.path("open");
+    let (_, client, _) = shell.script(&format!(
+        "bin/hadoop streaming -input in -output out \
+         -mapper \"sh -c 'until test -e {}; do sleep 0.05; done; cat'\" > /dev/null 2>&1 & echo $!",
+        open.display()
+    ));
+    let jobs = shell.home.path().join(".local/state/quorate/jobs");
+    block_until("the submission", || {
+        shell.script(&format!("grep -r 'number.:1' {}", jobs.display())).0 == Some(0)
+    });
+    assert!(signal(client.trim().parse().expect("a process ID"), libc::SIGTERM));
+    block_until("the end of the client", || !shell.path("out").exists());
+    fs::write(open, "").expect("written");
+    let list = shell.ok("job -list all");
+    let id = job_id(&list);
+    let status = wait_for(&shell, &format!("job -status {id}"), "fetch it with `quorate mr collect 1`");
+    assert!(status.contains("Job state: FAILED"), "{status}");
+    mr(&shell, &format!("collect {id}"));
+    assert!(shell.ok(&format!("job -status {id}")).contains("Job state: SUCCEEDED"));
+    assert_eq!(fs::read_to_string(shell.path("out/part-00000")).expect("readable"), "a\t\n");
 }

@@ -96,6 +96,59 @@ fn check_extensions(entry: &mut tar::Entry<'_, impl Read>, name: &[u8]) -> io::R
     Ok(())
 }
 
+/// The names that earlier entries of tar give to the next one. The crate `tar` applies them itself, except if the
+/// version of the format is missing in their headers, as in the archives of old releases of Ant.
+#[derive(Default)]
+struct LongNames {
+    name: Option<Vec<u8>>,
+    target: Option<Vec<u8>>,
+}
+
+impl LongNames {
+    /// Reads an entry that describes the next one. Returns false for any other entry.
+    fn read(&mut self, entry: &mut tar::Entry<'_, impl Read>) -> io::Result<bool> {
+        let field = match entry.header().entry_type() {
+            tar::EntryType::GNULongName => &mut self.name,
+            tar::EntryType::GNULongLink => &mut self.target,
+            tar::EntryType::XHeader => return self.read_pax(entry).map(|()| true),
+            _ => return Ok(false),
+        };
+        let mut text = Vec::new();
+        entry.read_to_end(&mut text)?;
+        text.truncate(memchr::memchr(0, &text).unwrap_or(text.len()));
+        *field = Some(text);
+        Ok(true)
+    }
+
+    fn read_pax(&mut self, entry: &mut tar::Entry<'_, impl Read>) -> io::Result<()> {
+        let name = tar_name(entry);
+        check_extensions(entry, &name)?;
+        for extension in entry.pax_extensions()?.into_iter().flatten().flatten() {
+            match extension.key_bytes() {
+                b"path" => self.name = Some(extension.value_bytes().to_vec()),
+                b"linkpath" => self.target = Some(extension.value_bytes().to_vec()),
+                b"size" => return Err(unsupported(&name, "sets the size of another entry")),
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Returns the name of an entry of tar. Like GNU tar, it uses the prefix of a header of ustar whatever its version.
+fn tar_name(entry: &tar::Entry<'_, impl Read>) -> Vec<u8> {
+    const MAGIC: std::ops::Range<usize> = 257..263;
+    const VERSION: std::ops::Range<usize> = 263..265;
+
+    let mut header = entry.header().clone();
+    let name = entry.path_bytes();
+    if name != header.path_bytes() || header.as_bytes()[MAGIC] != *b"ustar\0" {
+        return name.into_owned();
+    }
+    header.as_mut_bytes()[VERSION].copy_from_slice(b"00");
+    header.path_bytes().into_owned()
+}
+
 /// Returns the name of an entry of zip as Hadoop reads it: as UTF-8 whatever its flags say, with `?` for other bytes,
 /// and with backslashes as separators unless it has a slash.
 fn zip_name(raw: &[u8]) -> String {
@@ -160,11 +213,18 @@ impl Tree<'_> {
         let allowed = Cell::new(MAX_HEADER_BYTES);
         let content = decompress::content(format, Box::new(file), BUFFER_BYTES)?;
         let mut archive = tar::Archive::new(Limited { content, allowed: &allowed });
+        let mut long = LongNames::default();
         for entry in archive.entries()? {
             let mut entry = entry?;
-            let name = entry.path_bytes().into_owned();
+            if long.read(&mut entry)? {
+                continue;
+            }
+            let name = long.name.take().unwrap_or_else(|| tar_name(&entry));
             let size = entry.size();
-            let target = entry.link_name_bytes().unwrap_or_default().into_owned();
+            let target = long
+                .target
+                .take()
+                .unwrap_or_else(|| entry.link_name_bytes().unwrap_or_default().into_owned());
             check_extensions(&mut entry, &name)?;
             let header = entry.header();
             let kind = match header.entry_type() {

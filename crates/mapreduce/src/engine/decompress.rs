@@ -4,7 +4,7 @@
 use std::io::{self, BufRead, BufReader, Cursor, Read};
 
 use super::codec_blocks::Blocks;
-use super::input::UNSUPPORTED_FORMAT;
+use super::input::unsupported_format;
 use crate::logic::split::{Compression, Format};
 
 /// The maximum window of zstd and xz, which is kept in memory. `zstd --ultra -22` and `zstd --long` need this much.
@@ -20,7 +20,7 @@ type Buffered<'a> = BufReader<Source<'a>>;
 /// Returns the format of a file and its uncompressed content. `file` must be at its start.
 pub(super) fn open<'a>(path: &str, mut file: Source<'a>) -> io::Result<(Format, Source<'a>)> {
     let head = read_head(&mut file)?;
-    let format = Format::of(path, &head).ok_or_else(unsupported)?;
+    let format = Format::of(path, &head).ok_or_else(|| unsupported(&head))?;
     Ok((format, content(format, Box::new(Cursor::new(head).chain(file)), READ_BYTES)?))
 }
 
@@ -44,8 +44,8 @@ pub(super) fn read_head(file: impl Read) -> io::Result<Vec<u8>> {
     Ok(head)
 }
 
-pub(super) fn unsupported() -> io::Error {
-    io::Error::new(io::ErrorKind::Unsupported, format!("it {UNSUPPORTED_FORMAT}"))
+pub(super) fn unsupported(head: &[u8]) -> io::Error {
+    io::Error::new(io::ErrorKind::Unsupported, format!("it {}", unsupported_format(head)))
 }
 
 /// The concatenated content of all streams of a file.

@@ -2,6 +2,7 @@
 
 use std::io::{self, Read};
 use std::ops::Range;
+use std::time::Instant;
 
 use super::decompress;
 use super::input::{self, ChangeDetector, OpenInput};
@@ -63,8 +64,8 @@ pub(super) struct LineReader<'a> {
     is_simple: bool,
     /// The length of the byte order mark before the next line.
     mark: usize,
-    /// The first line of the file, until it is returned before the lines of a later range.
-    header: Option<Vec<u8>>,
+    /// Lines with their offsets that are returned first, in reverse order: the header of the file, or a sample.
+    queued: Vec<(u64, Vec<u8>)>,
     /// The last line, unless it is returned from the buffer.
     decoded: Vec<u8>,
     doubts: Doubts,
@@ -110,7 +111,7 @@ impl<'a> LineReader<'a> {
             // The first bytes of an object cost a request.
             let needs_head = options.has_new_formats || input::local_path(&range.file).is_some();
             let head = if needs_head { input::head(range, control)? } else { Vec::new() };
-            let format = Format::of(&range.file, &head).ok_or_else(decompress::unsupported)?;
+            let format = Format::of(&range.file, &head).ok_or_else(|| decompress::unsupported(&head))?;
             let mark = if delimiter.is_empty() { Encoding::of_mark(&head) } else { None };
             let encoding = mark.map_or(options.encoding.unwrap_or_default(), |(encoding, _)| encoding);
             let before = range.offset.saturating_sub(delimiter.len().max(1) as u64);
@@ -145,7 +146,7 @@ impl<'a> LineReader<'a> {
             encoding,
             is_simple: false,
             mark: 0,
-            header: None,
+            queued: Vec::new(),
             decoded: Vec::new(),
             doubts: Doubts::default(),
         })
@@ -157,6 +158,10 @@ impl<'a> LineReader<'a> {
             self.fill()?;
         }
         let head = &self.buffer[..self.filled.min(Compression::HEAD as usize)];
+        if Format::binary_records(head).is_some() {
+            let problem = input::unsupported_format(head);
+            return Err(TaskFailure::permanent(format!("the content of {} {problem}", self.range.file)));
+        }
         if self.is_compressed && Format::of_head(head) != Some(Format::Plain) {
             return Err(TaskFailure::permanent(format!(
                 "{} contains an archive or another compressed file; unpack it",
@@ -178,7 +183,7 @@ impl<'a> LineReader<'a> {
             let start = FileRange { offset: 0, length: 1, ..self.range.clone() };
             let rules = LineRules { delimiter: &[], ..self.rules };
             let mut first = LineReader::open(&start, rules, self.control)?;
-            self.header = first.next()?.map(|(_, line)| line.to_vec());
+            self.queued.extend(first.next()?.map(|(_, line)| (0, line.to_vec())));
         }
         Ok(())
     }
@@ -228,9 +233,9 @@ impl<'a> LineReader<'a> {
     /// Like [`next`](Self::next), for the first line, and for all encodings and line ends.
     #[inline(never)]
     fn next_in_general(&mut self) -> Result<Option<(u64, &[u8])>, TaskFailure> {
-        if let Some(header) = self.header.take() {
-            self.decoded = header;
-            return Ok(Some((0, &self.decoded)));
+        if let Some((offset, line)) = self.queued.pop() {
+            self.decoded = line;
+            return Ok(Some((offset, &self.decoded)));
         }
         if self.offset >= self.end {
             return Ok(None);
@@ -329,6 +334,37 @@ impl<'a> LineReader<'a> {
     /// Reads only the lines that begin in the next `bytes` bytes.
     pub(super) fn limit_bytes(&mut self, bytes: u64) {
         self.end = self.end.min(self.offset.saturating_add(bytes));
+    }
+
+    /// Reads the range to its end, or until the deadline, and keeps evenly spaced lines of about `bytes` bytes. The
+    /// reader then returns only these lines. The first line is always among them, because it may be a header.
+    pub(super) fn thin_out(&mut self, bytes: u64, deadline: Instant) -> Result<(), TaskFailure> {
+        // With some overhead, so that empty lines cannot fill the memory.
+        let size = |line: &[u8]| line.len() as u64 + 8;
+        let mut kept: Vec<(u64, Vec<u8>)> = Vec::new();
+        let mut kept_bytes = 0;
+        let mut stride = 1;
+        for number in 0_u64.. {
+            let Some((offset, line)) = self.next()? else { break };
+            if number & (stride - 1) != 0 {
+                continue;
+            }
+            kept_bytes += size(line);
+            kept.push((offset, line.to_vec()));
+            if kept_bytes > bytes && kept.len() > 1 {
+                kept = kept.into_iter().step_by(2).collect();
+                kept_bytes = kept.iter().map(|(_, line)| size(line)).sum();
+                stride *= 2;
+            }
+            if stride > 1 && Instant::now() >= deadline {
+                break;
+            }
+        }
+        kept.reverse();
+        self.queued = kept;
+        self.is_simple = false;
+        self.limit_bytes(0);
+        Ok(())
     }
 
     fn skip_line(&mut self) -> Result<(), TaskFailure> {

@@ -148,8 +148,11 @@ fn read_split(
             break;
         }
         let mut records = open(task, &range)?;
-        records.limit_bytes(max_bytes - bytes);
         let start = records.offset();
+        match task.sample_deadline {
+            Some(deadline) if !task.can_split(&range) => records.thin_out(max_bytes - bytes, deadline)?,
+            _ => records.limit_bytes(max_bytes - bytes),
+        }
         consume(&range, &mut records)?;
         records.doubts().for_each(|(name, amount)| counters.add(TASK, name, amount));
         lines += records.lines();

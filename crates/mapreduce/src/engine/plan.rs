@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use super::function::Functions;
 use super::input::{Found, find};
@@ -21,13 +21,15 @@ use crate::logic::partition::{Partitioner, Partitioning, boundaries_in};
 use crate::logic::problems::FileProblems;
 use crate::logic::split::{self, Compression, FileRange, Format, InputFile, Split};
 
-/// The maximum number of splits that are sampled, evenly spaced.
+/// The maximum number of places at which the input is sampled.
 const MAX_SAMPLES: usize = 24;
-/// Bytes of input that are read from each sampled split.
+/// The longest time for which sampling reads files that cannot be split.
+const MAX_READING_TIME: Duration = Duration::from_secs(30);
+/// Bytes of input that the mapper gets from each place.
 const SAMPLE_BYTES: u64 = 64 << 10;
 /// Bytes of a key that are kept. That is enough to separate it from its neighbours.
 const MAX_KEY_PREFIX: usize = 256;
-/// Bytes of keys that are kept from each sampled split, because a mapper may emit far more than it reads.
+/// Bytes of keys that are kept from each place, because a mapper may emit far more than it reads.
 const SAMPLE_KEY_BYTES: usize = 1 << 20;
 /// The assumed compression ratio, used to choose the number of reducers.
 const COMPRESSION_RATIO: u64 = 4;
@@ -273,25 +275,79 @@ fn cancel_after<T>(limit: Duration, control: &Control, work: impl FnOnce() -> T)
     })
 }
 
-/// Lets `task` stand for the map task of each sampled split in turn.
-fn collect_samples(task: &mut RunningTask<'_>, splits: &[Split]) -> Result<KeySample, TaskFailure> {
-    let max_attempts = task.setup.job.limits.attempts;
-    let mut sample = KeySample::default();
+/// A place in the input at which the mapper is sampled.
+struct Probe {
+    /// The number of the map task.
+    index: u32,
+    /// The split of the task, from that place on.
+    rest: Split,
+    /// The number of samples that it stands for. Several can fall into a file that cannot be split.
+    weight: usize,
+}
+
+/// Returns places all over the input. The starts of the splits would not do: each file may be sorted.
+fn probes(task: &RunningTask<'_>, splits: &[Split]) -> Vec<Probe> {
     let step = splits.len().div_ceil(MAX_SAMPLES).max(1);
-    let mut samples: Vec<_> = splits.iter().enumerate().step_by(step).zip(0u32..).collect();
+    let per_split = MAX_SAMPLES / splits.len().clamp(1, MAX_SAMPLES);
+    let mut probes: Vec<Probe> = Vec::new();
+    for (order, (split, index)) in splits.iter().zip(0..).step_by(step).enumerate() {
+        let count = (split.length / SAMPLE_BYTES).clamp(1, per_split as u64);
+        let part = split.length / count;
+        // Multiples of the golden ratio are spread evenly, and the same input gets the same ranges.
+        let share = (order as f64 * 0.618_034).fract();
+        let shift = (part.saturating_sub(SAMPLE_BYTES) as f64 * share) as u64;
+        for number in 0..count {
+            let rest = skip_bytes(task, split, number * part + shift);
+            match probes.last_mut() {
+                Some(last) if last.index == index && last.rest == rest => last.weight += 1,
+                _ => probes.push(Probe { index, rest, weight: 1 }),
+            }
+        }
+    }
+    probes
+}
+
+/// Returns a split without its first bytes. If these end in a file that cannot be split, all of that file remains.
+fn skip_bytes(task: &RunningTask<'_>, split: &Split, mut bytes: u64) -> Split {
+    let mut rest = Vec::new();
+    for mut range in split.ranges().flatten() {
+        if bytes > 0 && bytes >= range.length {
+            bytes -= range.length;
+            continue;
+        }
+        if task.can_split(&range) {
+            range.offset += bytes;
+            range.length -= bytes;
+        }
+        bytes = 0;
+        rest.push(range);
+    }
+    Split::new(&rest)
+}
+
+/// Lets `task` stand for the map task of each probe in turn.
+fn collect_samples(task: &mut RunningTask<'_>, splits: &[Split]) -> Result<KeySample, TaskFailure> {
+    let limits = &task.setup.job.limits;
+    let max_attempts = limits.attempts;
+    let reading_time = (Duration::from_millis(limits.task_timeout_ms) / 2).min(MAX_READING_TIME);
+    let mut sample = KeySample::default();
+    let mut probes: Vec<_> = probes(task, splits).into_iter().zip(0u32..).collect();
     // Halves, then quarters, then eighths: the samples are spread over the whole input even if time runs out.
-    samples.sort_by_key(|(_, order)| order.reverse_bits());
-    for ((number, split), _) in samples {
-        let index = u32::try_from(number).expect("at most MAX_SPLITS");
+    probes.sort_by_key(|(_, order)| order.reverse_bits());
+    for (Probe { index, rest, weight }, _) in &probes {
         let earlier_keys = sample.keys.len();
-        for number in 1.. {
-            task.attempt = Attempt { task: TaskId::map(index), number };
+        // A mapper may fail on lines without their neighbours. So further tries read from the start of the split.
+        for tries in 0.. {
+            let split = if tries == 0 { rest } else { &splits[*index as usize] };
+            task.sample_deadline = (tries == 0).then(|| Instant::now() + reading_time / probes.len() as u32);
+            task.attempt = Attempt { task: TaskId::map(*index), number: tries.max(1) };
             sample.keys.truncate(earlier_keys);
-            sample.remaining_bytes = SAMPLE_KEY_BYTES;
-            match run_mapper(task, split, &mut sample, SAMPLE_BYTES) {
+            sample.remaining_bytes = SAMPLE_KEY_BYTES * weight;
+            match run_mapper(task, split, &mut sample, SAMPLE_BYTES * *weight as u64) {
                 // The time is up, or there are enough keys from this split.
                 Err(failure) if failure.cause == Cause::Cancelled => break,
-                Err(failure) if failure.cause != Cause::Permanent && number < max_attempts => {}
+                Err(failure) if tries == 0 || (failure.cause != Cause::Permanent && tries < max_attempts) => {
+                }
                 Err(failure) => return Err(failure),
                 Ok(_) => break,
             }
@@ -427,5 +483,31 @@ mod tests {
         assert_eq!(ranges(100), [(0, 9), (0, 4)]);
         std::fs::write(path("c.gz"), "compressed").expect("written");
         assert!(plan(&["c.gz"], 1).expect_err("compressed").contains("c.gz is compressed, so it cannot be"));
+    }
+
+    #[test]
+    fn samples_cover_sorted_files_also_if_they_cannot_be_split() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let lines: String = (1000..2000).map(|n| format!("{n}\t{:500}\n", "")).collect();
+        let gzip = |name: &str| {
+            let file = std::fs::File::create(dir.path().join(name)).expect("created");
+            let mut file = flate2::write::GzEncoder::new(file, flate2::Compression::fast());
+            std::io::Write::write_all(&mut file, lines.as_bytes()).expect("written");
+        };
+        gzip("in.gz");
+        std::fs::write(dir.path().join("in"), &lines).expect("written");
+        for (name, copies, whole_files) in
+            [("in.gz", 1, false), ("in", 1, true), ("in", 1, false), ("in", 30, false)]
+        {
+            let inputs = vec![dir.path().join(name).to_str().expect("UTF-8").to_owned(); copies];
+            let pairs = Function::builtin("pairs", Vec::new());
+            let mut job = Job::new("sampled", inputs, Function::command("cat"), pairs, "out");
+            (job.reducers, job.partitioning) = (Some(2), Partitioning::Range);
+            (job.limits.split_bytes, job.limits.task_timeout_ms) = (Some(lines.len() as u64), 600_000);
+            job.add_options(JobOptions { whole_files, ..JobOptions::default() });
+            let plan = plan("1".into(), job, 1, &Functions::builtin(), &Control::default()).expect("planned");
+            let border = String::from_utf8_lossy(boundaries_of(&plan)[0]).into_owned();
+            assert!(("1400".."1600").contains(&border.as_str()), "{name} {copies} {whole_files}: {border}");
+        }
     }
 }

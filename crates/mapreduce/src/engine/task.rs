@@ -4,6 +4,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use rustix::process::{
@@ -12,7 +13,7 @@ use rustix::process::{
 
 use super::function::Functions;
 use super::run_file::Index;
-use super::stream::Remarks;
+use super::stream::{Remarks, UnreadInput};
 use super::workspace::Workspace;
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::{Attempt, Setup};
@@ -21,6 +22,7 @@ use crate::logic::options::JobOptions;
 use crate::logic::partition::Partitions;
 use crate::logic::record::{TaskResult, WorkerId};
 use crate::logic::report::Progress;
+use crate::logic::split::{Compression, FileRange};
 
 /// An attempt of a task.
 #[derive(Clone, Debug)]
@@ -47,6 +49,8 @@ pub(crate) struct RunningTask<'a> {
     pub(crate) order: Order,
     /// Set when the combiner has failed, so that the error does not name the mapper.
     pub(crate) has_combiner_failed: AtomicBool,
+    /// While keys are sampled: until when files that cannot be split are read, to take lines from all over them.
+    pub(crate) sample_deadline: Option<Instant>,
 }
 
 impl<'a> RunningTask<'a> {
@@ -60,7 +64,22 @@ impl<'a> RunningTask<'a> {
         let options = setup.job.options().map_err(TaskFailure::permanent)?;
         let order = Order::of(&setup.job, &options);
         let has_combiner_failed = AtomicBool::new(false);
-        Ok(Self { setup, attempt, worker, functions, control, options, order, has_combiner_failed })
+        Ok(Self {
+            setup,
+            attempt,
+            worker,
+            functions,
+            control,
+            options,
+            order,
+            has_combiner_failed,
+            sample_deadline: None,
+        })
+    }
+
+    /// Returns whether a mapper may begin in the middle of a file.
+    pub(crate) fn can_split(&self, range: &FileRange) -> bool {
+        range.compression == Compression::Plain && !self.options.whole_files
     }
 
     pub(crate) fn partitions(&self) -> Partitions<'_> {
@@ -175,6 +194,7 @@ pub struct Control {
     pub(super) workspace: Mutex<Option<Workspace>>,
     /// What the commands that have succeeded wrote to standard error.
     pub(super) remarks: Mutex<Remarks>,
+    pub(super) unread: UnreadInput,
 }
 
 impl Control {
@@ -193,6 +213,9 @@ impl Control {
 
     /// Returns the current progress.
     pub fn progress(&self) -> Progress {
+        if self.unread.has_changed() {
+            self.step();
+        }
         let bytes = self.done.load(Ordering::Relaxed);
         let permille = bytes.saturating_mul(1000).checked_div(self.total.load(Ordering::Relaxed));
         Progress {

@@ -124,11 +124,17 @@ fn run_staged(
         removed.map_err(|error| failed(format!("cannot remove files from the output: {error}")))?;
         Ok(report)
     });
-    registration.end(match &result {
-        Ok(_) => State::Succeeded,
-        Err(failure) if failure.code == exit::INTERRUPTED => State::Killed,
-        Err(_) => State::Failed,
-    });
+    match &result {
+        Ok(report) => {
+            registration.report(&report.status);
+            registration.end(State::Succeeded, None);
+        }
+        Err(failure) if failure.code == exit::INTERRUPTED => registration.end(State::Killed, None),
+        Err(Failure { message, .. }) => {
+            let why = stage.map_or_else(|| message.clone(), |stage| stage.explain(message.clone()));
+            registration.end(State::Failed, Some(why));
+        }
+    }
     let report = result.map_err(|failure| match failure.code {
         exit::INTERRUPTED if registration.is_killed() => {
             failed(format!("Job not successful! job_{id} was killed"))

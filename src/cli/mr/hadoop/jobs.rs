@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use quorate_hadoop::log;
 use quorate_hadoop::paths::FileSystem;
 use quorate_hadoop::registry::{self, Record, Registered, State};
 
@@ -19,6 +20,7 @@ use crate::logic::mapreduce::options::EARLIER_LOG;
 use crate::logic::mapreduce::record::{JobEvent, JobId};
 use crate::messages::mapreduce::JobSummary;
 use crate::node::exit::{self, Failure};
+use crate::node::mapreduce::collect::no_output;
 
 /// The time for which `-kill` waits for the end of a job, and the interval at which it looks.
 const KILL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -34,38 +36,100 @@ struct Known {
 
 /// Returns the jobs of this machine, and those of the cluster that the environment names.
 fn all() -> Result<Vec<Known>, Failure> {
+    let mut jobs = registered()?;
+    if let Some(cluster) = jar::cluster()? {
+        add_cluster(&mut jobs, &cluster)?;
+    }
+    Ok(jobs)
+}
+
+fn registered() -> Result<Vec<Known>, Failure> {
     let directory = registry::directory(&FileSystem::from_environment()?);
     let known =
         |job: Registered| Some(Known { record: job.record()?, registered: Some(job), on_cluster: None });
-    let mut jobs: Vec<Known> =
-        directory.iter().flat_map(|path| Registered::all(path)).filter_map(known).collect();
-    let Some(cluster) = jar::cluster()? else { return Ok(jobs) };
-    for JobSummary { job, name, output, submitted_ms, status, .. } in
-        cluster.run(async |client| Ok(client.jobs().await?))?
-    {
+    Ok(directory.iter().flat_map(|path| Registered::all(path)).filter_map(known).collect())
+}
+
+fn add_cluster(jobs: &mut Vec<Known>, cluster: &ClusterArgs) -> Result<(), Failure> {
+    for summary in cluster.run(async |client| Ok(client.jobs().await?))? {
+        let JobSummary { job, name, output, submitted_ms, .. } = &summary;
         // Other clusters have the same numbers.
         let is_it =
-            |known: &Known| known.record.number == Some(job) && known.record.output == output.directory;
+            |known: &Known| known.record.number == Some(*job) && known.record.output == output.directory;
         let at = jobs.iter().rposition(is_it).unwrap_or_else(|| {
-            let record = Record { id: format!("{submitted_ms}_{:04}", job.0), name, ..Record::default() };
+            let id = format!("{submitted_ms}_{:04}", job.0);
+            let record = Record { id, name: name.clone(), ..Record::default() };
             jobs.push(Known { record, registered: None, on_cluster: None });
             jobs.len() - 1
         });
-        let Known { record, on_cluster, .. } = &mut jobs[at];
-        *on_cluster = Some((cluster.clone(), job));
-        record.permille = [status.map.permille, status.reduce.permille];
-        record.state = match status.state {
-            JobState::Running => State::Running,
-            // Its output is being fetched.
-            JobState::Succeeded if record.number.is_some() && record.state == State::Running => {
-                State::Running
-            }
-            JobState::Succeeded | JobState::Collected => State::Succeeded,
-            JobState::Failed { .. } | JobState::Unreadable { .. } => State::Failed,
-            JobState::Cancelled => State::Killed,
-        };
+        jobs[at].on_cluster = Some((cluster.clone(), *job));
+        update(&mut jobs[at].record, summary);
     }
-    Ok(jobs)
+    Ok(())
+}
+
+/// Adds what the cluster knows to a record. A job has succeeded only when its output is in its directory.
+fn update(record: &mut Record, summary: JobSummary) {
+    let JobSummary { job, output, status, .. } = summary;
+    let is_awaited = record.number.is_some() && record.state == State::Running;
+    (record.state, record.failure) = match &status.state {
+        JobState::Running => (State::Running, None),
+        JobState::Succeeded | JobState::Collected if is_awaited => (State::Running, None),
+        JobState::Collected => (State::Succeeded, None),
+        // A client that could not notify the cluster has fetched the output nevertheless.
+        JobState::Succeeded if output.shared.is_some() || record.state == State::Succeeded => {
+            (State::Succeeded, None)
+        }
+        // Another command has submitted the job, and may still collect it.
+        JobState::Succeeded if record.number.is_none() => (State::Running, None),
+        JobState::Succeeded => {
+            let why = format!(
+                "the tasks have succeeded, but the command that submitted the job ended before it had fetched the \
+                 output; fetch it with `quorate mr collect {job}`"
+            );
+            (State::Failed, Some(why))
+        }
+        JobState::Failed { .. } | JobState::Unreadable { .. } => (State::Failed, no_output(job, &status)),
+        JobState::Cancelled if record.state == State::Succeeded => (State::Succeeded, None),
+        JobState::Cancelled => (State::Killed, None),
+    };
+    record.permille = [status.map.permille, status.reduce.permille];
+    record.status = Some(status);
+}
+
+/// A job with one of Hadoop's IDs, for the commands of `quorate mr`.
+pub(in crate::cli::mr) enum Found {
+    /// The cluster that has the job, and its number there.
+    OnCluster(Box<ClusterArgs>, JobId),
+    /// The job ran on this machine, or its cluster has forgotten it.
+    Recorded(Box<Record>),
+}
+
+/// Finds a job. Unless it ran on this machine, asks the cluster that the environment names, or else `cluster`.
+pub(in crate::cli::mr) fn locate(text: &str, cluster: &ClusterArgs) -> Result<Found, Failure> {
+    let is_it = |job: &Known| Some(job.record.id.as_str()) == parse_id(text);
+    let mut jobs = registered()?;
+    if !jobs.iter().any(|job| is_it(job) && job.record.number.is_none()) {
+        let mut named = jar::cluster()?.unwrap_or_else(|| cluster.clone());
+        named.json = cluster.json;
+        add_cluster(&mut jobs, &named)?;
+    }
+    match jobs.into_iter().find(is_it) {
+        Some(Known { on_cluster: Some((cluster, number)), .. }) => {
+            Ok(Found::OnCluster(cluster.into(), number))
+        }
+        Some(Known { record, .. }) => Ok(Found::Recorded(record.into())),
+        None => Err(Failure::new(
+            exit::REFUSED,
+            format!("there is no job {text}; `mapred job -list all` shows the IDs"),
+        )),
+    }
+}
+
+/// Kills a job of this machine unless it has ended, and returns its state afterwards.
+pub(in crate::cli::mr) fn cancel(record: &Record) -> Result<State, Failure> {
+    let running = registered()?.into_iter().find(|job| job.record.id == record.id);
+    running.map_or(Ok(record.state), |job| Ok(kill(&job)?.unwrap_or(State::Killed)))
 }
 
 /// Returns the ID of a job or an application without its first word.
@@ -115,12 +179,18 @@ pub(super) fn job(words: &[&str]) -> Result<u8, Failure> {
             print_text(&lines.join("\n"))
         }
         ["-status", id] => {
-            let Record { id, permille, state, .. } = find(id)?.record;
+            let Record { id, permille, state, status, failure, .. } = find(id)?.record;
             let [map, reduce] = permille.map(|permille| f32::from(permille) / 1000.0);
-            let state = state.names()[0];
-            print_text(&format!(
-                "\nJob: job_{id}\nmap() completion: {map:?}\nreduce() completion: {reduce:?}\nJob state: {state}"
-            ))
+            let mut text = format!(
+                "\nJob: job_{id}\nmap() completion: {map:?}\nreduce() completion: {reduce:?}\nJob state: {}",
+                state.names()[0]
+            );
+            text.extend(failure.map(|why| format!("\nreason for failure: {}", show::message(&why))));
+            if let Some(status) = status.filter(|_| state != State::Running) {
+                text +=
+                    &format!("\n{}", log::counters_text(&show::counters(&status), status.reduce.tasks > 0));
+            }
+            print_text(&text)
         }
         ["-kill", id] => match kill(&find(id)?)? {
             None => print_text(&format!("Killed job {id}")),
@@ -137,19 +207,20 @@ pub(super) fn job(words: &[&str]) -> Result<u8, Failure> {
 /// Runs `yarn application`.
 pub(super) fn application(words: &[&str]) -> Result<u8, Failure> {
     match words {
-        ["-list"] => list_applications("RUNNING"),
-        ["-list", "-appStates", states] | ["-appStates", states, "-list"] => list_applications(states),
+        _ if words.contains(&"-list") => list_applications(words),
         ["-status", id] => {
             let record = find(id)?.record;
             let [name, user] = record.name_and_user();
             let [_, state, last] = record.state.names();
+            let why = record.failure.as_ref().map(|why| format!("\n\tDiagnostics : {}", show::message(why)));
             print_text(&format!(
                 "Application Report : \n\tApplication-Id : application_{}\n\tApplication-Name : {name}\n\t\
                  Application-Type : MAPREDUCE\n\tUser : {user}\n\tQueue : default\n\tStart-Time : {}\n\t\
-                 Progress : {}\n\tState : {state}\n\tFinal-State : {last}",
+                 Progress : {}\n\tState : {state}\n\tFinal-State : {last}{}",
                 record.id,
                 record.start_ms(),
-                record.percent()
+                record.percent(),
+                why.unwrap_or_default()
             ))
         }
         ["-kill", ids @ ..] if !ids.is_empty() => {
@@ -161,21 +232,37 @@ pub(super) fn application(words: &[&str]) -> Result<u8, Failure> {
             }
             Ok(exit::OK)
         }
-        _ => Err(Failure::new(
-            UNKNOWN,
-            "write `yarn application` and -list, -list -appStates STATE,..., -status ID or -kill ID",
-        )),
+        _ => Err(application_usage()),
     }
 }
 
-fn list_applications(states: &str) -> Result<u8, Failure> {
-    let states = states.to_uppercase();
-    let mut jobs = all()?;
+fn application_usage() -> Failure {
+    let text = "write `yarn application` and -list [-appStates STATE,...] [-appTypes TYPE,...], -status ID or -kill ID";
+    Failure::new(UNKNOWN, text)
+}
+
+fn list_applications(mut words: &[&str]) -> Result<u8, Failure> {
+    let mut states = "RUNNING".to_owned();
+    let mut types = String::new();
+    loop {
+        words = match words {
+            [] => break,
+            ["-list", rest @ ..] => rest,
+            [option @ ("-appStates" | "-appTypes"), value, rest @ ..] => {
+                *(if *option == "-appStates" { &mut states } else { &mut types }) = value.to_uppercase();
+                rest
+            }
+            _ => return Err(application_usage()),
+        };
+    }
+    let has_type = types.is_empty() || types.split(',').any(|name| name.trim() == "MAPREDUCE");
+    let mut jobs = if has_type { all()? } else { Vec::new() };
     jobs.retain(|job| {
         states.split(',').any(|state| ["ALL", job.record.state.names()[1]].contains(&state.trim()))
     });
     let mut lines = vec![format!(
-        "Total number of applications (application-types: [], states: [{}] and tags: []):{}",
+        "Total number of applications (application-types: [{}], states: [{}] and tags: []):{}",
+        show::field(&types),
         show::field(&states),
         jobs.len()
     )];

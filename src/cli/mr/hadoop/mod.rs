@@ -17,7 +17,7 @@ use std::path::Path;
 use quorate_hadoop::site::Site;
 use quorate_hadoop::{Error, FAILED, HADOOP_VERSION, NAMES, UNKNOWN, fs, setup};
 
-pub(super) use self::jobs::{attempt_logs, is_id};
+pub(super) use self::jobs::{Found, attempt_logs, cancel, is_id, locate};
 use crate::cli::output::{self, print_text};
 use crate::node::exit::Failure;
 

@@ -13,7 +13,7 @@ use glob::Pattern;
 
 use super::exclude::{Exclusions, invalid_pattern};
 use super::new_formats::is_new;
-use super::{Found, HIDDEN, OpenInput, UNSUPPORTED_FORMAT, WILDCARDS};
+use super::{Found, HIDDEN, OpenInput, WILDCARDS, unsupported_format};
 use crate::logic::failure::TaskFailure;
 use crate::logic::split::{Compression, FileRange, FileVersion, Format, InputFile};
 
@@ -30,8 +30,8 @@ enum Problem {
     Special,
     #[error("is a link to a directory, which is not followed")]
     Link,
-    #[error("{UNSUPPORTED_FORMAT}")]
-    Format,
+    #[error("{0}")]
+    Format(String),
 }
 
 impl From<io::Error> for Problem {
@@ -224,7 +224,7 @@ fn inspect(path: &Path) -> Result<(InputFile, bool), Problem> {
     let file = File::open(path)?;
     let metadata = file.metadata()?;
     let sample = sample(&file, metadata.len())?;
-    let format = Format::of(name, &sample).ok_or(Problem::Format)?;
+    let format = Format::of(name, &sample).ok_or_else(|| Problem::Format(unsupported_format(&sample)))?;
     let has_new_format = !sample.is_empty() && is_new(format, &sample, file);
     let version = FileVersion { size: metadata.len(), fingerprint: fingerprint(&sample) };
     let file = InputFile { path: name.to_string(), compression: format.compression(), version };
@@ -302,6 +302,7 @@ impl ChangeDetector {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::input::UNSUPPORTED_FORMAT;
     use crate::engine::input::find;
     use crate::logic::problems::FileProblems;
 

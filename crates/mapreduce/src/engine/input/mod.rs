@@ -31,7 +31,7 @@ use super::decompress::read_head;
 use super::task::Control;
 use crate::logic::failure::TaskFailure;
 use crate::logic::problems::FileProblems;
-use crate::logic::split::{Compression, FileRange, InputFile, Split, is_url};
+use crate::logic::split::{Compression, FileRange, Format, InputFile, Split, is_url};
 
 /// The maximum number of input files. Each has an entry in memory.
 const MAX_FILES: usize = 1_000_000;
@@ -42,8 +42,18 @@ const HIDDEN: [char; 2] = ['.', '_'];
 /// The supported URL schemes.
 const SCHEMES: [&str; 10] = ["s3", "s3a", "gs", "az", "abfs", "abfss", "http", "https", "file", "memory"];
 /// The problem of a file that must not be read as plain lines.
-pub(super) const UNSUPPORTED_FORMAT: &str =
+const UNSUPPORTED_FORMAT: &str =
     "has an unsupported archive or compression format; unpack it, or use .gz, .zst, .bz2 or .xz";
+
+/// Returns the problem of a file with these first bytes, whose format is not supported. The text follows the path.
+pub(super) fn unsupported_format(head: &[u8]) -> String {
+    match Format::binary_records(head) {
+        Some(name) => format!(
+            "has the binary format {name}, but jobs read lines of text; convert it, for example to CSV or JSON Lines"
+        ),
+        None => UNSUPPORTED_FORMAT.to_owned(),
+    }
+}
 
 /// The input files of a job.
 #[derive(Clone, Debug, Default)]

@@ -3,7 +3,7 @@
 
 use std::io::{self, Read};
 
-use super::{Found, UNSUPPORTED_FORMAT};
+use super::{Found, unsupported_format};
 use crate::engine::decompress;
 use crate::engine::task::Control;
 use crate::logic::failure::TaskFailure;
@@ -59,7 +59,7 @@ impl Found {
         for (at, head) in heads(&self.files, 0, &is_divided, control)? {
             let object = &mut self.files[at];
             let format = Format::of(&object.path, &head).ok_or_else(|| {
-                TaskFailure::permanent(format!("the input {} {UNSUPPORTED_FORMAT}", object.path))
+                TaskFailure::permanent(format!("the input {} {}", object.path, unsupported_format(&head)))
             })?;
             object.compression = format.compression();
             self.has_new_formats |= format != Format::Plain || Encoding::of_mark(&head).is_some();
@@ -77,10 +77,11 @@ impl Found {
             if Format::of(path, &head).is_some() {
                 continue;
             }
+            let problem = unsupported_format(&head);
             if path == input {
-                return Err(TaskFailure::permanent(format!("the input {input} {UNSUPPORTED_FORMAT}")));
+                return Err(TaskFailure::permanent(format!("the input {input} {problem}")));
             }
-            self.skipped.add(format!("{path} {UNSUPPORTED_FORMAT}"));
+            self.skipped.add(format!("{path} {problem}"));
             self.files.remove(at - removed);
             removed += 1;
         }

@@ -7,7 +7,7 @@
 //!
 //! * `command`: the command and its environment (`mapreduce_map_input_file`, `mapreduce_task_partition`, ...).
 //! * `hadoop`: what differs for jobs that were written for Hadoop.
-//! * `process`: runs the command, writes its input and reads its output.
+//! * `process`: runs the command, writes its input and reads its output. `unread`: notices that it reads.
 //! * `programs`: makes shipped scripts run. `orphans`: kills commands if this process is killed.
 //! * `stderr`: reads counters and error messages from its standard error, and keeps the rest in a log.
 //! * `explain`: the error message if it fails.
@@ -26,7 +26,9 @@ mod orphans;
 mod process;
 mod programs;
 mod stderr;
+mod unread;
 
 pub(super) use command::Command;
 pub(super) use programs::{SHELL, add_file, make_runnable, spawn, wait_for_starts};
 pub(super) use stderr::Remarks;
+pub(super) use unread::UnreadInput;

@@ -1,6 +1,6 @@
 //! Runs a command: writes its input, reads its output, and waits for its end.
 
-use std::io::{self, BufRead, BufReader, BufWriter, Read, Write};
+use std::io::{self, BufRead, BufReader, BufWriter, PipeReader, PipeWriter, Read, Write};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::process::{Child, ChildStdout, ExitStatus, Stdio};
@@ -28,12 +28,13 @@ pub(super) fn run(command: &Command<'_>, feed: Feed<'_>, drain: Drain<'_>) -> Re
     let control = command.task.control;
     let place = prepare_place(command)?;
     let _marked = Guarded::mark(control.process_mark());
-    let mut child =
-        start(command, &place).map_err(|error| TaskFailure::machine(format!("cannot start sh: {error}")))?;
+    let cannot_start = |error| TaskFailure::machine(format!("cannot start sh: {error}"));
+    let pipe = io::pipe().map_err(cannot_start)?;
+    let mut child = start(command, &place, &pipe.0).map_err(cannot_start)?;
     let group = i32::try_from(child.id()).expect("a process id is positive");
     let guarded = Guarded::group(group);
     control.add_group(group);
-    let outcome = communicate(&mut child, group, command, feed, drain);
+    let outcome = communicate(&mut child, group, pipe, command, feed, drain);
     control.remove_group(group);
     if outcome.is_err() || control.is_cancelled() {
         // Some processes may have closed their pipes and still run.
@@ -81,7 +82,7 @@ fn prepare_place(command: &Command<'_>) -> Result<Place, TaskFailure> {
     Ok(workspace.place())
 }
 
-fn start(command: &Command<'_>, place: &Place) -> io::Result<Child> {
+fn start(command: &Command<'_>, place: &Place, stdin: &PipeReader) -> io::Result<Child> {
     let mut shell = std::process::Command::new(programs::SHELL);
     shell.envs(place.temporary.iter().map(|directory| ("TMPDIR", directory)));
     shell.arg0("sh").arg("-c").envs(command.environment());
@@ -102,7 +103,7 @@ fn start(command: &Command<'_>, place: &Place) -> io::Result<Child> {
     }
     shell
         .env(PROCESS_MARK, command.task.control.process_mark())
-        .stdin(Stdio::piped())
+        .stdin(stdin.try_clone()?)
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         // A separate process group, so that a whole pipeline can be killed at once and does not receive Ctrl-C.
@@ -137,15 +138,16 @@ fn let_kernel_kill(shell: &mut std::process::Command) {
 fn communicate(
     child: &mut Child,
     group: i32,
+    (unread, stdin): (PipeReader, PipeWriter),
     command: &Command<'_>,
     feed: Feed<'_>,
     drain: Drain<'_>,
 ) -> Result<(Counters, Remarks), TaskFailure> {
     let control = command.task.control;
-    let stdin = child.stdin.take().expect("it is piped");
     let stdout = child.stdout.take().expect("it is piped");
     let stderr = child.stderr.take().expect("it is piped");
     std::thread::scope(|threads| {
+        let watched = control.unread.watch(group, unread);
         let feeder = threads.spawn(move || {
             let mut stdin = BufWriter::with_capacity(BUFFER, stdin);
             let fed = feed(&mut stdin).and_then(|()| stdin.flush());
@@ -163,6 +165,7 @@ fn communicate(
             control.kill_commands();
         }
         wait_for_exit(group);
+        drop(watched);
         let failure = feeder.join().expect("writing input does not panic");
         let summary = stderr_reader.join().expect("reading standard error does not panic");
         failure.map_or(read, Err).map(|()| summary)
@@ -216,5 +219,51 @@ fn exit_text(status: ExitStatus, line: &str) -> String {
         (Some(code), _) => format!("exited with code {code}"),
         (None, Some(signal)) => format!("was killed by signal {signal}"),
         (None, None) => "ended with an unknown status".into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use crate::engine::function::Functions;
+    use crate::engine::map::run_map;
+    use crate::engine::plan::plan;
+    use crate::engine::task::{Control, Env, Task};
+    use crate::logic::job::{Attempt, Function, Job, TaskId};
+
+    #[test]
+    fn reading_input_that_is_already_in_the_pipe_is_progress() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = |name: &str| dir.path().join(name);
+        std::fs::write(path("in"), "1\n2\n3\n").expect("written");
+        let mapper = format!(
+            "cd '{}'; while read -r n; do touch read$n; until [ -e go$n ]; do sleep 0.01; done; done",
+            dir.path().display()
+        );
+        let pairs = Function::builtin("pairs", Vec::new());
+        let job =
+            Job::new("slow", vec![path("in").display().to_string()], Function::command(mapper), pairs, "out");
+        let functions = Arc::new(Functions::builtin());
+        let plan = plan("1".into(), job, 1, &functions, &Control::default()).expect("planned");
+        let task = Task {
+            setup: Arc::new(plan.setup),
+            attempt: Attempt { task: TaskId::map(0), number: 1 },
+            worker: None,
+        };
+        let env = Env { scratch: path(""), attempts: path(""), memory_bytes: 8 << 20, functions };
+        let control = Control::default();
+        let steps = std::thread::scope(|threads| {
+            let running = threads.spawn(|| run_map(&task, &plan.splits[0], &env, &control));
+            [1, 2, 3].map(|line| {
+                while !path(&format!("read{line}")).exists() && !running.is_finished() {
+                    std::thread::sleep(std::time::Duration::from_millis(5));
+                }
+                let steps = control.progress().steps;
+                std::fs::write(path(&format!("go{line}")), "").expect("written");
+                steps
+            })
+        });
+        assert!(steps[0] < steps[1] && steps[1] < steps[2], "{steps:?}");
     }
 }

@@ -1,12 +1,13 @@
 //! Assigns tasks to workers.
 //!
-//! Jobs are served in the order in which they were submitted. A later job gets the slots that earlier jobs cannot use.
+//! A free slot goes to the job with the fewest running attempts, and among these to the job that has waited longest. So
+//! a small job waits for the end of a task, not for the end of a large job. Attempts are never preempted.
 //! When no task is waiting, idle slots run second attempts of stragglers (the backup tasks of the paper).
 //!
 //! Every job ends as long as one worker can run it. An attempt that waits for other tasks holds no slot, an attempt
 //! that holds a slot must make progress, and a task is left to another worker only for a limited time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Coordinator, Entry, Worker};
@@ -29,13 +30,15 @@ impl Coordinator {
             return;
         }
         let is_waiting = |(_, entry): &(&JobId, &Entry)| entry.table.ready().next().is_some();
-        let waiting: Vec<JobId> = self.jobs.iter().filter(is_waiting).map(|(job, _)| *job).collect();
+        let mut waiting: BTreeSet<Turn> =
+            self.jobs.iter().filter(is_waiting).map(|(job, entry)| turn(*job, entry)).collect();
         let mut stragglers = waiting.is_empty().then(|| self.stragglers());
         if stragglers.as_ref().is_some_and(Vec::is_empty) {
             return;
         }
         while let Some((worker, slots)) = most_idle(&free) {
-            let next = waiting.iter().find_map(|job| Some((*job, self.waiting_task(*job, worker, &free)?)));
+            let next =
+                waiting.iter().find_map(|(.., job)| Some((*job, self.waiting_task(*job, worker, &free)?)));
             let next = next.or_else(|| {
                 let stragglers = stragglers.get_or_insert_with(|| self.stragglers());
                 stragglers.iter().copied().find(|(job, task)| {
@@ -52,9 +55,11 @@ impl Coordinator {
             let boot = self.workers.get(&worker).map_or(0, |known| known.boot);
             let by = WorkerIncarnation { worker, boot };
             let record = JobEvent::Started { attempt: Attempt { task, number }, by };
+            let was_waiting = waiting.remove(&turn(job, entry));
             if self.apply(job, record).is_err() {
                 free.remove(&worker);
             }
+            waiting.extend(self.jobs.get(&job).filter(|_| was_waiting).map(|entry| turn(job, entry)));
         }
     }
 
@@ -168,6 +173,13 @@ impl Coordinator {
             && runners.next().is_none()
             && !worker.is_some_and(has_failed)
     }
+}
+
+/// The place of a job in the queue for slots: the number of its running attempts, and when its last attempt started.
+type Turn = (usize, Duration, JobId);
+
+fn turn(job: JobId, entry: &Entry) -> Turn {
+    (entry.table.running().count(), entry.last_start, job)
 }
 
 /// Returns how long a task waits for a better worker that is busy, before it is repeated on this one.

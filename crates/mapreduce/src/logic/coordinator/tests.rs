@@ -555,6 +555,27 @@ fn a_second_job_gets_the_slots_that_the_first_cannot_use() {
     assert_eq!(orders.forget, [JobId(9)], "the job is unknown");
 }
 
+#[test]
+fn a_small_job_does_not_wait_for_the_end_of_a_large_one() {
+    let mut test = TestCoordinator::new(100, 1);
+    test.report(1, &[], &[]);
+    test.step_after(TICK, Input::Job { job: JobId(2), spec: spec(1, 0), records: Vec::new() });
+    for index in 0..2 {
+        test.now += TICK;
+        test.report(1, &[], &[(map(index, 1), done())]);
+    }
+    assert_eq!(test.core.orders(WorkerId(1)).start, [Work { job: JobId(2), attempt: map(0, 1) }]);
+}
+
+#[test]
+fn jobs_get_equal_shares_of_the_slots() {
+    let mut test = TestCoordinator::new(100, 1);
+    test.step(Input::Job { job: JobId(2), spec: spec(100, 1), records: Vec::new() });
+    test.step(Input::Report(report(incarnation(1, 1), 4)));
+    let jobs: Vec<u64> = test.core.orders(WorkerId(1)).start.iter().map(|work| work.job.0).collect();
+    assert_eq!(jobs, [1, 1, 2, 2]);
+}
+
 /// Lets a worker finish a job with a single task.
 fn finish(test: &mut TestCoordinator, job: JobId) {
     test.step(Input::Report(report(incarnation(1, 1), 9)));

@@ -31,6 +31,22 @@ const UNSUPPORTED_STARTS: [&[u8]; 6] = [
     b"\x1f\x9d\x90",
 ];
 
+/// The first bytes of binary formats for records, and the names of the formats.
+const BINARY_RECORDS: [(&[u8], &str); 12] = [
+    (b"PAR1", "Parquet"),
+    (b"PARE", "Parquet"),
+    (b"ORC", "ORC"),
+    (b"Obj\x01", "Avro"),
+    (b"SEQ\x04", "SequenceFile"),
+    (b"SEQ\x05", "SequenceFile"),
+    (b"SEQ\x06", "SequenceFile"),
+    (b"RCF\x01", "RCFile"),
+    (b"ARROW1", "Arrow"),
+    (b"SQLite format 3", "SQLite"),
+    (b"\x89HDF\r\n", "HDF5"),
+    (b"\x93NUMPY", "NumPy"),
+];
+
 /// The maximum size of a chunk of Hadoop's Snappy and LZ4, compressed or not. By default, Hadoop writes 256 KiB.
 pub(crate) const MAX_CHUNK_BYTES: usize = 64 << 20;
 
@@ -98,8 +114,16 @@ impl Format {
             // The headers of the other levels of zlib can also be the start of a text.
             [0x78, 0x9c, ..] => Some(Self::Zlib),
             _ if is_tar || UNSUPPORTED_STARTS.iter().any(|start| head.starts_with(start)) => None,
+            _ if Self::binary_records(head).is_some() => None,
             _ => Some(Self::Plain),
         }
+    }
+
+    /// Returns the name of the format, if a file with these first bytes contains binary records instead of lines.
+    pub(crate) fn binary_records(head: &[u8]) -> Option<&'static str> {
+        let (_, name) = BINARY_RECORDS.iter().find(|(start, _)| head.starts_with(start))?;
+        // A text may begin with the same letters, but has no zero bytes. Avro begins with its schema, which is text.
+        (head.contains(&0) || memchr::memmem::find(head, b"\x16avro.schema").is_some()).then_some(name)
     }
 
     /// Returns what the plan of a job records.
@@ -143,6 +167,9 @@ mod tests {
             ("a", &mustard, Some(Format::Plain)),
             ("a", b"BZh9\x17rE8P\x90\0\0\0\0", Some(Format::Bzip2)),
             ("a", b"\x04\x22\x4d\x18", None),
+            ("a", b"PAR1\x15\x04\x15\x10\x4c\x15\x02\x15\0", None),
+            ("a", b"PAR1,PAR2\n", Some(Format::Plain)),
+            ("a", b"ORCL\x0112.5\n", Some(Format::Plain)),
             ("a.gz", b"text", Some(Format::Gzip)),
             ("a.gz", b"\x28\xb5\x2f\xfd", Some(Format::Zstd)),
             ("a.deflate", b"x\x01y", Some(Format::Zlib)),

@@ -32,19 +32,38 @@ pub(super) async fn find_objects(
     max_files: usize,
 ) -> Result<Objects, StoreError> {
     let path = url.path().map_err(|failure| StoreError::InvalidKey(failure.message))?;
+    let mut empty = None;
     if !url.key.is_empty() && !url.key.ends_with('/') {
         match with_timeout(store.head(&path)).await {
+            // It may stand for a folder. Spark leaves such blobs on Azure.
+            Ok(found) if found.size == 0 && !url.key.contains(WILDCARDS) => empty = Some(input(&url, &found)),
             Ok(found) => return Ok(Objects::Named(input(&url, &found))),
             Err(StoreError::Store(Error::NotFound { .. })) => {}
             Err(error) => return Err(error),
         }
     }
-    let filter = Filter::new(&path)?;
+    match (list(&*store, &url, &path, &exclusions, max_files).await, empty) {
+        (Err(StoreError::NoMatch | StoreError::Store(Error::PermissionDenied { .. })), Some(empty)) => {
+            Ok(Objects::Named(empty))
+        }
+        (listed, _) => listed.map(Objects::Found),
+    }
+}
+
+/// Returns the objects below a prefix, or the matches of a pattern.
+async fn list(
+    store: &dyn ObjectStore,
+    url: &ObjectUrl,
+    path: &Path,
+    exclusions: &Exclusions,
+    max_files: usize,
+) -> Result<Vec<InputFile>, StoreError> {
+    let filter = Filter::new(path)?;
     let mut listing = store.list(Some(&filter.prefix));
     let mut found = Vec::new();
     let mut has_matches = false;
     let explain = |error: StoreError| match error {
-        // Few web servers support listing. The previous request has shown that the object itself does not exist.
+        // Few web servers support listing. The previous request has found no object with content.
         StoreError::Store(_) if url.is_http() && filter.pattern.is_none() => StoreError::NoMatch,
         error => error,
     };
@@ -54,7 +73,7 @@ pub(super) async fn find_objects(
             has_matches = true;
             let relative = &key[filter.prefix.as_ref().len()..];
             if !exclusions.matches(unreadable(relative).as_deref().unwrap_or(relative)) {
-                found.push(input(&url, &object));
+                found.push(input(url, &object));
             }
         }
         if found.len() > max_files {
@@ -65,7 +84,7 @@ pub(super) async fn find_objects(
         return Err(StoreError::NoMatch);
     }
     found.sort_by(|a, b| a.path.cmp(&b.path));
-    Ok(Objects::Found(found))
+    Ok(found)
 }
 
 fn input(url: &ObjectUrl, object: &ObjectMeta) -> InputFile {
