@@ -19,7 +19,8 @@ use crate::node::exit::{Failure, REFUSED};
 
 /// A node that accepts fewer connections says so.
 const FEW_CONNECTIONS: u64 = 1024;
-/// The bounds of the space that jobs leave to an empty store, in bytes. Within them, it is a quarter of the node's disk.
+/// The bounds of the space that jobs leave to an empty store, in bytes. Within them, it is a quarter of the
+/// node's disk.
 const HEADROOM_BYTES: [u64; 2] = [16 << 20, 1 << 30];
 
 /// The sizes of a node, adapted to its machine.

@@ -272,8 +272,8 @@ impl Coordinator {
         }
     }
 
-    /// Tells the coordinator whether the caller withholds reports and ticks, because it cannot store records. The status
-    /// of each running job then says so.
+    /// Tells the coordinator whether the caller withholds reports and ticks, because it cannot store records. The
+    /// status of each running job then says so.
     #[doc(hidden)]
     pub fn set_paused(&mut self, is_paused: bool) {
         self.is_paused = is_paused;
