@@ -26,6 +26,8 @@ const AGGREGATOR_SHARE: usize = 3;
 const COMBINED_SHARE: usize = 8;
 /// Memory that a merge and the writer of a file need besides the data, in bytes.
 const BUFFERS: usize = 1 << 20;
+/// The length of the longest number as text.
+const MAX_DIGITS: usize = u64::MAX.ilog10() as usize + 1;
 
 /// Collects the pairs of one map task.
 pub(super) struct Collector<'a> {
@@ -86,7 +88,6 @@ impl<'a> Collector<'a> {
     /// Aggregates a key for which there is no room. Writes the other keys to disk first.
     #[cold]
     fn aggregate_after_spill(&mut self, key: &[u8], number: u64) -> Result<(), TaskFailure> {
-        check_length(&self.task.setup, Role::Mapper, key.len())?;
         self.flush_aggregator()?;
         self.spill()?;
         self.aggregator.as_mut().expect("numbers are aggregated").add(key, number);
@@ -190,10 +191,42 @@ impl Sink for Collector<'_> {
             return self.push(key, itoa::Buffer::new().format(number).as_bytes());
         };
         self.pairs += 1;
+        // Counting the digits of every number would slow down a word count.
+        if key.len() + MAX_DIGITS > self.task.setup.job.limits.max_record_bytes as usize {
+            let digits = itoa::Buffer::new().format(number).len();
+            check_length(&self.task.setup, Role::Mapper, key.len() + digits)?;
+        }
         if aggregator.add(key, number) { Ok(()) } else { self.aggregate_after_spill(key, number) }
     }
 
     fn counter(&mut self, group: &str, name: &str, amount: u64) {
         self.counters.add(group, name, amount);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use super::*;
+    use crate::engine::builtin;
+    use crate::engine::function::Functions;
+    use crate::engine::task::{Control, Task};
+    use crate::logic::job::{Attempt, Setup, TaskId};
+
+    #[test]
+    fn a_pair_with_a_number_is_rejected_as_soon_as_it_is_too_long() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let mut job = builtin::job("wc", &[], vec!["in".into()], "out").expect("a valid job");
+        job.limits.max_record_bytes = 1024;
+        let attempt = Attempt { task: TaskId::map(0), number: 1 };
+        let task = Task { setup: Arc::new(Setup::new("1".into(), job, 1, 1)), attempt, worker: None };
+        let functions = Functions::builtin();
+        let control = Control::default();
+        let task = RunningTask::new(&task, &functions, &control).expect("a valid job");
+        let mut collector = Collector::new(&task, dir.path(), 8 << 20).expect("created");
+        assert_eq!(collector.push_number(&[b'a'; 1023], 9), Ok(()));
+        let failure = collector.push_number(&[b'b'; 1023], 10).expect_err("too long");
+        assert!(failure.message.contains("the mapper emitted a pair of 1025 bytes"), "{failure}");
     }
 }
