@@ -7,7 +7,8 @@
 //! | run nodes in a program | [Embed a node](#embed-a-node) |
 //! | run a whole cluster in a test | [`sim::TestCluster`] |
 //! | restart your own actors when they fail | the crate [`actix_supervision`] |
-//! | write MapReduce functions in Rust | [`mapreduce::function`] |
+//! | write a MapReduce job in Rust | [`job`] |
+//! | compile MapReduce functions into workers of your own | [`mapreduce::function`] |
 //! | find bugs with simulated clusters | [`sim`] |
 //! | check whether a recorded history is linearizable | [`logic::verify`] |
 //!
@@ -38,7 +39,7 @@
 //! |---|---|---|
 //! | `server` | nodes and MapReduce workers: [`node`], [`mapreduce`] | yes |
 //! | `simulation` | [`sim`], and tokio's `test-util` | yes |
-//! | `cli` | the program `quorate` | yes |
+//! | `cli` | the program `quorate`, and [`job`] | yes |
 //! | `object-store` | inputs of MapReduce from S3, Google Cloud, Azure and HTTP | no |
 //! | `internal-docs` | the inner layers in this documentation | no |
 //!
@@ -112,7 +113,7 @@
 //! Imports go from left to right, except that some cores in `logic` use the client protocol in `messages`:
 //!
 //! ```text
-//! cli, main -> { sim, launcher } -> { node, rsm } -> client -> actors
+//! { job, main } -> cli -> { sim, launcher } -> { node, rsm } -> client -> actors
 //!     -> { net, storage, mapreduce } -> messages -> logic
 //! ```
 //!
@@ -130,6 +131,7 @@
 //! * `launcher`: runs several node processes and restarts them when they fail.
 //! * [`sim`]: deterministic simulation of whole clusters in virtual time.
 //! * `cli`: the commands of the `quorate` binary.
+//! * [`job`]: MapReduce jobs of the user, whose programs have the command line of `quorate mr run`.
 
 // The layers have private items that only the layers above them use.
 #![cfg_attr(not(feature = "cli"), allow(dead_code, unused_imports))]
@@ -145,6 +147,8 @@ pub mod cli;
 pub mod client;
 mod compat;
 mod encoding;
+#[cfg(feature = "cli")]
+pub mod job;
 #[cfg(feature = "server")]
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod launcher;

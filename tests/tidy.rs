@@ -38,6 +38,7 @@ const MODULES: &[(&str, &[&str])] = &[
             "logic",
         ],
     ),
+    ("job", &["cli", "encoding"]),
 ];
 
 /// Where the pure cores are.

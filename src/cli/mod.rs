@@ -85,6 +85,8 @@ use crate::node::process::logging;
 pub use batch::parse as parse_batch;
 #[doc(hidden)]
 pub use etcd::check_file as check_etcd_file;
+pub(crate) use mr::functions::{INPUT_DESCRIPTOR, OUTPUT_DESCRIPTOR, TASK_OPTION, Task};
+pub(crate) use mr::program::run as run_job_program;
 
 /// Printed instead of the help when there are no arguments.
 const INTRODUCTION: &str = "\

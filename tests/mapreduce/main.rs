@@ -12,6 +12,7 @@ mod failures;
 mod faults;
 mod files;
 mod formats;
+mod functions;
 mod hadoop;
 mod inputs;
 mod keys;

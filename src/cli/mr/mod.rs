@@ -3,18 +3,23 @@
 //! * `run.rs`: describes a job; `options.rs`: options for its tasks; `files.rs`: checks that its commands find their
 //!   files; `local.rs` and `submit.rs`: run it on this machine and on a cluster; `problems.rs`: warns of input files
 //!   that were not read, and of what commands reported.
+//! * `functions.rs`: jobs that are two functions; `python/`: calls those in Python; `program.rs`: the command line of
+//!   a job in Rust; `executable.rs`: its file.
 //! * `jobs.rs`: list, status, logs, cancel, collect, workers; `worker.rs`: worker; `show.rs`: formats jobs.
 //! * `generate.rs`: test input; `cat.rs`: the lines of inputs.
 //! * `hadoop/`: hadoop, which translates the command lines of Hadoop Streaming.
 
 mod cat;
+mod executable;
 mod files;
+pub(super) mod functions;
 mod generate;
 pub(super) mod hadoop;
 mod jobs;
 mod local;
 mod options;
 mod problems;
+pub(super) mod program;
 mod reading;
 mod run;
 mod show;

@@ -68,6 +68,14 @@ fn codecs() -> impl TypedValueParser<Value = Codec> {
 }
 
 impl WorkArgs {
+    pub(super) fn has_reducers(&self) -> bool {
+        self.reducers != Some(0)
+    }
+
+    pub(super) fn is_numeric(&self) -> bool {
+        self.numeric
+    }
+
     /// Applies the options to a job, and validates it.
     pub(super) fn apply(&self, job: &mut Job) -> Result<(), Failure> {
         job.reducers = self.reducers;

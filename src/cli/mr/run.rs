@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::builder::Resettable;
 use clap::{Arg, ArgGroup};
 
+use super::functions::{ApplicationParser, Functions, is_python};
 use super::options::WorkArgs;
 use super::reading::{ReadingArgs, warn_about_input};
 use super::{files, local, problems, show, submit};
@@ -16,7 +17,7 @@ use crate::logic::mapreduce::key_fields::KeyField;
 use crate::logic::mapreduce::options::JobOptions;
 use crate::logic::mapreduce::partition::Partitioning;
 use crate::logic::mapreduce::split::is_url;
-use crate::mapreduce::builtin::{self, APPLICATIONS};
+use crate::mapreduce::builtin;
 use crate::mapreduce::local::LocalOptions;
 use crate::node::exit::Failure;
 
@@ -27,8 +28,8 @@ const CLUSTER: &str = "Cluster";
 
 /// Run a job on this machine, or on a cluster.
 ///
-/// A job is a built-in application, or is made of your own commands, like Hadoop Streaming. It uses all processors of
-/// this machine, or with --cluster the workers of a cluster.
+/// A job is a Python file with two functions, or a built-in application, or is made of your own commands, like Hadoop
+/// Streaming. It uses all processors of this machine, or with --cluster the workers of a cluster.
 #[derive(Debug, clap::Args)]
 #[command(
     group = ArgGroup::new("functions").required(true),
@@ -37,15 +38,19 @@ const CLUSTER: &str = "Cluster";
 _SUCCESS when the output is complete. If the job fails or is interrupted, the directory is removed.
 A job on a cluster continues after an interruption; `quorate mr collect` fetches its output.
 
-The mapper reads the lines of the input and writes lines KEY TAB VALUE. The reducer reads these
-lines, sorted by key, and writes the output. If a command exits with a code other than 0, its task
-is repeated. On standard error, it can write reporter:counter:GROUP,NAME,AMOUNT and
+A Python file defines map(path, line) and reduce(key, values), and may define combine(key, values).
+Each of them yields pairs of a key and a value.
+
+A mapper command reads the lines of the input and writes lines KEY TAB VALUE. The reducer reads
+these lines, sorted by key, and writes the output. If a command exits with a code other than 0, its
+task is repeated. On standard error, it can write reporter:counter:GROUP,NAME,AMOUNT and
 reporter:status:TEXT. These environment variables describe the task: mapreduce_map_input_file,
 mapreduce_map_input_start, mapreduce_map_input_length, mapreduce_task_id,
 mapreduce_task_attempt_id, mapreduce_task_partition, mapreduce_task_ismap, mapreduce_job_id,
 mapreduce_job_name, mapreduce_job_maps, mapreduce_job_reduces.
 
 Examples:
+  quorate mr run job.py --input books --output counts
   quorate mr run wc --input 'books/*.txt' --output counts
   quorate mr run grep 'err(or)?' --input /var/log/app --output found
   quorate mr run sort --input big.txt --output sorted --memory 1G --json
@@ -59,9 +64,9 @@ Examples:
   quorate mr run sort --input /nfs/big --output /nfs/sorted --cluster --shared-output"
 )]
 pub(super) struct Args {
-    /// Built-in application: wc counts words (sequences of letters), indexer lists the files that contain each word,
-    /// grep finds lines that match a regular expression, sort sorts lines by their bytes
-    #[arg(group = "functions", value_parser = APPLICATIONS, hide_possible_values = true)]
+    /// Python file (FILE.py), or built-in application: wc counts words (sequences of letters), indexer lists the files
+    /// that contain each word, grep finds lines that match a regular expression, sort sorts lines by their bytes
+    #[arg(group = "functions", value_parser = ApplicationParser, hide_possible_values = true)]
     application: Option<String>,
     /// Argument of the application: the regular expression of grep
     #[arg(value_name = "ARG")]
@@ -69,7 +74,7 @@ pub(super) struct Args {
 
     /// Run the job on the workers of a cluster instead of on this machine
     #[arg(long = "cluster")]
-    on_cluster: bool,
+    pub(super) on_cluster: bool,
     /// Name of the job [default: the application, or stream]
     #[arg(long, value_name = "NAME")]
     name: Option<String>,
@@ -166,8 +171,8 @@ fn restrict(arg: Arg) -> Arg {
         // These options of all commands have no effect on jobs.
         ("shard" | "stateless", _) => arg.requires("on_cluster").hide(true),
         ("mapper", _) => arg,
-        // Built-in applications would take each copy of the header for data.
-        ("header", _) => arg.conflicts_with("application"),
+        // Python files take these, too, so `Args::check_application` rejects them.
+        ("file" | "isolate" | "env" | "total_order", _) => arg,
         (_, Some(COMMANDS)) => arg.conflicts_with("application"),
         (_, Some(LOCAL)) => arg.conflicts_with("on_cluster"),
         (_, Some(CLUSTER)) => arg.requires("on_cluster").help_heading("Only with --cluster"),
@@ -175,9 +180,32 @@ fn restrict(arg: Arg) -> Arg {
     }
 }
 
+/// Returns whether an option applies to jobs that are two functions. `Args::check_functions` rejects the others.
+pub(super) fn is_for_functions(arg: &Arg) -> bool {
+    match (arg.get_id().as_str(), arg.get_help_heading()) {
+        ("file" | "isolate" | "env" | "total_order" | "reverse", _) => true,
+        ("worker_directory", _) | (_, Some(COMMANDS | "Keys")) => false,
+        _ => !arg.is_positional(),
+    }
+}
+
+/// Fails at the first option that is set.
+fn reject(options: &[(bool, &str)], job: &str) -> Result<(), Failure> {
+    match options.iter().find(|(is_set, _)| *is_set) {
+        Some((_, option)) => Err(Failure::usage(format!("{option} cannot be used with {job}"))),
+        None => Ok(()),
+    }
+}
+
 impl Args {
-    pub(super) fn run(self) -> Result<u8, Failure> {
-        let mut job = self.job()?;
+    pub(super) fn run(mut self) -> Result<u8, Failure> {
+        let script = self.application.take_if(|application| is_python(application));
+        self.run_with(script.as_deref().map(Functions::Python).as_ref())
+    }
+
+    /// Runs a job with these functions, or else the application or commands of the command line.
+    pub(super) fn run_with(self, functions: Option<&Functions<'_>>) -> Result<u8, Failure> {
+        let mut job = self.job(functions)?;
         let ships = self.on_cluster || !job.files.is_empty();
         if ships || self.isolate {
             // Commands run in other directories, and see these paths in their environment.
@@ -186,7 +214,7 @@ impl Args {
             }
             if !ships {
                 files::note_left_out(&job).into_iter().for_each(warn);
-            } else if !self.worker_directory {
+            } else if !self.worker_directory && functions.is_none() {
                 files::check_commands(&job, "--")?;
             }
         }
@@ -210,10 +238,17 @@ impl Args {
     }
 
     /// Returns the job with paths as the user wrote them.
-    fn job(&self) -> Result<Job, Failure> {
-        let mut job = match &self.mapper {
-            Some(mapper) => self.command_job(mapper),
-            None => {
+    fn job(&self, functions: Option<&Functions<'_>>) -> Result<Job, Failure> {
+        let mut job = match (functions, &self.mapper) {
+            (Some(functions), _) => {
+                self.check_functions()?;
+                let mut job = self.command_job("");
+                functions.apply(&mut job, self.work.has_reducers())?;
+                job
+            }
+            (None, Some(mapper)) => self.command_job(mapper),
+            (None, None) => {
+                self.check_application()?;
                 let application = self.application.as_deref().unwrap_or_default();
                 builtin::job(application, &self.arguments, self.input.clone(), &self.output)
                     .map_err(Failure::usage)?
@@ -232,6 +267,44 @@ impl Args {
             );
         }
         Ok(job)
+    }
+
+    /// Rejects the options of commands that a built-in application has no use for.
+    fn check_application(&self) -> Result<(), Failure> {
+        let options = [
+            (!self.file.is_empty(), "--file"),
+            (self.isolate, "--isolate"),
+            (!self.env.is_empty(), "--env"),
+            (self.total_order, "--total-order"),
+            // It would take each copy of the header for data.
+            (self.reading.options().header, "--header"),
+        ];
+        reject(&options, "a built-in application; leave it out")
+    }
+
+    /// Rejects the options that select other functions, or that take a key for a line of text.
+    fn check_functions(&self) -> Result<(), Failure> {
+        let has_arguments = self.application.is_some() || !self.arguments.is_empty();
+        let advice =
+            "map and reduce functions; pass parameters with --env, and repeat --input for several files";
+        reject(&[(has_arguments, "a further argument")], advice)?;
+        let others = [
+            (self.mapper.is_some(), "--mapper"),
+            (self.reducer.is_some(), "--reducer"),
+            (self.combiner.is_some(), "--combiner"),
+            (self.worker_directory, "--worker-directory"),
+        ];
+        reject(&others, "map and reduce functions; leave it out")?;
+        let of_text = [
+            (self.separator != b'\t', "--separator"),
+            (self.key_fields != 1, "--key-fields"),
+            (self.partition_fields.is_some(), "--partition-fields"),
+            (!self.partition_key.is_empty(), "--partition-key"),
+            (!self.sort_key.is_empty(), "--sort-key"),
+            (self.always_separator, "--always-separator"),
+            (self.work.is_numeric(), "--numeric"),
+        ];
+        reject(&of_text, "map and reduce functions, whose keys have types; use numbers or tuples as keys")
     }
 
     /// Applies the options that name fields of the key.

@@ -76,7 +76,11 @@ fn locate(task: &RunningTask<'_>, split: &Split, mut failure: TaskFailure) -> Ta
         _ => &job.mapper,
     };
     if failure.cause != Cause::Cancelled {
-        failure.message += &format!("\n  function: {function}\n  input: {split}");
+        // The command of a job with frames is Quorate's own, and would tell the user nothing.
+        if !task.options.framed_input {
+            failure.message += &format!("\n  function: {function}");
+        }
+        failure.message += &format!("\n  input: {split}");
     }
     failure
 }
@@ -94,14 +98,14 @@ pub(super) fn run_mapper(
             let mapper = task.functions.make_mapper(name, args)?;
             run_function(mapper, task, range, records, out)
         })?,
-        Function::Command { line } if task.options.combines_files => {
+        Function::Command { line } if task.options.has_one_mapper() => {
             let first = split.ranges().flatten().next();
             let command = Command { role: Role::Mapper, line, task, range: first.as_ref(), position: 0 };
             let mut summary = Summary::default();
             let mut feed = |stdin: &mut dyn Write| {
-                let read = read_split(task, split, max_bytes, &mut |_, records| {
+                let read = read_split(task, split, max_bytes, &mut |range, records| {
                     // Any other error means that the command has stopped reading.
-                    let error = command.write_records(records, stdin).err();
+                    let error = command.write_records(range, records, stdin).err();
                     error.as_ref().and_then(input::task_failure_in).cloned().map_or(Ok(()), Err)
                 });
                 summary = read.map_err(io::Error::other)?;
@@ -115,7 +119,7 @@ pub(super) fn run_mapper(
             read_split(task, split, max_bytes, &mut |range, records| {
                 let command = Command { role: Role::Mapper, line, task, range: Some(range), position };
                 position += 1;
-                command.run(&mut |stdin| command.write_records(records, stdin), out)
+                command.run(&mut |stdin| command.write_records(range, records, stdin), out)
             })?
         }
     };

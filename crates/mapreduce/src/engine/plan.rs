@@ -73,7 +73,7 @@ pub fn plan(
     let splits = match (job.limits.lines_per_task, options.whole_files) {
         (Some(_), true) => return Err("a job cannot both keep files whole and divide them by lines".into()),
         (Some(lines), false) => cut_by_lines(&files, lines, &options, job.limits.max_record_bytes, control)?,
-        (None, _) if options.combines_files => split::combine(&files, range_bytes, split_bytes),
+        (None, _) if options.has_one_mapper() => split::combine(&files, range_bytes, split_bytes),
         (None, _) => split::group(&files, range_bytes, split_bytes, for_slots),
     };
     if splits.len() > MAX_SPLITS {

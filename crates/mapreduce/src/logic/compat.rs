@@ -30,6 +30,7 @@ const NEW_FORMATS: &str = "QUORATE_MR_OPTION_NEW_FORMATS";
 const CODEC_BLOCKS: &str = "QUORATE_MR_OPTION_SNAPPY_OR_LZ4";
 const RECORD_DELIMITER: &str = "QUORATE_MR_OPTION_RECORD_DELIMITER";
 const COMBINE_FILES: &str = "QUORATE_MR_OPTION_COMBINE_FILES";
+const FRAMED_INPUT: &str = "QUORATE_MR_OPTION_FRAMED_INPUT";
 const HADOOP_COMBINER: &str = "QUORATE_MR_OPTION_HADOOP_COMBINER";
 const ARCHIVES: &str = "QUORATE_MR_OPTION_ARCHIVES";
 const ISOLATED: &str = "QUORATE_MR_OPTION_ISOLATED";
@@ -72,6 +73,7 @@ impl Job {
             has_codec_blocks: value(CODEC_BLOCKS) == Some(ON),
             record_delimiter: value(RECORD_DELIMITER).filter(|text| !text.is_empty()).map(str::to_owned),
             combines_files: value(COMBINE_FILES) == Some(ON),
+            framed_input: value(FRAMED_INPUT) == Some(ON),
             hadoop_combiner: value(HADOOP_COMBINER) == Some(ON),
             archives: value(ARCHIVES).map(decode_archives).transpose()?.unwrap_or_default(),
             isolated: value(ISOLATED) == Some(ON),
@@ -100,6 +102,7 @@ impl Job {
             has_codec_blocks,
             record_delimiter,
             combines_files,
+            framed_input,
             hadoop_combiner,
             archives,
             isolated,
@@ -126,6 +129,7 @@ impl Job {
             (CODEC_BLOCKS, flag(has_codec_blocks)),
             (RECORD_DELIMITER, record_delimiter),
             (COMBINE_FILES, flag(combines_files)),
+            (FRAMED_INPUT, flag(framed_input)),
             (HADOOP_COMBINER, flag(hadoop_combiner)),
             (ARCHIVES, archives),
             (ISOLATED, flag(isolated)),

@@ -46,6 +46,9 @@ pub struct JobOptions {
     pub record_delimiter: Option<String>,
     /// One process of a mapper command reads all files of a split, and splits are filled up to their size.
     pub combines_files: bool,
+    /// Like `combines_files`, but the mapper reads frames with the path of their file. It must also accept the plain
+    /// lines of one file, because workers of earlier releases ignore this option.
+    pub framed_input: bool,
     /// The lines of a combiner command stay in the partition of its input, and are divided by
     /// `Streaming::cut_combined`.
     pub hadoop_combiner: bool,
@@ -61,6 +64,11 @@ pub struct JobOptions {
 }
 
 impl JobOptions {
+    /// Returns whether one process of a mapper command reads all files of a split.
+    pub(crate) fn has_one_mapper(&self) -> bool {
+        self.combines_files || self.framed_input
+    }
+
     /// Returns the number of mappers in the map tasks before this one, or `None` if each task has one.
     pub(crate) fn mappers_before(&self, task: u32) -> Option<u32> {
         let mut left = task;

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use super::{hadoop, line_ends, process};
+use super::{frames, hadoop, line_ends, process};
 use crate::engine::groups::Pairs;
 use crate::engine::input;
 use crate::engine::line_reader::LineReader;
@@ -89,6 +89,9 @@ impl Command<'_> {
         for (name, old_name, value) in renamed {
             variables.extend([(name.to_owned(), value.clone()), (old_name.to_owned(), value)]);
         }
+        if self.task.options.framed_input && self.role == Role::Mapper {
+            variables.push((frames::VARIABLE.to_owned(), "1".to_owned()));
+        }
         variables.extend(job.variables().cloned());
         variables
     }
@@ -96,9 +99,13 @@ impl Command<'_> {
     /// Writes the lines of a file or a part of it for a mapper.
     pub(crate) fn write_records(
         &self,
+        range: &FileRange,
         records: &mut LineReader<'_>,
         stdin: &mut dyn Write,
     ) -> io::Result<()> {
+        if self.task.options.framed_input {
+            return frames::write(range, records, stdin);
+        }
         let rules = &self.task.options.streaming;
         while let Some((offset, line)) = records.next().map_err(io::Error::other)? {
             if let Some(rules) = rules {

@@ -12,10 +12,15 @@ use crate::logic::text::Encoding;
 
 /// Returns the failure of a command. `tail` is the end of its standard error.
 pub(super) fn explain(command: &Command<'_>, reason: &str, tail: &str) -> TaskFailure {
-    let mut text = format!("the {} `{}` {reason}", command.role, command.line);
     let options = &command.task.options;
+    // The command of a job with frames is Quorate's own. The user knows only the functions that it calls.
+    let mut text = if options.framed_input {
+        format!("the {} of {} {reason}", command.role, command.task.setup.job.name)
+    } else {
+        format!("the {} `{}` {reason}", command.role, command.line)
+    };
     // A mapper that reads several files knows only the first.
-    let range = if options.combines_files { None } else { command.range };
+    let range = if options.has_one_mapper() { None } else { command.range };
     if let Some(range) = range {
         let _ = write!(text, "\n  input: {range}");
     }
@@ -42,7 +47,7 @@ pub(super) fn explain(command: &Command<'_>, reason: &str, tail: &str) -> TaskFa
         };
         let command_line = format!("{} | {}", read_range(options, range), shell_command(command, range));
         let _ = write!(text, "\n  to reproduce it{place}: {command_line}");
-    } else if command.role == Role::Reducer {
+    } else if command.role == Role::Reducer && !options.framed_input {
         let setup = &command.task.setup;
         let file = command.task.options.naming(setup.job.output.form).file_name(command.task.attempt.task);
         let of_mr_run = format!("--reducer cat --reducers {}", setup.reducers);

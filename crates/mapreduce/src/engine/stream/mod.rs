@@ -6,6 +6,7 @@
 //! Output lines of a combiner are pairs again, those of a reducer are the output of the job.
 //!
 //! * `command`: the command and its environment (`mapreduce_map_input_file`, `mapreduce_task_partition`, ...).
+//! * `frames`: the input of a mapper that reads several files and needs their paths.
 //! * `hadoop`: what differs for jobs that were written for Hadoop.
 //! * `process`: runs the command, writes its input and reads its output.
 //! * `programs`: makes shipped scripts run. `orphans`: kills commands if this process is killed.
@@ -20,6 +21,7 @@
 
 mod command;
 mod explain;
+mod frames;
 mod hadoop;
 mod line_ends;
 mod orphans;
