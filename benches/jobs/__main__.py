@@ -1,0 +1,174 @@
+"""Compares the CPU time of MapReduce jobs with that of their alternatives, in alternating rounds.
+
+CPU time is user and system time, with all child processes. The exit code is 1 if two outputs differ or a median ratio
+exceeds its limit. The comparison `keys` needs DuckDB: pip install duckdb
+"""
+
+import argparse
+import hashlib
+import os
+import random
+import resource
+import shutil
+import statistics
+import string
+import subprocess
+import sys
+import tempfile
+from dataclasses import dataclass
+from pathlib import Path
+
+JOB = Path(__file__).resolve().parents[2] / "examples/word_count.py"
+MEMORY_MIB = 256
+TINY_FILES = 500
+LINES_PER_TINY_FILE = 20
+# Drawing 11.5 million words of 8 letters from this many gives 100 MB with about 4.3 million different ones.
+VOCABULARY = 4_800_000
+WORD_LETTERS = 8
+WORDS_PER_LINE = 10
+LINES = 1_150_000
+
+MAPPER = """
+import sys
+write = sys.stdout.write
+for line in sys.stdin:
+    for word in line.split():
+        write(f"{word}\\t1\\n")
+"""
+REDUCER = """
+import sys
+write = sys.stdout.write
+last, total = None, 0
+for line in sys.stdin:
+    word, _, count = line.partition("\\t")
+    if word != last:
+        if last is not None:
+            write(f"{last}\\t{total}\\n")
+        last, total = word, 0
+    total += int(count)
+if last is not None:
+    write(f"{last}\\t{total}\\n")
+"""
+# DuckDB need not sort its output, and may split at spaces instead of looking for letters.
+DUCKDB = f"""
+import duckdb, os
+os.mkdir("out")
+settings = {{"memory_limit": "{MEMORY_MIB}MiB", "temp_directory": "spill", "preserve_insertion_order": False}}
+duckdb.connect(config=settings).execute('''
+    COPY (
+        SELECT word, count(*) FROM (
+            SELECT unnest(string_split(line, ' ')) AS word
+            FROM read_csv('keys.txt', columns = {{'line': 'VARCHAR'}}, header = false, auto_detect = false)
+        ) GROUP BY word
+    ) TO 'out/part-0' (FORMAT csv, DELIMITER '\\t', HEADER false)
+''')
+"""
+
+
+@dataclass
+class Comparison:
+    title: str
+    first: list[str]
+    second: list[str]
+    # The highest acceptable ratio of the first time to the second.
+    limit: float
+
+
+def job(binary: str, source: str, *arguments: str) -> list[str]:
+    return [binary, "mr", "run", *arguments, "--input", source, "--output", "out", "--memory", f"{MEMORY_MIB}M"]
+
+
+def generate_text(binary: str, size: str) -> None:
+    command = [binary, "mr", "generate", "text", "--size", size, "--to", "text.txt"]
+    subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+
+
+def scripts(binary: str) -> Comparison:
+    generate_text(binary, "16M")
+    Path("mapper.py").write_text(MAPPER)
+    Path("reducer.py").write_text(REDUCER)
+    reducer = "python3 reducer.py"
+    streaming = job(binary, "text.txt", "--mapper", "python3 mapper.py", "--combiner", reducer, "--reducer", reducer)
+    return Comparison("job.py with combine / streaming scripts", job(binary, "text.txt", str(JOB)), streaming, 1)
+
+
+def files(binary: str) -> Comparison:
+    generate_text(binary, "1M")
+    lines = Path("text.txt").read_text().splitlines(keepends=True)[: TINY_FILES * LINES_PER_TINY_FILE]
+    Path("one.txt").write_text("".join(lines))
+    Path("tiny").mkdir()
+    for number in range(TINY_FILES):
+        Path(f"tiny/{number}.txt").write_text("".join(lines[number::TINY_FILES]))
+    title = f"job.py on {TINY_FILES} files / on one file"
+    return Comparison(title, job(binary, "tiny", str(JOB)), job(binary, "one.txt", str(JOB)), 2)
+
+
+def keys(binary: str) -> Comparison:
+    generator = random.Random(1)
+    to_letters = (string.ascii_lowercase * 10)[:256].encode()
+    letters = generator.randbytes(VOCABULARY + WORD_LETTERS).translate(to_letters)
+    with open("keys.txt", "wb") as file:
+        for _ in range(LINES):
+            starts = generator.choices(range(VOCABULARY), k=WORDS_PER_LINE)
+            file.write(b" ".join([letters[start : start + WORD_LETTERS] for start in starts]) + b"\n")
+    return Comparison("wc with many keys / DuckDB", job(binary, "keys.txt", "wc"), [sys.executable, "-c", DUCKDB], 1)
+
+
+COMPARISONS = {prepare.__name__: prepare for prepare in (scripts, files, keys)}
+
+
+def cpu_seconds(command: list[str]) -> float:
+    shutil.rmtree("out", ignore_errors=True)
+    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
+    after = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+
+
+def summarize_output() -> tuple[int, bytes]:
+    """Returns the number of lines of the output, and a hash that does not depend on their order."""
+    command = ["sort", *map(str, Path("out").glob("part-*"))]
+    lines = subprocess.check_output(command, env={**os.environ, "LC_ALL": "C"}, stdin=subprocess.DEVNULL)
+    return lines.count(b"\n"), hashlib.sha256(lines).digest()
+
+
+def compare(comparison: Comparison, rounds: int) -> bool:
+    """Prints the result. Returns whether the ratio is within its limit."""
+    times: tuple[list[float], list[float]] = ([], [])
+    outputs = set()
+    for number in range(rounds):
+        sides = list(zip((comparison.first, comparison.second), times, strict=True))
+        for command, measured in reversed(sides) if number % 2 else sides:
+            measured.append(cpu_seconds(command))
+            if number == 0:
+                outputs.add(summarize_output())
+        if len(outputs) != 1:
+            sys.exit(f"{comparison.title}: the outputs differ")
+    ratios = [first / second for first, second in zip(*times, strict=True)]
+    ratio = statistics.median(ratios)
+    print(
+        f"{comparison.title}: {statistics.median(times[0]):.2f} s / {statistics.median(times[1]):.2f} s, "
+        f"ratio {ratio:.2f} ({min(ratios):.2f} to {max(ratios):.2f}), limit {comparison.limit}, "
+        f"{outputs.pop()[0]} keys",
+        flush=True,
+    )
+    return ratio <= comparison.limit
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("binary", type=os.path.abspath, help="the program quorate")
+    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--only", choices=COMPARISONS, action="append", help="run only this comparison")
+    arguments = parser.parse_args()
+    # A version manager's wrapper for python3 would add its own CPU time to each process.
+    os.environ["PATH"] = os.pathsep.join([os.path.dirname(sys.executable), os.environ["PATH"]])
+    with tempfile.TemporaryDirectory() as directory:
+        os.chdir(directory)
+        names = arguments.only or COMPARISONS
+        passed = [compare(COMPARISONS[name](arguments.binary), arguments.rounds) for name in names]
+    sys.exit(0 if all(passed) else 1)
+
+
+if __name__ == "__main__":
+    main()
