@@ -42,6 +42,7 @@ const MODULES: &[(&str, &[&str])] = &[
             "logic",
         ],
     ),
+    ("job", &["cli", "encoding"]),
 ];
 
 /// Where the pure cores are.
