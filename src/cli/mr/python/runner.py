@@ -42,6 +42,8 @@ GROUPS_BYTES = 32 << 20
 # The estimated memory of a key and of a value, besides their text.
 KEY_BYTES = 200
 VALUE_BYTES = 40
+# What a str needs in addition, compared with an int.
+TEXT_BYTES = 32
 PROGRESS_INTERVAL_S = 0.5
 # An error shows this many characters of a line or key, because only the end of standard error is kept.
 SHOWN_CHARACTERS = 300
@@ -290,7 +292,7 @@ def run_map(function: Function, combine: Function | None, source: BinaryIO, outp
                     else:
                         text = encode_value(value)
                         values.append(text)
-                        room -= len(text)
+                        room -= TEXT_BYTES + len(text)
                         has_only_ints = False
                     room -= VALUE_BYTES
                     if room < 0:
