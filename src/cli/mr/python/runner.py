@@ -316,7 +316,7 @@ def write_groups(
                 output.write(f"{text}\t{value}\n")
             continue
         key = decode_key(text)
-        decoded = values if has_only_ints else [held if type(held) is int else decode_value(held) for held in values]
+        decoded = values if has_only_ints else [decode_value(v) if isinstance(v, str) else v for v in values]
         try:
             for new_key, value in combine(key, iter(decoded)) or ():
                 output.write(f"{text if new_key is key else encode_key(new_key)}\t{encode_value(value)}\n")
