@@ -2,15 +2,21 @@
 
 use std::collections::BTreeMap;
 use std::fmt;
+use std::time::Duration;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
+use tokio::time::{Instant, timeout_at};
 
 use super::Reason;
 use super::names::{Folder, Name};
 use crate::client::{Client, LeaseId, ListAndWatch, Record, Revision, Update, WatchOptions};
 use crate::logic::clerk::ClerkError;
 use crate::logic::messagepack;
+
+/// The providers are listed again this often. A watch alone would not notice that another cluster, with lower
+/// revisions, has taken over the addresses of the nodes.
+const LISTING_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The value of the key of a provider.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -57,8 +63,10 @@ pub(super) struct Listing {
 /// Follows the providers of a name; see [`Bridge::members`](super::Bridge::members).
 #[derive(Debug)]
 pub struct Members {
+    client: Client,
     folder: Folder,
     updates: ListAndWatch,
+    relist_at: Instant,
     keys: BTreeMap<Bytes, Record>,
     last: Option<Vec<Member>>,
 }
@@ -67,8 +75,9 @@ impl Members {
     pub(super) async fn follow(client: &Client, name: &Name) -> Result<Members, Reason> {
         name.check()?;
         let folder = name.providers();
-        let updates = client.list_and_watch(WatchOptions::prefix(&*folder.0)).await.map_err(Reason::of)?;
-        Ok(Members { folder, updates, keys: BTreeMap::new(), last: None })
+        let updates = list_and_watch(client, &folder).await?;
+        let relist_at = Instant::now() + LISTING_INTERVAL;
+        Ok(Members { client: client.clone(), folder, updates, relist_at, keys: BTreeMap::new(), last: None })
     }
 
     /// Returns the current providers, oldest first, at the first call. Later calls wait until they have changed.
@@ -88,7 +97,15 @@ impl Members {
     pub(super) async fn next_listing(&mut self) -> Result<Listing, Reason> {
         loop {
             let ended = || Reason::Store(ClerkError::Unavailable("the watch has ended".to_owned()));
-            let update = self.updates.next().await.ok_or_else(ended)?.map_err(Reason::of)?;
+            let Ok(update) = timeout_at(self.relist_at, self.updates.next()).await else {
+                // While the cluster is unavailable, the old watch keeps waiting for it.
+                if let Ok(updates) = list_and_watch(&self.client, &self.folder).await {
+                    self.updates = updates;
+                }
+                self.relist_at = Instant::now() + LISTING_INTERVAL;
+                continue;
+            };
+            let update = update.ok_or_else(ended)?.map_err(Reason::of)?;
             let is_complete = match &update {
                 Update::Synced => true,
                 Update::Changed(batch) => !batch.is_partial,
@@ -109,4 +126,8 @@ impl Members {
         let (_, revision) = position.expect("a complete listing has the revision of its shard");
         Listing { members, revision }
     }
+}
+
+async fn list_and_watch(client: &Client, folder: &Folder) -> Result<ListAndWatch, Reason> {
+    client.list_and_watch(WatchOptions::prefix(&*folder.0)).await.map_err(Reason::of)
 }

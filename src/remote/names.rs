@@ -84,11 +84,16 @@ impl Folder {
         (record.version == 1 && record.key == self.key(lease)).then_some(lease)
     }
 
+    /// Whether a key counts, and has this value.
+    pub fn is_intact(&self, record: &Record, value: &Bytes) -> bool {
+        self.lease_of(record).is_some() && record.value == value
+    }
+
     /// Creates the key of a lease, unless it exists. Returns false if another client has changed it.
     pub async fn publish(&self, client: &Client, lease: LeaseId, value: &Bytes) -> Result<bool, ClerkError> {
         let key = self.key(lease);
         if let Some(record) = client.get(key.clone()).await? {
-            return Ok(self.lease_of(&record).is_some() && record.value == value);
+            return Ok(self.is_intact(&record, value));
         }
         // The condition keeps a late request of an earlier attempt from changing the key.
         client.execute_if(0, Op::Put { key, value: value.clone(), lifetime: Lifetime::Lease(lease) }).await?;
@@ -116,29 +121,32 @@ impl Registration {
         Registration { client, folder, value, ttl, lease: Cell::new(None) }
     }
 
-    /// Renews the lease, and creates the key again if it has expired, was deleted, or is missing after a restore.
+    /// Renews the lease. If the key has expired, or was changed or deleted, creates another one under a new lease.
     pub async fn refresh(&self) -> Result<LeaseId, ClerkError> {
-        loop {
-            let lease = self.renew_or_grant().await?;
-            if self.folder.publish(&self.client, lease, &self.value).await? {
-                return Ok(lease);
-            }
-            self.withdraw().await;
+        if let Some(lease) = self.lease.get()
+            && self.renew(lease).await?
+        {
+            return Ok(lease);
         }
-    }
-
-    async fn renew_or_grant(&self) -> Result<LeaseId, ClerkError> {
-        if let Some(lease) = self.lease.get() {
-            match self.client.renew_lease(lease).await {
-                // After a restore, the ID may belong to another user. If this user has
-                // lost its permission instead, the new attempt is denied, too.
-                Err(ClerkError::LeaseExpired | ClerkError::PermissionDenied(_)) => self.lease.set(None),
-                renewed => return renewed.map(|_| lease),
-            }
-        }
+        self.lease.set(None);
         let lease = self.client.grant_lease_for(self.folder.0.as_bytes(), self.ttl).await?.id;
         self.lease.set(Some(lease));
+        // If another client has taken the key, the next refresh notices it.
+        self.folder.publish(&self.client, lease, &self.value).await?;
         Ok(lease)
+    }
+
+    /// Returns false if the lease no longer has the key.
+    async fn renew(&self, lease: LeaseId) -> Result<bool, ClerkError> {
+        // In a cluster that has replaced the old one, the ID may be that of another process's lease.
+        let record = self.client.get(self.folder.key(lease)).await?;
+        if !record.is_some_and(|record| self.folder.is_intact(&record, &self.value)) {
+            return Ok(false);
+        }
+        match self.client.renew_lease(lease).await {
+            Err(ClerkError::LeaseExpired) => Ok(false),
+            renewed => renewed.map(|_| true),
+        }
     }
 
     /// Deletes the key. If that fails, the key expires.

@@ -141,9 +141,8 @@ impl Service {
     /// Returns the revision that created the key of a caller, if that key is valid.
     async fn look_up(&self, hello: Hello, public_key: &Bytes) -> Result<Option<Revision>, ClerkError> {
         let Some(record) = self.client.get(self.folder.key(hello.caller)).await? else { return Ok(None) };
-        let is_valid = self.folder.lease_of(&record).is_some()
-            && record.value == public_key
-            && is_short_lived(&self.client, hello.caller).await?;
+        let is_valid =
+            self.folder.is_intact(&record, public_key) && is_short_lived(&self.client, hello.caller).await?;
         Ok(is_valid.then_some(record.created))
     }
 

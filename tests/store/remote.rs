@@ -361,6 +361,27 @@ fn connections_continue_without_a_majority_and_deleted_keys_return() {
 }
 
 #[test]
+fn handles_find_their_providers_in_a_cluster_that_has_lost_its_data() {
+    in_world(1, async |world| {
+        let first = world.provider("a").await;
+        let caller = world.process("b").await;
+        // The new cluster does not reach the revision of the caller's watch.
+        for _ in 0..100 {
+            caller.client.put("filler", "").await.unwrap();
+        }
+        let worker = caller.bridge.remote("worker");
+        worker.ask(Request::Note(0)).await.unwrap();
+        let node = world.cluster.nodes()[0];
+        world.cluster.lose_power(node);
+        world.cluster.machine(node).wipe();
+        first.tree.shutdown().await;
+        world.cluster.start_node(node);
+        let _second = world.provider("c").await;
+        assert_eq!(worker.with_deadline(3 * TTL).ask(Request::Note(1)).await.unwrap().0, "c");
+    });
+}
+
+#[test]
 fn a_receiver_that_never_reads_takes_bounded_memory_and_delays_no_other_name() {
     in_world(1, async |world| {
         let provider = world.provider("a").await;
