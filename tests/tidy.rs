@@ -290,7 +290,9 @@ fn imports_run_one_way() {
                 let is_exception = is_exception || line == "pub use quorate_mapreduce::logic as mapreduce;";
                 let is_edge = WRAPPER_EDGES.contains(&&*source.name)
                     && ["use crate::compat;", "pub use crate::compat::supervision;"].contains(&&**line);
-                if imports && !is_exception && !is_edge {
+                // Like a test module within a file, one in its own file may run in the simulation.
+                let is_simulated_test = *other == "sim" && is_test_file(&source);
+                if imports && !is_exception && !is_edge && !is_simulated_test {
                     problems.push(format!(
                         "{}:{}: {module} must not import {other}",
                         source.name,
