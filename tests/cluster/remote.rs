@@ -35,7 +35,7 @@ const LOCK: &str = "app/planner/{app/planner}/singleton";
 /// Whether this process receives nothing from the network.
 static IS_CUT_OFF: AtomicBool = AtomicBool::new(false);
 
-/// TCP that obeys [`IS_CUT_OFF`], and its acceptors and readers.
+/// TCP that stops reading while [`IS_CUT_OFF`] is set. It also wraps acceptors and readers.
 struct Cuttable<T>(T, Option<Pin<Box<Sleep>>>);
 
 fn cuttable(stream: Stream) -> Stream {

@@ -412,7 +412,7 @@ impl ActiveCoordinator {
         TaskOrders { token, start, setups: setups.filter_map(setup).collect(), sources, stop, forget }
     }
 
-    /// Returns only the jobs that a worker may delete, which frees space. A worker obeys only orders with a token, and
+    /// Returns only the jobs that a worker may delete, which frees space. A worker takes only orders with a token, and
     /// these also acknowledge its results. The attempts are still assigned to the worker, so it will repeat them.
     fn orders_in_pause(&self, keeps: &[JobId]) -> TaskOrders {
         let ended = keeps.iter().filter(|job| self.core.has_ended(**job).unwrap_or(true));
