@@ -6,6 +6,14 @@ use hashbrown::{DefaultHashBuilder, HashTable};
 
 /// The size of a slot in the table with its control byte.
 const SLOT_BYTES: usize = size_of::<Slot>() + 1;
+/// A table with more keys than this no longer fits in the CPU's caches. It then costs more than sorting the pairs,
+/// unless it combines some of them.
+const CACHED_KEYS: usize = 100_000;
+/// A large table must combine at least one pair for this many keys.
+const KEYS_PER_REPEAT: usize = 8;
+
+/// Combines two numbers of a key; see [`Reducer::fold`](super::function::Reducer::fold).
+pub(super) type Fold = fn(u64, u64) -> u64;
 
 #[derive(Clone, Copy, Debug)]
 struct Slot {
@@ -17,15 +25,17 @@ struct Slot {
 /// A hash table from keys to numbers. The keys are stored in one buffer.
 #[derive(Debug)]
 pub(super) struct Aggregator {
-    fold: fn(u64, u64) -> u64,
+    fold: Fold,
     hasher: DefaultHashBuilder,
     table: HashTable<Slot>,
     arena: Vec<u8>,
     budget: usize,
+    /// The number of pairs whose key was already in the table.
+    repeats: usize,
 }
 
 impl Aggregator {
-    pub(super) fn new(fold: fn(u64, u64) -> u64, budget: usize) -> Self {
+    pub(super) fn new(fold: Fold, budget: usize) -> Self {
         let budget = budget.min(u32::MAX as usize);
         Self {
             fold,
@@ -33,17 +43,19 @@ impl Aggregator {
             table: HashTable::new(),
             arena: Vec::new(),
             budget,
+            repeats: 0,
         }
     }
 
-    /// Combines a number with that of its key. Returns `false`, and changes nothing, if the key is new and there is no
-    /// room for it. An empty aggregator has room for every key.
+    /// Combines a number with that of its key. Returns `false`, and changes nothing, if the key is new, and there is
+    /// no room for it or the aggregator [is useless](Self::is_useless). An empty aggregator accepts every key.
     #[inline]
     pub(super) fn add(&mut self, key: &[u8], number: u64) -> bool {
         let hash = hash(&self.hasher, key);
         let arena = &self.arena;
         if let Some(slot) = self.table.find_mut(hash, |slot| key_of(arena, slot) == key) {
             slot.number = (self.fold)(slot.number, number);
+            self.repeats += 1;
             return true;
         }
         self.insert(hash, key, number)
@@ -51,7 +63,7 @@ impl Aggregator {
 
     #[cold]
     fn insert(&mut self, hash: u64, key: &[u8], number: u64) -> bool {
-        if !self.table.is_empty() && !self.has_room(key.len()) {
+        if !self.table.is_empty() && (!self.has_room(key.len()) || self.is_useless()) {
             return false;
         }
         let start = u32::try_from(self.arena.len()).expect("the budget is below 4 GiB");
@@ -62,6 +74,11 @@ impl Aggregator {
         let hash_of = |slot: &Slot| self::hash(hasher, key_of(arena, slot));
         self.table.insert_unique(hash, Slot { start, length, number }, hash_of);
         true
+    }
+
+    /// Whether there are many keys, and almost all of them have occurred only once.
+    pub(super) fn is_useless(&self) -> bool {
+        self.table.len() >= CACHED_KEYS && self.repeats < self.table.len() / KEYS_PER_REPEAT
     }
 
     /// The buffer and the table double their size when they are full. During the move, the old and the new one are in
@@ -82,6 +99,7 @@ impl Aggregator {
     pub(super) fn clear(&mut self) {
         self.table.clear();
         self.arena.clear();
+        self.repeats = 0;
     }
 }
 
@@ -117,6 +135,20 @@ mod tests {
             let found: BTreeMap<Vec<u8>, u64> = aggregator.iter().map(|(key, n)| (key.to_vec(), n)).collect();
             prop_assert_eq!(found, expected);
         }
+    }
+
+    #[test]
+    fn an_aggregator_outgrows_the_caches_only_if_keys_repeat() {
+        let accepted = |repeat_every: u32| {
+            let mut aggregator = Aggregator::new(u64::max, 1 << 30);
+            let mut add = |n: &u32| {
+                let times = if n.is_multiple_of(repeat_every) { 2 } else { 1 };
+                (0..times).all(|_| aggregator.add(&n.to_be_bytes(), 1))
+            };
+            (0..2 * CACHED_KEYS as u32).take_while(&mut add).count()
+        };
+        assert_eq!(accepted(100), CACHED_KEYS);
+        assert_eq!(accepted(4), 2 * CACHED_KEYS);
     }
 
     #[test]

@@ -146,14 +146,25 @@ pub(super) fn push_pair(bytes: &mut Vec<u8>, key: &[u8], value: &[u8]) {
 
 /// Returns the positions of the key and the value of the pair that begins at `at`.
 #[inline]
-pub(super) fn pair(raw: &[u8], mut at: usize) -> io::Result<(Range<usize>, Range<usize>)> {
-    let key = varint(raw, &mut at)?;
-    let value = varint(raw, &mut at)?;
+pub(super) fn pair(raw: &[u8], at: usize) -> io::Result<(Range<usize>, Range<usize>)> {
+    let (key, value, at) = match raw.get(at..at + 2) {
+        Some(&[key @ ..0x80, value @ ..0x80]) => (usize::from(key), usize::from(value), at + 2),
+        _ => long_lengths(raw, at)?,
+    };
     let middle = at + key;
     if raw.len() < middle + value {
         return Err(corrupt("a pair extends beyond its block"));
     }
     Ok((at..middle, middle..middle + value))
+}
+
+/// Returns the lengths of the key and the value, and the position after them. This is not inlined, so that the callers
+/// of [`pair`] can inline the case of short pairs.
+#[inline(never)]
+fn long_lengths(raw: &[u8], mut at: usize) -> io::Result<(usize, usize, usize)> {
+    let key = varint(raw, &mut at)?;
+    let value = varint(raw, &mut at)?;
+    Ok((key, value, at))
 }
 
 #[inline]

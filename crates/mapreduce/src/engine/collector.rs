@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::aggregator::Aggregator;
-use super::combine::{check_length, combine};
+use super::combine::{Combiner, check_length};
 use super::external_sort::ExternalSort;
 use super::function::number;
 use super::merge::{Merge, merge_to_fit};
@@ -34,11 +34,13 @@ pub(super) struct Collector<'a> {
     task: &'a RunningTask<'a>,
     scratch: &'a Path,
     memory: usize,
+    /// Set if the combiner only folds numbers.
     aggregator: Option<Aggregator>,
+    /// Set from when the aggregator has proved useless until the next spill.
+    bypasses_aggregator: bool,
     partitions: Partitions<'a>,
     sorter: Sorter,
-    /// Sorts the output of the combiner. One that only folds numbers needs none.
-    combined: Option<ExternalSort<'a>>,
+    combiner: Combiner<'a>,
     /// Sorted runs that were written to disk when the memory was full.
     runs: Vec<(PathBuf, Index)>,
     pairs: u64,
@@ -56,20 +58,26 @@ impl<'a> Collector<'a> {
             Some(Function::Builtin { name, args }) => task.functions.make_reducer(name, args)?.fold(),
             _ => None,
         };
-        let memory = memory.saturating_sub(BUFFERS);
-        let is_sorted = task.setup.job.combiner.is_some() && fold.is_none();
-        let for_combined = if is_sorted { memory / COMBINED_SHARE } else { 0 };
-        let combined = is_sorted.then(|| ExternalSort::new(task, scratch.join("combined"), for_combined));
-        let memory = memory - for_combined;
+        let mut memory = memory.saturating_sub(BUFFERS);
+        let combiner = match (fold, &task.setup.job.combiner) {
+            (Some(fold), _) => Combiner::Fold(fold),
+            (None, Some(function)) => {
+                let for_combined = memory / COMBINED_SHARE;
+                memory -= for_combined;
+                Combiner::Function(function, ExternalSort::new(task, scratch.join("combined"), for_combined))
+            }
+            (None, None) => Combiner::None,
+        };
         let for_aggregator = if fold.is_some() { memory / AGGREGATOR_SHARE } else { 0 };
         Ok(Self {
             task,
             scratch,
             memory,
             aggregator: fold.map(|fold| Aggregator::new(fold, for_aggregator)),
+            bypasses_aggregator: false,
             partitions: task.partitions(),
             sorter: Sorter::new(memory - for_aggregator, task.order.clone()),
-            combined,
+            combiner,
             runs: Vec::new(),
             pairs: 0,
             counters: Counters::default(),
@@ -85,20 +93,38 @@ impl<'a> Collector<'a> {
         Ok(())
     }
 
-    /// Aggregates a key for which there is no room. Writes the other keys to disk first.
+    fn sort_number(&mut self, key: &[u8], number: u64) -> Result<(), TaskFailure> {
+        self.sort_pair(key, itoa::Buffer::new().format(number).as_bytes())
+    }
+
+    /// Collects a pair for a combiner that folds numbers.
+    #[inline]
+    fn aggregate(&mut self, key: &[u8], number: u64) -> Result<(), TaskFailure> {
+        match &mut self.aggregator {
+            Some(aggregator) if !self.bypasses_aggregator => {
+                if aggregator.add(key, number) {
+                    Ok(())
+                } else {
+                    self.sort_refused(key, number)
+                }
+            }
+            _ => self.sort_number(key, number),
+        }
+    }
+
+    /// Sorts a pair that the aggregator has refused, and empties the aggregator.
     #[cold]
-    fn aggregate_after_spill(&mut self, key: &[u8], number: u64) -> Result<(), TaskFailure> {
-        self.flush_aggregator()?;
-        self.spill()?;
-        self.aggregator.as_mut().expect("numbers are aggregated").add(key, number);
-        Ok(())
+    fn sort_refused(&mut self, key: &[u8], number: u64) -> Result<(), TaskFailure> {
+        self.bypasses_aggregator = self.aggregator.as_ref().is_some_and(Aggregator::is_useless);
+        self.sort_number(key, number)?;
+        self.flush_aggregator()
     }
 
     /// Moves the aggregated numbers to the sorter.
     fn flush_aggregator(&mut self) -> Result<(), TaskFailure> {
         let Some(mut aggregator) = self.aggregator.take() else { return Ok(()) };
         for (key, number) in aggregator.iter() {
-            self.sort_pair(key, itoa::Buffer::new().format(number).as_bytes())?;
+            self.sort_number(key, number)?;
         }
         aggregator.clear();
         self.aggregator = Some(aggregator);
@@ -112,6 +138,8 @@ impl<'a> Collector<'a> {
         }
         let run = self.write_memory(&format!("run-{}", self.runs.len()))?;
         self.runs.push(run);
+        // The next part of the input may have fewer keys.
+        self.bypasses_aggregator = false;
         self.counters.count(counters::SPILLED_RUNS, 1);
         Ok(())
     }
@@ -123,7 +151,7 @@ impl<'a> Collector<'a> {
         for partition in 0..setup.reducers {
             writer.advance_to(partition)?;
             let mut pairs = self.sorter.partition(partition, control);
-            combine(self.task, &mut pairs, &mut writer, &mut self.counters, self.combined.as_mut())?;
+            self.combiner.write(self.task, &mut pairs, &mut writer, &mut self.counters)?;
         }
         self.sorter.clear();
         writer.finish()
@@ -165,7 +193,7 @@ impl<'a> Collector<'a> {
             let sources = merge_to_fit(sources, order, self.memory, compress, self.scratch, control)?;
             if !sources.is_empty() {
                 let mut pairs = Merge::open(&sources, order, control)?;
-                combine(self.task, &mut pairs, &mut writer, &mut self.counters, self.combined.as_mut())?;
+                self.combiner.write(self.task, &mut pairs, &mut writer, &mut self.counters)?;
             }
         }
         writer.finish()
@@ -177,26 +205,28 @@ impl Sink for Collector<'_> {
     fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), TaskFailure> {
         self.pairs += 1;
         check_length(&self.task.setup, Role::Mapper, key.len() + value.len())?;
-        let Some(aggregator) = &mut self.aggregator else { return self.sort_pair(key, value) };
+        if self.aggregator.is_none() {
+            return self.sort_pair(key, value);
+        }
         let number = number(value).ok_or_else(|| {
             let value = quoted(value);
             TaskFailure::function(format!("the combiner expects numbers, but the mapper emitted {value}"))
         })?;
-        if aggregator.add(key, number) { Ok(()) } else { self.aggregate_after_spill(key, number) }
+        self.aggregate(key, number)
     }
 
     #[inline]
     fn push_number(&mut self, key: &[u8], number: u64) -> Result<(), TaskFailure> {
-        let Some(aggregator) = &mut self.aggregator else {
+        if self.aggregator.is_none() {
             return self.push(key, itoa::Buffer::new().format(number).as_bytes());
-        };
+        }
         self.pairs += 1;
         // Counting the digits of every number would slow down a word count.
         if key.len() + MAX_DIGITS > self.task.setup.job.limits.max_record_bytes as usize {
             let digits = itoa::Buffer::new().format(number).len();
             check_length(&self.task.setup, Role::Mapper, key.len() + digits)?;
         }
-        if aggregator.add(key, number) { Ok(()) } else { self.aggregate_after_spill(key, number) }
+        self.aggregate(key, number)
     }
 
     fn counter(&mut self, group: &str, name: &str, amount: u64) {
@@ -211,8 +241,39 @@ mod tests {
     use super::*;
     use crate::engine::builtin;
     use crate::engine::function::Functions;
+    use crate::engine::groups::Pairs;
     use crate::engine::task::{Control, Task};
     use crate::logic::job::{Attempt, Setup, TaskId};
+
+    #[test]
+    fn numbers_that_bypass_the_aggregator_are_still_folded_into_one_pair_for_each_key() {
+        const KEYS: u32 = 150_000;
+        const ROUNDS: u64 = 4;
+        let dir = tempfile::tempdir().expect("a directory");
+        let job = builtin::job("wc", &[], vec!["in".into()], "out").expect("a valid job");
+        let attempt = Attempt { task: TaskId::map(0), number: 1 };
+        let task = Task { setup: Arc::new(Setup::new("1".into(), job, 1, 1)), attempt, worker: None };
+        let functions = Functions::builtin();
+        let control = Control::default();
+        let task = RunningTask::new(&task, &functions, &control).expect("a valid job");
+        let mut collector = Collector::new(&task, dir.path(), 16 << 20).expect("created");
+        let mut has_bypassed = false;
+        for key in (0..ROUNDS).flat_map(|_| 0..KEYS) {
+            collector.push_number(&key.to_be_bytes(), key.into()).expect("collected");
+            has_bypassed |= collector.bypasses_aggregator;
+        }
+        assert!(has_bypassed && !collector.runs.is_empty());
+
+        let TaskOutput { path, index, .. } = collector.finish().expect("written");
+        let source = Source { map: None, path, extent: index.0[0] };
+        let mut pairs = Merge::open(&[source], &Order::Bytes, &control).expect("readable");
+        for key in 0..KEYS {
+            let sum = (ROUNDS * u64::from(key)).to_string();
+            assert_eq!(pairs.peek(), Some((&key.to_be_bytes()[..], sum.as_bytes())));
+            pairs.advance().expect("readable");
+        }
+        assert_eq!(pairs.peek(), None);
+    }
 
     #[test]
     fn a_pair_with_a_number_is_rejected_as_soon_as_it_is_too_long() {

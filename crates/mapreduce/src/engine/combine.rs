@@ -3,7 +3,9 @@
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 
+use super::aggregator::Fold;
 use super::external_sort::ExternalSort;
+use super::function::number;
 use super::groups::Pairs;
 use super::merge::Merge;
 use super::reduce::run_function;
@@ -12,41 +14,70 @@ use super::sink::Sink;
 use super::task::RunningTask;
 use crate::logic::counters::Counters;
 use crate::logic::failure::TaskFailure;
-use crate::logic::job::{Limits, Role, Setup};
+use crate::logic::job::{Function, Limits, Role, Setup};
 use crate::logic::partition::Partitions;
 use crate::logic::streaming::Streaming;
 use quorate_logic::kv::quoted;
 
-/// Writes pairs to the current partition of a file, and runs the job's combiner on them, if it has one. `sort` sorts
-/// what the combiner emits. Without it, the combiner must keep the order of the keys.
-pub(super) fn combine<P: Pairs + Send>(
-    task: &RunningTask<'_>,
-    pairs: &mut P,
-    writer: &mut RunWriter,
-    counters: &mut Counters,
-    sort: Option<&mut ExternalSort<'_>>,
-) -> Result<(), TaskFailure> {
-    match &task.setup.job.combiner {
-        Some(combiner) if pairs.peek().is_some() => {
-            let partitions = (!task.options.hadoop_combiner).then(|| task.partitions());
-            let mut out = CombinerOutput { task, partitions, writer, counters, sort, last_key: None };
-            let combined = match &task.options.streaming {
-                Some(rules) if task.options.hadoop_combiner => {
-                    let path = out.writer.path().with_extension("uncombined");
-                    let mut pairs = Unambiguous::new(pairs, rules, path)?;
-                    let combined = match pairs.peek() {
-                        Some(_) => run_function(Role::Combiner, combiner, task, &mut pairs, &mut out),
-                        None => Ok(()),
-                    };
-                    combined.and_then(|()| pairs.push_others(task, &mut out))
-                }
-                _ => run_function(Role::Combiner, combiner, task, pairs, &mut out),
-            };
-            combined.inspect_err(|_| task.has_combiner_failed.store(true, Ordering::Relaxed))?;
-            out.sort.map_or(Ok(()), |sort| sort.drain_into(out.writer))
-        }
-        _ => writer.push_all(pairs),
+/// How a map task combines its sorted pairs.
+pub(super) enum Combiner<'a> {
+    /// The job has no combiner.
+    None,
+    /// The job's combiner only folds numbers.
+    Fold(Fold),
+    /// Any other combiner. Its output is sorted again.
+    Function(&'a Function, ExternalSort<'a>),
+}
+
+impl Combiner<'_> {
+    /// Combines pairs, and writes them to the current partition of a file.
+    pub(super) fn write<P: Pairs + Send>(
+        &mut self,
+        task: &RunningTask<'_>,
+        pairs: &mut P,
+        writer: &mut RunWriter,
+        counters: &mut Counters,
+    ) -> Result<(), TaskFailure> {
+        let (function, sort) = match self {
+            Self::Fold(fold) => return fold_numbers(*fold, pairs, writer),
+            Self::Function(function, sort) if pairs.peek().is_some() => (*function, sort),
+            _ => return writer.push_all(pairs),
+        };
+        let partitions = (!task.options.hadoop_combiner).then(|| task.partitions());
+        let mut out = CombinerOutput { task, partitions, partition: writer.partition(), counters, sort };
+        let combined = match &task.options.streaming {
+            Some(rules) if task.options.hadoop_combiner => {
+                let mut pairs = Unambiguous::new(pairs, rules, writer.path().with_extension("uncombined"))?;
+                let combined = match pairs.peek() {
+                    Some(_) => run_function(Role::Combiner, function, task, &mut pairs, &mut out),
+                    None => Ok(()),
+                };
+                combined.and_then(|()| pairs.push_others(task, &mut out))
+            }
+            _ => run_function(Role::Combiner, function, task, pairs, &mut out),
+        };
+        combined.inspect_err(|_| task.has_combiner_failed.store(true, Ordering::Relaxed))?;
+        out.sort.drain_into(writer)
     }
+}
+
+/// Writes one pair for each key to the current partition of a file. The values must be numbers.
+fn fold_numbers(fold: Fold, pairs: &mut impl Pairs, writer: &mut RunWriter) -> Result<(), TaskFailure> {
+    let number = |value: &[u8]| number(value).expect("the collector has checked the value");
+    let mut key = Vec::new();
+    while let Some((first, value)) = pairs.peek() {
+        first.clone_into(&mut key);
+        let mut folded = number(value);
+        pairs.advance()?;
+        while let Some((next, value)) = pairs.peek()
+            && next == key
+        {
+            folded = fold(folded, number(value));
+            pairs.advance()?;
+        }
+        writer.push(&key, itoa::Buffer::new().format(folded).as_bytes())?;
+    }
+    Ok(())
 }
 
 /// The pairs for a combiner of Hadoop Streaming that it can pass on unchanged.
@@ -109,34 +140,20 @@ impl<P: Pairs> Pairs for Unambiguous<'_, P> {
     }
 }
 
-/// Writes the pairs that a combiner emits.
+/// Checks and sorts the pairs that a combiner emits.
 struct CombinerOutput<'a, 'b> {
     task: &'a RunningTask<'a>,
     /// Set if the keys must keep their partition.
     partitions: Option<Partitions<'a>>,
-    writer: &'a mut RunWriter,
+    /// The partition of its input.
+    partition: u32,
     counters: &'a mut Counters,
-    sort: Option<&'a mut ExternalSort<'b>>,
-    /// The last key that was written without sorting.
-    last_key: Option<Vec<u8>>,
+    sort: &'a mut ExternalSort<'b>,
 }
 
 impl Sink for CombinerOutput<'_, '_> {
     fn push(&mut self, key: &[u8], value: &[u8]) -> Result<(), TaskFailure> {
-        if let Some(last_key) = &self.last_key
-            && self.task.order.compare(key, last_key).is_lt()
-        {
-            return Err(TaskFailure::function(format!(
-                "the combiner emitted the key {} after {}; it must keep the order of its input",
-                quoted(key),
-                quoted(last_key)
-            )));
-        }
-        if self
-            .partitions
-            .as_ref()
-            .is_some_and(|partitions| partitions.partition(key) != self.writer.partition())
-        {
+        if self.partitions.as_ref().is_some_and(|partitions| partitions.partition(key) != self.partition) {
             return Err(TaskFailure::function(format!(
                 "the combiner emitted the key {}, which belongs to a different reducer than its input; it must not \
                  change keys",
@@ -144,11 +161,7 @@ impl Sink for CombinerOutput<'_, '_> {
             )));
         }
         check_length(&self.task.setup, Role::Combiner, key.len() + value.len())?;
-        if let Some(sort) = &mut self.sort {
-            return sort.push(key, value);
-        }
-        key.clone_into(self.last_key.get_or_insert_default());
-        self.writer.push(key, value)
+        self.sort.push(key, value)
     }
 
     fn counter(&mut self, group: &str, name: &str, amount: u64) {
@@ -175,7 +188,7 @@ mod tests {
     use super::*;
     use crate::engine::function::{Emit, FunctionResult, Functions, Reducer, Values};
     use crate::engine::task::{Control, Task};
-    use crate::logic::job::{Attempt, Function, Job, TaskId};
+    use crate::logic::job::{Attempt, Job, TaskId};
     use crate::logic::key_fields::Order;
 
     /// Counts the values of each key, and emits the count only when the next key or the end is reached.
@@ -223,13 +236,16 @@ mod tests {
         let attempt = Attempt { task: TaskId::map(0), number: 1 };
         let task = Task { setup: Arc::new(Setup::new("1".into(), job, 1, 1)), attempt, worker: None };
         let task = RunningTask::new(&task, &functions, &control).expect("a valid job");
+        let function = delayed();
+        let mut combiner =
+            Combiner::Function(&function, ExternalSort::new(&task, dir.path().join("sort"), 1 << 20));
         // Run it twice: the state of the first run must not leak into the second.
         for keys in [["a", "a", "b"], ["a", "c", "c"]] {
             let mut run = RunWriter::create(dir.path().join("run"), 1, false).expect("created");
             keys.iter().for_each(|key| run.push(key.as_bytes(), b"").expect("written"));
             let mut combined = RunWriter::create(dir.path().join("combined"), 1, false).expect("created");
             let mut counters = Counters::default();
-            combine(&task, &mut open(run), &mut combined, &mut counters, None).expect("combined");
+            combiner.write(&task, &mut open(run), &mut combined, &mut counters).expect("combined");
             let pair = |key: &str, count: &str| (key.to_string(), count.to_string());
             let expected = match keys[1] {
                 "a" => [pair("a", "2"), pair("b", "1")],

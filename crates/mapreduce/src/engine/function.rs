@@ -167,8 +167,13 @@ pub trait Values {
 }
 
 /// Parses a number in the format of [`Emit::emit_number`].
+#[inline]
 pub(super) fn number(text: &[u8]) -> Option<u64> {
-    std::str::from_utf8(text).ok()?.parse().ok()
+    match text {
+        // Most counts of a job with many keys are that small.
+        [digit @ b'0'..=b'9'] => Some(u64::from(digit - b'0')),
+        _ => std::str::from_utf8(text).ok()?.parse().ok(),
+    }
 }
 
 /// Creates a function from its arguments.
