@@ -97,6 +97,20 @@ pub(super) fn check_directories(router: &Router, hello: &Hello) -> Option<Integr
     None
 }
 
+/// Raises the alarm if this node is a cluster by itself, while a dialling node expects another data directory at its
+/// address. That happens when the first member of a grown cluster loses its disk, and its settings list no other node.
+pub(super) fn check_second_cluster(router: &Router, hello: &Hello) {
+    // Nodes join a single node only through that node, so its map is never outdated.
+    let is_alone = router.map().is_some_and(|map| map.nodes.len() == 1);
+    if is_alone && ![0, router.me().store].contains(&hello.peer_store) {
+        let text = "the nodes of another cluster with the same name expect one of their members at this address. If \
+                    this node is that member, it has lost its data and created a second cluster: stop it, move its \
+                    data directory away, and start it with settings that list the other members. Otherwise remove \
+                    this address from the other cluster";
+        router.raise_alarm(Alarm::Corrupt, text.to_owned());
+    }
+}
+
 /// Adopts what [`check_directories`] has sent, if it continues the cluster of this node.
 pub(super) fn catch_up(router: &Router, map: ClusterMap, catalog: Catalog) {
     let Some(known) = router.map() else { return };

@@ -290,6 +290,7 @@ pub async fn accept(
         // Clients must not be able to stop a node.
         if let Peer::Node { node: peer, .. } = peer {
             router.check_self(hello.peer_store).map_err(|reason| OpenError::MustStop { peer, reason })?;
+            healing::check_second_cluster(router, &hello);
             if let Err(error) = check_recovery(router, peer, &remote, &hello, &welcome) {
                 // The dialler learns of the recovery from the welcome.
                 send(stream, &Packet::Welcome(welcome)).await?;

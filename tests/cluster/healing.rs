@@ -181,6 +181,34 @@ async fn a_node_heals_over_tls() {
 }
 
 #[tokio::test]
+async fn an_emptied_node_whose_settings_list_no_other_raises_an_alarm_and_heals_with_the_right_ones() {
+    let mut cluster = Cluster::start_without_launcher(3, "").await;
+    let client = cluster.client().await.with_deadline(Duration::from_secs(30));
+    let node = NodeId(1);
+    let old_store = store_of(&client, node).await;
+    let entry = |id: usize| {
+        format!("[[cluster.nodes]]\nid = {id}\naddress = \"{}\"\ngroup = 1\n", cluster.addresses[id - 1])
+    };
+    let first = entry(1);
+    let all = [1, 2, 3].map(entry).concat();
+    cluster.kill_node(node);
+    empty(&cluster.data_dir(node));
+    cluster.reconfigure(&all, &first);
+    cluster.start_node(node);
+    let has_alarm = async || {
+        let (code, output, _) = run(&mut quorate(&cluster.addresses[..1], &["status"]));
+        (code != Some(0) && output.contains("created a second cluster")).then_some(())
+    };
+    cluster.wait_for("the alarm", has_alarm).await;
+
+    cluster.kill_node(node);
+    empty(&cluster.data_dir(node));
+    cluster.reconfigure(&first, &all);
+    cluster.start_node(node);
+    wait_until_healed(&cluster, &client, node, old_store).await;
+}
+
+#[tokio::test]
 async fn a_running_node_is_not_displaced_by_an_empty_one_with_its_address() {
     let cluster = Cluster::start_without_launcher(3, "").await;
     let client = cluster.client().await.with_deadline(Duration::from_secs(30));
