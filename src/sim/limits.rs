@@ -111,6 +111,7 @@ impl Operator {
         room.apply(self.cluster.machine(node));
         self.writes.are_disks_full =
             self.rooms.iter().filter(|room| room.is_full()).count() > self.rooms.len() / 2;
+        self.writes.is_any_disk_full = self.rooms.iter().any(Room::is_full);
     }
 
     /// Gives one node or all other limits.

@@ -11,6 +11,7 @@ use crate::client::Client;
 use crate::logic::access::AccountChange;
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::CatalogChange;
+use crate::logic::ids::Term;
 use crate::logic::kv::limits::Exceeded;
 use crate::logic::kv::op::{Command, Op, Revision};
 use crate::sim::cluster::Cluster;
@@ -32,6 +33,7 @@ pub(super) const NOTICING: Duration = Duration::from_secs(15);
 const KEYS: u32 = 300;
 
 pub(super) struct Writes {
+    cluster: Cluster,
     client: Client,
     watch: Watch,
     /// The number of calls at a time.
@@ -43,12 +45,18 @@ pub(super) struct Writes {
     uncertain: BTreeSet<String>,
     /// Whether other programs have filled the disks of a majority. Then the log can run out of files during a write.
     pub(super) are_disks_full: bool,
+    /// Whether the disk of any node is full.
+    pub(super) is_any_disk_full: bool,
+    /// Whether a full disk may have made a leader step down during the present puts. If the next leader then refuses a
+    /// put at a limit, the client cannot know whether its first attempt has taken effect.
+    has_lost_leader: bool,
     revision: Revision,
 }
 
 impl Writes {
     pub(super) async fn start(cluster: &Cluster, parallel: u32, random: fastrand::Rng) -> Writes {
         Writes {
+            cluster: cluster.clone(),
             client: cluster.client_with_deadline("client", DEADLINE).await,
             watch: cluster.watch().clone(),
             parallel,
@@ -56,6 +64,8 @@ impl Writes {
             lengths: BTreeMap::new(),
             uncertain: BTreeSet::new(),
             are_disks_full: false,
+            is_any_disk_full: false,
+            has_lost_leader: false,
             revision: 0,
         }
     }
@@ -71,9 +81,18 @@ impl Writes {
         self.watch.note(Who::Client(1), Kind::Failed, format!("{call}: {error}"));
         match error {
             ClerkError::Limit { limit, .. } if Exceeded::of(limit).is_store_size() => Ok(false),
-            ClerkError::Maybe if self.are_disks_full => Ok(false),
+            ClerkError::Maybe if self.are_disks_full || self.has_lost_leader => Ok(false),
             _ => Err((ANSWERED, format!("{call}: {error}"))),
         }
+    }
+
+    /// The highest term of any running node.
+    fn term(&self) -> Option<Term> {
+        self.cluster
+            .nodes()
+            .into_iter()
+            .filter_map(|node| self.watch.replica(node, |replica| replica.term))
+            .max()
     }
 
     /// Records a write that gives a key a value of this length, or deletes it.
@@ -95,12 +114,15 @@ impl Writes {
             let draw = |_| (format!("k{}", self.random.u32(..KEYS)), self.random.usize(..longest));
             let values: BTreeMap<String, usize> = (0..self.parallel).map(draw).collect();
             let puts = values.iter().map(|(key, length)| self.client.put(key.clone(), vec![b'v'; *length]));
+            let term = self.term();
             let answers = join_all(puts).await;
+            self.has_lost_leader = self.is_any_disk_full && self.term() != term;
             let mut has_written = false;
             for ((key, length), answer) in values.into_iter().zip(answers) {
                 has_written |= self.judge(&format!("put {key} with {length} bytes"), &answer)?;
                 self.note(key, Some(length), &answer);
             }
+            self.has_lost_leader = false;
             if !has_written {
                 break;
             }
