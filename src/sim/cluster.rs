@@ -363,14 +363,16 @@ impl Cluster {
 
     /// Shuts the process down gracefully, as Ctrl-C does.
     pub async fn stop(&self, node: NodeId) {
+        self.stop_cleanly(node).await;
+    }
+
+    /// Like [`stop`](Self::stop). Returns `false` if the process has ended in another way, such as by a kill.
+    pub(super) async fn stop_cleanly(&self, node: NodeId) -> bool {
         let stop = self.server(node).process.borrow_mut().as_mut().and_then(|process| process.stop.take());
-        if let Some(stop) = stop {
-            let (done, stopped) = oneshot::channel();
-            if stop.send(done).is_ok() {
-                let _ = stopped.await;
-            }
-        }
+        let (done, stopped) = oneshot::channel();
+        let is_clean = stop.is_some_and(|stop| stop.send(done).is_ok()) && stopped.await.is_ok();
         self.crash(node);
+        is_clean
     }
 
     /// Ends the process of `node` at once, by a crash or by a power failure.

@@ -258,7 +258,7 @@ impl Run {
             self.pause(4000).await;
         } else {
             let is_clean = self.draw(2) == 0 && self.cluster.router(node).is_some();
-            let is_sealed = is_clean && timeout(SECOND, self.cluster.stop(node)).await.is_ok();
+            let is_sealed = is_clean && timeout(SECOND, self.cluster.stop_cleanly(node)).await == Ok(true);
             self.cluster.crash(node);
             self.harm(node, harm, is_sealed);
         }

@@ -51,6 +51,8 @@ pub struct Machine {
     started_at_ms: Arc<AtomicU64>,
     store: Cell<u64>,
     is_rolled_back: Cell<bool>,
+    /// The references to the disks that ended processes have left behind. A kill drops tasks, but not reference cycles.
+    stale_references: Cell<usize>,
     memory_bytes: Arc<AtomicU64>,
     /// Its files besides the log and the snapshots.
     pub files: Arc<SimFiles>,
@@ -94,6 +96,7 @@ impl Machine {
             started_at_ms: Arc::default(),
             store: Cell::new(random.u64(1..)),
             is_rolled_back: Cell::new(false),
+            stale_references: Cell::new(0),
             memory_bytes: Arc::new(AtomicU64::new(u64::MAX)),
             files: Arc::default(),
             transport,
@@ -121,6 +124,12 @@ impl Machine {
     /// Handles the end of the process: the page cache survives.
     pub fn process_ended(&self) {
         self.disks().into_iter().for_each(SimDisk::process_crash);
+        self.stale_references.set(self.disk_references());
+    }
+
+    /// The references to the disks besides those of this machine.
+    fn disk_references(&self) -> usize {
+        Arc::strong_count(&self.log) + Arc::strong_count(&self.snapshots) - 2
     }
 
     /// The ID of the data on this machine.
@@ -142,6 +151,7 @@ impl Machine {
     /// Handles a power failure: any part of the unsynced data may be lost.
     pub fn power_failed(&self) {
         self.disks().into_iter().for_each(SimDisk::power_loss);
+        self.stale_references.set(self.disk_references());
     }
 }
 

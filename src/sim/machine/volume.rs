@@ -80,7 +80,7 @@ impl Machine {
         let damaged =
             DamagedNode::new(config, Some(node), Some(owner), &*self.files, &failure, new_store, unix_ms);
         // The tasks of the stopped node must have ended, and with them its listener.
-        while Arc::strong_count(&self.log) + Arc::strong_count(&self.snapshots) > 2 {
+        while self.disk_references() > self.stale_references.get() {
             sleep(Duration::from_millis(5)).await;
         }
         let healed = damaged.wait(config, &*self.transport).await;
