@@ -411,7 +411,7 @@ async fn run_link(
                 connection.run(&outbound, &LinkFaults::new(0), sink).await.to_string()
             }
             Err(error) => {
-                return LinkUpdate::Down { reason: error.to_string(), is_rejection: error.is_rejection() };
+                return LinkUpdate::Down { reason: error.for_client(), is_rejection: error.is_rejection() };
             }
         },
     };

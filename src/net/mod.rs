@@ -21,6 +21,7 @@
 //!   `translator`: serves clients that use another encoding.
 //! * `local`: the connection of a client to the node in its own process. `etcd`: the port for clients of etcd.
 //! * `exchange`: messages before the nodes run. `latecomer`: answers a member of etcd that has missed the takeover.
+//! * `wrong_port`: answers a native client at an HTTP port.
 //!
 //! Invariants:
 //!
@@ -79,6 +80,8 @@ pub(crate) mod unix;
 pub(crate) mod wait;
 mod watermarks;
 mod writer;
+#[cfg(feature = "server")]
+pub(crate) mod wrong_port;
 
 pub use log_limiter::LogLimiter;
 pub use outbound::{Outbound, OutboundStats, SendError};

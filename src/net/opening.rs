@@ -123,6 +123,18 @@ impl OpenError {
         }
     }
 
+    /// Returns the message for a client. The usual one may have advice that is meant for the operator of a node.
+    pub(crate) fn for_client(&self) -> String {
+        match self {
+            OpenError::Broken(error) if error.kind() == io::ErrorKind::Unsupported => {
+                "the server speaks HTTP: is this the right port? Native clients connect to the address of a node in \
+                 the cluster, which is the peer URL under `quorate etcd`"
+                    .to_owned()
+            }
+            other => other.to_string(),
+        }
+    }
+
     /// Returns whether the certificates or the token of a client do not fit the node, so that retrying does not help.
     pub(crate) fn is_rejection(&self) -> bool {
         match self {

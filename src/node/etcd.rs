@@ -238,6 +238,7 @@ pub(super) fn supervisor(
         max_request_bytes,
         memory: shared.memory.clone(),
         metrics,
+        native_address: shared.address.to_string(),
     });
     let mut servers = Vec::new();
     for (number, (address, entrance)) in (1..).zip(entrances) {

@@ -41,7 +41,7 @@ use crate::net::LogLimiter;
 use crate::net::budget::Memory;
 use crate::net::listener::Accepted;
 use crate::net::tls::{PortTls, explain_handshake};
-use crate::net::transport;
+use crate::net::{transport, wrong_port};
 
 /// How long a connection may stay without its first bytes, and one of HTTP/1 without its next request.
 pub(super) const IDLE_TIMEOUT: Duration = Duration::from_secs(120);
@@ -67,6 +67,8 @@ pub(crate) struct PortSpec {
     pub(crate) max_request_bytes: usize,
     pub(crate) memory: Arc<Memory>,
     pub(crate) metrics: Arc<PortMetrics>,
+    /// The address of the node for native clients.
+    pub(crate) native_address: String,
 }
 
 /// What the connections of the port share.
@@ -117,6 +119,8 @@ pub(super) enum Fault {
     SlowTls(Duration),
     #[error("the client uses TLS, but the port does not; use http://, or set etcd.certificate and etcd.key")]
     UnexpectedTls,
+    #[error("the client speaks Quorate's native protocol; it must connect to {0}")]
+    Native(String),
     #[error("the client has broken the rules of HTTP: {0}; check that it is a client of etcd's v3 API")]
     Protocol(String),
     #[error("the client has not answered a ping within {0:?}; check whether it runs, and the network")]
@@ -196,7 +200,7 @@ impl EtcdPort {
         }
         let lost = |error: std::io::Error| Fault::Lost(error.to_string());
         let plain = incoming.stream.await.map_err(lost)?;
-        let (stream, common_name) = match &self.spec.tls {
+        let (mut stream, common_name) = match &self.spec.tls {
             Some(tls) if entrance.has_tls => timeout(self.spec.handshake_timeout, tls.accept(plain))
                 .await
                 .map_err(|_| Fault::SlowTls(self.spec.handshake_timeout))?
@@ -204,9 +208,14 @@ impl EtcdPort {
             _ => (plain, None),
         };
         let reader = timeout(IDLE_TIMEOUT, Reader::open(stream.reader)).await;
-        let reader = reader.map_err(|_| Fault::Idle)?.map_err(lost)?;
+        let mut reader = reader.map_err(|_| Fault::Idle)?.map_err(lost)?;
         if reader.begins_with_tls() {
             return Err(Fault::UnexpectedTls);
+        }
+        if reader.is_native() {
+            let address = &self.spec.native_address;
+            wrong_port::redirect(&mut reader, &mut stream.writer, "the etcd port", address).await;
+            return Err(Fault::Native(address.clone()));
         }
         // A client of gRPC uses its other nodes until this one has answered the preface.
         if reader.is_http2() && !self.has_started.load(Ordering::Relaxed) {

@@ -7,6 +7,7 @@ use std::task::{Context, Poll};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
 use crate::logic::etcd::authority::{PREFACE, Repair};
+use crate::net::wrong_port;
 
 /// The number of frames with data after which the calls have a turn. h2 reads for as long as there is input, and
 /// keeps hundreds of bytes for each frame until its call takes it.
@@ -44,6 +45,10 @@ impl Reader {
 
     pub(super) fn begins_with_tls(&self) -> bool {
         self.first.first() == Some(&TLS_HANDSHAKE)
+    }
+
+    pub(super) fn is_native(&self) -> bool {
+        wrong_port::is_native(&self.first)
     }
 
     /// Reads until the client closes the connection.

@@ -152,13 +152,14 @@ async fn open(
     let serve: Serve = Arc::new(move |accepted: Accepted| {
         let state = state.clone();
         let routes = if accepted.over_limit.is_some() { busy.clone() } else { routes.clone() };
-        Box::pin(async move { serve(accepted, routes, &state.log, handshake_timeout).await })
+        Box::pin(async move { serve(accepted, routes, &state, handshake_timeout).await })
     });
     Ok((listener, serve))
 }
 
 /// Serves one connection until it ends.
-async fn serve(accepted: Accepted, routes: axum::Router, log: &LogLimiter, handshake_timeout: Duration) {
+async fn serve(accepted: Accepted, routes: axum::Router, state: &AppState, handshake_timeout: Duration) {
+    let log = &state.log;
     let Accepted { stream: incoming, over_limit, permit } = accepted;
     let remote = incoming.remote;
     let refuse = |reason: &str| {
@@ -182,7 +183,7 @@ async fn serve(accepted: Accepted, routes: axum::Router, log: &LogLimiter, hands
         Err(_) => return refuse("TLS handshake timed out"),
     };
     let routes = routes.layer(Extension(Remote(remote.as_str().into())));
-    connection::serve(stream, routes, over_limit.is_some()).await;
+    connection::serve(stream, routes, over_limit.is_some(), &state.shared.address).await;
     drop(permit);
 }
 

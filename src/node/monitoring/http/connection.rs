@@ -12,11 +12,13 @@ use futures_util::stream::FuturesUnordered;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
+use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use crate::net::transport::Stream;
+use crate::net::wrong_port;
 
 /// The log target, which users filter by.
 const LOG: &str = "quorate::node::http::connection";
@@ -55,7 +57,17 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Streams
 }
 
 /// Serves a connection until it ends. One that `is_brief` is closed after a moment, even if it is in use.
-pub(super) async fn serve(stream: Stream, routes: Router, is_brief: bool) {
+/// A native client is sent to `native_address`.
+pub(super) async fn serve(mut stream: Stream, routes: Router, is_brief: bool, native_address: &str) {
+    let mut reader = BufReader::new(stream.reader);
+    match timeout(if is_brief { BRIEF_TIMEOUT } else { IDLE_TIMEOUT }, reader.fill_buf()).await {
+        Ok(Ok(first)) if wrong_port::is_native(first) => {
+            return wrong_port::redirect(&mut reader, &mut stream.writer, "the web port", native_address)
+                .await;
+        }
+        Ok(Ok(_)) => {}
+        Ok(Err(_)) | Err(_) => return,
+    }
     let activity = Activity(Arc::default());
     let record = map_request(async |Extension(activity): Extension<Activity>, request: Request| {
         activity.record();
@@ -66,7 +78,7 @@ pub(super) async fn serve(stream: Stream, routes: Router, is_brief: bool) {
     let mut builder = Builder::new(Streams(sender));
     builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).keep_alive(!is_brief);
     builder.http2().timer(TokioTimer::new()).max_concurrent_streams(16);
-    let io = TokioIo::new(tokio::io::join(stream.reader, stream.writer));
+    let io = TokioIo::new(tokio::io::join(reader, stream.writer));
     let mut connection = std::pin::pin!(builder.serve_connection(io, TowerToHyperService::new(routes)));
     let mut streams = FuturesUnordered::new();
     let mut close_by = None;
@@ -117,7 +129,7 @@ mod tests {
         let (reader, writer) = (Box::new(reader), Box::new(writer));
         let stream = Stream { reader, writer, remote: String::new(), security: Security::Plain };
         client.write_all(first).await.expect("open");
-        (client, tokio::spawn(serve(stream, routes, is_brief)))
+        (client, tokio::spawn(serve(stream, routes, is_brief, "n1:1")))
     }
 
     #[tokio::test(start_paused = true)]
