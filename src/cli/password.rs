@@ -1,8 +1,7 @@
 //! Reads a new password from standard input. There is no flag for it, because other users of the machine can read
 //! command lines.
 
-use std::io::{self, BufRead, IsTerminal, Read, Write};
-use std::mem::MaybeUninit;
+use std::io::{self, BufRead, IsTerminal, Read};
 
 use super::input::unreadable;
 use crate::logic::access::PASSWORD_BYTES;
@@ -35,23 +34,7 @@ fn line() -> Result<String, Failure> {
     Ok(line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
 }
 
-/// Reads a line from the terminal without showing it.
+/// Reads a line from the terminal without showing it. The terminal's settings are restored, also after Ctrl-C.
 fn ask(prompt: &str) -> Result<String, Failure> {
-    let mut settings = MaybeUninit::<libc::termios>::uninit();
-    // SAFETY: the pointer is valid for a write of the structure.
-    if unsafe { libc::tcgetattr(libc::STDIN_FILENO, settings.as_mut_ptr()) } != 0 {
-        return Err(unreadable("the settings of the terminal", &io::Error::last_os_error()));
-    }
-    // SAFETY: the call has succeeded, so it has filled the structure.
-    let before = unsafe { settings.assume_init() };
-    let hidden = libc::termios { c_lflag: (before.c_lflag & !libc::ECHO) | libc::ECHONL, ..before };
-    // SAFETY: the call only reads the structure.
-    let set =
-        |settings: &libc::termios| unsafe { libc::tcsetattr(libc::STDIN_FILENO, libc::TCSANOW, settings) };
-    set(&hidden);
-    // The password can be typed without the prompt, too.
-    let _ = write!(io::stderr(), "{prompt}");
-    let password = line();
-    set(&before);
-    password
+    rpassword::prompt_password(prompt).map_err(|error| unreadable("the password from the terminal", &error))
 }
