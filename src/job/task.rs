@@ -46,7 +46,9 @@ where
             Task::MapOnly => run_map(map, input, |key, value| write_output(&key, &value, &mut output))?,
             Task::Reduce => run_reduce(reduce, input, &mut output)?,
         }
-        Ok(output.flush()?)
+        output.flush()?;
+        // A closure may have printed a line without its end.
+        Ok(io::stderr().write_all(b"\nreporter:status:complete\n")?)
     };
     if let Err(error) = work() {
         eprintln!("{error}");

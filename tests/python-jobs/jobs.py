@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import datetime
 import os
+import subprocess
 import sys
 import time
 from collections.abc import Iterator
@@ -120,6 +121,11 @@ def types_reduce(key: Any, values: Iterator[Any]) -> Pairs:
 def fail_map(path: str, line: str) -> Pairs:
     if line == "exit":
         sys.exit(0)
+    if line == "quit":
+        os._exit(0)
+    if line == "background":
+        # It outlives the task's time limit, and inherits standard error.
+        subprocess.Popen(["sleep", "3600"])
     if line == "set":
         yield {line}, 1
     yield line, 1 // int(line)

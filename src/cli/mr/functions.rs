@@ -3,7 +3,8 @@
 //! Workers run them as streaming commands with a shipped file. The command gets a [`Task`] as its argument. It reads
 //! from descriptor 3 and writes to descriptor 4, so that the user's code cannot disturb the data: standard input is
 //! empty, and standard output is standard error. A mapper reads frames with the path of each file. It also combines
-//! its pairs, so a task needs only one process.
+//! its pairs, so a task needs only one process. At its end, the command writes the line `reporter:status:complete` to
+//! standard error. Without that line, a worker does not take exit code 0 for success.
 
 use std::ffi::OsStr;
 use std::path::Path;

@@ -95,7 +95,12 @@ fn main() -> ExitCode {
             .run()
         }
         "fail" => MapReduce::new(
-            |_, line, out| out.emit(line.to_owned(), 1 / line.parse::<i32>().expect("a number")),
+            |_, line, out| {
+                if line == "quit" {
+                    std::process::exit(0);
+                }
+                out.emit(line.to_owned(), 1 / line.parse::<i32>().expect("a number"));
+            },
             |key, mut values, out| out.emit(key, values.next().map(|value| 1 / value)),
         )
         .run(),

@@ -251,6 +251,7 @@ fn an_error_shows_where_it_was_raised_and_the_line_or_key() {
             let dir = directory_with(["1\n".to_owned(), format!("1\n{line}\n1\n"), "1\n".to_owned()]);
             fail(&mut language.job("fail", dir.path()), 1, texts);
         };
+        fails("quit", &["exited with code 0 before it had processed all input"]);
         if language == Language::Python {
             fails(
                 "0",
@@ -258,6 +259,7 @@ fn an_error_shows_where_it_was_raised_and_the_line_or_key() {
             );
             fails("2", &["in fail_reduce", "in reduce, at the key '2'"]);
             fails("exit", &["SystemExit", "input/1.txt: 'exit'"]);
+            fails("background", &["Traceback", "ValueError", "input/1.txt: 'background'"]);
             fails("set", &["a key cannot be of type set", "input/1.txt: 'set'"]);
         } else {
             fails("0", &["jobs.rs:", "divide by zero", "input/1.txt: \"0\""]);
@@ -289,6 +291,10 @@ fn mistakes_in_a_python_job_are_explained() {
     fs::write(&script, "from helper import map, reduce").expect("written");
     fs::write(dir.path().join("helper.py"), "def map(a, b): yield 'k', None\nreduce = map").expect("written");
     assert_eq!(succeed(command().args(["--file", "helper.py"])), "k\n");
+    let nans =
+        "def map(a, b): return [(float('nan'), 1), (-float('nan'), 1)]\ndef reduce(k, v): yield k, sum(v)";
+    fs::write(&script, nans).expect("written");
+    assert_eq!(succeed(&mut command()), "NaN\t2\n");
 }
 
 #[test]

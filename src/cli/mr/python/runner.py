@@ -100,8 +100,8 @@ def encode_key(key: Any) -> str:
         items = "".join([encode_key(item) + END_OF_ITEM for item in key])
         return ("(" if kind is tuple else "[") + items + END_OF_SEQUENCE
     if kind is float:
-        # Adding zero turns -0.0 into 0.0, which it equals.
-        (bits,) = struct.unpack(">Q", struct.pack(">d", key + 0.0))
+        # Adding zero turns -0.0 into 0.0, which it equals. NaNs have many bit patterns, and are one key.
+        (bits,) = struct.unpack(">Q", struct.pack(">d", key + 0.0 if key == key else float("nan")))
         return f"f{bits ^ (ALL_BITS if bits & SIGN_BIT else SIGN_BIT):016x}"
     if kind is bytes:
         return f"b{key.hex()}"
@@ -382,6 +382,8 @@ def main() -> None:
             run_map_only(names["map"], source, output)
         else:
             run_reduce(names["reduce"], source, output)
+    # A function may have printed a line without its end.
+    os.write(2, b"\nreporter:status:complete\n")
 
 
 if __name__ == "__main__":

@@ -4,6 +4,8 @@ use std::io::{self, BufRead, BufReader, BufWriter, PipeReader, PipeWriter, Read,
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
 use std::process::{Child, ChildStdout, ExitStatus, Stdio};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::Duration;
 
 use super::command::{Command, Feed};
 use super::explain::explain;
@@ -19,6 +21,8 @@ use crate::logic::failure::TaskFailure;
 use crate::logic::job::{Function, Limits, Role};
 
 const BUFFER: usize = 64 << 10;
+/// How long the background processes of a failed command may still write before they are killed.
+const GRACE_AFTER_FAILURE: Duration = Duration::from_secs(1);
 
 /// Reads the output of a command. It is called once.
 type Drain<'a> = &'a mut dyn FnMut(ChildStdout) -> Result<(), TaskFailure>;
@@ -51,6 +55,10 @@ pub(super) fn run(command: &Command<'_>, feed: Feed<'_>, drain: Drain<'_>) -> Re
         .map_err(|error| TaskFailure::machine(format!("cannot wait for the command: {error}")))?;
     let (counters, remarks) = outcome?;
     control.check()?;
+    // A function may end its process with code 0, and the rest of the input would be missing from the output.
+    if status.success() && command.task.options.framed_input && !remarks.is_complete {
+        return Err(explain(command, "exited with code 0 before it had processed all input", &remarks.tail));
+    }
     if status.success() {
         control.remarks.lock().append(&remarks);
         return Ok(counters);
@@ -160,6 +168,15 @@ fn communicate(
             failure
         });
         let stderr_reader = threads.spawn(move || read_stderr(stderr, command.log_path(), control));
+        let (pipes_open, pipes_closed) = mpsc::channel::<()>();
+        threads.spawn(move || {
+            // Background processes that keep the pipes open would hide the failure until the task times out.
+            if !wait_for_exit(group)
+                && pipes_closed.recv_timeout(GRACE_AFTER_FAILURE) == Err(RecvTimeoutError::Timeout)
+            {
+                kill_group(group);
+            }
+        });
         let read = drain(stdout);
         if read.is_err() {
             control.kill_commands();
@@ -168,6 +185,7 @@ fn communicate(
         drop(watched);
         let failure = feeder.join().expect("writing input does not panic");
         let summary = stderr_reader.join().expect("reading standard error does not panic");
+        drop(pipes_open);
         failure.map_or(read, Err).map(|()| summary)
     })
 }
@@ -201,13 +219,15 @@ pub(super) fn read_lines(
     }
 }
 
-/// Waits until a process has exited, but does not reap it. So its id cannot be reused yet.
-fn wait_for_exit(process: i32) {
+/// Waits until a process has exited, but does not reap it. So its id cannot be reused yet. Returns whether it has
+/// succeeded.
+fn wait_for_exit(process: i32) -> bool {
     use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 
     let id = Pid::from_raw(process).expect("a process id is positive");
-    let _ =
+    let status =
         rustix::io::retry_on_intr(|| waitid(WaitId::Pid(id), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT));
+    status.ok().flatten().is_some_and(|status| status.exit_status() == Some(0))
 }
 
 fn exit_text(status: ExitStatus, line: &str) -> String {

@@ -14,6 +14,8 @@ use crate::logic::record::{STDERR_BYTES, TaskResult, keep_end};
 const MAX_LINE_BYTES: u64 = 4 << 10;
 const COUNTER_PREFIX: &[u8] = b"reporter:counter:";
 const STATUS_PREFIX: &[u8] = b"reporter:status:";
+/// The line with which the program of a job of functions says that it has processed all input.
+const COMPLETE: &[u8] = b"reporter:status:complete\n";
 
 /// What commands wrote to standard error besides the amounts that they added to counters.
 #[derive(Debug, Default)]
@@ -22,6 +24,8 @@ pub(crate) struct Remarks {
     decrements: Counters,
     /// The end of the lines that are not for the reporter.
     pub(super) tail: String,
+    /// Whether the command has reported that it is complete.
+    pub(super) is_complete: bool,
 }
 
 impl Remarks {
@@ -60,6 +64,7 @@ pub(super) fn read_stderr(stderr: impl Read, log: Option<PathBuf>, control: &Con
     let mut tail = VecDeque::new();
     let mut stderr = BufReader::new(Progressing(stderr, control));
     let mut line = Vec::new();
+    let mut is_complete = false;
     loop {
         line.clear();
         // The next read may wait for a command that hangs.
@@ -67,6 +72,7 @@ pub(super) fn read_stderr(stderr: impl Read, log: Option<PathBuf>, control: &Con
             flush_log(log.as_deref(), &mut unlogged);
         }
         let Ok(1..) = (&mut stderr).take(MAX_LINE_BYTES).read_until(b'\n', &mut line) else { break };
+        is_complete |= line == COMPLETE;
         let counter = line.strip_prefix(COUNTER_PREFIX).map(String::from_utf8_lossy);
         if let Some((group, name, amount)) = counter.as_deref().and_then(parse_counter) {
             let size = u64::try_from(amount.unsigned_abs()).unwrap_or(u64::MAX);
@@ -83,7 +89,8 @@ pub(super) fn read_stderr(stderr: impl Read, log: Option<PathBuf>, control: &Con
     }
     flush_log(log.as_deref(), &mut unlogged);
     let tail: Vec<u8> = tail.into();
-    (counters, Remarks { decrements, tail: String::from_utf8_lossy(&tail).trim_end().to_string() })
+    let tail = String::from_utf8_lossy(&tail).trim_end().to_string();
+    (counters, Remarks { decrements, tail, is_complete })
 }
 
 /// Moves lines to the log of the attempt, if the job keeps logs. The file exists only once there is something in it.
