@@ -25,7 +25,8 @@ pub(super) struct Args {
 enum Action {
     /// List the machines.
     ///
-    /// This reads the names of all keys with the prefix, so give one in a large store.
+    /// This reads the names of all keys with the prefix, so give one in a large store. It checks the logs, but
+    /// not the snapshots; `show` checks both.
     #[command(after_help = "Examples:
   quorate machine list
   quorate machine list shop/ --json")]
@@ -35,7 +36,7 @@ enum Action {
     },
     /// Show the type, version, position, log and snapshot of a machine.
     ///
-    /// The exit code is 1 if it does not exist, or if its log is damaged.
+    /// The exit code is 1 if it does not exist, or if its log or its snapshot is damaged.
     #[command(after_help = "Examples:
   quorate machine show tickets")]
     Show {
@@ -62,7 +63,7 @@ impl Args {
                 print(cluster.json, table(&machines), &json!({"machines": machines}))
             }
             Action::Show { name } => {
-                let machine = cluster.run(async |client| Ok(inspect::summary(client, &name).await?))?;
+                let machine = cluster.run(async |client| Ok(inspect::summary(client, &name, true).await?))?;
                 let machine = machine.ok_or_else(|| absent(&name))?;
                 if let Some(damage) = &machine.damage {
                     return Err(Failure::new(
@@ -94,7 +95,7 @@ fn absent(name: &str) -> Failure {
 async fn list(client: &Client, prefix: &str) -> Result<Vec<Summary>, Failure> {
     let mut machines = Vec::new();
     for name in inspect::names(client, prefix).await? {
-        machines.extend(inspect::summary(client, &name).await?);
+        machines.extend(inspect::summary(client, &name, false).await?);
     }
     Ok(machines)
 }

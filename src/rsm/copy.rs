@@ -195,6 +195,9 @@ impl<M: StateMachine> Copy<M> {
             self.stage = Stage::Closing;
             self.snapshots.has_tried = false;
             self.advance_snapshot(ctx);
+            if !self.snapshots.is_in_progress() {
+                self.check_snapshot(ctx);
+            }
         }
         let is_settled = !self.snapshots.is_in_progress() && !self.comparisons.is_in_progress;
         if is_settled && self.stage == Stage::Opening {

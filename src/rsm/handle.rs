@@ -115,8 +115,8 @@ impl<M: StateMachine> Replicated<M> {
         self.shared.status.lock().clone().and_then(Result::ok).expect("a copy with a handle has opened")
     }
 
-    /// Finishes the running calls, writes a snapshot if one is due, and stops the copy, also for the clones of this
-    /// handle. Call it before a process ends.
+    /// Finishes the running calls, writes a snapshot if one is due or the last one is damaged, and stops the copy, also
+    /// for the clones of this handle. Call it before a process ends.
     ///
     /// # Errors
     /// [`Error::Snapshot`] if the snapshot has failed, [`Error::Stopped`] if the copy had stopped for another reason,

@@ -43,9 +43,21 @@ pub(crate) async fn names(client: &Client, prefix: &str) -> Result<Vec<String>, 
     Ok(names)
 }
 
-/// Returns `None` if the machine does not exist.
-pub(crate) async fn summary(client: &Client, name: &str) -> Result<Option<Summary>, ClerkError> {
-    let summary = match Store::new(client, name)?.log().await {
+/// Returns `None` if the machine does not exist. Damage to the snapshot is found only if `reads_snapshot` is set.
+pub(crate) async fn summary(
+    client: &Client,
+    name: &str,
+    reads_snapshot: bool,
+) -> Result<Option<Summary>, ClerkError> {
+    let store = Store::new(client, name)?;
+    let read = async {
+        let log = store.log().await?;
+        if reads_snapshot {
+            store.read_snapshot(&log.marks).await?;
+        }
+        Ok(log)
+    };
+    let summary = match read.await {
         Ok(log) if log.marks.head == 0 => return Ok(None),
         Ok(log) => summarize(&log),
         Err(Failure::Stop(reason)) => Err(reason),

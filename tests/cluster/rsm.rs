@@ -217,6 +217,13 @@ async fn an_operator_lists_shows_and_deletes_machines() {
     let (code, table, _) = machine(&["list"]);
     assert!(code == Some(0) && table.contains("damaged") && !table.contains('\x1b'), "{table}");
     assert_eq!(machine(&["show", "bad\x1b"]).0, Some(1));
+    let is_noticed = async || {
+        // A snapshot that was still being written may replace the damaged one.
+        client.delete_prefix("app/chain/{app/chain}/chunk/").await.expect("the store serves");
+        let (code, _, error) = machine(&["show", "app/chain"]);
+        code == Some(1) && error.contains("does not have its checksum")
+    };
+    wait_until("the damage to be shown", is_noticed).await;
 
     for name in ["app/chain", "bad\x1b"] {
         assert_eq!(machine(&["delete", name]).0, Some(0));

@@ -229,6 +229,18 @@ fn a_damaged_snapshot_stops_new_copies_until_a_running_one_replaces_it() {
 }
 
 #[test]
+fn the_last_copy_replaces_a_damaged_snapshot_when_it_closes() {
+    TestCluster::simulate(1, 3, async |cluster| {
+        let client = cluster.client().await;
+        let running = open::<Sum>(&client).await;
+        force_snapshot(&running).await;
+        client.delete_prefix("m/{m}/chunk/").await.expect("the store serves");
+        assert_eq!(running.close().await, Ok(()));
+        assert_eq!(total(&open::<Sum>(&client).await).await, Ok(100));
+    });
+}
+
+#[test]
 fn a_missing_entry_is_damage_and_a_deleted_machine_stops_its_copies() {
     TestCluster::simulate(1, 3, async |cluster| {
         let client = cluster.client().await;

@@ -21,6 +21,9 @@ const MAX_DIGESTS: usize = 4;
 /// The delay after a snapshot could not be read.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
+/// How long a copy that closes waits for each part of the snapshot. It must also be able to close without a majority.
+const CLOSING_TIMEOUT: Duration = Duration::from_secs(1);
+
 #[derive(Default)]
 pub(super) struct Comparisons {
     /// By the number of applied entries.
@@ -28,7 +31,7 @@ pub(super) struct Comparisons {
     /// The segment of the last snapshot that was compared or loaded.
     pub segment: u64,
     pub is_in_progress: bool,
-    /// Whether that snapshot lacks data of this copy, because older code has written it.
+    /// Whether that snapshot lacks data of this copy, because older code has written it, or it is damaged.
     pub lacks_data: bool,
 }
 
@@ -103,6 +106,22 @@ impl<M: StateMachine> Copy<M> {
                 _ => {}
             }
             copy.comparisons.segment = copy.comparisons.segment.max(manifest.segment);
+            copy.end_comparison(ctx);
+        }));
+    }
+
+    /// Reads the snapshot before the copy closes. If it is damaged, this copy may have the only intact state.
+    pub(super) fn check_snapshot(&mut self, ctx: &mut Context<Self>) {
+        if self.comparisons.is_in_progress || self.marks.manifest_revision == 0 {
+            return;
+        }
+        self.comparisons.is_in_progress = true;
+        let now = self.shared.waiting().now();
+        let store = self.store_until(now + CLOSING_TIMEOUT);
+        let marks = self.marks.clone();
+        let is_damaged = async move { matches!(store.read_snapshot(&marks).await, Err(Failure::Stop(_))) };
+        ctx.spawn(is_damaged.into_actor(self).map(|is_damaged, copy, ctx| {
+            copy.comparisons.lacks_data |= is_damaged;
             copy.end_comparison(ctx);
         }));
     }

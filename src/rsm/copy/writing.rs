@@ -186,11 +186,15 @@ impl<M: StateMachine> Copy<M> {
     fn full(&self, growth: u64) -> ClerkError {
         let usage = self.writes.sample.as_ref().and_then(|sample| sample.usage.as_ref());
         let Usage { limit, max_bytes, .. } = usage.expect("only a known limit refuses commands");
-        let what = format!(
-            "the machine {:?} is full; shrink its state, delete other keys or raise the limit: with room for its \
-             snapshots, the store size",
-            self.shared.name
-        );
+        let remedy = if self.state().ignored_at().is_some() {
+            "this copy cannot write the snapshot that frees its log, because it has ignored data of newer code; run \
+             that code, or raise `VERSION` and call `upgrade()`"
+        } else {
+            "shrink its state, delete other keys or raise the limit"
+        };
+        let name = &self.shared.name;
+        let what =
+            format!("the machine {name:?} is full; {remedy}: with room for its snapshots, the store size");
         let asked = max_bytes.saturating_add(self.room().shortage(growth));
         ClerkError::Limit { limit: limit.clone(), what, max: *max_bytes, asked }
     }
