@@ -190,10 +190,16 @@ fn help_entries(command: &str, heading: &str) -> Vec<String> {
         .expect("the binary starts");
     assert!(output.status.success(), "`quorate help {command}` failed");
     let help = String::from_utf8(output.stdout).expect("the help is UTF-8");
-    let section =
-        help.lines().skip_while(|line| *line != heading).skip(1).take_while(|line| !line.is_empty());
+    // The commands of `quorate` itself are in several groups, such as "Data commands:".
+    let group = format!(" {}", heading.to_lowercase());
+    let has_heading = |first: &str| first == heading || (command.is_empty() && first.ends_with(&group));
+    let mut section = Vec::new();
+    let mut lines = help.lines();
+    while lines.any(has_heading) {
+        section.extend(lines.by_ref().take_while(|line| !line.is_empty()));
+    }
     // A line that is indented further continues the entry before it.
-    let words = section.filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
+    let words = section.into_iter().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
     words.filter(|word| !["", "help"].contains(word)).map(str::to_owned).collect()
 }
 

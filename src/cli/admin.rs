@@ -7,7 +7,7 @@ use serde_json::json;
 use super::cluster::{ClusterArgs, parse_node};
 use super::group::POLL_INTERVAL;
 use super::output;
-use super::text::{age_text, aligned, counted, size_text};
+use super::text::{Keep, age_text, aligned, counted, printable, size_text};
 use crate::client::Client;
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::ClusterMap;
@@ -302,7 +302,8 @@ fn actor_text(actor: &ActorStatus) -> String {
     if let Some(cause) = &actor.last_cause {
         text.push_str(&format!(", last ended: {cause}"));
     }
-    text
+    // The message of a panic may contain any text of a user.
+    printable(&text, Keep::Nothing)
 }
 
 impl LeaderArgs {
@@ -353,6 +354,13 @@ mod tests {
     fn actor(name: &str, children: Vec<ActorStatus>) -> ActorStatus {
         let (name, state) = (name.into(), "running".into());
         ActorStatus { name, state, generation: 1, restarts: 0, last_cause: None, children }
+    }
+
+    #[test]
+    fn a_cause_cannot_control_the_terminal_or_forge_a_line() {
+        let raft = ActorStatus { last_cause: Some("\x1b[2J\nkv  running".into()), ..actor("raft", vec![]) };
+        let text = actor_text(&raft);
+        assert!(text.contains("kv  running") && !text.contains(char::is_control), "{text:?}");
     }
 
     #[test]

@@ -69,7 +69,7 @@ pub(super) enum Command {
   quorate check quorate-data/node-1
   quorate check monday.backup")]
     Check {
-        /// Data directory of the node, or file of the backup
+        /// Data directory of the node, or file of the backup; `-` reads a backup from standard input
         #[arg(value_name = "DATA_DIR")]
         dir: PathBuf,
         /// Print results and errors as JSON
@@ -83,7 +83,9 @@ impl Command {
         match self {
             Self::Backup { file, stale, cluster } => save(&file, stale, &cluster),
             Self::Restore { file, port, cluster } => restore(&file, &port, &cluster),
-            Self::Check { dir, json } if dir.is_file() || is_pipe(&dir) => check_file(&dir, json),
+            Self::Check { dir, json } if dir == Path::new("-") || dir.is_file() || is_pipe(&dir) => {
+                check_file(&dir, json)
+            }
             Self::Check { dir, json } => check(&dir, json),
         }
     }

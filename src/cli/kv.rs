@@ -91,6 +91,7 @@ pub(super) enum ChangeCommand<T: clap::Args> {
   quorate del greeting
   quorate del greeting --version 2    only if it has version 2
   quorate del --prefix session:
+  quorate del session: --prefix       the same
   quorate del --prefix '' --all       all keys")]
     #[command(override_usage = "quorate del [OPTIONS] <KEY | --prefix PREFIX>")]
     Del {
@@ -191,10 +192,13 @@ async fn resolve(client: &Client, fence: &Fence) -> Result<Fence, ClerkError> {
 /// Print the value of a key.
 ///
 /// Writes the value unchanged to a pipe or file. On a terminal, unprintable bytes are escaped.
+///
+/// `quorate get KEY --prefix` is the same as `quorate range --prefix KEY`, and takes the options of that command.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   quorate get greeting
   quorate get photo > cat.jpg
+  quorate get user: --prefix                           all keys that start with user:, and their values
   quorate get greeting --json                          include its version and revisions
   quorate get greeting --at 42                         its value at revision 42
   quorate get greeting --consistency lease             save a round trip if raft.lease_reads is on

@@ -9,7 +9,8 @@
 //!   `backup.rs`: backup, restore, check; `salvage.rs`: salvage;
 //!   `migrate.rs`: migrate; `generate.rs`: generate; `compact.rs`: compact; `import.rs`: import;
 //!   `alarm.rs`: alarm; `machine.rs`: machine;
-//!   `reshard.rs`: reshard, read-only; `settle.rs`: settle.
+//!   `reshard.rs`: reshard, read-only; `settle.rs`: settle; `version.rs`: version.
+//! * `habits.rs` accepts the forms of etcdctl; `overview.rs` groups the commands in the help.
 //! * Shared: `cluster.rs` (finds and calls the cluster), `input.rs`, `output.rs`, `progress.rs`, `signals.rs`,
 //!   `text.rs`.
 //! * For child processes: `process_tree.rs` (finds and reaps them), `relay.rs` (receives their signals), `init.rs`
@@ -40,6 +41,7 @@ mod entries;
 mod etcd;
 mod generate;
 mod group;
+mod habits;
 mod import;
 mod init;
 mod input;
@@ -51,6 +53,7 @@ mod migrate;
 mod mr;
 mod node;
 mod output;
+mod overview;
 mod password;
 mod process_tree;
 mod progress;
@@ -67,6 +70,7 @@ mod text;
 mod up;
 mod user;
 mod verify;
+mod version;
 mod watch;
 
 use std::ffi::OsString;
@@ -112,7 +116,7 @@ Examples:
   quorate put --help                       show the options and examples of a command
 
 Commands find the cluster through --endpoints, --config or QUORATE_ENDPOINTS, in this order. The default is the
-cluster that `quorate up` starts on this machine.
+cluster that `quorate up` starts on this machine. These options may also stand before the command.
 
 Exit codes:
   0    success
@@ -135,7 +139,7 @@ or may still do so.
 With --json, results and errors are printed to standard output as JSON.
 Errors have the form {\"error\": {\"kind\", \"message\", \"code\"}}.";
 
-/// A replicated, linearizable key/value store with locks, leases and MapReduce.
+/// A replicated, linearizable key/value store with locks, watches, etcd's API and MapReduce.
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version, after_help = AFTER_HELP, max_term_width = 110)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
@@ -187,6 +191,7 @@ enum Command {
     Migrate(migrate::Args),
     #[command(subcommand)]
     Generate(generate::Action),
+    Version(version::Args),
 }
 
 /// Parses the arguments of the process and runs the command.
@@ -213,8 +218,11 @@ fn parse(
     program: OsString,
     words: impl Iterator<Item = OsString>,
 ) -> Result<(Cli, Translation), clap::Error> {
-    let translation = commands::translate(mr::hadoop::complete(&program, etcd::complete(&program, words)));
-    let matches = definition().try_get_matches_from(std::iter::once(&program).chain(&translation.words))?;
+    let definition = definition();
+    let words = mr::hadoop::complete(&program, etcd::complete(&program, words));
+    let translation = commands::translate(habits::rewrite(&definition, words.into_iter().collect()));
+    let matches = definition.try_get_matches_from(std::iter::once(&program).chain(&translation.words));
+    let matches = matches.map_err(|error| habits::suggest(&translation.words, error))?;
     Ok((Cli::from_arg_matches(&matches)?, translation))
 }
 
@@ -224,7 +232,7 @@ fn definition() -> clap::Command {
     let path = PathBuf::from(std::env::var_os(cluster::CERTIFICATES_VARIABLE).unwrap_or_default());
     let is_file =
         path.is_file() || !path.exists() && path.extension().is_some_and(|end| end == "crt" || end == "pem");
-    Cli::command().mut_subcommand("node", |node| {
+    overview::add_to(Cli::command()).mut_subcommand("node", |node| {
         node.mut_args(|arg| match arg.get_id().as_str() {
             "certificates" if is_file => arg.env(None),
             "join" => arg.value_parser(cluster::parse_endpoint),
@@ -243,7 +251,8 @@ fn mistaken_for_help(words: &[OsString]) -> Option<Failure> {
         words.iter().map(|word| if is_help(word) { "1".into() } else { word.clone() }).collect();
     let without: Vec<_> = words.iter().filter(|word| !is_help(word)).cloned().collect();
     // With a single operand, as in `get -h`, the usual way to ask for help looks the same.
-    let has_operands = ["put", "append", "cas", "lock"].iter().any(|command| words[0] == *command);
+    let name = habits::rewrite(&definition(), words.to_vec()).swap_remove(0);
+    let has_operands = ["put", "append", "cas", "lock"].iter().any(|command| name == *command);
     let is_missing = has_operands && is_valid(&as_operand) && !is_valid(&without);
     (is_missing || word != "-h" && word != "--help").then(|| {
         Failure::usage(format!(
@@ -340,6 +349,7 @@ impl Command {
             Self::Import(args) => args.run(),
             Self::Migrate(args) => args.run(),
             Self::Generate(args) => args.run(),
+            Self::Version(args) => args.run(),
         }
     }
 
@@ -455,7 +465,7 @@ mod tests {
                 // Text after two spaces is an explanation. Pipes and redirections belong to the shell.
                 let line = example.split("  ").next().expect("a first part");
                 let line = line.split([';', '|', '>', '<']).next().expect("a first part");
-                if let Err(error) = Cli::try_parse_from(shell_words(line)) {
+                if let Err(error) = check_words(shell_words(line).iter().skip(1).map(String::as_str)) {
                     panic!("the example {example:?} does not parse: {error}");
                 }
             }

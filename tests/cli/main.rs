@@ -8,6 +8,7 @@ mod config;
 mod deployment;
 mod election;
 mod examples;
+mod habits;
 mod input;
 mod launcher;
 mod live;

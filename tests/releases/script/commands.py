@@ -94,10 +94,10 @@ def describe(program: Program, words: list[str]) -> list[dict[str, Any]]:
             notes[long] = found
     examples = [shlex.split(line)[1:] for line in re.findall(r"^  (quorate .*?)(?:  .*| [|<>] .*)?$", text, re.M)]
     # The help of `hadoop` has such a list, too, but its words are arguments.
-    listed = re.search(r"^Usage: [^\n]*COMMAND.*?^Commands:\n(.*?)\n\n", text, re.MULTILINE | re.DOTALL)
-    subcommands = [
-        name for name in re.findall(r"^  (\S+)", listed[1] if listed else "", re.MULTILINE) if name != "help"
-    ]
+    has_commands = re.search(r"^Usage: [^\n]*COMMAND", text, re.MULTILINE)
+    groups = re.findall(r"^(?:Commands|\w[\w ]* commands):\n(.*?)\n\n", text, re.MULTILINE | re.DOTALL)
+    listed = "\n".join(groups) if has_commands else ""
+    subcommands = [name for name in re.findall(r"^  (\S+)", listed, re.MULTILINE) if name != "help"]
     command = {
         "command": " ".join(words),
         "accepted": [shlex.join(use) for use in accepted],

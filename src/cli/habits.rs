@@ -1,0 +1,172 @@
+//! Accepts the forms of a command line that people know from etcdctl and other programs.
+//!
+//! They are rewritten before the parser sees them. Only command lines that the parser would reject are changed.
+
+use std::ffi::OsString;
+
+use clap::error::{ContextKind, ContextValue};
+use clap::{Args, Command};
+
+use super::cluster::ClusterArgs;
+
+const PREFIX: &str = "--prefix";
+
+/// Commands of other programs, each with the command that does the same here.
+const OTHER_NAMES: [(&str, &str); 11] = [
+    ("set", "put"),
+    ("delete", "del"),
+    ("rm", "del"),
+    ("ls", "range"),
+    ("list", "range"),
+    ("scan", "range"),
+    ("txn", "batch"),
+    ("snapshot", "backup"),
+    ("member", "node"),
+    ("endpoint", "status"),
+    ("compaction", "compact"),
+];
+
+/// Rewrites a command line, given without the name of the program. `root` is the definition of all commands.
+pub(super) fn rewrite(root: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
+    move_connection_options(root, &mut words);
+    if words.first().is_some_and(|name| name == "get") && options(&words).any(is_prefix_option) {
+        words[0] = "range".into();
+    }
+    if let Some(command) = words.first().and_then(|name| root.find_subcommand(name))
+        && ["range", "del", "watch"].contains(&command.get_name())
+    {
+        take_key_as_prefix(command, &mut words);
+    }
+    words
+}
+
+/// If an unknown command is that of another program, suggests the right one instead of those with similar letters.
+pub(super) fn suggest(words: &[OsString], mut error: clap::Error) -> clap::Error {
+    if let Some(ContextValue::String(unknown)) = error.get(ContextKind::InvalidSubcommand)
+        && words.first().is_some_and(|first| first == unknown.as_str())
+        && let Some((_, name)) = OTHER_NAMES.iter().find(|(other, _)| other == unknown)
+    {
+        error.insert(ContextKind::SuggestedSubcommand, ContextValue::String((*name).to_owned()));
+    }
+    error
+}
+
+/// Returns the words that may be options.
+fn options(words: &[OsString]) -> impl Iterator<Item = &OsString> {
+    words.iter().take_while(|word| *word != "--")
+}
+
+fn is_prefix_option(word: &OsString) -> bool {
+    word == PREFIX || word.as_encoded_bytes().starts_with(b"--prefix=")
+}
+
+fn is_option(word: &OsString) -> bool {
+    word.as_encoded_bytes().starts_with(b"-") && word != "-"
+}
+
+/// Returns the number of words that belong to an option of a command, or `None` if `word` is not one.
+fn option_length(command: &Command, word: &OsString) -> Option<usize> {
+    let option = word.to_str()?.strip_prefix("--")?;
+    let name = option.split_once('=').map_or(option, |(name, _)| name);
+    let argument = command.get_arguments().find(|argument| argument.get_long() == Some(name))?;
+    Some(if name == option && argument.get_action().takes_values() { 2 } else { 1 })
+}
+
+/// Moves the options that stand before the command, such as `--endpoints`, behind it and its subcommands.
+fn move_connection_options(root: &Command, words: &mut [OsString]) {
+    let connection = ClusterArgs::augment_args(Command::new("connection"));
+    let mut leading = 0;
+    while let Some(length) = words.get(leading).and_then(|word| option_length(&connection, word)) {
+        leading += length;
+    }
+    let mut end = leading;
+    let mut command = root;
+    while let Some(subcommand) = words.get(end).and_then(|word| command.find_subcommand(word)) {
+        command = subcommand;
+        end += 1;
+    }
+    if end > leading {
+        words[..end].rotate_left(leading);
+    }
+}
+
+/// Turns `KEY --prefix` into `--prefix=KEY`.
+fn take_key_as_prefix(command: &Command, words: &mut Vec<OsString>) {
+    let end = options(words).count();
+    let mut flag = None;
+    let mut operands = Vec::new();
+    let mut at = 1;
+    while at < end {
+        if words[at] == PREFIX && words.get(at + 1).is_none_or(is_option) {
+            flag = Some(at);
+            at += 1;
+        } else if is_option(&words[at]) {
+            at += option_length(command, &words[at]).unwrap_or(1);
+        } else {
+            operands.push(at);
+            at += 1;
+        }
+    }
+    if let (Some(flag), &[key]) = (flag, operands.as_slice()) {
+        let prefix = words[key].clone();
+        words[flag].push("=");
+        words[flag].push(prefix);
+        words.remove(key);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cli::{check_words, definition};
+
+    fn rewritten(line: &str) -> String {
+        let words = rewrite(&definition(), line.split(' ').map(OsString::from).collect());
+        words.join(" ".as_ref()).into_string().expect("UTF-8")
+    }
+
+    #[test]
+    fn the_forms_of_etcdctl_become_valid_command_lines() {
+        for (line, expected) in [
+            ("get a --prefix", "range --prefix=a"),
+            ("get --prefix a", "range --prefix a"),
+            ("get --limit 3 a --prefix --keys-only", "range --limit 3 --prefix=a --keys-only"),
+            ("get --prefix --keys-only a", "range --prefix=a --keys-only"),
+            ("del a --prefix --timeout 1s", "del --prefix=a --timeout 1s"),
+            ("watch a --prefix -- cat --prefix", "watch --prefix=a -- cat --prefix"),
+            ("--endpoints h:1 --json get a", "get --endpoints h:1 --json a"),
+            ("--endpoints=h:1 shard list", "shard list --endpoints=h:1"),
+            ("--timeout 1s del a --prefix", "del --timeout 1s --prefix=a"),
+            ("--config get lock a -- true", "lock --config get a -- true"),
+        ] {
+            assert_eq!(rewritten(line), expected);
+            assert_eq!(check_words(line.split(' ')), Ok(()), "{line}");
+        }
+    }
+
+    #[test]
+    fn keys_values_and_unclear_command_lines_stay_as_they_are() {
+        for line in [
+            "get -- --prefix",
+            "put a -- --prefix",
+            "del --prefix a",
+            "del a --prefix b",
+            "del a b --prefix",
+            "del --timeout 1s --prefix",
+            "--endpoints",
+            "--endpoints h:1 unknown",
+            "--version",
+        ] {
+            assert_eq!(rewritten(line), line);
+        }
+    }
+
+    #[test]
+    fn commands_of_other_programs_suggest_their_equivalents() {
+        for (other, name) in OTHER_NAMES {
+            assert!(definition().find_subcommand(name).is_some(), "{name}");
+            let error = check_words([other, "a"]).expect_err("no such command");
+            assert!(error.contains(&format!("a similar subcommand exists: '{name}'")), "{error}");
+        }
+    }
+}
