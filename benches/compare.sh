@@ -205,7 +205,7 @@ tail_of() {
 }
 
 # Runs a load generator with a time limit. Its output goes to $work/out, its errors to $work/err. It runs in the
-# background, so that Ctrl-C takes effect immediately. Sets cpu_s to its processor time.
+# background, so that Ctrl-C takes effect immediately. Sets cpu_s to its CPU time.
 cpu_s=0
 run_load() { # seconds command...
     local limit=$1 status=0

@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Compares transfers to one account by 64 and by 1,000 clients: benches/hot-key.sh BINARY [SECONDS]
 #
-# Three nodes have 16 shards. CPU_MS is the processor time of all nodes for each transfer, and RATIO compares it with
+# Three nodes have 16 shards. CPU_MS is the CPU time of all nodes for each transfer, and RATIO compares it with
 # that of 64 clients. The script fails if a transfer does. Uses the ports 17141 to 17143.
 set -euo pipefail
 export LC_ALL=C

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Compares the processor time of a node with logins on and off, and with an earlier binary:
+# Compares the CPU time of a node with logins on and off, and with an earlier binary:
 # benches/logins.sh BINARY EARLIER_BINARY [ROUNDS]
 #
 # Three clusters of one member take turns at puts and gets of 64 clients through etcd's API, in an order that changes
@@ -22,7 +22,7 @@ tokens=("" "" "")
 call() { curl --silent --show-error --fail --noproxy '*' "127.0.0.1:$((port + 2))/v3/auth/$1" --data "$2"; }
 ticks() { awk '{ print $14 + $15 }' "/proc/${pids[$1]}/stat"; }
 
-# Prints the microseconds of processor time that node $1 takes for the operation $2.
+# Prints the microseconds of CPU time that node $1 takes for the operation $2.
 measure() {
     local before count
     before=$(ticks "$1")

@@ -1,6 +1,6 @@
 //! Measures the throughput of a connection over loopback, one way and with responses: `cargo bench --bench net`.
 //!
-//! Both ends share one thread, as the actors of a node do. The last column is the processor time per operation, for
+//! Both ends share one thread, as the actors of a node do. The last column is the CPU time per operation, for
 //! both ends together. Unlike the rate, it is meaningful on a busy machine.
 
 use std::cell::Cell;
@@ -52,7 +52,7 @@ fn answer(id: u64) -> Response {
     Response { id, result: Ok(Answer::Kv(Reply { revision: 1, result: OpResult::Version(1) })) }
 }
 
-/// Measures wall time and processor time.
+/// Measures wall time and CPU time.
 struct Stopwatch(Instant, Duration);
 
 impl Stopwatch {

@@ -1,8 +1,8 @@
-//! Measures the store with a million keys of 256 bytes: the processor time per operation, and the latency of writes
+//! Measures the store with a million keys of 256 bytes: the CPU time per operation, and the latency of writes
 //! while another thread writes a snapshot. Then compares a page of a list with one of a small store.
 //! `cargo bench --bench store`
 //!
-//! All figures are processor time of the thread, so other load on the machine affects them only through the caches.
+//! All figures are CPU time of the thread, so other load on the machine affects them only through the caches.
 
 use std::hint::black_box;
 use std::thread;
@@ -132,12 +132,12 @@ fn while_a_snapshot_is_written(machine: &mut Machine, entries: &[Bytes]) {
     println!("{:<32} {took:>10.1?}", "restore and drop the snapshot");
 }
 
-/// Returns the processor time that this thread has used.
+/// Returns the CPU time that this thread has used.
 fn cpu_time() -> Duration {
     let mut time = libc::timespec { tv_sec: 0, tv_nsec: 0 };
     // SAFETY: the call writes only to `time`, which is valid during the call.
     let result = unsafe { libc::clock_gettime(libc::CLOCK_THREAD_CPUTIME_ID, &mut time) };
-    assert_eq!(result, 0, "this system does not measure the processor time of threads");
+    assert_eq!(result, 0, "this system does not measure the CPU time of threads");
     Duration::new(time.tv_sec as u64, time.tv_nsec as u32)
 }
 

@@ -15,7 +15,7 @@ dir=$(mktemp -d)
 trap 'jobs -p | xargs -r kill; wait; rm -rf "$dir"' EXIT
 settings=("arbiters = 1" "")
 
-# Prints the processor time of node $1 in clock ticks, and the time in seconds.
+# Prints the CPU time of node $1 in clock ticks, and the time in seconds.
 clocks() { echo "$(awk '{ print $14 + $15 }' "/proc/${pids[$1]}/stat") $EPOCHREALTIME"; }
 
 # Prints the puts per second of node $1, and its processor use.

@@ -9,7 +9,7 @@ from charts import Row, chart, comparison, number, table
 from measure import CASES
 from results import ROOT, load
 
-PROCESSOR = "processor time of the servers for a write, µs"
+PROCESSOR = "CPU time of the servers for a write, µs"
 DELAY = "median delay of an event, ms"
 MEMORY = "memory of a member, MiB"
 WATCHERS = "put to the events of 1000 watchers, ms"

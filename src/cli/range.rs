@@ -22,8 +22,8 @@ use crate::node::exit::Failure;
 /// before the last page, it continues with the current keys and prints a warning; with --at, --reverse or --sort it
 /// fails. With --consistency stale, each page has the current keys of a node.
 ///
-/// Different shards are read at different moments, so the listing may show only a part of a transaction. With --atomic
-/// it shows one moment of all shards, or fails.
+/// Different shards are read at different times, so the listing may show only a part of a transaction. With --atomic
+/// it shows a consistent snapshot of all shards, or fails.
 ///
 /// The keys of the cluster itself are listed only if START or PREFIX begins with _quorate/.
 #[derive(Debug, clap::Args)]
@@ -33,7 +33,7 @@ use crate::node::exit::Failure;
   quorate range --prefix user: --limit 10
   quorate range --prefix user: --keys-only | wc -l
   quorate range --prefix user: --count
-  quorate range --prefix account: --atomic             one moment of all shards
+  quorate range --prefix account: --atomic             a consistent snapshot of all shards
   quorate range --prefix user: --at 42                 the keys at revision 42
   quorate range --sort modified --reverse --limit 5    the keys that were changed last
   quorate range --prefix user: --json > users.jsonl    `quorate batch --no-atomic` imports this file")]
@@ -55,7 +55,7 @@ pub(super) struct Args {
     /// List the keys as they were at this revision; they must be in one shard
     #[arg(long, value_name = "REV", value_parser = text::parse_revision)]
     at: Option<Revision>,
-    /// Show one moment of all shards
+    /// Show a consistent snapshot of all shards
     #[arg(long)]
     atomic: bool,
     /// Print only the number of keys

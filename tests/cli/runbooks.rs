@@ -79,7 +79,7 @@ async fn a_drill_restores_a_scheduled_backup_and_undoes_a_deletion() {
     let operator = Operator::new().await;
     operator.run(r#""$SCRIPT" backups 1"#);
     operator.run(MISTAKE);
-    let [restore, count, stop] = steps("Rehearse a restore");
+    let [restore, count, stop] = steps("Run a restore drill");
     let [save] = steps("Save the keys from a backup");
     let output =
         operator.run(&format!("BACKUP=$(ls backups/*) SHARDS=2\n{restore}\n{count}\n{save}\n{stop}"));

@@ -1,6 +1,6 @@
 """Measures that the cost of a call does not grow with the keys and watchers that it does not concern.
 
-Each figure is a ratio of the processor time of all nodes, or of the bytes between them, within one run.
+Each figure is a ratio of the CPU time of all nodes, or of the bytes between them, within one run.
 """
 
 import base64

@@ -358,10 +358,7 @@ pub async fn run(endpoints: Vec<String>, args: Args) -> anyhow::Result<()> {
 
     let delay_ms = |quantile| cluster.delays.borrow().value_at_quantile(quantile) as f64 / 1e3;
     println!("writes/s\t{:.0}", writes / seconds);
-    println!(
-        "processor time of the servers for a write, µs\t{:.1}",
-        usage.processor_s * 1e6 / writes.max(1.0)
-    );
+    println!("CPU time of the servers for a write, µs\t{:.1}", usage.processor_s * 1e6 / writes.max(1.0));
     println!("median delay of an event, ms\t{:.2}", delay_ms(0.5));
     println!("p99 of the delay of an event, ms\t{:.2}", delay_ms(0.99));
     println!("memory of a member, MiB\t{:.0}", members::highest(&usage.memory_mib));

@@ -33,7 +33,7 @@ pub async fn run(endpoints: Vec<String>, pids: Vec<u32>, seconds: u32) -> anyhow
     let before = Scheduled::of(&pids)?;
     sleep(Duration::from_secs(seconds.into())).await;
     let idle = Scheduled::of(&pids)?.since(before, seconds);
-    println!("idle, processor time of the servers in a second, ms\t{:.2}", idle.nanoseconds / 1e6);
+    println!("idle, CPU time of the servers in a second, ms\t{:.2}", idle.nanoseconds / 1e6);
 
     let (sender, mut arrivals) = unbounded_channel();
     let mut writers = Vec::new();
@@ -56,7 +56,7 @@ pub async fn run(endpoints: Vec<String>, pids: Vec<u32>, seconds: u32) -> anyhow
         }
     }
     let put = Scheduled::of(&pids)?.since(before, count);
-    println!("processor time of the servers for a put, µs\t{:.0}", put.nanoseconds / 1e3);
+    println!("CPU time of the servers for a put, µs\t{:.0}", put.nanoseconds / 1e3);
     println!("wake-ups of their threads for a put\t{:.1}", put.turns);
     println!("median delay of a put, ms\t{:.3}", median_ms(answers));
     println!("median delay of an event, ms\t{:.3}", median_ms(events));

@@ -74,7 +74,7 @@ struct Measurement {
     op: Op,
     /// The duration of the warm-up, in seconds.
     warmup_s: f64,
-    /// The processor time of the load generator, in seconds.
+    /// The CPU time of the load generator, in seconds.
     generator_cpu_s: f64,
     /// The output of the load generator.
     result: Outcome,

@@ -14,7 +14,7 @@ from cluster import DEADLINE_S, Failure, expect, wait_for
 from etcd import Json, encode, everything, put, revision
 
 LEASE, LEASE_TTL_S = 42, 15
-# The pause between two requests of a client, which leaves processor time for the nodes.
+# The pause between two requests of a client, which leaves CPU time for the nodes.
 PAUSE_S = 0.02
 # The last change that the watcher waits for.
 END = "end"

@@ -19,7 +19,7 @@ from etcd import Json, encode, put
 from fixtures import shard_of
 from recording import Login, frame
 
-# The pause between two calls of a client, which leaves processor time for the nodes.
+# The pause between two calls of a client, which leaves CPU time for the nodes.
 PAUSE_S = 0.05
 # The name of the etcd port, and the key that all calls read or write there.
 PORT_NAME, KEY = "main", "app/shared"

@@ -1,4 +1,4 @@
-//! The processes of the members: which of them live, and their processor time and memory.
+//! The processes of the members: which of them live, and their CPU time and memory.
 
 use std::path::PathBuf;
 
@@ -31,7 +31,7 @@ pub struct Usage {
     pub processor_s: f64,
     /// For each sample, the mean resident memory of the living members.
     pub memory_mib: Vec<f64>,
-    /// The processor time of each process at the last sample.
+    /// The CPU time of each process at the last sample.
     last: Vec<(u32, f64)>,
 }
 
