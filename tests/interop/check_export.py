@@ -10,14 +10,14 @@ ROOT = "--user=root:secret"
 
 
 class Restored:
-    """A member on the directory that `etcdctl snapshot restore` has written. `program` is etcd, or takes its place."""
+    """A member on the directory that `etcdutl snapshot restore` has written. `program` is etcd, or takes its place."""
 
     def __init__(self, context: Context, name: str, file: str, program: Command) -> None:
         self.context, self.address = context, f"127.0.0.1:{context.port()}"
         self.url, peer = f"http://{self.address}", f"http://127.0.0.1:{context.port()}"
         member = [f"--data-dir={context.directory}/data/{name}", f"--initial-cluster=default={peer}"]
         member.append(f"--initial-advertise-peer-urls={peer}")
-        execute(etcdctl(context, self.url, "snapshot", "restore", file, *member))
+        execute([context.etcdutl(), "snapshot", "restore", file, *member])
         urls = [f"--listen-client-urls={self.url}", f"--advertise-client-urls={self.url}", f"--listen-peer-urls={peer}"]
         self.process = context.start(name, [*program, *member, *urls])
 
@@ -63,7 +63,7 @@ def check_changes(context: Context, member: Restored) -> None:
     member.ctl(f"compaction --physical {header(member.address)['revision']}")
     file = str(context.directory / "data/again.db")
     member.ctl(f"snapshot save {file}")
-    member.ctl(f"snapshot status {file}")
+    execute([context.etcdutl(), "snapshot", "status", file])
 
 
 def check_logins(member: Restored, wanted: list[str]) -> None:
@@ -92,10 +92,10 @@ def fill(context: Context, cluster: Cluster) -> None:
 
 
 def save(context: Context, url: str, name: str, *flags: str) -> tuple[str, int]:
-    """Returns the file of a snapshot, and its revision according to etcdctl."""
+    """Returns the file of a snapshot, and its revision according to etcd's tools."""
     file = str(context.directory / "data" / name)
     execute(etcdctl(context, url, *flags, "snapshot", "save", file))
-    return file, json.loads(execute(etcdctl(context, url, "snapshot", "status", file, "-w", "json")))["revision"]
+    return file, json.loads(execute([context.etcdutl(), "snapshot", "status", file, "-w", "json"]))["revision"]
 
 
 def run(context: Context) -> str:
@@ -142,4 +142,4 @@ def run(context: Context) -> str:
     other = Cluster(context, "other")
     other.quorate("restore", protected, "--timeout", "60s")
     expect(accounts(context, f"http://{other.etcd[1]}"), wanted_accounts, "the users after `quorate restore`")
-    return f"etcd and Quorate serve {len(wanted)} keys and leases, and the users, after `etcdctl snapshot restore`"
+    return f"etcd and Quorate serve {len(wanted)} keys and leases, and the users, after `snapshot restore`"
