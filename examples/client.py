@@ -19,6 +19,7 @@ QUORATE_TOKEN, or QUORATE_USER and QUORATE_PASSWORD.
 
 import argparse
 import binascii
+import contextlib
 import heapq
 import itertools
 import os
@@ -233,6 +234,23 @@ def log_in(address, cluster, tls, token):
     return Connection(address, cluster, tls, token)
 
 
+class Session:
+    """Makes the writes to one shard take effect once. It expires unless it is used."""
+
+    def __init__(self, lease: list[int], ttl_ms: int, opened_at: float) -> None:
+        self.lease, self.ttl, self.used_at = lease, ttl_ms / 1000, opened_at
+        self.numbers = itertools.count(1)
+
+    def is_fresh(self) -> bool:
+        """Whether it will outlast the next write. If it expired during that write, the outcome would be unknown."""
+        return time.monotonic() - self.used_at < self.ttl / 2
+
+    def next_stamp(self) -> dict[str, object]:
+        """One command at a time, so everything below its number is answered."""
+        seq = next(self.numbers)
+        return {"session": self.lease, "seq": seq, "acked_below": seq}
+
+
 class Client:
     """Finds the leader of each shard, repeats what may be repeated, and keeps a session in each shard it writes to."""
 
@@ -246,7 +264,7 @@ class Client:
         self.turns = itertools.count()
         self.connections = {}  # by address
         self.ids = itertools.count(1)
-        self.sessions = {}  # by shard
+        self.sessions: dict[int, Session] = {}  # by shard
         self.shards = 0  # until a node has told
         until = time.monotonic() + deadline
         while True:
@@ -287,13 +305,13 @@ class Client:
                     hint = self.nodes.get(details["leader"])
                 elif problem == "Refused":
                     reason, contents = variant(details)
-                    if reason == "limit" and doubt:
+                    if reason in ("limit", "session_expired") and doubt:
                         raise Maybe(f"the last copy was refused: {contents}")
                     raise Refused(reason, contents)
                 elif problem not in ("Busy", "NoSuchShard", "Unknown"):
                     raise Refused(problem, details)
             except Refused as refused:
-                if doubt and refused.name == "rejected":
+                if doubt and refused.name in ("rejected", "Invalid", "PermissionDenied"):
                     raise Maybe(str(refused)) from refused
                 raise
             except OSError as error:
@@ -341,20 +359,26 @@ class Client:
             self.disconnect(address)
 
     def write(self, shard, command):
-        """One command at a time, so everything below its number is answered."""
-        if shard not in self.sessions:
-            _, opened = variant(self.execute(shard, write(OPEN_SESSION)))
-            self.sessions[shard] = opened["lease"], itertools.count(1)
-        session, numbers = self.sessions[shard]
-        seq = next(numbers)
-        stamp = {"session": session, "seq": seq, "acked_below": seq}
-        try:
-            return variant(self.execute(shard, write(command, stamp), effect=True))
-        except Refused as refused:
-            if refused.name == "session_expired":
+        """Executes a command in the session of the shard, or in a new one if that may have expired."""
+        while True:
+            began = time.monotonic()
+            is_new = shard not in self.sessions or not self.sessions[shard].is_fresh()
+            if is_new:
+                _, opened = variant(self.execute(shard, write(OPEN_SESSION)))
+                self.sessions[shard] = Session(opened["lease"], opened["ttl_ms"], began)
+            session = self.sessions[shard]
+            try:
+                result = self.execute(shard, write(command, session.next_stamp()), effect=True)
+            except Refused as refused:
+                if refused.name != "session_expired":
+                    raise
                 del self.sessions[shard]
-                raise Maybe("the session has expired") from refused
-            raise
+                # No copy of the command was executed, so it can be sent in another session.
+                if is_new:
+                    raise
+            else:
+                session.used_at = began
+                return variant(result)
 
     def put(self, key, value, version=None):
         """The new version of the key. With a version: only if the key has that one; 0: only if it is absent."""
@@ -451,8 +475,11 @@ class Client:
             yield [(shard, r["modified"], r["key"], r["value"] if r["version"] else None) for r in records]
 
     def close(self):
-        for shard, (session, _) in self.sessions.items():
-            self.write(shard, {"revoke": {"lease": session}})
+        while self.sessions:
+            shard, session = self.sessions.popitem()
+            # A session that is not revoked expires.
+            with contextlib.suppress(Refused, Maybe):
+                self.execute(shard, write({"revoke": {"lease": session.lease}}, session.next_stamp()))
         self.disconnect_except(None)
 
 

@@ -8,7 +8,8 @@ use quorate::logic::cluster::ClusterChange;
 
 use super::election::Running;
 use super::examples::python_client;
-use crate::common::{Certificates, Cluster, quorate, run};
+use crate::common::wait::wait_until;
+use crate::common::{Certificates, Cluster, project_file, quorate, run};
 
 #[tokio::test]
 async fn the_python_client_logs_in_and_watches() {
@@ -111,4 +112,34 @@ fn the_python_client_logs_in_without_tls_with_a_token_or_a_password() {
         let refusal = put(variables).expect_err("logins are on");
         assert!(refusal.contains(reason), "{refusal}");
     }
+}
+
+#[tokio::test]
+async fn the_python_client_writes_after_its_sessions_have_expired() {
+    const PROGRAM: &str = "import runpy, sys
+client = runpy.run_path(sys.argv[1])['Client']([sys.argv[2]], deadline=60)
+for round in sys.stdin:
+    print([client.put(b'job%d' % number, b'') for number in range(4)], flush=True)
+client.close()";
+    if python_client().is_none() {
+        return;
+    }
+    let cluster = Cluster::start_sharded(2, &[1], "[limits]\nsession_ttl_ms = 3000").await;
+    let mut python = std::process::Command::new("python3");
+    python.args(["-c", PROGRAM]).arg(project_file("examples/client.py")).arg(&cluster.addresses[0]);
+    let mut python =
+        Running(python.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("Python starts"));
+    let mut rounds = python.0.stdin.take().expect("piped");
+    let mut versions = BufReader::new(python.0.stdout.take().expect("piped")).lines().map_while(Result::ok);
+    let client = cluster.client().await.with_deadline(Duration::from_secs(60));
+    for expected in ["[1, 1, 1, 1]", "[2, 2, 2, 2]"] {
+        writeln!(rounds).expect("written");
+        assert_eq!(versions.next().as_deref(), Some(expected));
+        let has_no_sessions = async || {
+            client.status(None).await.expect("it answers").shards.iter().all(|shard| shard.leases == 0)
+        };
+        wait_until("the sessions expire", has_no_sessions).await;
+    }
+    drop(rounds);
+    assert!(python.0.wait().expect("it ends").success());
 }
