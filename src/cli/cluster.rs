@@ -60,7 +60,7 @@ pub(super) struct ClusterArgs {
     pub(super) shard: Option<u32>,
     /// Add this to every key, and show only the keys that have it
     #[arg(long, global = true, value_name = "PREFIX", hide = true)]
-    namespace: Option<String>,
+    pub(super) namespace: Option<String>,
     /// Write without a session: saves a round trip, but a lost answer leaves the result unknown
     #[arg(long, global = true)]
     pub(super) stateless: bool,

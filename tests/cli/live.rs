@@ -198,6 +198,14 @@ fn benchmark(shell: &Shell<'_>) {
         let found = shell.json(&[args, &["--seconds", "1", "--keys", "100"]].concat(), 0);
         assert!(found.iter().any(|line| line["errors"] == 0), "{found:?}");
     }
+    for (namespace, more) in [("library/", &[][..]), ("direct/", &["--direct"])] {
+        let args = ["bench", "get", "--seconds", "1", "--warmup", "0", "--keys", "20", "--clients", "2"];
+        shell.json(&[&args[..], &["--shard", "2", "--namespace", namespace], more].concat(), 0);
+        for (shard, count) in [("1", 0), ("2", 20)] {
+            let found = shell.json(&["range", "--prefix", namespace, "--count", "--shard", shard], 0);
+            assert_eq!(found[0]["count"], count, "{namespace} in shard {shard}");
+        }
+    }
 }
 
 fn job(shell: &Shell<'_>) {

@@ -82,25 +82,25 @@ pub(super) async fn find(load: &Load) -> Result<Found, Failure> {
         let is_up = |node| asked.iter().any(|response| response.node == node && response.answer.is_ok());
         let will_move =
             |shard| map.preferred_leader(shard).is_some_and(|node| node != found[&shard].0 && is_up(node));
-        match sharding.all().find(|shard| !found.contains_key(shard)) {
+        match load.shards(sharding).find(|shard| !found.contains_key(shard)) {
             Some(shard) if last_led.elapsed() >= load.args.cluster.timeout => {
                 return Err(Failure::unavailable(format!("{shard} has no leader; try again")));
             }
             Some(_) => {}
-            None if started.elapsed() < REBALANCE_TIME && sharding.all().any(will_move) => {
+            None if started.elapsed() < REBALANCE_TIME && load.shards(sharding).any(will_move) => {
                 last_led = Instant::now()
             }
             None => break asked,
         }
         sleep(ELECTION_INTERVAL).await;
     };
-    if let Some(shard) = sharding.all().find(|shard| !load.by_shard.contains_key(shard)) {
+    if let Some(shard) = load.shards(sharding).find(|shard| !load.by_shard.contains_key(shard)) {
         return Err(Failure::usage(format!("no key belongs to {shard}; use a larger --keys")));
     }
     let found = cluster_status::leaders(&asked);
     let mut leaders = Vec::new();
     for (node, address) in addresses(&map) {
-        let led: Vec<ShardId> = sharding.all().filter(|shard| found[shard].0 == node).collect();
+        let led: Vec<ShardId> = load.shards(sharding).filter(|shard| found[shard].0 == node).collect();
         if !led.is_empty() {
             leaders.push((address, led));
         }

@@ -16,6 +16,7 @@ use crate::cli::progress::Progress;
 use crate::client::Client;
 use crate::logic::clerk::ClerkError;
 use crate::logic::ids::ShardId;
+use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{Op, Range};
 use crate::node::exit::Failure;
 
@@ -27,6 +28,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(20);
 const FILL_BATCH: usize = 128;
 /// The number of batches that are written at the same time.
 const FILL_WIDTH: usize = 16;
+/// The number of hash tags among which one for `--shard` is chosen. They reach every slot.
+const MAX_TAGS: u32 = 200_000;
 
 /// The parameters of a measurement.
 pub(super) struct Load {
@@ -34,6 +37,8 @@ pub(super) struct Load {
     pub(super) target: Target,
     pub(super) conns: u64,
     pub(super) read_percent: u8,
+    /// What all keys begin with.
+    prefix: String,
     pub(super) keys: Vec<Bytes>,
     /// The keys of each shard that has any. Empty unless the clients choose their keys by shard.
     pub(super) by_shard: BTreeMap<ShardId, Vec<Bytes>>,
@@ -50,22 +55,58 @@ impl Load {
             Workload::Get => 100,
             Workload::Mixed => args.read_percent,
         };
-        let keys = keys(&args.key_prefix, args.keys);
-        let hot_key = format!("{}hot", args.key_prefix).into();
+        let prefix = format!("{}{}", args.cluster.namespace.as_deref().unwrap_or_default(), args.key_prefix);
+        let keys = keys(&prefix, args.keys);
+        let hot_key = format!("{prefix}hot").into();
         let value = value(args.value_size);
-        Load { args, target, conns, read_percent, keys, by_shard: BTreeMap::new(), hot_key, value }
+        Load { args, target, conns, read_percent, prefix, keys, by_shard: BTreeMap::new(), hot_key, value }
     }
 
     async fn client(&self) -> Result<Client, Failure> {
         self.target.client(self.args.cluster.timeout, self.args.cluster.stateless).await
     }
 
-    /// Checks that every shard serves, and prepares the keys.
+    /// Returns the shards that get the load.
+    pub(super) fn shards(&self, sharding: Sharding) -> impl Iterator<Item = ShardId> {
+        sharding.all().filter(|shard| self.args.cluster.shard.is_none_or(|only| only == shard.0))
+    }
+
+    /// Replaces the keys with as many that belong to one shard.
+    fn confine(&mut self, sharding: Sharding, shard: ShardId) -> Result<(), Failure> {
+        if !sharding.all().any(|it| it == shard) {
+            return Err(Failure::usage(format!(
+                "the cluster has no shard {}; see `quorate status`",
+                shard.0
+            )));
+        }
+        let prefixes = (0..MAX_TAGS).map(|tag| format!("{}{{{tag}}}:", self.prefix));
+        let is_in_shard = |prefix: &String| {
+            sharding.shard_of_read(&Op::Range(Range::prefix(prefix.as_str()))) == Some(shard)
+        };
+        self.prefix = std::iter::once(self.prefix.clone()).chain(prefixes).find(is_in_shard).ok_or_else(|| {
+            Failure::usage(format!(
+                "the braces in the prefix {:?} keep its keys out of shard {}; choose another --key-prefix",
+                self.prefix, shard.0
+            ))
+        })?;
+        self.keys = keys(&self.prefix, self.args.keys);
+        self.hot_key = format!("{}hot", self.prefix).into();
+        Ok(())
+    }
+
+    /// Checks that the shards serve, and prepares the keys.
     pub(super) async fn prepare(&mut self) -> Result<(), Failure> {
         let client = self.client().await?;
         let sharding = client.sharding().await?;
-        for shard in sharding.all() {
-            probe(&client, shard, Range::default()).await?;
+        if let Some(shard) = self.args.cluster.shard {
+            self.confine(sharding, ShardId(shard))?;
+        }
+        for shard in self.shards(sharding) {
+            // The user may be allowed to read no other keys.
+            let range = Range::prefix(self.prefix.as_str());
+            if sharding.shard_of_read(&Op::Range(range.clone())).is_none_or(|only| only == shard) {
+                probe(&client, shard, range).await?;
+            }
         }
         if self.args.workload == Workload::Txn || self.args.direct {
             for key in &self.keys {

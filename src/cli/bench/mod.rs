@@ -33,6 +33,7 @@ use report::Report;
   quorate bench txn --txn-shards 2              transactions over two shards
   quorate bench transfer --clients 1000         transactions that contend for one key
   quorate bench put --direct                    bypass the client library
+  quorate bench put --shard 3                   use only keys of this shard
   quorate bench put --clients 1                 measure the latency of a single client")]
 pub(super) struct Args {
     /// Operations to measure
