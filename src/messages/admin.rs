@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 
 use crate::logic::access::Roster;
-use crate::logic::capacity::StoreLimit;
+use crate::logic::capacity::{Capacity, StoreLimit};
 use crate::logic::cluster::{CatalogChange, CatalogError, ClusterChange, ClusterMap, CommittedMembers};
 use crate::logic::features::Level;
 use crate::logic::health::{self, Disk, Leading, Report};
@@ -371,6 +371,14 @@ pub struct ShardStatus {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_blocked: bool,
+    /// What the node can take into this store; `None` for older nodes.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub capacity: Option<Capacity>,
+    /// The addresses of the cluster that has replaced this one.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replaced_by: Option<Vec<String>>,
 }
 
 /// The inputs of [`health::assess`].
@@ -393,6 +401,7 @@ impl ShardStatus {
             leader: if follows { self.leader } else { None },
             disk: self.disk,
             lacks_space: self.limit.is_some_and(|limit| limit.is_far_below(self.bytes)),
+            is_replaced: self.replaced_by.is_some(),
             leading: self.is_leader().then(|| self.leading()),
         }
     }

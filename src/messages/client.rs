@@ -160,6 +160,7 @@ impl ServerError {
             KvError::Reserved { .. } | KvError::Deferred(_) | KvError::UncheckedSession => {
                 ServerError::Busy { limit: error.to_string() }
             }
+            KvError::Succession(text) => ServerError::Invalid(text),
             error => ServerError::Refused(error),
         }
     }

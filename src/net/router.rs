@@ -2,12 +2,14 @@
 //!
 //! This file delivers them. `ask` has the requests, `relay` those that this node passes on, `peers` the other
 //! nodes, `cluster` the cluster map, `rights` its users, and `trust` the checks of the nodes' data.
-//! `health` asks the nodes whether they work.
+//! `health` asks the nodes whether they work, and `modes` knows which stores are read-only or replaced.
 
 mod ask;
 mod cluster;
 #[cfg(feature = "server")]
 mod health;
+#[cfg(feature = "server")]
+mod modes;
 mod peers;
 mod relay;
 mod rights;
@@ -57,6 +59,8 @@ pub struct Router {
     integrity: Mutex<Integrity>,
     #[cfg(feature = "server")]
     health: health::HealthState,
+    #[cfg(feature = "server")]
+    modes: modes::Modes,
     /// Whether clients may have certificates that pass for those of nodes, as with etcd's.
     pub(crate) shares_authority: AtomicBool,
     /// Whether clients of etcd need a certificate, so that those without one must not get in at another port.
@@ -94,6 +98,8 @@ impl Router {
             integrity: Mutex::default(),
             #[cfg(feature = "server")]
             health: Default::default(),
+            #[cfg(feature = "server")]
+            modes: Default::default(),
             shares_authority: AtomicBool::new(false),
             needs_certificates: AtomicBool::new(false),
             memory: OnceLock::new(),

@@ -37,7 +37,9 @@ use super::mapreduce::worker::WorkerOptions;
 use super::monitoring::http;
 use super::process::listen;
 use super::security::{self, TokenFile};
-use crate::actors::cluster::admin::{Admin, AdminSpec, ChaosTools, DiskUse, PeerLinkFaults, ShardPorts};
+use crate::actors::cluster::admin::{
+    Admin, AdminSpec, Capacities, ChaosTools, DiskUse, PeerLinkFaults, ShardPorts,
+};
 use crate::actors::cluster::controller::{Controller, ControllerSpec, FirstToken};
 use crate::actors::cluster::host::{ExitReason, Host, HostSpec, HostStateChanged};
 use crate::actors::cluster::host_state::{HostState, Presence};
@@ -181,6 +183,7 @@ impl Node {
             memory: environment.memory_limit(&config, id),
             resident: Arc::clone(&resident),
         };
+        let tracked = sizing.track(sources, clock.clone(), disk_watch.clone());
         let shared = Arc::new(Shared {
             memory: router.memory.get_or_init(|| sizing.memory(&config, Arc::clone(&resident))).clone(),
             resident,
@@ -197,7 +200,8 @@ impl Node {
             link_faults: PeerLinkFaults::default(),
             background: thread("background")?,
             snapshot_writer: thread("snapshot-writer")?,
-            allowance: sizing.track(sources, clock.clone(), disk_watch.clone()),
+            allowance: tracked.allowance,
+            total_limit: tracked.total_limit,
             disk_watch,
             storage,
             sizing,
@@ -489,7 +493,11 @@ fn admin(shared: &Arc<Shared>, ports: &[ShardPorts]) -> Child<Admin> {
     };
     let timings = shared.timings.clone();
     let etcd_ports = super::etcd::names_by_shard(config, shared.node);
-    let build = move |_: &_| Admin::new(spec.clone()).reporting(timings.clone(), etcd_ports.clone());
+    let limits = ports.iter().map(|it| (it.shard, settings::limits_of_shard(config, it.shard)));
+    let capacities = Capacities { total: shared.total_limit.clone(), limits: Arc::new(limits.collect()) };
+    let build = move |_: &_| {
+        Admin::new(spec.clone()).reporting(timings.clone(), etcd_ports.clone(), capacities.clone())
+    };
     Child::new("admin", build).slot(&admin).unlimited_restarts()
 }
 

@@ -222,6 +222,16 @@ pub fn command(rng: &mut Rng) -> Command {
         11 if rng.bool() => Command::UseLevel { level: number(rng) as u32, closed: rng.bool() },
         11 if rng.bool() => Command::RequireRights { map: number(rng) },
         11 if rng.bool() => Command::SetReadOnly { on: rng.bool() },
+        11 if rng.bool() => {
+            let successor = quorate::logic::kv::Successor {
+                addresses: list(rng, text),
+                copy: number(rng),
+                options: number(rng),
+                attempt: number(rng),
+                revision: number(rng),
+            };
+            Command::Succession(Box::new(quorate::logic::kv::Succession::Replace(successor)))
+        }
         11 => Command::RenewMany { leases: list(rng, lease) },
         _ => Command::Do(op(rng)),
     }

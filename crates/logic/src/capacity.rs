@@ -13,7 +13,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::ids::NodeId;
-use super::kv::limits::MAX_STORE_BYTES;
+use super::kv::limits::{MAX_STORE_BYTES, caps};
 
 const KIB: u64 = 1 << 10;
 const MIB: u64 = 1 << 20;
@@ -204,15 +204,30 @@ impl CapacityPlan {
         let most = self.sizes.segment_bytes.saturating_mul(self.segments);
         let log_disk_bytes = self.log_space(disk_bytes).clamp(least, most);
         let log_bytes = self.configured.max_log_bytes.min(log_disk_bytes / 4 * 3);
-        let reserve = disk_bytes / 32;
-        let disk = disk_bytes.saturating_sub(log_disk_bytes).saturating_sub(reserve) / 2;
+        let [disk, memory] = self.totals(disk_bytes, log_disk_bytes);
         let limits = [
             StoreLimit::new(self.sizes.max_store_bytes, Bound::Configuration),
-            self.store_limit(disk, stored, Bound::Disk),
-            self.store_limit(self.store_memory() / MEMORY_TENTHS * 10, stored, Bound::Memory),
+            self.store_limit(disk.bytes, stored, disk.by),
+            self.store_limit(memory.bytes, stored, memory.by),
         ];
         let store = limits.into_iter().min_by_key(|limit| limit.bytes).expect("the list is not empty");
         Allowance { log_disk_bytes, log_bytes, store, is_disk_full: false }
+    }
+
+    /// Returns the limit of all stores of the node together.
+    #[doc(hidden)]
+    pub fn total(&self, disk_bytes: u64) -> StoreLimit {
+        let log_disk_bytes = self.allowance(disk_bytes, Stored::default()).log_disk_bytes;
+        let [disk, memory] = self.totals(disk_bytes, log_disk_bytes);
+        if disk.bytes <= memory.bytes { disk } else { memory }
+    }
+
+    /// Returns what the disk and the memory allow all stores together.
+    fn totals(&self, disk_bytes: u64, log_disk_bytes: u64) -> [StoreLimit; 2] {
+        let reserve = disk_bytes / 32;
+        let disk = disk_bytes.saturating_sub(log_disk_bytes).saturating_sub(reserve) / 2;
+        let memory = self.store_memory() / MEMORY_TENTHS * 10;
+        [StoreLimit::new(disk, Bound::Disk), StoreLimit::new(memory, Bound::Memory)]
     }
 
     /// Returns the memory for all stores.
@@ -311,6 +326,49 @@ impl StoreLimit {
     pub fn is_near(&self, stored: u64) -> bool {
         stored >= self.warn_at
     }
+}
+
+/// What a node can take into the store of a shard. Unlike a [`StoreLimit`], it does not depend on what is stored.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Capacity {
+    /// The limit of all stores of the node together.
+    pub total: StoreLimit,
+    /// The configured limit of this store.
+    pub max_store_bytes: u64,
+    /// The maximum size of a key.
+    pub max_key_bytes: u64,
+    /// The maximum size of a value.
+    pub max_value_bytes: u64,
+    /// The maximum number of leases.
+    pub max_leases: u64,
+}
+
+impl Capacity {
+    /// Estimates the capacity of a node of an earlier release, which reports only the current limit of a store.
+    /// `shards` is the number of shards in the cluster.
+    pub fn estimate(limit: StoreLimit, stored: Stored, shards: u32) -> Capacity {
+        let growing = u64::from(shards).min(GROWING_SHARDS);
+        let free = limit.bytes.saturating_sub(stored.shard).saturating_mul(growing);
+        let (total, max_store_bytes) = match limit.by {
+            Bound::Configuration => (u64::MAX, limit.bytes),
+            Bound::Disk | Bound::Memory => (stored.node.saturating_add(free), u64::MAX),
+        };
+        Capacity {
+            total: StoreLimit::new(total, limit.by),
+            max_store_bytes,
+            max_key_bytes: caps::KEY_BYTES,
+            max_value_bytes: caps::VALUE_BYTES,
+            max_leases: caps::LEASES,
+        }
+    }
+}
+
+/// Returns by how much a restore may exceed a limit of this size. The writes that are in flight to several stores
+/// overshoot their common limit, and the backup of such a cluster must fit onto the same nodes.
+#[doc(hidden)]
+pub fn load_reserve(limit: u64) -> u64 {
+    limit / 8
 }
 
 /// Returns the limit of a shard's store and the node that causes it: the smallest limit among the replicas, so that

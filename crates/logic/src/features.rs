@@ -46,5 +46,8 @@ pub const HEALING: Level = 11;
 /// right to write its keys.
 #[doc(hidden)]
 pub const VISITORS: Level = HEALING;
+/// Lets a cluster know that a copy has replaced it, and the copy whether clients have used it.
+#[doc(hidden)]
+pub const SUCCESSORS: Level = HEALING;
 /// The highest level that this program supports.
 pub const NEWEST: Level = HEALING;

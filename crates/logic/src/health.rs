@@ -32,6 +32,8 @@ pub struct Replica {
     pub disk: Option<Disk>,
     /// Whether the node has lost the disk space or the memory for its store.
     pub lacks_space: bool,
+    /// Whether another cluster has replaced this one.
+    pub is_replaced: bool,
     /// `None` unless it leads.
     pub leading: Option<Leading>,
 }
@@ -63,6 +65,9 @@ pub enum Unready {
     /// The shard goes on without it.
     #[error("has no space for its data; give it more disk or memory")]
     NoSpace,
+    /// Its clients must use another cluster.
+    #[error("belongs to a cluster that was replaced; `quorate status` names the new one")]
+    Replaced,
     /// The actors of a replica do not answer.
     #[error("is restarting")]
     Restarting,
@@ -86,7 +91,7 @@ pub enum Unready {
 impl Unready {
     /// Whether the cause outlasts an election or a reconnection, so that it is useless to ask again at once.
     pub fn is_lasting(self) -> bool {
-        matches!(self, Unready::Healing | Unready::DiskStalled | Unready::NoSpace)
+        matches!(self, Unready::Healing | Unready::DiskStalled | Unready::NoSpace | Unready::Replaced)
     }
 }
 
@@ -103,6 +108,8 @@ pub enum Commits {
     NoMajority,
     /// The log of the leader stays full.
     Blocked,
+    /// Another cluster has replaced this one.
+    Replaced,
     /// The answer depends on a missing report.
     #[default]
     Unknown,
@@ -192,6 +199,7 @@ impl ShardHealth {
             Commits::Unknown if own == Some(Unready::NoSpace) => return Err(Unready::Unknown),
             Commits::Yes | Commits::OnlyDeletes => None,
             Commits::NoLeader | Commits::NoMajority | Commits::Blocked => Some(Unready::ShardDown),
+            Commits::Replaced => Some(Unready::Replaced),
             Commits::Unknown => Some(Unready::Unknown),
         };
         own.into_iter().chain(common).min().map_or(Ok(()), Err)
@@ -234,7 +242,9 @@ fn assess_shard(
     };
     let certain = spare(&[]);
     let possible = spare(&[Unready::Unknown]);
-    let commits = if leading.is_blocked {
+    let commits = if found().any(|(node, replica)| node == leader && replica.is_replaced) {
+        Commits::Replaced
+    } else if leading.is_blocked {
         Commits::Blocked
     } else if certain.is_some() || leading.quorums.is_empty() {
         Commits::Yes

@@ -141,6 +141,12 @@ mutants! {
     // Copies to another number of shards.
     CopiesWhileWritable: "the old cluster is copied while it still accepts writes";
     LeavesLockEntries: "the entries of a lock keep their keys, although its queue has another name";
+    // Plans of restores and copies.
+    GivesUpOnPassingLimits: "a load fails when its shard has used up its current share of the free space";
+    PlansWithoutLimits: "the plan of a load does not compare its data with the capacity of the nodes";
+    LeavesPermissions: "the keys of an etcd port move, but the permissions for them do not";
+    OpensBesideOriginal: "the copy of a cluster opens although the original does not know that it is replaced";
+    RetractsUsedCopies: "a copy is closed although clients have written to it";
     // Changes of the cluster.
     RemovesReplacedAtOnce: "a replaced node is removed from the cluster while it still votes or leads";
     RemovesVoters: "the shard controller removes a node that still votes or leads";

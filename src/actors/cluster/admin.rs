@@ -20,9 +20,12 @@ use super::host_state::{HostState, Presence};
 use crate::actors::common::caller::{AdminResult, Caller, Incoming, Kind};
 use crate::actors::common::clock::NodeClock;
 use crate::actors::common::timings::Timings;
+use crate::actors::shard::store_size::TotalLimit;
 use crate::compat;
+use crate::logic::capacity::Capacity;
 use crate::logic::features::Level;
 use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::kv::Limits;
 use crate::messages::admin::{
     ActorStatus, AdminReply, AdminRequest, Chaos, NodeStatus, ReplicaRole, ShardStatus,
 };
@@ -92,6 +95,22 @@ pub struct AdminSpec {
     pub chaos: Option<ChaosTools>,
 }
 
+/// What the node can take into its stores.
+#[derive(Clone)]
+pub(crate) struct Capacities {
+    pub(crate) total: TotalLimit,
+    /// The configured limits of each shard.
+    pub(crate) limits: Arc<BTreeMap<ShardId, Limits>>,
+}
+
+impl Capacities {
+    fn of(&self, shard: ShardId) -> Option<Capacity> {
+        let Limits { max_store_bytes, max_key_bytes, max_value_bytes, max_leases, .. } =
+            *self.limits.get(&shard)?;
+        Some(Capacity { total: (self.total)(), max_store_bytes, max_key_bytes, max_value_bytes, max_leases })
+    }
+}
+
 /// The admin actor of a node. Its only state is copies of stores, which are lost when it restarts.
 pub struct Admin {
     spec: AdminSpec,
@@ -99,17 +118,29 @@ pub struct Admin {
     timings: Timings,
     /// The names of the node's etcd ports, by shard.
     etcd_ports: BTreeMap<ShardId, String>,
+    capacities: Option<Capacities>,
 }
 
 impl Admin {
     /// Creates an admin actor.
     pub fn new(spec: AdminSpec) -> Self {
-        Admin { spec, copies: Copies::default(), timings: Timings::default(), etcd_ports: BTreeMap::new() }
+        Admin {
+            spec,
+            copies: Copies::default(),
+            timings: Timings::default(),
+            etcd_ports: BTreeMap::new(),
+            capacities: None,
+        }
     }
 
-    /// Sets the latencies and the names of the etcd ports that it reports.
-    pub(crate) fn reporting(self, timings: Timings, etcd_ports: BTreeMap<ShardId, String>) -> Self {
-        Admin { timings, etcd_ports, ..self }
+    /// Sets the latencies, the names of the etcd ports and the capacities that it reports.
+    pub(crate) fn reporting(
+        self,
+        timings: Timings,
+        etcd_ports: BTreeMap<ShardId, String>,
+        capacities: Capacities,
+    ) -> Self {
+        Admin { timings, etcd_ports, capacities: Some(capacities), ..self }
     }
 
     fn handle_request(&self, ask: Ask, ctx: &mut Context<Self>) {
@@ -126,9 +157,13 @@ impl Admin {
             return caller.answer(Err(ServerError::Invalid("not an admin request".into())));
         };
         let answer = match request {
-            AdminRequest::Status => {
-                status(self.spec.clone(), self.etcd_ports.clone(), caller.user().is_some()).boxed_local()
-            }
+            AdminRequest::Status => status(
+                self.spec.clone(),
+                self.etcd_ports.clone(),
+                self.capacities.clone(),
+                caller.user().is_some(),
+            )
+            .boxed_local(),
             AdminRequest::Replicas { shards } => replicas(self.spec.clone(), shards).boxed_local(),
             AdminRequest::TransferLeader { to } => transfer(ports, self.spec.node, to).boxed_local(),
             AdminRequest::Backup { copy, revision, range } => {
@@ -255,6 +290,7 @@ fn link(tools: &ChaosTools, peer: NodeId) -> Result<Arc<LinkFaults>, ServerError
 async fn status(
     spec: AdminSpec,
     mut etcd_ports: BTreeMap<ShardId, String>,
+    capacities: Option<Capacities>,
     is_for_user: bool,
 ) -> AdminResult {
     let mut shards = Vec::with_capacity(spec.shards.len());
@@ -265,6 +301,7 @@ async fn status(
         status.watch_events = watches.events.load(Ordering::Relaxed);
         status.transactions = spec.host_state.transactions(ports.shard).lock().clone();
         status.etcd_port = etcd_ports.remove(&ports.shard);
+        status.capacity = capacities.as_ref().and_then(|it| it.of(ports.shard));
         shards.push(status);
     }
     let status = NodeStatus {

@@ -9,7 +9,7 @@
 //! `alarms`, `snapshot`. `subscriber` gives them the changes of the store. `restores` notices when the shard is
 //! restored. `isolated` has the reads that need no majority. `compaction` compacts the history automatically.
 //! `accounts` has the calls for users and roles, and `logins` finds out who a client is. `readiness` checks whether
-//! the replica on this node has caught up and votes.
+//! the replica on this node has caught up and votes. `stopped` refuses calls to a read-only or replaced store.
 
 mod accounts;
 mod alarms;
@@ -26,6 +26,7 @@ mod monitor;
 mod readiness;
 mod restores;
 mod snapshot;
+mod stopped;
 mod subscriber;
 mod watch;
 
@@ -260,7 +261,7 @@ impl Gateway {
         let client = CallContext { principal: &principal, credentials: Some(&credentials), ..self.own() };
         let check_leader =
             || if needs_leader && self.monitored.is_leaderless() { Err(Status::NO_LEADER) } else { Ok(()) };
-        let check = || client.verify().and_then(|()| check_leader());
+        let check = || client.verify().and_then(|()| self.check_not_replaced()).and_then(|()| check_leader());
         check_leader()?;
         if !method.asks_store() {
             Box::pin(self.check_restores(0)).await;
@@ -535,6 +536,7 @@ impl<'a> CallContext<'a> {
     }
 
     async fn write(self, command: Command) -> Result<Reply, Status> {
+        self.check_writable(&command).await?;
         let outcome = self.execute(Action::Write(command)).await;
         if outcome.as_ref().is_err_and(|status| status.code == Code::Unavailable) {
             self.gateway.spec.metrics.count_failed_change();

@@ -17,7 +17,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Gateway, REQUEST_TIMEOUT};
 use crate::actors::shard::watching::FollowLeader;
-use crate::logic::kv::op::{Op, Revision};
+use crate::logic::kv::op::Revision;
 use crate::messages::shard::Leadership;
 
 /// The time without a leader after which clients are told. They do not notice an ordinary election.
@@ -37,7 +37,7 @@ pub(super) struct MonitorState {
     /// The last term in which the replica has known a leader, and the number of such terms.
     led_term: AtomicU64,
     leader_changes: AtomicU64,
-    /// Notified when the leader is lost, or the users change.
+    /// Notified when the leader is lost, or the users or the mode of the store change.
     pub(super) changed: Notify,
 }
 
@@ -175,9 +175,17 @@ impl Monitor {
         let gateway = self.gateway.clone();
         let probe = async move {
             let _ = timeout(PROBE_INTERVAL, gateway.spec.replica.up()).await;
-            // A store answers this even during a restore.
-            let answer = timeout(PROBE_INTERVAL, gateway.own().read(Op::LoadStatus));
-            if gateway.spec.replica.is_up() { None } else { Some(matches!(answer.await, Ok(Ok(_)))) }
+            if gateway.spec.replica.is_up() {
+                return None;
+            }
+            let Ok(Ok(mode)) = timeout(PROBE_INTERVAL, gateway.current_mode()).await else {
+                return Some(false);
+            };
+            // A replica that has started meanwhile reports the mode itself.
+            if !gateway.spec.replica.is_up() {
+                gateway.spec.router.note_store_mode(gateway.spec.keys.shard, mode);
+            }
+            Some(true)
         };
         ctx.spawn(probe.into_actor(self).map(|has_answered, monitor, ctx| {
             if let Some(has_answered) = has_answered {
@@ -214,16 +222,21 @@ impl Monitor {
         }
     }
 
-    /// Acts on the present users, and again when they or the feature level change.
+    /// Acts on the present users, and again when they, the feature level or the mode of the store change.
     fn follow_users(&mut self, ctx: &mut Context<Self>) {
         let gateway = self.gateway.clone();
         let seen = gateway.spec.router.rights();
         let level = gateway.spec.router.level();
+        let mode = gateway.spec.router.store_mode(gateway.spec.keys.shard);
         gateway.monitored.changed.notify_waiters();
         self.retire_clerks(ctx);
         let change = async move {
             let router = &gateway.spec.router;
-            let has_changed = || router.rights().differ_from(&seen) || router.level() != level;
+            let has_changed = || {
+                router.rights().differ_from(&seen)
+                    || router.level() != level
+                    || router.store_mode(gateway.spec.keys.shard) != mode
+            };
             router.wait_until(|| has_changed().then_some(())).await;
         };
         ctx.spawn(change.into_actor(self).map(|(), monitor, ctx| monitor.follow_users(ctx)));

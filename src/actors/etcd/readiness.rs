@@ -66,6 +66,9 @@ impl Gateway {
             Check::Voter | Check::Copy | Check::Put if self.is_removed() => Err(Unhealthy::Removed),
             Check::Voter if self.is_learner_itself().await => Err(Unhealthy::Learner),
             Check::Alive | Check::Voter => Ok(()),
+            Check::Leader | Check::Copy | Check::Put if self.check_not_replaced().is_err() => {
+                Err(Unhealthy::Unready(Unready::Replaced))
+            }
             Check::Leader => self.leader_revision().await.map(drop),
             Check::Copy | Check::Put => {
                 let revision = self.leader_revision().await?;

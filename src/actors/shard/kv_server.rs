@@ -1,7 +1,7 @@
 //! The KV server of a shard: receives client requests and answers them. `reading` handles reads, `following` those at
 //! a follower, `waiting` those that wait for a key to be deleted, `redirect` requests that arrive at the wrong node,
 //! `quota` the size limit of the store, and `history` that of its history. `coordinating` and `participating` handle
-//! transactions over several shards.
+//! transactions over several shards. `stopped` refuses requests to a store that is read-only or replaced.
 
 mod coordinating;
 mod following;
@@ -10,6 +10,7 @@ mod participating;
 mod quota;
 mod reading;
 mod redirect;
+mod stopped;
 mod waiting;
 
 use std::collections::BTreeMap;
@@ -24,6 +25,7 @@ use tokio::sync::mpsc::UnboundedSender;
 
 use super::reads::{LeaderCommitted, Scans};
 use super::replica::Replica;
+use super::store_size::TotalLimit;
 use super::watching::WatchMessage;
 use crate::actors::common::caller::{Caller, Incoming, Kind};
 use crate::actors::common::clock::WallClock;
@@ -31,7 +33,7 @@ use crate::actors::common::store::{is_essential, is_of_journal};
 use crate::actors::common::timings::Timings;
 use crate::logic::admission::{self, Refusal};
 use crate::logic::features::{OWNERS, REPLICAS, RIGHTS};
-use crate::logic::ids::{LogPosition, ShardId};
+use crate::logic::ids::{LogPosition, ShardId, Term};
 use crate::logic::kv::op::{
     Command, KvError, LogCommand, OpResult, Outcome, Renewal, Reply, Restrictions, Stamp,
 };
@@ -108,6 +110,8 @@ pub(crate) struct Wiring {
     pub(crate) gathers: bool,
     /// The clock that the leader reports with the usage of its store.
     pub(crate) wall_clock: Option<WallClock>,
+    /// The limit of all stores of the node together.
+    pub(crate) total_limit: Option<TotalLimit>,
 }
 
 /// The KV server of a shard. All its state belongs to requests in flight, so it starts empty after a restart.
@@ -120,6 +124,8 @@ pub struct KvServer {
     idle: IdleTime,
     expiry: Expiry,
     stats: Stats,
+    /// The term of the last entry that `stats` includes.
+    applied_term: Term,
     quota: Quota,
     retention: Retention,
     pending: Pending<Caller>,
@@ -192,6 +198,7 @@ impl KvServer {
             idle: IdleTime::default(),
             expiry: Expiry::default(),
             stats: Stats::default(),
+            applied_term: 0,
             quota: Quota::default(),
             retention: Retention::default(),
             pending,
@@ -234,6 +241,7 @@ impl KvServer {
                             | Command::Step(_)
                             | Command::RequireRights { .. }
                             | Command::SetReadOnly { .. }
+                            | Command::Succession(_)
                     );
                 let kind = if is_repeatable { Kind::Stamped } else { Kind::Stateless };
                 let caller = caller(kind).timed(&self.spec.timings.writes, &self.spec.timings.failed_writes);
@@ -261,6 +269,10 @@ impl KvServer {
         if matches!(command, Command::Advance) {
             return caller.answer(Err(Refusal::Advance.into()));
         }
+        if let Err(error) = self.check_writable(&command) {
+            return caller.answer(Err(error));
+        }
+        self.follow_other_stores();
         if let Err(error) = self.check_shard(|sharding| sharding.only_shard_of(&command)) {
             return self.handle_spanning(caller, stamp, command, error);
         }
@@ -307,7 +319,9 @@ impl KvServer {
     ) -> Result<Restrictions, KvError> {
         let no_growth = match self.spec.limits.check(command, &self.expected_stats()) {
             Ok(()) => false,
-            Err(error) if quota::is_full(&error) && is_essential(command) => false,
+            Err(error) if quota::is_full(&error) && (is_essential(command) || self.may_load(command)) => {
+                false
+            }
             Err(error) if can_restrict && self.may_still_fit(command, &error) => true,
             Err(error) => return Err(error),
         };
@@ -664,6 +678,7 @@ impl KvServer {
 
     fn note_applied(&mut self, applied: Applied, ctx: &mut Context<Self>) {
         self.note_progress();
+        self.note_mode(&applied);
         for (position, outcome) in applied.outcomes {
             if let Some(caller) = self.take_caller(position) {
                 self.answer_write(caller, outcome);

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::logic::capacity::Stored;
+use crate::logic::capacity::{StoreLimit, Stored};
+
+/// Returns the limit of all stores of the node together.
+pub(crate) type TotalLimit = Arc<dyn Fn() -> StoreLimit + Send + Sync>;
 
 /// The size of one store. Its applier updates it, and its Raft peer reads it.
 #[derive(Debug)]

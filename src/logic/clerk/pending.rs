@@ -87,7 +87,7 @@ impl Pending {
         // A closed store opens no session, and the steps of a load recognize their duplicates themselves. Joint
         // renewals can be repeated, and must not wait for the window.
         let needs_session = match &action {
-            Action::Write(Command::Load { .. } | Command::RenewMany { .. }) => false,
+            Action::Write(Command::Load { .. } | Command::Succession(_) | Command::RenewMany { .. }) => false,
             action => matches!(action, Action::Write(_)) && owner != Owner::Open && !action.is_moment(),
         };
         Pending {

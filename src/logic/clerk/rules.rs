@@ -39,6 +39,7 @@ pub(super) fn is_retryable(action: &Action) -> bool {
             | Command::UseLevel { .. }
             | Command::RequireRights { .. }
             | Command::SetReadOnly { .. }
+            | Command::Succession(_)
             | Command::LimitHistory { .. },
         ) => true,
         // A retry could grant it again after its end.

@@ -34,8 +34,12 @@ pub(super) async fn wait_until_ready(shards: Vec<ShardPorts>, router: Arc<Router
             sleep(START_INTERVAL).await;
         }
     }
-    // A service manager kills a node that does not finish its start, which would free no space.
-    while !matches!(router.probe_health(None).await.ready(router.me().node), Ok(()) | Err(Unready::NoSpace)) {
+    // A service manager kills a node that does not finish its start. That would free no space, and a replaced cluster
+    // must run to be reopened.
+    while !matches!(
+        router.probe_health(None).await.ready(router.me().node),
+        Ok(()) | Err(Unready::NoSpace | Unready::Replaced)
+    ) {
         sleep(START_INTERVAL).await;
     }
 }

@@ -204,6 +204,7 @@ impl Shard {
             starts_closed: config.restore.start_closed && replica.shard != ShardId::SYSTEM,
             gathers: crate::node::etcd::has_port(config, replica.shard),
             wall_clock: Some(self.shared.wall_clock.clone()),
+            total_limit: Some(self.shared.total_limit.clone()),
         };
         let build = move |_: &_| KvServer::new(replica.clone(), spec.clone()).with_wiring(wiring.clone());
         Child::new("kv", build).slot(&self.server)

@@ -13,6 +13,7 @@ use crate::actors::common::background::Background;
 use crate::actors::common::clock::{NodeClock, WallClock};
 use crate::actors::common::timings::Timings;
 use crate::actors::shard::observer::ObserverHandle;
+use crate::actors::shard::store_size::TotalLimit;
 use crate::actors::shard::watch_server::WatchServerSpec;
 use crate::actors::shard::watching::FeedMessage;
 use crate::logic::capacity::{Allowance, Stored};
@@ -54,6 +55,7 @@ pub(crate) struct Shared {
     pub sizing: Sizing,
     /// Returns how much a shard may use on this node.
     pub allowance: Arc<dyn Fn(Stored) -> Allowance + Send + Sync>,
+    pub total_limit: TotalLimit,
     /// The bytes in the stores of all shards.
     pub stored: Arc<AtomicU64>,
     /// The same with their histories.

@@ -175,8 +175,16 @@ fn closed(asked: &[NodeResponse<NodeStatus>]) -> impl Iterator<Item = String> {
     })
 }
 
+/// Returns the addresses of the cluster that has replaced this one.
+pub(crate) fn replaced_by(asked: &[NodeResponse<NodeStatus>]) -> Option<String> {
+    leaders(asked).values().find_map(|(_, leader)| leader.replaced_by.as_ref()).map(|it| it.join(","))
+}
+
 /// Returns a note if shards are read-only.
 fn read_only(asked: &[NodeResponse<NodeStatus>]) -> Option<String> {
+    if replaced_by(asked).is_some() {
+        return None;
+    }
     let leaders = leaders(asked);
     let count = leaders.values().filter(|(_, leader)| leader.is_read_only).count();
     let shards = leaders.keys().filter(|shard| **shard != ShardId::SYSTEM).count();

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::cluster_status::{
-    MOVE_COMPLETE, NodeResponse, ask_all, leaders, notes, shards, transaction_totals,
+    MOVE_COMPLETE, NodeResponse, ask_all, leaders, notes, replaced_by, shards, transaction_totals,
 };
 use crate::client::Client;
 use crate::logic::clerk::ClerkError;
@@ -135,6 +135,12 @@ impl Survey {
     /// Returns the problems of the cluster, one message each. The cluster is healthy if there is none.
     pub(crate) fn problems(&self) -> Vec<String> {
         let mut problems: Vec<String> = self.asked.iter().flat_map(|asked| self.problems_of(asked)).collect();
+        if let Some(addresses) = replaced_by(&self.asked) {
+            problems.push(format!(
+                "the cluster is read-only and serves no keys, because the cluster at {addresses} has replaced it; \
+                 point its clients there, and stop it"
+            ));
+        }
         for (id, shard) in &self.health.shards {
             let what = match shard.commits {
                 _ if shard.leader.is_none() => "has no leader",
@@ -146,7 +152,7 @@ impl Survey {
                 Commits::Unknown if self.has_waited => {
                     "is not known to commit: too few of its voters have reported"
                 }
-                Commits::Yes | Commits::NoLeader | Commits::Unknown => continue,
+                Commits::Yes | Commits::NoLeader | Commits::Replaced | Commits::Unknown => continue,
             };
             problems.push(format!("{id} {what}"));
         }

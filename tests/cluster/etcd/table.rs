@@ -119,6 +119,7 @@ fn name_of(body: &RequestBody) -> &'static str {
             Command::Step(_) => "Step",
             Command::RequireRights { .. } => "RequireRights",
             Command::SetReadOnly { .. } => "SetReadOnly",
+            Command::Succession(_) => "Succession",
         },
         RequestBody::Admin(request) => match request {
             AdminRequest::Status => "Status",
@@ -186,6 +187,7 @@ fn native_requests() -> Vec<RequestBody> {
         Command::Step(Box::new(Step::Defer { reason: String::new() })),
         Command::RequireRights { map: u64::MAX },
         Command::SetReadOnly { on: false },
+        Command::Succession(Box::new(quorate::logic::kv::Succession::Reclaim { attempt: 1 })),
     ];
     let no_role = CatalogChange::Account(AccountChange::RemoveRole { role: "none".to_owned() });
     let admin = [

@@ -83,6 +83,7 @@ impl Permissions {
             | Command::Restricted { .. }
             | Command::Step(_)
             | Command::SetReadOnly { .. }
+            | Command::Succession(_)
             | Command::RequireRights { .. } => Err(Missing::Administer),
         }
     }

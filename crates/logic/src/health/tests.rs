@@ -33,6 +33,7 @@ fn reports(states: &str) -> BTreeMap<NodeId, Report> {
             lacks_space: state == 'f',
             leading,
             is_restarting: false,
+            is_replaced: false,
         };
         Some((node, Report { replicas: [(SHARD, replica)].into(), is_healing: false }))
     };

@@ -16,6 +16,7 @@
 use super::machine::Stats;
 use super::op::{Command, Compare, KvError, Lifetime, LoadStep, Op, Txn};
 use super::row::RECORD_OVERHEAD;
+use super::succession::ADDRESS_BYTES;
 use crate::cluster::MAP_KEY;
 
 mod limit;
@@ -210,7 +211,12 @@ impl Limits {
             // The server checks the transaction and its parts before it makes steps of them.
             Command::Step(_) => 0,
             Command::Advance | Command::RaiseRevision { .. } | Command::RequireRights { .. } => 0,
-            Command::SetReadOnly { .. } => 0,
+            Command::Succession(step) if step.payload() > ADDRESS_BYTES => {
+                return Err(KvError::Malformed(format!(
+                    "its addresses exceed {ADDRESS_BYTES} bytes; send fewer"
+                )));
+            }
+            Command::SetReadOnly { .. } | Command::Succession(_) => 0,
             Command::Compact { .. } | Command::LimitHistory { .. } | Command::UseLevel { .. } => 0,
         };
         let asked = stats.bytes.saturating_add(growth);
@@ -278,7 +284,9 @@ impl Limits {
     fn check_load(&self, step: &LoadStep, stats: &Stats) -> Result<u64, KvError> {
         let (leases, records) = step.contents();
         if !leases.is_empty() {
-            at_most(Limit::Leases, "number of leases", self.max_leases, stats.leases + leases.len() as u64)?;
+            // Sessions have a reserve of their own, and those in a closed store do not expire.
+            let count = stats.leases.saturating_sub(stats.sessions) + leases.len() as u64;
+            at_most(Limit::Leases, "number of leases", self.max_leases, count)?;
         }
         let mut growth = 0;
         for record in records.iter().filter(|record| record.version > 0) {

@@ -19,6 +19,8 @@ use super::machine::Machine;
 use super::op::{Command, KvError, LeaseId, Op, OpResult, Range, Record, Revision};
 use super::read::read_range;
 use super::row::{RECORD_OVERHEAD, Row};
+use super::succession::Successor;
+use crate::features::SUCCESSORS;
 
 /// The attempt of a store that has started closed. The first restore or import replaces it.
 pub(crate) const CLOSED_AT_START: u64 = u64::MAX;
@@ -93,6 +95,14 @@ pub struct LoadStatus {
     /// Whether the store is read-only.
     #[serde(default, skip_serializing_if = "crate::is_default")]
     pub read_only: bool,
+    /// Whether the store has opened with a backup, and no client has written or kept a lease since.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub unused: bool,
+    /// The cluster that has replaced this one.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub successor: Option<Successor>,
 }
 
 impl LoadStatus {
@@ -110,6 +120,8 @@ pub(super) struct LastLoad {
     pub(super) backup: u64,
     /// The number of the write that is expected; 0 if the store is open.
     pub(super) next_write: u64,
+    /// See [`LoadStatus::unused`].
+    pub(super) is_unused: bool,
 }
 
 impl LastLoad {
@@ -162,7 +174,7 @@ impl Command {
                     })
             }
             Command::Load { .. } | Command::RaiseRevision { .. } | Command::LimitHistory { .. } => true,
-            Command::UseLevel { .. } | Command::RequireRights { .. } => true,
+            Command::UseLevel { .. } | Command::RequireRights { .. } | Command::Succession(_) => true,
             Command::Grant { .. } | Command::GrantWithId { .. } | Command::Compact { .. } => false,
             Command::Renew { .. } | Command::Revoke { .. } | Command::Advance => false,
             Command::RenewMany { .. } | Command::SetReadOnly { .. } => false,
@@ -184,6 +196,8 @@ impl Machine {
             has_keys: first.is_some(),
             first_key,
             read_only: self.state.is_read_only,
+            unused: self.state.last_load.is_unused,
+            successor: self.successor.clone(),
         }
     }
 
@@ -228,6 +242,12 @@ impl Machine {
         {
             return Err(KvError::NotEmpty { key: Bytes::copy_from_slice(key) });
         }
+        self.close_empty(attempt, backup);
+        Ok(())
+    }
+
+    /// Removes the keys of users with their leases, and closes the store for this attempt.
+    pub(super) fn close_empty(&mut self, attempt: u64, backup: u64) {
         // A client that has seen the empty store must not be able to continue a watch past the load.
         self.state.revision += u64::from(!self.state.last_load.is_closed());
         self.forget_history();
@@ -238,8 +258,7 @@ impl Machine {
         for lease in leases.filter(|id| self.rows.keys_of_lease(*id).next().is_none()).collect::<Vec<_>>() {
             self.leases.remove(lease);
         }
-        self.state.last_load = LastLoad { attempt, backup, next_write: 1 };
-        Ok(())
+        self.state.last_load = LastLoad { attempt, backup, next_write: 1, is_unused: false };
     }
 
     fn check_loaded(&self, leases: &[LoadedLease], records: &[Record]) -> Result<(), KvError> {
@@ -300,6 +319,7 @@ impl Machine {
         self.history.reach(self.state.revision);
         self.state.last_lease = self.state.last_lease.max(self.state.revision);
         self.state.last_load.next_write = 0;
+        self.state.last_load.is_unused = self.state.last_load.backup != 0 && self.state.level >= SUCCESSORS;
         Ok(())
     }
 }

@@ -17,6 +17,7 @@ use super::op::{
 use super::row::RECORD_OVERHEAD;
 use super::rows::Rows;
 use super::state_hash::StateHash;
+use super::succession::Successor;
 use super::two_phase::{Transactions, TxnEvent};
 use crate::features;
 use crate::ids::{Index, ShardId};
@@ -36,6 +37,8 @@ pub struct Machine {
     pub(super) leases: Leases,
     pub(super) history: History,
     pub(super) transactions: Transactions,
+    /// The cluster that has replaced this one. A store that has one is read-only.
+    pub(super) successor: Option<Successor>,
     /// What the last entry has done to these transactions.
     pub(super) txn_events: Vec<TxnEvent>,
     /// The log time before which another `Advance` would find only what is reserved. It is advice for the leader.
@@ -139,6 +142,7 @@ impl Machine {
             leases: Leases::default(),
             history: History::default(),
             transactions: Transactions::default(),
+            successor: None,
             txn_events: Vec::new(),
             expiry_paused_until: 0,
             changes: Vec::new(),
@@ -244,6 +248,7 @@ impl Machine {
                 self.ends_reserved_history(*level) && self.history.journal().changes.len() > QUICK_REMOVALS
             }
             Command::RequireRights { .. } => false,
+            Command::Succession(_) => true,
             Command::SetReadOnly { .. } => self.leases.table().len() > QUICK_REMOVALS,
             Command::LimitHistory { bytes } => self.history.limit_forgets_more_than(*bytes, QUICK_REMOVALS),
             Command::Load { step, .. } => matches!(**step, LoadStep::Begin { .. } | LoadStep::Open { .. }),
@@ -433,7 +438,7 @@ impl Machine {
     }
 
     fn execute_once(&mut self, stamp: Stamp, command: Command) -> Outcome {
-        let is_session = self.leases.table().get(&stamp.session).is_some_and(|lease| lease.window > 0);
+        let is_session = self.is_session(stamp.session);
         // Another user may have chosen the ID of an expired session for a lease.
         if is_session || !self.state.has_history {
             self.check_session(stamp.session)?;
@@ -462,6 +467,7 @@ impl Machine {
 
     fn execute(&mut self, command: Command, stamp: Option<Stamp>) -> Outcome {
         self.check_writable(&command)?;
+        self.note_use(&command);
         if let Command::Renew { lease } | Command::Revoke { lease } = command {
             self.check_owner(lease)?;
         }
@@ -498,6 +504,10 @@ impl Machine {
             Command::Advance if self.state.is_read_only => OpResult::Done,
             Command::SetReadOnly { on } => {
                 self.set_read_only(on)?;
+                OpResult::Done
+            }
+            Command::Succession(step) => {
+                self.hand_over(*step)?;
                 OpResult::Done
             }
             Command::Advance => {

@@ -18,6 +18,7 @@
 //! * [`snapshot`]: takes a copy of the state without blocking, and encodes and restores it in chunks.
 //!   `by_revision` reads such a copy in the order of its changes.
 //! * `seed`: builds a store from data that comes from elsewhere. `load`: fills a running one, through its log.
+//! * `read_only`: stops all changes. `succession`: hands the role of a cluster over to its copy.
 //! * [`state_hash`]: a hash that detects diverging replicas.
 //! * [`slot`]: maps keys to shards. `two_phase`: transactions over several shards.
 //! * [`limits`]: limits of the server and of the machine. Read it before you add a limit.
@@ -25,9 +26,9 @@
 //! # Rules
 //!
 //! * The *replicated state* consists of the records, the leases with their stored replies, the history, the log time,
-//!   the applied index, the revision, the feature level, the last load, and the transactions over several shards. All
-//!   of it is in snapshots and in the state hash. Everything else, such as indices and sums, is derived from it and
-//!   recomputed by a restore.
+//!   the applied index, the revision, the feature level, the last load, the mode, and the transactions over several
+//!   shards. All of it is in snapshots and in the state hash. Everything else, such as indices and sums, is derived
+//!   from it and recomputed by a restore.
 //! * A new rule for an existing command applies only after the [`UseLevel`](op::Command::UseLevel) of its feature
 //!   level. So old and new replicas agree during an upgrade, and old logs keep their results.
 //! * The history starts with the first entry of feature level [`HISTORY`](super::features::HISTORY), and only entries
@@ -74,6 +75,7 @@ pub mod slot;
 pub mod snapshot;
 mod sorting;
 pub mod state_hash;
+mod succession;
 mod tree;
 #[doc(hidden)]
 pub mod two_phase;
@@ -92,6 +94,8 @@ pub use machine::{HeldLock, Machine, Stats};
 pub use mirror::Mirror;
 pub(crate) use read_only::READ_ONLY;
 #[doc(hidden)]
+pub use read_only::StoreMode;
+#[doc(hidden)]
 pub use row::RECORD_OVERHEAD;
 #[doc(hidden)]
 pub use seed::{Seed, SeedSession};
@@ -100,6 +104,8 @@ pub use snapshot::{Frozen, RestoreError, Restorer};
 #[doc(hidden)]
 pub use sorting::Sortings;
 pub use state_hash::StateHash;
+#[doc(hidden)]
+pub use succession::{Succession, Successor};
 #[doc(hidden)]
 pub use tree::PREFETCH_KEYS;
 #[doc(inline)]

@@ -18,6 +18,7 @@ pub use super::query::{Changes, Order, Revisions, Select};
 pub use super::reply::{Event, KvError, LeaseStatus, OpResult, Outcome, Record, Renewal, Reply};
 #[doc(hidden)]
 pub use super::restrictions::{RIGHTS_HAVE_CHANGED, Restrictions};
+use super::succession::Succession;
 use super::two_phase::Step;
 use crate::features::{self, Level};
 use crate::ids::ShardId;
@@ -658,6 +659,9 @@ pub enum Command {
     /// Stops or resumes all changes of keys and leases.
     #[doc(hidden)]
     SetReadOnly { on: bool },
+    /// Executes a step that hands the role of a cluster over to its copy, or back.
+    #[doc(hidden)]
+    Succession(Box<Succession>),
 }
 
 impl Command {
@@ -686,6 +690,7 @@ impl Command {
             Command::RequireRights { .. } => features::RIGHTS,
             Command::Step(step) => step.level(),
             Command::SetReadOnly { .. } => features::PROGRESS,
+            Command::Succession(_) => features::SUCCESSORS,
         }
     }
 
@@ -730,7 +735,7 @@ impl Command {
             Command::Grant { .. } | Command::Renew { .. } | Command::Revoke { .. } => (&[], &[]),
             Command::Advance | Command::RaiseRevision { .. } | Command::GrantWithId { .. } => (&[], &[]),
             Command::Compact { .. } | Command::LimitHistory { .. } | Command::Load { .. } => (&[], &[]),
-            Command::UseLevel { .. } | Command::RequireRights { .. } => (&[], &[]),
+            Command::UseLevel { .. } | Command::RequireRights { .. } | Command::Succession(_) => (&[], &[]),
             Command::RenewMany { .. } | Command::Step(_) | Command::SetReadOnly { .. } => (&[], &[]),
             Command::Restricted { command, .. } => return command.nested(),
         };
@@ -759,6 +764,7 @@ impl Command {
             Command::Load { step, .. } => step.payload(),
             Command::RequireRights { .. } | Command::SetReadOnly { .. } => 0,
             Command::Step(step) => step.payload(),
+            Command::Succession(step) => step.payload(),
             Command::RenewMany { leases } => leases.len() * LEASE_ID_BYTES,
             Command::Restricted { command, restrictions } => {
                 let prefixes: usize = restrictions.writable.iter().flatten().map(String::len).sum();

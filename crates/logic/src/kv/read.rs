@@ -52,6 +52,9 @@ impl Machine {
     fn read_within(&self, op: &Op, steps: u64) -> Option<Outcome> {
         let result = match op {
             _ if self.state.last_load.is_closed() && !op.passes_load() => Err(KvError::Loading),
+            _ if let Some(successor) = self.successor.as_ref().filter(|_| !op.passes_load()) => {
+                Err(successor.refusal())
+            }
             Op::Get { key } => Ok(self.get(key)),
             Op::Range(range) => Ok(read_range(self.rows.map(), self.state.time_ms, range)),
             Op::Select(select) if steps == QUICK_STEPS && self.source().needs_sortings(select) => {

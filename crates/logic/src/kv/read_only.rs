@@ -5,11 +5,50 @@
 
 use super::machine::Machine;
 use super::op::{Command, KvError, LeaseId, Op};
+use super::succession::Successor;
 use super::two_phase::Step;
 
 /// The limit that a write has reached in a read-only store. Its client tries again until its timeout.
 pub(crate) const READ_ONLY: &str =
     "writes while the cluster is read-only (`quorate read-only off` ends that)";
+
+/// Whom a store serves, apart from loads.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub enum StoreMode {
+    /// Readers and writers.
+    #[default]
+    Writable,
+    /// Only readers.
+    ReadOnly,
+    /// Only backups, because another cluster has its data.
+    Replaced(Successor),
+}
+
+impl StoreMode {
+    /// Returns the mode of a store with this switch and this successor.
+    pub fn new(is_read_only: bool, successor: Option<Successor>) -> StoreMode {
+        match successor {
+            Some(successor) => StoreMode::Replaced(successor),
+            None if is_read_only => StoreMode::ReadOnly,
+            None => StoreMode::Writable,
+        }
+    }
+
+    /// Checks that a store in this mode executes a command. `is_session` tells sessions from other leases.
+    ///
+    /// # Errors
+    /// The answer of the store.
+    pub fn check(&self, command: &Command, is_session: impl Fn(LeaseId) -> bool) -> Result<(), KvError> {
+        let passes = || command.passes_read_only(&is_session) || mutant!(WritesWhileReadOnly);
+        match self {
+            StoreMode::ReadOnly if !passes() => Err(KvError::Deferred(READ_ONLY.to_owned())),
+            StoreMode::Replaced(successor) if !(passes() && command.passes_replacement()) => {
+                Err(successor.refusal())
+            }
+            StoreMode::Writable | StoreMode::ReadOnly | StoreMode::Replaced(_) => Ok(()),
+        }
+    }
+}
 
 impl Command {
     /// Whether a read-only store executes the command.
@@ -24,22 +63,24 @@ impl Command {
             Command::Step(step) => !matches!(&**step, Step::Begin { txn, .. } if !txn.only_reads()),
             Command::Advance | Command::RaiseRevision { .. } | Command::Compact { .. } => true,
             Command::LimitHistory { .. } | Command::UseLevel { .. } | Command::RequireRights { .. } => true,
-            Command::SetReadOnly { .. } | Command::Restricted { .. } => true,
+            Command::SetReadOnly { .. } | Command::Succession(_) | Command::Restricted { .. } => true,
         }
     }
 }
 
 impl Machine {
+    /// Returns whom the store serves.
+    #[doc(hidden)]
+    pub fn mode(&self) -> StoreMode {
+        StoreMode::new(self.state.is_read_only, self.successor.clone())
+    }
+
+    pub(super) fn is_session(&self, id: LeaseId) -> bool {
+        self.leases.table().get(&id).is_some_and(|lease| lease.window > 0)
+    }
+
     pub(super) fn check_writable(&self, command: &Command) -> Result<(), KvError> {
-        if !self.state.is_read_only || mutant!(WritesWhileReadOnly) {
-            return Ok(());
-        }
-        let is_session = |id| self.leases.table().get(&id).is_some_and(|lease| lease.window > 0);
-        if command.passes_read_only(is_session) {
-            Ok(())
-        } else {
-            Err(KvError::Deferred(READ_ONLY.to_owned()))
-        }
+        if self.state.is_read_only { self.mode().check(command, |id| self.is_session(id)) } else { Ok(()) }
     }
 
     pub(super) fn set_read_only(&mut self, on: bool) -> Result<(), KvError> {

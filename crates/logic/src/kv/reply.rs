@@ -433,6 +433,11 @@ pub enum KvError {
     #[doc(hidden)]
     #[error("requests before the keys of their session are checked")]
     UncheckedSession,
+    /// Another cluster has replaced this one, or a step of that hand-over does not apply. Clients receive this as
+    /// `Invalid`.
+    #[doc(hidden)]
+    #[error("{0}")]
+    Succession(String),
 }
 
 impl KvError {
@@ -450,6 +455,7 @@ impl KvError {
             KvError::ForeignLease { key } | KvError::NotANumber { key } => key.len(),
             KvError::Malformed(text) | KvError::NotOwner { user: text, .. } => text.len(),
             KvError::NotWriter { user: text, .. } | KvError::Deferred(text) => text.len(),
+            KvError::Succession(text) => text.len(),
             KvError::Reserved { key, .. } => key.len(),
             KvError::SessionExpired | KvError::Duplicate | KvError::LeaseExpired => 0,
             KvError::KeyNotFound { key } | KvError::NotEmpty { key } => key.len(),

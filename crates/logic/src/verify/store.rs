@@ -448,6 +448,9 @@ impl StoreModel {
                 self.is_read_only = *on;
                 OpResult::Done
             }
+            Command::Succession(_) => {
+                return Err(KvError::Malformed("the model has no second cluster".to_owned()));
+            }
             Command::Advance if self.is_read_only => OpResult::Done,
             Command::Advance => {
                 self.remove_expired();

@@ -16,7 +16,7 @@ use crate::logic::clerk::renewals::Renewed;
 use crate::logic::etcd::proto::{Lease, LeaseResponse};
 use crate::logic::etcd::status::Status;
 use crate::logic::features::REPLICAS;
-use crate::logic::kv::op::Renewal;
+use crate::logic::kv::op::{Command, Renewal};
 use crate::net::budget::Share;
 use crate::net::etcd::{Requests, Responses};
 
@@ -104,6 +104,7 @@ impl CallContext<'_> {
     }
 
     async fn renew(self, ids: &[i64]) -> Result<Renewed, Status> {
+        self.check_writable(&Command::RenewMany { leases: Vec::new() }).await?;
         let (reply, renewed) = oneshot::channel();
         // If the renewer is restarting, the channel closes.
         let _ = self.gateway.spec.renewer.tell(Renew {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::KvServer;
 use crate::actors::common::caller::Caller;
-use crate::logic::capacity::{Bound, StoreLimit, common_limit};
+use crate::logic::capacity::{Bound, StoreLimit, common_limit, load_reserve};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Stats;
 use crate::logic::kv::limits::Exceeded;
@@ -24,6 +24,8 @@ const STALL: Duration = Duration::from_millis(300);
 pub(super) struct Quota {
     /// The node that imposes the limit; `None` until the Raft peer reports it: then the configured limit applies.
     limit: Option<(NodeId, StoreLimit)>,
+    /// The limit of all stores of this node, unless the shard can do without the node.
+    total: Option<StoreLimit>,
     /// The node whose disk is full, if the shard cannot do without it.
     pub(super) full_disk: Option<NodeId>,
     /// When an entry was last applied, or none was in flight.
@@ -66,6 +68,10 @@ impl KvServer {
         let full =
             needed.into_iter().flatten().find(|(_, limit)| limit.by == Bound::Disk && limit.bytes == 0);
         self.quota.full_disk = full.map(|(node, _)| node);
+        let counts =
+            own.is_some_and(|(_, own)| own.bytes >= limit.bytes) && self.replica.shard != ShardId::SYSTEM;
+        let total = self.wiring.total_limit.as_ref().filter(|_| counts).map(|total| total());
+        self.quota.total = total.filter(|total| total.bytes > 0);
         self.spec.limits.max_store_bytes = limit.bytes;
         self.spec.limits.store_limit = limit.name(node);
         let is_near = limit.is_near(self.stats.bytes);
@@ -86,6 +92,35 @@ impl KvServer {
         is_full(error)
             && matches!(command, Command::Do(_) | Command::Txn(_))
             && self.quota.full_disk.is_none()
+    }
+
+    /// Whether a command is a step of a load that may exceed the limit of the store.
+    ///
+    /// The size of the step does not count: the limit has only a share of the free space, which a large record may
+    /// never fit into. The reserve exceeds that of the load's plan, because the keys of the cluster itself grow, too.
+    pub(super) fn may_load(&self, command: &Command) -> bool {
+        if !matches!(command, Command::Load { .. }) {
+            return false;
+        }
+        let limit = self.quota.limit.map_or(self.spec.limits.max_store_bytes, |(_, limit)| limit.bytes);
+        let whole = match (self.quota.limit, &self.wiring.total_limit) {
+            (Some((_, StoreLimit { by: Bound::Disk | Bound::Memory, .. })), Some(total)) => total().bytes,
+            _ => limit,
+        };
+        self.expected_stats().bytes <= limit.saturating_add(load_reserve(whole) / 4 * 5)
+    }
+
+    /// Lowers the limit of the store if the other stores of this node have taken its share since the last report. Many
+    /// busy shards would otherwise grow far beyond the memory of the node, and their backup would not fit again.
+    pub(super) fn follow_other_stores(&mut self) {
+        let Some(total) = self.quota.total else { return };
+        let stored = self.replica.size.stored();
+        let others = stored.node.saturating_sub(stored.shard);
+        let left = total.bytes.saturating_sub(others);
+        if others > 0 && left < self.spec.limits.max_store_bytes {
+            self.spec.limits.max_store_bytes = left;
+            self.spec.limits.store_limit = total.name(self.replica.router.me().node);
+        }
     }
 
     pub(super) fn note_progress(&mut self) {

@@ -72,6 +72,7 @@ impl KvServer {
     fn admit_read(&self, op: Op) -> Result<Op, ServerError> {
         self.check_shard(|sharding| Ok(sharding.shard_of_read(&op)))?;
         self.check_history(&op)?;
+        self.check_watchable(&op)?;
         self.spec.limits.admit_read(op).map_err(ServerError::Refused)
     }
 

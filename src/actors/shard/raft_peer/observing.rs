@@ -89,6 +89,7 @@ impl RaftPeer {
                 unreachable: status.peers.iter().map(|peer| peer.node).filter(is_unreachable).collect(),
                 disk: Some(self.follow_progress(&status)),
                 learners: lasting.into_iter().collect(),
+                replaced_by: self.replica.router.successor(self.replica.shard).map(|it| it.addresses),
                 // The applier reports the rest.
                 ..ShardStatus::default()
             },

@@ -10,7 +10,8 @@ use parking_lot::Mutex;
 use super::{Sizing, node_share};
 use crate::actors::common::background::Background;
 use crate::actors::common::clock::NodeClock;
-use crate::logic::capacity::{Allowance, CapacityPlan, Demand, Stored};
+use crate::actors::shard::store_size::TotalLimit;
+use crate::logic::capacity::{Allowance, Bound, CapacityPlan, Demand, StoreLimit, Stored};
 use crate::node::machine::environment::MemoryLimit;
 use crate::storage::{DiskFaults, WalHandle};
 
@@ -32,6 +33,13 @@ pub(crate) struct Sources {
     pub(crate) resident: Arc<AtomicU64>,
 }
 
+/// The current limits of a node.
+pub(crate) struct Tracked {
+    /// Returns how much a shard may use. Its calls start the checks.
+    pub(crate) allowance: Arc<dyn Fn(Stored) -> Allowance + Send + Sync>,
+    pub(crate) total_limit: TotalLimit,
+}
+
 struct Tracker {
     sources: Sources,
     sizing: Sizing,
@@ -51,13 +59,8 @@ struct Measured {
 }
 
 impl Sizing {
-    /// Returns a function that says how much a shard may use on this node. Its calls start the checks, on `thread`.
-    pub(crate) fn track(
-        &self,
-        sources: Sources,
-        clock: NodeClock,
-        thread: Background,
-    ) -> Arc<dyn Fn(Stored) -> Allowance + Send + Sync> {
+    /// Returns functions for the current limits. The checks run on `thread`.
+    pub(crate) fn track(&self, sources: Sources, clock: NodeClock, thread: Background) -> Tracked {
         let Sizing { plan, disk_bytes, free_bytes, .. } = *self;
         // A node that restarts under load keeps its files.
         let bytes_per_second = Demand::rate_for(sources.wal.file_bytes());
@@ -67,7 +70,9 @@ impl Sizing {
         let last =
             Mutex::new(Measured { plan, demand, at, memory_at: at, used_bytes: 0, is_outdated: false });
         let tracker = Arc::new(Tracker { sources, sizing: self.clone(), last });
-        Arc::new(move |stored| {
+        let of_total = tracker.clone();
+        let total_limit = Arc::new(move || of_total.total_limit());
+        let allowance = Arc::new(move |stored| {
             let now = clock.now();
             let mut last = tracker.last.lock();
             let allowance = last.plan.allowance(last.demand.disk_bytes, stored);
@@ -80,7 +85,8 @@ impl Sizing {
                 thread.run(move || tracker.check(now));
             }
             if is_disk_full { allowance.on_full_disk() } else { allowance }
-        })
+        });
+        Tracked { allowance, total_limit }
     }
 }
 
@@ -91,6 +97,14 @@ impl Measured {
 }
 
 impl Tracker {
+    fn total_limit(&self) -> StoreLimit {
+        let last = *self.last.lock();
+        if self.sources.wal.lacks_space() || last.lacks_space() {
+            return StoreLimit::new(0, Bound::Disk);
+        }
+        last.plan.total(last.demand.disk_bytes)
+    }
+
     /// Measures again, and resizes the files of the log. May block.
     fn check(&self, now: Duration) {
         let Sources { wal, faults, memory, resident } = &self.sources;
@@ -130,7 +144,6 @@ fn rate(before: u64, bytes: u64, time: Duration) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::logic::capacity::Bound;
     use crate::logic::ids::NodeId;
     use crate::node::config::Config;
     use crate::node::machine::resources::{DiskSpace, Resources};
@@ -156,7 +169,7 @@ mod tests {
             resident: Arc::default(),
         };
         let tracked = sizing.track(sources, NodeClock::start(), Background::queue(|job| job()));
-        let limit = || tracked(Stored::default()).store;
+        let limit = || (tracked.allowance)(Stored::default()).store;
         let before = limit();
         assert!(before.by == Bound::Disk && before.bytes > 150 * MIB, "{before:?}");
         free.store(300 * MIB, Ordering::Relaxed);

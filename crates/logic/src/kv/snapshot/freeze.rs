@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::{
     ABSENT, CHANGE, CHECKSUM_BYTES, END, FORMAT, HEADER, HISTORY, ITEM_PREFIX, LEASE, LEVEL, MAGIC, PREFIX,
-    RECORD, REPLY, TXN, WHOLE,
+    RECORD, REPLY, SUCCESSION, TXN, WHOLE,
 };
 use crate::ids::Index;
 use crate::kv::history::History;
@@ -21,6 +21,7 @@ use crate::kv::row::Row;
 use crate::kv::select::{Source, Stop};
 use crate::kv::sorting::Sortings;
 use crate::kv::state_hash::StateHash;
+use crate::kv::succession::Successor;
 use crate::kv::tree::Tree;
 use crate::kv::two_phase::Transactions;
 
@@ -34,6 +35,7 @@ pub struct Frozen {
     leases: LeaseTable,
     history: History,
     transactions: Transactions,
+    successor: Option<Successor>,
     puts: u64,
 }
 
@@ -48,6 +50,7 @@ impl Machine {
             leases: self.leases.table().clone(),
             history: self.history.clone(),
             transactions: self.transactions.clone(),
+            successor: self.successor.clone(),
             puts: self.puts,
         }
     }
@@ -129,6 +132,9 @@ impl Frozen {
         if self.state.level > 0 {
             put_level(&mut item, self);
         }
+        if self.has_succession() {
+            put_succession(&mut item, self);
+        }
         hasher.update(&item);
         self.transactions.items().for_each(|item| hasher.update(&item));
         hasher.update(&(self.rows.len() as u64).to_le_bytes());
@@ -143,6 +149,10 @@ impl Frozen {
             hasher.update(&item);
         }
         StateHash(hasher.digest128())
+    }
+
+    fn has_succession(&self) -> bool {
+        self.state.last_load.is_unused || self.successor.is_some()
     }
 
     fn leases(&self) -> impl Iterator<Item = (&LeaseId, &Arc<Lease>)> {
@@ -163,6 +173,7 @@ impl Frozen {
         iter::once(encoded(HEADER, put_header))
             .chain(self.state.has_history.then(|| encoded(HISTORY, put_history)))
             .chain((self.state.level > 0).then(|| encoded(LEVEL, put_level)))
+            .chain(self.has_succession().then(|| encoded(SUCCESSION, put_succession)))
             .chain(self.transactions.items().map(|body| Item::Encoded(TXN, body)))
             .chain(leases)
             .chain(self.rows.values().map(Item::Record))
@@ -263,11 +274,16 @@ fn put_level(out: &mut Vec<u8>, frozen: &Frozen) {
     }
 }
 
+fn put_succession(out: &mut Vec<u8>, frozen: &Frozen) {
+    let state = (frozen.state.last_load.is_unused, &frozen.successor);
+    rmp_serde::encode::write(out, &state).expect("plain data can be encoded");
+}
+
 fn put_history(out: &mut Vec<u8>, frozen: &Frozen) {
     for number in [frozen.state.last_lease, frozen.history.journal().floor(), frozen.history.oldest()] {
         out.extend_from_slice(&number.to_le_bytes());
     }
-    let LastLoad { attempt, backup, next_write } = frozen.state.last_load;
+    let LastLoad { attempt, backup, next_write, .. } = frozen.state.last_load;
     if attempt != 0 {
         out.extend_from_slice([attempt, backup, next_write].map(u64::to_le_bytes).as_flattened());
     }

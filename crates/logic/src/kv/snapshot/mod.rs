@@ -10,6 +10,7 @@
 //! 6 HISTORY := last lease(u64) floor(u64) oldest(u64)                      once, if the shard keeps a history
 //!             [attempt(u64) backup(u64) next write(u64)]                                    if a load has begun
 //! 8 LEVEL  := feature level(u32) [required map(u64) [read-only(u32)]]              once, from level 7 on
+//! 10 SUCCESSION := is unused, successor (MessagePack)                          once, if either is set
 //! 9 TXN    := kind(u8) contents(MessagePack): see `two_phase/state.rs`           transactions over several shards
 //! 2 LEASE  := shard(u32) revision(u64) ttl_ms(u64) renewed_ms(u64) window(u32) acked_below(u64)
 //!             [owner(MessagePack)]                                                             in order of IDs
@@ -46,6 +47,7 @@ const HISTORY: u8 = 6;
 const CHANGE: u8 = 7;
 const LEVEL: u8 = 8;
 const TXN: u8 = 9;
+const SUCCESSION: u8 = 10;
 
 /// The kinds of the state before a change.
 const ABSENT: u8 = 0;

@@ -6,7 +6,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
     ABSENT, CHANGE, CHECKSUM_BYTES, END, FORMAT, HEADER, HISTORY, LEASE, LEVEL, MAGIC, PREFIX, RECORD, REPLY,
-    TXN, WHOLE,
+    SUCCESSION, TXN, WHOLE,
 };
 use crate::features::{NEWEST, REPLICAS};
 use crate::ids::{Index, ShardId};
@@ -206,8 +206,12 @@ impl Restorer {
                 machine.state.last_lease = last_lease;
                 machine.history = History::new(floor, oldest, machine.state.revision);
                 if !body.0.is_empty() {
-                    machine.state.last_load =
-                        LastLoad { attempt: body.u64()?, backup: body.u64()?, next_write: body.u64()? };
+                    machine.state.last_load = LastLoad {
+                        attempt: body.u64()?,
+                        backup: body.u64()?,
+                        next_write: body.u64()?,
+                        is_unused: false,
+                    };
                 }
                 Previous::History
             }
@@ -222,6 +226,12 @@ impl Restorer {
                 if !body.0.is_empty() {
                     machine.state.is_read_only = body.u32()? != 0;
                 }
+                Previous::History
+            }
+            (SUCCESSION, Previous::History) => {
+                let state = messagepack::from_slice(std::mem::take(&mut body.0));
+                (machine.state.last_load.is_unused, machine.successor) =
+                    state.map_err(|_| "an invalid successor")?;
                 Previous::History
             }
             (TXN, Previous::History) => {

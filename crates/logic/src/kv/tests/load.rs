@@ -1,6 +1,7 @@
 //! Loads: what a restore or an import does to a store.
 
 use super::*;
+use crate::kv::{StoreMode, Succession, Successor};
 
 fn step(attempt: u64, step: LoadStep) -> Command {
     Command::Load { attempt, step: Box::new(step) }
@@ -120,4 +121,70 @@ fn only_a_new_store_starts_closed() {
     upgraded.op(put("a", "1")).unwrap();
     assert_eq!(upgraded.run(start()), DONE);
     assert_eq!(upgraded.get("a"), value("1", 1));
+}
+
+fn hand_over(step: Succession) -> Command {
+    Command::Succession(Box::new(step))
+}
+
+fn is_refused(result: CommandResult) -> bool {
+    matches!(result, Err(KvError::Succession(_)))
+}
+
+#[test]
+fn a_replaced_store_serves_no_keys_until_it_is_reclaimed() {
+    let mut rig = Rig::new();
+    assert_eq!(rig.run(Command::use_level(crate::features::SUCCESSORS)), DONE);
+    rig.op(put("a", "1")).expect("it is put");
+    let successor =
+        Successor { addresses: vec!["new:1".to_owned()], copy: 77, options: 0, attempt: 5, revision: 9 };
+    let replace = || hand_over(Succession::Replace(successor.clone()));
+    assert!(is_refused(rig.run(replace())), "the copy may lack writes");
+    assert_eq!(rig.run(Command::SetReadOnly { on: true }), DONE);
+    assert_eq!(rig.run(replace()), DONE);
+    rig.restart_from_snapshot(100);
+
+    let get = || Op::Get { key: bytes("a") };
+    assert_eq!(rig.machine.read(&get()), Err(successor.refusal()));
+    for command in [Command::Do(get()), Command::Do(put("a", "2")), Command::SetReadOnly { on: false }] {
+        assert_eq!(rig.run(command), Err(successor.refusal()));
+    }
+    assert_eq!(rig.op(put("_quorate/map", "1")), version(1));
+    assert!(is_refused(rig.run(hand_over(Succession::Reclaim { attempt: 4 }))));
+    assert_eq!(rig.run(hand_over(Succession::Reclaim { attempt: 5 })), DONE);
+    assert_eq!((rig.machine.mode(), rig.get("a")), (StoreMode::ReadOnly, value("1", 1)));
+}
+
+#[test]
+fn a_copy_can_be_retracted_until_a_client_uses_it() {
+    let lease = LeaseId { shard: SHARD, revision: 8 };
+    for (command, is_use) in [
+        (Command::Advance, false),
+        (Command::Do(Op::Get { key: bytes("a") }), false),
+        (Command::Grant { ttl_ms: 100, window: 4 }, false),
+        (Command::SetReadOnly { on: true }, false),
+        (Command::Do(delete("absent")), true),
+        (Command::Grant { ttl_ms: 100, window: 0 }, true),
+        (Command::RenewMany { leases: vec![lease] }, true),
+    ] {
+        let mut rig = Rig::new();
+        let records = [record("a", 9, Lifetime::Forever), record("brief", 9, Lifetime::Ttl(10))];
+        let level = Command::use_level(crate::features::SUCCESSORS);
+        for step in [level, begin(1), write(1, 1, &[lease], &records), open(1, 50)] {
+            assert_eq!(rig.run(step), DONE);
+        }
+        rig.now_ms += 100;
+        rig.run(command.clone()).expect("it is applied");
+        rig.restart_from_snapshot(100);
+        assert!(is_refused(rig.run(hand_over(Succession::Retract { copy: 78 }))), "it has another copy");
+        assert_eq!(is_refused(rig.run(hand_over(Succession::Retract { copy: 77 }))), is_use, "{command:?}");
+        let stats = rig.machine.stats();
+        assert_eq!(
+            (stats.is_closed, stats.keys > 0, stats.is_read_only),
+            (!is_use, is_use, false),
+            "{command:?}"
+        );
+        // The attempt that has loaded the copy cannot open it again.
+        assert_eq!(rig.run(open(1, 50)), if is_use { DONE } else { Err(KvError::LoadReplaced) });
+    }
 }

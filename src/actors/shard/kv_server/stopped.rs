@@ -1,0 +1,40 @@
+//! Requests to a store that is read-only or replaced. The store would refuse them, too, but clients repeat a refused
+//! write, and each attempt would take space in the log.
+
+use super::KvServer;
+use crate::logic::kv::op::{Command, Op};
+use crate::messages::client::ServerError;
+use crate::messages::shard::Applied;
+
+impl KvServer {
+    /// Checks that the store will execute a command, as far as that is known without it.
+    pub(super) fn check_writable(&self, command: &Command) -> Result<(), ServerError> {
+        // A new leader may not have applied the entry that ends the mode.
+        if !self.stats.is_read_only || self.applied_term != self.leadership.term {
+            return Ok(());
+        }
+        // Only the store knows which leases are sessions. The commands that depend on it are tiny.
+        let mode = self.replica.router.store_mode(self.replica.shard);
+        mode.check(command, |_| true).map_err(ServerError::of_store)
+    }
+
+    /// Checks that a poll can still get changes. It would wait without asking the store.
+    pub(super) fn check_watchable(&self, op: &Op) -> Result<(), ServerError> {
+        if self.stats.is_read_only
+            && matches!(op, Op::Changes(_))
+            && !op.passes_load()
+            && let Some(successor) = self.replica.router.successor(self.replica.shard)
+        {
+            return Err(ServerError::of_store(successor.refusal()));
+        }
+        Ok(())
+    }
+
+    /// Ends the waiting polls if the store is replaced, so that their clients ask again and learn it.
+    pub(super) fn note_mode(&mut self, applied: &Applied) {
+        self.applied_term = applied.upto.term;
+        if applied.stats.is_read_only && self.replica.router.successor(self.replica.shard).is_some() {
+            self.end_polls();
+        }
+    }
+}
