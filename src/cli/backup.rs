@@ -15,9 +15,10 @@ use super::progress::Progress;
 use super::reshard::PortArgs;
 use super::signals::Signals;
 use super::text::{Keep, counted, printable};
+use crate::logic::kv::limits::caps;
 use crate::messages::client::Consistency;
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::backup::{self, BackupError, Contents, ETCD_FORMAT, PortMove, Target};
+use crate::node::maintenance::backup::{self, BackupError, Contents, ETCD_FORMAT, Options, Target};
 use crate::node::maintenance::check::{self, Checked};
 use crate::node::maintenance::import::{self, Stage};
 use crate::node::maintenance::load::Summary;
@@ -52,12 +53,19 @@ pub(super) enum Command {
     /// snapshot in etcd's format must be a file, and is restored as by `quorate import`.
     #[command(after_help = "Examples:
   quorate restore monday.backup
+  quorate restore monday.backup --check
   zstd -d < monday.backup.zst | quorate restore -")]
     Restore {
         /// File to read; `-` for standard input
         file: PathBuf,
         #[command(flatten)]
         port: PortArgs,
+        /// Only name what does not fit into the cluster, and change nothing
+        #[arg(long)]
+        check: bool,
+        /// Continue above this revision, if clients have seen it in a cluster that was restored or recovered later
+        #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..=caps::RAISED_REVISION))]
+        above_revision: Option<u64>,
         #[command(flatten)]
         cluster: ClusterArgs,
     },
@@ -82,7 +90,9 @@ impl Command {
     pub(super) fn run(self) -> Result<u8, Failure> {
         match self {
             Self::Backup { file, stale, cluster } => save(&file, stale, &cluster),
-            Self::Restore { file, port, cluster } => restore(&file, &port, &cluster),
+            Self::Restore { file, port, check, above_revision, cluster } => {
+                restore(&file, &port, check, above_revision, &cluster)
+            }
             Self::Check { dir, json } if dir.is_file() || is_pipe(&dir) => check_file(&dir, json),
             Self::Check { dir, json } => check(&dir, json),
         }
@@ -200,24 +210,53 @@ fn open_etcd_snapshot(path: &Path) -> Result<Option<Snapshot<'static>>, Failure>
     import::open_snapshot(file).map(Some)
 }
 
-fn restore(file: &Path, port: &PortArgs, cluster: &ClusterArgs) -> Result<u8, Failure> {
+fn restore(
+    file: &Path,
+    port: &PortArgs,
+    only_checks: bool,
+    seen_revision: Option<u64>,
+    cluster: &ClusterArgs,
+) -> Result<u8, Failure> {
     let restored = match open_etcd_snapshot(file)? {
         Some(_) if !port.port_prefix.is_empty() => {
             return Err(Failure::usage(
                 "--port-prefix is only for a backup; all keys of this file belong to the port",
             ));
         }
-        Some(snapshot) => restore_etcd_snapshot(snapshot, port.port.as_deref().unwrap_or_default(), cluster)?,
-        None => restore_backup(file, port.port_move(), cluster)?,
+        Some(_) if seen_revision.is_some() => {
+            return Err(Failure::usage(
+                "--above-revision is only for a backup; raise the revision of this file with `etcdutl snapshot restore \
+                 --bump-revision`",
+            ));
+        }
+        Some(snapshot) => {
+            restore_etcd_snapshot(snapshot, port.port.as_deref().unwrap_or_default(), only_checks, cluster)?
+        }
+        None => {
+            let options = Options { port_move: port.port_move(), seen_revision: seen_revision.unwrap_or(0) };
+            restore_backup(file, &options, only_checks, cluster)?
+        }
     };
+    if only_checks {
+        return print_check(&restored, cluster);
+    }
     warn(&restored);
     let value = json!({"keys": restored.keys, "users": restored.users, "warnings": restored.warnings});
     output::print(cluster.json, format_args!("restored {}", contents(&restored)), &value)
 }
 
+/// Prints the result of `--check` for a restore or an import.
+pub(super) fn print_check(summary: &Summary, cluster: &ClusterArgs) -> Result<u8, Failure> {
+    warn(summary);
+    let value =
+        json!({"keys": summary.keys, "users": summary.users, "warnings": summary.warnings, "done": false});
+    output::print(cluster.json, format_args!("{} can move; nothing was changed", contents(summary)), &value)
+}
+
 fn restore_etcd_snapshot(
-    snapshot: Snapshot<'static>,
+    mut snapshot: Snapshot<'static>,
     port: &str,
+    only_checks: bool,
     cluster: &ClusterArgs,
 ) -> Result<Summary, Failure> {
     let progress = Progress::bar("restoring", 0);
@@ -226,20 +265,24 @@ fn restore_etcd_snapshot(
             progress.set_of(done, all, format!("{done} changes"));
         }
     };
-    let imported = cluster.run(async |client| {
+    cluster.run(async |client| {
         let keys = import::prepare(client, port).await?;
-        import::from_file(client, &keys, snapshot, &report).await
-    })?;
-    Ok(imported.summary)
+        if only_checks {
+            return import::check_file(client, &keys, &mut snapshot).await;
+        }
+        Ok(import::from_file(client, &keys, snapshot, &report).await?.summary)
+    })
 }
 
 fn restore_backup(
     file: &Path,
-    port_move: Option<PortMove>,
+    options: &Options,
+    only_checks: bool,
     cluster: &ClusterArgs,
 ) -> Result<Summary, Failure> {
+    let is_stream = file == Path::new("-") || is_pipe(file);
     let mut surveyed = Contents::default();
-    if file != Path::new("-") && !is_pipe(file) {
+    if !is_stream {
         // Check the whole file first, so that a damaged one is not restored in part.
         let _waiting = Progress::waiting(format!("checking {}", file.display()));
         surveyed = backup::survey(open_backup(file)?)?;
@@ -248,7 +291,11 @@ fn restore_backup(
     let progress = Progress::bar("restoring", surveyed.keys);
     let report = |keys: u64| progress.set(keys, format!("{keys} keys"));
     cluster.run(async |client| {
-        Ok(backup::restore_with_summary(client, from, &surveyed, port_move, &report).await?)
+        if is_stream && !only_checks {
+            return Ok(backup::restore_stream(client, from, options, &report).await?);
+        }
+        let planned = backup::plan_restore(client, from, &surveyed, options).await?;
+        if only_checks { Ok(planned.summary) } else { Ok(planned.run(open_backup(file)?, &report).await?) }
     })
 }
 

@@ -8,11 +8,13 @@ use std::time::Duration;
 use hyper::Uri;
 use serde_json::json;
 
-use super::backup::warn;
+use super::backup::{print_check, warn};
 use super::cluster::ClusterArgs;
 use super::progress::Progress;
 use super::text::{counted, parse_ttl};
 use super::{input, output};
+use crate::client::Client;
+use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::etcd::proto::AuthenticateRequest;
 use crate::net::etcd::EtcdClient;
 use crate::net::tls::port_client;
@@ -34,6 +36,7 @@ const PASSWORD_VARIABLE: &str = "ETCDCTL_PASSWORD";
   quorate import --from-etcd http://127.0.0.1:2379
   quorate import --from-etcd https://10.0.0.1:2379 --etcd-cacert ca.crt --etcd-cert client.crt --etcd-key client.key
   quorate import --from-etcd snapshot.db
+  quorate import --from-etcd snapshot.db --check
   quorate import --cancel")]
 pub(super) struct Args {
     /// Client URL of a running etcd, or a file from `etcdctl snapshot save`
@@ -57,6 +60,9 @@ pub(super) struct Args {
     /// User of etcd, whose password is in ETCDCTL_PASSWORD; only root can import the users
     #[arg(long, value_name = "NAME")]
     etcd_user: Option<String>,
+    /// Only name what does not fit into the cluster, and change nothing
+    #[arg(long, conflicts_with = "cancel")]
+    check: bool,
     /// Remove what an unfinished import or restore has written, and serve clients; also opens a cluster that has
     /// started closed
     #[arg(long, conflicts_with_all = ["from_etcd", "port"])]
@@ -78,10 +84,14 @@ pub(super) fn parse_port(name: &str) -> Result<String, Failure> {
 impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let Some(source) = &self.from_etcd else { return self.cancel() };
-        let Imported { summary, leases, source_revision, revision } = match source.to_str() {
-            Some(url) if url.contains("://") => self.import_running(url)?,
-            _ => self.import_file(source)?,
-        };
+        match source.to_str() {
+            Some(url) if url.contains("://") => self.import_running(url),
+            _ => self.import_file(source),
+        }
+    }
+
+    fn print(&self, imported: Imported) -> Result<u8, Failure> {
+        let Imported { summary, leases, source_revision, revision } = imported;
         warn(&summary);
         let Summary { keys, users, warnings } = summary;
         let with_users =
@@ -108,7 +118,7 @@ impl Args {
         output::print(self.cluster.json, text, &json!({"shards": opened}))
     }
 
-    fn import_file(&self, path: &Path) -> Result<Imported, Failure> {
+    fn import_file(&self, path: &Path) -> Result<u8, Failure> {
         let name = path.display().to_string();
         if !path.is_file() {
             return Err(Failure::usage(format!(
@@ -116,16 +126,21 @@ impl Args {
             )));
         }
         let waiting = Progress::waiting(format!("checking {name}"));
-        let snapshot =
+        let mut snapshot =
             import::open_snapshot(File::open(path).map_err(|error| input::unreadable(&name, &error))?)?;
         drop(waiting);
-        self.cluster.run(async |client| {
-            let keys = import::prepare(client, self.port.as_deref().unwrap_or_default()).await?;
-            import::from_file(client, &keys, snapshot, &self.reporter()).await
-        })
+        if self.check {
+            let check = async |client: &Client| {
+                import::check_file(client, &self.keys(client).await?, &mut snapshot).await
+            };
+            return print_check(&self.cluster.run(check)?, &self.cluster);
+        }
+        self.print(self.cluster.run(async |client| {
+            import::from_file(client, &self.keys(client).await?, snapshot, &self.reporter()).await
+        })?)
     }
 
-    fn import_running(&self, text: &str) -> Result<Imported, Failure> {
+    fn import_running(&self, text: &str) -> Result<u8, Failure> {
         let is_plain = |url: &Uri| url.path() == "/" && url.query().is_none() && !text.contains(['@', ',']);
         let url = text.parse::<Uri>().ok().filter(is_plain).unwrap_or_default();
         let tls = match (url.scheme_str(), &self.etcd_cacert) {
@@ -150,11 +165,21 @@ impl Args {
             }
             (None, _) => None,
         };
-        self.cluster.run(async |client| {
-            let keys = import::prepare(client, self.port.as_deref().unwrap_or_default()).await?;
-            let etcd = EtcdClient::connect(&url, tls, login, self.cluster.timeout).await?;
-            import::from_running(client, &keys, &etcd, self.idle, &self.reporter()).await
-        })
+        let connect = EtcdClient::connect(&url, tls, login, self.cluster.timeout);
+        if self.check {
+            let check = async |client: &Client| {
+                import::check_running(client, &self.keys(client).await?, &connect.await?).await
+            };
+            return print_check(&self.cluster.run(check)?, &self.cluster);
+        }
+        self.print(self.cluster.run(async |client| {
+            let keys = self.keys(client).await?;
+            import::from_running(client, &keys, &connect.await?, self.idle, &self.reporter()).await
+        })?)
+    }
+
+    async fn keys(&self, client: &Client) -> Result<Keyspace, Failure> {
+        import::prepare(client, self.port.as_deref().unwrap_or_default()).await
     }
 
     fn reporter(&self) -> impl Fn(Stage) {

@@ -4,11 +4,14 @@
 use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
+use tokio::time::{Instant, sleep};
 
 use super::{Client, unexpected_response};
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::ids::ShardId;
+use crate::logic::kv::Succession;
+use crate::logic::kv::limits::Exceeded;
 use crate::logic::kv::op::{
     Command, LoadStatus, LoadStep, LoadedLease, Op, OpResult, Range, Record, Reply, Revision,
 };
@@ -19,6 +22,34 @@ const WRITE_ITEMS: usize = 4096;
 
 /// The least time that a step may take. Some of them look at all keys.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How long a write waits for the limit of its store to rise, and how often it tries meanwhile. A store gets a share of
+/// the free space of its nodes about once a second, and the report of a node counts for five.
+const SPACE_TIMEOUT: Duration = Duration::from_secs(8);
+const SPACE_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Repeats a write for some time while the disk or the memory of a node limits its store.
+pub(crate) async fn waiting_for_space<T, F: Future<Output = Result<T, ClerkError>>>(
+    write: impl Fn() -> F,
+) -> Result<T, ClerkError> {
+    let mut refused_at = None;
+    loop {
+        let outcome = write().await;
+        let lacks_space = match &outcome {
+            Err(ClerkError::Limit { limit, .. }) => Exceeded::of(limit) == Exceeded::Capacity,
+            // That is what a limit becomes after an attempt without an answer. The same write does no harm twice.
+            Err(ClerkError::Maybe) => true,
+            _ => false,
+        };
+        if !lacks_space
+            || refused_at.get_or_insert_with(Instant::now).elapsed() >= SPACE_TIMEOUT
+            || mutant!(GivesUpOnPassingLimits)
+        {
+            return outcome;
+        }
+        sleep(SPACE_INTERVAL).await;
+    }
+}
 
 /// A load that has begun. The shard stays closed if it is dropped.
 pub(crate) struct Loader {
@@ -45,8 +76,18 @@ impl Client {
 
     /// Stops or resumes all changes of keys and leases. After an error, some shards may have switched.
     pub(crate) async fn set_read_only(&self, on: bool) -> Result<(), ClerkError> {
+        self.set_read_only_at(self.sharding().await?.all().collect(), on).await
+    }
+
+    /// Like [`set_read_only`](Self::set_read_only), for some shards.
+    pub(crate) async fn set_read_only_at(&self, shards: Vec<ShardId>, on: bool) -> Result<(), ClerkError> {
         let switch = async |shard| self.with_shard(shard).write(Command::SetReadOnly { on }).await.map(drop);
-        join_all(self.sharding().await?.all().map(switch)).await.into_iter().collect()
+        join_all(shards.into_iter().map(switch)).await.into_iter().collect()
+    }
+
+    /// Executes a step that hands the role of a cluster over to its copy, or back.
+    pub(crate) async fn hand_over(&self, shard: ShardId, step: Succession) -> Result<(), ClerkError> {
+        self.with_shard(shard).write(Command::Succession(Box::new(step))).await.map(drop)
     }
 
     /// Closes a shard without keys, or replaces its unfinished load. `backup` is 0 for an import.
@@ -99,7 +140,8 @@ impl Loader {
             self.bytes = 0;
             let leases = std::mem::take(&mut self.leases);
             let records = std::mem::take(&mut self.records);
-            self.step(LoadStep::Write { number: self.writes, leases, records }).await?;
+            let write = LoadStep::Write { number: self.writes, leases, records };
+            waiting_for_space(|| self.step(write.clone())).await?;
         }
         Ok(())
     }

@@ -135,7 +135,7 @@ pub(crate) use self::host::Guest;
 pub use self::into_bytes::IntoBytes;
 pub use self::kv::Lease;
 pub(crate) use self::kv::{only, without_position};
-pub(crate) use self::load::Loader;
+pub(crate) use self::load::{Loader, waiting_for_space};
 pub use self::lock::{
     Election, Fence, Leader, Leadership, Lock, LockGuard, LockHolder, LockStatus, Observer,
 };

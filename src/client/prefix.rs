@@ -11,6 +11,12 @@ impl Client {
         self.key_prefix.is_some()
     }
 
+    /// Returns the key that the store has for a key of this client.
+    pub(crate) fn key_in_store(&self, mut key: Bytes) -> Bytes {
+        self.key_prefix.iter().for_each(|prefix| prefix.add(&mut key));
+        key
+    }
+
     /// Returns a clone of this client that sees only the keys with this prefix, and sees them without it.
     pub(crate) fn with_key_prefix(&self, prefix: impl Into<Vec<u8>>) -> Client {
         Client { key_prefix: Some(KeyPrefix(prefix.into().into())), ..self.clone() }

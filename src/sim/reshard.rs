@@ -3,6 +3,7 @@
 //!
 //! * The command ends when the faults have ended.
 //! * The new cluster has every acknowledged write of either cluster, and the same keys as the old one.
+//! * Once the new cluster has accepted a write, the old one serves no reads.
 //! * A lock never has a holder in each cluster, and its tokens rise.
 //!
 //! The timeline is that of the new cluster.
@@ -21,6 +22,7 @@ use super::trace::{Kind, Who};
 use crate::client::LockGuard;
 use crate::logic::clerk::ClerkError;
 use crate::logic::kv::op::{Command, Op, Range, Record, Revision, Txn};
+use crate::node::maintenance::backup::reopen::Reopening;
 use crate::node::maintenance::backup::reshard::Reshard;
 use crate::node::maintenance::load::temporary_file;
 
@@ -46,6 +48,7 @@ const COUNTER: &str = "counter";
 const LOCK: &str = "lock";
 
 const NO_LOSS: &str = "a copy loses no write";
+const NO_OLD_VALUES: &str = "a replaced cluster serves no old values";
 const ONE_HOLDER: &str = "a lock keeps its one holder";
 
 struct Run {
@@ -204,10 +207,16 @@ impl Run {
     /// Increments the counter as soon as its shard opens, which a repeated command must not undo.
     async fn write_to_new(&self) {
         let client = self.new.client_with_deadline("early", PATIENCE).await;
+        let forgotten = self.old.client_with_deadline("forgotten", PATIENCE).await;
         while !self.is_copied.get() {
             self.tried_increments.set(self.tried_increments.get() + 1);
             if client.write(Command::Do(increment())).await.is_ok() {
                 self.increments.set(self.increments.get() + 1);
+                if forgotten.get(COUNTER).await.is_ok() {
+                    self.new
+                        .watch()
+                        .violation(NO_OLD_VALUES, "the old cluster has answered a read".to_owned());
+                }
             }
             sleep(self.time_below(Duration::from_millis(200))).await;
         }
@@ -262,6 +271,10 @@ impl Run {
 
     async fn compare(&self) -> Result<(), Broken> {
         let unreadable = |error| (PROGRESS, format!("the keys cannot be read: {error}"));
+        let operator = self.old.client_with_deadline("operator", RECOVERY).await;
+        // The old cluster must be reopened to be read.
+        let reopen = async { Reopening::begin(&operator).await?.regardless().await };
+        reopen.await.map_err(|error| (PROGRESS, format!("the old cluster cannot be reopened: {error}")))?;
         let (old_keys, old_count) = contents(&self.old).await.map_err(unreadable)?;
         let (new_keys, new_count) = contents(&self.new).await.map_err(unreadable)?;
         let is_missing = |key: &&String| !new_keys.iter().any(|record| record.key == key.as_bytes());

@@ -5,33 +5,40 @@
 //!
 //! `messages::backup` has the formats. `loading` restores format 3. A cluster below feature level
 //! [`HISTORY`] writes format 1 or 2, which have only keys, values and users, and are restored with ordinary puts.
-//! `layout` places the keys in a cluster with another number of shards, and `reshard` copies a cluster into such a one.
+//! `placing` maps a backup to the cluster: `layout` its keys and leases, and `port_move` the permissions of a port that
+//! gets a name. `reshard` copies a cluster into one with another number of shards, and `reopen` gives that copy up.
 
 mod layout;
 mod loading;
 mod moment;
+mod placing;
+mod port_move;
+pub(crate) mod reopen;
 pub(crate) mod reshard;
 pub(super) mod users;
 
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use futures_util::stream::{StreamExt, TryStreamExt, iter};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-pub(crate) use self::layout::PortMove;
+use self::loading::Restore;
+pub(crate) use self::placing::Options;
+pub(crate) use self::port_move::PortMove;
 use super::load::{self, Summary};
-use crate::client::Client;
+use super::plan::Plan;
+use super::revisions::now_us;
+use crate::client::{Client, waiting_for_space};
 use crate::logic::access::{Roster, Users};
 use crate::logic::clerk::ClerkError;
 use crate::logic::cluster::{ClusterMap, RESERVED_KEYS};
 use crate::logic::features::{HISTORY, REPLICAS, TRANSACTIONS};
 use crate::logic::ids::{NodeId, ShardId};
-use crate::logic::kv::op::{Command, Lifetime, LoadStatus, Op, Range, Revision};
+use crate::logic::kv::op::{Command, Lifetime, LoadStatus, Op, Range, Record, Revision};
 use crate::logic::kv::{Sharding, quoted};
 use crate::logic::messagepack;
 use crate::messages::admin::ReplicaRole;
@@ -222,12 +229,8 @@ async fn save_shard(
 ) -> Result<u64, BackupError> {
     let begin = out.position()?;
     // The backup must include all writes that were acknowledged before it began.
-    let any = Range { max_keys: 1, keys_only: true, ..Range::default() };
-    let revision = if client.reads_stale() {
-        0
-    } else {
-        client.read(Op::Range(any)).await.map_err(suggest_stale)?.revision
-    };
+    let revision =
+        if client.reads_stale() { 0 } else { current_revision(client).await.map_err(suggest_stale)? };
     let mut tried = BTreeSet::new();
     for attempt in 1.. {
         // The shard may have moved to nodes that joined after the backup began.
@@ -246,6 +249,16 @@ async fn save_shard(
         }
     }
     unreachable!("the last attempt returns")
+}
+
+/// Returns the revision of the client's shard. It waits while the shard is closed.
+async fn current_revision(client: &Client) -> Result<Revision, ClerkError> {
+    let any = Range { max_keys: 1, keys_only: true, ..Range::default() };
+    match client.read(Op::Range(any)).await {
+        // A replaced store serves no keys, but it can still be saved.
+        Err(ClerkError::Invalid(_)) => Ok(client.read(Op::LoadStatus).await?.revision),
+        reply => Ok(reply?.revision),
+    }
 }
 
 fn suggest_stale(mut error: ClerkError) -> ClerkError {
@@ -352,6 +365,10 @@ impl<'a> Reader<'a> {
             reader.roster = roster;
         }
         Ok(reader)
+    }
+
+    fn count_users(&self) -> u64 {
+        self.users.len().max(self.roster.users.len()) as u64
     }
 
     /// Returns the next part; `None` at the end, which must agree with the number of keys that were read.
@@ -462,37 +479,136 @@ fn misplaced_part() -> BackupError {
 /// # Errors
 /// See [`BackupError`].
 pub async fn restore(client: &Client, from: impl Read, progress: &dyn Fn(u64)) -> Result<u64, BackupError> {
-    Ok(restore_with_summary(client, Box::new(from), &Contents::default(), None, progress).await?.logged())
+    Ok(restore_stream(client, Box::new(from), &Options::default(), progress).await?.logged())
 }
 
-/// Like [`restore`], but returns the warnings, and leaves alone the shards for which the backup has no `contents`.
-pub(crate) async fn restore_with_summary(
+/// Like [`restore`], but returns the warnings.
+pub(crate) async fn restore_stream(
     client: &Client,
     from: Box<dyn Read + '_>,
-    contents: &Contents,
-    port_move: Option<PortMove>,
+    options: &Options,
     progress: &dyn Fn(u64),
 ) -> Result<Summary, BackupError> {
-    if port_move.is_some() && contents.is_sharded {
+    let reader = Reader::new(from)?;
+    if is_loaded(client, &reader, options)? {
+        loading::restore_stream(client, reader, options, progress).await
+    } else {
+        restore_with_puts(client, reader, options, progress).await
+    }
+}
+
+/// A restore that has found no obstacle, and has changed nothing so far.
+pub(crate) struct Planned<'a> {
+    client: &'a Client,
+    options: &'a Options,
+    /// `None` if the keys are restored with ordinary puts.
+    load: Option<Restore>,
+    /// What the restore will do.
+    pub summary: Summary,
+}
+
+/// Reads a whole backup, and checks that the cluster can take it. The shards for which the backup has no `contents` are
+/// left alone.
+pub(crate) async fn plan_restore<'a>(
+    client: &'a Client,
+    from: Box<dyn Read + '_>,
+    contents: &Contents,
+    options: &'a Options,
+) -> Result<Planned<'a>, BackupError> {
+    if options.port_move.is_some() && contents.is_sharded {
         return Err(BackupError::Refused(layout::HAS_NAMES.to_owned()));
     }
-    let mut reader = Reader::new(from)?;
-    // A load would not add the prefix.
-    if reader.has_revisions && !client.has_key_prefix() {
-        let options = loading::Options { port_move, is_copy: false };
-        return loading::restore(client, reader, contents, &options, progress).await;
+    let reader = Reader::new(from)?;
+    if !is_loaded(client, &reader, options)? {
+        return Ok(Planned { client, options, load: None, summary: plan_puts(client, reader).await? });
     }
-    if port_move.is_some() {
+    let mut load = Restore::plan(client, reader, contents, options).await?;
+    let summary = std::mem::take(&mut load.summary);
+    Ok(Planned { client, options, load: Some(load), summary })
+}
+
+impl Planned<'_> {
+    /// Restores the backup, which `from` reads again.
+    pub(crate) async fn run(
+        self,
+        from: Box<dyn Read + '_>,
+        progress: &dyn Fn(u64),
+    ) -> Result<Summary, BackupError> {
+        let reader = Reader::new(from)?;
+        match self.load {
+            Some(load) => load.run(self.client, reader, self.options, progress).await,
+            None => restore_with_puts(self.client, reader, self.options, progress).await,
+        }
+    }
+}
+
+/// Whether a backup is restored with a load, and not with ordinary puts.
+fn is_loaded(client: &Client, reader: &Reader<'_>, options: &Options) -> Result<bool, BackupError> {
+    // A load would not add the prefix.
+    let is_loaded = reader.has_revisions && !client.has_key_prefix();
+    if !is_loaded && options.port_move.is_some() {
         return Err(BackupError::Refused(
             "--port needs a backup with revisions, of format 3 or later".to_owned(),
         ));
     }
+    Ok(is_loaded)
+}
+
+/// Plans a restore with ordinary puts.
+async fn plan_puts(client: &Client, mut reader: Reader<'_>) -> Result<Summary, BackupError> {
+    let map = client.cluster().await?;
+    // In the other cases, `prepare` finds the keys before anything is written.
+    if map.level >= HISTORY
+        && !client.has_key_prefix()
+        && let Some(status) = client.load_statuses().await?.into_iter().find(load::is_occupied)
+        && !is_restoring(client).await
+    {
+        return Err(has_data(&map.cluster, &status.first_key));
+    }
+    let mut plan = Plan::for_cluster(client).await?;
+    let mut keys = 0;
+    while let Some(part) = reader.next()? {
+        for SavedKey(key, value, _) in saved_keys(part)? {
+            plan.add_record(
+                &Record { key: client.key_in_store(key), value, version: 1, ..Record::default() },
+                0,
+            );
+            keys += 1;
+        }
+    }
+    let mut findings = plan.assess(&plan.sharding.all().collect());
+    // Unlike a load, a put cannot exceed the limit of its store.
+    findings.obstacles.append(&mut findings.losses);
+    users::assess(client, &reader.users, &reader.roster, false, &mut findings).await?;
+    Ok(Summary {
+        keys,
+        users: reader.count_users(),
+        warnings: findings.accept(true).map_err(BackupError::Refused)?,
+    })
+}
+
+/// Returns the keys of a part that ordinary puts can restore. Those with leases are left out.
+fn saved_keys(part: Part) -> Result<Vec<SavedKey>, BackupError> {
+    match part {
+        Part::Shard { .. } | Part::Leases(_) => Ok(Vec::new()),
+        Part::Records(records) => Ok(records),
+        Part::Keys(records) => Ok(records.into_iter().filter_map(SavedKey::of).collect()),
+        _ => Err(misplaced_part()),
+    }
+}
+
+async fn restore_with_puts(
+    client: &Client,
+    mut reader: Reader<'_>,
+    options: &Options,
+    progress: &dyn Fn(u64),
+) -> Result<Summary, BackupError> {
     let map = client.cluster().await?;
     if map.level >= REPLICAS {
         // Ordinary puts cannot fill the shards that have started closed.
         load::open_empty(client, map.shards, LoadStatus::is_closed_since_start).await?;
     }
-    prepare(client, reader.id).await?;
+    prepare(client, reader.id, options.seen_revision).await?;
     let mut summary = Summary::default();
     let has_logins = reader.roster.accounts.is_enabled;
     if has_logins {
@@ -514,17 +630,12 @@ async fn put_keys(
     progress: &dyn Fn(u64),
 ) -> Result<(), BackupError> {
     let put = |SavedKey(key, value, ttl_ms)| {
-        client.put_for(key, value, if ttl_ms == 0 { Lifetime::Forever } else { Lifetime::Ttl(ttl_ms) })
+        let lifetime = if ttl_ms == 0 { Lifetime::Forever } else { Lifetime::Ttl(ttl_ms) };
+        waiting_for_space(move || client.put_for(key.clone(), value.clone(), lifetime))
     };
     let mut saved_marker = None;
     while let Some(part) = reader.next()? {
-        let mut records = match part {
-            Part::Shard { .. } | Part::Leases(_) => continue,
-            Part::Records(records) => records,
-            // Those with leases are left out.
-            Part::Keys(records) => records.into_iter().filter_map(SavedKey::of).collect(),
-            _ => return Err(misplaced_part()),
-        };
+        let mut records = saved_keys(part)?;
         summary.keys += records.len() as u64;
         // If it replaced the marker of this restore, the restore could not be repeated.
         if let Some(position) = records.iter().position(|saved| saved.0 == MARKER) {
@@ -550,13 +661,6 @@ async fn put_keys(
     Ok(())
 }
 
-/// Returns a revision that is higher than those of all lost entries: the time in microseconds since 1970.
-pub(super) fn unused_revision() -> Revision {
-    // The lost entries may follow an earlier restore or recovery, which raised the revisions in the same way. But a
-    // shard has far fewer than a million entries per second, so this clock is always ahead of them.
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as Revision
-}
-
 fn has_data(cluster: &str, key: &[u8]) -> BackupError {
     let key = quoted(key);
     BackupError::Refused(format!(
@@ -565,7 +669,7 @@ fn has_data(cluster: &str, key: &[u8]) -> BackupError {
 }
 
 /// Checks that the cluster has no other data than that of this backup, and raises the revisions of all shards.
-async fn prepare(client: &Client, id: u64) -> Result<(), BackupError> {
+async fn prepare(client: &Client, id: u64, seen_revision: Revision) -> Result<(), BackupError> {
     let id = format!("{id:016x}");
     match client.get(MARKER).await? {
         Some(record) if record.value == id => return Ok(()),
@@ -588,7 +692,8 @@ async fn prepare(client: &Client, id: u64) -> Result<(), BackupError> {
             }
         }
     }
-    let to = unused_revision();
+    // The backup does not tell whether its cluster had long revisions.
+    let to = now_us().max(seen_revision);
     for shard in (1..=map.shards).map(ShardId) {
         client.with_shard(shard).write(Command::RaiseRevision { to }).await?;
     }

@@ -10,12 +10,18 @@ mod live;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use xxhash_rust::xxh3::xxh3_64;
+
 use self::accounts::Added;
 pub use self::file::verify_snapshot;
-pub(crate) use self::file::{from_file, open_snapshot};
-pub(crate) use self::live::from_running;
+pub(crate) use self::file::{check_file, from_file, open_snapshot};
+pub(crate) use self::live::{check_running, from_running};
+use super::backup::users;
 use super::load::{self, Summary};
+use super::plan::{Plan, size_of};
 use crate::client::{Client, Loader};
+use crate::logic::access::Users;
+use crate::logic::etcd::accounts::{Stored, roster};
 use crate::logic::etcd::keyspace::{Keyspace, lease_id, record};
 use crate::logic::etcd::proto::KeyValue;
 use crate::logic::ids::ShardId;
@@ -49,6 +55,56 @@ pub(crate) struct Imported {
 
 /// The times to live of leases in seconds, by their IDs in etcd.
 type Leases = BTreeMap<i64, i64>;
+
+/// The plan of an import.
+struct Preview<'a> {
+    keys: &'a Keyspace,
+    plan: Plan,
+    /// The size of each record by the hash of its key, if later changes may replace it.
+    sizes: BTreeMap<u64, u64>,
+    /// The number of keys.
+    count: u64,
+}
+
+impl<'a> Preview<'a> {
+    async fn new(client: &Client, keys: &'a Keyspace) -> Result<Self, Failure> {
+        Ok(Preview { keys, plan: Plan::for_cluster(client).await?, sizes: BTreeMap::new(), count: 0 })
+    }
+
+    /// Adds a key that is not added again.
+    fn add(&mut self, kv: KeyValue) {
+        self.plan.add_record(&record(self.keys, kv), 0);
+        self.count += 1;
+    }
+
+    /// Adds, replaces or deletes a key.
+    fn change(&mut self, kv: KeyValue) {
+        let record = record(self.keys, kv);
+        let hash = xxh3_64(&record.key);
+        let replaced = match size_of(&record) {
+            0 => self.sizes.remove(&hash),
+            size => self.sizes.insert(hash, size),
+        };
+        self.plan.add_record(&record, replaced.unwrap_or(0));
+        self.count = self.sizes.len() as u64;
+    }
+
+    /// Fails if the keys so far do not fit.
+    fn check(&self) -> Result<(), Failure> {
+        let obstacle = self.plan.assess(&[self.keys.shard].into()).obstacles.into_iter().next();
+        obstacle.map_or(Ok(()), |text| Err(Failure::new(exit::REFUSED, text)))
+    }
+
+    /// Adds the leases and users, and returns what the import would do.
+    async fn finish(mut self, client: &Client, leases: u64, stored: &Stored) -> Result<Summary, Failure> {
+        self.plan.add_leases(self.keys.shard, leases);
+        let mut findings = self.plan.assess(&[self.keys.shard].into());
+        let saved = roster(stored, self.keys).map_err(|error| Failure::damaged(error.to_string()))?;
+        users::assess(client, &Users::new(), &saved, false, &mut findings).await?;
+        let warnings = findings.accept(true).map_err(|text| Failure::new(exit::REFUSED, text))?;
+        Ok(Summary { keys: self.count, users: saved.users.len() as u64, warnings })
+    }
+}
 
 /// The shard that is being filled.
 struct Destination<'a> {

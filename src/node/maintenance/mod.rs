@@ -1,7 +1,7 @@
 //! The tools that keep the data of a cluster safe: backup and restore, the import and the takeover from etcd, the
 //! export for etcd, the check of a data directory, and recovery, also by etcd's `--force-new-cluster`. `load` has
-//! what restores and imports share. `migration` converts the data directories of the first release.
-//! `salvage` saves what is readable in damaged directories.
+//! what restores and imports share, and `plan` decides whether their data fits. `migration` converts the data
+//! directories of the first release. `salvage` saves what is readable in damaged directories.
 
 pub mod backup;
 pub mod check;
@@ -10,6 +10,8 @@ pub(crate) mod force;
 pub mod import;
 pub(crate) mod load;
 pub(crate) mod migration;
+pub(crate) mod plan;
 pub mod recover;
+mod revisions;
 pub(crate) mod salvage;
 pub(crate) mod takeover;

@@ -12,8 +12,8 @@ use std::net::{TcpStream, ToSocketAddrs};
 use std::path::Path;
 use std::time::Duration;
 
-use super::backup::unused_revision;
 use super::check::NodeData;
+use super::revisions::{LEAST_LONG_REVISION, clock, now_us};
 use crate::logic::cluster::{ClusterMap, ReplicaGroup, address_of};
 use crate::logic::features::REVISIONS;
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
@@ -26,14 +26,8 @@ use crate::storage::{Batch, RecoveredShard};
 /// A node that does not accept a connection within this time counts as lost.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Lua's JSON keeps 14 digits, so some clients of etcd cannot watch from this revision on.
-const LEAST_LONG_REVISION: Revision = 100_000_000_000_000;
-
 /// More revisions than a replica can have missed in a day.
 const MISSED_REVISIONS: Revision = 100_000_000_000;
-
-/// The start of the year 2026, in microseconds since 1970.
-const EPOCH_US: u64 = 1_767_225_600_000_000;
 
 /// Returns a revision above all that the lost nodes have issued. `known` is the highest of this node, and
 /// `last_recovery_us` is the time of the last recovery, or 0.
@@ -41,9 +35,8 @@ const EPOCH_US: u64 = 1_767_225_600_000_000;
 /// The result is far ahead of `known`, and ahead of a clock that counts 100,000 revisions per second. It is too low
 /// only if the cluster has outrun that clock, and this node has also missed [`MISSED_REVISIONS`].
 fn revision_after(known: Revision, last_recovery_us: u64, now_us: u64) -> Revision {
-    let clock = |time_us: u64| time_us.saturating_sub(EPOCH_US) / 10;
     let revision = known.saturating_add(MISSED_REVISIONS).max(clock(now_us));
-    // Restores, and recoveries by earlier releases, continue at the time in microseconds.
+    // Restores and recoveries by earlier releases continue at the time in microseconds.
     let has_missed_recovery = known < clock(last_recovery_us);
     if revision >= LEAST_LONG_REVISION || has_missed_recovery { revision.max(now_us) } else { revision }
 }
@@ -117,7 +110,7 @@ impl Recovery {
     pub fn execute(self) -> Result<ClusterMap, Failure> {
         let answering = self.answering();
         // Two recoveries differ in their time.
-        self.execute_at(unused_revision(), &answering)
+        self.execute_at(now_us(), &answering)
     }
 
     /// Like [`execute`](Self::execute), given the time and the other nodes that accept connections.
@@ -204,6 +197,7 @@ impl Recovery {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::node::maintenance::revisions::EPOCH_US;
 
     const YEAR_US: u64 = 365 * 86_400 * 1_000_000;
     const NOW_US: u64 = EPOCH_US + YEAR_US;

@@ -77,6 +77,12 @@ async fn a_running_source_is_followed_and_an_interrupted_import_is_repeated() {
     let (code, _, stderr) = run(&new, &["import", "--from-etcd", &url]);
     assert!(code == Some(2) && stderr.contains("pass --port"), "{stderr}");
 
+    assert_eq!(succeed(&new, &["import", "--from-etcd", &url, "--port", "main", "--check"])["keys"], 50);
+    let small = Cluster::start_without_launcher(1, "[limits]\nmax_leases = 1").await;
+    let (code, _, stderr) = run(&small, &["import", "--from-etcd", &url, "--check", "--timeout", "60s"]);
+    assert!(code == Some(1) && stderr.contains("raise limits.max_leases"), "{stderr}");
+    drop(small);
+
     let mut interrupted = start_import(&new, &url, "1h");
     interrupted.kill().and_then(|()| interrupted.wait()).expect("it ends");
     let node = new.nodes().next().expect("a node");

@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_legacy::groups::split_group_prefix;
 
+use super::port_move::{PortMove, tag_of};
 use super::{BackupError, misplaced_part};
 use crate::client::{SEPARATOR, queue_of_lock};
 use crate::logic::ids::ShardId;
@@ -20,14 +21,6 @@ const EXAMPLES: usize = 5;
 /// Why the keys of several shards cannot move into a port.
 pub(super) const HAS_NAMES: &str =
     "--port is only for the data of a cluster with one shard; with several, each port has its name already";
-
-/// The keys of an etcd port without a name, and the name that the port has in the new cluster.
-#[derive(Clone, Debug)]
-pub(crate) struct PortMove {
-    pub name: String,
-    /// The prefixes of its keys. Such a port shows all keys of the cluster, so only the operator knows its own.
-    pub prefixes: Vec<String>,
-}
 
 /// What to load.
 #[derive(Debug, Default)]
@@ -46,6 +39,8 @@ pub(super) struct Effects {
     pub parted_examples: Vec<(LeaseId, Bytes)>,
     /// The names of the etcd ports that have got keys.
     pub filled_ports: BTreeSet<String>,
+    /// A key that does not move to the port, but begins like those that do.
+    pub intruder: Option<Bytes>,
 }
 
 /// Follows the parts of a backup in their order.
@@ -65,10 +60,6 @@ pub(super) struct Layout {
     placed: Placed,
 }
 
-fn tag_of(port: &str) -> Bytes {
-    format!("{{{port}}}").into()
-}
-
 impl Layout {
     pub(super) fn new(
         sharding: Sharding,
@@ -81,7 +72,7 @@ impl Layout {
         Layout {
             sharding,
             saved_sharding: sharding,
-            ports: names.map(|name| (tag_of(name), name.clone())).collect(),
+            ports: names.map(|name| (tag_of(name).into(), name.clone())).collect(),
             port_move,
             leases: BTreeMap::new(),
             last_lease,
@@ -136,10 +127,13 @@ impl Layout {
     }
 
     fn place_record(&mut self, mut record: Record) -> Result<(), BackupError> {
-        if let Some(PortMove { name, prefixes }) = &self.port_move
-            && prefixes.iter().any(|prefix| record.key.starts_with(prefix.as_bytes()))
-        {
-            record.key = [&tag_of(name)[..], &record.key[..]].concat().into();
+        if let Some(port) = &self.port_move {
+            let tag = tag_of(&port.name);
+            if port.moves(&record.key) {
+                record.key = [tag.as_bytes(), &record.key[..]].concat().into();
+            } else if record.key.starts_with(tag.as_bytes()) {
+                self.effects.intruder.get_or_insert_with(|| record.key.clone());
+            }
         }
         let port = self.ports.iter().find(|(tag, _)| record.key.starts_with(tag)).map(|(_, name)| name);
         let is_of_port = port.is_some();

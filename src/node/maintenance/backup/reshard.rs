@@ -2,26 +2,34 @@
 //!
 //! It is a backup and a restore, with the old cluster read-only from before the moment on. That cluster no longer
 //! changes, so each attempt makes the same copy, and needs no state of its own: the load of the new cluster has an ID
-//! that follows from the revisions of the old one.
+//! that follows from the revisions of the old one. The old cluster learns its successor before the new one opens.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{BufReader, BufWriter, Seek};
 
-use xxhash_rust::xxh3::Xxh3;
+use futures_util::future::try_join_all;
 
-use super::layout::{Layout, Placed, PortMove};
-use super::loading::{self, Options, etcd_ports, replicas};
+use super::layout::Layout;
+use super::loading::{Loaded, Shards};
+use super::placing::{Options, Placer};
+use super::port_move::{PortMove, tag_of};
 use super::{BackupError, Contents, Reader, Target, has_data, save_with_summary, unwritable};
 use crate::client::Client;
 use crate::logic::cluster::ClusterMap;
-use crate::logic::features::PROGRESS;
-use crate::logic::ids::ShardId;
-use crate::logic::kv::op::LoadStatus;
-use crate::logic::kv::{RECORD_OVERHEAD, Sharding, quoted};
-use crate::messages::admin::ShardStatus;
+use crate::logic::features::{PROGRESS, SUCCESSORS};
+use crate::logic::kv::op::{LoadStatus, Revision};
+use crate::logic::kv::{Sharding, Succession, Successor, quoted};
 use crate::messages::backup::Part;
 use crate::node::maintenance::load::{Summary, is_occupied};
+use crate::node::maintenance::plan::{Plan, etcd_ports, replicas};
+
+/// The number of the new cluster's addresses that the old one tells its clients.
+const TOLD_ADDRESSES: usize = 7;
+
+const CANNOT_KNOW: &str = "the old cluster has nodes of an older version, so it cannot know that it is replaced, and \
+                           goes on serving old values; stop it, and never run `quorate read-only off` on it once \
+                           clients use the new cluster";
 
 /// What is being done.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,70 +55,118 @@ pub(crate) struct Reshard<'a> {
     pub progress: &'a dyn Fn(Stage, u64, u64),
 }
 
+/// What a reshard has done, or would do.
+#[derive(Debug)]
+pub(crate) struct Copied {
+    pub summary: Summary,
+    /// Whether an earlier command has made the same copy, so that nothing is left to do.
+    pub was_complete: bool,
+}
+
 /// The two clusters, as they are before the copy.
 struct Clusters {
     old: ClusterMap,
     new: ClusterMap,
     old_ports: BTreeSet<String>,
-    new_replicas: Vec<ShardStatus>,
-    new_loads: Vec<LoadStatus>,
+    empty_plan: Plan,
     /// The number of old shards that are read-only.
     read_only: usize,
+    /// The ID of the copy, if all old shards know it already.
+    known_copy: Option<u64>,
 }
 
-/// What the copy of one moment has.
+/// The plan for the copy of one moment.
 struct Survey {
-    /// The ID of its load.
-    id: u64,
+    shards: Shards,
     summary: Summary,
+    opening_revision: Revision,
     /// Why the copy cannot be made, if it cannot.
-    accepted: Result<(), BackupError>,
+    refusal: Option<String>,
+}
+
+impl Survey {
+    fn accepted(self) -> Result<Survey, BackupError> {
+        match self.refusal {
+            Some(text) => refused(text),
+            None => Ok(self),
+        }
+    }
 }
 
 fn refused<T>(text: String) -> Result<T, BackupError> {
     Err(BackupError::Refused(text))
 }
 
+fn addresses(map: &ClusterMap) -> impl Iterator<Item = &String> {
+    map.members().map(|(_, member)| &member.address)
+}
+
 impl Reshard<'_> {
     /// Finds out what cannot move, and changes nothing.
-    pub(crate) async fn check(&self) -> Result<Summary, BackupError> {
-        let clusters = self.clusters().await?;
-        let survey = self.save(&clusters, Stage::Checking).await?;
-        survey.accepted?;
-        Ok(survey.summary)
+    pub(crate) async fn check(&self) -> Result<Copied, BackupError> {
+        let survey = self.survey(&self.clusters().await?, Stage::Checking).await?.accepted()?;
+        Ok(Copied { summary: survey.summary, was_complete: survey.shards.filled.is_empty() })
     }
 
     /// Makes the old cluster read-only, and fills and opens the new one. It can be repeated, also after a success.
-    pub(crate) async fn run(&self) -> Result<Summary, BackupError> {
+    pub(crate) async fn run(&self) -> Result<Copied, BackupError> {
         let clusters = self.clusters().await?;
         if clusters.read_only < clusters.old.shards as usize {
-            self.save(&clusters, Stage::Checking).await?.accepted?;
+            self.survey(&clusters, Stage::Checking).await?.accepted()?;
         }
         // From here on no transaction commits, and the moment waits for the parts of those that have.
         if !mutant!(CopiesWhileWritable) {
             self.old.set_read_only(true).await?;
         }
-        let mut survey = self.save(&clusters, Stage::Reading).await?;
-        if let Err(refusal) = survey.accepted {
-            // Clients have added the cause since the first check. No earlier attempt relies on the switch.
-            if clusters.read_only == 0 {
-                self.old.set_read_only(false).await?;
-            }
-            return Err(refusal);
+        let survey = self.survey(&clusters, Stage::Reading).await?;
+        // Clients have added the cause since the first check. No earlier attempt relies on the switch.
+        if survey.refusal.is_some() && clusters.read_only == 0 {
+            self.old.set_read_only(false).await?;
         }
+        let Survey { shards, summary: mut planned, opening_revision, .. } = survey.accepted()?;
         // The new cluster may demand logins by now, and its users may have changed. So nothing is done twice.
-        if clusters.new_loads.iter().all(|load| !load.closed && load.backup == survey.id) {
-            return Ok(survey.summary);
+        if shards.filled.is_empty() {
+            if clusters.known_copy.is_none() {
+                self.announce_successor(&clusters, shards.id, opening_revision).await?;
+            }
+            return Ok(Copied { summary: planned, was_complete: true });
         }
-        let mut reader = self.reader()?;
-        reader.id = survey.id;
-        let options = Options { port_move: self.port_move.clone(), is_copy: true };
-        let progress = |keys| (self.progress)(Stage::Writing, keys, survey.summary.keys);
-        let mut summary =
-            loading::restore(self.new, reader, &Contents::default(), &options, &progress).await?;
-        survey.summary.warnings.retain(|warning| !summary.warnings.contains(warning));
-        summary.warnings.append(&mut survey.summary.warnings);
-        Ok(summary)
+        let progress = |keys| (self.progress)(Stage::Writing, keys, planned.keys);
+        let mut loaded = Loaded::fill(self.new, self.placer(&clusters)?, &shards, &progress).await?;
+        loaded.verify().await?;
+        loaded.add_users(self.new).await?;
+        let after = loaded.opening_revision();
+        self.announce_successor(&clusters, shards.id, after).await?;
+        let mut summary = loaded.open(self.new, after).await?;
+        planned.warnings.retain(|warning| !summary.warnings.contains(warning));
+        summary.warnings.append(&mut planned.warnings);
+        Ok(Copied { summary, was_complete: false })
+    }
+
+    fn options(&self) -> Options {
+        Options { port_move: self.port_move.clone(), seen_revision: 0 }
+    }
+
+    /// Makes each old shard refuse its clients. That fails if the shard is writable again.
+    async fn announce_successor(
+        &self,
+        clusters: &Clusters,
+        copy: u64,
+        revision: Revision,
+    ) -> Result<(), BackupError> {
+        if clusters.old.level < SUCCESSORS || mutant!(OpensBesideOriginal) {
+            return Ok(());
+        }
+        let successor = Successor {
+            addresses: addresses(&clusters.new).take(TOLD_ADDRESSES).cloned().collect(),
+            copy,
+            options: self.options().digest(),
+            attempt: fastrand::u64(1..),
+            revision,
+        };
+        let replace = |shard| self.old.hand_over(shard, Succession::Replace(successor.clone()));
+        try_join_all(Sharding::new(clusters.old.shards).all().map(replace)).await?;
+        Ok(())
     }
 
     async fn clusters(&self) -> Result<Clusters, BackupError> {
@@ -129,8 +185,14 @@ impl Reshard<'_> {
                 old.level
             ));
         }
-        let read_only = self.old.load_statuses().await?.iter().filter(|status| status.read_only).count();
+        let old_loads = self.old.load_statuses().await?;
         let new_loads = self.new.load_statuses().await?;
+        let successors: Vec<&Successor> = old_loads.iter().flat_map(|load| &load.successor).collect();
+        if let Some(successor) = successors.first() {
+            self.check_repetition(successor, &new, &new_loads)?;
+        }
+        let known_copy = successors.first().filter(|_| successors.len() == old_loads.len()).map(|it| it.copy);
+        let read_only = old_loads.iter().filter(|load| load.read_only).count();
         // Only an earlier attempt may have left keys, and that has left the old cluster read-only.
         let may_be_repeated = read_only == old.shards as usize;
         let is_taken = |load: &&LoadStatus| is_occupied(load) && !(may_be_repeated && load.backup != 0);
@@ -141,87 +203,102 @@ impl Reshard<'_> {
             return refused("the new cluster is read-only; run `quorate read-only off` on it".to_owned());
         }
         let old_ports = etcd_ports(&replicas(self.old, &old).await);
-        let new_replicas = replicas(self.new, &new).await;
-        Ok(Clusters { old, new, old_ports, new_replicas, new_loads, read_only })
+        let empty_plan = Plan::for_cluster(self.new).await?;
+        Ok(Clusters { old, new, old_ports, empty_plan, read_only, known_copy })
     }
 
-    fn reader(&self) -> Result<Reader<'_>, BackupError> {
+    /// Checks that the command is the one that has replaced the old cluster. Another would make a second copy.
+    fn check_repetition(
+        &self,
+        successor: &Successor,
+        new: &ClusterMap,
+        new_loads: &[LoadStatus],
+    ) -> Result<(), BackupError> {
+        let is_same_cluster = new_loads.iter().any(|load| load.backup == successor.copy)
+            || addresses(new).any(|address| successor.addresses.contains(address));
+        let at = successor.addresses.join(",");
+        if !is_same_cluster {
+            return refused(format!(
+                "nothing was copied, because the cluster at {at} has already replaced the old one; reshard that \
+                 cluster, or first give it up"
+            ));
+        }
+        if successor.options != self.options().digest() {
+            return refused(format!(
+                "nothing was copied, because the cluster at {at} has a copy that was made with another --port or \
+                 --port-prefix; pass the same options, or first give that copy up"
+            ));
+        }
+        Ok(())
+    }
+
+    fn placer(&self, clusters: &Clusters) -> Result<Placer<'_>, BackupError> {
         (&self.file).rewind().map_err(unwritable)?;
-        Reader::new(Box::new(BufReader::new(&self.file)))
+        let reader = Reader::new(Box::new(BufReader::new(&self.file)))?;
+        Ok(Placer::new(reader, clusters.empty_plan.clone(), &self.options()))
     }
 
-    /// Saves one moment of the old cluster to the file, and places its keys without loading them.
-    async fn save(&self, clusters: &Clusters, stage: Stage) -> Result<Survey, BackupError> {
+    /// Saves one moment of the old cluster to the file, and plans its load.
+    async fn survey(&self, clusters: &Clusters, stage: Stage) -> Result<Survey, BackupError> {
         self.file.set_len(0).and_then(|()| (&self.file).rewind()).map_err(unwritable)?;
         let mut out = Target::File(BufWriter::new(self.file.try_clone().map_err(unwritable)?));
         let progress = |keys, all| (self.progress)(stage, keys, all);
         let mut summary = save_with_summary(self.old, &mut out, &progress).await?;
-
-        let sharding = Sharding::new(clusters.new.shards);
-        let new_ports = etcd_ports(&clusters.new_replicas);
-        let mut layout = Layout::new(sharding, &new_ports, self.port_move.clone(), u64::MAX / 2);
-        let mut id = Xxh3::new();
-        id.update(clusters.old.cluster.as_bytes());
-        id.update(&summary.keys.to_le_bytes());
-        let mut sizes: BTreeMap<ShardId, u64> = BTreeMap::new();
-        let mut reader = self.reader()?;
-        while let Some(part) = reader.next()? {
-            let placed = match part {
-                Part::Shard { shards, revision } => {
-                    id.update(&revision.to_le_bytes());
-                    layout.begin_shard(shards)?
-                }
-                Part::Leases(leases) => layout.place_leases(leases),
-                Part::Keys(records) => layout.place_records(records)?,
-                _ => Placed::default(),
-            };
-            for record in placed.records {
-                *sizes.entry(sharding.shard_of(&record.key)).or_default() +=
-                    record.payload() as u64 + RECORD_OVERHEAD;
-            }
+        let placer = self.placer(clusters)?.skim()?;
+        let id = clusters.known_copy.unwrap_or_else(|| self.id_of_copy(&clusters.old, &placer));
+        let shards = Shards::choose(self.new, &Contents::default(), id, true).await?;
+        summary.warnings.extend((clusters.old.level < SUCCESSORS).then(|| CANNOT_KNOW.to_owned()));
+        let mut survey =
+            Survey { shards, summary, opening_revision: placer.opening_revision(), refusal: None };
+        if survey.shards.filled.is_empty() {
+            return Ok(survey);
         }
 
-        summary.warnings.extend(loading::warnings(&layout));
-        let mut losses = Vec::from_iter(parted_leases(&layout));
-        losses.extend(self.lost_ports(&clusters.old_ports, &new_ports));
-        let mut obstacles = Vec::from_iter(lack_of_space(&sizes, &clusters.new_replicas));
-        if let Some(PortMove { name, .. }) =
-            self.port_move.as_ref().filter(|it| !new_ports.contains(&it.name))
-        {
-            obstacles.push(format!("the new cluster has no etcd port {name}; set etcd.name on its nodes"));
+        let mut findings = placer.assess(self.new, &survey.shards).await?;
+        findings.losses.extend(parted_leases(&placer.layout));
+        findings.losses.extend(self.lost_ports(&clusters.old_ports, &placer.plan.ports));
+        if let Some(port) = self.port_move.as_ref().filter(|it| !placer.plan.ports.contains(&it.name)) {
+            findings.obstacles.push(no_port(&port.name));
         }
-        if self.accepts_losses {
-            summary.warnings.append(&mut losses);
+        match findings.accept(self.accepts_losses) {
+            Ok(warnings) => survey.summary.warnings.extend(warnings),
+            Err(refusal) => survey.refusal = Some(refusal),
         }
-        Ok(Survey { id: id.digest().max(1), summary, accepted: accept(&obstacles, &losses) })
+        Ok(survey)
+    }
+
+    /// Returns an ID that is the same for two attempts exactly if they would load the same keys and users.
+    fn id_of_copy(&self, old: &ClusterMap, placer: &Placer<'_>) -> u64 {
+        let mut id = placer.revisions.clone();
+        id.update(old.cluster.as_bytes());
+        id.update(&placer.keys.to_le_bytes());
+        id.update(&self.options().digest().to_le_bytes());
+        id.update(&Part::Users(placer.reader.users.clone()).encode());
+        id.update(&Part::Roster(placer.reader.roster.clone()).encode());
+        id.digest().max(1)
     }
 
     fn lost_ports(&self, old: &BTreeSet<String>, new: &BTreeSet<String>) -> Vec<String> {
-        let mut losses = Vec::new();
-        for name in old.difference(new) {
-            if !name.is_empty() {
-                losses.push(format!("the new cluster has no etcd port {name}; set etcd.name on its nodes"));
-            } else if self.port_move.is_none() {
-                let text = "the etcd port has no name, and needs one with several shards; set etcd.name on the new \
-                            nodes, and pass it with --port";
-                losses.push(text.to_owned());
-            }
+        let loss = |name: &String| {
+            match &self.port_move {
+            None if name.is_empty() && !new.contains(name) => Some(
+                "the etcd port has no name, and needs one with several shards; set etcd.name on the new nodes, and \
+                 pass it with --port"
+                    .to_owned(),
+            ),
+            _ if name.is_empty() => None,
+            Some(port) if port.moves(tag_of(name).as_bytes()) => Some(format!(
+                "--port would rename the keys of the etcd port {name}, which has a name already; leave the option out"
+            )),
+            _ => (!new.contains(name)).then(|| no_port(name)),
         }
-        losses
+        };
+        old.iter().filter_map(loss).collect()
     }
 }
 
-/// Fails unless all can move. The operator can accept `losses`, but not `obstacles`.
-fn accept(obstacles: &[String], losses: &[String]) -> Result<(), BackupError> {
-    let problems = [obstacles, losses].concat();
-    if problems.is_empty() {
-        return Ok(());
-    }
-    let remedy = if obstacles.is_empty() { "\nTo go on nevertheless, pass --force" } else { "" };
-    refused(format!(
-        "nothing was copied, because not everything can move:\n* {}{remedy}",
-        problems.join("\n* ")
-    ))
+fn no_port(name: &str) -> String {
+    format!("the new cluster has no etcd port {name}; set etcd.name on its nodes")
 }
 
 fn parted_leases(layout: &Layout) -> Option<String> {
@@ -235,18 +312,5 @@ fn parted_leases(layout: &Layout) -> Option<String> {
             effects.parted_leases,
             examples.join(", ")
         )
-    })
-}
-
-fn lack_of_space(sizes: &BTreeMap<ShardId, u64>, replicas: &[ShardStatus]) -> Option<String> {
-    replicas.iter().find_map(|replica| {
-        let needed = *sizes.get(&replica.shard)?;
-        let limit = replica.limit?.bytes;
-        (needed > limit).then(|| {
-            format!(
-                "{} needs {needed} bytes, and may have {limit}; give the new nodes more capacity",
-                replica.shard
-            )
-        })
     })
 }

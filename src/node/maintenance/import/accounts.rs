@@ -43,8 +43,16 @@ pub(super) async fn add_running(
     keys: &Keyspace,
     etcd: &EtcdClient,
 ) -> Result<Added, Failure> {
+    let (stored, warning) = of_running(etcd).await;
+    let mut added = add(client, keys, &stored).await?;
+    added.summary.warnings.extend(warning);
+    Ok(added)
+}
+
+/// Returns the users and roles of a running etcd, or else none and a warning.
+pub(super) async fn of_running(etcd: &EtcdClient) -> (Stored, Option<String>) {
     let reason = match download(etcd).await {
-        Ok(stored) => return add(client, keys, &stored).await,
+        Ok(stored) => return (stored, None),
         Err(reason) => reason,
     };
     let mut warning = format!(
@@ -54,7 +62,7 @@ pub(super) async fn add_running(
     if etcd.has_authentication().await {
         warning = format!("{warning}. etcd has authentication enabled, but {NO_LOGINS}");
     }
-    Ok(Added { summary: Summary { warnings: vec![warning], ..Summary::default() }, ..Added::default() })
+    (Stored::default(), Some(warning))
 }
 
 /// Why a running etcd does not give its users and roles.

@@ -6,13 +6,14 @@ use quorate_etcd::files::Error;
 use quorate_etcd::files::snapshot::Snapshot;
 use quorate_etcd::files::version::Version;
 
-use super::{Destination, Imported, Stage, accounts, unfinished};
+use super::{Destination, Imported, Preview, Stage, accounts, unfinished};
 use crate::client::Client;
 use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::kv::limits::caps;
 use crate::logic::kv::op::Revision;
 use crate::messages::backup::ANY_FORMAT;
 use crate::node::exit::Failure;
+use crate::node::maintenance::load::Summary;
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Failure {
@@ -52,6 +53,22 @@ pub(crate) fn open_snapshot<'a>(mut file: impl Read + Seek + 'a) -> Result<Snaps
     Ok(Snapshot::check(Box::new(file))?)
 }
 
+/// Checks that the cluster can take a snapshot, and changes nothing. Returns what an import would do.
+pub(crate) async fn check_file(
+    client: &Client,
+    keys: &Keyspace,
+    snapshot: &mut Snapshot<'_>,
+) -> Result<Summary, Failure> {
+    let mut preview = Preview::new(client, keys).await?;
+    let mut changes = snapshot.changes()?;
+    while let Some(change) = snapshot.next_change(&mut changes)? {
+        preview.change(change);
+    }
+    let mut summary = preview.finish(client, snapshot.leases.len() as u64, &snapshot.accounts).await?;
+    summary.warnings.extend(snapshot.warnings.iter().cloned());
+    Ok(summary)
+}
+
 /// Imports a snapshot. Clients may have seen later revisions, so the shard opens far above it.
 pub(crate) async fn from_file(
     client: &Client,
@@ -59,6 +76,7 @@ pub(crate) async fn from_file(
     mut snapshot: Snapshot<'_>,
     progress: &dyn Fn(Stage),
 ) -> Result<Imported, Failure> {
+    let mut planned = check_file(client, keys, &mut snapshot).await?.warnings;
     let mut destination = Destination::begin(client, keys).await?;
     let copy = async {
         let added = accounts::add(client, keys, &snapshot.accounts).await?;
@@ -73,8 +91,9 @@ pub(crate) async fn from_file(
         }
         let after = snapshot.revision + caps::REVISION_GAP - 1;
         let mut imported = destination.finish(snapshot.leases, snapshot.revision, after, &added).await?;
-        imported.summary.warnings.extend(snapshot.warnings);
         added.report(&mut imported);
+        planned.retain(|warning| !imported.summary.warnings.contains(warning));
+        imported.summary.warnings.append(&mut planned);
         Ok(imported)
     };
     copy.await.map_err(unfinished)

@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::stream::{StreamExt, iter};
 use tokio::time::{Instant, timeout_at};
 
-use super::{Destination, Imported, Leases, Stage, accounts, record, unfinished};
+use super::{Destination, Imported, Leases, Preview, Stage, accounts, record, unfinished};
 use crate::client::Client;
 use crate::logic::etcd::keyspace::{ALL, Keyspace};
 use crate::logic::etcd::method::Method;
@@ -22,6 +22,7 @@ use crate::logic::kv::op::{Range, Revision};
 use crate::logic::kv::quoted;
 use crate::net::etcd::{Answers, EtcdClient};
 use crate::node::exit::{self, Failure};
+use crate::node::maintenance::load::Summary;
 
 /// The size that a page should have, and its limits in keys. etcd counts the rest of the range for each page, but
 /// also holds a whole page in memory.
@@ -74,6 +75,24 @@ impl From<Status> for Failure {
     }
 }
 
+/// Checks that the cluster can take what etcd has now, and changes nothing. Returns what an import would do.
+pub(crate) async fn check_running(
+    client: &Client,
+    keys: &Keyspace,
+    etcd: &EtcdClient,
+) -> Result<Summary, Failure> {
+    let mut preview = Preview::new(client, keys).await?;
+    let mut pages = Pages::at(etcd, current_revision(etcd).await?);
+    while let Some(page) = pages.next().await? {
+        page.into_iter().for_each(|kv| preview.add(kv));
+    }
+    let listed: LeaseLeasesResponse = etcd.call(Method::LeaseLeases, &Empty {}).await?;
+    let (stored, warning) = accounts::of_running(etcd).await;
+    let mut summary = preview.finish(client, listed.leases.len() as u64, &stored).await?;
+    summary.warnings.extend(warning);
+    Ok(summary)
+}
+
 /// Imports etcd, and finishes when it has had no write for the time `idle`.
 pub(crate) async fn from_running(
     client: &Client,
@@ -112,8 +131,11 @@ async fn attempt(
     progress: &dyn Fn(Stage),
 ) -> Result<Imported, Stop> {
     let revision = current_revision(etcd).await?;
+    let mut preview = Preview::new(destination.client, destination.keys).await?;
     let mut pages = Pages::at(etcd, revision);
     while let Some(page) = pages.next().await? {
+        page.iter().for_each(|kv| preview.add(kv.clone()));
+        preview.check()?;
         for kv in page {
             destination.add(kv).await?;
         }
