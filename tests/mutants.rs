@@ -58,6 +58,7 @@ const REMOTE_ORDER: Suite = suite("order of messages", "store", "remote::a_repla
 const TRANSACTIONS: Suite = suite("simulated transactions", "store", "simulation::transactions");
 const PROGRESS: Suite = suite("simulated lasting faults", "store", "simulation::shards_make");
 const COPIES: Suite = suite("simulated changes of shards", "store", "simulation::a_copy_to");
+const PLANS: Suite = suite("simulated restores", "store", "simulation::backups_restore");
 const RESERVATIONS: Suite = suite("failures in transactions", "store", "transactions::");
 const LISTINGS: Suite = suite("listings", "store", "watches::");
 const FOLLOWERS: Suite = suite("reads at followers", "store", "reads::a_follower");
@@ -89,6 +90,7 @@ const SUITES: &[(Mutant, &[Suite])] = &[
     (Mutant::LatePrepareReserves, &[TRANSACTIONS, RESERVATIONS]),
     (Mutant::AnswersLapsedReads, &[RESERVATIONS, PROGRESS]),
     (Mutant::CopiesWhileWritable, &[COPIES]),
+    (Mutant::GivesUpOnPassingLimits, &[PLANS]),
     (Mutant::RemovesReplacedAtOnce, &[OPERATOR]),
     (Mutant::DrainsToDeadNode, &[MAP, MEMBERS]),
     (Mutant::ServesBeforeReplay, &[RIGHTS]),
@@ -138,6 +140,7 @@ fn run(programs: &BTreeMap<String, PathBuf>, suite: &Suite, mutant: &str) -> Opt
         .env("QUORATE_MACHINES_SEEDS", "40")
         .env("QUORATE_REMOTE_SEEDS", "60")
         .env("QUORATE_RESHARD_SEEDS", "24")
+        .env("QUORATE_RESTORE_SEEDS", "100")
         .env("QUORATE_SIM_JOBS", "10")
         .env("QUORATE_MR_HISTORIES", "300")
         .env("QUORATE_HISTORIES", "3000")

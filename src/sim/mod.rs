@@ -42,6 +42,7 @@
 //!   machine of `chain`. `scenario`: selects the kind of run.
 //! * `shards`: a run in which a link stays cut, or a replica group stays dead. `reshard`: one in which a cluster is
 //!   copied to another number of shards. `health`: one in which probes and the status are compared with what works.
+//! * `restores`: a run in which a cluster of any size is restored, copied, and reopened.
 //! * `remote`: a run in which processes with the program of `messaging` call remote actors.
 //! * [`TestCluster`]: a cluster for the tests of a program, also in real time.
 //!
@@ -76,6 +77,7 @@ mod past;
 pub mod process;
 mod remote;
 mod reshard;
+mod restores;
 mod rights;
 mod run;
 mod scenario;

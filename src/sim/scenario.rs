@@ -10,7 +10,7 @@ use futures_util::FutureExt;
 use super::panics::PanicCollector;
 use super::run::{Outcome, RunPlan, run_store};
 use super::watch::Violation;
-use super::{damage, health, limits, machines, members, remote, reshard, rights, shards, simulate};
+use super::{damage, health, limits, machines, members, remote, reshard, restores, rights, shards, simulate};
 
 /// What a run simulates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -37,6 +37,8 @@ pub enum Scenario {
     Health,
     /// Processes send messages to remote actors and offer a singleton, while they and the nodes fail
     Remote,
+    /// A cluster of any size, with ports and roles, is restored and copied to other nodes, and then reopened
+    Restores,
 }
 
 impl Scenario {
@@ -63,6 +65,7 @@ impl Scenario {
             Scenario::Damage => damage::run(plan, random).boxed_local(),
             Scenario::Health => health::run(plan, random).boxed_local(),
             Scenario::Remote => remote::run(plan, random).boxed_local(),
+            Scenario::Restores => restores::run(plan, random).boxed_local(),
             Scenario::Reshard => reshard::run(plan, random).boxed_local(),
         })
     }

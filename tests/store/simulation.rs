@@ -458,6 +458,23 @@ fn a_copy_to_other_shards_loses_no_write_and_keeps_one_holder() {
     }
 }
 
+/// It runs 12 seeds, unless `QUORATE_RESTORE_SEEDS` is set.
+#[test]
+fn backups_restore_and_copies_keep_their_word() {
+    let outcomes = run_seeds(Scenario::Restores, "QUORATE_RESTORE_SEEDS", 12);
+    let acknowledged: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
+    let refused = outcomes.iter().map(|outcome| outcome.calls).sum::<u64>() - acknowledged;
+    // Without refusals, no store has been full.
+    assert!(
+        acknowledged > 20 * outcomes.len() as u64 && refused > 0,
+        "{acknowledged} puts, {refused} refused"
+    );
+    for outcome in outcomes.iter().take(2) {
+        let again = Scenario::Restores.run(&members_plan(outcome.seed));
+        assert_eq!(again.hash, outcome.hash, "a seed repeats its run");
+    }
+}
+
 /// The IDs of new members differ between two runs, and must not influence them.
 #[test]
 fn the_same_seed_gives_the_same_changes_of_members() {
