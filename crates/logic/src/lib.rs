@@ -82,8 +82,18 @@ pub mod watch;
 #[doc(hidden)]
 pub mod watermark;
 
+use std::time::Duration;
+
 /// Whether a field has its default value and can be omitted.
 #[doc(hidden)]
 pub fn is_default<T: Default + PartialEq>(value: &T) -> bool {
     *value == T::default()
+}
+
+/// Returns the time from `now` to the next multiple of `interval`, which is more than zero and at most `interval`.
+/// Timers that use it fire together, whenever they were started.
+#[doc(hidden)]
+pub fn until_multiple(now: Duration, interval: Duration) -> Duration {
+    let passed = now.as_nanos().checked_rem(interval.as_nanos()).unwrap_or(0);
+    interval - Duration::from_nanos_u128(passed)
 }

@@ -43,9 +43,6 @@ use crate::storage::{Batch, StorageError};
 /// The log target, which users filter by.
 const LOG: &str = "quorate::actors::raft_peer";
 
-/// The interval of housekeeping: membership and size limits.
-const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
-
 /// How long followers wait at most for a new commit index. Their watchers wait as long for an event. Under load, the
 /// next append carries it earlier.
 const ANNOUNCE_DELAY: Duration = Duration::from_millis(1);
@@ -146,6 +143,7 @@ impl RaftPeer {
     ) -> Self {
         let last_tick = replica.clock.now();
         core.announce_commits(ANNOUNCE_DELAY);
+        core.align_idle_heartbeats(last_tick);
         spec.snapshots.set_in_use(None);
         if let Some(newest) = &newest_snapshot {
             spec.snapshots.retain(newest.clone());
@@ -417,12 +415,7 @@ impl Actor for RaftPeer {
         // Carry out the actions of a core that already started an election, without waiting for the first timer.
         self.flushing = true;
         ctx.notify(Flush);
-        ctx.run_interval(HOUSEKEEPING_INTERVAL, |peer, ctx| {
-            peer.report_limits();
-            peer.leave_full_disk();
-            peer.check_membership();
-            peer.flush(ctx);
-        });
+        self.schedule_housekeeping(ctx);
     }
 }
 

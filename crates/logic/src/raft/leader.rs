@@ -19,6 +19,7 @@ use super::read::Reads;
 use super::replica::{Raft, State};
 use super::transfer::LeadershipTransfer;
 use crate::ids::{Index, LogPosition, NodeId};
+use crate::until_multiple;
 
 /// The volatile state of a leader.
 #[derive(Debug, Default)]
@@ -303,6 +304,14 @@ impl Raft {
 
 /// Timers, and the work done once per batch of inputs.
 impl Raft {
+    /// Makes an idle leader send its heartbeats at multiples of their interval on a clock that shows `time` now. The
+    /// replicas that share this clock then wake their node once, and their messages travel together. No heartbeat is
+    /// later than it would be without this.
+    #[doc(hidden)]
+    pub fn align_idle_heartbeats(&mut self, time: Duration) {
+        self.node_clock_lead = Some(time.saturating_sub(self.now));
+    }
+
     pub(super) fn leader_tick(&mut self) {
         let now = self.now;
         let timeouts = &self.config.timeouts;
@@ -318,7 +327,11 @@ impl Raft {
             leading.heartbeat_due |= !is_covered;
             leading.idle_heartbeats = if has_work { 0 } else { leading.idle_heartbeats.saturating_add(1) };
             let is_idle = leading.idle_heartbeats > IDLE_HEARTBEATS;
-            let pause = if is_idle { timeouts.idle_heartbeat } else { timeouts.heartbeat };
+            let pause = match self.node_clock_lead {
+                _ if !is_idle => timeouts.heartbeat,
+                Some(lead) => until_multiple(now.saturating_add(lead), timeouts.idle_heartbeat),
+                None => timeouts.idle_heartbeat,
+            };
             leading.heartbeat_at = now.saturating_add(pause);
         }
         let idle_grace =

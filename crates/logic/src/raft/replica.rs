@@ -62,6 +62,8 @@ pub struct Raft {
     pub(super) learned_commit: LogPosition,
     /// How long a leader waits for an append that carries a new commit index; `None`: until the next heartbeat.
     pub(super) announce_delay: Option<Duration>,
+    /// How far the clock that all replicas of the node share is ahead of `now`; `None` if there is no such clock.
+    pub(super) node_clock_lead: Option<Duration>,
     pub(super) incoming: Option<Incoming>,
     /// The number of incoming snapshot transfers so far.
     pub(super) transfers: u64,

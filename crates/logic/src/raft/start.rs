@@ -73,6 +73,7 @@ impl Raft {
             matched: 0,
             learned_commit: LogPosition::default(),
             announce_delay: None,
+            node_clock_lead: None,
             incoming: None,
             transfers: 0,
             disk: Disk::new(is_term_behind, if is_mismatch { snapshot.clone() } else { None }),

@@ -113,6 +113,30 @@ fn rare_proposals_are_announced_at_once_and_replace_heartbeats() {
 }
 
 #[test]
+fn idle_leaders_of_a_node_send_their_heartbeats_together_and_never_later() {
+    let mut config = Config::new(SHARD, NodeId(1), 1);
+    config.timeouts = config.timeouts.for_shards(16);
+    let interval = config.timeouts.idle_heartbeat;
+    // Returns the time of the tenth heartbeat on the clock of the node.
+    let tenth_heartbeat = |started_ms| {
+        let mut now = Duration::from_millis(started_ms);
+        let mut raft = Raft::new(config.clone(), restored(0, None, Vec::new())).expect("valid state");
+        raft.align_idle_heartbeats(now);
+        lead(&mut raft);
+        for _ in 0..10 {
+            acknowledge(2, &mut raft, 1);
+            acknowledge(3, &mut raft, 1);
+            let elapsed = raft.until_timer();
+            assert!(elapsed <= interval, "followers wait no longer");
+            now += elapsed;
+            assert_eq!(drive(&mut raft, Input::Tick { elapsed }).send.len(), 2);
+        }
+        now
+    };
+    assert_eq!([0, 7, 500].map(tenth_heartbeat), [interval * 5; 3]);
+}
+
+#[test]
 fn a_follower_answers_heartbeats_but_no_announcement() {
     let mut raft = start(restored(1, None, Vec::new())).expect("valid state");
     let mut answers = |prev, entries, commit, round| {

@@ -1,4 +1,7 @@
 //! Passes time to the Raft core, with every batch of inputs and when a timer fires.
+//!
+//! Waking a thread costs more than the work of an idle replica. So the timers of all idle replicas of a node fire
+//! together.
 
 use std::time::Duration;
 
@@ -6,11 +9,30 @@ use actix::prelude::*;
 
 use super::RaftPeer;
 use crate::logic::raft::Input;
+use crate::logic::until_multiple;
 
 /// The shortest timer.
 const MIN_WAIT: Duration = Duration::from_millis(1);
 
+/// The interval of housekeeping: membership and size limits.
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
+
 impl RaftPeer {
+    pub(super) fn schedule_housekeeping(&self, ctx: &mut Context<Self>) {
+        let first = until_multiple(self.replica.clock.now(), HOUSEKEEPING_INTERVAL);
+        ctx.run_later(first, |peer, ctx| {
+            ctx.run_interval(HOUSEKEEPING_INTERVAL, Self::do_housekeeping);
+            peer.do_housekeeping(ctx);
+        });
+    }
+
+    fn do_housekeeping(&mut self, ctx: &mut Context<Self>) {
+        self.report_limits();
+        self.leave_full_disk();
+        self.check_membership();
+        self.flush(ctx);
+    }
+
     pub(super) fn tick(&mut self) {
         let now = self.replica.clock.now();
         self.core.step(Input::Tick { elapsed: now.saturating_sub(self.last_tick) });
@@ -21,6 +43,14 @@ impl RaftPeer {
     /// set again. This way a follower does not reset its timer for every message from the leader.
     pub(super) fn set_timer(&mut self, ctx: &mut Context<Self>) {
         let wait = self.core.until_timer().max(MIN_WAIT);
+        if wait > HOUSEKEEPING_INTERVAL {
+            // The next housekeeping comes first, and sets the timer. So an idle follower wakes for no timer of its own
+            // while heartbeats arrive.
+            if let Some((_, needless)) = self.timer.take() {
+                ctx.cancel_future(needless);
+            }
+            return;
+        }
         let at = self.last_tick.saturating_add(wait);
         if self.timer.is_some_and(|(set, _)| set <= at) {
             return;
