@@ -83,6 +83,6 @@ pub use sim::SimDisk;
 #[doc(hidden)]
 pub use snapshot::SnapshotRemains;
 pub use snapshot::{SnapshotReader, SnapshotStore, SnapshotWriter};
-#[doc(hidden)]
-pub use writer::SEAL_DELAY;
 pub use writer::{Completed, Done, Fatal, LogWriter, SteppedLog, WalHandle};
+#[doc(hidden)]
+pub use writer::{DeferredWake, SEAL_DELAY};

@@ -21,7 +21,7 @@ use super::error::StorageError;
 use super::log::{Log, LogOptions, Reserve};
 use super::scrub::{Inspection, ScrubCursor};
 use super::segment::{FileTask, pause_after_step};
-use parking_lot::{Condvar, Mutex};
+use parking_lot::{Condvar, Mutex, MutexGuard};
 use quorate_logic::ids::{Index, ShardId};
 use quorate_logic::raft::entry::{Entry, Payload};
 
@@ -54,6 +54,8 @@ enum Item {
 #[derive(Default)]
 struct Queue {
     items: Vec<Item>,
+    /// Whether the log thread was woken for these items.
+    is_announced: bool,
     closing: bool,
     stopped: bool,
     /// The task that waits for work if there is no thread.
@@ -98,23 +100,33 @@ impl Shared {
 
     /// Queues an item. If the log has stopped, refuses it and returns false.
     fn push(&self, item: Item) -> bool {
+        self.push_quietly(item).map(|queue| self.announce(queue)).is_some()
+    }
+
+    /// Like [`push`](Self::push), but does not wake the log thread. Returns the queue unless the log has stopped.
+    fn push_quietly(&self, item: Item) -> Option<MutexGuard<'_, Queue>> {
         let mut queue = self.queue.lock();
         if queue.stopped || queue.closing && !matches!(item, Item::Finished(..)) {
             drop(queue);
             refuse(item);
-            return false;
+            return None;
         }
-        let first = queue.items.is_empty();
+        queue.is_announced &= !queue.items.is_empty();
         queue.items.push(item);
+        Some(queue)
+    }
+
+    /// Wakes the log thread, unless it has taken the items or knows of them.
+    fn announce(&self, mut queue: MutexGuard<'_, Queue>) {
+        if queue.items.is_empty() || std::mem::replace(&mut queue.is_announced, true) {
+            return;
+        }
         let waker = queue.waker.take();
         drop(queue);
-        if first {
-            self.filled.notify_one();
-        }
+        self.filled.notify_one();
         if let Some(waker) = waker {
             waker.wake();
         }
-        true
     }
 }
 
@@ -176,6 +188,17 @@ impl Drop for LogWriter {
     }
 }
 
+/// Wakes the log thread when it is dropped.
+#[doc(hidden)]
+#[must_use = "dropping it wakes the log thread at once"]
+pub struct DeferredWake(Arc<Shared>);
+
+impl Drop for DeferredWake {
+    fn drop(&mut self) {
+        self.0.announce(self.0.queue.lock());
+    }
+}
+
 /// Submits work to the log thread.
 #[derive(Clone)]
 pub struct WalHandle {
@@ -189,9 +212,22 @@ impl WalHandle {
     /// they build on this one, until the shard calls [`WalHandle::reload`] and continues from the result.
     /// If the log has stopped, `done` is called immediately, on this thread, with [`StorageError::Stopped`].
     pub fn submit(&self, batch: Batch, done: Done<()>) {
+        self.count_entries(&batch);
+        self.shared.push(Item::Append(batch, done));
+    }
+
+    /// Like [`submit`](Self::submit), but an idle log thread sleeps on until the result is dropped, so that the batches
+    /// which follow share the frame. Any other request may wake it earlier.
+    #[doc(hidden)]
+    pub fn submit_deferred(&self, batch: Batch, done: Done<()>) -> DeferredWake {
+        self.count_entries(&batch);
+        drop(self.shared.push_quietly(Item::Append(batch, done)));
+        DeferredWake(Arc::clone(&self.shared))
+    }
+
+    fn count_entries(&self, batch: &Batch) {
         let bytes: usize = batch.entries.iter().map(Entry::cost).sum();
         self.shared.entry_bytes.fetch_add(bytes as u64, Ordering::Relaxed);
-        self.shared.push(Item::Append(batch, done));
     }
 
     /// Queues a read of a shard's state from the files, after everything submitted before. A restarted shard begins

@@ -346,7 +346,12 @@ impl RaftPeer {
             let result = result.map_err(|error| error.to_string());
             let _ = peer.tell(PeerMessage::Done { generation, work: Work::Persisted { ticket, result } });
         };
-        self.replica.wal.submit(batch, Box::new(done));
+        if self.replica.router.me().shards == 1 {
+            return self.replica.wal.submit(batch, Box::new(done));
+        }
+        // A new task runs after the replicas that were woken together with this one. Their batches then share a sync.
+        let wake = self.replica.wal.submit_deferred(batch, Box::new(done));
+        tokio::task::spawn_local(async move { drop(wake) });
     }
 
     /// Reads entries that are no longer in memory.

@@ -65,6 +65,44 @@ fn completions_are_in_order_and_completed_batches_are_durable() {
 }
 
 #[test]
+fn a_deferred_wake_lets_batches_gather_but_delays_no_other_request() {
+    #[derive(Default)]
+    struct Wakes(AtomicU64);
+
+    impl std::task::Wake for Wakes {
+        fn wake(self: Arc<Self>) {
+            self.0.fetch_add(1, Ordering::Relaxed);
+        }
+    }
+
+    let (mut log, handle, _) =
+        SteppedLog::open(Arc::new(SimDisk::new(3)), options(), Box::new(drop)).expect("a log that opens");
+    let wakes = Arc::new(Wakes::default());
+    let count = || wakes.0.load(Ordering::Relaxed);
+    let sleep = |log: &SteppedLog| {
+        let waker = Waker::from(Arc::clone(&wakes));
+        assert!(std::pin::pin!(log.filled()).poll(&mut std::task::Context::from_waker(&waker)).is_pending());
+    };
+    let defer = |shard| handle.submit_deferred(entries(shard, 1..=1), Box::new(drop));
+
+    sleep(&log);
+    let deferred = [defer(1), defer(2)];
+    assert_eq!(count(), 0);
+    drop(deferred);
+    assert_eq!(count(), 1);
+    log.step().deliver();
+
+    sleep(&log);
+    let deferred = defer(3);
+    let _result = submit(&handle, entries(4, 1..=1));
+    assert_eq!(count(), 2, "an ordinary batch does not wait");
+    log.step().deliver();
+    sleep(&log);
+    drop(deferred);
+    assert_eq!(count(), 2, "nothing is left to write");
+}
+
+#[test]
 fn closing_writes_queued_batches_and_refuses_later_ones() {
     let disk = Arc::new(SimDisk::new(3));
     let mut running = start(Arc::clone(&disk) as Arc<dyn Disk>);
