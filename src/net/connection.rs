@@ -59,6 +59,8 @@ pub struct Connection {
     pub(super) translator: Option<Box<dyn Translator>>,
     /// Where to count the traffic with a node.
     pub(super) traffic: Option<Arc<Traffic>>,
+    /// Whether several shards send over it, so that a write should wait for the others that are ready to run.
+    pub(super) is_shared: bool,
 }
 
 impl std::fmt::Debug for Connection {
@@ -113,6 +115,7 @@ impl Connection {
             budget: None,
             translator: None,
             traffic: None,
+            is_shared: false,
         }
     }
 
@@ -139,13 +142,14 @@ impl Connection {
         faults: &LinkFaults,
         mut sink: impl FnMut(Vec<Packet>) -> Result<(), String>,
     ) -> Disconnect {
-        let Connection { peer, stream, buffer, settings, translator, budget, traffic, .. } = self;
+        let Connection { peer, stream, buffer, settings, translator, budget, traffic, is_shared, .. } = self;
         let shared = &Shared {
             codec: Codec::new(settings.max_frame),
             settings,
             outbound,
             translator,
             traffic,
+            is_shared,
             last_seen: Cell::new(Instant::now()),
             open_ping: Cell::new(None),
         };
@@ -174,6 +178,7 @@ pub(super) struct Shared<'a> {
     pub(super) outbound: &'a Outbound,
     pub(super) translator: Option<Box<dyn Translator>>,
     pub(super) traffic: Option<Arc<Traffic>>,
+    pub(super) is_shared: bool,
     last_seen: Cell<Instant>,
     /// When the oldest ping that has no answer yet was sent.
     open_ping: Cell<Option<Instant>>,

@@ -139,6 +139,7 @@ impl Link {
             match dialled {
                 Ok(mut connection) => {
                     connection.traffic = self.router.traffic(self.to);
+                    connection.is_shared = self.router.me().shards > 1;
                     let since = Instant::now();
                     let Peer::Node { store, .. } = connection.peer() else {
                         unreachable!("only nodes send a welcome");

@@ -271,6 +271,11 @@ impl Outbound {
         wait_until(&self.shared.wake, || self.take_batch(batch).then_some(())).await;
     }
 
+    /// Adds the packets that were queued since [`next_batch`](Self::next_batch).
+    pub(super) fn extend_batch(&self, batch: &mut VecDeque<(Packet, usize)>) {
+        batch.append(&mut self.shared.state.lock().packets);
+    }
+
     fn take_batch(&self, batch: &mut VecDeque<(Packet, usize)>) -> bool {
         let mut state = self.shared.state.lock();
         std::mem::swap(&mut state.packets, batch);

@@ -69,7 +69,7 @@ impl<'a> Writer<'a> {
                 return;
             }
             match self.delayed.front().map(|(due, _)| *due) {
-                None => self.shared.outbound.next_batch(&mut self.batch).await,
+                None => self.take_queued().await,
                 Some(due) => tokio::select! {
                     biased;
                     () = sleep_until(due) => {}
@@ -79,6 +79,17 @@ impl<'a> Writer<'a> {
             if self.faults.any() || !self.delayed.is_empty() {
                 self.apply_faults();
             }
+        }
+    }
+
+    /// Waits for packets, and moves them from the queue into `batch`.
+    async fn take_queued(&mut self) {
+        self.shared.outbound.next_batch(&mut self.batch).await;
+        if self.shared.is_shared {
+            // A sync wakes many replicas, but tasks that another thread has woken run after this one. Without the
+            // yield, each of their answers would take a system call here, and a wake-up at the peer.
+            tokio::task::yield_now().await;
+            self.shared.outbound.extend_batch(&mut self.batch);
         }
     }
 
