@@ -45,6 +45,7 @@ use crate::actors::common::caller::Incoming;
 use crate::actors::common::store::LocalStore;
 use crate::actors::common::timings::Timings;
 use crate::actors::mapreduce::task_store::TaskStore;
+use crate::actors::shard::kv_server::Neighbors;
 use crate::actors::shard::raft_peer::Suspect;
 use crate::compat;
 use crate::logic::cluster::{Catalog, ClusterMap, all_shards, system_shard};
@@ -308,10 +309,12 @@ async fn assemble(
 ) -> Result<(Tree, Vec<ShardPorts>, Vec<OpenPort>), Failure> {
     let config = &shared.config;
     let policy = settings::restart_policy(config);
+    let threads: Vec<_> =
+        shared.threads.shards.iter().map(|place| (place.clone(), Neighbors::default())).collect();
     let shards: BTreeMap<ShardId, Arc<Shard>> = all_shards(config.cluster.shards)
         .map(|shard| {
-            let place = shared.threads.shards[shard.0 as usize % shared.threads.shards.len()].clone();
-            (shard, Arc::new(Shard::new(shared, shard, place, environment.random())))
+            let (place, neighbors) = threads[shard.0 as usize % threads.len()].clone();
+            (shard, Arc::new(Shard::new(shared, shard, place, neighbors, environment.random())))
         })
         .collect();
     let ports: Vec<ShardPorts> = shards.values().map(|shard| shard.ports()).collect();

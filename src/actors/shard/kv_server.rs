@@ -1,11 +1,12 @@
 //! The KV server of a shard: receives client requests and answers them. `reading` handles reads, `following` those at
 //! a follower, `waiting` those that wait for a key to be deleted, `redirect` requests that arrive at the wrong node,
 //! `quota` the size limit of the store, and `history` that of its history. `coordinating` and `participating` handle
-//! transactions over several shards.
+//! transactions over several shards. `joint` lets several shards propose their batches together.
 
 mod coordinating;
 mod following;
 mod history;
+mod joint;
 mod participating;
 mod quota;
 mod reading;
@@ -54,6 +55,7 @@ use crate::net::LogLimiter;
 use crate::net::router::Ask;
 use coordinating::Coordinating;
 use following::Following;
+pub(crate) use joint::Neighbors;
 use participating::Parked;
 use quota::Quota;
 use reading::ReadBatch;
@@ -106,6 +108,8 @@ pub(crate) struct Wiring {
     /// Lets the commands of a busy shard gather to larger batches. That suits the shard of an etcd port. Native clients
     /// spread their commands over the shards, each of which might then wait for those that the others hold back.
     pub(crate) gathers: bool,
+    /// The servers with which this one proposes its batches; `None` if it decides alone.
+    pub(crate) neighbors: Option<Neighbors>,
     /// The clock that the leader reports with the usage of its store.
     pub(crate) wall_clock: Option<WallClock>,
 }
@@ -434,11 +438,12 @@ impl KvServer {
     }
 
     fn flush_later(&mut self, ctx: &mut Context<Self>) {
+        let commands_of_thread = self.report_load();
         if !self.flushing {
             self.flushing = true;
             // Let the other connections deliver requests that have already arrived, so that they join this batch.
             // That costs a system call, which a request on an idle server is spared.
-            let is_alone = self.pending.len() + self.reads.unanswered <= 1;
+            let is_alone = self.pending.len().max(commands_of_thread) + self.reads.unanswered <= 1;
             let turn = async move {
                 if !is_alone {
                     tokio::task::yield_now().await;
@@ -461,12 +466,14 @@ impl KvServer {
 
     fn flush_writes(&mut self, ctx: &mut Context<Self>) {
         self.propose_renewals();
-        let waiting = self.writes.proposals.len();
-        if waiting == 0
-            || !should_send_batch(waiting, self.writes.waiting_bytes, self.pending.len() - waiting)
-        {
+        // A follower has no batches, and what it has proposed as the leader soon stops counting.
+        if self.wiring.neighbors.is_some() && self.leadership.leads {
+            return self.flush_jointly(ctx);
+        }
+        if !self.is_batch_ready() {
             return;
         }
+        let waiting = self.writes.proposals.len();
         let clock = &self.replica.clock;
         let Writes { gathering, waiting_bytes, .. } = &mut self.writes;
         let Some(delay) = gathering.as_mut().and_then(|it| it.delay(clock.now(), waiting, *waiting_bytes))
@@ -479,6 +486,15 @@ impl KvServer {
                 server.flush_writes(ctx);
             });
         }
+    }
+
+    fn writes_in_flight(&self) -> usize {
+        self.pending.len() - self.writes.proposals.len()
+    }
+
+    fn is_batch_ready(&self) -> bool {
+        let waiting = self.writes.proposals.len();
+        waiting > 0 && should_send_batch(waiting, self.writes.waiting_bytes, self.writes_in_flight())
     }
 
     /// Proposes as many commands as the log and the followers can accept now. The rest waits.
@@ -789,6 +805,7 @@ mod tests {
     use actix_supervision::ActorSlot;
 
     use super::*;
+    use crate::actors::common::clock::NodeClock;
     use crate::logic::ids::{Index, NodeId};
     use crate::logic::kv::op::{LeaseId, Op};
     use crate::messages::client::{Answer, Response};
@@ -1054,6 +1071,45 @@ mod tests {
             assert_eq!(proposed(&others).await, 1, "the two are applied");
             server.send(puts(1)).await.expect("it runs");
             assert_eq!(proposed(&others).await, 1, "one command does not wait for one in flight");
+        });
+    }
+
+    #[test]
+    fn a_shard_proposes_together_with_its_neighbors_or_after_a_short_wait() {
+        run(async {
+            let others = Others::default().start();
+            let (neighbors, clock) = (Neighbors::default(), NodeClock::start());
+            let servers = [1, 2, 3].map(|shard| {
+                let mut server = server(&others);
+                server.replica.shard = ShardId(shard);
+                server.replica.clock = clock.clone();
+                server.spec.sharding = Sharding::new(3);
+                server.wiring.neighbors = Some(neighbors.clone());
+                let server = server.start();
+                let slot = ActorSlot::new("kv");
+                slot.set(server.clone());
+                neighbors.add(ShardId(shard), slot.port());
+                server.do_send(leads());
+                server
+            });
+            let write = async |shard: u32, count| {
+                let mut keys = (0..).map(|number: u32| number.to_string());
+                let key = keys.find(|key| Sharding::new(3).shard_of(key.as_bytes()) == ShardId(shard));
+                let command = Command::Do(Op::put(key.expect("there is one"), "v"));
+                let mut incoming = puts(count);
+                for Ask { request, .. } in &mut incoming.0 {
+                    request.shard = ShardId(shard);
+                    request.body = RequestBody::Write { stamp: None, command: command.clone() };
+                }
+                servers[shard as usize - 1].send(incoming).await.expect("it runs");
+                proposed(&others).await
+            };
+            assert_eq!(write(1, 2).await, 2);
+            assert_eq!(write(2, 1).await, 0, "one command waits for two of another shard");
+            assert_eq!(write(3, 1).await, 2);
+            assert_eq!(write(2, 1).await, 0);
+            tokio::time::sleep(EXPIRY_TICK / 2).await;
+            assert_eq!(proposed(&others).await, 1, "commands that are stuck do not hold it up");
         });
     }
 

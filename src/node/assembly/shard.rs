@@ -15,7 +15,7 @@ use crate::actors::cluster::host::{UnknownReplicas, replica_name};
 use crate::actors::cluster::host_state::Presence;
 use crate::actors::common::caller::Incoming;
 use crate::actors::shard::applier::Applier;
-use crate::actors::shard::kv_server::{KvServer, KvServerSpec, Wiring};
+use crate::actors::shard::kv_server::{KvServer, KvServerSpec, Neighbors, Wiring};
 use crate::actors::shard::log_space::LogSpace;
 use crate::actors::shard::observer::Observation;
 use crate::actors::shard::raft_peer::{RaftPeer, RaftPeerSpec};
@@ -56,6 +56,7 @@ pub(crate) struct Shard {
     shared: Arc<Shared>,
     config: raft::Config,
     place: Place,
+    neighbors: Neighbors,
     pub applier: ActorSlot<Applier>,
     pub peer: ActorSlot<RaftPeer>,
     pub server: ActorSlot<KvServer>,
@@ -64,18 +65,26 @@ pub(crate) struct Shard {
 }
 
 impl Shard {
-    /// Registers a shard with the router. `place` is the thread of its actors.
-    pub(super) fn new(shared: &Arc<Shared>, shard: ShardId, place: Place, seed: u64) -> Shard {
+    /// Registers a shard with the router. `place` is the thread of its actors, which it shares with `neighbors`.
+    pub(super) fn new(
+        shared: &Arc<Shared>,
+        shard: ShardId,
+        place: Place,
+        neighbors: Neighbors,
+        seed: u64,
+    ) -> Shard {
         let shard = Shard {
             shared: shared.clone(),
             config: settings::raft(&shared.config, shard, shared.node, seed),
             place,
+            neighbors,
             applier: ActorSlot::vacant(format!("{shard}/applier")),
             peer: ActorSlot::vacant(format!("{shard}/raft")),
             server: ActorSlot::vacant(format!("{shard}/kv")),
             watches: ActorSlot::vacant(format!("{shard}/watch/server")),
             log_space: Arc::default(),
         };
+        shard.neighbors.add(shard.config.shard, shard.server.port());
         shard.register();
         shard
     }
@@ -195,6 +204,9 @@ impl Shard {
             max_uncommitted_bytes: self.config.max_uncommitted_bytes / 4 * 3,
             timings: self.shared.timings.clone(),
         };
+        let gathers = crate::node::etcd::has_port(config, replica.shard);
+        // Changes of the cluster must not wait for the writes of clients.
+        let has_neighbors = config.cluster.shards > 1 && replica.shard != ShardId::SYSTEM && !gathers;
         let wiring = Wiring {
             watches: Some(self.watches.port()),
             scans: Some(self.applier.port()),
@@ -202,7 +214,8 @@ impl Shard {
             txn_status: Some(self.shared.host_state.transactions(replica.shard)),
             max_reply_bytes: config.net.queue_bytes / 2,
             starts_closed: config.restore.start_closed && replica.shard != ShardId::SYSTEM,
-            gathers: crate::node::etcd::has_port(config, replica.shard),
+            gathers,
+            neighbors: has_neighbors.then(|| self.neighbors.clone()),
             wall_clock: Some(self.shared.wall_clock.clone()),
         };
         let build = move |_: &_| KvServer::new(replica.clone(), spec.clone()).with_wiring(wiring.clone());

@@ -2,7 +2,7 @@
 //!
 //! * [`pending`]: the bounded table of commands in flight, from proposal to result.
 //! * [`batching`]: when waiting requests are sent on, and the throttling of writes. `pacing`: how many of them.
-//!   `gathering`: when they wait for more.
+//!   `gathering`: when they wait for more. `joint`: when they wait for those of other shards.
 //! * [`clock`]: the log clock. `expiry`: when the leader writes its time into the log.
 //! * [`retention`]: when the history of the store is started and shortened.
 //! * [`waits`]: clients that wait until a key is deleted.
@@ -21,6 +21,8 @@ pub mod clock;
 pub mod expiry;
 #[doc(hidden)]
 pub mod gathering;
+#[doc(hidden)]
+pub mod joint;
 #[doc(hidden)]
 pub mod pacing;
 pub mod pending;

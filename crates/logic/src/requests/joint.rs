@@ -1,0 +1,214 @@
+//! Lets the shards of a thread propose their batches at the same time, so that these share system calls and syncs.
+//!
+//! With many shards, each has so few commands in flight that [`batching`](super::batching) sends nearly every command
+//! alone. So a batch that is ready by that rule must pass the same rule again, for the sum of all shards. A shard that
+//! is slow or stuck delays the others only briefly, because its commands soon stop counting.
+//!
+//! Clients that have their answers move on to other nodes, and return one by one. So a batch also waits until most of
+//! the usual commands are there, but only for as long as the last batch has taken. A single client never waits.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::batching::should_send_batch;
+use crate::ids::ShardId;
+
+/// The longest time from one batch to the next, if commands wait. Commands in flight count only for this time.
+const MAX_DELAY: Duration = Duration::from_millis(10);
+
+/// The resolution of timers. After a batch that has taken less, the next one does not wait for more commands.
+const MIN_DELAY: Duration = Duration::from_millis(1);
+
+/// The part of the usual commands for which a batch waits. If all nodes waited for all, they would wait for each other.
+const AWAITED_PART: f64 = 0.75;
+
+/// With this many commands for each of its shards, a batch waits for no more. Batches should rather overlap then.
+const AMPLE_COMMANDS: usize = 4;
+
+/// The weight of the last batch in the usual number of commands.
+const WEIGHT: f64 = 0.25;
+
+/// The commands of a shard.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Load {
+    /// The number of commands in a batch that the shard would propose now.
+    pub ready: usize,
+    /// Their size in bytes.
+    pub bytes: usize,
+    /// The number of commands that are proposed, and not yet applied.
+    pub in_flight: usize,
+}
+
+/// What the shards should do with their batches.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Decision {
+    /// These shards propose theirs. The list is empty if no batch is ready.
+    Propose(Vec<ShardId>),
+    /// All wait for the next decision, which is due at this time at the latest.
+    WaitUntil(Duration),
+}
+
+/// Follows the commands of the shards that share a thread.
+#[derive(Debug, Default)]
+pub struct JointBatch {
+    /// The shards with commands that count, each with the time of its last batch.
+    shards: BTreeMap<ShardId, (Load, Duration)>,
+    proposed_at: Duration,
+    /// Since when no command is in flight.
+    drained_at: Option<Duration>,
+    /// The moving average of the commands that were ready or in flight when a batch was proposed.
+    usual: f64,
+}
+
+impl JointBatch {
+    /// Notes the present load of a shard. Commands that it has proposed without a decision do not count.
+    pub fn report(&mut self, shard: ShardId, load: Load) {
+        if let Some((known, _)) = self.shards.get_mut(&shard) {
+            *known = Load { in_flight: known.in_flight.min(load.in_flight), ..load };
+        } else if load.ready > 0 {
+            self.shards.insert(shard, (Load { in_flight: 0, ..load }, Duration::ZERO));
+        }
+    }
+
+    /// Returns the number of commands that are ready or in flight.
+    pub fn commands(&self) -> usize {
+        self.shards.values().map(|(load, _)| load.ready + load.in_flight).sum()
+    }
+
+    /// Decides about all batches that are ready.
+    pub fn decide(&mut self, now: Duration) -> Decision {
+        let Load { ready, bytes, in_flight } = self.total(now);
+        if in_flight == 0 {
+            self.drained_at.get_or_insert(now);
+        }
+        if ready == 0 {
+            return Decision::Propose(Vec::new());
+        }
+        let commands = (ready + in_flight) as f64;
+        if should_send_batch(ready, bytes, in_flight.max(self.awaited())) {
+            self.usual += (commands - self.usual) * WEIGHT;
+        } else if now < self.deadline() {
+            return Decision::WaitUntil(self.deadline());
+        } else {
+            // Some of the clients have gone.
+            self.usual = commands;
+        }
+        self.proposed_at = now;
+        self.drained_at = None;
+        let mut proposing = Vec::new();
+        for (shard, (load, proposed_at)) in self.shards.iter_mut().filter(|(_, (load, _))| load.ready > 0) {
+            *load = Load { in_flight: load.in_flight + load.ready, ..Load::default() };
+            *proposed_at = now;
+            proposing.push(*shard);
+        }
+        Decision::Propose(proposing)
+    }
+
+    /// Returns the sum of the loads, and forgets the commands that no longer count.
+    fn total(&mut self, now: Duration) -> Load {
+        let mut total = Load::default();
+        self.shards.retain(|_, (load, proposed_at)| {
+            if now >= *proposed_at + MAX_DELAY {
+                load.in_flight = 0;
+            }
+            total.ready += load.ready;
+            total.bytes += load.bytes;
+            total.in_flight += load.in_flight;
+            load.ready + load.in_flight > 0
+        });
+        total
+    }
+
+    /// Returns the number of commands for which a batch waits, even if none is in flight.
+    fn awaited(&self) -> usize {
+        let shards = self.shards.values().filter(|(load, _)| load.ready > 0).count();
+        ((self.usual * AWAITED_PART) as usize).min(AMPLE_COMMANDS * shards)
+    }
+
+    /// Returns the time at which the next batch is proposed, however small it is.
+    fn deadline(&self) -> Duration {
+        let latest = self.proposed_at + MAX_DELAY;
+        let Some(drained_at) = self.drained_at else { return latest };
+        let took = drained_at.saturating_sub(self.proposed_at);
+        if took < MIN_DELAY { drained_at } else { latest.min(drained_at + took) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Reports the commands of a shard at this time in microseconds, and returns the decision.
+    fn step(batch: &mut JointBatch, us: u64, shard: u32, ready: usize, in_flight: usize) -> Decision {
+        batch.report(ShardId(shard), Load { ready, bytes: 100 * ready, in_flight });
+        batch.decide(Duration::from_micros(us))
+    }
+
+    fn propose<const N: usize>(shards: [u32; N]) -> Decision {
+        Decision::Propose(shards.map(ShardId).to_vec())
+    }
+
+    fn wait_until(us: u64) -> Decision {
+        Decision::WaitUntil(Duration::from_micros(us))
+    }
+
+    #[test]
+    fn a_single_client_never_waits() {
+        let mut batch = JointBatch::default();
+        for number in 0..100 {
+            let (us, shard) = (3000 * u64::from(number), number % 7);
+            assert_eq!(step(&mut batch, us, shard, 1, 0), propose([shard]));
+            assert_eq!(step(&mut batch, us + 2900, shard, 0, 0), propose([]));
+        }
+    }
+
+    #[test]
+    fn shards_wait_for_as_many_commands_as_are_in_flight() {
+        let mut batch = JointBatch::default();
+        assert_eq!(step(&mut batch, 0, 1, 3, 0), propose([1]));
+        assert_eq!(step(&mut batch, 100, 2, 1, 0), wait_until(10_000));
+        assert_eq!(step(&mut batch, 200, 3, 1, 0), wait_until(10_000));
+        assert_eq!(step(&mut batch, 300, 4, 1, 0), propose([2, 3, 4]));
+        assert_eq!(step(&mut batch, 400, 5, 3, 0), wait_until(10_300));
+        assert_eq!(step(&mut batch, 500, 1, 0, 0), propose([5]), "the first three are applied");
+        batch.report(ShardId(6), Load { ready: 1, bytes: 1 << 20, in_flight: 0 });
+        assert_eq!(batch.decide(Duration::from_micros(600)), propose([6]), "a large command is a batch");
+    }
+
+    #[test]
+    fn a_stuck_shard_delays_the_others_once() {
+        let mut batch = JointBatch::default();
+        assert_eq!(step(&mut batch, 0, 1, 500, 0), propose([1]));
+        assert_eq!(step(&mut batch, 100, 2, 1, 0), wait_until(10_000));
+        assert_eq!(batch.decide(Duration::from_millis(10)), propose([2]));
+        assert_eq!(step(&mut batch, 11_000, 1, 0, 500), propose([]));
+        assert_eq!(step(&mut batch, 12_000, 2, 1, 0), propose([2]));
+    }
+
+    /// Returns the state after many batches of 20 commands that took this long. The last was proposed at 0.1 s.
+    fn busy(took_us: u64) -> JointBatch {
+        let mut batch = JointBatch::default();
+        for us in (0..=100_000).step_by(5000) {
+            assert_eq!(step(&mut batch, us, 1, 20, 0), propose([1]));
+            assert_eq!(step(&mut batch, us + took_us, 1, 0, 0), propose([]));
+        }
+        batch
+    }
+
+    #[test]
+    fn a_batch_waits_for_the_usual_commands_as_long_as_the_last_one_took() {
+        let mut batch = busy(2000);
+        for shard in 2..6 {
+            assert_eq!(step(&mut batch, 102_100, shard, 3, 0), wait_until(104_000));
+        }
+        assert_eq!(step(&mut batch, 102_200, 6, 3, 0), propose([2, 3, 4, 5, 6]));
+
+        let mut batch = busy(2000);
+        assert_eq!(step(&mut batch, 102_100, 2, 1, 0), wait_until(104_000));
+        assert_eq!(batch.decide(Duration::from_millis(104)), propose([2]));
+        assert_eq!(step(&mut batch, 106_000, 2, 1, 0), propose([2]), "the last client waits only once");
+
+        assert_eq!(step(&mut busy(300), 100_400, 2, 1, 0), propose([2]), "a timer would take longer");
+        assert_eq!(step(&mut busy(2000), 102_100, 2, 4, 0), propose([2]), "one busy shard batches by itself");
+    }
+}
