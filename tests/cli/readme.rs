@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use super::examples::{example, has_msgpack};
 use crate::common::wait::{block_until, wait_until, with_details};
+use crate::common::writers::Writers;
 use crate::common::{Cluster, Reserved, project_file, signal, tail};
 use quorate::logic::ids::NodeId;
 use quorate::node::config::Config;
@@ -189,7 +190,7 @@ fn shell(stage: &Stage, line: &str) -> Vec<String> {
         .env("PATH", path)
         .env("QUORATE_ENDPOINTS", cluster.addresses.join(","))
         .envs(
-            [1, 5]
+            [1, 2]
                 .map(|node| (format!("N{node}"), cluster.pid(NodeId(node)).unwrap_or_default().to_string())),
         )
         .env_remove("QUORATE_LOG")
@@ -247,22 +248,31 @@ fn check_step(stage: &Stage, step: &Step) {
     }
 }
 
-#[test]
-fn shards_move_as_the_pages_show() {
-    let steps = steps(&text_of(SHARDS));
-    assert!(steps.len() > 6, "only {} commands were found", steps.len());
-    let config = Config::load(&project_file("config/sharded.toml")).expect("it is good");
+#[tokio::test]
+async fn a_cluster_grows_under_writes_as_the_page_shows() {
+    let mut steps = steps(&text_of(SHARDS));
+    assert_eq!(steps.remove(0).command, "cargo run --profile quick -- up --config config/growing.toml");
+    let config = Config::load(&project_file("config/growing.toml")).expect("it is good");
     let groups: Vec<u32> = config.cluster.nodes.iter().map(|node| node.group.0).collect();
-    let mut stage = Stage::new(Cluster::launch(config.cluster.shards, &groups, "", |_| {}), 3);
-    for step in &steps {
-        if step.command.starts_with("cargo run --profile quick -- up") {
-            // The cluster is already running.
-        } else if step.command.starts_with("quorate node --join") {
-            stage.join(&step.command);
-        } else {
-            check_step(&stage, step);
-        }
+    let mut stage = Stage::new(Cluster::launch(config.cluster.shards, &groups, "", |_| {}), 6);
+    // The first step shows an empty cluster.
+    check_step(&stage, &steps.remove(0));
+    let writers = Writers::start(&stage.cluster, 16, Duration::from_millis(100)).await;
+    for step in steps {
+        let run = move || {
+            if step.command.starts_with("quorate node --join") {
+                stage.join(&step.command);
+            } else {
+                check_step(&stage, &step);
+            }
+            stage
+        };
+        // The writers go on meanwhile, on this thread.
+        stage = tokio::task::spawn_blocking(run).await.expect("the step succeeds");
     }
+    assert_eq!(stage.addresses.len(), 3 + stage.joined.len(), "all nine nodes have started");
+    writers.wait_for_writes_since(Instant::now()).await;
+    writers.finish(&stage.cluster).await;
 }
 
 #[tokio::test]
