@@ -63,7 +63,7 @@ pub(super) enum Command {
         /// Only name what does not fit into the cluster, and change nothing
         #[arg(long)]
         check: bool,
-        /// Continue above this revision, if clients have seen it in a cluster that was restored or recovered later
+        /// Highest revision that a client may have seen; the cluster continues above it, with at most 14 digits if possible
         #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..=caps::RAISED_REVISION))]
         above_revision: Option<u64>,
         #[command(flatten)]
@@ -235,7 +235,7 @@ fn restore(
             restore_etcd_snapshot(snapshot, port.port.as_deref().unwrap_or_default(), only_checks, cluster)?
         }
         None => {
-            let options = Options { port_move: port.port_move(), seen_revision: seen_revision.unwrap_or(0) };
+            let options = Options { port_move: port.port_move(), seen_revision };
             restore_backup(file, &options, only_checks, cluster)?
         }
     };

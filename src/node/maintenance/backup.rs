@@ -608,7 +608,7 @@ async fn restore_with_puts(
         // Ordinary puts cannot fill the shards that have started closed.
         load::open_empty(client, map.shards, LoadStatus::is_closed_since_start).await?;
     }
-    prepare(client, reader.id, options.seen_revision).await?;
+    prepare(client, reader.id, options.seen_revision.unwrap_or(0)).await?;
     let mut summary = Summary::default();
     let has_logins = reader.roster.accounts.is_enabled;
     if has_logins {

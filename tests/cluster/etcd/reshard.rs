@@ -166,6 +166,22 @@ async fn a_backup_whose_keys_are_in_one_of_many_shards_restores_onto_the_same_no
 }
 
 #[tokio::test]
+async fn a_restore_has_short_revisions_only_if_it_knows_what_clients_have_seen() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("saved");
+    let old = Cluster::start(1, "");
+    succeed(&old, &["put", "k", "v"]);
+    succeed(&old, &["backup", text(&file)]);
+    for (options, digits) in [(&[][..], 16..=16), (&["--above-revision", "5000000000000"], 13..=14)] {
+        let new = Cluster::start(1, "");
+        succeed(&new, &[&["restore", text(&file)], options].concat());
+        let client = new.client().await.with_deadline(LONG);
+        let token = client.lock("job").acquire().await.expect("the lock is free").token();
+        assert!(token > 5_000_000_000_000 && digits.contains(&token.to_string().len()), "{token}");
+    }
+}
+
+#[tokio::test]
 async fn the_check_refuses_what_does_not_fit_and_passes_what_does() {
     let old = Cluster::start_without_launcher(1, "[limits]\nmax_value_bytes = 1500000").await;
     let new = Cluster::launch(16, &[1], &format!("{SMALL}{CLOSED}"), |_| {});

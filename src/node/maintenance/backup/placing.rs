@@ -13,14 +13,14 @@ use crate::logic::kv::op::Revision;
 use crate::logic::kv::quoted;
 use crate::messages::backup::Part;
 use crate::node::maintenance::plan::{Findings, Plan};
-use crate::node::maintenance::revisions::{after_copy, is_ahead_of_clock, now_us};
+use crate::node::maintenance::revisions::{LEAST_LONG_REVISION, after_copy, is_ahead_of_clock, now_us};
 
 /// What the operator has chosen.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Options {
     pub port_move: Option<PortMove>,
-    /// A revision that clients may have seen, although the backup is older.
-    pub seen_revision: Revision,
+    /// The highest revision that clients may have seen, besides those of the backup. `None` if that is unknown.
+    pub seen_revision: Option<Revision>,
 }
 
 impl Options {
@@ -109,12 +109,15 @@ impl<'a> Placer<'a> {
 
     /// Returns the revision above which the cluster opens.
     pub(super) fn opening_revision(&self) -> Revision {
-        after_copy(self.newest.max(self.options.seen_revision), now_us()).max(self.layout.last_lease)
+        // Since the backup, another restore may have given clients long revisions.
+        let seen = self.options.seen_revision.unwrap_or(LEAST_LONG_REVISION);
+        after_copy(self.newest.max(seen), now_us()).max(self.layout.last_lease)
     }
 
     /// Whether the revisions of the backup are all that is known about those that clients have seen.
     pub(super) fn is_ahead_of_clock(&self) -> bool {
-        self.options.seen_revision == 0 && is_ahead_of_clock(self.newest, now_us())
+        self.options.seen_revision.is_none()
+            && is_ahead_of_clock(self.newest.max(LEAST_LONG_REVISION), now_us())
     }
 
     /// Returns what speaks against the keys and leases so far.
