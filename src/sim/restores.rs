@@ -90,7 +90,8 @@ impl Run {
         let restore = async {
             let read = || (&file).rewind().map(|()| Box::new(BufReader::new(&file)));
             let read = || read().map_err(|error| BackupError::Io("read", error));
-            let options = Options::default();
+            // No client has used the old cluster since the backup.
+            let options = Options { seen_revision: Some(0), ..Options::default() };
             if is_stream {
                 return backup::restore_stream(&new.client, read()?, &options, &|_| {}).await;
             }
