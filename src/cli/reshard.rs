@@ -54,7 +54,8 @@ pub(super) struct Args {
     /// Only name what cannot move, and change nothing
     #[arg(long)]
     check: bool,
-    /// Go on although the keys of a lease would part, an etcd port would lose its keys, or the cluster would be full
+    /// Go on although the keys of a lease would part, an etcd port would lose its keys, the cluster would be full, or it
+    /// has further users, which keep their access
     #[arg(long)]
     force: bool,
     /// Directory for a temporary file with all keys [default: that of the system]
@@ -134,8 +135,8 @@ impl Args {
             ),
             None => format!("{} can move; nothing was changed", contents(&summary)),
             Some(seconds) => format!(
-                "copied and verified {} in {seconds:.1} s. The old cluster stays read-only; restart its clients with \
-                 the addresses of the new one",
+                "copied and verified {} in {seconds:.1} s. The old cluster is replaced; restart its clients with the \
+                 addresses of the new one",
                 contents(&summary)
             ),
         };
