@@ -188,6 +188,11 @@ impl Nemesis {
         self.0.maps.borrow_mut().insert(newest.number, newest);
         let lost = self.0.lost.borrow();
         let gone: BTreeSet<NodeId> = lost.union(&self.0.damaged.borrow()).copied().chain([node]).collect();
+        // Until a founder has the cluster map, it waits for all other founders.
+        let has_map = |other: &NodeId| self.cluster().machine(*other).files.map().is_some();
+        if !self.cluster().nodes().iter().filter(|other| !gone.contains(other)).any(has_map) {
+            return false;
+        }
         let survives = |voters: &BTreeSet<NodeId>, gone| 2 * voters.difference(gone).count() > voters.len();
         // A set without a majority is a placement that the cluster must not carry out, or is outdated.
         let is_spared = |voters: &BTreeSet<NodeId>| {
