@@ -318,7 +318,7 @@ async fn clients_of_etcd_leave_files_for_native_clients_and_refusals_are_logged(
         }
     });
     let etcd = Etcd::connect(&port.of(1)).await;
-    for bytes in [&b"\x16\x03\x01"[..], b"\0\0\0\r\n\r\n"] {
+    for bytes in [&b"\x16\x03\x01"[..], b"\x01\0\0\r\n\r\n", b"\0\0\0\r\n\r\n"] {
         let mut stranger = TcpStream::connect(port.of(1)).await.expect("connected");
         stranger.write_all(bytes).await.expect("written");
         let _ = stranger.read_to_end(&mut Vec::new()).await;
@@ -330,7 +330,12 @@ async fn clients_of_etcd_leave_files_for_native_clients_and_refusals_are_logged(
     assert!((50..MAX_FILES as usize - 100).contains(&open.len()), "{}", open.len());
     etcd.call("kv/put", put("a", "1")).await;
     cluster.client().await.put("b", "2").await.expect("a native client gets through");
-    for remedy in ["raise limits.max_connections", "use http://", "check that it is a client of etcd"] {
+    for remedy in [
+        "raise limits.max_connections",
+        "use http://",
+        "check that it is a client of etcd",
+        "native protocol",
+    ] {
         wait_until(format!("the log has {remedy:?}"), async || cluster.log().contains(remedy)).await;
     }
     assert!(cluster.log().matches("connections are in use").count() < 10, "{}", cluster.log());
