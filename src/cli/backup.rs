@@ -63,7 +63,8 @@ pub(super) enum Command {
         /// Only name what does not fit into the cluster, and change nothing
         #[arg(long)]
         check: bool,
-        /// Highest revision that a client may have seen; the cluster continues above it, with at most 14 digits if possible
+        /// Highest revision that a client may have seen; the cluster continues above it, with at most 14 digits if
+        /// possible
         #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..=caps::RAISED_REVISION))]
         above_revision: Option<u64>,
         #[command(flatten)]

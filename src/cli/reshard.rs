@@ -54,8 +54,8 @@ pub(super) struct Args {
     /// Only name what cannot move, and change nothing
     #[arg(long)]
     check: bool,
-    /// Go on although the keys of a lease would part, an etcd port would lose its keys, the cluster would be full, or it
-    /// has further users, which keep their access
+    /// Go on although the keys of a lease would part, an etcd port would lose its keys, the cluster would be full, or
+    /// it has further users, which keep their access
     #[arg(long)]
     force: bool,
     /// Directory for a temporary file with all keys [default: that of the system]
