@@ -178,7 +178,7 @@ async fn state_of_old(old: &Client) -> String {
         Err(_) => "may be read-only",
     };
     format!(
-        "\nThe old cluster {state}. If the copy is unfinished, run `quorate reshard` again. To give it up, \
+        "\nThe old cluster {state}. If the copy is unfinished, run `quorate reshard` again. To cancel it, \
          reopen the old cluster with `quorate read-only off`, if no client has used the new one"
     )
 }

@@ -220,7 +220,7 @@ impl Reshard<'_> {
         if !is_same_cluster {
             return refused(format!(
                 "nothing was copied, because the cluster at {at} has already replaced the old one; reshard that \
-                 cluster, or first give it up"
+                 cluster, or first reopen the old one with `quorate read-only off`"
             ));
         }
         if successor.options != self.options().digest() {
