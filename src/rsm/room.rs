@@ -38,7 +38,7 @@ pub(super) enum Fit {
     /// Ask again when the writes of this copy are applied.
     AfterWrites,
     AfterSnapshot,
-    /// The state must not grow so much.
+    /// The state must not grow so much, or the log must not grow at all.
     Never,
 }
 
@@ -54,10 +54,24 @@ impl Room {
 
     /// A snapshot that does not fit is no help. Only commands that shrink the state are.
     fn needs_snapshot(&self, tenths: u64, more: u64) -> bool {
-        let needed = self.used() + self.state;
-        needed + more > self.available / 10 * tenths
-            && needed <= self.available
-            && self.log > self.available / STEP_PART
+        self.is_past(tenths, more) && self.needed() <= self.available
+    }
+
+    /// Whether a snapshot has no room, mostly because of the log. Commands would take each byte that other keys free,
+    /// until no snapshot fits even into an otherwise empty store.
+    fn is_log_in_the_way(&self, more: u64) -> bool {
+        self.is_past(WAIT_TENTHS, more)
+            && (self.was_refused || self.needed() > self.available)
+            && self.log > self.snapshot + self.state
+    }
+
+    fn is_past(&self, tenths: u64, more: u64) -> bool {
+        self.needed() + more > self.available / 10 * tenths && self.log > self.available / STEP_PART
+    }
+
+    /// Returns the size of the machine while it writes its next snapshot.
+    fn needed(&self) -> u64 {
+        self.used() + self.state
     }
 
     /// Decides on a command of size `bytes` that adds `growth` to the state, behind `pending` bytes of other commands.
@@ -65,19 +79,51 @@ impl Room {
         let state = self.state + pending;
         let may_grow = state + growth <= self.available / FREE_GROWTH_PART
             || growth <= (self.available / STATE_PART).saturating_sub(state) / GROWTH_PART;
-        if pending > 0 && (!may_grow || pending + bytes > self.available / STEP_PART) {
+        let more = 2 * pending + bytes + growth;
+        let is_refused = !may_grow || self.is_log_in_the_way(more);
+        if pending > 0 && (is_refused || pending + bytes > self.available / STEP_PART) {
             Fit::AfterWrites
-        } else if !may_grow {
+        } else if is_refused {
             Fit::Never
-        } else if !self.was_refused && self.needs_snapshot(WAIT_TENTHS, 2 * pending + bytes + growth) {
+        } else if !self.was_refused && self.needs_snapshot(WAIT_TENTHS, more) {
             Fit::AfterSnapshot
         } else {
             Fit::Now
         }
     }
 
-    /// Returns how much more space the state needs to grow freely by this much.
+    /// Returns how much more space the machine needs to grow freely by this much, and to write its snapshot.
     pub fn shortage(&self, growth: u64) -> u64 {
-        ((self.state + growth) * FREE_GROWTH_PART).saturating_sub(self.available).max(1)
+        let for_state = (self.state + growth) * FREE_GROWTH_PART;
+        let for_snapshot = (self.needed() + growth) * 10 / WAIT_TENTHS;
+        for_state.max(for_snapshot).saturating_sub(self.available).max(1)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_log_does_not_take_the_space_that_other_keys_free() {
+        const LIMIT: u64 = 128_000;
+        for was_refused in [false, true] {
+            // Other keys have filled the store, and now leave it a little at a time.
+            let mut room = Room { available: 0, snapshot: 4000, log: 30_000, state: 5000, was_refused };
+            while room.available < LIMIT {
+                room.available = (room.used() + 200).max(room.available + 200).min(LIMIT);
+                if room.fit(200, 0, 0) == Fit::Now {
+                    room.log += 200;
+                }
+            }
+            assert!(room.needed() <= LIMIT, "no snapshot fits: {room:?}");
+        }
+    }
+
+    #[test]
+    fn a_large_state_can_shrink_while_no_snapshot_fits() {
+        let room =
+            Room { available: 55_000, snapshot: 33_000, log: 15_000, state: 10_000, was_refused: true };
+        assert_eq!(room.fit(20, 0, 0), Fit::Now);
     }
 }
