@@ -14,17 +14,22 @@ use crate::messages::client::{Answer, Response, ServerError};
 
 impl Clerk {
     /// A final answer counts for any attempt. Any other response concerns only its own attempt, so it counts only for
-    /// the newest one: the outcome of earlier attempts is already unknown.
+    /// the newest one. So does a limit that refuses a write, because another attempt may still pass it.
     pub(super) fn on_response(&mut self, from: EndpointId, response: Response, out: &mut Output) {
         self.endpoints.heard(from, self.now);
         let (serial, attempt) = parse_request_id(response.id);
-        let Some(pending) = self.pending.get(&serial) else { return };
+        let Some(pending) = self.pending.get_mut(&serial) else { return };
+        if response.result.as_ref().is_err_and(is_declined) {
+            pending.note_declined();
+        }
+        let has_effect = pending.action.has_effect();
         let shard = pending.shard;
         let was_full = !self.endpoints.has_capacity(from);
         let current =
             matches!(pending.state, State::Sent { to, .. } if to == from) && pending.attempts == attempt;
         match response.result {
             Ok(answer) => self.on_answer(serial, from, current, answer, out),
+            Err(ServerError::Refused(error)) if is_limit(&error) && has_effect && !current => {}
             Err(ServerError::Refused(error)) => self.on_refused(serial, from, current, error, out),
             Err(ServerError::Invalid(text)) => self.on_final_error(serial, ClerkError::Invalid(text), out),
             Err(ServerError::PermissionDenied(text)) => {
@@ -256,6 +261,15 @@ impl Clerk {
         } else {
             self.finish(serial, Err(ClerkError::Maybe), out);
         }
+    }
+}
+
+/// Whether an error says that its own attempt was not executed.
+fn is_declined(error: &ServerError) -> bool {
+    match error {
+        ServerError::Busy { .. } | ServerError::NotLeader { .. } => true,
+        ServerError::Refused(error) => is_limit(error),
+        _ => false,
     }
 }
 

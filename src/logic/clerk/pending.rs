@@ -57,6 +57,8 @@ pub(super) struct Pending {
     pub(super) server_wait: Duration,
     /// The number of attempts. At its maximum it no longer increases, and old attempts look like the newest one.
     pub(super) attempts: u16,
+    /// The number of attempts that a server has answered without executing them.
+    declined: u16,
     /// The number of attempts in a row that a responsive leader did not answer in time. Each doubles the time until
     /// the next one, because copies of a command delay an overloaded leader even more.
     pub(super) overdue: u32,
@@ -101,6 +103,7 @@ impl Pending {
             state: State::Ready,
             server_wait: Duration::ZERO,
             attempts: 0,
+            declined: 0,
             overdue: 0,
             has_turn: false,
             was_silent: false,
@@ -111,6 +114,15 @@ impl Pending {
             not_hosting: 0,
             last_error: String::new(),
             was_busy: false,
+        }
+    }
+
+    /// Notes that an attempt was not executed. A late answer can so settle an attempt that has timed out, which is
+    /// common at a nearly full store, whose leader slows down writes.
+    pub(super) fn note_declined(&mut self) {
+        self.declined = self.declined.saturating_add(1);
+        if self.declined == self.attempts && self.attempts < u16::MAX {
+            self.unknown = false;
         }
     }
 

@@ -54,14 +54,12 @@ fn retries_carry_the_same_number() {
     assert_eq!(rig.result().ok(), txn(false).ok());
 }
 
+fn limit() -> KvError {
+    KvError::Limit { limit: "max_store_bytes".to_owned(), what: "store size".to_owned(), max: 1, asked: 2 }
+}
+
 #[test]
 fn a_limit_error_does_not_settle_an_earlier_attempt() {
-    let limit = || KvError::Limit {
-        limit: "max_store_bytes".to_owned(),
-        what: "store size".to_owned(),
-        max: 1,
-        asked: 2,
-    };
     let mut rig = Rig::session(8);
     rig.call(1, append(None), None);
     let request = rig.sent1();
@@ -73,6 +71,21 @@ fn a_limit_error_does_not_settle_an_earlier_attempt() {
     let request = rig.next_sent();
     rig.answer(&request, refused(limit()));
     assert_eq!(rig.result(), Err(ClerkError::Maybe), "the first attempt may have been executed");
+}
+
+#[test]
+fn a_limit_error_is_certain_if_the_slow_attempt_before_it_was_declined() {
+    for late in [refused(limit()), Err(ServerError::busy("raft.max_log_bytes"))] {
+        let mut rig = Rig::session(8);
+        rig.call(1, append(None), None);
+        let first = rig.sent1();
+        rig.wait(ms(1060));
+        let second = rig.sent1();
+        rig.answer(&first, late);
+        assert_eq!(rig.results(), [], "the second attempt may still succeed");
+        rig.answer(&second, refused(limit()));
+        assert!(matches!(rig.result(), Err(ClerkError::Limit { .. })));
+    }
 }
 
 /// The permission of the user may have been removed after the first attempt.
