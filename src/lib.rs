@@ -111,7 +111,7 @@
 //!
 //! # Layers
 //!
-//! Imports go from left to right, except that some cores in `logic` use the client protocol in `messages`:
+//! Imports go from left to right:
 //!
 //! ```text
 //! { job, main } -> cli -> { sim, launcher } -> { node, remote, rsm } -> client -> actors

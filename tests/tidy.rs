@@ -15,7 +15,7 @@ const MODULES: &[(&str, &[&str])] = &[
     ("storage", &[]),
     ("mapreduce", &[]),
     ("actors", &["mapreduce", "net", "storage", "messages", "logic"]),
-    ("compat", &["net", "storage", "messages", "logic"]),
+    ("compat", &["actors", "net", "storage", "messages", "logic"]),
     ("client", &["actors", "net", "messages", "encoding", "logic"]),
     ("node", &["client", "compat", "actors", "mapreduce", "net", "storage", "messages", "logic"]),
     ("rsm", &["client", "net", "messages", "encoding", "logic"]),
@@ -45,9 +45,17 @@ const MODULES: &[(&str, &[&str])] = &[
     ("job", &["cli", "encoding"]),
 ];
 
-/// Where the pure cores are.
+/// Where the pure cores are, and the plain data that they use.
 const CORES: &[&str] = &[
+    "src/actors/clerk/core/",
     "src/logic/",
+    "src/messages/admin.rs",
+    "src/messages/call.rs",
+    "src/messages/client.rs",
+    "src/messages/mapreduce.rs",
+    "src/messages/wire.rs",
+    "src/net/admission.rs",
+    "src/net/backoff.rs",
     "src/remote/frame.rs",
     "src/rsm/calls.rs",
     "src/rsm/format.rs",
@@ -63,21 +71,6 @@ const CORES: &[&str] = &[
 
 /// Reads the environment, which the cores beside it must not. It is not part of normal builds.
 const MUTANTS: &str = "crates/logic/src/mutants.rs";
-
-/// Exceptions to the import rules: (importing path, imported modules).
-///
-/// The core of the client and the admission of requests use the client protocol. That is plain data without side
-/// effects. It is in `messages` because actors exchange it.
-const EXCEPTIONS: &[(&str, &[&str])] = &[
-    ("src/logic/clerk/", &["messages::admin", "messages::client", "messages::mapreduce", "messages::wire"]),
-    ("src/logic/admission.rs", &["messages::admin", "messages::client"]),
-];
-
-/// Exceptions to the rule that actors do not import each other: (importing file, actor).
-///
-/// The gateway of the etcd port is a client inside the node, and sends the messages that the clerk defines.
-const ACTOR_EXCEPTIONS: &[(&str, &str)] =
-    &[("src/actors/etcd/mod.rs", "clerk"), ("src/actors/etcd/concurrency/waiting.rs", "clerk")];
 
 /// The files with released signatures that name the wrappers in `compat::supervision`, or that call such a signature.
 /// They convert at once. All other code uses the supervision crate, whose `Exit` tells a hang from a kill.
@@ -278,18 +271,15 @@ fn imports_run_one_way() {
         for (number, line) in source.code.iter().enumerate() {
             for (other, _) in MODULES.iter().filter(|(other, _)| other != module && !allowed.contains(other))
             {
-                let is_exception = EXCEPTIONS
-                    .iter()
-                    .filter(|(path, _)| source.name.starts_with(path))
-                    .any(|(_, parts)| parts.iter().any(|part| line.contains(&format!("crate::{part}::"))));
                 let imports =
                     [format!("crate::{other}::"), format!("crate::{other};"), format!("quorate_{other}::")]
                         .iter()
                         .any(|import| line.contains(import));
                 // `logic` has the cores of MapReduce under their released path.
-                let is_exception = is_exception || line == "pub use quorate_mapreduce::logic as mapreduce;";
-                let is_edge = WRAPPER_EDGES.contains(&&*source.name)
-                    && ["use crate::compat;", "pub use crate::compat::supervision;"].contains(&&**line);
+                let is_exception = line == "pub use quorate_mapreduce::logic as mapreduce;";
+                // Any layer may give an item of `compat` its released path.
+                let is_edge = line.starts_with("pub use crate::compat::")
+                    || (WRAPPER_EDGES.contains(&&*source.name) && line == "use crate::compat;");
                 // Like a test module within a file, one in its own file may run in the simulation.
                 let is_simulated_test = *other == "sim" && is_test_file(&source);
                 if imports && !is_exception && !is_edge && !is_simulated_test {
@@ -318,6 +308,27 @@ fn cores_do_not_import_the_rest_of_their_crate() {
     report(problems);
 }
 
+/// Their layers would let these cores import sockets and actors.
+#[test]
+fn cores_beside_their_users_import_only_cores() {
+    let modules = CORES.iter().filter_map(|core| core.strip_prefix("src/"));
+    let modules: Vec<String> = modules
+        .map(|path| {
+            format!("crate::{}", path.trim_end_matches(".rs").trim_end_matches('/').replace('/', "::"))
+        })
+        .collect();
+    let is_core = |source: &Source| CORES.iter().any(|core| source.name.starts_with(core));
+    let mut problems = Vec::new();
+    for source in ["src/actors", "src/net"].into_iter().flat_map(rust_files).filter(is_core) {
+        for (number, line) in source.code.iter().enumerate().filter(|(_, line)| line.contains("crate::")) {
+            if !modules.iter().any(|module| mentions(line, module)) {
+                problems.push(format!("{}:{}: imports code that is not pure", source.name, number + 1));
+            }
+        }
+    }
+    report(problems);
+}
+
 /// Returns the path below `actors` of the module that a file belongs to, such as `clerk` or `shard/applier`.
 fn actor_module(source: &Source) -> &str {
     let path = source.name.trim_start_matches("src/actors/").trim_end_matches(".rs");
@@ -335,9 +346,6 @@ fn no_actor_imports_another_actor() {
     assert!(actors.contains("clerk") && actors.contains("shard/applier"), "the actors have moved");
     for source in &files {
         for other in actors.iter().filter(|other| **other != actor_module(source)) {
-            if ACTOR_EXCEPTIONS.contains(&(&source.name, other)) {
-                continue;
-            }
             let name = other.rsplit('/').next().expect("a module has a name");
             let imports = [format!("super::{name}"), format!("actors::{}", other.replace('/', "::"))];
             for (number, line) in source.code.iter().enumerate() {
@@ -428,11 +436,7 @@ fn nothing_waits_for_a_watch_channel() {
 #[test]
 fn cores_are_pure() {
     let mut problems = Vec::new();
-    let data = EXCEPTIONS.iter().flat_map(|(_, parts)| parts.iter());
-    let data: Vec<String> = data.map(|part| format!("src/{}.rs", part.replace("::", "/"))).collect();
-    let is_pure = |name: &String| {
-        (CORES.iter().any(|core| name.starts_with(core)) && name != MUTANTS) || data.contains(name)
-    };
+    let is_pure = |name: &String| CORES.iter().any(|core| name.starts_with(core)) && name != MUTANTS;
     let files = library_files();
     for core in CORES {
         assert!(files.iter().any(|s| s.name.starts_with(core)), "{core} has moved");

@@ -1,10 +1,11 @@
-//! The client as an actor: connects [`logic::clerk`](crate::logic::clerk) to the network, a clock and its callers.
+//! The client as an actor: connects its core, the [`Clerk`], to the network, a clock and its callers.
 //!
 //! A clerk keeps one connection to each node. It has no state that cannot be rebuilt: when it crashes, the reply
 //! channels of its calls close, and after the restart it connects again.
 //!
 //! Calls have no timers of their own. One timer is set for the next deadline of the core, rounded up to 5 ms.
 
+pub(crate) mod core;
 pub(crate) mod renewer;
 
 use std::collections::BTreeMap;
@@ -18,12 +19,15 @@ use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 
+use self::core::{Call, CallId, Clerk, ClerkOptions, EndpointId, Input, Output};
 use crate::logic::access::{Principal, Token};
-use crate::logic::clerk::{Action, Call, CallId, Clerk, ClerkOptions, EndpointId, Input, Outcome, Output};
 use crate::logic::features::{Level, RIGHTS, VISITORS};
-use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::ids::NodeId;
 use crate::logic::kv::Sharding;
-use crate::logic::kv::op::{LeaseId, Stamp};
+use crate::logic::kv::op::LeaseId;
+use crate::messages::call::{Action, Outcome};
+pub use crate::messages::clerk::{Invoke, KnownSharding, OpenSessions};
+use crate::messages::clerk::{InvokeAs, InvokeStamped, KnownAddresses, TakeUnsettled};
 use crate::messages::client::{Request, Response, ServerError};
 use crate::messages::wire::{Hello, Packet, Visitor, Welcome};
 use crate::net::faults::LinkFaults;
@@ -53,53 +57,6 @@ pub struct ClerkSettings {
     /// Authenticates the client.
     pub token: Token,
 }
-
-/// Starts a call and sends its result to `reply`. If `reply` closes without a result, the clerk has crashed and the
-/// outcome is unknown. The caller cancels the call by dropping the receiver.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct Invoke {
-    /// The shard; `None`: determined by the keys in the action, or the system shard.
-    pub shard: Option<ShardId>,
-    /// The operation.
-    pub action: Action,
-    /// The timeout of the call; `None`: wait forever.
-    pub deadline: Option<Duration>,
-    /// As in [`Call`].
-    pub fail_fast: bool,
-    /// Receives the result.
-    pub reply: oneshot::Sender<Outcome>,
-}
-
-/// Like [`Invoke`], for a client of the clerk's node; see [`Clerk::call_as`].
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub(crate) struct InvokeAs(pub(crate) Invoke, pub(crate) Principal);
-
-/// Like [`Invoke`], for a write with a stamp of a session that the caller has opened.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub(crate) struct InvokeStamped(pub(crate) Invoke, pub(crate) Stamp);
-
-/// Returns the sessions and sequence numbers of the latest changes whose outcome is unknown, and leaves these sessions.
-#[derive(Debug, Message)]
-#[rtype(result = "Vec<(LeaseId, u64)>")]
-pub(crate) struct TakeUnsettled;
-
-/// Returns how keys are assigned to shards; `None` until the clerk has connected to a node.
-#[derive(Debug, Message)]
-#[rtype(result = "Option<Sharding>")]
-pub struct KnownSharding;
-
-/// Returns the addresses of the nodes that the clerk knows.
-#[derive(Debug, Message)]
-#[rtype(result = "Vec<String>")]
-pub(crate) struct KnownAddresses;
-
-/// Returns the open sessions.
-#[derive(Debug, Message)]
-#[rtype(result = "Vec<LeaseId>")]
-pub struct OpenSessions;
 
 /// The client actor.
 pub struct ClerkActor {

@@ -8,8 +8,8 @@
 //! * `common`: what all actors use, such as requests, clocks and threads for blocking work.
 //! * `shard`: the actors of one replica of a shard: the KV server, the Raft peer, the applier and the watch server.
 //! * `cluster`: the actors that manage the replicas of a node, the cluster map and the node's status.
-//! * [`clerk`]: the client, and the renewer of its leases.
-//! * `etcd`: the gateway for clients of etcd. It is itself a client, and so sends the messages that the clerk defines.
+//! * [`clerk`]: the client with its core, and the renewer of its leases.
+//! * `etcd`: the gateway for clients of etcd. It is itself a client, with clerks of its own.
 //! * [`mapreduce`]: the coordinator and the workers of MapReduce, and the shuffle between workers.
 //!
 //! Invariants:

@@ -9,7 +9,7 @@ use super::group::POLL_INTERVAL;
 use super::output;
 use super::text::{Keep, age_text, aligned, counted, printable, size_text};
 use crate::client::Client;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};

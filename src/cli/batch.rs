@@ -18,7 +18,7 @@ use super::text::parse_revision;
 use crate::client::{Client, key_at, without_position};
 use crate::compat::commands::Fields;
 use crate::compat::commands::batch::{Batch, translate};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::kv::op::{Compare, Lifetime, Op, OpResult, Record, Revision, Txn, Version};
 use crate::node::exit::{self, Failure, no_thread};

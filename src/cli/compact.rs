@@ -5,7 +5,7 @@ use serde_json::json;
 use super::cluster::ClusterArgs;
 use super::output::print;
 use super::text::parse_revision;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::Revision;
 use crate::node::exit::Failure;
 

@@ -10,7 +10,7 @@ use super::input;
 use super::output::Output;
 use super::text::{self, Keep, escape};
 use crate::client::{Client, Fence, only, queue_of_lock};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Compare, LeaseId, Lifetime, Op, OpResult, Range, Revision, Version};
 use crate::logic::kv::quoted;

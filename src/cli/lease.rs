@@ -8,7 +8,7 @@ use super::cluster::ClusterArgs;
 use super::output::{Output, print, warn};
 use super::text::{Keep, age_text, aligned, escape, parse_ttl};
 use crate::client::{Client, Lease};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::hex;
 use crate::logic::kv::op::{LeaseId, LeaseStatus, Range};
 use crate::node::exit::Failure;

@@ -18,7 +18,7 @@ use super::relay::{CaughtStops, Relay, STOPS};
 use super::text::{Keep, escape, fence_text, parse_duration, parse_ttl};
 use crate::client::{Client, Lock, LockGuard, LockStatus};
 use crate::launcher::end_with_parent;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::quoted;
 use crate::node::exit::{self, Failure};
 

@@ -8,7 +8,7 @@ use super::kv::ReadArgs;
 use super::output::{Output, print, warn};
 use super::text::{self, Keep, escape};
 use crate::client::Client;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::kv::op::{Order, Range, Record, Revision, Select};
 use crate::node::exit::Failure;

@@ -15,7 +15,7 @@ use super::signals::Signals;
 use super::text::{Keep, printable};
 use crate::client::Client;
 use crate::logic::access::Token;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::node::config::Config;
 use crate::node::exit::{self, Failure};
 use crate::node::maintenance::backup::reopen::Reopening;

@@ -11,7 +11,7 @@ use super::role::shown;
 use super::text::aligned;
 use crate::client::Client;
 use crate::logic::access::{Access, AccountChange, ROOT, Roster, Secret, Token, User};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::ClusterChange;
 use crate::logic::etcd::accounts::DEFAULT_COST;
 use crate::logic::features::{REPLICAS, RIGHTS, VISITORS};

@@ -2,12 +2,13 @@
 
 use super::{Client, unexpected_response};
 use crate::logic::access::{AccountChange, Roster};
-use crate::logic::clerk::{Action, ClerkError};
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::{CatalogChange, CatalogError, ClusterChange, ClusterMap};
 use crate::logic::features::RIGHTS;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Range, Reply, Revision};
 use crate::messages::admin::{ActorStatus, AdminReply, AdminRequest, Chaos, Latencies, NodeStatus};
+use crate::messages::call::Action;
 use crate::messages::client::Answer;
 
 impl Client {

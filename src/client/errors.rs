@@ -3,8 +3,9 @@
 use thiserror::Error;
 
 use super::{Client, unexpected_response};
-use crate::logic::clerk::{Action, ClerkError};
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Command, KvError, LeaseId, Op, Reply, Revision};
+use crate::messages::call::Action;
 use crate::messages::client::Answer;
 
 /// Why a request failed that names a revision or chooses the ID of a lease. Converts to [`ClerkError`].

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::Client;
 use super::runtime::{ClerkRuntime, unavailable};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::net::tls::random_secret;
 
 /// The requests that these actors may have in progress without a caller. The rest of the clerk is left to the callers.

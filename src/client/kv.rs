@@ -6,12 +6,13 @@ use tokio::sync::oneshot;
 
 use super::errors::detailed_reply;
 use super::{Client, IntoBytes, unexpected_response};
-use crate::actors::clerk::renewer::Renew;
 use crate::logic::access::Principal;
-use crate::logic::clerk::{Action, ClerkError};
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{
     Command, Compare, LeaseId, Lifetime, Op, OpResult, Range, Record, Renewal, Reply, Target, Txn, Version,
 };
+use crate::messages::call::Action;
+use crate::messages::clerk::Renew;
 
 /// A lease. Its keys are deleted when it is not renewed in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

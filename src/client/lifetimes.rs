@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 
 use super::kv::{lease, version};
 use super::{Client, IntoBytes, Lease, RequestError, unexpected_response};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Command, LeaseId, LeaseStatus, Lifetime, Op, OpResult, Range, Version};
 
 impl Client {

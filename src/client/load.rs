@@ -7,7 +7,7 @@ use futures_util::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 
 use super::{Client, unexpected_response};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Succession;

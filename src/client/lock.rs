@@ -22,7 +22,7 @@ use self::clock::LeaseClock;
 pub use self::election::{Election, Leader, Leadership, Observer};
 use self::keeper::{Keeper, SharedState, State};
 use super::Client;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{Compare, LeaseId, Lifetime, Op, Range, Record, Relation, Revision, Target};
 use crate::messages::client::Consistency;

@@ -9,13 +9,14 @@ use futures_util::stream::{StreamExt, TryStreamExt, iter};
 use super::{Client, unexpected_response};
 #[cfg(feature = "server")]
 use crate::actors::mapreduce::worker::CallCoordinator;
-use crate::logic::clerk::{Action, ClerkError};
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::features::FIRST;
 use crate::logic::mapreduce::job::{Form, Plan};
 use crate::logic::mapreduce::naming::Naming;
 use crate::logic::mapreduce::record::{JobEvent, JobId};
 use crate::logic::mapreduce::report::{OutputPart, Work};
 use crate::logic::mapreduce::shipped::CHUNK_BYTES;
+use crate::messages::call::Action;
 use crate::messages::client::Answer;
 use crate::messages::mapreduce::{JobSummary, MapReduceReply, MapReduceRequest, WorkerSummary};
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::{Client, unexpected_response};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::features::TRANSACTIONS;
 use crate::logic::ids::ShardId;

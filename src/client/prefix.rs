@@ -3,8 +3,8 @@
 use bytes::Bytes;
 
 use super::Client;
-use crate::logic::clerk::Action;
 use crate::logic::kv::op::{Command, Event, Op, OpResult, Range, Txn};
+use crate::messages::call::Action;
 
 impl Client {
     pub(crate) fn has_key_prefix(&self) -> bool {

@@ -8,9 +8,11 @@ use thiserror::Error;
 
 use super::runtime::QUERY_TIMEOUT;
 use super::{Client, kv, unexpected_response};
-use crate::actors::clerk::TakeUnsettled;
-use crate::logic::clerk::{Action, ClerkError, is_session_full};
+use crate::actors::clerk::core::is_session_full;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Command, KvError, LeaseId, OpResult, Reply, Stamp, Txn};
+use crate::messages::call::Action;
+use crate::messages::clerk::TakeUnsettled;
 use crate::messages::client::Answer;
 
 /// Names one change, so that any client of the same user can [settle](Client::settle) it. As text, it is `1:42/7`.

@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 
 use super::{Client, RequestError, only, unexpected_response};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Command, Op, OpResult, Range, Revision};
 
 impl Client {

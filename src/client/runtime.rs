@@ -11,11 +11,14 @@ use tokio::sync::{OnceCell, Semaphore, mpsc, oneshot, watch};
 use super::host::{Host, Simulated};
 use super::watch::Lanes;
 use super::{ClientOptions, Token};
-use crate::actors::clerk::renewer::{Renew, Renewer};
-use crate::actors::clerk::{ClerkActor, Invoke, KnownAddresses, KnownSharding, OpenSessions};
-use crate::logic::clerk::{Action, ClerkError};
+use crate::actors::clerk::ClerkActor;
+use crate::actors::clerk::renewer::Renewer;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::Command;
+use crate::messages::call::Action;
+use crate::messages::clerk::Renew;
+use crate::messages::clerk::{Invoke, KnownAddresses, KnownSharding, OpenSessions};
 use crate::net::router::Router;
 
 /// Timeout for queries to the clerk itself.

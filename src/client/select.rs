@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use super::moment::Moment;
 use super::pages::{MERGED_BYTES, key_after, share_of};
 use super::{Client, RequestError, unexpected_response};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;

@@ -9,9 +9,9 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::{Client, IntoBytes};
-use crate::logic::backoff;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Compare, Lifetime, Op, Record, Target, Txn};
+use crate::net::backoff;
 
 /// The longest pause after the first conflict. It doubles with each further one, up to `MAX_PAUSE`.
 const FIRST_PAUSE: Duration = Duration::from_millis(4);

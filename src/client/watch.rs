@@ -21,7 +21,7 @@ pub(super) use self::listing::apply_events;
 pub use self::listing::{ListAndWatch, Update};
 use super::errors::detailed_reply;
 use super::{Client, RequestError, unexpected_response};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Changes, Event, Op, OpResult, Range, Reply, Revision};
 

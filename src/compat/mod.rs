@@ -8,6 +8,7 @@
 //! * [`protocol`]: translates the requests of its clients.
 //! * [`commands`]: translates its command lines and their input, and adds its fields to JSON output.
 //! * [`settings`]: translates its configuration files.
+//! * [`clerk`]: the module `quorate::logic::clerk`, whose items are now beside the actor of the clerk.
 //! * [`supervision`]: wraps the supervision crate in the types of `quorate::actors::supervision`.
 //!
 //! The formats that this module reads are frozen. `docs/upgrade.md` says what users get, and `tests/releases` holds
@@ -15,6 +16,7 @@
 
 #[cfg(feature = "server")]
 mod change;
+pub mod clerk;
 #[cfg(feature = "server")]
 pub(crate) mod commands;
 #[cfg(feature = "server")]

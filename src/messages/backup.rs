@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::admin::{AdminReply, AdminRequest};
 use crate::logic::access::{Roster, Users};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::kv::op::{LeaseId, Lifetime, LoadedLease, OpResult, Range, Record, Reply, Revision};
 

@@ -1,17 +1,20 @@
-//! The messages that actors exchange, as plain data: one file per conversation.
+//! The messages that actors exchange: one file per conversation.
 //!
 //! In reading order:
 //!
 //! * [`client`]: requests and responses between a client and the KV server, matched by request id. [`admin`] holds the
 //!   requests about a node rather than its store, [`mapreduce`] those about jobs and their workers.
 //! * [`shard`]: messages between the KV server, the Raft peer and the applier of one shard. They stay within a process
-//!   and are not serialized.
+//!   and are not serialized. `reads` and `transactions` add those for scans and for transactions over several shards.
+//! * Other messages within a process: to the `clerk` (with its `call`), the `host`, the `monitor` of the etcd port, and
+//!   the `shuffle` client.
 //! * [`wire`]: the packets that nodes and clients exchange: the handshake, requests, responses and Raft messages.
 //! * [`encoding`]: the MessagePack encoding, and the size of a packet without encoding it.
 //! * `backup`: the parts of a backup, which the command line and the etcd port write.
 //! * `tree`: converts the status of a supervision tree into its message.
 //!
-//! Raft messages are defined in [`logic::raft::message`], commands in [`logic::kv::op`].
+//! Raft messages are defined in [`logic::raft::message`], commands in [`logic::kv::op`]. An actor declares the messages
+//! that it sends to itself. `Incoming` and `WatchMessage` are in `actors`, too, because they hold types of `net`.
 //!
 //! Invariants:
 //! 1. Messages within a shard carry batches, to pay for a hop between actors once per batch, not once per request.
@@ -28,14 +31,26 @@
 pub mod admin;
 #[cfg(feature = "server")]
 pub(crate) mod backup;
+pub(crate) mod call;
+pub(crate) mod clerk;
 pub mod client;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod encoding;
+#[cfg(feature = "server")]
+pub(crate) mod host;
 #[doc(hidden)]
 pub mod integrity;
 pub mod mapreduce;
+#[cfg(feature = "server")]
+pub(crate) mod monitor;
+#[cfg(feature = "server")]
+pub(crate) mod reads;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod shard;
+#[cfg(feature = "server")]
+pub(crate) mod shuffle;
+#[cfg(feature = "server")]
+pub(crate) mod transactions;
 mod tree;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod wire;

@@ -2,7 +2,6 @@
 
 use actix::Message;
 
-use crate::actors::common::caller::Caller;
 use crate::logic::ids::{Index, LogPosition};
 use crate::logic::kv::op::Op;
 
@@ -14,16 +13,16 @@ pub(crate) struct LeaderCommitted(pub(crate) LogPosition);
 /// To the applier: execute these scans once `index` is applied, and answer their callers.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub(crate) struct Scans {
+pub(crate) struct Scans<C> {
     pub(crate) index: Index,
-    pub(crate) scans: Vec<Scan>,
+    pub(crate) scans: Vec<Scan<C>>,
 }
 
-/// A [read of a range](crate::logic::scans). Its caller travels with it, so that each queue can drop it when the client
-/// has gone.
-pub(crate) struct Scan {
+/// A [read of a range](crate::logic::kv::scans). Its caller `C` travels with it, so that each queue can drop it when
+/// the client has gone.
+pub(crate) struct Scan<C> {
     pub(crate) op: Op,
-    pub(crate) caller: Caller,
+    pub(crate) caller: C,
     /// The log time from which times to live are counted, unless that of the store is later.
     pub(crate) time_ms: u64,
     /// Whether it may return old data, and so need not wait for reserved keys.

@@ -13,12 +13,13 @@ use std::collections::BTreeMap;
 
 use actix::Message;
 use bytes::Bytes;
+use tokio::sync::mpsc::UnboundedSender;
 
 use super::admin::ShardStatus;
 use crate::logic::capacity::StoreLimit;
 use crate::logic::ids::{Index, LogPosition, NodeId, ShardId, Term};
 use crate::logic::kv::op::{Op, Outcome};
-use crate::logic::kv::{Frozen, HeldLock, Machine, Stats};
+use crate::logic::kv::{Excerpt, Frozen, HeldLock, Machine, Stats};
 use crate::logic::raft::Input;
 use crate::logic::raft::entry::{Entry, SnapshotMark};
 use crate::logic::raft::membership::Membership;
@@ -267,4 +268,30 @@ pub struct ApplierStatus {
     pub hash: String,
     /// Held locks by name.
     pub locks: BTreeMap<String, HeldLock>,
+}
+
+/// To the Raft peer: the process of a node seems to have ended.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct Suspect(pub NodeId);
+
+/// From one KV server to another: the batch that has waited may go.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct ProposeBatch;
+
+/// To the KV server: send what the replica knows about the leader, now and whenever it changes.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct FollowLeader(pub(crate) UnboundedSender<Leadership>);
+
+/// A message of the watch server to the applier.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) enum FeedMessage {
+    /// Whether to send the journal, now and whenever it changes.
+    Follow(bool),
+    /// Execute as many of these reads as one turn allows. The reply repeats the generation of the watch server, which
+    /// may restart in the meantime.
+    Read { generation: u64, reads: Vec<Excerpt> },
 }

@@ -10,11 +10,11 @@ use crate::logic::kv::two_phase::{Transactions, TxnEvent};
 /// A message from the applier to the KV server.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub(crate) enum TxnMessage {
+pub(crate) enum TxnMessage<C> {
     /// Precedes the outcomes of a slice of entries.
     Applied(Box<TxnReport>),
     /// This scan must wait for reserved keys.
-    Blocked(Scan),
+    Blocked(Scan<C>),
 }
 
 /// What a slice of entries has done to the transactions.

@@ -6,11 +6,11 @@
 //! The store has the catalog, with the hashes of the passwords. To clients, its value is empty ([`conceal`]), and no
 //! condition tells anything about it. Watches and reads of the history leave out all reserved keys anyway.
 
-use super::access::{Denial, Need, Principal, Rights};
-use super::cluster::{CATALOG_KEY, CatalogChange, MemberChange, RESERVED_KEYS};
-use super::features::Level;
-use super::ids::ShardId;
-use super::kv::op::{Command, Compare, Op, OpResult, Record, Target, Txn};
+use crate::logic::access::{Denial, Need, Principal, Rights};
+use crate::logic::cluster::{CATALOG_KEY, CatalogChange, MemberChange, RESERVED_KEYS};
+use crate::logic::features::Level;
+use crate::logic::ids::ShardId;
+use crate::logic::kv::op::{Command, Compare, Op, OpResult, Record, Target, Txn};
 use crate::messages::admin::{AdminReply, AdminRequest};
 use crate::messages::client::{Answer, Request, RequestBody, ServerError};
 

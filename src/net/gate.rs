@@ -11,7 +11,6 @@ use super::log_limiter::LogLimiter;
 use super::outbound::Outbound;
 use super::router::{Ask, Responder, Router};
 use crate::logic::access::{Denial, Login, Need, Principal, Rights};
-use crate::logic::admission::{Refusal, admit, need_of};
 use crate::logic::features::VISITORS;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::Command;
@@ -19,6 +18,7 @@ use crate::logic::raft::message::Envelope;
 use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Request, RequestBody, Response, ServerError, URGENT_REQUESTS};
 use crate::messages::wire::{Packet, Visitor};
+use crate::net::admission::{Refusal, admit, need_of};
 
 /// Checks the packets of one accepted connection and passes them to the router.
 #[derive(Debug)]

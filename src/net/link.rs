@@ -16,9 +16,9 @@ use super::outbound::Outbound;
 use super::router::Router;
 use super::settings::NetSettings;
 use super::transport::Transport;
-use crate::logic::backoff;
 use crate::logic::ids::NodeId;
 use crate::messages::wire::{Hello, Packet};
+use crate::net::backoff;
 
 /// An event that a link reports to its owner.
 #[derive(Debug)]

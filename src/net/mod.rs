@@ -6,7 +6,7 @@
 //! In reading order:
 //!
 //! * `settings`: limits and timeouts. `log_limiter`: limits repeated log messages. `wait`: waits for a change.
-//!   `budget`: limits the memory that calls and watchers hold.
+//!   `budget`: limits the memory that calls and watchers hold. `backoff`: the pauses between attempts.
 //! * [`codec`]: encodes and decodes frames.
 //! * [`handshake`]: the rules for accepting a peer, as pure functions; [`opening`] performs the handshake on a stream.
 //!   `authentication`: who may connect while logins are on. `passwords`: checks them on a thread of their own.
@@ -18,7 +18,7 @@
 //! * [`link`]: keeps a connection to a peer node open. [`listener`]: accepts connections. [`serve`]: handles an
 //!   accepted connection until it ends.
 //! * [`router`]: finds the actor for each address. [`gate`]: checks packets that arrive on accepted connections.
-//!   `translator`: serves clients that use another encoding.
+//!   `admission`: which requests a user may make. `translator`: serves clients that use another encoding.
 //! * `local`: the connection of a client to the node in its own process. `etcd`: the port for clients of etcd.
 //! * `exchange`: messages before the nodes run. `latecomer`: answers a member of etcd that has missed the takeover.
 //! * `wrong_port`: answers a native client at an HTTP port.
@@ -35,7 +35,9 @@
 //!
 //! Out of scope: retries other than redialling, deduplication, request timeouts.
 
+pub(crate) mod admission;
 mod authentication;
+pub(crate) mod backoff;
 #[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only nodes have budgets"))]
 pub(crate) mod budget;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]

@@ -41,18 +41,19 @@ use crate::actors::cluster::admin::{
     Admin, AdminSpec, Capacities, ChaosTools, DiskUse, PeerLinkFaults, ShardPorts,
 };
 use crate::actors::cluster::controller::{Controller, ControllerSpec, FirstToken};
-use crate::actors::cluster::host::{ExitReason, Host, HostSpec, HostStateChanged};
+use crate::actors::cluster::host::{ExitReason, Host, HostSpec};
 use crate::actors::cluster::host_state::{HostState, Presence};
 use crate::actors::common::caller::Incoming;
 use crate::actors::common::store::LocalStore;
 use crate::actors::common::timings::Timings;
 use crate::actors::mapreduce::task_store::TaskStore;
 use crate::actors::shard::kv_server::Neighbors;
-use crate::actors::shard::raft_peer::Suspect;
 use crate::compat;
 use crate::logic::cluster::{Catalog, ClusterMap, all_shards, system_shard};
 use crate::logic::founding::Founding;
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
+use crate::messages::host::HostStateChanged;
+use crate::messages::shard::Suspect;
 use crate::messages::wire::{Hello, Packet};
 use crate::net::Outbound;
 use crate::net::faults::LinkFaults;

@@ -27,7 +27,7 @@ use crate::actors::mapreduce::task_store::TaskStore;
 use crate::actors::mapreduce::worker::{WorkerActor, WorkerSpec};
 use crate::client::{Client, ClientOptions};
 use crate::logic::access::Token;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::mapreduce::record::WorkerIncarnation;
 use crate::logic::restart::RestartPolicy;
 use crate::mapreduce::task::memory_for_slot;

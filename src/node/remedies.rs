@@ -2,7 +2,7 @@
 
 use super::config::Config;
 use super::exit::{self, Failure};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::limits::{Exceeded, Limit};
 
 /// Adds an exit code and a remedy to an error of the client.

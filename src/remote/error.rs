@@ -2,7 +2,7 @@
 
 use thiserror::Error;
 
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 
 /// Why a message has failed, and whether it is safe to send it again.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

@@ -21,7 +21,7 @@ use super::view::{Known, View};
 use super::wire::{self, Io, Reader, Writer};
 use super::{Error, Member, Presence, Reason};
 use crate::client::LeaseId;
-use crate::logic::backoff;
+use crate::net::backoff;
 use crate::net::wait::wait_until;
 
 /// A provider is unreachable after this many heartbeats are missing. A handler that blocks its thread also holds back

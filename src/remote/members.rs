@@ -11,7 +11,7 @@ use tokio::time::{Instant, timeout_at};
 use super::Reason;
 use super::names::{Folder, Name};
 use crate::client::{Client, LeaseId, ListAndWatch, Record, Revision, Update, WatchOptions};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::messagepack;
 
 /// The providers are listed again this often. A watch alone would not notice that another cluster, with lower

@@ -14,7 +14,7 @@ use bytes::Bytes;
 
 use super::Reason;
 use crate::client::{Client, LeaseId, Lifetime, Op, Record};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 
 /// The longest time to live of a registration, and so the longest time for which a revoked user stays connected.
 pub(super) const MAX_TTL: Duration = Duration::from_secs(60);

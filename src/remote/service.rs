@@ -16,7 +16,7 @@ use super::names::{Folder, Name, is_short_lived};
 use super::routes::Target;
 use super::task::{DRAIN_TIMEOUT, OnDrop, Signal};
 use crate::client::{Client, LeaseId, Range, Revision};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::net::wait::{Piece, Unfinished};
 
 /// How often a provider checks that its connected callers are still registered.

@@ -26,7 +26,7 @@ use super::service::provide;
 use super::task::{OnDrop, Signal, Task};
 use super::{Reason, RemoteMessage};
 use crate::client::{Fence, LockGuard};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 
 const TENURE: &str = "tenure";
 

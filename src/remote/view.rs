@@ -15,7 +15,7 @@ use super::bridge::Shared;
 use super::members::{Listing, Members};
 use super::names::{Name, RETRY_DELAY, Registration};
 use crate::client::LeaseId;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 
 /// Keeps its knowledge up to date until it is dropped. All links to one name share a view.
 pub(super) struct View {

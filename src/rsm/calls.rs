@@ -7,7 +7,7 @@ use bytes::Bytes;
 
 use super::error::Error;
 use super::format::EntryId;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 
 /// The commands of one entry have at most this size, unless it has only one.
 const ENTRY_BYTES: usize = 256 << 10;

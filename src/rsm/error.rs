@@ -2,7 +2,7 @@
 
 use thiserror::Error;
 
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 
 /// Why a call to a replicated machine has failed.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

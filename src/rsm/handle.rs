@@ -21,7 +21,7 @@ use super::state::{CodecError, encode};
 use super::store::Store;
 use super::{StateMachine, Status};
 use crate::client::{Client, Guest};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::net::wait::wait_until;
 
 impl Client {

@@ -6,7 +6,7 @@ use super::error::Reason;
 use super::format::{self, ENTRY_OVERHEAD_BYTES, Entry, Keys, Log};
 use super::store::{Failure, Store};
 use crate::client::Client;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::Range;
 
 /// A machine as the store has it.

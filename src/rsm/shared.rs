@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::calls::{Caller, Commands, Look, Queries, Submission};
 use super::error::{Error, Reason};
 use super::{StateMachine, Status};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 
 /// Calls are compared with their deadlines this many times within their timeout, but at an interval between the next
 /// two. Thousands of machines may have a timer at once.

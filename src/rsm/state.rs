@@ -12,7 +12,7 @@ use super::format::{self, ENTRY_OVERHEAD_BYTES, Entry, EntryId, Progress};
 use super::identity::{Description, Identity};
 use super::{Meta, StateMachine};
 use crate::encoding::{self, Digest};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 
 /// The largest first state that is recorded with the first entry. A larger one gets a snapshot at once.
 const MAX_FIRST_STATE_BYTES: usize = 256 << 10;

@@ -11,7 +11,7 @@ use super::error::Reason;
 use super::format::{self, EntryId, Keys, Log, MAX_NAME_BYTES, Manifest, Marks, Progress, Stored};
 use super::identity::Description;
 use crate::client::{Client, Consistency, Cursor, RequestError, Watch, WatchOptions, unexpected_response};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::limits::{Exceeded, Limit};
 use crate::logic::kv::op::{Compare, Lifetime, Op, OpResult, Record, Revision, Select, Target, Txn};

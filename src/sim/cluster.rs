@@ -21,7 +21,7 @@ use crate::actors::cluster::admin::PeerLinkFaults;
 use crate::actors::shard::observer::ObserverHandle;
 use crate::client::{Client, ClientOptions};
 use crate::compat;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::{ClusterChange, ClusterMap, all_shards};
 use crate::logic::ids::{GroupId, NodeId, ShardId};
 use crate::logic::raft::Role;

@@ -17,7 +17,7 @@ use super::faults::Fault;
 use super::run::{Broken, LIVENESS, Outcome, RECOVERY, RunPlan};
 use super::trace::{Kind, Who};
 use crate::client::Client;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::health::DELAY;
 use crate::logic::ids::{GroupId, NodeId, ShardId};
 use crate::logic::kv::Sharding;

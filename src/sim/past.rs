@@ -13,7 +13,7 @@ use super::run::Broken;
 use super::watch::Watch;
 use super::watchers::RULE;
 use crate::client::{Client, RequestError};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, Compare, Lifetime, Op, Order, Range, Revision, Select, Txn};
 

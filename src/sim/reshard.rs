@@ -20,7 +20,7 @@ use super::nemesis::Nemesis;
 use super::run::{Broken, Outcome, PROGRESS, RECOVERY, RunPlan};
 use super::trace::{Kind, Who};
 use crate::client::LockGuard;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Command, Op, Range, Record, Revision, Txn};
 use crate::node::maintenance::backup::reopen::Reopening;
 use crate::node::maintenance::backup::reshard::Reshard;

@@ -22,7 +22,7 @@ use self::contents::Contents;
 use self::site::{PORT, Settings, Site};
 use super::run::{Broken, Outcome, PROGRESS, RunPlan};
 use super::trace::{Kind, Who};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::health::Unready;
 use crate::logic::ids::NodeId;
 use crate::node::maintenance::backup::reopen::Reopening;

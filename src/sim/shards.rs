@@ -21,7 +21,7 @@ use super::run::{Broken, Outcome, PROGRESS, RECOVERY, RunPlan, check_calls, reco
 use super::transactors::{ACCOUNTS, Transactor};
 use super::workload::{WorkloadOptions, call};
 use crate::client::{Client, Settlement};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::{GroupId, NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{Command, Op, Range, Select, Txn};

@@ -20,7 +20,7 @@ use super::run::Broken;
 use super::watch::Watch;
 use super::workload::{Call, DEADLINE, EXPIRING, WorkloadOptions, call};
 use crate::client::Client;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{
     Changes, Command, Compare, Lifetime, Op, OpResult, Order, Range, Record, Relation, Reply, Select, Target,

@@ -14,7 +14,7 @@ use super::oracle::without_ttls;
 use super::run::Broken;
 use super::watch::Watch;
 use crate::client::{Batch, Client, Cursor, RequestError, WatchOptions};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Changes, Event, Range, Revision};
 use crate::messages::client::Consistency;

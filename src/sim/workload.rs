@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use super::cluster::Cluster;
 use super::watch::Watch;
 use crate::client::Client;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Command, Compare, Lifetime, Op, OpResult, Range, Reply, Txn, Version};
 use crate::logic::kv::quoted;
 use crate::logic::verify::{self, Answer, Operation};

@@ -9,17 +9,18 @@ use std::collections::{BTreeMap, VecDeque};
 use std::num::NonZeroU32;
 use std::time::Duration;
 
-use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, Message, WrapFuture};
+use actix::{Actor, ActorFutureExt, AsyncContext, Context, Handler, WrapFuture};
 use actix_supervision::{Fair, Port};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout};
 
-use super::{Invoke, InvokeAs};
+use super::core::renewals::Round;
 use crate::logic::access::Principal;
-use crate::logic::clerk::renewals::{Renewed, Round};
-use crate::logic::clerk::{Action, ClerkError};
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::LeaseId;
+use crate::messages::call::Action;
+use crate::messages::clerk::{Invoke, InvokeAs, Renew};
 
 /// The longest time for which a round delays the next one. A caller learns of its timeout at most this much too late.
 const PATIENCE: Duration = Duration::from_millis(100);
@@ -29,20 +30,6 @@ const SINGLY_FOR: Duration = Duration::from_secs(1);
 const WINDOW: usize = 512;
 /// Messages to handle before the thread's other tasks run.
 const MESSAGES_PER_TURN: NonZeroU32 = NonZeroU32::new(256).expect("256 is not zero");
-
-/// Renews leases. The caller cancels it by dropping the receiver of `reply`.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub(crate) struct Renew {
-    /// Requests with the same principal and shard are joined, and one of their clerks sends them.
-    pub(crate) principal: Principal,
-    pub(crate) clerk: Port<InvokeAs>,
-    pub(crate) shard: ShardId,
-    pub(crate) leases: Vec<LeaseId>,
-    /// `None`: wait forever.
-    pub(crate) timeout: Option<Duration>,
-    pub(crate) reply: oneshot::Sender<Result<Renewed, ClerkError>>,
-}
 
 struct Waiter {
     request: Renew,
@@ -206,6 +193,7 @@ mod tests {
     use super::*;
     use crate::logic::access::Login;
     use crate::logic::kv::op::{Command, OpResult, Renewal, Reply};
+    use crate::messages::call::Renewed;
     use crate::messages::client::Answer;
 
     /// Stands in for a clerk, and passes its calls to the test.

@@ -12,8 +12,10 @@ use tokio::task::LocalSet;
 use self::fake::FakeCluster;
 use super::*;
 use crate::logic::access::Token;
-use crate::logic::clerk::{Action, ClerkError};
+use crate::logic::clerk_error::ClerkError;
+use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, Op, OpResult, Record, Reply};
+use crate::messages::call::Action;
 use crate::messages::client::{Answer, Consistency};
 use crate::net::memory::MemoryNetwork;
 

@@ -25,7 +25,6 @@ use tokio::time::{Instant, timeout_at};
 use crate::actors::common::caller::{AdminResult, Caller, Incoming, Kind};
 use crate::actors::common::store::{LocalStore, StoreError};
 use crate::logic::access::{Access, Need, Principal, Rights, Roster, Token, User, Users};
-use crate::logic::admission::{need_of_change, require};
 use crate::logic::cluster::{
     CATALOG_KEY, Catalog, CatalogChange, CatalogError, ClusterChange, ClusterMap, Configuration, Description,
     HealError, MAP_KEY, MemberChange, REPLACED_KEY, Replaced,
@@ -37,6 +36,7 @@ use crate::logic::messagepack;
 use crate::messages::admin::{AdminReply, AdminRequest};
 use crate::messages::client::{Answer, Request, RequestBody, ServerError};
 use crate::messages::shard::ObservePeer;
+use crate::net::admission::{need_of_change, require};
 use crate::net::router::Router;
 use crate::net::tls::random_secret;
 

@@ -20,7 +20,7 @@ use crate::compat;
 use crate::logic::cluster::{ClusterMap, Groups, Member, system_shard};
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
 use crate::logic::raft::entry::Incarnation;
-use crate::logic::raft::message::Envelope;
+pub use crate::messages::host::{HostStateChanged, UnknownReplicas};
 use crate::messages::shard::ReplicaRemoved;
 use crate::net::router::Router;
 use crate::storage::{Batch, RecoveredShard, SnapshotStore, WalHandle};
@@ -73,16 +73,6 @@ pub enum ExitReason {
     /// The cluster has this number of shards, which differs from the configuration of this founder.
     ShardsDiffer(u32),
 }
-
-/// From a link to the host: [`HostState`] has changed.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub struct HostStateChanged;
-
-/// Raft messages for replicas that do not exist on this node.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub struct UnknownReplicas(pub Vec<Envelope>);
 
 /// The host actor; see the module documentation.
 pub struct Host {

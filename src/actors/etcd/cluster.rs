@@ -10,7 +10,6 @@ use tokio::time::{sleep, timeout};
 
 use super::kv::Pages;
 use super::{CallContext, REQUEST_TIMEOUT};
-use crate::actors::shard::watching::FollowLeader;
 use crate::logic::capacity::{Bound, size_text};
 use crate::logic::etcd::proto::{
     Done, DowngradeInfo, HashKvResponse, HashResponse, MoveLeaderRequest, RevisionRequest, StatusResponse,
@@ -20,6 +19,7 @@ use crate::logic::etcd::storage_version;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Op, Revision, Select};
 use crate::messages::admin::{AdminReply, AdminRequest, ShardStatus};
+use crate::messages::shard::FollowLeader;
 use crate::messages::shard::ObservePeer;
 
 /// How often a node without a replica, which hears of no election, asks whether the new leader has taken over.

@@ -9,11 +9,12 @@ use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::Gateway;
-use crate::actors::shard::watching::{FeedMessage, WatchMessage};
-use crate::logic::clerk::Action;
+use crate::actors::shard::watching::WatchMessage;
 use crate::logic::kv::op::{Changes, Event, KvError, Op, OpResult, Outcome, Reply, Revision};
 use crate::logic::kv::{Excerpt, Mirror};
+use crate::messages::call::Action;
 use crate::messages::client::{Answer, Consistency};
+use crate::messages::shard::FeedMessage;
 
 /// How long a poll waits. A revision that changes only reserved keys is noticed after this time, and Kubernetes waits
 /// three seconds for progress.

@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::{CallContext, REQUEST_TIMEOUT};
-use crate::logic::clerk::Action;
 use crate::logic::etcd::status::Status;
 use crate::logic::kv::op::{Op, Reply};
+use crate::messages::call::Action;
 use crate::messages::client::Consistency;
 use crate::messages::shard::ObservePeer;
 

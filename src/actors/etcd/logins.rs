@@ -10,13 +10,13 @@ use tokio::time::timeout;
 
 use super::{CallContext, Gateway};
 use crate::logic::access::{Need, Principal, Rights, Token};
-use crate::logic::clerk::Action;
 use crate::logic::cluster::CatalogChange;
 use crate::logic::etcd::auth::Credentials;
 use crate::logic::etcd::proto::{AuthenticateRequest, AuthenticateResponse};
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::features::VISITORS;
 use crate::logic::kv::op::Op;
+use crate::messages::call::Action;
 use crate::net::passwords::LoginError;
 
 /// How long a node waits for the newest users before it goes by those that it has.

@@ -16,8 +16,8 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::{Gateway, REQUEST_TIMEOUT};
-use crate::actors::shard::watching::FollowLeader;
-use crate::logic::kv::op::Revision;
+use crate::messages::monitor::{AskRevision, Current, Detach};
+use crate::messages::shard::FollowLeader;
 use crate::messages::shard::Leadership;
 
 /// The time without a leader after which clients are told. They do not notice an ordinary election.
@@ -54,25 +54,6 @@ impl MonitorState {
     pub(super) fn is_leaderless(&self) -> bool {
         self.is_leaderless.load(Ordering::Relaxed)
     }
-}
-
-/// To the monitor: finish this work, although its call has ended.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub(crate) struct Detach(pub(super) BoxFuture<'static, ()>);
-
-/// To the monitor: read the revision of the store. All that wait share one read, because after the failure of another
-/// node its streams arrive at once. The channel closes if no replica answers.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub(crate) struct AskRevision(pub(super) oneshot::Sender<Current>);
-
-/// The revision of the store at some moment after it was asked for.
-#[derive(Clone, Copy)]
-pub(super) struct Current {
-    pub(super) revision: Revision,
-    /// Whether the leader has confirmed it. Otherwise it is only what this node knows.
-    pub(super) is_confirmed: bool,
 }
 
 impl Gateway {

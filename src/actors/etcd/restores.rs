@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::timeout;
 
 use super::Gateway;
-use crate::logic::clerk::Action;
 use crate::logic::kv::op::{Op, OpResult, Reply, Revision};
+use crate::messages::call::Action;
 use crate::messages::client::{Answer, Consistency};
 
 /// A restore raises the revision to the time in microseconds, and so by more than this.

@@ -12,7 +12,6 @@ use futures_util::future::{LocalBoxFuture, OptionFuture};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::monitor::{AskRevision, Current};
 use super::subscriber::Subscriber;
 use super::{CallContext, Channel};
 use crate::actors::shard::watching::{Delivery, Origin, Subscribe};
@@ -24,6 +23,7 @@ use crate::logic::etcd::status::{Code, Status};
 use crate::logic::etcd::watch::{self, Heads, NO_WATCHER, Watchers};
 use crate::logic::kv::op::{Changes, KvError, Op, Revision};
 use crate::logic::watch::Notice;
+use crate::messages::monitor::{AskRevision, Current};
 use crate::net::budget::Share;
 use crate::net::etcd::{Requests, Responses, Taken};
 

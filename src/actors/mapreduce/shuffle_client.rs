@@ -6,7 +6,6 @@ mod fetch;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::mpsc::Sender;
 use std::time::{Duration, Instant};
 
 use actix::prelude::*;
@@ -16,7 +15,9 @@ pub use self::fetch::{FetchError, Fetcher, Outputs, Wanted};
 use crate::logic::access::Token;
 use crate::logic::ids::ShardId;
 use crate::messages::client::{Answer, Request, RequestBody, Response, ServerError};
-use crate::messages::mapreduce::{MapReduceReply, MapReduceRequest};
+use crate::messages::mapreduce::MapReduceRequest;
+pub use crate::messages::shuffle::AskWorker;
+use crate::messages::shuffle::ReplyTo;
 use crate::messages::wire::{Hello, Packet};
 use crate::net::faults::LinkFaults;
 use crate::net::handshake::client_hello;
@@ -29,33 +30,6 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of unanswered requests of a connection. More wait here, because a worker closes a connection if
 /// the responses do not fit into its send queue.
 const MAX_OPEN: usize = 16;
-
-/// Sends a request to the worker at an address.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct AskWorker {
-    address: String,
-    request: MapReduceRequest,
-    reply: ReplyTo,
-}
-
-/// The response to a request, with the number of the request. `None`: the worker cannot be reached.
-type Reply = (u64, Option<Result<MapReduceReply, ServerError>>);
-
-/// Sends the response to the thread that waits for it when this is dropped. `None`: the worker cannot be reached.
-#[derive(Debug)]
-struct ReplyTo {
-    number: u64,
-    response: Option<Result<MapReduceReply, ServerError>>,
-    receiver: Sender<Reply>,
-}
-
-impl Drop for ReplyTo {
-    fn drop(&mut self) {
-        // The thread may no longer wait.
-        let _ = self.receiver.send((self.number, self.response.take()));
-    }
-}
 
 /// The dependencies of a shuffle client.
 #[derive(Clone)]

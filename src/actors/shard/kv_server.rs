@@ -25,7 +25,6 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
 
-use super::reads::{LeaderCommitted, Scans};
 use super::replica::Replica;
 use super::store_size::TotalLimit;
 use super::watching::WatchMessage;
@@ -33,7 +32,6 @@ use crate::actors::common::caller::{Caller, Incoming, Kind};
 use crate::actors::common::clock::WallClock;
 use crate::actors::common::store::{is_essential, is_of_journal};
 use crate::actors::common::timings::Timings;
-use crate::logic::admission::{self, Refusal};
 use crate::logic::features::{OWNERS, REPLICAS, RIGHTS};
 use crate::logic::ids::{LogPosition, ShardId, Term};
 use crate::logic::kv::op::{
@@ -51,10 +49,12 @@ use crate::logic::requests::retention::Retention;
 use crate::logic::requests::waits::Waits;
 use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Request, RequestBody, ServerError};
+use crate::messages::reads::{LeaderCommitted, Scans};
 use crate::messages::shard::{
     Applied, ApplierMessage, Leadership, PeerMessage, Proposal, ProposalError, ProposalResults, ServerMessage,
 };
 use crate::net::LogLimiter;
+use crate::net::admission::{self, Refusal};
 use crate::net::router::Ask;
 use coordinating::Coordinating;
 use following::Following;
@@ -99,7 +99,7 @@ pub(crate) struct Wiring {
     /// The watch server, which gets the polls that wait for changes. Without it, polls do not wait.
     pub(crate) watches: Option<Port<WatchMessage>>,
     /// The applier, which answers scans itself. Without this port, scans are executed like other reads.
-    pub(crate) scans: Option<Port<Scans>>,
+    pub(crate) scans: Option<Port<Scans<Caller>>>,
     /// The Raft peer. Without this port, reads at a follower may wait for a heartbeat.
     pub(crate) commits: Option<Port<LeaderCommitted>>,
     /// Where the node finds the status of transactions over several shards; `None` if the applier does not report them.

@@ -23,7 +23,6 @@ use actix::prelude::*;
 use actix_supervision::Port;
 
 use super::observer::Observation;
-use super::reads::LeaderCommitted;
 use super::replica::Replica;
 use super::snapshot_schedule::Schedule;
 use super::snapshots::SnapshotIo;
@@ -34,9 +33,10 @@ use crate::logic::raft::entry::{Entry, SnapshotMark};
 use crate::logic::raft::message::Message as RaftMessage;
 use crate::logic::raft::{self, DataLoss, EntriesWanted, Input, Output, Persist, Raft, Role};
 use crate::logic::requests::clock::Takeover;
+use crate::messages::reads::LeaderCommitted;
 use crate::messages::shard::{
     ApplierMessage, Leadership, PeerMessage, Proposal, ProposalError, ProposalResults, ReplicaRemoved,
-    ServerMessage, ShardState, Work,
+    ServerMessage, ShardState, Suspect, Work,
 };
 use crate::storage::{Batch, StorageError};
 
@@ -125,11 +125,6 @@ pub struct RaftPeer {
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Flush;
-
-/// The process of a node seems to have ended.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub(crate) struct Suspect(pub NodeId);
 
 impl RaftPeer {
     /// Creates the actor around a core that was restored from disk.

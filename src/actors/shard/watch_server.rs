@@ -18,13 +18,14 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 
 use self::answers::Pending;
-use super::watching::{FeedMessage, Inbox, WatchCounts, WatchMessage, Watcher};
+use super::watching::{Inbox, WatchCounts, WatchMessage, Watcher};
 use crate::actors::common::background::Background;
 use crate::actors::common::clock::NodeClock;
 use crate::logic::kv::op::{Changes, OpResult, Outcome, Reply, Revision};
 use crate::logic::kv::{Excerpt, Journal, Position};
 use crate::logic::watch::{Copies, Ended, Subscriptions, WatchId, Watchers};
 use crate::messages::client::ServerError;
+use crate::messages::shard::FeedMessage;
 use crate::net::budget::Memory;
 
 /// How often polls are checked for their deadlines. Without watchers there is no timer. A few subscriptions need it

@@ -5,6 +5,9 @@
 //! subscriber --Subscriber----->              <--Journal, Compacting, Read--
 //!            <--Delivery-------
 //! ```
+//!
+//! The messages to the watch server and its subscribers hold callers and shares of the memory budget, which belong to
+//! `net`. So they cannot be declared in `messages`, as those to the applier are.
 
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -17,9 +20,8 @@ use tokio::sync::oneshot;
 use crate::actors::common::caller::Caller;
 use crate::logic::etcd::watch::EncodedEvents;
 use crate::logic::kv::op::{Changes, Event, KvError, OpResult, Outcome, Reply, Revision};
-use crate::logic::kv::{Excerpt, Frozen, Journal};
+use crate::logic::kv::{Frozen, Journal};
 use crate::logic::watch::Notice;
-use crate::messages::shard::Leadership;
 use crate::net::budget::Share;
 
 /// A message to the watch server.
@@ -36,7 +38,7 @@ pub(crate) enum WatchMessage {
     Journal { journal: Journal, written: u64 },
     /// From the applier: the store whose history the next entry shortens.
     Compacting(Box<Frozen>),
-    /// From the applier: the outcomes of the first reads of a [`FeedMessage::Read`], at least one.
+    /// From the applier: the outcomes of the first reads of a `FeedMessage::Read`, at least one.
     Read { generation: u64, outcomes: Vec<Outcome> },
 }
 
@@ -174,27 +176,11 @@ impl Drop for Unread {
     }
 }
 
-/// To the KV server: send what the replica knows about the leader, now and whenever it changes.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub(crate) struct FollowLeader(pub(crate) UnboundedSender<Leadership>);
-
 /// The client of a poll.
 pub(crate) struct Watcher {
     pub(crate) caller: Caller,
     /// Whether it has asked for the leader. Otherwise any replica may serve it.
     pub(crate) needs_leader: bool,
-}
-
-/// A message of the watch server to the applier.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub(crate) enum FeedMessage {
-    /// Whether to send the journal, now and whenever it changes.
-    Follow(bool),
-    /// Execute as many of these reads as one turn allows. The reply repeats the generation of the watch server, which
-    /// may restart in the meantime.
-    Read { generation: u64, reads: Vec<Excerpt> },
 }
 
 /// The statistics of the watches of a shard on this node.

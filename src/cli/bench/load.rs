@@ -14,7 +14,7 @@ use super::{Args, Workload, direct};
 use crate::cli::cluster::{Target, close, probe};
 use crate::cli::progress::Progress;
 use crate::client::Client;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{Op, Range};

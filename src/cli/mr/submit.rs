@@ -14,7 +14,7 @@ use crate::cli::output::print;
 use crate::cli::progress::Progress;
 use crate::cli::signals::Signals;
 use crate::client::Client;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::mapreduce::coordinator::JobState;
 use crate::logic::mapreduce::job::{Job, Plan};
 use crate::logic::mapreduce::record::JobId;

@@ -8,7 +8,7 @@ use bytes::Bytes;
 use super::{Fence, Lock, LockGuard, client_closed};
 use crate::client::watch::apply_events;
 use crate::client::{Batch, Client, ListAndWatch, Update, WatchOptions};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::Record;
 
 /// A named election, with at most one leader at a time. Creating it sends no request.

@@ -9,8 +9,9 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use super::{Fence, Lock, client_closed};
-use crate::logic::clerk::{Action, ClerkError};
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Command, Compare, LeaseId, Lifetime, Op, OpResult, Record, Reply, Target, Txn};
+use crate::messages::call::Action;
 use crate::messages::client::Consistency;
 use crate::net::wait::wait_until;
 

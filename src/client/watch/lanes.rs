@@ -16,8 +16,9 @@ use tokio::time::Instant;
 
 use crate::client::Client;
 use crate::client::runtime::ClerkRuntime;
-use crate::logic::clerk::{Action, ClerkError};
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
+use crate::messages::call::Action;
 use crate::messages::client::Answer;
 
 /// After this time beyond its wait, a poll is started again. So the clerk forgets a watch that is not read.

@@ -4,10 +4,10 @@ use std::sync::Arc;
 
 use tokio::sync::mpsc::UnboundedSender;
 
-use crate::logic::admission::conceal;
 use crate::logic::ids::ShardId;
 use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Request, RequestBody, Response, ServerError};
+use crate::net::admission::conceal;
 use crate::net::outbound::{Outbound, SendError};
 
 /// The recipient of a response, in this process or behind a connection.

@@ -11,7 +11,7 @@ use tokio::sync::oneshot;
 
 use super::shared::Shared;
 use crate::actors::cluster::admin::ShardPorts;
-use crate::actors::cluster::host::{UnknownReplicas, replica_name};
+use crate::actors::cluster::host::replica_name;
 use crate::actors::cluster::host_state::Presence;
 use crate::actors::common::caller::Incoming;
 use crate::actors::shard::applier::Applier;
@@ -34,6 +34,7 @@ use crate::logic::raft::membership::Membership;
 use crate::logic::raft::message::Envelope;
 use crate::logic::raft::{self, Input, Raft};
 use crate::messages::client::ServerError;
+use crate::messages::host::UnknownReplicas;
 use crate::messages::shard::{PeerMessage, ShardState};
 use crate::net::router::{Ask, Router, Service};
 use crate::node::config::settings;

@@ -12,11 +12,12 @@ use actix_supervision::{ActorSlot, Child, Port, Tree, TreeRef};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::actors::clerk::{ClerkActor, ClerkSettings, InvokeAs};
+use crate::actors::clerk::core::ClerkOptions;
+use crate::actors::clerk::{ClerkActor, ClerkSettings};
 use crate::actors::etcd::{Clerks, Purpose};
 use crate::logic::access::{Login, Principal, Token};
-use crate::logic::clerk::ClerkOptions;
 use crate::logic::features::VISITORS;
+use crate::messages::clerk::InvokeAs;
 use crate::net::router::Router;
 use crate::node::assembly::shared::Shared;
 use crate::node::config::settings;

@@ -34,7 +34,7 @@ use super::plan::Plan;
 use super::revisions::now_us;
 use crate::client::{Client, waiting_for_space};
 use crate::logic::access::{Roster, Users};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::{ClusterMap, RESERVED_KEYS};
 use crate::logic::features::{HISTORY, REPLICAS, TRANSACTIONS};
 use crate::logic::ids::{NodeId, ShardId};

@@ -13,7 +13,7 @@ use futures_util::future::{join_all, try_join_all};
 
 use crate::client::{Client, Loader};
 use crate::logic::access::{Access, AccountChange, Roster, Token, User};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::ClusterChange;
 use crate::logic::features::REPLICAS;
 use crate::logic::ids::ShardId;

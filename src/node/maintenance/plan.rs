@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::client::Client;
 use crate::logic::capacity::{Bound, Capacity, Stored, load_reserve, size_text};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::limits::Limit;

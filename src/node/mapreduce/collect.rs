@@ -17,7 +17,7 @@ use crate::actors::mapreduce::shuffle_client::{
     FetchError, Fetcher, Outputs, ShuffleClient, ShuffleClientSpec, Wanted,
 };
 use crate::client::Client;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::mapreduce::coordinator::{JobState, JobStatus};
 use crate::logic::mapreduce::failure::TaskFailure;
 use crate::logic::mapreduce::naming::Naming;

@@ -56,7 +56,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::actors::mapreduce::task_store::TaskStore;
 use crate::compat;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::features::NEWEST;
 use crate::logic::ids::NodeId;
 use crate::logic::restart::RestartPolicy;

@@ -9,7 +9,7 @@ use serde_json::Value;
 use super::survey::Survey;
 use crate::client::Client;
 use crate::logic::capacity::{common_limit, size_text};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::{Index, NodeId, ShardId};
 use crate::messages::admin::{NodeStatus, ShardStatus};

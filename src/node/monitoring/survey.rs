@@ -12,7 +12,7 @@ use super::cluster_status::{
     MOVE_COMPLETE, NodeResponse, ask_all, leaders, notes, replaced_by, shards, transaction_totals,
 };
 use crate::client::Client;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::features::HEALING;
 use crate::logic::health::{Commits, Health, STALL, Unready, assess};

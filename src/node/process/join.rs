@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use crate::client::{Client, ClientOptions};
 use crate::logic::access::Token;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::{Catalog, CatalogChange, ClusterChange, MemberChange};
 use crate::logic::features::{HEALING, REPLICAS};
 use crate::logic::ids::NodeId;

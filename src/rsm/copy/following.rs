@@ -6,7 +6,7 @@ use actix::prelude::*;
 
 use super::Copy;
 use crate::client::{Batch, RequestError};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::Revision;
 use crate::rsm::error::Reason;
 use crate::rsm::format::Stored;

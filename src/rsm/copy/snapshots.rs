@@ -8,7 +8,7 @@ use tokio::time::Instant;
 
 use super::{Copy, Stage};
 use crate::encoding::{Digest, is_exact};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::Revision;
 use crate::rsm::StateMachine;
 use crate::rsm::format::{Manifest, Marks};

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::Copy;
 use crate::encoding::{is_exact, variant_of};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::messages::admin::Usage;
 use crate::rsm::StateMachine;
 use crate::rsm::calls::Batch;

@@ -9,7 +9,7 @@ use tokio::time::{Instant, sleep};
 use super::{Broken, LIVENESS};
 use crate::client::Client;
 use crate::logic::access::AccountChange;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::CatalogChange;
 use crate::logic::ids::Term;
 use crate::logic::kv::limits::Exceeded;

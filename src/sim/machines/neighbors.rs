@@ -11,7 +11,7 @@ use tokio::time::sleep;
 
 use super::{RETRY_DELAY, persist, stopped};
 use crate::client::Client;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::rsm::{Error, Meta, Reason, Replicated, StateMachine};
 use crate::sim::run::Broken;
 

@@ -11,7 +11,7 @@ use super::failed;
 use super::site::{PORT, Site};
 use crate::client::Client;
 use crate::logic::access::{Access, AccountChange, Need, Permission, Principal, Token, User};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::{ClusterChange, RESERVED_KEYS};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::limits::Exceeded;

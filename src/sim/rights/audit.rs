@@ -11,7 +11,7 @@ use super::model::{DIRECTORIES, Request};
 use super::ports::{Port, WRITE};
 use super::{RECOVERY, Shared, operator};
 use crate::client::{Client, Consistency, Range};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::NodeId;
 use crate::sim::nemesis::LONGEST_HANG;
 use crate::sim::run::{Broken, LIVENESS};

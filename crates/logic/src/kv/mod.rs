@@ -12,7 +12,7 @@
 //! * `lease`: leases, and sessions, which are leases that store replies.
 //! * `restrictions`: the rules of a server that an entry carries, because they depend on the contents of the store.
 //! * `key`, `row`, `tree`, `rows`: the records, in one persistent map, and their indices.
-//! * `read`: reads, with a size limit and a cursor.
+//! * `read`: reads, with a size limit and a cursor. `scans`: which of them may take long.
 //! * `journal`, `history`: the changes of keys, and the past records that they lead to. `select` and `changes` read
 //!   them, with the arguments in `query`. `walk` finds and counts the records of a selection, and `sorting` sorts them.
 //! * [`snapshot`]: takes a copy of the state without blocking, and encodes and restores it in chunks.
@@ -69,6 +69,8 @@ pub mod reply;
 mod restrictions;
 mod row;
 mod rows;
+#[doc(hidden)]
+pub mod scans;
 mod seed;
 mod select;
 pub mod slot;

@@ -1,15 +1,16 @@
 //! From a response to the result of the call, or to a retry.
 
 use super::ClerkError;
-use super::call::{Action, Destination, Outcome};
-use super::core::{Clerk, Output};
+use super::call::Destination;
 use super::endpoints::EndpointId;
 use super::pending::{Owner, Pending, State, parse_request_id};
 use super::rules;
 use super::session::Session;
+use super::state::{Clerk, Output};
 use crate::logic::ids::ShardId;
 use crate::logic::kv::limits::{Exceeded, Limit};
 use crate::logic::kv::op::{Command, KvError, LeaseId, OpResult, Reply};
+use crate::messages::call::{Action, Outcome};
 use crate::messages::client::{Answer, Response, ServerError};
 
 impl Clerk {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::logic::backoff;
+use crate::net::backoff;
 
 /// Minimum pause.
 const MIN_PAUSE: Duration = Duration::from_millis(10);

@@ -8,17 +8,14 @@ use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::limits::check_depth;
 use crate::logic::kv::op::{Command, LeaseId, Op};
-use crate::logic::scans;
+use crate::logic::kv::scans;
 use crate::messages::admin::AdminRequest;
-use crate::messages::client::{Answer, Consistency};
-use crate::messages::mapreduce::MapReduceRequest;
+use crate::messages::call::Action;
+use crate::messages::client::Consistency;
 
 /// The ID of a call, chosen by the caller and returned with the result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct CallId(pub u64);
-
-/// The result of a call.
-pub type Outcome = Result<Answer, ClerkError>;
 
 /// A call to the cluster.
 #[derive(Clone, Debug)]
@@ -34,35 +31,6 @@ pub struct Call {
     /// Whether the call fails as soon as it is known that the nodes that can answer it cannot be reached. Otherwise it
     /// waits for them. Has no effect on calls to a leader.
     pub fail_fast: bool,
-}
-
-/// The request of a call.
-#[derive(Clone, Debug)]
-pub enum Action {
-    /// Changes the store. The clerk's own session should be revoked last, when no other call is in progress.
-    /// `Advance` is rejected, because only the leader proposes it.
-    Write(Command),
-    /// Reads from the store.
-    Read {
-        /// The operation.
-        op: Op,
-        /// The required consistency.
-        consistency: Consistency,
-        /// As in [`RequestBody::Read`](crate::messages::client::RequestBody::Read).
-        wait_ms: u32,
-        /// For stale reads: the node to ask. For [`Consistency::Replica`]: the node to ask before the leader. `None`:
-        /// any.
-        node: Option<NodeId>,
-    },
-    /// Queries or controls a node.
-    Admin {
-        /// The request.
-        request: AdminRequest,
-        /// The node. `None`: any, or for a leadership transfer the leader of the shard.
-        node: Option<NodeId>,
-    },
-    /// A request to the MapReduce coordinator, which runs at the leader of the shard. All of them are idempotent.
-    MapReduce(MapReduceRequest),
 }
 
 /// The node that can answer a call.

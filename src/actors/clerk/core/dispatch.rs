@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use super::ClerkError;
 use super::backoff;
-use super::call::{Action, Call, Destination, Outcome};
-use super::core::{Clerk, Output, Shard};
+use super::call::{Call, Destination};
 use super::endpoints::EndpointId;
 use super::pending::{Owner, Pending, State, request_id};
+use super::state::{Clerk, Output, Shard};
 use crate::logic::access::Principal;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{Command, OpResult, Reply, Stamp};
+use crate::messages::call::{Action, Outcome};
 use crate::messages::client::{Answer, Request, RequestBody};
 
 /// The number of changes with an unknown outcome that the clerk remembers.

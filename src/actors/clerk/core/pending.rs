@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
-use super::call::{Action, CallId};
+use super::call::CallId;
 use super::endpoints::EndpointId;
 use crate::logic::access::Principal;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, LeaseId, Stamp};
+use crate::messages::call::Action;
 
 /// How often the time until the next attempt is doubled at most.
 const MAX_DOUBLINGS: u32 = 3;

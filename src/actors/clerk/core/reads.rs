@@ -1,14 +1,15 @@
 //! Reads that any replica may answer, and reads that take long.
 
-use super::call::{Action, Destination};
-use super::core::{Clerk, Output};
+use super::call::Destination;
 use super::endpoints::EndpointId;
 use super::pending::{State, request_id};
+use super::state::{Clerk, Output};
 use super::{Call, ClerkError};
 use crate::logic::features::REPLICAS;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::Op;
 use crate::messages::admin::AdminRequest;
+use crate::messages::call::Action;
 use crate::messages::client::{Consistency, Request, RequestBody, URGENT_REQUESTS};
 
 /// The long reads of a shard may be one in this many requests of a connection. The rest is for the other calls.

@@ -4,20 +4,13 @@ use std::collections::{BTreeSet, VecDeque};
 
 use super::{ClerkError, Outcome};
 use crate::logic::kv::limits::caps;
-use crate::logic::kv::op::{Command, LeaseId, OpResult, Renewal, Reply, Revision};
+use crate::logic::kv::op::{Command, LeaseId, OpResult, Renewal, Reply};
+use crate::messages::call::Renewed;
 use crate::messages::client::Answer;
 
 /// The number of leases after which a round takes no further request, with joint and with single renewals.
 const JOINT_LEASES: usize = 16 * caps::RENEWALS;
 const SINGLE_LEASES: usize = 1024;
-
-/// The results of renewals, in the order of their leases.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Renewed {
-    /// The revision of the shard; 0 if no reply had one.
-    pub(crate) revision: Revision,
-    pub(crate) renewals: Vec<Renewal>,
-}
 
 /// The renewals of one user in one shard that are sent together.
 pub(crate) struct Round {

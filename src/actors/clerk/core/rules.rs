@@ -6,9 +6,9 @@
 //! made in the meantime.
 
 use super::ClerkError;
-use super::call::{Action, Outcome};
 use crate::logic::kv::op::{Command, Compare, KvError, Op, OpResult, Relation, Target, Txn};
 use crate::messages::admin::AdminRequest;
+use crate::messages::call::{Action, Outcome};
 use crate::messages::client::Answer;
 
 /// Whether a request may be retried without a session although an earlier attempt may have been executed.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::ClerkError;
-use super::call::{Call, CallId, Destination, Outcome};
+use super::call::{Call, CallId, Destination};
 use super::endpoints::{EndpointId, Endpoints};
 use super::pending::{Owner, Pending, State, parse_request_id};
 use super::route::Route;
@@ -13,6 +13,7 @@ use crate::logic::access::Principal;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{LeaseId, Stamp};
+use crate::messages::call::Outcome;
 use crate::messages::client::{Request, Response};
 use crate::messages::wire::Welcome;
 
@@ -138,6 +139,23 @@ impl Shard {
 }
 
 /// The state machine of the client. The module documentation lists its guarantees.
+///
+/// # Guarantees
+///
+/// * **With a session** (the default), a change takes effect exactly once, however often it is sent. The caller gets
+///   [`ClerkError::Maybe`] only if the outcome was unknown and either the session was lost, or a server limit
+///   prevented a retry.
+/// * **Without a session** (stateless), the server stores nothing per client, and lost replies are visible. For
+///   example, a conditional put fails with `Maybe` if its condition does not hold and an earlier attempt may have
+///   been executed.
+/// * Every call with a deadline ends by then, and [`ClerkError::Timeout`] says whether the change may have taken
+///   effect. Calls without a deadline are retried forever.
+/// * If the cluster rejects the credentials of the client, all calls fail soon, even without a deadline. Before that,
+///   all nodes are tried, because some may not know a new user yet.
+/// * After a call has failed or was abandoned, its change is never sent again, and the next acknowledgement makes the
+///   store reject copies that are still in flight.
+/// * A scan is not sent again while its node runs, and is cancelled there when its call ends.
+/// * No retry storms: one request at a time probes for the leader, pauses have jitter, and everything is bounded.
 #[derive(Debug)]
 pub struct Clerk {
     pub(super) options: ClerkOptions,

@@ -16,15 +16,17 @@ use bytes::Bytes;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 
-use crate::actors::clerk::{Invoke, InvokeAs};
-use crate::actors::etcd::{CallContext, Detach, REQUEST_TIMEOUT, reply_of};
+use crate::actors::etcd::{CallContext, REQUEST_TIMEOUT, reply_of};
 use crate::logic::access::Principal;
-use crate::logic::clerk::{Action, ClerkError, Outcome};
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::etcd::status::Status;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{
     Command, Compare, LeaseId, Lifetime, Op, OpResult, Range, Record, Relation, Revision, Target, Txn,
 };
+use crate::messages::call::{Action, Outcome};
+use crate::messages::clerk::{Invoke, InvokeAs};
+use crate::messages::monitor::Detach;
 use crate::net::wait::Piece;
 
 /// How long a write is repeated, even after its call has ended. If it still fails, the key ends with its lease.

@@ -11,12 +11,13 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::sync::{Notify, oneshot};
 
 use super::seconds;
-use crate::actors::etcd::{CallContext, Channel, Purpose, REQUEST_TIMEOUT, Renew};
-use crate::logic::clerk::renewals::Renewed;
+use crate::actors::etcd::{CallContext, Channel, Purpose, REQUEST_TIMEOUT};
 use crate::logic::etcd::proto::{Lease, LeaseResponse};
 use crate::logic::etcd::status::Status;
 use crate::logic::features::REPLICAS;
 use crate::logic::kv::op::{Command, Renewal};
+use crate::messages::call::Renewed;
+use crate::messages::clerk::Renew;
 use crate::net::budget::Share;
 use crate::net::etcd::{Requests, Responses};
 

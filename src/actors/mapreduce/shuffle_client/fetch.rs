@@ -9,7 +9,6 @@ use std::time::{Duration, Instant};
 
 use actix_supervision::Port;
 
-use super::{AskWorker, Reply, ReplyTo};
 use crate::logic::mapreduce::failure::TaskFailure;
 use crate::logic::mapreduce::job::Attempt;
 use crate::logic::mapreduce::record::JobId;
@@ -19,6 +18,7 @@ use crate::mapreduce::run_file::cannot_write;
 use crate::mapreduce::task::Control;
 use crate::messages::client::ServerError;
 use crate::messages::mapreduce::{Extent, MAX_CHUNK, MAX_OUTPUTS, MapReduceReply, MapReduceRequest, Piece};
+use crate::messages::shuffle::{AskWorker, Reply, ReplyTo};
 
 /// The maximum number of chunks to request at once. Enough to keep a connection busy.
 const MAX_REQUESTS: usize = 4;

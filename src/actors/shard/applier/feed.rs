@@ -5,9 +5,10 @@ use actix_supervision::Port;
 
 use super::{ANSWER_SLICE, Applier, answer_bytes};
 use crate::actors::shard::store_size::StoreSize;
-use crate::actors::shard::watching::{FeedMessage, WatchMessage};
+use crate::actors::shard::watching::WatchMessage;
 use crate::logic::kv::Excerpt;
 use crate::logic::kv::op::{Command, Outcome, Revision};
+use crate::messages::shard::FeedMessage;
 
 /// What each change that a read may look at counts for in a slice of answers, in bytes.
 const CHANGE_OVERHEAD: usize = 16;

@@ -5,17 +5,18 @@ use actix_supervision::Port;
 use bytes::Bytes;
 
 use super::Applier;
-use crate::actors::shard::reads::Scan;
-use crate::actors::shard::transactions::{TxnMessage, TxnReport};
+use crate::actors::common::caller::Caller;
 use crate::logic::ids::LogPosition;
 use crate::logic::kv::Machine;
 use crate::logic::kv::op::{KvError, Op};
 use crate::logic::kv::two_phase::{Blocker, TxnEvent};
+use crate::messages::reads::Scan;
+use crate::messages::transactions::{TxnMessage, TxnReport};
 
 /// The connection to the KV server.
 #[derive(Default)]
 pub(super) struct Reporter {
-    server: Option<Port<TxnMessage>>,
+    server: Option<Port<TxnMessage<Caller>>>,
     events: Vec<(LogPosition, Bytes, TxnEvent)>,
     serial: u64,
     /// Whether the KV server has a state that is idle, and can keep it until there is an event.
@@ -30,7 +31,7 @@ impl Reporter {
     }
 
     /// Returns a scan, or passes it to the KV server if it must wait.
-    pub(super) fn unless_blocked(&self, scan: Scan, machine: &Machine) -> Option<Scan> {
+    pub(super) fn unless_blocked(&self, scan: Scan<Caller>, machine: &Machine) -> Option<Scan<Caller>> {
         let blocker = match machine.blocker_of_read(&scan.op) {
             Some(blocker) if !scan.is_stale => blocker,
             _ => return Some(scan),
@@ -54,7 +55,7 @@ pub(super) fn error_of_read(op: Op, blocker: Blocker) -> KvError {
 
 impl Applier {
     /// Sets the port of the KV server for transactions over several shards.
-    pub(crate) fn with_transactions(mut self, server: Port<TxnMessage>) -> Self {
+    pub(crate) fn with_transactions(mut self, server: Port<TxnMessage<Caller>>) -> Self {
         self.reporter.server = Some(server);
         self
     }

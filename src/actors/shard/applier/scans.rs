@@ -8,12 +8,13 @@ use actix::prelude::*;
 use parking_lot::Mutex;
 
 use super::{ANSWER_SLICE, Applier, SEARCH_OVERHEAD, answer_bytes};
-use crate::actors::shard::reads::{Scan, Scans};
+use crate::actors::common::caller::Caller;
 use crate::logic::ids::Index;
 use crate::logic::kv::Sortings;
 use crate::logic::kv::op::{Op, Outcome};
-use crate::logic::scans::is_long;
+use crate::logic::kv::scans::is_long;
 use crate::messages::client::ServerError;
+use crate::messages::reads::{Scan, Scans};
 
 /// The maximum number of scans in each queue: 16 connections with 1024 unanswered requests each.
 const MAX_QUEUED: usize = 16 * 1024;
@@ -22,7 +23,7 @@ const MAX_QUEUED: usize = 16 * 1024;
 #[derive(Default)]
 pub(super) struct ScanQueues {
     /// Those that wait until their index is applied.
-    waiting: BTreeMap<Index, Vec<Scan>>,
+    waiting: BTreeMap<Index, Vec<Scan<Caller>>>,
     /// Those that look for one key.
     short: Queue,
     long: Queue,
@@ -39,12 +40,12 @@ pub(super) struct ScanQueues {
 struct Queue {
     /// The connections that have scans, in the order of their next turns.
     turns: VecDeque<usize>,
-    scans: BTreeMap<usize, VecDeque<Scan>>,
+    scans: BTreeMap<usize, VecDeque<Scan<Caller>>>,
     len: usize,
 }
 
 impl Queue {
-    fn push(&mut self, scan: Scan) {
+    fn push(&mut self, scan: Scan<Caller>) {
         if self.len >= MAX_QUEUED {
             return scan.caller.answer(Err(ServerError::busy("waiting reads of ranges")));
         }
@@ -58,7 +59,7 @@ impl Queue {
     }
 
     /// Returns the next scan whose client still waits.
-    fn pop(&mut self) -> Option<Scan> {
+    fn pop(&mut self) -> Option<Scan<Caller>> {
         loop {
             let connection = self.turns.pop_front()?;
             let scans = self.scans.get_mut(&connection).expect("a connection with a turn has scans");
@@ -78,7 +79,7 @@ impl Queue {
 }
 
 /// Answers a scan with what a store of this log time has returned.
-fn answer(scan: Scan, mut outcome: Outcome, store_time_ms: u64) {
+fn answer(scan: Scan<Caller>, mut outcome: Outcome, store_time_ms: u64) {
     if let Ok(reply) = &mut outcome {
         reply.result.age_by(scan.time_ms.saturating_sub(store_time_ms));
     }
@@ -152,10 +153,10 @@ impl Applier {
     }
 }
 
-impl Handler<Scans> for Applier {
+impl Handler<Scans<Caller>> for Applier {
     type Result = ();
 
-    fn handle(&mut self, Scans { index, scans }: Scans, ctx: &mut Self::Context) {
+    fn handle(&mut self, Scans { index, scans }: Scans<Caller>, ctx: &mut Self::Context) {
         self.scans.waiting.entry(index).or_default().extend(scans);
         self.take_due_scans(ctx);
     }

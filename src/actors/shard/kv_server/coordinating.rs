@@ -9,8 +9,6 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use super::{Caller, KvServer, quota};
 use crate::actors::shard::replica::Replica;
-use crate::actors::shard::transactions::{TxnMessage, TxnReport};
-use crate::logic::admission::Refusal;
 use crate::logic::features::{PROGRESS, TRANSACTIONS};
 use crate::logic::ids::{Index, NodeId, ShardId};
 use crate::logic::kv::op::{Command, Op, OpResult, Outcome, Reply, Restrictions, Stamp, Txn};
@@ -19,6 +17,8 @@ use crate::logic::kv::two_phase::{
     TxnEvent, TxnId,
 };
 use crate::messages::client::{Answer, RequestBody, Response, ServerError};
+use crate::messages::transactions::{TxnMessage, TxnReport};
+use crate::net::admission::Refusal;
 
 /// The time after which the answer to a step is no longer expected.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
@@ -353,10 +353,10 @@ impl KvServer {
     }
 }
 
-impl Handler<TxnMessage> for KvServer {
+impl Handler<TxnMessage<Caller>> for KvServer {
     type Result = ();
 
-    fn handle(&mut self, message: TxnMessage, ctx: &mut Self::Context) {
+    fn handle(&mut self, message: TxnMessage<Caller>, ctx: &mut Self::Context) {
         match message {
             TxnMessage::Applied(report) => self.note_report(*report),
             TxnMessage::Blocked(scan) => self.park_read(scan.caller, scan.op),

@@ -10,11 +10,11 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use super::reading::ReadBatch;
 use super::{Caller, Kind, KvServer};
-use crate::actors::shard::reads::LeaderCommitted;
 use crate::logic::features::REPLICAS;
 use crate::logic::ids::Index;
 use crate::logic::kv::op::Op;
 use crate::messages::client::{Answer, RequestBody, Response};
+use crate::messages::reads::LeaderCommitted;
 use crate::messages::shard::ProposalError;
 
 /// How long reads wait for the read index. With [`MAX_LAG`], it is less than clients wait for an answer.

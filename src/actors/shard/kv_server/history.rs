@@ -4,11 +4,11 @@ use actix::Context;
 
 use super::KvServer;
 use crate::actors::common::caller::Caller;
-use crate::logic::admission::{self, Refusal};
 use crate::logic::features::{HISTORY, Level, REPLICAS};
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, KvError, Op};
 use crate::messages::client::ServerError;
+use crate::net::admission::{self, Refusal};
 
 impl KvServer {
     /// Proposes to start or shorten the history, or to raise the level of the store, if that is due. The system shard

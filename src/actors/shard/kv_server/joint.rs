@@ -11,6 +11,7 @@ use parking_lot::Mutex;
 use super::KvServer;
 use crate::logic::ids::ShardId;
 use crate::logic::requests::joint::{Decision, JointBatch, Load};
+use crate::messages::shard::ProposeBatch;
 
 /// The KV servers that run on one thread. Clones share them.
 #[derive(Clone, Default)]
@@ -23,11 +24,6 @@ struct State {
     /// When one of the servers decides again. If that server ends first, the others propose at their periodic check.
     timer: Option<Duration>,
 }
-
-/// From another KV server: the batch that has waited may go.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub(crate) struct ProposeBatch;
 
 impl Neighbors {
     pub(crate) fn add(&self, shard: ShardId, server: Port<ProposeBatch>) {

@@ -2,12 +2,12 @@
 //! nothing to the log. On a follower, `following` takes the place of the barrier.
 
 use super::{Caller, Kind, KvServer};
-use crate::actors::shard::reads::{Scan, Scans};
 use crate::logic::ids::{Index, LogPosition};
 use crate::logic::kv::op::Op;
+use crate::logic::kv::scans::is_scan;
 use crate::logic::requests::batching::should_send_batch;
-use crate::logic::scans::is_scan;
 use crate::messages::client::{Answer, Consistency, ServerError};
+use crate::messages::reads::{Scan, Scans};
 use crate::messages::shard::{ApplierMessage, PeerMessage, ProposalError, Queries};
 
 /// Reads that share a barrier.

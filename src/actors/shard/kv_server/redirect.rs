@@ -7,8 +7,8 @@ use actix::Handler;
 
 use super::KvServer;
 use crate::actors::common::caller::Caller;
-use crate::actors::shard::watching::FollowLeader;
 use crate::messages::client::ServerError;
+use crate::messages::shard::FollowLeader;
 
 /// How long a request waits for the result of an election, which usually takes less. After that, clients look for the
 /// leader themselves.

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::{BackupError, MAX_ATTEMPTS, Target, suggest_stale};
 use crate::client::{Client, unexpected_response};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::Revision;
 use crate::messages::admin::{AdminReply, AdminRequest, ReplicaRole};

@@ -8,7 +8,7 @@ use super::loading::Shards;
 use super::port_move::PortMove;
 use super::{BackupError, HALF_RESTORED, MARKER, Reader, is_backup_id, misplaced_part, users};
 use crate::client::Client;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::Revision;
 use crate::logic::kv::quoted;
 use crate::messages::backup::Part;

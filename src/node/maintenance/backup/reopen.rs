@@ -13,7 +13,7 @@ use tokio::time::sleep;
 
 use super::BackupError;
 use crate::client::Client;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, LoadStatus};
 use crate::logic::kv::{Succession, Successor};

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::actors::cluster::controller::FIRST_USER;
 use crate::client::Client;
 use crate::logic::access::{AccountChange, AccountError, Accounts, Roster, Secret, User, Users};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::ClusterChange;
 use crate::logic::features::REPLICAS;
 use crate::node::maintenance::load::Summary;

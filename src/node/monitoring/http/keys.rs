@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::{AppState, Refusal, has_local_host, unavailable};
 use crate::client::Client;
 use crate::logic::access::{Denial, Need, Principal};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::hex;
 use crate::logic::kv::op::{Op, Range, Record};
 use crate::net::transport::Security;

@@ -3,7 +3,7 @@
 use prometheus::{GaugeVec, IntCounterVec, Opts, Registry, TextEncoder};
 
 use super::{AppState, with_paths};
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::NodeId;
 use crate::logic::mapreduce::coordinator::JobState;
 use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};

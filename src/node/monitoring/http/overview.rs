@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 use super::{AppState, with_paths};
 use crate::client::Client;
-use crate::logic::clerk::ClerkError;
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};

@@ -5,6 +5,7 @@ use super::rig::*;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::Op;
 use crate::messages::admin::{AdminReply, AdminRequest};
+use crate::messages::call::Action;
 use crate::messages::client::{Answer, Consistency, RequestBody, ServerError};
 use crate::messages::wire::Welcome;
 

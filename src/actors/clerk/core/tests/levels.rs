@@ -4,6 +4,7 @@ use super::super::*;
 use super::rig::*;
 use crate::logic::features::{HISTORY, Level, OWNERS};
 use crate::logic::kv::op::{Command, Op};
+use crate::messages::call::Action;
 use crate::messages::client::Consistency;
 use crate::messages::wire::Welcome;
 

@@ -12,6 +12,7 @@ use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{
     Command, Compare, KvError, LeaseId, Op, OpResult, Outcome as Executed, Reply, Stamp, Target, Txn, Version,
 };
+use crate::messages::call::Action;
 use crate::messages::client::{Answer, Request, RequestBody, Response, ServerError};
 
 const WINDOW: u32 = 8;

@@ -7,6 +7,7 @@ use super::rig::*;
 use crate::logic::features::{HISTORY, Level, REPLICAS};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Op, Range};
+use crate::messages::call::Action;
 use crate::messages::client::{Consistency, RequestBody};
 use crate::messages::wire::Welcome;
 

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use super::super::*;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::{Command, Compare, KvError, LeaseId, Op, OpResult, Reply, Stamp, Txn, Version};
+use crate::messages::call::Action;
 use crate::messages::client::{Answer, Consistency, Request, RequestBody, Response, ServerError};
 use crate::messages::wire::{PROTOCOL_VERSION, Welcome};
 

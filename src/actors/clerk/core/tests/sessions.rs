@@ -3,6 +3,7 @@
 use super::super::*;
 use super::rig::*;
 use crate::logic::kv::op::{Command, KvError, LeaseId};
+use crate::messages::call::Action;
 use crate::messages::client::{RequestBody, ServerError};
 use crate::messages::wire::Welcome;
 

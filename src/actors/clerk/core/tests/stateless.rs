@@ -3,6 +3,7 @@
 use super::super::*;
 use super::rig::*;
 use crate::logic::kv::op::{Command, Compare, KvError, Op, Txn};
+use crate::messages::call::Action;
 use crate::messages::client::{Answer, ServerError};
 
 /// How the outcome of the first attempt becomes unknown.

@@ -1,0 +1,48 @@
+//! What a caller asks of a clerk, and what it gets back. The core of the clerk uses these types, too.
+
+use super::admin::AdminRequest;
+use super::client::{Answer, Consistency};
+use super::mapreduce::MapReduceRequest;
+use crate::logic::clerk_error::ClerkError;
+use crate::logic::ids::NodeId;
+use crate::logic::kv::op::{Command, Op, Renewal, Revision};
+
+/// The request of a call.
+#[derive(Clone, Debug)]
+pub enum Action {
+    /// Changes the store. The clerk's own session should be revoked last, when no other call is in progress.
+    /// `Advance` is rejected, because only the leader proposes it.
+    Write(Command),
+    /// Reads from the store.
+    Read {
+        /// The operation.
+        op: Op,
+        /// The required consistency.
+        consistency: Consistency,
+        /// As in [`RequestBody::Read`](crate::messages::client::RequestBody::Read).
+        wait_ms: u32,
+        /// For stale reads: the node to ask. For [`Consistency::Replica`]: the node to ask before the leader. `None`:
+        /// any.
+        node: Option<NodeId>,
+    },
+    /// Queries or controls a node.
+    Admin {
+        /// The request.
+        request: AdminRequest,
+        /// The node. `None`: any, or for a leadership transfer the leader of the shard.
+        node: Option<NodeId>,
+    },
+    /// A request to the MapReduce coordinator, which runs at the leader of the shard. All of them are idempotent.
+    MapReduce(MapReduceRequest),
+}
+
+/// The result of a call.
+pub type Outcome = Result<Answer, ClerkError>;
+
+/// The results of renewals, in the order of their leases.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Renewed {
+    /// The revision of the shard; 0 if no reply had one.
+    pub(crate) revision: Revision,
+    pub(crate) renewals: Vec<Renewal>,
+}

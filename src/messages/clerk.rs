@@ -1,0 +1,75 @@
+//! Messages to a clerk and to the renewer of its leases, from a client or from the etcd port.
+
+use std::time::Duration;
+
+use actix::Message;
+use actix_supervision::Port;
+use tokio::sync::oneshot;
+
+use super::call::{Action, Outcome, Renewed};
+use crate::logic::access::Principal;
+use crate::logic::clerk_error::ClerkError;
+use crate::logic::ids::ShardId;
+use crate::logic::kv::Sharding;
+use crate::logic::kv::op::{LeaseId, Stamp};
+
+/// Starts a call and sends its result to `reply`. If `reply` closes without a result, the clerk has crashed and the
+/// outcome is unknown. The caller cancels the call by dropping the receiver.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct Invoke {
+    /// The shard; `None`: determined by the keys in the action, or the system shard.
+    pub shard: Option<ShardId>,
+    /// The operation.
+    pub action: Action,
+    /// The timeout of the call; `None`: wait forever.
+    pub deadline: Option<Duration>,
+    /// As in [`Call`](crate::logic::clerk::Call).
+    pub fail_fast: bool,
+    /// Receives the result.
+    pub reply: oneshot::Sender<Outcome>,
+}
+
+/// Like [`Invoke`], for a client of the clerk's node, whose rights apply to the call.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub(crate) struct InvokeAs(pub(crate) Invoke, pub(crate) Principal);
+
+/// Like [`Invoke`], for a write with a stamp of a session that the caller has opened.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub(crate) struct InvokeStamped(pub(crate) Invoke, pub(crate) Stamp);
+
+/// Returns the sessions and sequence numbers of the latest changes whose outcome is unknown, and leaves these sessions.
+#[derive(Debug, Message)]
+#[rtype(result = "Vec<(LeaseId, u64)>")]
+pub(crate) struct TakeUnsettled;
+
+/// Returns how keys are assigned to shards; `None` until the clerk has connected to a node.
+#[derive(Debug, Message)]
+#[rtype(result = "Option<Sharding>")]
+pub struct KnownSharding;
+
+/// Returns the addresses of the nodes that the clerk knows.
+#[derive(Debug, Message)]
+#[rtype(result = "Vec<String>")]
+pub(crate) struct KnownAddresses;
+
+/// Returns the open sessions.
+#[derive(Debug, Message)]
+#[rtype(result = "Vec<LeaseId>")]
+pub struct OpenSessions;
+
+/// To the renewer: renews leases. The caller cancels it by dropping the receiver of `reply`.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct Renew {
+    /// Requests with the same principal and shard are joined, and one of their clerks sends them.
+    pub(crate) principal: Principal,
+    pub(crate) clerk: Port<InvokeAs>,
+    pub(crate) shard: ShardId,
+    pub(crate) leases: Vec<LeaseId>,
+    /// `None`: wait forever.
+    pub(crate) timeout: Option<Duration>,
+    pub(crate) reply: oneshot::Sender<Result<Renewed, ClerkError>>,
+}

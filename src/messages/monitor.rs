@@ -1,0 +1,26 @@
+//! Messages from the calls of the etcd port to its monitor.
+
+use actix::Message;
+use futures_util::future::BoxFuture;
+use tokio::sync::oneshot;
+
+use crate::logic::kv::op::Revision;
+
+/// To the monitor: finish this work, although its call has ended.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct Detach(pub(crate) BoxFuture<'static, ()>);
+
+/// To the monitor: read the revision of the store. All that wait share one read, because after the failure of another
+/// node its streams arrive at once. The channel closes if no replica answers.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct AskRevision(pub(crate) oneshot::Sender<Current>);
+
+/// The revision of the store at some moment after it was asked for.
+#[derive(Clone, Copy)]
+pub(crate) struct Current {
+    pub(crate) revision: Revision,
+    /// Whether the leader has confirmed it. Otherwise it is only what this node knows.
+    pub(crate) is_confirmed: bool,
+}
