@@ -1,4 +1,4 @@
-//! Translates the protocol, the commands and the settings of earlier releases.
+//! Translates the protocol, the commands, the settings and the Rust types of earlier releases.
 //!
 //! Each part translates at an edge of the program, so that no other module knows an old format:
 //!
@@ -9,7 +9,10 @@
 //! * [`commands`]: translates its command lines and their input, and adds its fields to JSON output.
 //! * [`settings`]: translates its configuration files.
 //! * [`clerk`]: the module `quorate::logic::clerk`, whose items are now beside the actor of the clerk.
+//! * `kv_server`: converts the released settings of a KV server.
 //! * [`supervision`]: wraps the supervision crate in the types of `quorate::actors::supervision`.
+//!
+//! The node uses private types, which can change. A released type is an adapter here, and its layer re-exports it.
 //!
 //! The formats that this module reads are frozen. `docs/upgrade.md` says what users get, and `tests/releases` holds
 //! data that the releases wrote.
@@ -19,6 +22,8 @@ mod change;
 pub mod clerk;
 #[cfg(feature = "server")]
 pub(crate) mod commands;
+#[cfg(feature = "server")]
+pub(crate) mod kv_server;
 #[cfg(feature = "server")]
 pub(crate) mod protocol;
 #[cfg(feature = "server")]

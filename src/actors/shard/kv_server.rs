@@ -32,6 +32,7 @@ use crate::actors::common::caller::{Caller, Incoming, Kind};
 use crate::actors::common::clock::WallClock;
 use crate::actors::common::store::{is_essential, is_of_journal};
 use crate::actors::common::timings::Timings;
+pub use crate::compat::kv_server::KvServerSpec;
 use crate::logic::features::{OWNERS, REPLICAS, RIGHTS};
 use crate::logic::ids::{LogPosition, ShardId, Term};
 use crate::logic::kv::op::{
@@ -76,26 +77,21 @@ const LOG_LIMIT: &str = "raft.max_log_bytes";
 /// A decision with larger results takes its turn with the other commands.
 const URGENT_STEP_BYTES: usize = 4 << 10;
 
-/// The settings of a KV server.
+/// The settings of a KV server, and its ports to the rest of its node.
 #[derive(Clone)]
-pub struct KvServerSpec {
+pub(crate) struct KvSpec {
     /// Assigns keys to shards.
-    pub sharding: Sharding,
+    pub(crate) sharding: Sharding,
     /// Size limits for requests and the store.
-    pub limits: Limits,
+    pub(crate) limits: Limits,
     /// Maximum number of commands in flight.
-    pub max_pending_requests: usize,
+    pub(crate) max_pending_requests: usize,
     /// Maximum size of commands in flight, in bytes.
-    pub max_pending_bytes: usize,
+    pub(crate) max_pending_bytes: usize,
     /// Maximum size of commands that are proposed but not yet applied, in bytes. Further commands wait.
-    pub max_uncommitted_bytes: usize,
+    pub(crate) max_uncommitted_bytes: usize,
     /// Measures how long requests take.
-    pub timings: Timings,
-}
-
-/// What a node adds to the settings of its KV servers. The fields of [`KvServerSpec`] are released, and cannot change.
-#[derive(Clone, Default)]
-pub(crate) struct Wiring {
+    pub(crate) timings: Timings,
     /// The watch server, which gets the polls that wait for changes. Without it, polls do not wait.
     pub(crate) watches: Option<Port<WatchMessage>>,
     /// The applier, which answers scans itself. Without this port, scans are executed like other reads.
@@ -122,8 +118,7 @@ pub(crate) struct Wiring {
 /// The KV server of a shard. All its state belongs to requests in flight, so it starts empty after a restart.
 pub struct KvServer {
     replica: Replica,
-    spec: KvServerSpec,
-    wiring: Wiring,
+    spec: KvSpec,
     leadership: Leadership,
     log_clock: LogClock,
     idle: IdleTime,
@@ -191,13 +186,13 @@ struct Reads {
 
 impl KvServer {
     /// Creates a server without requests.
-    pub fn new(replica: Replica, spec: KvServerSpec) -> Self {
+    pub(crate) fn from_spec(replica: Replica, spec: KvSpec) -> Self {
         let pending = Pending::new(spec.max_pending_requests, spec.max_pending_bytes);
-        KvServer {
+        let writes = Writes { gathering: spec.gathers.then(Gathering::default), ..Writes::default() };
+        let server = KvServer {
             parked: Queue::new(replica.shard),
             replica,
             spec,
-            wiring: Wiring::default(),
             leadership: Leadership::default(),
             log_clock: LogClock::default(),
             idle: IdleTime::default(),
@@ -207,7 +202,7 @@ impl KvServer {
             quota: Quota::default(),
             retention: Retention::default(),
             pending,
-            writes: Writes::default(),
+            writes,
             reads: Reads::default(),
             following: Following::default(),
             waits: Waits::default(),
@@ -219,16 +214,10 @@ impl KvServer {
             checks_sessions: false,
             flushing: false,
             next_check: None,
-        }
-    }
-
-    /// Connects the server to its node.
-    pub(crate) fn with_wiring(mut self, wiring: Wiring) -> Self {
-        self.writes.gathering = wiring.gathers.then(Gathering::default);
-        self.wiring = wiring;
+        };
         // The node may still have the status of the previous incarnation.
-        self.publish_status();
-        self
+        server.publish_status();
+        server
     }
 
     fn handle_request(&mut self, Ask { request, reply }: Ask) {
@@ -482,7 +471,7 @@ impl KvServer {
     fn flush_writes(&mut self, ctx: &mut Context<Self>) {
         self.propose_renewals();
         // A follower has no batches, and what it has proposed as the leader soon stops counting.
-        if self.wiring.neighbors.is_some() && self.leadership.leads {
+        if self.spec.neighbors.is_some() && self.leadership.leads {
             return self.flush_jointly(ctx);
         }
         if !self.is_batch_ready() {
@@ -1100,7 +1089,7 @@ mod tests {
                 server.replica.shard = ShardId(shard);
                 server.replica.clock = clock.clone();
                 server.spec.sharding = Sharding::new(3);
-                server.wiring.neighbors = Some(neighbors.clone());
+                server.spec.neighbors = Some(neighbors.clone());
                 let server = server.start();
                 let slot = ActorSlot::new("kv");
                 slot.set(server.clone());

@@ -15,7 +15,7 @@ use crate::actors::cluster::host::replica_name;
 use crate::actors::cluster::host_state::Presence;
 use crate::actors::common::caller::Incoming;
 use crate::actors::shard::applier::Applier;
-use crate::actors::shard::kv_server::{KvServer, KvServerSpec, Neighbors, Wiring};
+use crate::actors::shard::kv_server::{KvServer, KvSpec, Neighbors};
 use crate::actors::shard::log_space::LogSpace;
 use crate::actors::shard::observer::Observation;
 use crate::actors::shard::raft_peer::{RaftPeer, RaftPeerSpec};
@@ -196,7 +196,10 @@ impl Shard {
         let config = &self.shared.config;
         let memory =
             self.shared.memory.requests.limit() / u64::from(config.cluster.shards).min(BUSY_SHARDS) as usize;
-        let spec = KvServerSpec {
+        let gathers = crate::node::etcd::has_port(config, replica.shard);
+        // Changes of the cluster must not wait for the writes of clients.
+        let has_neighbors = config.cluster.shards > 1 && replica.shard != ShardId::SYSTEM && !gathers;
+        let spec = KvSpec {
             sharding: Sharding::new(config.cluster.shards),
             limits: settings::limits_of_shard(config, self.config.shard),
             max_pending_requests: MAX_PENDING_REQUESTS,
@@ -204,11 +207,6 @@ impl Shard {
             // The log adds a small overhead to each entry.
             max_uncommitted_bytes: self.config.max_uncommitted_bytes / 4 * 3,
             timings: self.shared.timings.clone(),
-        };
-        let gathers = crate::node::etcd::has_port(config, replica.shard);
-        // Changes of the cluster must not wait for the writes of clients.
-        let has_neighbors = config.cluster.shards > 1 && replica.shard != ShardId::SYSTEM && !gathers;
-        let wiring = Wiring {
             watches: Some(self.watches.port()),
             scans: Some(self.applier.port()),
             commits: Some(self.peer.port()),
@@ -220,7 +218,7 @@ impl Shard {
             wall_clock: Some(self.shared.wall_clock.clone()),
             total_limit: Some(self.shared.total_limit.clone()),
         };
-        let build = move |_: &_| KvServer::new(replica.clone(), spec.clone()).with_wiring(wiring.clone());
+        let build = move |_: &_| KvServer::from_spec(replica.clone(), spec.clone());
         Child::new("kv", build).slot(&self.server)
     }
 }

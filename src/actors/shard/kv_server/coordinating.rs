@@ -117,7 +117,7 @@ impl KvServer {
         command: Command,
         error: ServerError,
     ) {
-        let is_enabled = self.wiring.txn_status.is_some() && self.replica.router.level() >= TRANSACTIONS;
+        let is_enabled = self.spec.txn_status.is_some() && self.replica.router.level() >= TRANSACTIONS;
         let is_txn = matches!(command, Command::Txn(_) | Command::Do(Op::Txn(_)));
         if !(is_enabled && is_txn && matches!(error, ServerError::Refused(_))) {
             return caller.answer(Err(error));
@@ -226,7 +226,7 @@ impl KvServer {
         std::mem::take(&mut self.coordinating.sent).into_keys().for_each(|id| self.replica.router.forget(id));
         let home = self.replica.shard;
         let now = self.replica.clock.now();
-        let start = || Coordinator::new(home, self.wiring.max_reply_bytes, &self.transactions, now);
+        let start = || Coordinator::new(home, self.spec.max_reply_bytes, &self.transactions, now);
         self.coordinating.coordinator = self.leadership.leads.then(start);
     }
 
@@ -347,7 +347,7 @@ impl KvServer {
     }
 
     pub(super) fn publish_status(&self) {
-        if let Some(status) = &self.wiring.txn_status {
+        if let Some(status) = &self.spec.txn_status {
             *status.lock() = self.transactions.status(self.time_of_reads(), self.unreachable_shards());
         }
     }

@@ -94,7 +94,7 @@ impl KvServer {
         if commit.index <= following.applied || mutant!(FollowerReadsWithoutWaiting) {
             return self.execute_as_follower(batch);
         }
-        if let Some(peer) = &self.wiring.commits {
+        if let Some(peer) = &self.spec.commits {
             // If the Raft peer has ended, this actor is about to be stopped, too.
             let _ = peer.tell(LeaderCommitted(commit));
         }

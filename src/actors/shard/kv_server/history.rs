@@ -23,7 +23,7 @@ impl KvServer {
         }
         let now = self.replica.clock.now();
         let command = if level >= REPLICAS && self.retention.is_level_due(level, now) {
-            Command::UseLevel { level, closed: self.wiring.starts_closed }
+            Command::UseLevel { level, closed: self.spec.starts_closed }
         } else if let Some(bytes) = self.retention.due(&self.spec.limits, now) {
             Command::LimitHistory { bytes }
         } else {
@@ -37,7 +37,7 @@ impl KvServer {
     /// closed store would serve the request.
     pub(super) fn check_started(&self, passes_load: impl FnOnce() -> bool) -> Result<(), ServerError> {
         let is_new = self.stats.oldest_revision == 0;
-        let is_closing = is_new && self.wiring.starts_closed && self.replica.router.level() >= REPLICAS;
+        let is_closing = is_new && self.spec.starts_closed && self.replica.router.level() >= REPLICAS;
         if is_closing && !passes_load() { Err(ServerError::of_store(KvError::Loading)) } else { Ok(()) }
     }
 

@@ -34,7 +34,7 @@ impl Neighbors {
 impl KvServer {
     /// Lets the next decision count the commands of this shard. Returns the number of commands of all shards.
     pub(super) fn report_load(&self) -> usize {
-        let Some(neighbors) = &self.wiring.neighbors else { return 0 };
+        let Some(neighbors) = &self.spec.neighbors else { return 0 };
         let batch = &mut neighbors.0.lock().batch;
         batch.report(self.replica.shard, self.load());
         batch.commands()
@@ -51,7 +51,7 @@ impl KvServer {
 
     /// Lets all shards propose their batches, unless these should wait.
     pub(super) fn flush_jointly(&mut self, ctx: &mut Context<Self>) {
-        let Some(neighbors) = self.wiring.neighbors.clone() else { return };
+        let Some(neighbors) = self.spec.neighbors.clone() else { return };
         let own = self.replica.shard;
         let now = self.replica.clock.now();
         let mut state = neighbors.0.lock();

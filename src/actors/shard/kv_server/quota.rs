@@ -54,7 +54,7 @@ impl KvServer {
             bytes: self.stats.bytes,
             max_bytes: self.spec.limits.max_store_bytes,
             limit: self.spec.limits.store_limit.clone(),
-            unix_ms: self.wiring.wall_clock.as_ref().map(|clock| clock()),
+            unix_ms: self.spec.wall_clock.as_ref().map(|clock| clock()),
         })));
     }
 
@@ -70,7 +70,7 @@ impl KvServer {
         self.quota.full_disk = full.map(|(node, _)| node);
         let counts =
             own.is_some_and(|(_, own)| own.bytes >= limit.bytes) && self.replica.shard != ShardId::SYSTEM;
-        let total = self.wiring.total_limit.as_ref().filter(|_| counts).map(|total| total());
+        let total = self.spec.total_limit.as_ref().filter(|_| counts).map(|total| total());
         self.quota.total = total.filter(|total| total.bytes > 0);
         self.spec.limits.max_store_bytes = limit.bytes;
         self.spec.limits.store_limit = limit.name(node);
@@ -103,7 +103,7 @@ impl KvServer {
             return false;
         }
         let limit = self.quota.limit.map_or(self.spec.limits.max_store_bytes, |(_, limit)| limit.bytes);
-        let whole = match (self.quota.limit, &self.wiring.total_limit) {
+        let whole = match (self.quota.limit, &self.spec.total_limit) {
             (Some((_, StoreLimit { by: Bound::Disk | Bound::Memory, .. })), Some(total)) => total().bytes,
             _ => limit,
         };

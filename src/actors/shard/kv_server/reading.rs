@@ -169,7 +169,7 @@ impl KvServer {
         for (caller, op) in batch.callers.into_iter().zip(batch.ops) {
             if caller.has_gone() {
                 caller.answer(Err(ServerError::Cancelled));
-            } else if is_scan(&op) && self.wiring.scans.is_some() {
+            } else if is_scan(&op) && self.spec.scans.is_some() {
                 scans.push(Scan { op, caller, time_ms, is_stale: index == 0 });
             } else if caller.kind() == Kind::Read {
                 rest.push(caller, op);
@@ -178,7 +178,7 @@ impl KvServer {
             }
         }
         self.reads.unanswered += rest.len();
-        if let Some(applier) = &self.wiring.scans
+        if let Some(applier) = &self.spec.scans
             && !scans.is_empty()
         {
             // If this fails, the callers are answered when they are dropped.

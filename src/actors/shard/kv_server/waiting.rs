@@ -23,7 +23,7 @@ impl KvServer {
         op: Op,
         consistency: Consistency,
     ) -> Option<(Caller, Op)> {
-        match (op, caller.kind(), &self.wiring.watches) {
+        match (op, caller.kind(), &self.spec.watches) {
             (Op::Changes(changes), Kind::Wait(wait_ms), Some(server)) if server.is_up() => {
                 let wait = Duration::from_millis(wait_ms.into()).min(LONGEST_WAIT);
                 let watcher = Watcher { caller, needs_leader: consistency != Consistency::Stale };
@@ -41,7 +41,7 @@ impl KvServer {
 
     /// Ends the polls that need a replica that is up to date.
     pub(super) fn end_polls(&self) {
-        if let Some(server) = &self.wiring.watches {
+        if let Some(server) = &self.spec.watches {
             // A restarting watch server has no polls.
             let _ = server.tell(WatchMessage::Deposed);
         }

@@ -1,0 +1,48 @@
+//! The released settings of a KV server, which lack its ports to the rest of a node.
+
+use crate::actors::common::timings::Timings;
+use crate::actors::shard::kv_server::{KvServer, KvSpec};
+use crate::actors::shard::replica::Replica;
+use crate::logic::kv::{Limits, Sharding};
+
+/// The settings of a KV server.
+#[derive(Clone)]
+pub struct KvServerSpec {
+    /// Assigns keys to shards.
+    pub sharding: Sharding,
+    /// Size limits for requests and the store.
+    pub limits: Limits,
+    /// Maximum number of commands in flight.
+    pub max_pending_requests: usize,
+    /// Maximum size of commands in flight, in bytes.
+    pub max_pending_bytes: usize,
+    /// Maximum size of commands that are proposed but not yet applied, in bytes. Further commands wait.
+    pub max_uncommitted_bytes: usize,
+    /// Measures how long requests take.
+    pub timings: Timings,
+}
+
+impl KvServer {
+    /// Creates a server without requests.
+    pub fn new(replica: Replica, spec: KvServerSpec) -> Self {
+        let spec = KvSpec {
+            sharding: spec.sharding,
+            limits: spec.limits,
+            max_pending_requests: spec.max_pending_requests,
+            max_pending_bytes: spec.max_pending_bytes,
+            max_uncommitted_bytes: spec.max_uncommitted_bytes,
+            timings: spec.timings,
+            watches: None,
+            scans: None,
+            commits: None,
+            txn_status: None,
+            max_reply_bytes: 0,
+            starts_closed: false,
+            gathers: false,
+            neighbors: None,
+            wall_clock: None,
+            total_limit: None,
+        };
+        KvServer::from_spec(replica, spec)
+    }
+}
