@@ -77,8 +77,8 @@ const MUTANTS: &str = "crates/logic/src/mutants.rs";
 const WRAPPER_EDGES: &[&str] = &[
     "src/actors/cluster/admin.rs",
     "src/actors/cluster/host.rs",
-    "src/actors/common/listener.rs",
     "src/actors/mod.rs",
+    "src/compat/server.rs",
     "src/node/assembly.rs",
     "src/node/machine/environment.rs",
     "src/node/mapreduce/worker.rs",

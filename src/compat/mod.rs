@@ -10,6 +10,7 @@
 //! * [`settings`]: translates its configuration files.
 //! * [`clerk`]: the module `quorate::logic::clerk`, whose items are now beside the actor of the clerk.
 //! * `kv_server`: converts the released settings of a KV server.
+//! * `listener`, `server`: accept and serve connections with the released types.
 //! * [`supervision`]: wraps the supervision crate in the types of `quorate::actors::supervision`.
 //!
 //! The node uses private types, which can change. A released type is an adapter here, and its layer re-exports it.
@@ -24,8 +25,11 @@ pub mod clerk;
 pub(crate) mod commands;
 #[cfg(feature = "server")]
 pub(crate) mod kv_server;
+pub(crate) mod listener;
 #[cfg(feature = "server")]
 pub(crate) mod protocol;
+#[cfg(feature = "server")]
+pub(crate) mod server;
 #[cfg(feature = "server")]
 pub(crate) mod settings;
 pub mod supervision;

@@ -10,7 +10,8 @@ use tokio::time::sleep;
 
 use super::log_limiter::LogLimiter;
 use super::settings::NetSettings;
-use super::transport::{Acceptor, Incoming, Transport};
+use super::transport::{Acceptor, Arrival, Transport};
+pub use crate::compat::listener::Accepted;
 
 /// The number of connections accepted beyond the limit, only to refuse them with a reason.
 const REFUSAL_SLOTS: usize = 64;
@@ -51,15 +52,13 @@ impl Slots {
     }
 }
 
-/// An accepted connection before its handshake ([`super::opening::accept`]).
-#[derive(Debug)]
-pub struct Accepted {
-    /// The byte stream.
-    pub stream: Incoming,
+/// An accepted connection before its handshake.
+pub(crate) struct NewConnection {
+    pub(crate) arrival: Arrival,
     /// The connection limit if it is exceeded, so that this connection must be refused.
-    pub over_limit: Option<usize>,
+    pub(crate) over_limit: Option<usize>,
     /// Counts the connection as open until it is dropped.
-    pub permit: Permit,
+    pub(crate) permit: Permit,
 }
 
 /// A slot among the open connections; released on drop.
@@ -96,12 +95,12 @@ impl Listener {
 
     /// Accepts connections until the future is dropped, and passes each to `on`. `on` is called on the current thread
     /// and must not block.
-    pub async fn run(mut self, mut on: impl FnMut(Accepted)) -> Infallible {
+    pub(crate) async fn accept_all(mut self, mut on: impl FnMut(NewConnection)) -> Infallible {
         let log = LogLimiter::default();
         loop {
-            match self.acceptor.accept().await {
-                Ok(stream) => {
-                    if let Some(accepted) = self.admit(stream, &log) {
+            match self.acceptor.accept_with_admission().await {
+                Ok(arrival) => {
+                    if let Some(accepted) = self.admit(arrival, &log) {
                         on(accepted);
                     }
                 }
@@ -120,15 +119,15 @@ impl Listener {
     }
 
     /// Counts the connection. Drops it when even the slots for refusals are taken.
-    fn admit(&self, stream: Incoming, log: &LogLimiter) -> Option<Accepted> {
+    fn admit(&self, arrival: Arrival, log: &LogLimiter) -> Option<NewConnection> {
         let reached = self.own.take().into_iter().chain(self.shared.take()).max_by_key(|(_, excess)| *excess);
         let permit = Permit([self.own.open.clone(), self.shared.open.clone()]);
         let Some((limit, REFUSAL_SLOTS..)) = reached else {
-            return Some(Accepted { stream, over_limit: reached.map(|(limit, _)| limit), permit });
+            return Some(NewConnection { arrival, over_limit: reached.map(|(limit, _)| limit), permit });
         };
         if let Some(repeats) = log.admit_as("limit", "") {
             tracing::warn!(
-                remote = %stream.remote,
+                remote = %arrival.remote,
                 repeats,
                 "dropped a connection: all {limit} are in use; close some, or raise limits.max_connections and the \
                  limits of the node's open files and memory"

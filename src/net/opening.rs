@@ -21,9 +21,10 @@ use super::handshake::{self, HandshakeError, MAX_HELLO, MAX_WELCOME, Peer, print
 use super::log_limiter::LogLimiter;
 use super::router::Router;
 use super::settings::NetSettings;
-use super::tls::{self, admission};
-use super::transport::{Incoming, Security, Stream, Transport};
+use super::tls;
+use super::transport::{Arrival, Security, Stream, Transport};
 use super::{exchange, healing, latecomer};
+pub use crate::compat::listener::accept;
 use crate::logic::access::Token;
 use crate::logic::features::HEALING;
 use crate::logic::ids::NodeId;
@@ -264,19 +265,19 @@ async fn greet(
 ///
 /// # Errors
 /// When the dialler was refused, or the handshake timed out.
-pub async fn accept(
-    incoming: Incoming,
+pub(crate) async fn accept_arrival(
+    arrival: Arrival,
     over_limit: Option<usize>,
     router: &Router,
     settings: &NetSettings,
     log: &LogLimiter,
 ) -> Result<Connection, OpenError> {
-    let Incoming { remote, stream: opening } = incoming;
+    let Arrival { remote, opening } = arrival;
     let mut opened = None;
     let mut buffer = BytesMut::new();
     let has_password = AtomicBool::new(false);
     let outcome = with_timeout(settings, &has_password, async {
-        let (stream, admission) = admission::open(opening).await.map_err(OpenError::Tls)?;
+        let (stream, admission) = opening.await.map_err(OpenError::Tls)?;
         let stream = opened.insert(stream);
         let hello = match first_frame(stream, &mut buffer, MAX_HELLO).await? {
             Packet::Hello(hello) => hello,

@@ -15,14 +15,15 @@ use super::faults::LinkFaults;
 use super::gate::Gate;
 use super::handshake::Peer;
 use super::healing;
-use super::listener::Accepted;
+use super::listener::NewConnection;
 use super::log_limiter::LogLimiter;
-use super::opening::{OpenError, accept};
+use super::opening::{OpenError, accept_arrival};
 use super::outbound::{Closing, Outbound, SendError};
 use super::router::{Announcement, Router};
 use super::settings::NetSettings;
 use super::translator::Translator;
 use super::watermarks::WatermarkCheck;
+pub use crate::compat::listener::serve;
 
 /// How long an announcement waits before the next attempt if the send queue is full.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -31,31 +32,22 @@ const RETRY_DELAY: Duration = Duration::from_millis(100);
 const LAST_ANSWER_TIME: Duration = Duration::from_secs(10);
 
 /// Performs the handshake, passes incoming packets through a [`Gate`] and sends the responses, until the connection
-/// ends. Dropping the future closes the connection.
+/// ends. Dropping the future closes the connection. If the other side is a client, `translator` gets its frames that
+/// are not packets.
 ///
 /// # Errors
 /// If the handshake fails. The error is already logged.
-pub async fn serve(
-    accepted: Accepted,
-    router: Arc<Router>,
-    settings: &NetSettings,
-    log: &LogLimiter,
-) -> Result<Disconnect, OpenError> {
-    serve_with(accepted, router, settings, log, None).await
-}
-
-/// Like [`serve`]. If the other side is a client, `translator` gets its frames that are not packets.
-pub(crate) async fn serve_with(
-    accepted: Accepted,
+pub(crate) async fn serve_connection(
+    accepted: NewConnection,
     router: Arc<Router>,
     settings: &NetSettings,
     log: &LogLimiter,
     translator: Option<Box<dyn Translator>>,
 ) -> Result<Disconnect, OpenError> {
-    let Accepted { stream, over_limit, permit } = accepted;
+    let NewConnection { arrival, over_limit, permit } = accepted;
     // Subscribe before the welcome is sent, so that no later change is missed.
     let mut announcements = router.announcements();
-    let mut connection = accept(stream, over_limit, &router, settings, log).await?;
+    let mut connection = accept_arrival(arrival, over_limit, &router, settings, log).await?;
     let peer = connection.peer();
     let remote = connection.remote().to_owned();
     let login = connection.login.take();

@@ -48,7 +48,7 @@ pub(crate) use self::problems::explain_handshake;
 use self::rules::Filter;
 pub(crate) use self::rules::{TlsRules, cipher_suites};
 use super::log_limiter::LogLimiter;
-use super::transport::{Acceptor, BoxFuture, Incoming, Security, Stream, Transport};
+use super::transport::{Acceptor, Arrival, BoxFuture, Incoming, Security, Stream, Transport};
 
 /// The DNS name in the certificates of all nodes.
 pub const NODE_NAME: &str = "node.quorate.internal";
@@ -163,6 +163,10 @@ impl Acceptor for TlsListener {
     }
 
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Incoming>> {
+        Box::pin(async move { self.accept_with_admission().await.map(Incoming::from) })
+    }
+
+    fn accept_with_admission(&mut self) -> BoxFuture<'_, io::Result<Arrival>> {
         Box::pin(async move {
             let mut accepted = self.inner.accept();
             let Incoming { remote, stream: inner } = loop {
@@ -194,10 +198,9 @@ impl Acceptor for TlsListener {
                     Source::Peer(_, Some(port)) => port.admission(&chain).await,
                     Source::Peer(_, None) | Source::Node(_) | Source::Client(_) => Admission::Accepted,
                 };
-                admission.report();
-                Ok(stream(tls, remote, security))
+                Ok((stream(tls, remote, security), admission))
             };
-            Ok(Incoming { remote, stream: Box::pin(open) })
+            Ok(Arrival { remote, opening: Box::pin(open) })
         })
     }
 }

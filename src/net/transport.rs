@@ -14,6 +14,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
 use tokio::time::timeout;
 
+use super::tls::admission::Admission;
 #[cfg(unix)]
 use super::unix;
 
@@ -86,6 +87,48 @@ pub trait Acceptor: Send {
     /// # Errors
     /// Errors of the operating system, such as too many open files. The caller may retry.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Incoming>>;
+
+    /// Like [`accept`](Self::accept), with the verdict on the certificate of the other side. An acceptor of this crate
+    /// that wraps another one must pass this call on.
+    #[doc(hidden)]
+    fn accept_with_admission(&mut self) -> BoxFuture<'_, io::Result<Arrival>> {
+        let accepted = self.accept();
+        Box::pin(async move { accepted.await.map(Arrival::from) })
+    }
+}
+
+/// Completes an accepted connection. It waits for the other side, so the caller is responsible for a timeout.
+pub(crate) type Opening = BoxFuture<'static, io::Result<(Stream, Admission)>>;
+
+/// Like [`Incoming`], with a handshake that also returns what the certificate of a client is worth.
+#[doc(hidden)]
+pub struct Arrival {
+    /// The address of the other side, for display.
+    pub(crate) remote: String,
+    pub(crate) opening: Opening,
+}
+
+impl From<Incoming> for Arrival {
+    fn from(Incoming { remote, stream }: Incoming) -> Self {
+        let opening = async move {
+            let stream = stream.await?;
+            let admission = Admission::without_check(stream.security);
+            Ok((stream, admission))
+        };
+        Arrival { remote, opening: Box::pin(opening) }
+    }
+}
+
+impl From<Arrival> for Incoming {
+    fn from(Arrival { remote, opening }: Arrival) -> Self {
+        Incoming { remote, stream: Box::pin(async move { opening.await.map(|(stream, _)| stream) }) }
+    }
+}
+
+impl std::fmt::Debug for Arrival {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Arrival").field("remote", &self.remote).finish_non_exhaustive()
+    }
 }
 
 /// An accepted connection, whose TLS handshake may still be pending.

@@ -19,7 +19,7 @@ use super::config::{
 use super::exit::Failure;
 use super::security::is_loopback;
 use crate::actors::clerk::renewer::Renewer;
-use crate::actors::common::listener::{LISTENER, Serve, bind, server_on};
+use crate::actors::common::listener::{LISTENER, ServeConnection, bind, server_on};
 use crate::actors::etcd::{Feed, Gateway, GatewaySpec, Monitor};
 use crate::actors::shard::watch_server::WatchServer;
 use crate::logic::etcd::auth::Policy;
@@ -245,7 +245,8 @@ pub(super) fn supervisor(
         let served = port.clone();
         let transport = transport.clone();
         let net = net.clone();
-        let serve: Serve = Arc::new(move |accepted| Box::pin(served.clone().serve(accepted, entrance)));
+        let serve: ServeConnection =
+            Arc::new(move |accepted| Box::pin(served.clone().serve(accepted, entrance)));
         // Other nodes, operators and probes must get through, however many clients of etcd there are.
         let all = &shared.sizing.connections;
         let slots = if entrance.is_for_monitoring { all.clone() } else { all.except_reserve() };

@@ -239,7 +239,7 @@ impl Shared {
             None => listen(&*self.transport, &self.local_address).await.map_err(|error| error.to_string())?,
         };
         let (arrive, mut arrivals) = mpsc::unbounded_channel();
-        let mut accepting = pin!(listener.run(|accepted| drop(arrive.send(accepted))));
+        let mut accepting = pin!(listener.accept_all(|accepted| drop(arrive.send(accepted))));
         let mut connections = JoinSet::new();
         let links = Links::new(self.clone(), stop.clone());
         let mut running_links = JoinSet::new();

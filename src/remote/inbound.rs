@@ -19,19 +19,19 @@ use super::routes::{Answer, Delivery};
 use super::service::{Admission, Service};
 use super::task::ticks;
 use super::wire::{self, Io, Reader, Writer};
-use crate::net::listener::Accepted;
+use crate::net::listener::NewConnection;
 
 /// The time limit for the steps before the first message.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Serves a connection from another process.
-pub(super) async fn accept(shared: Arc<Shared>, accepted: Accepted) {
-    let Accepted { stream: incoming, over_limit: None, permit: _permit } = accepted else { return };
-    let handshake = async { shared.identity.accept(incoming.stream.await?).await };
+pub(super) async fn accept(shared: Arc<Shared>, accepted: NewConnection) {
+    let NewConnection { arrival, over_limit: None, permit: _permit } = accepted else { return };
+    let handshake = async { shared.identity.accept(arrival.opening.await?.0).await };
     match timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
         Ok((stream, public_key)) => serve(shared, stream, public_key).await,
-        Err(error) => tracing::debug!(remote = incoming.remote, %error, "TLS handshake failed"),
+        Err(error) => tracing::debug!(remote = arrival.remote, %error, "TLS handshake failed"),
     }
 }
 

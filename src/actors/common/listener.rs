@@ -6,10 +6,10 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use actix_supervision::{Child, FutureActor, Place, Tree};
 use futures_util::future::LocalBoxFuture;
 
-use crate::compat;
+pub use crate::compat::server::{Serve, server};
 use crate::logic::restart::RestartPolicy;
 use crate::net::NetSettings;
-use crate::net::listener::{Accepted, Listener};
+use crate::net::listener::{Listener, NewConnection};
 use crate::net::transport::Transport;
 
 /// The log target, which users filter by.
@@ -19,7 +19,7 @@ const LOG: &str = "quorate::actors::listener";
 pub(crate) const LISTENER: &str = "listener";
 
 /// Serves an accepted connection until it ends. Dropping the future closes the connection.
-pub type Serve = Arc<dyn Fn(Accepted) -> LocalBoxFuture<'static, ()> + Send + Sync>;
+pub(crate) type ServeConnection = Arc<dyn Fn(NewConnection) -> LocalBoxFuture<'static, ()> + Send + Sync>;
 
 /// Binds an address.
 ///
@@ -37,19 +37,8 @@ pub async fn bind(
 }
 
 /// Returns the supervisor of a listener, which accepts connections and starts an actor for each of them. `open` returns
-/// the bound listener, and is called again when the listener restarts.
-pub fn server<F>(
-    name: &str,
-    policy: RestartPolicy,
-    open: impl Fn() -> F + Send + Sync + 'static,
-) -> compat::supervision::Supervisor
-where
-    F: Future<Output = Result<(Listener, Serve), String>> + 'static,
-{
-    compat::supervision::Supervisor::wrap(server_on(vec![Place::Here], name, policy, open))
-}
-
-/// Like [`server`], with connections that run on these threads in turn. There must be at least one.
+/// the bound listener, and is called again when the listener restarts. The connections run in `places` in turn.
+/// There must be at least one place.
 pub(crate) fn server_on<F>(
     places: Vec<Place>,
     name: &str,
@@ -57,7 +46,7 @@ pub(crate) fn server_on<F>(
     open: impl Fn() -> F + Send + Sync + 'static,
 ) -> Tree
 where
-    F: Future<Output = Result<(Listener, Serve), String>> + 'static,
+    F: Future<Output = Result<(Listener, ServeConnection), String>> + 'static,
 {
     let connections = Tree::new("connections").policy(policy.clone());
     let supervisor = connections.handle();
@@ -76,7 +65,7 @@ where
                 let place = places[number as usize % places.len()].clone();
                 supervisor.start_child(Child::once(format!("connection-{number}"), connection).place(place));
             };
-            Ok::<_, String>(FutureActor::new(async move { match listener.run(start).await {} }))
+            Ok::<_, String>(FutureActor::new(async move { match listener.accept_all(start).await {} }))
         }
     });
     Tree::new(name).policy(policy).child(connections).child(listener)

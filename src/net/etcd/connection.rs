@@ -39,7 +39,7 @@ use crate::logic::etcd::status::{Code, Status};
 use crate::logic::etcd::storage_version;
 use crate::net::LogLimiter;
 use crate::net::budget::Memory;
-use crate::net::listener::Accepted;
+use crate::net::listener::NewConnection;
 use crate::net::tls::{PortTls, explain_handshake};
 use crate::net::{transport, wrong_port};
 
@@ -154,14 +154,14 @@ impl EtcdPort {
     }
 
     /// Serves a connection until it ends. Dropping the future closes it.
-    pub(crate) async fn serve(self: Arc<Self>, accepted: Accepted, entrance: Entrance) {
-        let Accepted { stream: incoming, over_limit, permit: _permit } = accepted;
+    pub(crate) async fn serve(self: Arc<Self>, accepted: NewConnection, entrance: Entrance) {
+        let NewConnection { arrival, over_limit, permit: _permit } = accepted;
         let _open = self.stop.connections.begin();
-        let remote: Rc<str> = incoming.remote.as_str().into();
+        let remote: Rc<str> = arrival.remote.as_str().into();
         let opened = tokio::select! {
             biased;
             () = self.stop.begun() => return,
-            opened = Box::pin(self.open(incoming, over_limit, entrance)) => opened,
+            opened = Box::pin(self.open(arrival, over_limit, entrance)) => opened,
         };
         match opened {
             Ok((reader, writer, common_name)) => {
@@ -191,7 +191,7 @@ impl EtcdPort {
     /// Returns both sides of a connection that can be served, and the common name of the client's certificate.
     async fn open(
         &self,
-        incoming: transport::Incoming,
+        arrival: transport::Arrival,
         over_limit: Option<usize>,
         entrance: Entrance,
     ) -> Result<(Reader, Corked, Option<String>), Fault> {
@@ -199,7 +199,7 @@ impl EtcdPort {
             return Err(Fault::TooMany(limit));
         }
         let lost = |error: std::io::Error| Fault::Lost(error.to_string());
-        let plain = incoming.stream.await.map_err(lost)?;
+        let (plain, _) = arrival.opening.await.map_err(lost)?;
         let (mut stream, common_name) = match &self.spec.tls {
             Some(tls) if entrance.has_tls => timeout(self.spec.handshake_timeout, tls.accept(plain))
                 .await

@@ -8,14 +8,14 @@ use actix_supervision::{Place, Tree};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::time::Instant;
 
-use crate::actors::common::listener::{Serve, bind, server_on};
+use crate::actors::common::listener::{ServeConnection, bind, server_on};
 use crate::compat::protocol::FirstProtocol;
 use crate::logic::restart::RestartPolicy;
 use crate::net::handshake::HandshakeError;
-use crate::net::listener::{Accepted, Listener, Slots};
+use crate::net::listener::{Listener, NewConnection, Slots};
 use crate::net::opening::OpenError;
 use crate::net::router::Router;
-use crate::net::serve::serve_with;
+use crate::net::serve::serve_connection;
 use crate::net::transport::Transport;
 use crate::net::{LogLimiter, NetSettings};
 use crate::node::exit::{DAMAGED, Failure, OUTDATED, UNAVAILABLE};
@@ -114,23 +114,29 @@ impl Server {
         let serving = server.clone();
         // Keeps repeated rejections from filling the log.
         let log = Arc::new(LogLimiter::default());
-        let serve: Serve = Arc::new(move |accepted| Box::pin(serving.clone().serve(accepted, log.clone())));
+        let serve: ServeConnection =
+            Arc::new(move |accepted| Box::pin(serving.clone().serve(accepted, log.clone())));
         let policy = server.policy.clone();
         server_on(places, &server_name(number), policy, move || {
             server.clone().open(slots.clone(), serve.clone())
         })
     }
 
-    async fn open(self: Arc<Self>, slots: Slots, serve: Serve) -> Result<(Listener, Serve), String> {
+    async fn open(
+        self: Arc<Self>,
+        slots: Slots,
+        serve: ServeConnection,
+    ) -> Result<(Listener, ServeConnection), String> {
         let listener = bind(&*self.transport, &self.address, &self.net).await?.sharing(slots);
         (self.listening)(listener.local_address());
         Ok((listener, serve))
     }
 
-    async fn serve(self: Arc<Self>, accepted: Accepted, log: Arc<LogLimiter>) {
+    async fn serve(self: Arc<Self>, accepted: NewConnection, log: Arc<LogLimiter>) {
         let translator = Box::new(FirstProtocol::new(self.router.me().shards));
         // The end of the connection was already logged.
-        if let Err(error) = serve_with(accepted, self.router.clone(), &self.net, &log, Some(translator)).await
+        if let Err(error) =
+            serve_connection(accepted, self.router.clone(), &self.net, &log, Some(translator)).await
             && let Some(failure) = reason_to_stop(&error)
         {
             // Only the first failure counts. Nothing receives later ones.

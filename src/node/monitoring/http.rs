@@ -36,15 +36,15 @@ use tokio::sync::Semaphore;
 use tokio::time::{interval, timeout};
 
 use self::connection::Activity;
-use crate::actors::common::listener::{Serve, bind, server_on};
+use crate::actors::common::listener::{ServeConnection, bind, server_on};
 use crate::client::{Client, ClientOptions};
 use crate::logic::access::{Need, Principal, Token};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::Range;
 use crate::messages::admin::ActorStatus;
-use crate::net::listener::{Accepted, Listener};
-use crate::net::tls::admission;
-use crate::net::transport::{BoxFuture, Security, Stream};
+use crate::net::listener::{Listener, NewConnection};
+use crate::net::tls::admission::Admission;
+use crate::net::transport::{Arrival, Opening, Security, Stream};
 use crate::net::{LogLimiter, NetSettings};
 use crate::node::assembly::server::probe;
 use crate::node::assembly::shared::Shared;
@@ -123,7 +123,7 @@ async fn open(
     shared: Arc<Shared>,
     address: String,
     current: &Mutex<Weak<AppState>>,
-) -> Result<(Listener, Serve), String> {
+) -> Result<(Listener, ServeConnection), String> {
     let options = ClientOptions {
         cluster: shared.config.cluster.id.clone(),
         stateless: true,
@@ -149,7 +149,7 @@ async fn open(
     // Otherwise open pages could make a supervisor restart a healthy node.
     let busy =
         health().fallback(async || unavailable("all connections are in use")).with_state(state.clone());
-    let serve: Serve = Arc::new(move |accepted: Accepted| {
+    let serve: ServeConnection = Arc::new(move |accepted: NewConnection| {
         let state = state.clone();
         let routes = if accepted.over_limit.is_some() { busy.clone() } else { routes.clone() };
         Box::pin(async move { serve(accepted, routes, &state, handshake_timeout).await })
@@ -158,10 +158,10 @@ async fn open(
 }
 
 /// Serves one connection until it ends.
-async fn serve(accepted: Accepted, routes: axum::Router, state: &AppState, handshake_timeout: Duration) {
+async fn serve(accepted: NewConnection, routes: axum::Router, state: &AppState, handshake_timeout: Duration) {
     let log = &state.log;
-    let Accepted { stream: incoming, over_limit, permit } = accepted;
-    let remote = incoming.remote;
+    let NewConnection { arrival, over_limit, permit } = accepted;
+    let Arrival { remote, opening } = arrival;
     let refuse = |reason: &str| {
         if let Some(repeats) = log.admit_as("handshake", reason) {
             tracing::warn!(target: LOG, %remote, reason, repeats, "refused an HTTP connection");
@@ -177,7 +177,7 @@ async fn serve(accepted: Accepted, routes: axum::Router, state: &AppState, hands
             "all HTTP connections are in use; new ones serve only health checks"
         );
     }
-    let stream = match timeout(handshake_timeout, open_for_client(incoming.stream)).await {
+    let stream = match timeout(handshake_timeout, open_for_client(opening, &state.shared)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => return refuse(&format!("TLS handshake failed: {error}")),
         Err(_) => return refuse("TLS handshake timed out"),
@@ -188,8 +188,12 @@ async fn serve(accepted: Accepted, routes: axum::Router, state: &AppState, hands
 }
 
 /// Completes a connection. No node uses this port, so the rules for the certificates of clients always hold.
-async fn open_for_client(opening: BoxFuture<'static, std::io::Result<Stream>>) -> std::io::Result<Stream> {
-    let (mut stream, admission) = admission::open(opening).await?;
+async fn open_for_client(opening: Opening, shared: &Shared) -> std::io::Result<Stream> {
+    let (mut stream, admission) = opening.await?;
+    // Only a member of etcd has such rules. The transport of another node may come from the program that embeds it.
+    if matches!(admission, Admission::Unchecked) && shared.config.member.tls.is_none() {
+        return Ok(stream);
+    }
     // Without a verified certificate, the router asks for a user, and the host of each request is checked.
     if admission.needs_user() && stream.security == Security::Node {
         stream.security = Security::Client;
