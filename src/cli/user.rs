@@ -14,7 +14,7 @@ use crate::logic::access::{Access, AccountChange, ROOT, Roster, Secret, Token, U
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::ClusterChange;
 use crate::logic::etcd::accounts::DEFAULT_COST;
-use crate::logic::features::{REPLICAS, RIGHTS, VISITORS};
+use crate::logic::features::{ACCOUNTS, RIGHTS, VISITORS};
 use crate::messages::client::Consistency;
 use crate::net::passwords::rehash;
 use crate::net::tls::random_secret;
@@ -213,7 +213,7 @@ async fn set_password(client: &Client, name: &str, password: &str) -> Result<(),
 async fn visible_users(client: &Client) -> Result<Roster, ClerkError> {
     let map = client.cluster().await?;
     let has_accounts = |user: &User| user.access.etcd_rules || has_ranges(&user.access);
-    if map.level >= REPLICAS && map.users.values().any(has_accounts) {
+    if map.level >= ACCOUNTS && map.users.values().any(has_accounts) {
         match client.with_consistency(Consistency::Stale).roster(false).await {
             Err(ClerkError::PermissionDenied(_)) => {}
             roster => return roster,

@@ -62,7 +62,7 @@ pub enum AdminRequest {
         #[serde(default)]
         after: Option<LeaseId>,
     },
-    /// Like `ChangeCluster`, for the catalog. Needs feature level [`REPLICAS`](crate::logic::features::REPLICAS).
+    /// Like `ChangeCluster`, for the catalog. Needs feature level `CATALOG`.
     #[doc(hidden)]
     ChangeCatalog {
         /// A random number by which a repetition is recognized; 0 if the change may take effect twice.
@@ -70,7 +70,7 @@ pub enum AdminRequest {
         /// The change.
         change: CatalogChange,
     },
-    /// The users and roles, for an administrator. Needs feature level [`REPLICAS`](crate::logic::features::REPLICAS).
+    /// The users and roles, for an administrator. Needs feature level `CATALOG`.
     #[doc(hidden)]
     Roster {
         /// Whether to include the hashes of the passwords, as a backup needs them.

@@ -50,7 +50,7 @@ pub enum RequestBody {
     /// A MapReduce request, for the coordinator at the shard's leader or for a worker.
     MapReduce(MapReduceRequest),
     /// From a follower to the leader: what must be applied before the reads that wait there may be answered? Requires
-    /// feature level [`REPLICAS`](crate::logic::features::REPLICAS).
+    /// feature level `REPLICA_READS`.
     #[doc(hidden)]
     ReadIndex,
 }

@@ -27,7 +27,7 @@ pub use self::leaving::{CommittedMembers, REPLACED_KEY, Replaced};
 pub use self::profiles::{Description, MemberChange, MemberError, Profile, address_of};
 pub use self::rebalance::rebalance;
 use super::access::{MAX_NAME_BYTES, User, Users};
-use super::features::{Level, REPLICAS, USERS};
+use super::features::{ACCOUNTS, Level, USERS};
 use super::ids::{GroupId, NodeId, ShardId};
 use super::is_default;
 use super::raft::membership::Placement;
@@ -714,7 +714,7 @@ impl ClusterMap {
             return Err(invalid("some nodes run a version that does not support users; upgrade them first"));
         }
         let plain = |c: char| c.is_ascii_alphanumeric() || "._-".contains(c);
-        if self.level >= REPLICAS {
+        if self.level >= ACCOUNTS {
             if name.is_empty()
                 || name.len() > MAX_NAME_BYTES
                 || name.contains(|c: char| c.is_control() || c.is_whitespace())

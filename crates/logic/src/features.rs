@@ -23,15 +23,31 @@ pub const OWNERS: Level = 5;
 pub const HISTORY: Level = 6;
 /// Adds the options of jobs that earlier nodes would ignore.
 pub const JOB_OPTIONS: Level = HISTORY;
-/// Level 7. It is named after its first feature, reads at any replica, but guards all of the following.
-///
-/// Adds linearizable reads at followers, and the renewal of many leases with one command.
-/// With [`Command::UseLevel`](super::kv::op::Command::UseLevel), a store can start closed, a compaction erases the
-/// values that its revision has replaced, and a transaction can count any number of keys.
-/// Entries carry the restrictions of users and of a full store. The cluster has a catalog beside its map.
-/// Users can have passwords and roles, and share leases.
-/// Jobs can have archives, input in Snappy and LZ4, and more of Hadoop's rules.
-pub const REPLICAS: Level = 7;
+/// Adds linearizable reads at followers, and the cancellation of scans.
+#[doc(hidden)]
+pub const REPLICA_READS: Level = 7;
+/// Adds the renewal of many leases with one command.
+#[doc(hidden)]
+pub const JOINT_RENEWALS: Level = REPLICA_READS;
+/// Adds [`Command::UseLevel`](super::kv::op::Command::UseLevel). With it, a store can start closed, a compaction erases
+/// the values that its revision has replaced, and a transaction can count any number of keys.
+#[doc(hidden)]
+pub const STORE_LEVELS: Level = REPLICA_READS;
+/// Lets entries carry the restrictions of users and of a full store.
+#[doc(hidden)]
+pub const RESTRICTIONS: Level = REPLICA_READS;
+/// Adds the catalog beside the cluster map.
+#[doc(hidden)]
+pub const CATALOG: Level = REPLICA_READS;
+/// Lets users have passwords and roles, and share leases.
+#[doc(hidden)]
+pub const ACCOUNTS: Level = REPLICA_READS;
+/// Lets jobs have archives, input in Snappy and LZ4, and more of Hadoop's rules.
+#[doc(hidden)]
+pub const HADOOP_OPTIONS: Level = REPLICA_READS;
+/// Level 7 as a whole, named after reads at any replica. It also adds joint renewals of leases, levels of the store,
+/// restrictions in entries, the catalog, passwords and roles, and more options of Hadoop.
+pub const REPLICAS: Level = REPLICA_READS;
 /// Adds transactions over several shards, and [`Op::Moment`](super::kv::op::Op::Moment).
 pub const TRANSACTIONS: Level = 8;
 /// Orders each change of rights in the log of every shard, and signs the tokens of logins with a secret. The keys of

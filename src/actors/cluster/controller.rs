@@ -29,7 +29,7 @@ use crate::logic::cluster::{
     CATALOG_KEY, Catalog, CatalogChange, CatalogError, ClusterChange, ClusterMap, Configuration, Description,
     HealError, MAP_KEY, MemberChange, REPLACED_KEY, Replaced,
 };
-use crate::logic::features::{REPLICAS, USERS};
+use crate::logic::features::{CATALOG, USERS};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::{Op, Version};
 use crate::logic::messagepack;
@@ -265,7 +265,7 @@ impl Task {
     async fn describe(self, description: Description) {
         let map = self.router.map();
         let node = self.router.me().node;
-        let Some(map) = map.filter(|map| map.level >= REPLICAS && map.is_member(node)) else { return };
+        let Some(map) = map.filter(|map| map.level >= CATALOG && map.is_member(node)) else { return };
         let catalog = self.router.catalog();
         if !catalog.is_awaited && !catalog.has_description(&map, node, &description) {
             let change = CatalogChange::Member(MemberChange::Describe { node, description });

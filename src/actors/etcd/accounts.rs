@@ -11,7 +11,7 @@ use crate::logic::etcd::proto::{
     RevokePermissionRequest, RoleGetResponse, RoleRequest, RolesResponse, UserAddRequest, UsersResponse,
 };
 use crate::logic::etcd::status::{Code, Status};
-use crate::logic::features::{REPLICAS, VISITORS};
+use crate::logic::features::{ACCOUNTS, VISITORS};
 
 const LONG_PASSWORD: Status = Status::fixed(Code::Unknown, "bcrypt: password length exceeds 72 bytes");
 const OLDER_NODE: Status =
@@ -38,7 +38,7 @@ impl CallContext<'_> {
     }
 
     pub(super) async fn change_accounts(self, change: AccountChange) -> Result<Done, Status> {
-        if self.gateway.spec.router.level() < REPLICAS {
+        if self.gateway.spec.router.level() < ACCOUNTS {
             return Err(OLDER_NODE);
         }
         self.change_catalog(CatalogChange::Account(change)).await?;

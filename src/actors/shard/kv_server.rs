@@ -33,7 +33,7 @@ use crate::actors::common::clock::WallClock;
 use crate::actors::common::store::{is_essential, is_of_journal};
 use crate::actors::common::timings::Timings;
 pub use crate::compat::kv_server::KvServerSpec;
-use crate::logic::features::{OWNERS, REPLICAS, RIGHTS};
+use crate::logic::features::{OWNERS, RESTRICTIONS, RIGHTS};
 use crate::logic::ids::{LogPosition, ShardId, Term};
 use crate::logic::kv::op::{
     Command, KvError, LogCommand, OpResult, Outcome, Renewal, Reply, Restrictions, Stamp,
@@ -134,8 +134,8 @@ pub struct KvServer {
     following: Following,
     /// Callers that wait for the deletion of a key.
     waits: Waits<Caller>,
-    /// Actors that follow the leadership.
-    followers: Vec<UnboundedSender<Leadership>>,
+    /// The actors of this node that are told when the leadership changes.
+    leadership_subscribers: Vec<UnboundedSender<Leadership>>,
     /// The transactions over several shards, as the applier has last reported them.
     transactions: Transactions,
     coordinating: Coordinating,
@@ -158,9 +158,9 @@ struct Writes {
     proposals: Vec<Proposal>,
     /// Their total size in bytes.
     waiting_bytes: usize,
-    /// Renewals, which are proposed before those commands and without pacing, because a late one loses its lease. The
-    /// steps that end transactions join them, because other commands wait for these.
-    renewals: Vec<Proposal>,
+    /// Commands that are proposed before those and without pacing: renewals, because a late one loses its lease; the
+    /// steps that end transactions, because other commands wait for them; and changes of rights.
+    urgent: Vec<Proposal>,
     pacer: Pacer,
     /// `None` if commands do not wait for more of them.
     gathering: Option<Gathering>,
@@ -206,7 +206,7 @@ impl KvServer {
             reads: Reads::default(),
             following: Following::default(),
             waits: Waits::default(),
-            followers: Vec::new(),
+            leadership_subscribers: Vec::new(),
             transactions: Transactions::default(),
             coordinating: Coordinating::default(),
             redirects: Redirects::default(),
@@ -285,7 +285,7 @@ impl KvServer {
         let has_user = used >= OWNERS && (caller.grounds().is_some() || self.stats.level < RIGHTS);
         let user = has_user.then(|| caller.user().unwrap_or_default().to_owned());
         // An entry of that level would start a history in the system shard.
-        let can_restrict = used >= REPLICAS && self.replica.shard != ShardId::SYSTEM;
+        let can_restrict = used >= RESTRICTIONS && self.replica.shard != ShardId::SYSTEM;
         match self.check_limits(&mut command, caller.user(), can_restrict) {
             Ok(restrictions) => self.propose(caller, user, stamp, command.restricted(restrictions)),
             // The coordinator of jobs must know that nothing was written, and why.
@@ -404,7 +404,7 @@ impl KvServer {
             }
         };
         if is_urgent {
-            self.writes.renewals.push(Proposal { id, command: encoded });
+            self.writes.urgent.push(Proposal { id, command: encoded });
             return Some(id);
         }
         if let Some(gathering) = &mut self.writes.gathering {
@@ -469,7 +469,7 @@ impl KvServer {
     }
 
     fn flush_writes(&mut self, ctx: &mut Context<Self>) {
-        self.propose_renewals();
+        self.propose_urgent();
         // A follower has no batches, and what it has proposed as the leader soon stops counting.
         if self.spec.neighbors.is_some() && self.leadership.leads {
             return self.flush_jointly(ctx);
@@ -534,15 +534,15 @@ impl KvServer {
     }
 
     fn propose_all(&mut self) {
-        self.propose_renewals();
+        self.propose_urgent();
         self.writes.waiting_bytes = 0;
         let proposals = std::mem::take(&mut self.writes.proposals);
         self.send_to_peer(proposals);
     }
 
-    fn propose_renewals(&mut self) {
-        let renewals = std::mem::take(&mut self.writes.renewals);
-        self.send_to_peer(renewals);
+    fn propose_urgent(&mut self) {
+        let urgent = std::mem::take(&mut self.writes.urgent);
+        self.send_to_peer(urgent);
     }
 
     fn send_to_peer(&mut self, proposals: Vec<Proposal>) {
@@ -638,7 +638,7 @@ impl KvServer {
         let led = self.leadership.leads;
         let is_same_role = (led, self.leadership.term) == (now.leads, now.term);
         self.leadership = now;
-        self.followers.retain(|follower| follower.send(now).is_ok());
+        self.leadership_subscribers.retain(|subscriber| subscriber.send(now).is_ok());
         self.expiry.abandon_advance();
         self.propose_all();
         self.leave_leader();
@@ -754,7 +754,7 @@ impl KvServer {
             server.expire_redirects();
             server.tick_transactions();
             server.advance();
-            server.propose_renewals();
+            server.propose_urgent();
             server.propose_some();
             server.request_barrier_for_all();
             server.schedule_check(ctx);

@@ -11,7 +11,7 @@ use tokio::sync::{Notify, watch};
 use self::recoveries::Recoveries;
 use super::Router;
 use crate::logic::cluster::{Catalog, ClusterMap};
-use crate::logic::features::{FIRST, Level, REPLICAS};
+use crate::logic::features::{CATALOG, FIRST, Level};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::messages::wire::{Packet, Welcome};
 use crate::net::handshake::Peer;
@@ -164,7 +164,7 @@ impl Router {
                 // The cluster map may have older addresses: it changes only while the system shard has a leader, and
                 // nodes that have moved must find each other first.
                 let mut packets = vec![Packet::Nodes(self.nodes())];
-                if self.level() >= REPLICAS {
+                if self.level() >= CATALOG {
                     packets.push(Packet::Catalog(Box::new(Catalog::clone(&self.catalog()))));
                 }
                 // A map must not arrive without its catalog.

@@ -36,7 +36,7 @@ use crate::client::{Client, waiting_for_space};
 use crate::logic::access::{Roster, Users};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::{ClusterMap, RESERVED_KEYS};
-use crate::logic::features::{HISTORY, REPLICAS, TRANSACTIONS};
+use crate::logic::features::{ACCOUNTS, HISTORY, STORE_LEVELS, TRANSACTIONS};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::{Command, Lifetime, LoadStatus, Op, Range, Record, Revision};
 use crate::logic::kv::{Sharding, quoted};
@@ -163,7 +163,7 @@ pub(crate) async fn save_with_summary(
         }
     }
     let was_restoring = is_restoring(client).await;
-    let roster = if map.level < REPLICAS {
+    let roster = if map.level < ACCOUNTS {
         Roster { users: std::mem::take(&mut map.users), ..Roster::default() }
     } else if is_newest {
         client.roster(true).await?
@@ -604,7 +604,7 @@ async fn restore_with_puts(
     progress: &dyn Fn(u64),
 ) -> Result<Summary, BackupError> {
     let map = client.cluster().await?;
-    if map.level >= REPLICAS {
+    if map.level >= STORE_LEVELS {
         // Ordinary puts cannot fill the shards that have started closed.
         load::open_empty(client, map.shards, LoadStatus::is_closed_since_start).await?;
     }

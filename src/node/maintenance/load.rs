@@ -15,7 +15,7 @@ use crate::client::{Client, Loader};
 use crate::logic::access::{Access, AccountChange, Roster, Token, User};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::ClusterChange;
-use crate::logic::features::REPLICAS;
+use crate::logic::features::ACCOUNTS;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{LoadStatus, Revision};
@@ -104,7 +104,7 @@ pub(super) async fn behind_logins<T, E: From<ClerkError>>(
     if !has_logins {
         return open(client).await;
     }
-    if client.cluster().await?.level < REPLICAS {
+    if client.cluster().await?.level < ACCOUNTS {
         warnings.push(format!("a node has an older version, so {NO_LOGINS}"));
         return open(client).await;
     }

@@ -10,7 +10,7 @@ use crate::client::{Client, ClientOptions};
 use crate::logic::access::Token;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::{Catalog, CatalogChange, ClusterChange, MemberChange};
-use crate::logic::features::{HEALING, REPLICAS};
+use crate::logic::features::{CATALOG, HEALING};
 use crate::logic::ids::NodeId;
 use crate::node::config::{Config, ID_PLACEHOLDER};
 use crate::node::exit::Failure;
@@ -126,7 +126,7 @@ pub(crate) async fn enter(
     })?;
     let node =
         map.node_of(store).ok_or_else(|| Failure::internal("the cluster map does not list this node"))?;
-    let catalog = Catalog { is_awaited: map.level >= REPLICAS, ..Catalog::default() };
+    let catalog = Catalog { is_awaited: map.level >= CATALOG, ..Catalog::default() };
     files.write_map_and_catalog(&map, &catalog)?;
     Ok((map.cluster, node))
 }

@@ -1,7 +1,7 @@
 //! The catalog: the part of the cluster configuration that only nodes receive.
 //!
 //! Every user may read the [`ClusterMap`], and its fields are fixed. The catalog changes in the same transaction as the
-//! map, and travels and is stored with it. It stays empty below feature level [`REPLICAS`], because older nodes would
+//! map, and travels and is stored with it. It stays empty below feature level `CATALOG`, because older nodes would
 //! lose it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -12,7 +12,7 @@ use super::healing::{HealError, HealRequest, Heals};
 use super::profiles::{MemberChange, MemberError, Profile};
 use super::{ClusterChange, ClusterMap, Replaced};
 use crate::access::{AccountChange, AccountError, Accounts, ROOT};
-use crate::features::{HEALING, REPLICAS, RIGHTS};
+use crate::features::{CATALOG, HEALING, RIGHTS};
 use crate::ids::{LogPosition, NodeId, ShardId};
 use crate::is_default;
 
@@ -156,7 +156,7 @@ impl Configuration {
         down: &BTreeSet<NodeId>,
     ) -> Result<Self, CatalogError> {
         let mut next = self.clone();
-        let level = if *change == CatalogChange::ClearAlarms { HEALING } else { REPLICAS };
+        let level = if *change == CatalogChange::ClearAlarms { HEALING } else { CATALOG };
         match change {
             _ if self.catalog.requests.contains(&request) => {}
             CatalogChange::Barrier => {}

@@ -272,7 +272,7 @@ impl Machine {
     /// Executes a selection within the effort that the entry has left.
     fn select(&mut self, select: &Select) -> Result<OpResult, KvError> {
         let most = caps::TXN_EFFORT.saturating_sub(self.effort) / RECORD_OVERHEAD;
-        let selected = if self.state.level >= features::REPLICAS {
+        let selected = if self.state.level >= features::STORE_LEVELS {
             self.source().select(select, most)
         } else {
             self.source().select_by_scan(select, most)

@@ -144,7 +144,7 @@ impl History {
             self.oldest = below;
         }
         // An earlier compaction at this revision may have had a lower level.
-        if below == self.oldest && level >= features::REPLICAS {
+        if below == self.oldest && level >= features::STORE_LEVELS {
             self.erase_replaced_values();
         }
         Ok(is_new)

@@ -635,7 +635,7 @@ pub enum Command {
     /// Makes the store follow the rules of a feature level from this entry on, and starts its history. The leader
     /// proposes this when the cluster has reached the level.
     UseLevel {
-        /// The level, from [`REPLICAS`](features::REPLICAS) on. It has no effect if the store has a higher one.
+        /// The level, from 7 on. It has no effect if the store has a higher one.
         level: Level,
         /// Whether a store that has neither a history nor keys is closed, as by [`LoadStep::Begin`].
         #[serde(default)]
@@ -684,8 +684,8 @@ impl Command {
                 features::HISTORY
             }
             Command::Load { .. } => features::HISTORY,
-            Command::UseLevel { level, .. } => features::REPLICAS.max(*level),
-            Command::RenewMany { .. } => features::REPLICAS,
+            Command::UseLevel { level, .. } => features::STORE_LEVELS.max(*level),
+            Command::RenewMany { .. } => features::JOINT_RENEWALS,
             Command::Restricted { command, restrictions } => command.level().max(restrictions.level()),
             Command::RequireRights { .. } => features::RIGHTS,
             Command::Step(step) => step.level(),

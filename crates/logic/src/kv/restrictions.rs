@@ -76,7 +76,7 @@ impl Restrictions {
         } else if self.judged_by > 0 {
             features::RIGHTS
         } else {
-            features::REPLICAS
+            features::RESTRICTIONS
         }
     }
 }

@@ -41,7 +41,7 @@ impl<'a> Source<'a> {
     }
 
     /// Like [`select`](Self::select), with the steps that decide below feature level
-    /// [`REPLICAS`](crate::features::REPLICAS) whether a transaction is too costly: a count visits every key.
+    /// `STORE_LEVELS` whether a transaction is too costly: a count visits every key.
     pub(super) fn select_by_scan(self, select: &'a Select, most: u64) -> Result<(OpResult, u64), Stop> {
         self.check_revision(select)?;
         let mut walk = Walk::new(self, select, None, Steps::up_to(most));

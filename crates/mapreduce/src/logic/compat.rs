@@ -10,7 +10,7 @@ use super::record::JobId;
 use super::report::{Report, WorkerReport};
 use super::shipped::Archive;
 use super::split::Split;
-use quorate_logic::features::{FIRST, JOB_OPTIONS, Level, REPLICAS};
+use quorate_logic::features::{FIRST, HADOOP_OPTIONS, JOB_OPTIONS, Level};
 
 /// The start of the variables that need at least the feature level [`JOB_OPTIONS`]. Commands do not get them.
 const OPTION_PREFIX: &str = "QUORATE_MR_OPTION_";
@@ -37,7 +37,7 @@ const ISOLATED: &str = "QUORATE_MR_OPTION_ISOLATED";
 const MAPPERS: &str = "QUORATE_MR_OPTION_MAPPERS";
 const LOG_DIRECTORY: &str = "QUORATE_MR_OPTION_LOG_DIRECTORY";
 
-/// The options that need the feature level [`REPLICAS`].
+/// The options that need the feature level `HADOOP_OPTIONS`.
 const OF_LEVEL_7: [&str; 5] = [CODEC_BLOCKS, RECORD_DELIMITER, COMBINE_FILES, HADOOP_COMBINER, ARCHIVES];
 
 /// The value of a variable for an option that is on.
@@ -151,7 +151,7 @@ impl Job {
     /// Returns the names and levels of the options that need one, including those that this release does not know.
     fn option_levels(&self) -> impl Iterator<Item = (&str, Level)> {
         self.environment.iter().filter_map(|(variable, _)| {
-            let level = if OF_LEVEL_7.contains(&variable.as_str()) { REPLICAS } else { JOB_OPTIONS };
+            let level = if OF_LEVEL_7.contains(&variable.as_str()) { HADOOP_OPTIONS } else { JOB_OPTIONS };
             Some((variable.strip_prefix(OPTION_PREFIX)?, level))
         })
     }

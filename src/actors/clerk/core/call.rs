@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::ClerkError;
-use crate::logic::features::{FIRST, HEALING, HISTORY, Level, REPLICAS, TRANSACTIONS};
+use crate::logic::features::{CATALOG, FIRST, HEALING, HISTORY, Level, TRANSACTIONS};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::limits::check_depth;
@@ -103,7 +103,7 @@ impl Action {
             Action::Read { op, .. } => op.level(),
             Action::Admin { request, .. } => match request {
                 AdminRequest::Latencies | AdminRequest::BackupLeases { .. } => HISTORY,
-                AdminRequest::ChangeCatalog { .. } | AdminRequest::Roster { .. } => REPLICAS,
+                AdminRequest::ChangeCatalog { .. } | AdminRequest::Roster { .. } => CATALOG,
                 AdminRequest::HoldCopies { .. } => TRANSACTIONS,
                 AdminRequest::Replicas { .. } | AdminRequest::Integrity | AdminRequest::Usage => HEALING,
                 _ => FIRST,

@@ -5,7 +5,7 @@ use super::endpoints::EndpointId;
 use super::pending::{State, request_id};
 use super::state::{Clerk, Output};
 use super::{Call, ClerkError};
-use crate::logic::features::REPLICAS;
+use crate::logic::features::REPLICA_READS;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::Op;
 use crate::messages::admin::AdminRequest;
@@ -25,7 +25,7 @@ impl Clerk {
         let pending = self.pending.get(&serial)?;
         let endpoints = &self.endpoints;
         // The queue of the leader is in order with the writes, so that neither can starve the other.
-        let is_able = |to: &EndpointId| endpoints.supports(*to, REPLICAS) && endpoints.has_capacity(*to);
+        let is_able = |to: &EndpointId| endpoints.supports(*to, REPLICA_READS) && endpoints.has_capacity(*to);
         if let Some(node) = preferred {
             return endpoints.of_node(node).filter(is_able);
         }
@@ -137,7 +137,7 @@ impl Clerk {
     pub(super) fn cancel(&self, serial: u64, out: &mut Output) {
         if let Some(pending) = self.pending.get(&serial).filter(|pending| pending.action.is_scan())
             && let State::Sent { to, .. } = pending.state
-            && self.endpoints.supports(to, REPLICAS)
+            && self.endpoints.supports(to, REPLICA_READS)
         {
             out.cancel.push((to, request_id(serial, pending.attempts)));
         }

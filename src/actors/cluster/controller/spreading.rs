@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Task;
 use crate::logic::cluster::{CatalogError, ClusterMap};
-use crate::logic::features::{REPLICAS, RIGHTS};
+use crate::logic::features::{CATALOG, RIGHTS};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::Command;
@@ -40,7 +40,7 @@ impl Task {
 
     /// Waits until the connected nodes have a map.
     pub(super) async fn tell_nodes(&self, map: &ClusterMap) {
-        if map.level >= REPLICAS {
+        if map.level >= CATALOG {
             let mut responses = self.router.ask_connected(AdminRequest::AwaitMap { number: map.number });
             let _ = timeout(NODES_TIMEOUT, async { while responses.recv().await.is_some() {} }).await;
         }

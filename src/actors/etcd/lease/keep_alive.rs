@@ -14,7 +14,7 @@ use super::seconds;
 use crate::actors::etcd::{CallContext, Channel, Purpose, REQUEST_TIMEOUT};
 use crate::logic::etcd::proto::{Lease, LeaseResponse};
 use crate::logic::etcd::status::Status;
-use crate::logic::features::REPLICAS;
+use crate::logic::features::JOINT_RENEWALS;
 use crate::logic::kv::op::{Command, Renewal};
 use crate::messages::call::Renewed;
 use crate::messages::clerk::Renew;
@@ -94,7 +94,8 @@ impl CallContext<'_> {
     /// Renews all leases that were read while the previous batch was in flight.
     async fn renew_all(self, mut ids: UnboundedReceiver<i64>, batches: UnboundedSender<Batch>) {
         loop {
-            let most = if self.gateway.spec.router.level() >= REPLICAS { JOINT_BATCH } else { SINGLE_BATCH };
+            let most =
+                if self.gateway.spec.router.level() >= JOINT_RENEWALS { JOINT_BATCH } else { SINGLE_BATCH };
             let mut batch = Vec::new();
             if ids.recv_many(&mut batch, most).await == 0 {
                 return;

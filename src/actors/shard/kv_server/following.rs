@@ -10,7 +10,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use super::reading::ReadBatch;
 use super::{Caller, Kind, KvServer};
-use crate::logic::features::REPLICAS;
+use crate::logic::features::REPLICA_READS;
 use crate::logic::ids::Index;
 use crate::logic::kv::op::Op;
 use crate::messages::client::{Answer, RequestBody, Response};
@@ -67,7 +67,9 @@ impl KvServer {
         let router = &self.replica.router;
         // A batch from the time when this replica led may have requests that only a leader can answer.
         let asked = match (self.leadership.leader, &self.following.answers) {
-            (Some(leader), Some(answers)) if batch.followers.is_empty() && router.level() >= REPLICAS => {
+            (Some(leader), Some(answers))
+                if batch.followers.is_empty() && router.level() >= REPLICA_READS =>
+            {
                 router.ask(leader, None, self.replica.shard, RequestBody::ReadIndex, answers)
             }
             _ => None,

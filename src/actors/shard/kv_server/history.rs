@@ -4,7 +4,7 @@ use actix::Context;
 
 use super::KvServer;
 use crate::actors::common::caller::Caller;
-use crate::logic::features::{HISTORY, Level, REPLICAS};
+use crate::logic::features::{HISTORY, Level, STORE_LEVELS};
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, KvError, Op};
 use crate::messages::client::ServerError;
@@ -22,7 +22,7 @@ impl KvServer {
             return;
         }
         let now = self.replica.clock.now();
-        let command = if level >= REPLICAS && self.retention.is_level_due(level, now) {
+        let command = if level >= STORE_LEVELS && self.retention.is_level_due(level, now) {
             Command::UseLevel { level, closed: self.spec.starts_closed }
         } else if let Some(bytes) = self.retention.due(&self.spec.limits, now) {
             Command::LimitHistory { bytes }
@@ -37,7 +37,7 @@ impl KvServer {
     /// closed store would serve the request.
     pub(super) fn check_started(&self, passes_load: impl FnOnce() -> bool) -> Result<(), ServerError> {
         let is_new = self.stats.oldest_revision == 0;
-        let is_closing = is_new && self.spec.starts_closed && self.replica.router.level() >= REPLICAS;
+        let is_closing = is_new && self.spec.starts_closed && self.replica.router.level() >= STORE_LEVELS;
         if is_closing && !passes_load() { Err(ServerError::of_store(KvError::Loading)) } else { Ok(()) }
     }
 

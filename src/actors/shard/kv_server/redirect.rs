@@ -64,10 +64,10 @@ impl KvServer {
 impl Handler<FollowLeader> for KvServer {
     type Result = ();
 
-    fn handle(&mut self, FollowLeader(follower): FollowLeader, _: &mut Self::Context) {
-        self.followers.retain(|follower| !follower.is_closed());
-        if follower.send(self.leadership).is_ok() {
-            self.followers.push(follower);
+    fn handle(&mut self, FollowLeader(subscriber): FollowLeader, _: &mut Self::Context) {
+        self.leadership_subscribers.retain(|subscriber| !subscriber.is_closed());
+        if subscriber.send(self.leadership).is_ok() {
+            self.leadership_subscribers.push(subscriber);
         }
     }
 }

@@ -17,7 +17,7 @@ use crate::cli::cluster::ClusterArgs;
 use crate::cli::mr::reading::warn_about_input;
 use crate::cli::mr::{files, local, problems, show, submit};
 use crate::cli::progress;
-use crate::logic::features::REPLICAS;
+use crate::logic::features::HADOOP_OPTIONS;
 use crate::logic::mapreduce::job::Function;
 use crate::logic::mapreduce::options::JobOptions;
 use crate::mapreduce::local::{JobReport, LocalOptions};
@@ -88,7 +88,7 @@ fn place(translation: &Translation, cluster: Option<&ClusterArgs>) -> Result<Pla
     let Some(cluster) = cluster else { return Ok(Place::ThisMachine) };
     let matters = has_combiner_command(translation)
         || translation.options.shipped.iter().any(|shipped| shipped.is_archive);
-    let is_old = matters && cluster.run(async |client| Ok(client.cluster().await?.level))? < REPLICAS;
+    let is_old = matters && cluster.run(async |client| Ok(client.cluster().await?.level))? < HADOOP_OPTIONS;
     Ok(if is_old { Place::OldCluster } else { Place::Cluster })
 }
 

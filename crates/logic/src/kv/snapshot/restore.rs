@@ -8,7 +8,7 @@ use super::{
     ABSENT, CHANGE, CHECKSUM_BYTES, END, FORMAT, HEADER, HISTORY, LEASE, LEVEL, MAGIC, PREFIX, RECORD, REPLY,
     SUCCESSION, TXN, WHOLE,
 };
-use crate::features::{NEWEST, REPLICAS};
+use crate::features::{NEWEST, STORE_LEVELS};
 use crate::ids::{Index, ShardId};
 use crate::kv::history::History;
 use crate::kv::journal::{Change, State};
@@ -217,7 +217,7 @@ impl Restorer {
             }
             (LEVEL, Previous::History) if machine.state.level == 0 => {
                 machine.state.level = body.u32()?;
-                if !(REPLICAS..=NEWEST).contains(&machine.state.level) {
+                if !(STORE_LEVELS..=NEWEST).contains(&machine.state.level) {
                     return Err(format!("it has the unsupported feature level {}", machine.state.level));
                 }
                 if !body.0.is_empty() {

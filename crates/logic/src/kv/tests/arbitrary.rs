@@ -121,7 +121,7 @@ fn any_command() -> impl Strategy<Value = Command> {
         10 => any_txn(2).prop_map(Command::Txn),
         1 => (lease(), 1..80u64).prop_map(|(lease, ttl_ms)| Command::GrantWithId { lease, ttl_ms }),
         1 => (0..40u64).prop_map(|below| Command::Compact { below }),
-        1 => Just(Command::use_level(crate::features::REPLICAS)),
+        1 => Just(Command::use_level(crate::features::STORE_LEVELS)),
         1 => prop_oneof![
             Just(Command::use_level(crate::features::RIGHTS)),
             Just(Command::use_level(crate::features::VISITORS)),

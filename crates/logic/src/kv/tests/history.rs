@@ -1,7 +1,7 @@
 //! Revisions that count changes, the history, and the operations that came with them.
 
 use super::*;
-use crate::features::REPLICAS;
+use crate::features::STORE_LEVELS;
 use crate::kv::journal::State;
 use crate::kv::limits::{Limits, caps};
 use crate::kv::row::BLOCK;
@@ -155,7 +155,7 @@ fn a_compaction_hides_what_its_revision_has_replaced_and_erases_it_from_level_7_
     for upgrades_first in [true, false] {
         let mut rig = rig();
         if upgrades_first {
-            rig.run(Command::use_level(REPLICAS)).unwrap();
+            rig.run(Command::use_level(STORE_LEVELS)).unwrap();
         }
         rig.all([put("a", "secret"), put("b", "secret"), put("long", &"secret".repeat(BLOCK))]);
         rig.txn(Vec::new(), vec![put("a", "x"), delete("b"), put("long", "x"), put("new", "x")]).unwrap();
@@ -172,7 +172,7 @@ fn a_compaction_hides_what_its_revision_has_replaced_and_erases_it_from_level_7_
             assert_eq!(rig.at(5), lines(&["a=x", "long=x", "new=x"]));
             rig.restart_from_snapshot(100);
             assert_eq!(rig.machine.stats(), stats);
-            rig.run(Command::use_level(REPLICAS)).unwrap();
+            rig.run(Command::use_level(STORE_LEVELS)).unwrap();
             assert_eq!(rig.run(Command::Compact { below: 5 }), Ok(OpResult::Compacted(false)));
         }
     }

@@ -102,7 +102,7 @@ fn invalid_steps_are_refused_as_a_whole() {
 
 #[test]
 fn only_a_new_store_starts_closed() {
-    let start = || Command::UseLevel { level: crate::features::REPLICAS, closed: true };
+    let start = || Command::UseLevel { level: crate::features::STORE_LEVELS, closed: true };
     let mut rig = Rig::new();
     rig.op(put("_quorate/map", "1")).unwrap();
     assert_eq!(rig.run(start()), DONE);

@@ -3,7 +3,7 @@
 use fastrand::Rng;
 
 use super::*;
-use crate::features::REPLICAS;
+use crate::features::STORE_LEVELS;
 use crate::kv::Sortings;
 use crate::kv::limits::caps;
 use crate::kv::row::RECORD_OVERHEAD;
@@ -109,7 +109,7 @@ fn a_transaction_counts_any_number_of_keys_from_level_7_on() {
     let ops = [vec![put("new", "")], vec![count; counts as usize]].concat();
     let refused = rig.txn(Vec::new(), ops.clone()).expect_err("old replicas refuse it");
     assert!(refused.to_string().contains("max_txn_effort"), "{refused}");
-    rig.run(Command::use_level(REPLICAS)).expect("it has no condition");
+    rig.run(Command::use_level(STORE_LEVELS)).expect("it has no condition");
     rig.restart_from_snapshot(1 << 20);
     let Ok(OpResult::Txn { results, .. }) = rig.txn(Vec::new(), ops) else { panic!("the counts are cheap") };
     assert_eq!(results[1], OpResult::Selected { records: Vec::new(), more: false, count: Some(KEYS + 1) });
