@@ -8,8 +8,6 @@
 //! the etcd port of a follower), `kill-shards` (it writes to 64 shards in turn) and `kill-idle` (64 shards are idle
 //! until the kill, and then it writes to all of them at once). Set QUORATE_BINARY to measure another binary.
 
-#[path = "../tests/common/mod.rs"]
-mod common;
 #[allow(dead_code, reason = "only puts are needed")]
 #[path = "../tests/cluster/etcd/client.rs"]
 mod etcd;

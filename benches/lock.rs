@@ -4,9 +4,6 @@
 //! the time from the holder's request to release the lock until the next waiter holds it, with 1 and with 99 waiters.
 //! Each waiter is a client with its own connections. Set QUORATE_BINARY to measure another binary.
 
-#[path = "../tests/common/mod.rs"]
-mod common;
-
 use std::time::{Duration, Instant};
 
 use common::Cluster;

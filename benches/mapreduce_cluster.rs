@@ -5,8 +5,6 @@
 //! complete. The interrupted job has 24 map tasks of 0.3 s on three workers that are not nodes. So no attempt is lost
 //! with the node, and the delay is the failover time of the coordinator. Set QUORATE_BINARY to measure another binary.
 
-#[path = "../tests/common/mod.rs"]
-mod common;
 #[allow(dead_code, reason = "shared with the tests")]
 #[path = "../tests/mapreduce/processes.rs"]
 mod processes;

@@ -8,9 +8,6 @@
 //! * `large`: a state of 200 MB.
 //! * `many`: 10,000 machines in one process.
 
-#[path = "../tests/common/mod.rs"]
-mod common;
-
 use std::time::{Duration, Instant};
 
 use common::Cluster;

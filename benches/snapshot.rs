@@ -10,9 +10,6 @@
 //!
 //! Set QUORATE_BINARY to measure another binary.
 
-#[path = "../tests/common/mod.rs"]
-mod common;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};

@@ -3,9 +3,6 @@
 //! Runs two clusters of three nodes, one of them with TLS. Measures puts and gets of 64 clients over 4 connections,
 //! alternating between the clusters. Set QUORATE_BINARY to measure another binary.
 
-#[path = "../tests/common/mod.rs"]
-mod common;
-
 use std::process::Command;
 
 use common::{Cluster, binary};

@@ -5,9 +5,6 @@
 //! 1,000 watchers of one key receive while it is put as fast as possible. Each measurement lasts SECONDS. Set
 //! QUORATE_BINARY to measure another binary.
 
-#[path = "../tests/common/mod.rs"]
-mod common;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};

@@ -5,9 +5,6 @@
 //! `QUORATE_MUTANTS=VotesTwice,ForgetsTerm` selects mutants. Each suite runs in its own process, because an environment
 //! variable selects the mutant.
 
-#[path = "common/profile.rs"]
-mod profile;
-
 use std::collections::BTreeMap;
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
@@ -16,6 +13,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use common::profile;
 use quorate::mutants::{ALL, Mutant};
 
 /// A suite that takes longer counts as failed: the mutant made it hang.

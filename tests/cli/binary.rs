@@ -3,8 +3,6 @@
 use std::net::TcpListener;
 use std::process::Command;
 
-use crate::common;
-
 struct Run {
     code: Option<i32>,
     stdout: String,

@@ -2,11 +2,10 @@
 
 use std::process::{Command, Stdio};
 
+use common::wait::block_until;
+use common::{Reserved, binary, project_file, signal};
 use quorate::logic::ids::NodeId;
 use quorate::node::config::Config;
-
-use crate::common::wait::block_until;
-use crate::common::{self, Reserved, binary, project_file, signal};
 
 #[test]
 fn the_kubernetes_manifest_has_a_valid_configuration() {
@@ -51,7 +50,7 @@ fn as_process_1_the_program_reaps_orphans_and_passes_on_signals_and_exit_codes()
         .status()
         .is_ok_and(|status| status.success())
     {
-        return crate::common::skip::skip_without("PID namespaces");
+        return common::skip::skip_without("PID namespaces");
     }
     let script = "orphan=$(sh -c 'sleep 0.2 >/dev/null & echo $!')
                   for i in $(seq 300); do test -e /proc/$orphan || exec echo reaped; sleep 0.1; done";

@@ -3,13 +3,13 @@
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use common::wait::wait_until;
+use common::{Cluster, signal};
 use quorate::node::client::{Leader, Observer};
 use quorate::{Client, Error};
 use tokio::time::timeout;
 
 use super::examples::example;
-use crate::common::wait::wait_until;
-use crate::common::{Cluster, signal};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 

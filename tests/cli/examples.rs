@@ -5,9 +5,9 @@ use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use crate::common::skip::skip_without;
-use crate::common::wait::{block_until, with_details};
-use crate::common::{Cluster, Reserved, cluster_id, project_file, run};
+use common::skip::skip_without;
+use common::wait::{block_until, with_details};
+use common::{Cluster, Reserved, cluster_id, project_file, run};
 
 #[path = "../../examples/job_queue.rs"]
 #[allow(dead_code, reason = "only its test runs here")]
@@ -16,7 +16,7 @@ mod job_queue;
 /// Builds an example with the profile of the binary, and returns its path.
 pub(super) fn example(name: &str) -> std::path::PathBuf {
     let folder = Path::new(env!("CARGO_BIN_EXE_quorate")).parent().expect("it is in a folder");
-    let mut build = crate::common::profile::cargo("build");
+    let mut build = common::profile::cargo("build");
     build.args(["--quiet", "--locked", "--example", name]);
     let (code, _, stderr) = run(build.current_dir(env!("CARGO_MANIFEST_DIR")));
     assert_eq!(code, Some(0), "{stderr}");

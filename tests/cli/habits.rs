@@ -6,8 +6,8 @@ use std::os::fd::{AsRawFd, FromRawFd};
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::ptr::null_mut;
 
-use crate::common::wait::block_until;
-use crate::common::{Cluster, Reserved, quorate, run};
+use common::wait::block_until;
+use common::{Cluster, Reserved, quorate, run};
 
 /// Runs a command that must succeed, and returns its output.
 fn output(endpoints: &[String], line: &str) -> String {

@@ -7,12 +7,11 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
+use common::{Certificates, Cluster, Reserved, quorate};
 use quorate::logic::ids::NodeId;
 use quorate::node::config::Config;
 use quorate::node::identity::DataDir;
 use serde_json::Value;
-
-use crate::common::{self, Certificates, Cluster, Reserved, quorate};
 
 const SMALL: &str = "[storage]\nsegment_bytes = \"1M\"\n";
 const NODE: &str = "[[cluster.nodes]]\nid = 1\naddress = \"a:1\"\n";

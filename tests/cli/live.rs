@@ -7,8 +7,9 @@ use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use crate::common::wait::block_until;
-use crate::common::{self, Cluster, Reserved, cluster_id, quorate};
+use common::wait::block_until;
+use common::{Cluster, Reserved, cluster_id, quorate};
+
 use quorate::logic::ids::NodeId;
 use quorate::{Client, ClientOptions};
 use serde_json::{Value, json};

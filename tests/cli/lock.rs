@@ -7,8 +7,9 @@ use std::os::unix::ffi::OsStrExt;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use crate::common::wait::block_until;
-use crate::common::{self, Cluster, signal};
+use common::wait::block_until;
+use common::{Cluster, signal};
+
 use quorate::logic::ids::NodeId;
 use serde_json::{Value, json};
 

@@ -8,11 +8,11 @@ use std::os::unix::process::CommandExt;
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::ptr::{null, null_mut};
 
+use common::wait::block_until;
+use common::{Cluster, binary, signal};
 use quorate::logic::ids::NodeId;
 
 use super::lock::{quorate, run, status};
-use crate::common::wait::block_until;
-use crate::common::{Cluster, binary, signal};
 
 /// Starts a plain descendant, an orphan in another session without an environment, and one that ignores SIGTERM. Each
 /// prints its ID when it is ready. The shell then waits; it ends at any signal.

@@ -1,8 +1,5 @@
 //! Tests of the `quorate` binary: its commands, configuration, README and examples.
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod binary;
 mod config;
 mod deployment;

@@ -4,6 +4,7 @@ use std::io::{Read, Seek, Write};
 use std::process::Stdio;
 use std::time::Duration;
 
+use common::{Cluster, quorate, run};
 use quorate::logic::features::OWNERS;
 use quorate::logic::ids::{NodeId, ShardId};
 use quorate::logic::kv::op::{Command, Compare, Lifetime, Op, OpResult, Order, Range, Record, Select, Txn};
@@ -11,8 +12,6 @@ use quorate::messages::client::Consistency;
 use quorate::node::client::{Pages, RequestError};
 use quorate::{Client, Error};
 use serde_json::{Value, json};
-
-use crate::common::{Cluster, quorate, run};
 
 /// Runs a command line with this input.
 fn execute(cluster: &Cluster, line: &str, input: &str) -> (Option<i32>, String, String) {

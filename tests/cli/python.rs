@@ -4,12 +4,12 @@ use std::io::{BufRead, BufReader, Read, Write};
 use std::process::Stdio;
 use std::time::Duration;
 
+use common::wait::wait_until;
+use common::{Certificates, Cluster, project_file, quorate, run};
 use quorate::logic::cluster::ClusterChange;
 
 use super::election::Running;
 use super::examples::python_client;
-use crate::common::wait::wait_until;
-use crate::common::{Certificates, Cluster, project_file, quorate, run};
 
 #[tokio::test]
 async fn the_python_client_logs_in_and_watches() {

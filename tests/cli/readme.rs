@@ -10,10 +10,11 @@ use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use common::wait::{block_until, wait_until, with_details};
+use common::writers::Writers;
+use common::{Cluster, Reserved, project_file, signal, tail};
+
 use super::examples::{example, has_msgpack};
-use crate::common::wait::{block_until, wait_until, with_details};
-use crate::common::writers::Writers;
-use crate::common::{Cluster, Reserved, project_file, signal, tail};
 use quorate::logic::ids::NodeId;
 use quorate::node::config::Config;
 use quorate::node::exit;
@@ -290,7 +291,7 @@ async fn every_command_prints_what_the_pages_show() {
         } else if step.command.starts_with("quorate node --join") {
             stage.join(&step.command);
         } else if step.command.starts_with("python3") && !python {
-            crate::common::skip::skip_without("python3 with the package msgpack");
+            common::skip::skip_without("python3 with the package msgpack");
         } else {
             check_step(&stage, step);
         }

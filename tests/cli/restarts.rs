@@ -5,8 +5,9 @@ use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::common::wait::{block_until, with_details};
-use crate::common::{Cluster, Reserved, quorate, run, signal, tail};
+use common::wait::{block_until, with_details};
+use common::{Cluster, Reserved, quorate, run, signal, tail};
+
 use serde_json::Value;
 
 /// The time limit for every wait.

@@ -3,9 +3,8 @@
 use std::fs;
 use std::process::Command;
 
+use common::{Cluster, Reserved, binary, project_file, run};
 use tempfile::TempDir;
-
-use crate::common::{Cluster, Reserved, binary, project_file, run};
 
 /// Prepares the cluster. The keys below `app/` are in both shards.
 const FILL: &str = "for n in a b c d; do quorate put app/$n old; done; quorate put other kept";

@@ -9,7 +9,7 @@ use std::path::Path;
 use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::common::{Reserved, quorate, signal};
+use common::{Reserved, quorate, signal};
 
 /// The time limit for every wait.
 const TIMEOUT: Duration = Duration::from_secs(30);

@@ -3,10 +3,9 @@
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
+use common::{Cluster, quorate, run};
 use quorate::logic::kv::op::{Command, Op};
 use serde_json::Value;
-
-use crate::common::{Cluster, quorate, run};
 
 #[tokio::test]
 async fn watch_prints_changes_resumes_and_runs_a_command() {

@@ -4,12 +4,11 @@ use std::fs::{self, OpenOptions};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use common::namespaces::Namespaces;
+use common::skip::skip_without;
+use common::{Certificates, Reserved, binary, tail};
 use quorate::logic::ids::NodeId;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-use crate::common::namespaces::Namespaces;
-use crate::common::skip::skip_without;
-use crate::common::{self, Certificates, Reserved, binary, tail};
 
 /// Runs a node with its own `/etc/hosts`, the file `$0`, and without name servers.
 const WITH_HOSTS: &str =

@@ -9,6 +9,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use common::wait::wait_until;
+use common::writers::Writers;
+use common::{Cluster, project_file};
 use futures_util::stream::{StreamExt, iter};
 use quorate::Client;
 use quorate::logic::features::OWNERS;
@@ -16,9 +19,6 @@ use quorate::logic::ids::{NodeId, ShardId};
 use quorate::logic::kv::op::{Command, Lifetime, LoadStep, Op, OpResult, Range, Record};
 
 use super::members::quorate;
-use crate::common::wait::wait_until;
-use crate::common::writers::Writers;
-use crate::common::{self, Cluster, project_file};
 
 const VALUE_BYTES: usize = 1000;
 
@@ -365,7 +365,7 @@ async fn check_finds_a_flipped_bit_in_a_snapshot() {
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
     std::fs::write(&snapshot, bytes).expect("the snapshot is writable");
-    let output = std::process::Command::new(crate::common::binary()).arg("check").arg(&dir).output();
+    let output = std::process::Command::new(common::binary()).arg("check").arg(&dir).output();
     let output = output.expect("the binary runs");
     let stdout = String::from_utf8_lossy(&output.stdout);
     assert_eq!(output.status.code(), Some(65), "{stdout}");

@@ -5,13 +5,13 @@ use std::os::unix::process::CommandExt;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use common::wait::wait_until;
+use common::{Cluster, tail};
 use quorate::logic::kv::op::Op;
 use quorate::messages::wire::Packet;
 use quorate::net::handshake::client_hello;
 use quorate::{Client, Error};
 
-use crate::common::wait::wait_until;
-use crate::common::{Cluster, tail};
 use crate::raw_connection::RawConnection;
 
 /// The disk limit of each node in MiB, unless `QUORATE_DISK_MIB` is set.

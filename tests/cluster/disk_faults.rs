@@ -5,9 +5,10 @@ pub(crate) mod damage;
 
 use std::time::{Duration, Instant};
 
-use crate::common::wait::{wait_until, with_details};
-use crate::common::writers::Writers;
-use crate::common::{Cluster, tail};
+use common::wait::{wait_until, with_details};
+use common::writers::Writers;
+use common::{Cluster, tail};
+
 use quorate::Client;
 use quorate::logic::ids::NodeId;
 use quorate::messages::admin::Chaos;

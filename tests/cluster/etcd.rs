@@ -36,6 +36,8 @@ mod watches;
 use std::time::Duration;
 
 use bytes::Bytes;
+use common::wait::wait_until;
+use common::{Cluster, Reserved};
 use futures_util::future::join_all;
 use prost::Message;
 use quorate::logic::access::{Access, User};
@@ -47,8 +49,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use self::client::{Etcd, b64, frame, number, put, range, text, with};
-use crate::common::wait::wait_until;
-use crate::common::{self, Cluster, Reserved};
 
 /// A free port, which node N serves at 127.0.0.N.
 struct Port(Reserved);

@@ -4,11 +4,10 @@
 
 use std::time::{Duration, Instant};
 
+use common::wait::{wait_until, with_details};
+use common::writers::Writers;
+use common::{Cluster, tail};
 use quorate::logic::kv::op::{Lifetime, Op, Range};
-
-use crate::common::wait::{wait_until, with_details};
-use crate::common::writers::Writers;
-use crate::common::{Cluster, tail};
 
 #[tokio::test]
 async fn many_keys_expire_at_once_while_other_clients_write() {

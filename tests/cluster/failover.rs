@@ -5,9 +5,10 @@ mod proxy;
 
 use std::time::{Duration, Instant};
 
+use common::writers::Writers;
+use common::{Cluster, Reserved};
+
 use self::proxy::Proxy;
-use crate::common::writers::Writers;
-use crate::common::{Cluster, Reserved};
 use futures_util::future::join_all;
 use quorate::Client;
 use quorate::logic::ids::{NodeId, ShardId};

@@ -13,15 +13,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use common::recorder::Recorder;
+use common::wait::{wait_until, with_details};
+use common::{Cluster, tail};
 use quorate::Client;
 use quorate::logic::cluster::ClusterMap;
 use quorate::logic::ids::{GroupId, NodeId, ShardId};
 
 use super::members::{quorate, retry_command};
 use super::random_faults::{self, Run};
-use crate::common::recorder::Recorder;
-use crate::common::wait::{wait_until, with_details};
-use crate::common::{Cluster, tail};
 
 /// Compacts the log often, so that new replicas start from snapshots.
 const CONFIG: &str = "[storage]\nsegment_bytes = 4194304\nsnapshot_after_log_bytes = 1048576\n";

@@ -8,12 +8,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use common::writers::Writers;
+use common::{Cluster, quorate, run};
 use quorate::Client;
 use quorate::logic::ids::NodeId;
 use quorate::messages::admin::ShardStatus;
-
-use crate::common::writers::Writers;
-use crate::common::{Cluster, quorate, run};
 
 const WAITS: &str = "waits for a working majority";
 

@@ -9,8 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::common::wait::{wait_for, wait_until};
-use crate::common::{Cluster, cluster_id, tail};
+use common::wait::{wait_for, wait_until};
+use common::{Cluster, cluster_id, tail};
+
 use crate::raw_connection::*;
 use bytes::{BufMut, Bytes};
 use fastrand::Rng;

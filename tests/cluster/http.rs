@@ -4,8 +4,8 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::time::Duration;
 
-use crate::common::wait::{block_until, with_details};
-use crate::common::{Cluster, Reserved};
+use common::wait::{block_until, with_details};
+use common::{Cluster, Reserved};
 
 /// Sends a request, and returns the connection with the status code of the response.
 fn get(address: &str, path: &str, host: &str) -> (TcpStream, u16) {

@@ -3,6 +3,8 @@
 use std::cell::RefCell;
 use std::time::Duration;
 
+use common::wait::{wait_for, wait_until, with_details};
+use common::{Cluster, Reserved, quorate, run};
 use quorate::logic::cluster::ClusterChange;
 use quorate::logic::hex;
 use quorate::logic::kv::op::{Compare, Lifetime, Op, Range, Txn};
@@ -10,9 +12,6 @@ use quorate::net::transport::Transport;
 use quorate::{Client, ClientOptions, Error};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-
-use crate::common::wait::{wait_for, wait_until, with_details};
-use crate::common::{Cluster, Reserved, quorate, run};
 
 const DEADLINE: Duration = Duration::from_secs(60);
 

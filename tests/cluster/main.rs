@@ -1,8 +1,5 @@
 //! Tests of clusters of real processes: faults, membership changes, upgrades, security and backups.
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod addresses;
 mod backup;
 mod capacity;

@@ -11,16 +11,16 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use common::recorder::Recorder;
+use common::skip::skip_without;
+use common::wait::{wait_for, wait_until, with_details};
+use common::writers::Writers;
+use common::{Cluster, Reserved, binary, tail};
 use quorate::logic::ids::NodeId;
 use quorate::messages::admin::NodeStatus;
 use quorate::{Client, ClientOptions};
 
 use super::random_faults::{self, Run};
-use crate::common::recorder::Recorder;
-use crate::common::skip::skip_without;
-use crate::common::wait::{wait_for, wait_until, with_details};
-use crate::common::writers::Writers;
-use crate::common::{Cluster, Reserved, binary, tail};
 
 /// The exit code of a node that was removed from its cluster.
 const EXIT_REMOVED: i32 = 66;
@@ -266,8 +266,7 @@ async fn a_node_is_not_given_up_for_one_that_is_down() {
     let writers = Writers::start(&cluster, 2, Duration::from_millis(5)).await;
     let (client, endpoints) = (cluster.client().await, cluster.addresses.join(","));
     let refusal = |args: &[&str]| {
-        let (code, _, stderr) =
-            crate::common::run(&mut crate::common::quorate(std::slice::from_ref(&endpoints), args));
+        let (code, _, stderr) = common::run(&mut common::quorate(std::slice::from_ref(&endpoints), args));
         assert_eq!(code, Some(1), "{args:?}: {stderr}");
         stderr
     };

@@ -9,11 +9,12 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use crate::common::namespaces::Namespaces;
-use crate::common::nemesis::{Fault, InjectedNetworkFaults, Nemesis, NetworkFaults};
-use crate::common::recorder::{Recorder, perform};
-use crate::common::skip::skip_without;
-use crate::common::{Cluster, tail};
+use common::namespaces::Namespaces;
+use common::nemesis::{Fault, InjectedNetworkFaults, Nemesis, NetworkFaults};
+use common::recorder::{Recorder, perform};
+use common::skip::skip_without;
+use common::{Cluster, tail};
+
 use quorate::logic::ids::NodeId;
 use quorate::logic::kv::op::{Command, Op, OpResult, Reply};
 use quorate::logic::verify::{self, Answer, Operation, Report};

@@ -1,13 +1,13 @@
 //! Tests of reads on the wire: which node serves them, and that their work ends with their caller.
 
+use common::Cluster;
+use common::wait::wait_until;
 use futures_util::future::try_join_all;
 use quorate::logic::features::REPLICAS;
 use quorate::logic::kv::op::{Op, Order, Range, Select};
 use quorate::messages::client::{Consistency, Request, RequestBody, Response, ServerError};
 use quorate::messages::wire::Packet;
 
-use crate::common::Cluster;
-use crate::common::wait::wait_until;
 use crate::raw_connection::{RawConnection, SHARD, encode};
 
 fn read(id: u64, op: Op, consistency: Consistency) -> Request {

@@ -14,6 +14,8 @@ use std::time::{Duration, Instant};
 
 use actix::prelude::*;
 use actix_supervision::{Child, Registry, Tree};
+use common::wait::{wait_for, wait_until};
+use common::{Cluster, quorate, run, signal};
 use quorate::net::transport::{Acceptor, BoxFuture, Incoming, Stream, TcpTransport, Transport};
 use quorate::remote::{Bridge, BridgeOptions, Error, Presence, Reason, RemoteMessage};
 use quorate::sim::messaging::{self, Event, PLANS, Program};
@@ -23,8 +25,6 @@ use tokio::io::{AsyncRead, ReadBuf};
 use tokio::signal::unix::{SignalKind, signal as on_signal};
 use tokio::time::{Sleep, sleep};
 
-use crate::common::wait::{wait_for, wait_until};
-use crate::common::{Cluster, quorate, run, signal};
 use crate::random_faults::Run;
 
 /// Makes the test a process of the program, and has its file of events, its number, its time to live in seconds, and

@@ -9,6 +9,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use common::nemesis::{Fault, InjectedNetworkFaults, Nemesis};
+use common::wait::{wait_for, wait_until};
+use common::{Cluster, quorate, run, signal};
 use futures_util::future::join_all;
 use quorate::client::Range;
 use quorate::rsm::{Error, Reason, Replicated};
@@ -16,9 +19,6 @@ use quorate::sim::chain::{self, Answer, Call, Chain, Request};
 use quorate::{Client, ClientOptions};
 use tokio::time::sleep;
 
-use crate::common::nemesis::{Fault, InjectedNetworkFaults, Nemesis};
-use crate::common::wait::{wait_for, wait_until};
-use crate::common::{Cluster, quorate, run, signal};
 use crate::random_faults::{CONFIG, Run};
 
 /// Makes the test a submitter, and has the file for its calls, and the addresses of the nodes.

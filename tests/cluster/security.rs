@@ -4,6 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use common::wait::wait_for;
+use common::{Certificates, Cluster, Reserved, binary, cluster_id, tail};
 use quorate::logic::access::{Access, Token, User};
 use quorate::logic::clerk::ClerkError;
 use quorate::logic::cluster::ClusterChange;
@@ -25,8 +27,6 @@ use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
 use super::raw_connection::{encode, raft_packet};
-use crate::common::wait::wait_for;
-use crate::common::{self, Certificates, Cluster, Reserved, binary, cluster_id, tail};
 
 /// The time limit of each exchange. It is longer than the handshake timeout of a node.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -4,9 +4,10 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use crate::common::Cluster;
-use crate::common::wait::wait_until;
-use crate::common::writers::Writers;
+use common::Cluster;
+use common::wait::wait_until;
+use common::writers::Writers;
+
 use quorate::Client;
 use quorate::logic::ids::NodeId;
 use quorate::logic::kv::op::Op;

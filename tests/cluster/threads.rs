@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::common::Reserved;
+use common::Reserved;
+
 use futures_util::future::join_all;
 use quorate::logic::ids::NodeId;
 use quorate::net::transport::TcpTransport;

@@ -9,13 +9,12 @@ use std::process::Stdio;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use common::{Certificates, Cluster};
 use futures_util::future::join_all;
 use quorate::client::{Compare, Lifetime, NodeId, Op, Range, ShardId, Sharding, Txn};
 use quorate::logic::features::{NEWEST, REPLICAS};
 use quorate::messages::admin::ShardStatus;
 use quorate::{Client, ClientOptions, Error};
-
-use crate::common::{self, Certificates, Cluster};
 
 /// Only a failing test waits this long.
 const DEADLINE: Duration = Duration::from_secs(60);

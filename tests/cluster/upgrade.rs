@@ -3,15 +3,15 @@
 use std::cell::RefCell;
 use std::time::{Duration, Instant};
 
+use common::recorder::Recorder;
+use common::wait::{wait_for, wait_until, with_details};
+use common::writers::Writers;
+use common::{Cluster, tail};
 use quorate::logic::features::{FIRST, NEWEST};
 use quorate::logic::ids::NodeId;
 
 use super::members::quorate;
 use super::random_faults::{self, Run};
-use crate::common::recorder::Recorder;
-use crate::common::wait::{wait_for, wait_until, with_details};
-use crate::common::writers::Writers;
-use crate::common::{Cluster, tail};
 
 /// Repeats a command until it succeeds, and returns its output.
 async fn run_with_retries(cluster: &Cluster, args: &[&str]) -> String {
@@ -81,9 +81,8 @@ async fn new_features_wait_for_the_last_node_and_then_old_releases_are_refused()
     // From now on an old release must neither join nor start, even if this node has not stored the new level yet.
     assert_eq!(client.cluster().await.expect("the cluster answers").level, NEWEST);
     let level = FIRST.to_string();
-    let mut join =
-        crate::common::quorate(&cluster.addresses, &["node", "--join", &endpoints, "--level", &level]);
-    let (code, _, stderr) = crate::common::run(join.arg("--data").arg(cluster.data_dir(NodeId(4))));
+    let mut join = common::quorate(&cluster.addresses, &["node", "--join", &endpoints, "--level", &level]);
+    let (code, _, stderr) = common::run(join.arg("--data").arg(cluster.data_dir(NodeId(4))));
     assert!(code == Some(2) && stderr.contains("supports only level 1"), "{code:?} {stderr}");
     assert_eq!(client.cluster().await.expect("the cluster answers").nodes.len(), 3);
     cluster.level.store(FIRST, std::sync::atomic::Ordering::Relaxed);

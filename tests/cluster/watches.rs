@@ -9,6 +9,8 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use common::Cluster;
+use common::wait::wait_until;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 use quorate::logic::access::{Access, Token, User};
@@ -24,8 +26,6 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 
 use super::random_faults::Run;
-use crate::common::Cluster;
-use crate::common::wait::wait_until;
 
 /// The time limit of everything that a test waits for.
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -1,5 +1,5 @@
 //! Starts clusters of real `quorate` processes for tests and benchmarks.
-#![allow(dead_code)] // Each test program uses only a part of this module.
+#![allow(missing_docs, reason = "only the tests and benchmarks of this repository use it")]
 
 pub mod namespaces;
 pub mod nemesis;
@@ -417,7 +417,17 @@ pub fn tail(text: &str, lines: usize) -> String {
 
 /// The binary under test. `QUORATE_BINARY` selects another one, such as a release build.
 pub fn binary() -> PathBuf {
-    std::env::var_os("QUORATE_BINARY").map_or_else(|| env!("CARGO_BIN_EXE_quorate").into(), PathBuf::from)
+    std::env::var_os("QUORATE_BINARY").map_or_else(built_binary, PathBuf::from)
+}
+
+/// The binary that cargo built with the running test or benchmark.
+fn built_binary() -> PathBuf {
+    if let Some(path) = std::env::var_os("CARGO_BIN_EXE_quorate") {
+        return path.into();
+    }
+    // The test was started without cargo, such as in a debugger. It is in `deps`, which is beside the binary.
+    let test = std::env::current_exe().expect("this program has a path");
+    test.parent().expect("this program is in a directory").with_file_name("quorate")
 }
 
 /// Returns the command `quorate` with these arguments, for the cluster at these addresses. Without addresses, it looks
@@ -493,5 +503,6 @@ fn bound_socket() -> TcpSocket {
 
 /// The path of a file in the repository.
 pub fn project_file(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join(name)
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2);
+    root.expect("this crate is in tests/common").join(name)
 }

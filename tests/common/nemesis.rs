@@ -70,6 +70,7 @@ impl Fault {
 }
 
 /// Cuts links between nodes, and restores them.
+#[allow(async_fn_in_trait, reason = "no test needs these futures to be `Send`")]
 pub trait NetworkFaults {
     /// Drops everything that `from` sends to `to`.
     async fn cut(&self, from: NodeId, to: NodeId);

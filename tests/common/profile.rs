@@ -1,11 +1,11 @@
 //! Runs cargo from a test, in the profile of that test.
 
-use std::path::Path;
 use std::process::Command;
 
 /// Returns a cargo command that reuses the dependencies of this test.
 pub fn cargo(subcommand: &str) -> Command {
-    let folder = Path::new(env!("CARGO_BIN_EXE_quorate")).parent().expect("the path has a parent");
+    let binary = crate::built_binary();
+    let folder = binary.parent().expect("the path has a parent");
     let name = folder.file_name().expect("the folder has a name").to_string_lossy();
     let mut cargo = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     cargo.args([subcommand, "--profile", if name == "debug" { "test" } else { &name }]);

@@ -4,8 +4,6 @@ mod cluster;
 mod golden;
 mod labs;
 mod random;
-#[path = "../common/seeds.rs"]
-mod seeds;
 mod show;
 
 // Makes the tests allocate with mimalloc, as the program does.

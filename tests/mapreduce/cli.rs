@@ -9,8 +9,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
-use crate::common::skip::skip_without;
-use crate::common::wait::block_until;
+use common::skip::skip_without;
+use common::wait::block_until;
+
 use crate::processes::{FileSystems, JobTest};
 use serde_json::Value;
 

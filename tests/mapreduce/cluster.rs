@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use crate::common::wait::wait_until;
+use common::wait::wait_until;
+
 use crate::embedded::{Embedded, run_system};
 use crate::text;
 use quorate::logic::ids::NodeId;

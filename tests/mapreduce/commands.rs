@@ -6,9 +6,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::PathBuf;
 use std::process::Command;
 
+use common::wait::block_until;
 use serde_json::{Value, json};
 
-use crate::common::wait::block_until;
 use crate::processes::{FileSystems, JobTest, binary};
 use crate::text;
 

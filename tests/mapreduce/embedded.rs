@@ -4,6 +4,7 @@ use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use common::wait::wait_for;
 use quorate::logic::ids::NodeId;
 use quorate::logic::mapreduce::coordinator::JobState;
 use quorate::logic::mapreduce::job::{Function, Job, TaskId};
@@ -20,7 +21,6 @@ use quorate::node::collect::{CollectError, collect};
 use quorate::node::config::{ClusterNode, Config};
 use quorate::{Client, ClientOptions};
 
-use crate::common::wait::wait_for;
 use crate::text;
 
 /// The nodes run on the current thread. Their tasks run on separate threads.

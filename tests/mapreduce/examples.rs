@@ -7,8 +7,9 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-use crate::common::project_file;
-use crate::common::skip::skip_without;
+use common::project_file;
+use common::skip::skip_without;
+
 use crate::processes::{FileSystems, JobTest, binary};
 
 /// Printed after each block.

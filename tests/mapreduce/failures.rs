@@ -4,8 +4,9 @@
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
-use crate::common::skip::skip_without;
-use crate::common::wait::{block_until, with_details};
+use common::skip::skip_without;
+use common::wait::{block_until, with_details};
+
 use crate::processes::{
     self, FileSystems, JobTest, Worker, block_on, submit, submit_command, success_report,
 };

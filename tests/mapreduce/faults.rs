@@ -5,17 +5,17 @@ use std::path::{Path, PathBuf};
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
+use common::namespaces::Namespaces;
+use common::nemesis::NetworkFaults;
+use common::skip::skip_without;
+use common::wait::{wait_until, with_details};
+use common::{Cluster, tail};
 use quorate::Client;
 use quorate::logic::ids::NodeId;
 use quorate::logic::mapreduce::job::TaskId;
 use quorate::logic::mapreduce::record::JobEvent;
 use quorate::messages::mapreduce::JobSummary;
 
-use crate::common::namespaces::Namespaces;
-use crate::common::nemesis::NetworkFaults;
-use crate::common::skip::skip_without;
-use crate::common::wait::{wait_until, with_details};
-use crate::common::{Cluster, tail};
 use crate::processes::{
     JOB_DEADLINE, describe_jobs, env_number, submit_command, success_report, wait_for_workers,
 };

@@ -5,8 +5,9 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use crate::common::skip::skip_without;
-use crate::common::wait::wait_until;
+use common::skip::skip_without;
+use common::wait::wait_until;
+
 use crate::embedded::{Embedded, run_system};
 use crate::processes::{FileSystems, JobTest, binary, submit_command, success_report};
 use crate::text;

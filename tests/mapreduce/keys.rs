@@ -6,7 +6,8 @@ use std::io::Read;
 use std::path::Path;
 use std::process::Command;
 
-use crate::common::{binary, run};
+use common::{binary, run};
+
 use crate::processes::{FileSystems, JobTest, command};
 
 /// Runs `quorate mr run -i in -o out` with more words in a directory. Returns the exit code and standard error.

@@ -6,6 +6,8 @@ use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use common::Cluster;
+use common::wait::block_until;
 use quorate::logic::clerk::Action;
 use quorate::logic::features::{JOB_OPTIONS, OWNERS};
 use quorate::logic::mapreduce::job::Plan;
@@ -17,8 +19,6 @@ use quorate::mapreduce::{builtin, plan};
 use quorate::messages::client::Answer;
 use quorate::messages::mapreduce::{MapReduceReply, MapReduceRequest};
 
-use crate::common::Cluster;
-use crate::common::wait::block_until;
 use crate::processes::{
     FileSystems, JobTest, binary, block_on, command, count_processes, env_number, submit, submit_command,
     success_report, wait_for_workers, wait_with_deadline,

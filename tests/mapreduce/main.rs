@@ -1,8 +1,5 @@
 //! MapReduce jobs: on this machine, on nodes in one process, and on clusters of real processes.
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod cli;
 mod cluster;
 mod commands;

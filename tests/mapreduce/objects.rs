@@ -14,7 +14,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
-use crate::common::skip::skip_without;
+use common::skip::skip_without;
+
 use crate::embedded::{Embedded, run_system};
 use async_trait::async_trait;
 use futures_util::FutureExt as _;

@@ -7,8 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use crate::common::wait::{block_until, with_details};
-use crate::common::{Certificates, Cluster, Reserved};
+use common::wait::{block_until, with_details};
+use common::{Certificates, Cluster, Reserved};
+
 use crate::text;
 
 /// The environment variable with the path of the certificates.
@@ -234,7 +235,7 @@ pub fn success_report(output: Output) -> serde_json::Value {
 
 /// Waits until the cluster has at least `count` workers.
 pub fn wait_for_workers(cluster: &Cluster, count: usize) {
-    let workers = || crate::common::run(&mut command(cluster, &["mr", "workers", "--json"])).1;
+    let workers = || common::run(&mut command(cluster, &["mr", "workers", "--json"])).1;
     let what = with_details(format!("{count} workers"), || workers() + &cluster.log());
     block_until(what, || workers().matches("\"worker\"").count() >= count);
 }

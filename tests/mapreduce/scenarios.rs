@@ -9,8 +9,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use crate::common::Cluster;
-use crate::common::skip::skip_without;
+use common::Cluster;
+use common::skip::skip_without;
+
 use crate::processes::{FileSystems, JobTest, WITHOUT_FAILOVERS};
 use crate::text;
 

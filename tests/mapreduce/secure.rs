@@ -2,7 +2,8 @@
 
 use std::collections::BTreeSet;
 
-use crate::common::{Certificates, Cluster};
+use common::{Certificates, Cluster};
+
 use crate::processes::{
     CERTIFICATES, FileSystems, JobTest, WITHOUT_FAILOVERS, command, submit_command, success_report,
 };

@@ -3,11 +3,11 @@
 use std::fs;
 use std::process::{Command, Stdio};
 
+use common::skip::skip_without;
+use common::wait::{block_until, with_details};
+use common::{Cluster, Reserved, binary, cluster_id, quorate, run};
 use serde_json::Value;
 
-use crate::common::skip::skip_without;
-use crate::common::wait::{block_until, with_details};
-use crate::common::{Cluster, Reserved, binary, cluster_id, quorate, run};
 use crate::processes::{FileSystems, WITHOUT_FAILOVERS, command, describe_jobs, wait_for_workers};
 
 /// A node whose data directory is a file system of 64 MiB. It is killed when this value is dropped.

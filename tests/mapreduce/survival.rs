@@ -9,7 +9,8 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::common::Cluster;
+use common::Cluster;
+
 use crate::faults::{Fault, newest_job, run_with_faults};
 use crate::processes::{FileSystems, JOB_DEADLINE, JobTest, block_on, describe_jobs};
 use crate::reference::Application;

@@ -4,10 +4,10 @@ use std::io::{self, Read, Write};
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
+use common::project_file;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::{Value, json};
 
-use crate::common::project_file;
 use crate::messagepack::{from_hex, to_json};
 
 /// The time limit for an answer. It is only reached by a failure.

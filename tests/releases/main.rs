@@ -1,9 +1,6 @@
 //! Holds the present program to what its releases have written and offered. See "Keep releases working" in
 //! docs/internals/testing.md.
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod archive;
 mod commands;
 mod compare;

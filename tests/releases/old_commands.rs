@@ -3,11 +3,10 @@
 use std::fs;
 use std::path::Path;
 
+use common::Cluster;
+use common::wait::block_until;
 use quorate::cli::{check_words, parse_batch};
 use serde_json::{Value, json};
-
-use crate::common::wait::block_until;
-use crate::common::{self, Cluster};
 
 const CONFIG: &str =
     "[storage]\nsegment_bytes = 1048576\n[chaos]\nenabled = true\n[mapreduce]\nenabled = true\n";

@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use common::wait::{wait_until, with_details};
+use common::{Certificates, Reserved, project_file, quorate, run};
 use quorate::logic::ids::NodeId;
 use quorate::logic::kv::op::Lifetime;
 use quorate::{Client, ClientOptions};
 use serde_json::Value;
 
 use crate::archive::unpack;
-use crate::common::wait::{wait_until, with_details};
-use crate::common::{Certificates, Reserved, project_file, quorate, run};
 use crate::first_protocol::{Conversation, recorded};
 
 const DAY_MS: u64 = 24 * 3600 * 1000;

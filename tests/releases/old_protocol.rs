@@ -3,12 +3,12 @@
 use std::net::TcpStream;
 use std::time::Duration;
 
+use common::{Cluster, quorate, run};
 use quorate::logic::cluster::ClusterChange;
 use quorate::logic::ids::NodeId;
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::common::{Cluster, quorate, run};
 use crate::first_protocol::{Conversation, receive, recorded, send};
 
 const SMALL: &str = "[storage]\nsegment_bytes = 1048576\n";

@@ -1,9 +1,8 @@
 //! Configuration files of release c8b55f2.
 
+use common::{Cluster, project_file};
 use quorate::node::config::Config;
 use serde_json::{Value, json};
-
-use crate::common::{self, Cluster, project_file};
 
 const NODE: &str = "[[cluster.nodes]]\nid = 1\naddress = \"a:1\"\n";
 

@@ -2,9 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use common::project_file;
 use serde::de::DeserializeOwned;
-
-use crate::common::project_file;
 
 /// Returns the directory of each recorded release.
 pub fn releases() -> Vec<PathBuf> {

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
+use common::{binary, tail};
 use quorate::net::transport::{Stream, TcpTransport};
 use quorate::node::launcher::end_with_parent;
 use quorate::node::security::client_transport;
@@ -18,7 +19,6 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWrite
 use tokio::time::{sleep, timeout};
 
 use crate::archive::unpack;
-use crate::common::{binary, tail};
 use crate::compare::Compare;
 use crate::messagepack::{from_hex, to_json};
 use crate::recorded::{read_json, releases};

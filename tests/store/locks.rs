@@ -3,7 +3,8 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use crate::common::wait::wait_for;
+use common::wait::wait_for;
+
 use crate::support::{Embedded, HOSTS, NODES};
 use quorate::logic::ids::NodeId;
 use quorate::logic::kv::op::{Compare, Lifetime, Op, OpResult, Range, Record, Txn};

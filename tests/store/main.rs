@@ -1,8 +1,5 @@
 //! Tests of the replicated store in one process: on an in-memory network, and in the simulation.
 
-#[path = "../common/mod.rs"]
-mod common;
-
 mod closures;
 mod coordinator;
 mod embedded;

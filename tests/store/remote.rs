@@ -411,7 +411,7 @@ fn a_receiver_that_never_reads_takes_bounded_memory_and_delays_no_other_name() {
 /// It has 200 callers, unless `QUORATE_REMOTE_CALLERS` is set.
 #[test]
 fn callers_that_have_gone_leave_no_connection_key_or_task() {
-    let callers = crate::common::seeds::number("QUORATE_REMOTE_CALLERS").unwrap_or(200);
+    let callers = common::seeds::number("QUORATE_REMOTE_CALLERS").unwrap_or(200);
     in_world(1, async |world| {
         let provider = world.provider("a").await;
         let call = async |number: u64| {

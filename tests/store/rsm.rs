@@ -5,6 +5,7 @@ mod upkeep;
 
 use std::time::Duration;
 
+use common::wait::wait_until;
 use futures_util::future::{join_all, try_join_all};
 use quorate::client::{Bytes, Client, Range};
 use quorate::logic::ids::NodeId;
@@ -12,8 +13,6 @@ use quorate::rsm::{Error, Meta, Reason, Replicated, StateMachine};
 use quorate::sim::{Cluster, ClusterOptions, TestCluster, simulate};
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
-
-use crate::common::wait::wait_until;
 
 const SECOND: Duration = Duration::from_secs(1);
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use crate::common::wait::wait_for;
+use common::wait::wait_for;
+
 use quorate::logic::ids::NodeId;
 use quorate::messages::admin::NodeStatus;
 use quorate::net::memory::MemoryNetwork;

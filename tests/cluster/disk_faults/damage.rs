@@ -8,15 +8,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use bytes::Bytes;
+use common::wait::wait_until;
+use common::writers::Writers;
+use common::{Cluster, quorate, run};
 use futures_util::future::select_all;
 use quorate::Client;
 use quorate::logic::ids::NodeId;
 use quorate::logic::kv::op::Op;
 use serde_json::Value;
-
-use crate::common::wait::wait_until;
-use crate::common::writers::Writers;
-use crate::common::{Cluster, quorate, run};
 
 const FIRST: NodeId = NodeId(1);
 const SCRUBS: &str = "[scrub]\ninterval_ms = 100\n";

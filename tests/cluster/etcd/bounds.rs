@@ -3,6 +3,8 @@
 //! For lists of the full size: `QUORATE_LIST_MIB=500 cargo test --release --test cluster ten_long_lists -- --nocapture`
 
 use bytes::{Buf, Bytes, BytesMut};
+use common::Cluster;
+use common::wait::wait_until;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
@@ -17,8 +19,6 @@ use tokio::net::TcpStream;
 
 use super::client::{Etcd, frame, put};
 use super::{KeyValue, Port, RANGE, RangeRequest, single_node};
-use crate::common::Cluster;
-use crate::common::wait::wait_until;
 use crate::hostile_clients::memory;
 
 const VALUE_BYTES: usize = 16 << 10;

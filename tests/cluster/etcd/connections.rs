@@ -3,6 +3,8 @@
 use std::os::unix::process::CommandExt;
 use std::time::{Duration, Instant};
 
+use common::Cluster;
+use common::wait::wait_until;
 use quorate::logic::ids::NodeId;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -12,8 +14,6 @@ use tokio::time::timeout;
 use super::client::{Etcd, b64, frame, put, range};
 use super::ports::http1;
 use super::{Port, RANGE, single_node};
-use crate::common::Cluster;
-use crate::common::wait::wait_until;
 
 const DATA: u8 = 0;
 const HEADERS: u8 = 1;

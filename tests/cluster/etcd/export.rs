@@ -5,6 +5,8 @@ mod offline;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use common::wait::wait_until;
+use common::{Cluster, project_file};
 use prost::Message;
 use quorate::logic::ids::ShardId;
 use quorate::logic::kv::op::{Command, Lifetime, LogCommand, Op, Range, Txn};
@@ -15,8 +17,6 @@ use super::client::{Etcd, b64, number, put, range, with};
 use super::import::{contents, snapshot, succeed, text};
 use super::security::{Authority, add_user};
 use super::{KeyValue, Port, single_node};
-use crate::common::wait::wait_until;
-use crate::common::{self, Cluster, project_file};
 
 const FORMAT: &str = "snapshot_format = \"etcd\"\n";
 const PAGE: usize = 4096;

@@ -6,6 +6,9 @@ use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use common::Cluster;
+use common::nemesis::{Fault, InjectedNetworkFaults, Nemesis};
+use common::wait::wait_until;
 use fastrand::Rng;
 use futures_util::future::join_all;
 use http_body_util::BodyExt;
@@ -16,9 +19,6 @@ use tokio::time::{sleep, timeout};
 
 use super::Port;
 use super::client::{Etcd, b64, number, put, range, text};
-use crate::common::Cluster;
-use crate::common::nemesis::{Fault, InjectedNetworkFaults, Nemesis};
-use crate::common::wait::wait_until;
 use crate::random_faults::{CONFIG, Run, assert_linearizable};
 
 const FAULTS: [Fault; 6] =

@@ -1,10 +1,10 @@
 //! Members that heal under `quorate etcd`, and the alarm CORRUPT.
 
+use common::wait::{wait_for, wait_until};
 use serde_json::{Value, json};
 
 use super::client::{Etcd, put, range};
 use super::members::{Member, list};
-use crate::common::wait::{wait_for, wait_until};
 use crate::healing::{roll_back, save_volume};
 
 const HEALED: &str = "this node has healed";

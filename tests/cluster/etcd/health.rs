@@ -1,5 +1,7 @@
 //! The probes of both ports, the metrics, `quorate status` and the web page agree on what works.
 
+use common::Cluster;
+use common::wait::{wait_for, wait_until};
 use futures_util::future::join_all;
 use quorate::Client;
 use quorate::logic::features::{NEWEST, PROGRESS};
@@ -13,8 +15,6 @@ use super::Port;
 use super::client::{Etcd, put};
 use super::monitoring::metrics;
 use super::tools::get;
-use crate::common::wait::{wait_for, wait_until};
-use crate::common::{self, Cluster};
 
 struct Test {
     cluster: Cluster,

@@ -10,6 +10,8 @@ use std::process::{Child, Stdio};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use common::wait::wait_until;
+use common::{Cluster, project_file};
 use quorate::logic::kv::op::{Command, LoadStep, Op, OpResult};
 use quorate::node::import::verify_snapshot;
 use serde_json::{Value, json};
@@ -17,8 +19,6 @@ use serde_json::{Value, json};
 use super::client::{Etcd, b64, number, put, range, with};
 use super::security::{Authority, add_user};
 use super::{Port, single_node};
-use crate::common::wait::wait_until;
-use crate::common::{self, Cluster, project_file};
 
 const SNAPSHOT: &[u8] = include_bytes!("snapshot.db");
 const PAGE: usize = 4096;

@@ -2,6 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use common::Cluster;
+use common::wait::wait_until;
 use futures_util::future::join_all;
 use quorate::client::{ClientOptions, Command, LeaseId, Lifetime, Op, OpResult, ShardId};
 use quorate::logic::access::Login;
@@ -14,8 +16,6 @@ use serde_json::{Value, json};
 use super::client::{Etcd, number, put, range, with};
 use super::security::add_user;
 use super::{Port, single_node};
-use crate::common::Cluster;
-use crate::common::wait::wait_until;
 
 const DENIED: &str = "etcdserver: permission denied";
 

@@ -1,14 +1,14 @@
 //! Calls of locks and elections that are given up at one node and repeated at another. The tests of `src/sim/etcd` have
 //! the orders of their writes that real processes cannot be held to.
 
+use common::Cluster;
+use common::wait::wait_until;
 use quorate::logic::ids::NodeId;
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
 use super::Port;
 use super::client::{Etcd, b64, range};
-use crate::common::Cluster;
-use crate::common::wait::wait_until;
 
 const HOLDER: i64 = 1;
 const RETRYING: i64 = 2;

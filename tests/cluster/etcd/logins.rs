@@ -4,6 +4,8 @@ use std::cell::Cell;
 use std::io::{BufRead, BufReader};
 use std::process::Stdio;
 
+use common::Cluster;
+use common::wait::wait_until;
 use futures_util::future::{join, join_all};
 use quorate::logic::access::{
     Access, Account, AccountChange, Login, Permission, Roster, Secret, Token, User,
@@ -21,8 +23,6 @@ use super::import::{self, snapshot, succeed};
 use super::members::{self, Member};
 use super::ports::two_ports;
 use super::{Port, single_node};
-use crate::common::wait::wait_until;
-use crate::common::{self, Cluster};
 
 pub(super) const QUICK: &str = "password_cost = 4\n";
 pub(super) const OPS: &str = "ops@example.org";

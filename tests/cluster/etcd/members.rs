@@ -5,6 +5,8 @@ use std::process::{Child, Command, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use common::wait::{wait_for, wait_until, with_details};
+use common::{Reserved, binary, tail};
 use quorate::logic::ids::NodeId;
 use quorate::messages::admin::ShardStatus;
 use quorate::{Client, ClientOptions};
@@ -12,8 +14,6 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::client::{Etcd, number, put, range};
-use crate::common::wait::{wait_for, wait_until, with_details};
-use crate::common::{Reserved, binary, tail};
 
 pub(super) struct Member {
     name: &'static str,

@@ -6,6 +6,8 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use bytes::Bytes;
+use common::Cluster;
+use common::wait::wait_until;
 use futures_util::future::join_all;
 use http_body_util::BodyExt;
 use prost::Message;
@@ -17,8 +19,6 @@ use tokio::net::TcpStream;
 
 use super::client::{Etcd, frame, number, put, range, with};
 use super::{Port, RANGE, RangeRequest, single_node};
-use crate::common::wait::wait_until;
-use crate::common::{self, Cluster};
 use crate::hostile_clients::memory;
 
 const LIMIT: &str = "[node]\nmax_memory_bytes = \"256MiB\"";

@@ -3,6 +3,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
+use common::Cluster;
+use common::wait::wait_until;
 use prost::Message;
 use quorate::logic::ids::NodeId;
 use serde_json::json;
@@ -10,8 +12,6 @@ use serde_json::json;
 use super::client::{Etcd, frame, number, put, range};
 use super::tools::get;
 use super::{Port, RANGE, RangeRequest, RangeResponse, single_node};
-use crate::common::Cluster;
-use crate::common::wait::wait_until;
 
 /// Returns the value of each series.
 pub(super) async fn metrics(address: &str) -> BTreeMap<String, f64> {

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use common::Cluster;
+use common::wait::wait_until;
 use futures_util::future::join_all;
 use quorate::client::Op;
 use serde_json::json;
@@ -10,8 +12,6 @@ use tokio::net::TcpStream;
 
 use super::Port;
 use super::client::{Etcd, number, put, range, text};
-use crate::common::Cluster;
-use crate::common::wait::wait_until;
 
 /// Returns the settings of the ports `main` and `events`, which are in different shards of four.
 pub(super) fn two_ports(main: &Port, events: &Port) -> String {

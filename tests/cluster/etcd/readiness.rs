@@ -1,12 +1,12 @@
 //! What members say about themselves, while the leader can or cannot reach them.
 
+use common::wait::wait_until;
 use serde_json::json;
 
 use super::client::{Etcd, frame, number, put, range, text, with};
 use super::members::{Member, add, id_of, list};
 use super::monitoring::metrics;
 use super::tools::get;
-use crate::common::wait::wait_until;
 
 const READY: &str = "ready to serve client requests";
 

@@ -2,13 +2,13 @@
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use common::wait::wait_until;
+use common::{Cluster, quorate, run};
 use futures_util::future::join_all;
 use serde_json::json;
 
 use super::client::{Etcd, number, put, range, text, with};
 use super::{Port, single_node};
-use crate::common::wait::wait_until;
-use crate::common::{Cluster, quorate, run};
 
 /// Returns the bytes of a snapshot, after checking what each response says about the rest.
 async fn snapshot(etcd: &Etcd) -> Vec<u8> {

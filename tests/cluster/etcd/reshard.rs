@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use common::Cluster;
+use common::wait::wait_until;
 use quorate::client::{Lifetime, WatchOptions};
 use quorate::logic::features::PROGRESS;
 use quorate::logic::ids::NodeId;
@@ -13,8 +15,6 @@ use super::client::{Etcd, put, range, with};
 use super::import::{run, snapshot, succeed, text};
 use super::logins::{log_in, password};
 use super::tools::get;
-use crate::common::Cluster;
-use crate::common::wait::wait_until;
 
 const LONG: Duration = Duration::from_secs(600);
 const PATIENT: [&str; 2] = ["--timeout", "60s"];

@@ -1,11 +1,12 @@
 //! Clusters that start closed, and the snapshots of several ports.
 
+use common::wait::wait_until;
+use common::{Cluster, project_file};
+
 use super::Port;
 use super::client::{Etcd, put, range};
 use super::import::{run, snapshot, succeed, text};
 use super::ports::two_ports;
-use crate::common::wait::wait_until;
-use crate::common::{Cluster, project_file};
 
 const START_CLOSED: &str = "[restore]\nstart_closed = true\n";
 

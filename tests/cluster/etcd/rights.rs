@@ -3,6 +3,8 @@
 use std::cell::Cell;
 use std::time::Duration;
 
+use common::wait::{wait_for, wait_until};
+use common::{Cluster, Reserved};
 use futures_util::future::{join, join_all};
 use quorate::logic::access::{Access, AccountChange, PasswordHash, Permission, Token, User};
 use quorate::logic::cluster::{CATALOG_KEY, ClusterChange, MAP_KEY};
@@ -22,8 +24,6 @@ use super::members::{self, Member};
 use super::ports::two_ports;
 use super::start::Machine;
 use super::{Port, single_node};
-use crate::common::wait::{wait_for, wait_until};
-use crate::common::{self, Cluster, Reserved};
 use crate::raw_connection::{RawConnection, SHARD, encode};
 
 pub(super) const INVALID_TOKEN: &str = "etcdserver: invalid auth token";

@@ -3,6 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use common::Cluster;
+use common::wait::wait_until;
 use quorate::Client;
 use quorate::logic::access::{Access, Token, User};
 use quorate::logic::cluster::ClusterChange;
@@ -17,8 +19,6 @@ use super::Port;
 use super::client::{Etcd, b64, frame, put, range, text, with};
 use super::logins::NO_USER;
 use super::ports::http1;
-use crate::common::Cluster;
-use crate::common::wait::wait_until;
 
 const DENIED: &str = "etcdserver: permission denied";
 

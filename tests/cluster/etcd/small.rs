@@ -3,12 +3,12 @@
 use std::fs;
 use std::path::Path;
 
+use common::wait::wait_until;
 use serde_json::json;
 
 use super::client::{Etcd, number, put, range};
 use super::members::{Member, add};
 use super::tools::get;
-use crate::common::wait::wait_until;
 
 const MIB: u64 = 1 << 20;
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";

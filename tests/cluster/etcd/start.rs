@@ -6,6 +6,10 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use common::namespaces::Namespaces;
+use common::skip::skip_without;
+use common::wait::{wait_for, wait_until, with_details};
+use common::{Cluster, Reserved};
 use quorate::logic::ids::NodeId;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -14,10 +18,6 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::RANGE;
 use super::client::{Etcd, frame, number, put, range, with};
-use crate::common::namespaces::Namespaces;
-use crate::common::skip::skip_without;
-use crate::common::wait::{wait_for, wait_until, with_details};
-use crate::common::{self, Cluster, Reserved};
 
 /// The working directory of members, with a link named `etcd`.
 pub(super) struct Machine(TempDir);

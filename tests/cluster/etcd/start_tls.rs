@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use common::Reserved;
+use common::wait::{wait_for, wait_until};
 use quorate::net::transport::TcpTransport;
 use quorate::node::security::client_transport;
 use rcgen::{
@@ -18,8 +20,6 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::client::{Etcd, b64, put, range};
 use super::start::Machine;
-use crate::common::wait::{wait_for, wait_until};
-use crate::common::{self, Reserved};
 
 struct Authority<'a> {
     machine: &'a Machine,

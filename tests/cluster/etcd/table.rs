@@ -5,6 +5,7 @@
 use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
+use common::{Cluster, project_file};
 use futures_util::future::join_all;
 use quorate::Client;
 use quorate::logic::access::{Access, AccountChange, PasswordHash, Permission, Token, User};
@@ -24,7 +25,6 @@ use tokio::net::TcpStream;
 use super::Port;
 use super::client::{Etcd, b64, frame, put, range};
 use super::security::Authority;
-use crate::common::{Cluster, project_file};
 use crate::raw_connection::{RawConnection, SHARD};
 
 const PASSWORD: &str = "sesame";

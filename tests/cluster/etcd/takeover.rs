@@ -8,13 +8,13 @@ use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
+use common::Reserved;
+use common::wait::{wait_for, wait_until, with_details};
 use prost::encoding::encode_varint;
 use serde_json::json;
 use tempfile::TempDir;
 
 use super::client::{Etcd, b64, number, put, range};
-use crate::common::wait::{wait_for, wait_until, with_details};
-use crate::common::{self, Reserved};
 
 /// See `import`. It has revision 50, and the leases 7 and -5.
 const SNAPSHOT: &[u8] = include_bytes!("snapshot.db");

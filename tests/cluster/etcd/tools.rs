@@ -4,6 +4,8 @@ use std::io::Write;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
+use common::Cluster;
+use common::wait::wait_until;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use http_body_util::BodyExt;
@@ -17,8 +19,6 @@ use super::client::{Etcd, b64, frame, range};
 use super::ports::http1;
 use super::security::Authority;
 use super::{Port, single_node};
-use crate::common::wait::wait_until;
-use crate::common::{self, Cluster};
 
 /// Returns the status and the body.
 pub(super) async fn get(address: &str, path: &str) -> (u16, String) {

@@ -1,13 +1,13 @@
 //! The URLs of members: Unix sockets for clients, and several peer URLs or schemes in one cluster.
 
+use common::Reserved;
+use common::wait::wait_until;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 
 use super::client::{Etcd, put, range};
 use super::members::{Member, id_of, list};
-use crate::common::Reserved;
-use crate::common::wait::wait_until;
 
 async fn is_ready(member: &Member) {
     wait_until("the member is ready", async || {

@@ -3,6 +3,8 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use common::Cluster;
+use common::wait::wait_until;
 use futures_util::future::join_all;
 use quorate::Error;
 use quorate::logic::access::{AccountChange, Permission, Token};
@@ -18,8 +20,6 @@ use super::client::{Etcd, b64, put, range, with};
 use super::logins::{DENIED, OPS, QUICK, assert_protected, log_in, native, password, set_up, token};
 use super::rights::{INVALID_TOKEN, add_admin, add_user, root};
 use super::{Port, single_node};
-use crate::common::wait::wait_until;
-use crate::common::{self, Cluster};
 use crate::raw_connection::{RawConnection, SHARD, encode};
 
 /// Runs a command with a token and an input, and returns its output.

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
+use common::Cluster;
+use common::wait::wait_until;
 use futures_util::future::join_all;
 use quorate::logic::ids::NodeId;
 use quorate::logic::kv::op::Op;
@@ -12,8 +14,6 @@ use serde_json::{Value, json};
 
 use super::client::{Etcd, Lines, number, put, range, text, with};
 use super::{Port, single_node};
-use crate::common::Cluster;
-use crate::common::wait::wait_until;
 
 async fn put_and_compact(etcd: &Etcd, key: &str, value: &str) -> i64 {
     let revision = number(&etcd.call("kv/put", put(key, value)).await["header"]["revision"]);

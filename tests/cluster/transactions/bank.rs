@@ -10,6 +10,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use common::Cluster;
 use fastrand::Rng;
 use futures_util::future::{join_all, try_join3};
 use quorate::client::{NodeId, Op, Range, ShardId};
@@ -17,7 +18,6 @@ use quorate::messages::admin::Chaos;
 use quorate::{Client, Error};
 
 use super::{incr, number, start, wait_until_idle};
-use crate::common::Cluster;
 use crate::members::quorate;
 use crate::random_faults::{CONFIG, Run, clients};
 

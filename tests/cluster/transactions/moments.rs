@@ -3,6 +3,8 @@
 use std::cell::Cell;
 use std::io::{BufWriter, Write};
 
+use common::Cluster;
+use common::wait::wait_until;
 use futures_util::future::join_all;
 use quorate::Client;
 use quorate::client::{Consistency, Lifetime, NodeId, Op, Range, Record, Select, Sharding};
@@ -10,8 +12,6 @@ use quorate::messages::admin::Chaos;
 use quorate::node::backup::{self, BackupError, Target};
 
 use super::{DEADLINE, incr_all, keys_of, number, numbers, run, start};
-use crate::common::Cluster;
-use crate::common::wait::wait_until;
 use crate::random_faults::CONFIG;
 
 /// More than the copies that a node keeps for different backups.

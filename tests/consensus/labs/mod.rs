@@ -59,8 +59,8 @@ struct Scenario {
 
 impl Scenario {
     fn play_on_all_seeds(&self) {
-        let count = crate::seeds::number("QUORATE_RAFT_LAB_SEEDS").unwrap_or(SEEDS);
-        crate::seeds::run_seeds(self.name, count, |seed| self.play(seed));
+        let count = common::seeds::number("QUORATE_RAFT_LAB_SEEDS").unwrap_or(SEEDS);
+        common::seeds::run_seeds(self.name, count, |seed| self.play(seed));
     }
 
     /// Runs the scenario with one seed. Returns its virtual duration.

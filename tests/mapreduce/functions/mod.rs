@@ -7,9 +7,10 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::common::skip::skip_without;
-use crate::common::wait::block_until;
-use crate::common::{project_file, run};
+use common::skip::skip_without;
+use common::wait::block_until;
+use common::{project_file, run};
+
 use crate::processes::{FileSystems, JobTest, binary, block_on, env_number, wait_with_deadline};
 use crate::text;
 

@@ -3,12 +3,12 @@
 use std::fs;
 use std::io::Write;
 
+use common::Cluster;
 use quorate::logic::features::JOB_OPTIONS;
 use quorate::logic::mapreduce::shipped::{MAX_BYTES, MAX_FILES};
 use tar::EntryType::{self, Directory, GNULongName, Link, Regular, Symlink};
 
 use super::{Shell, everywhere, job_with_files};
-use crate::common::Cluster;
 use crate::processes::{block_on, wait_for_workers};
 
 /// Returns the header of an entry of tar. It does not check the names.

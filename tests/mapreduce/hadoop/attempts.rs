@@ -4,10 +4,11 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::time::{Duration, Instant};
 
+use common::wait::block_until;
+use common::{binary, signal};
+
 use super::paths::snapshot;
 use super::{HDFS, Shell, everywhere, job_with_files};
-use crate::common::wait::block_until;
-use crate::common::{binary, signal};
 use crate::processes::{FileSystems, JobTest};
 
 /// Prints its input and all that it finds, and then spoils all of it.

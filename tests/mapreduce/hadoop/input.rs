@@ -3,13 +3,13 @@
 use std::fs;
 use std::os::unix::fs::symlink;
 
+use common::{binary, run};
 use quorate::logic::features::{JOB_OPTIONS, REPLICAS};
 use quorate::mapreduce::function::Functions;
 use quorate::mapreduce::task::Control;
 use quorate::mapreduce::{builtin, plan};
 
 use super::{Shell, everywhere};
-use crate::common::{binary, run};
 
 /// What Hadoop 3.4.1 writes for [`text`] with a buffer of 1 KiB: three blocks, of which the second has three chunks.
 const SNAPPY: &str = "0000000400000006040c6f6e650a000008350000002db6060874776ffe0300fe0300fe0300fe0300fe0300fe0300fe\

@@ -16,7 +16,8 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::common::{Cluster, binary, run};
+use common::{Cluster, binary, run};
+
 use crate::keys::{assert_same, parts, sort};
 use crate::processes::{FileSystems, JobTest};
 

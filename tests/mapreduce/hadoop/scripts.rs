@@ -3,8 +3,9 @@
 use std::fs;
 use std::process::Command;
 
+use common::run;
+
 use super::{Shell, everywhere};
-use crate::common::run;
 
 const DRIVER: &str = r#"
 set -e
@@ -57,7 +58,7 @@ fn options_come_before_the_command() {
     assert_eq!(shell.ok("--config conf fs -ls -C out"), "out/_SUCCESS\nout/part-00000\nout/part-00001\n");
     assert_eq!(shell.ok("fs -D x=y -Dz=1 -fs local -cat in"), "a\n");
     assert_eq!(shell.hadoop("--config nowhere version").0, Some(1));
-    let (code, output, _) = run(Command::new(crate::common::binary()).args(["hdfs", "version"]));
+    let (code, output, _) = run(Command::new(common::binary()).args(["hdfs", "version"]));
     assert!(code == Some(0) && output.starts_with("Hadoop 3."), "{output}");
 }
 

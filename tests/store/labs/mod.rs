@@ -57,7 +57,7 @@ struct Scenario {
 
 impl Scenario {
     fn play_on_all_seeds(&self) {
-        crate::common::seeds::run_seeds(self.name, SEEDS, |seed| self.play(seed));
+        common::seeds::run_seeds(self.name, SEEDS, |seed| self.play(seed));
     }
 
     /// Runs the scenario with one seed. Returns its virtual duration.

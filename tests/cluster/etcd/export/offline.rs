@@ -2,10 +2,10 @@
 
 use std::time::Duration;
 
+use common::wait::{wait_for, wait_until};
 use futures_util::future::join_all;
 use serde_json::json;
 
-use crate::common::wait::{wait_for, wait_until};
 use crate::disk_faults::damage::{find, flip, offline, text_of};
 use crate::etcd::client::{put, range};
 use crate::etcd::members::Member;

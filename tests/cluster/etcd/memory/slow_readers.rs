@@ -1,6 +1,8 @@
 //! Clients that stop reading keep no memory from others, and lose at most the call that they do not read.
 
 use bytes::{Buf, Bytes, BytesMut};
+use common::Cluster;
+use common::wait::wait_until;
 use futures_util::future::join_all;
 use h2::RecvStream;
 use h2::client::{Builder, SendRequest};
@@ -16,8 +18,6 @@ use tokio::net::{TcpSocket, TcpStream};
 use super::super::client::{Etcd, frame, put, range};
 use super::super::{KeyValue, RANGE, RangeResponse, single_node};
 use super::{LIMIT, message};
-use crate::common::Cluster;
-use crate::common::wait::wait_until;
 use crate::raw_connection::{self, RawConnection};
 
 const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";

@@ -1,12 +1,12 @@
 //! Takeovers from different versions of etcd, and by several members.
 
+use common::Reserved;
 use quorate_etcd::logic::bolt::Writer;
 use serde_json::{Value, json};
 
 use super::super::client::{number, put, range};
 use super::super::members::list;
 use super::{DATABASE, LOG, Member, integer, nested, put_request, segment};
-use crate::common::Reserved;
 
 /// The kinds of records and entries.
 const ENTRY: u64 = 2;
