@@ -134,26 +134,18 @@ const PURE: &[&str] = &[
     "actix_supervision::panic_text",
 ];
 
-/// actix's own supervision and registries do not survive a panic; `actix_supervision` replaces them. tokio's
-/// `watch::Receiver::changed` wakes tasks in random order, so simulations could not be repeated; `net::wait` does not.
-const FORBIDDEN_EVERYWHERE: &[&str] = &[
-    "SyncArbiter",
-    "SystemRegistry",
-    "ArbiterService",
-    "SystemService",
-    "from_registry",
-    "impl Supervised",
-    ".changed()",
-];
+/// actix's own supervision and services need this trait, and do not survive a panic; `actix_supervision` replaces them.
+/// `clippy.toml` has the other forbidden names, but cannot forbid implementing a trait.
+const SUPERVISED: &str = "impl Supervised";
 
-/// The test that compares `actix_supervision` with what it replaces, and so uses the names above.
+/// The test that compares `actix_supervision` with what it replaces, and so uses the trait above.
 const ACTIX_COMPARISON: &str = "crates/supervision/tests/supervision/parity.rs";
 
 /// Fields of etcd's API whose names look like those of limits.
 const ETCD_FIELDS: &[&str] = &["max_create_revision", "max_mod_revision"];
 
-/// Leftovers of development.
-const LEFTOVERS: &[&str] = &["dbg!(", "todo!(", "unimplemented!(", "FIXME", "#[ignore"];
+/// Leftovers of development for which the workspace has no lint of clippy.
+const LEFTOVERS: &[&str] = &["FIXME", "#[ignore"];
 
 /// The ways to compare a text with a literal.
 const COMPARISONS: &[&str] = &[
@@ -419,20 +411,6 @@ fn log_targets_do_not_contain_the_groups_of_modules() {
     report(problems);
 }
 
-/// Like `changed`, `watch::Receiver::wait_for` wakes tasks in random order.
-#[test]
-fn nothing_waits_for_a_watch_channel() {
-    let mut problems = Vec::new();
-    for source in rust_files("src") {
-        for (number, line) in source.code.iter().enumerate() {
-            if line.contains(".wait_for(|") {
-                problems.push(format!("{}:{}: use net::wait::wait_until", source.name, number + 1));
-            }
-        }
-    }
-    report(problems);
-}
-
 #[test]
 fn cores_are_pure() {
     let mut problems = Vec::new();
@@ -519,7 +497,7 @@ fn no_forbidden_names_leftovers_or_long_lines() {
         for source in rust_files(folder).iter().filter(|s| s.name != "tests/tidy.rs") {
             for (number, line) in source.text.lines().enumerate() {
                 let is_exempt = line.trim_start().starts_with("//") || source.name == ACTIX_COMPARISON;
-                let words = LEFTOVERS.iter().chain(FORBIDDEN_EVERYWHERE.iter().filter(|_| !is_exempt));
+                let words = LEFTOVERS.iter().chain((!is_exempt).then_some(&SUPERVISED));
                 for word in words.filter(|word| line.contains(**word)) {
                     problems.push(format!("{}:{}: {word}", source.name, number + 1));
                 }

@@ -123,6 +123,7 @@ impl TreeRef {
         *self.shared.stage.borrow() == Stage::Up
     }
 
+    #[allow(clippy::disallowed_methods, reason = "`net::wait` is in Quorate, which depends on this crate")]
     async fn stage(&self, reached: impl FnMut(&Stage) -> bool) -> Stage {
         let mut seen = self.shared.stage.subscribe();
         // `self` owns the sender, so the channel cannot close.

@@ -1,4 +1,9 @@
 //! Runs the same tests against actix and this crate: `SyncArbiter` and a pool, and the recipients of both.
+#![allow(
+    clippy::disallowed_methods,
+    clippy::disallowed_types,
+    reason = "they are the subject of the comparison"
+)]
 
 use std::collections::HashSet;
 use std::sync::atomic::{AtomicU64, Ordering};
