@@ -42,6 +42,7 @@ impl Raft {
     }
 
     pub(super) fn send_in_term(&mut self, to: NodeId, term: Term, body: Message) {
+        debug_assert_ne!(to, self.config.id, "a replica must not send messages to itself over the network");
         let envelope = self.envelope(to, term, body);
         self.output.send.push(envelope);
     }
@@ -50,6 +51,8 @@ impl Raft {
     /// its own vote to itself.
     pub(super) fn send_when_durable(&mut self, to: NodeId, body: Message) {
         let envelope = self.envelope(to, self.hard_state.term, body);
+        // Changes that have not been passed to the disk will be in the next write. Without any, the message still waits
+        // for the writes in progress.
         let ticket = self.disk.issued + u64::from(self.has_unwritten());
         if let Some((last_ticket, last)) = self.disk.held.back_mut()
             && *last_ticket == ticket
@@ -134,6 +137,11 @@ impl Raft {
             if envelope.to != self.config.id {
                 self.output.send.push(envelope);
             } else if envelope.term == self.hard_state.term {
+                // The own vote counts only in the term in which it was cast.
+                assert!(
+                    matches!(envelope.body, Message::VoteReply { pre: false, granted: true }),
+                    "the only message of a replica to itself must be its vote"
+                );
                 self.on_vote(self.config.id, false, true);
             }
         }

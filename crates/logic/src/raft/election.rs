@@ -51,6 +51,8 @@ impl Raft {
         self.state = State::Candidate { pre: true, votes, undecided };
         let body = Message::RequestVote { last: self.log.last(), pre: true, transfer: false };
         for voter in self.other_voters() {
+            // The request names the next term without entering it. So a replica that is cut off does not raise its
+            // term, and does not depose the leader when it returns.
             self.send_in_term(voter, self.hard_state.term + 1, body.clone());
         }
         self.count_votes();
@@ -93,6 +95,7 @@ impl Raft {
     /// Starts an election in a new term. Vote requests are sent, and the own vote counts, once the term and vote are
     /// durable.
     fn become_candidate(&mut self, transfer: bool) {
+        assert!(!matches!(self.state, State::Leader(_)), "a leader must step down before it campaigns");
         self.reset_election_timer();
         let term = self.hard_state.term + 1;
         self.set_hard_state(HardState { term, vote: Some(self.config.id) });
@@ -119,6 +122,7 @@ impl Raft {
     }
 
     pub(super) fn on_vote(&mut self, from: NodeId, pre: bool, granted: bool) {
+        // Learners and removed nodes are part of no majority (dissertation, section 4.2.1).
         if !is_voter(self.history.current(), from) {
             return;
         }
@@ -192,11 +196,15 @@ impl Raft {
         if term > self.hard_state.term && !pre {
             self.become_follower(term, None);
         }
+        // A replica votes for one candidate per term, and repeats that vote if its reply was lost (paper, section 5.2).
+        // Only a pre-vote can still be for a later term here, in which no vote is cast yet.
         let can_vote = match self.hard_state.vote {
             _ if term > self.hard_state.term => true,
             Some(candidate) => candidate == from || mutant!(VotesTwice),
             None => self.leader.is_none_or(|leader| leader == from),
         };
+        // The election restriction: a committed entry is on a majority, so every winner needs the vote of a replica
+        // that has it, and this comparison then ensures that the winner has it, too (paper, section 5.4.1).
         let own = self.log.last();
         let is_up_to_date = (last.term, last.index) >= (own.term, own.index)
             || (mutant!(VotesForOlderLog) && last.index > own.index)
@@ -207,11 +215,13 @@ impl Raft {
         } else if pre {
             self.send_in_term(from, term, Message::VoteReply { pre, granted });
         } else {
+            assert_eq!(term, self.hard_state.term, "a vote must be cast in the current term");
             self.set_hard_state(HardState { term, vote: Some(from) });
             self.reset_election_timer();
             if mutant!(VotesBeforeSync) {
                 return self.send(from, Message::VoteReply { pre, granted });
             }
+            // If a crash could erase the vote, this replica might vote again in the term (dissertation, section 3.8).
             self.send_when_durable(from, Message::VoteReply { pre, granted });
         }
     }

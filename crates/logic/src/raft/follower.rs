@@ -10,6 +10,7 @@ use crate::ids::{Index, LogPosition, NodeId, Term};
 impl Raft {
     /// Handles contact from the leader of the current term. Returns `false` if `from` cannot be that leader.
     pub(super) fn follow(&mut self, from: NodeId) -> bool {
+        // A term has at most one leader (paper, section 5.2), so a second one is invalid input.
         let contradicted = self.leader.is_some_and(|leader| leader != from);
         if matches!(self.state, State::Leader(_)) || contradicted {
             return false;
@@ -54,6 +55,8 @@ impl Raft {
         if Round::from_id(round).extends_lease.unwrap_or(self.config.lease_reads) {
             self.promised.note(self.now);
         }
+        // Every leader has all committed entries (paper, section 5.4.3), unless disks have lost some. Checking this
+        // first keeps `merge` from replacing a committed entry.
         if self.contradicts_commit(prev, &entries) {
             let committed = self.log.position(self.log.commit()).expect("the commit index is in the log");
             return self.stop_after_loss(DataLoss::Elsewhere { leader: from, committed });
@@ -65,12 +68,15 @@ impl Raft {
         let is_heartbeat = entries.is_empty();
         match self.merge(prev, entries) {
             Some(matched) => {
+                assert!(matched <= self.log.last().index, "only entries in the log can match the leader's");
                 // The leader waits for no answer if it only announces a commit index. Each heartbeat has a new round.
                 let is_announcement = is_heartbeat
                     && round <= self.confirmed_round
                     && matched <= self.matched
                     && commit.min(matched) > self.log.commit();
                 self.matched = self.matched.max(matched);
+                // Entries after `matched` may be left from a deposed leader, so the commit index of this one does not
+                // apply to them (paper, figure 2, AppendEntries, step 5).
                 let checked = if mutant!(CommitsWhatItDidNotCheck) { self.log.last().index } else { matched };
                 self.log.commit_to(commit.min(checked));
                 if is_heartbeat && commit == self.log.last().index {
@@ -83,6 +89,8 @@ impl Raft {
             }
             None if prev.index <= acknowledged && !mutant!(ServesAfterLoss) => self.stop_after_loss(loss),
             None => {
+                // The hint lets the leader skip a whole term per round trip (paper, end of section 5.3). It need not go
+                // below the commit index, up to which the logs match.
                 let retry = self.log.find_conflict_by_term(prev.index, prev.term).max(self.log.commit());
                 let hint = self.log.position(retry).expect("the index is in the log");
                 let outcome = AppendOutcome::Rejected { prev: prev.index, hint };
@@ -136,6 +144,8 @@ impl Raft {
             entry.index <= commit || (is_equal && !mutant!(TruncatesOnRepetition))
         };
         let known = entries.iter().take_while(|entry| is_known(entry)).count();
+        // An entry with another term conflicts, and so do all after it (paper, section 5.3). A membership among them is
+        // undone with them (dissertation, section 4.1).
         if let Some(first) = entries.get(known)
             && first.index <= self.log.last().index
         {
@@ -172,6 +182,8 @@ impl Raft {
     /// new heartbeat round, is always answered at once, so that neither leadership nor reads wait for this disk.
     fn acknowledge(&mut self, to: NodeId, matched: Index, round: u64, is_heartbeat: bool) {
         let reply = |matched| Message::AppendReply { outcome: AppendOutcome::Accepted { matched }, round };
+        // The leader counts an acknowledgement towards a commit, so it must survive a crash (dissertation, section
+        // 3.8).
         let durable = if mutant!(AcknowledgesBeforeSync) { matched } else { self.log.durable() };
         let is_due = is_heartbeat || round > self.confirmed_round;
         if self.hard_state_is_durable() && (matched <= durable || is_due) {

@@ -115,16 +115,24 @@ pub(super) const MAX_PROMOTION_LAG: u64 = 1000;
 /// Becoming leader, and client requests.
 impl Raft {
     pub(super) fn become_leader(&mut self) {
+        assert!(
+            matches!(self.state, State::Candidate { pre: false, .. }),
+            "a leader must have won a real election"
+        );
         let first = self.log.last().index + 1;
         let members = self.history.current().members();
         self.leader = Some(self.config.id);
+        // Installing a snapshot would replace the log, and a leader only appends to its own (paper, figure 3).
         self.incoming = None;
         self.succession = None;
         self.state = State::Leader(Box::new(LeaderState::new(&self.config, &members, first, self.now)));
+        // Only an entry of its own term lets the leader commit those of earlier terms, and so learn the commit index
+        // that reads need (paper, sections 5.4.2 and 8).
         self.append_own(Payload::Noop);
     }
 
     pub(super) fn append_own(&mut self, payload: Payload) -> LogPosition {
+        assert!(matches!(self.state, State::Leader(_)), "only a leader may create entries");
         let position = LogPosition { index: self.log.last().index + 1, term: self.hard_state.term };
         self.append(Entry { index: position.index, term: position.term, payload });
         position
@@ -137,6 +145,15 @@ impl Raft {
         let members = membership.members();
         let is_joint = membership.is_joint();
         let current = self.history.current();
+        assert!(!membership.voters.is_empty(), "a shard must keep a voter");
+        // Without a joint step, a majority of the old voters and one of the new voters could each elect a leader
+        // (paper, section 6 and figure 10).
+        assert!(
+            current.is_joint()
+                || membership.voters == current.voters
+                || membership.outgoing == current.voters,
+            "the voters must change by way of a joint configuration"
+        );
         let changes_learners =
             (&membership.voters, membership.placement) == (&current.voters, current.placement);
         self.append_own(Payload::Membership(membership));
@@ -247,6 +264,8 @@ impl Raft {
         let last = self.log.last().index;
         let newest = leading.reads.round();
         let Some(progress) = leading.progress.get_mut(&from) else { return };
+        // A reply that confirms a round that has not started, or an entry that does not exist, is invalid. Counting it
+        // would answer reads or commit entries without a quorum.
         if round > newest {
             return;
         }
@@ -264,6 +283,8 @@ impl Raft {
                 }
             }
             AppendOutcome::Rejected { prev, hint } => {
+                // The leader skips its own entries with later terms than the hint, too. A hint below the base stays as
+                // it is, and leads to a snapshot.
                 let retry = if hint.index < base {
                     hint.index
                 } else {
@@ -272,6 +293,7 @@ impl Raft {
                 progress.reject(prev, retry);
             }
         }
+        // A rejection counts as well: the follower has accepted this replica as the leader of the term.
         progress.heard(self.now);
         progress.round = progress.round.max(round);
     }
@@ -396,6 +418,8 @@ impl Raft {
     fn advance_commit(&mut self) {
         let State::Leader(leading) = &self.state else { return };
         let members = self.history.current();
+        // The leader writes in parallel to its followers, so it counts only what its own disk has (dissertation,
+        // section 10.2.1).
         let own = self.log.durable_for_commit();
         let Some(index) = leading.reached(members, own, |progress| progress.matched) else { return };
         let is_own = self.log.term_at(index) == Some(self.hard_state.term) || mutant!(CountsOldTerms);
@@ -409,6 +433,8 @@ impl Raft {
     fn conclude_change(&mut self) {
         let State::Leader(leading) = &self.state else { return };
         let commit = self.log.commit();
+        // Once the joint configuration is committed, only a replica that has it can be elected. From then on the old
+        // voters cannot decide alone, so the new ones may (paper, section 6 and figure 11).
         if self.history.current_index() > commit || commit < leading.first {
             return;
         }
@@ -434,6 +460,8 @@ impl Raft {
         if commit >= leading.first || mutant!(ReadsBeforeOwnEntry) {
             let trusts_lease = self.clock_is_fresh && !leading.lease_revoked && leading.transfer.is_none();
             reads.answer_lease_reads(trusts_lease.then_some(now), commit, &mut self.output.reads);
+            // Only a round that starts after a read has arrived proves that no later leader existed at that time
+            // (dissertation, section 6.4).
             leading.heartbeat_due |= reads.needs_round();
             if leading.heartbeat_due {
                 reads.start_round(now, commit);
@@ -474,7 +502,17 @@ impl Raft {
 
     /// Sends a follower what it needs next, and at least a heartbeat if one is due.
     fn replicate(&mut self, to: NodeId, progress: &mut Progress, heartbeat_due: bool) {
+        assert_ne!(to, self.config.id, "a leader must not track its own progress");
+        assert!(
+            progress.matched <= self.log.last().index || mutant!(LateRefusalRaisesMatch),
+            "the match index of {to} must be within the log of the leader"
+        );
+        assert!(
+            progress.matched < progress.next || matches!(progress.mode, Mode::Snapshot(_)),
+            "the next index of {to} must be above its match index"
+        );
         let before = self.output.send.len();
+        // The entries that the follower needs are compacted, so only a snapshot can help it (paper, section 7).
         if progress.next <= self.log.base().index && !matches!(progress.mode, Mode::Snapshot(_)) {
             let meta = self.snapshot.clone().expect("a compacted log has a snapshot");
             progress.mode = Mode::Snapshot(SnapshotTransfer::new(meta, self.now));
@@ -495,6 +533,7 @@ impl Raft {
             Mode::Snapshot(transfer) => {
                 self.request_chunks(to, transfer, progress.contact);
                 if heartbeat_due {
+                    // The position 0@0 matches every log, so this prevents an election and causes no rejection.
                     self.send_append(to, progress.matched, LogPosition::default(), Vec::new());
                 }
                 return;
@@ -528,6 +567,9 @@ impl Raft {
                 return;
             }
             let entries = self.log.batch(first, max_append_bytes);
+            assert!(!entries.is_empty(), "a batch must have an entry, or the window fills without progress");
+            // The next append does not wait for the reply to this one. If this one is lost, the follower rejects the
+            // next, and the leader probes again (dissertation, section 10.2.2).
             progress.next += entries.len() as u64;
             window.appends.push_back(progress.next - 1);
             self.send_entries(to, progress.matched, first, entries);

@@ -46,6 +46,10 @@ pub(super) struct Log {
 impl Log {
     /// Returns a log with durable `entries` that follow `base`.
     pub fn new(base: LogPosition, entries: Vec<Entry>, commit: Index, applied: Index) -> Self {
+        debug_assert!(
+            entries.iter().zip(1..).all(|(entry, offset)| entry.index == base.index + offset),
+            "the restored entries must follow {base} without a gap"
+        );
         let last = base.index + entries.len() as u64;
         let mut size = 0;
         let size_at = |entry: &Entry| {
@@ -214,6 +218,7 @@ impl Log {
 
     /// Removes the entries after `last`.
     pub fn truncate(&mut self, last: Index) {
+        assert!(last <= self.last().index, "truncating to {last} must not extend the log");
         assert!(
             last >= self.commit,
             "truncating to {last} would drop committed entries up to {}",
@@ -223,6 +228,8 @@ impl Log {
         let count = (last - self.stored_end().index) as usize;
         self.entries.truncate(count);
         self.sizes.truncate(count);
+        // A write in progress may contain the removed entries. When it completes, the entries that have taken their
+        // indexes must not count as durable.
         self.forget_writes_behind(last);
         self.unwritten = self.unwritten.min(last + 1);
     }
@@ -241,6 +248,7 @@ impl Log {
         self.base_size = 0;
         self.commit = base.index;
         self.applied = self.applied.max(base.index);
+        // The disk still has the old log. Nothing counts as durable until the write that installs the snapshot is done.
         self.forget_writes_behind(0);
         self.unwritten = base.index + 1;
     }
@@ -259,6 +267,7 @@ impl Log {
             "commit index {index} is past the end of the log, {}",
             self.last()
         );
+        // A delayed append, or a new leader, may name a lower commit index. What is committed stays so.
         self.commit = self.commit.max(index);
     }
 
@@ -283,6 +292,9 @@ impl Log {
             "commit index {commit} is outside the log, {base} to {last}"
         );
         assert!(applied >= base, "the log is compacted to {base}, but applied only to {applied}");
+        let stored = self.stored_end().index;
+        assert!(stored <= commit.min(applied), "entries that may be truncated or applied must be in memory");
+        assert!(stored < unwritten, "entries must stay in memory until they are written");
         assert!(durable < unwritten, "{durable} counts as durable, but {unwritten} was never written");
         assert!(unwritten <= last + 1, "the next write, at {unwritten}, would leave a gap after {last}");
         assert_eq!(self.sizes.len(), self.entries.len(), "every entry in memory has a size");
@@ -296,6 +308,10 @@ impl Log {
     /// Returns the entries to write under `ticket`. Call this for every ticket, even without entries, so that a reset
     /// is recorded.
     pub fn take_unwritten(&mut self, ticket: u64) -> Vec<Entry> {
+        assert!(
+            self.writing.back().is_none_or(|(earlier, _)| *earlier < ticket),
+            "tickets must rise, because a completed write stands for all earlier ones"
+        );
         let last = self.last().index;
         let entries = self.range(self.unwritten, last).cloned().collect();
         self.unwritten = last + 1;
@@ -355,6 +371,7 @@ impl Log {
     /// part is moved, because moving a million entries would block everything else.
     pub fn compact(&mut self, index: Index) -> VecDeque<Entry> {
         assert!(index <= self.commit && index <= self.applied, "compacting to {index} would lose entries");
+        assert!(index <= self.durable, "the disk must have entry {index} before the log is compacted to it");
         let base = self.position(index).expect("a compaction point is in the log");
         let base_size = self.size_at(index);
         let count = index.saturating_sub(self.stored_end().index) as usize;

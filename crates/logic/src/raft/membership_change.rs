@@ -34,6 +34,7 @@ pub(super) fn plan(
 
 /// Returns the configuration that follows the joint one.
 pub(super) fn leave_joint(joint: &Membership) -> Membership {
+    assert!(joint.is_joint(), "only a joint configuration can be left");
     Membership { outgoing: BTreeSet::new(), ..joint.clone() }
 }
 

@@ -21,7 +21,7 @@ use crate::ids::Index;
 pub(super) struct Progress {
     /// The match index: the follower's log equals the leader's up to here and is durable. It never decreases.
     pub matched: Index,
-    /// The next index: the next entry to send. Always above `matched`.
+    /// The next index: the next entry to send. Above `matched`, except while a snapshot is sent.
     pub next: Index,
     /// How the follower is replicated to.
     pub mode: Mode,
@@ -182,6 +182,7 @@ impl Progress {
 
     /// The follower's log matches the leader's up to `matched` and is durable up to there.
     pub fn accept(&mut self, matched: Index) {
+        // Replies can be reordered, and an older one must not take back what was counted for a commit.
         self.matched = self.matched.max(matched);
         match &mut self.mode {
             Mode::Probe { .. } => {
@@ -201,6 +202,7 @@ impl Progress {
     /// The follower rejected an append after `prev`; `retry` is the last index at which the logs may still match.
     /// Returns whether the rejection contains news.
     pub fn reject(&mut self, prev: Index, retry: Index) -> bool {
+        // Only a rejection of an append that is still in flight says anything about the follower's log as it is now.
         let current = match self.mode {
             Mode::Probe { .. } => prev == self.next - 1,
             Mode::Replicate(_) => prev > self.matched && prev < self.next,

@@ -36,6 +36,7 @@ pub fn reached<T: Ord + Copy>(membership: &Membership, value: impl Fn(NodeId) ->
 fn reached_by_majority<T: Ord + Copy>(voters: &BTreeSet<NodeId>, value: &impl Fn(NodeId) -> T) -> Option<T> {
     let mut values: Vec<T> = voters.iter().map(|node| value(*node)).collect();
     values.sort_unstable_by(|a, b| b.cmp(a));
+    // In descending order, the voters up to the middle one are the smallest majority.
     let rank = if mutant!(HalfIsAMajority) { voters.len().saturating_sub(1) / 2 } else { voters.len() / 2 };
     values.get(rank).copied()
 }

@@ -96,17 +96,24 @@ impl Reads {
         if self.latest.extends_lease == Some(false) {
             self.without_lease = id;
         }
+        if let Some(previous) = self.rounds.back() {
+            assert!(previous.id < id, "the IDs of rounds must rise, because a reply confirms all lower ones");
+            assert!(previous.index <= index, "a later read must not be served at a lower commit index");
+        }
         let reads = std::mem::take(&mut self.waiting);
         self.rounds.push_back(PendingRound { id, sent_at: now, index, reads });
     }
 
     /// A quorum has acknowledged the round with this ID: answers its reads and those of all earlier rounds.
     pub fn confirm(&mut self, round: u64, lease: Option<Duration>, answers: &mut Vec<(u64, Index)>) {
+        assert!(round <= self.round(), "a quorum can only confirm a round that has started");
         let round = if mutant!(ReadsWithoutConfirmation) { self.round() } else { round };
         while let Some(first) = self.rounds.pop_front_if(|first| first.id <= round) {
             let is_promised = first.id > self.without_lease || mutant!(LeaseWithoutPromise);
             if is_promised && let Some(lease) = lease {
                 let lease = if mutant!(LeaseTooLong) { lease * 2 } else { lease };
+                // The lease counts from when the round was sent, because no follower made its promise before that
+                // (dissertation, section 6.4.1).
                 self.lease_until = self.lease_until.max(first.sent_at.saturating_add(lease));
             }
             answers.extend(first.reads.into_iter().map(|id| (id, first.index)));

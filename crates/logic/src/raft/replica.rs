@@ -155,10 +155,11 @@ impl Raft {
             return Output { loss, removed, ..Output::default() };
         }
         self.commit_learned();
+        // This may append entries, so it comes before the write is taken.
         self.leader_ready();
         let persist = self.take_persist();
         self.send_held_messages();
-        self.log.check_invariants();
+        self.check_invariants();
         let mut output = std::mem::take(&mut self.output);
         output.persist = persist;
         output.committed = self.log.take_committed();
@@ -170,6 +171,37 @@ impl Raft {
             output.role = Some(role);
         }
         output
+    }
+
+    /// Asserts how the term, the role, the snapshot and the membership relate to the log. It takes constant time.
+    fn check_invariants(&self) {
+        self.log.check_invariants();
+        let HardState { term, vote } = self.hard_state;
+        let last = self.log.last();
+        assert!(last.term <= term, "the last entry, {last}, must not be from after the current term {term}");
+
+        let covered = self.snapshot.as_ref().map_or(0, |meta| meta.last.index);
+        assert!(self.log.base().index <= covered, "a snapshot must cover the compacted entries");
+        assert!(covered <= self.log.commit(), "the snapshot at {covered} must cover only committed entries");
+        assert!(
+            self.history.current_index() <= last.index || mutant!(TruncatedMembershipStays),
+            "the membership in force must come from the log or the snapshot"
+        );
+
+        let me = Some(self.config.id);
+        let is_leader = matches!(self.state, State::Leader(_));
+        assert_eq!(
+            self.leader == me,
+            is_leader,
+            "a replica must name itself as leader exactly while it leads"
+        );
+        if is_leader {
+            assert!(
+                vote == me || mutant!(VotesTwice),
+                "the leader of term {term} must have voted for itself"
+            );
+            assert_eq!(last.term, term, "the log of a leader must end with an entry of its term");
+        }
     }
 
     /// Returns the index up to which this replica has to send no entries.
@@ -222,6 +254,7 @@ impl Raft {
         if shard != self.config.shard || to != me || from == me || term == 0 || term > LIMIT {
             return;
         }
+        // A removed replica has an outdated birth and term, so its question must come before both checks.
         if body == Message::AskMembership {
             return self.on_ask_membership(from, births.from);
         }
@@ -231,12 +264,15 @@ impl Raft {
         if body == Message::Removed {
             return self.stop_after_removal();
         }
+        // A vote request does not always raise the term: neither a pre-vote (dissertation, section 9.6) nor a request
+        // that arrives while there is a leader (section 4.2.3) does.
         if let Message::RequestVote { last, pre, transfer } = body {
             return self.on_request_vote(from, term, last, pre, transfer);
         }
         if term < self.hard_state.term {
             return self.reject_stale_leader(from, &body);
         }
+        // A granted pre-vote carries the term of an election that has not begun, which must not be adopted.
         if let Message::VoteReply { pre: true, granted: true } = body {
             return self.on_pre_vote(from, term);
         }
@@ -282,6 +318,7 @@ impl Raft {
     /// Becomes a follower of `leader`, if known, in `term`.
     pub(super) fn become_follower(&mut self, term: Term, leader: Option<NodeId>) {
         assert!(term >= self.hard_state.term, "the term must not decrease");
+        // Rounds and matching entries were established with one leader, and say nothing about the next one.
         if term > self.hard_state.term || leader != self.leader {
             self.confirmed_round = 0;
             self.matched = 0;
@@ -291,10 +328,13 @@ impl Raft {
         }
         self.leader = leader;
         match std::mem::replace(&mut self.state, State::Follower) {
+            // A follower keeps its timer. Otherwise a candidate that cannot win could delay the elections of those that
+            // can, just by raising the term (paper, figure 2, "Followers").
             State::Follower => {}
             State::Candidate { .. } => self.reset_election_timer(),
             State::Leader(mut leading) => {
                 self.reset_election_timer();
+                // No round can confirm these reads any more, and a new leader may have committed later writes.
                 let refused = leading.reads.drain().map(|id| (id, Refusal::NotLeader { leader }));
                 self.output.refused.extend(refused);
             }
@@ -304,6 +344,7 @@ impl Raft {
     pub(super) fn set_hard_state(&mut self, hard_state: HardState) {
         let old = self.hard_state;
         assert!(hard_state.term >= old.term, "the term must not decrease");
+        // One vote per term is what allows at most one leader per term (paper, section 5.2).
         let changes_vote = hard_state.term == old.term && old.vote.is_some() && hard_state.vote != old.vote;
         assert!(!changes_vote || mutant!(VotesTwice), "the vote of term {} must not change", old.term);
         if self.hard_state != hard_state {

@@ -34,6 +34,7 @@ impl Raft {
         let is_applied = position.index <= self.log.commit().min(self.log.applied());
         let is_own = self.log.position(position.index) == Some(position);
         self.config.keep_bytes = keep_bytes;
+        // Taking a snapshot is slow, and one from the leader may have replaced the log in the meantime.
         if position.index > newest && is_applied && is_own {
             let Some(meta) = self.snapshot_meta(position.index) else { return };
             self.snapshot = Some(meta);
@@ -58,6 +59,10 @@ impl Raft {
         if self.compaction_target <= self.log.base().index {
             return;
         }
+        assert!(
+            self.snapshot.as_ref().is_some_and(|meta| self.compaction_target <= meta.last.index),
+            "only entries that a snapshot covers may be compacted"
+        );
         let cut = self.compaction_target.min(self.log.durable()).min(self.needed_by_followers());
         if cut > self.log.base().index {
             self.output.garbage.append(&mut self.log.compact(cut));
@@ -217,6 +222,8 @@ impl Raft {
             if self.log.position(last.index) != Some(last) && !has_tail {
                 return false;
             }
+            // A snapshot covers only committed entries, and logs that agree at one position agree before it (paper,
+            // section 5.3). The entries after it stay, because this replica may have acknowledged them (section 7).
             self.log.commit_to(last.index);
         }
         self.send_when_durable(from, Message::SnapshotReply { last, next: 0, installed: true });
@@ -253,10 +260,12 @@ impl Raft {
     /// 13).
     fn install(&mut self) {
         let Some(Incoming { source, meta, .. }) = self.incoming.take() else { return };
+        // Appends may have brought the entries while the chunks were being stored.
         if self.is_not_needed(source, &meta) {
             return;
         }
         let last = meta.last;
+        // A state machine that kept running while this replica restarted may be ahead, and must not go back.
         if last.index > self.log.applied() {
             self.output.load = Some(meta.clone());
         }
@@ -267,6 +276,7 @@ impl Raft {
         if mutant!(SnapshotAcknowledgedBeforeSync) {
             return self.send(source, Message::SnapshotReply { last, next: 0, installed: true });
         }
+        // The leader takes this reply as an acknowledgement of all entries up to `last`.
         self.send_when_durable(source, Message::SnapshotReply { last, next: 0, installed: true });
     }
 }

@@ -118,6 +118,7 @@ impl Raft {
             self.log.commit() == last && leading.progress.get(&to).is_some_and(|p| p.matched == last);
         if is_ready && !transfer.timeout_now_sent {
             transfer.timeout_now_sent = true;
+            // Voters grant the vote of a transfer in spite of their promise, on which the lease relies.
             leading.lease_revoked = !mutant!(LeaseSurvivesTransfer);
             self.send(to, Message::TimeoutNow);
         }

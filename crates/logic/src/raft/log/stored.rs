@@ -41,6 +41,10 @@ impl Stored {
 
     /// Appends an entry; `size` and `base_size` are the sizes of the log up to this entry and up to the base.
     pub fn push(&mut self, LogPosition { index, term }: LogPosition, size: usize, base_size: usize) {
+        assert!(
+            self.last().is_none_or(|last| last.index < index && last.term <= term),
+            "runs must ascend by index and term, because they are searched by both"
+        );
         let start = self.runs.iter().nth_back(1).map_or(base_size, |run| run.size);
         match self.runs.back_mut().filter(|run| run.term == term && run.size - start < RUN_BYTES) {
             Some(run) => (run.last, run.size) = (index, size),
