@@ -81,6 +81,7 @@ impl Machine {
                 self.txn_events.push(TxnEvent::Changed(attempt.id));
                 check_lapse(&part, lapse_ms)?;
                 let claims = Claim::of_txn(&part);
+                // A repeated `Prepare` would conflict with its own reservation, and a late one reserves nothing.
                 if self.needs_keys(attempt.id) {
                     self.check_free(self.transactions.blocker(&claims), |_| claims.clone())?;
                 }
@@ -179,12 +180,22 @@ impl Machine {
         }
         // A new leader of the home lacks the votes. The keys have not changed, so the vote is the same.
         Ok(match self.transactions.held.get(&id).cloned() {
-            Some(held) => self.vote(&held.part),
+            Some(held) => {
+                debug_assert!(
+                    self.transactions.has_reserved(&held.part),
+                    "a prepared part must hold its keys"
+                );
+                self.vote(&held.part)
+            }
             None => Vote::Over,
         })
     }
 
     fn reserve(&mut self, new: Held, claims: &[Claim]) -> Result<Vote, KvError> {
+        debug_assert!(
+            self.transactions.blocker(claims).is_none(),
+            "a part may only reserve keys that are free"
+        );
         let known = &self.transactions;
         // A part that exceeds the limits by itself is prepared when it is alone.
         if known.has_parts()
@@ -199,6 +210,8 @@ impl Machine {
             self.state.revision == revision || mutant!(TxnByHalves) || mutant!(UndoneTxnEmits),
             "a trial changes nothing"
         );
+        // The vote is a promise to carry out either branch. The reservation is in the same entry, so every later leader
+        // of this shard keeps that promise.
         if matches!(vote, Vote::Prepared { .. }) {
             self.transactions.hold(new, claims);
         }
@@ -247,6 +260,8 @@ impl Machine {
         let wanted = self.check_wanted(request);
         let is_wanted = wanted.is_ok();
         let may_commit = !self.state.is_read_only || request.txn.only_reads();
+        // No participant applies its part before this entry, so a commit can still become an abort. An attempt that is
+        // in doubt may have been applied, so its client must not be told that it had no effect.
         let decision = match (wanted, decision) {
             (Ok(()), commit @ Decision::Commit(_)) if may_commit => commit,
             _ if request.is_in_doubt => Decision::Fail(KvError::Duplicate),
@@ -264,6 +279,10 @@ impl Machine {
         self.set_open(number, Open { others: open.others.clone(), request: None, branch, ..*open });
         self.transactions.finished.remove(&id);
         self.finish(id, branch);
+        assert!(
+            self.transactions.is_over(id, self.state.shard),
+            "a decided attempt must not be prepared again"
+        );
 
         let outcome = match decision {
             Decision::Commit(result) => Ok(Reply { revision: self.state.revision, result }),
@@ -278,6 +297,7 @@ impl Machine {
                 return self.repeat(&open, Request { first: Some(first), lapse_ms, ..request.clone() });
             }
         };
+        // The reply is stored by the entry that commits, so no retry finds the transaction neither open nor answered.
         if is_wanted && let Some((session, seq)) = request.stamp {
             self.leases.remember_final(session, seq, &outcome);
         }
@@ -303,7 +323,9 @@ impl Machine {
     /// Releases the part of an attempt, if it is prepared, and executes one of its branches or none.
     fn finish(&mut self, id: TxnId, resolution: Resolution) {
         self.txn_events.push(TxnEvent::Changed(id));
+        // The part is removed before it is executed, so a repeated `Finish` finds nothing to do.
         let Some(held) = self.transactions.release(id) else { return };
+        // Expired keys that the part has kept can be removed now.
         self.expiry_paused_until = 0;
         let ops = match resolution {
             Resolution::Abort => return,
@@ -320,6 +342,7 @@ impl Machine {
     }
 
     fn forget(&mut self, number: u64) {
+        // An undecided attempt must stay, or its participants would keep their keys without anything to finish them.
         if self.transactions.open.get(&number).is_some_and(|open| open.request.is_none()) {
             self.transactions.remove_open(number);
             self.txn_events.push(TxnEvent::Changed(TxnId { home: self.state.shard, number }));

@@ -155,6 +155,7 @@ impl Coordinator {
         let is_undecided = self.voting.contains_key(&number) || self.deciding.contains_key(&number);
         let is_decided = self.finishing.contains_key(&number) || self.finished.contains(&number);
         let open = state.open.get(&number);
+        // The log has decided, perhaps by an entry of an earlier leader. That overrules what this coordinator chose.
         if is_undecided && open.is_none_or(|open| open.request.is_none()) {
             self.stop_voting(number);
             self.vote_bytes -= self.deciding.remove(&number).map_or(0, |(_, bytes)| bytes);
@@ -165,6 +166,7 @@ impl Coordinator {
             self.unfinished.extend(open.others.iter().map(|shard| (*shard, number)));
             self.start_voting(number, open.clone(), now);
         } else if open.request.is_none() && !is_decided {
+            // The second phase starts only from the applied decision. One that is merely proposed can still be lost.
             self.finishing.insert(number, (open.branch, open.others.len()));
             for shard in &open.others {
                 self.unfinished.insert((*shard, number));
@@ -221,6 +223,7 @@ impl Coordinator {
         let voting = self.voting.remove(&number)?;
         let topic = if voting.is_releasing { Topic::Release(number) } else { Topic::Prepare(number) };
         voting.asked.iter().for_each(|shard| self.cancel(*shard, topic));
+        assert!(self.vote_bytes >= voting.bytes, "the votes of an attempt must have been counted");
         self.vote_bytes -= voting.bytes;
         Some(voting)
     }
@@ -232,13 +235,16 @@ impl Coordinator {
         let has_results = matches!(decision, Decision::Commit(_) | Decision::Read { .. });
         let bytes = if has_results { voting.bytes } else { 0 };
         self.vote_bytes += bytes;
-        self.deciding.insert(number, (Step::Decide { number, clock: voting.clock, decision }, bytes));
+        let step = Step::Decide { number, clock: voting.clock, decision };
+        let earlier = self.deciding.insert(number, (step, bytes));
+        assert!(earlier.is_none(), "a coordinator must choose one decision for an attempt");
         self.push(self.home, Topic::Decide(number));
     }
 
     /// Counts the vote of a participant.
     pub fn vote(&mut self, number: u64, shard: ShardId, vote: Vote, now: Duration) {
         let Some(voting) = self.voting.get_mut(&number) else { return };
+        // Steps are repeated, so votes are, too. Only the first answer of a participant that was asked counts.
         if voting.is_releasing || !voting.asked.contains(&shard) {
             return;
         }
@@ -249,7 +255,8 @@ impl Coordinator {
         let decision = match vote {
             Vote::Waiting | Vote::Released { .. } => return,
             Vote::Prepared { clock, trial } => {
-                voting.trials.insert(shard, trial);
+                let earlier = voting.trials.insert(shard, trial);
+                assert!(earlier.is_none(), "the vote of a participant must count once");
                 voting.bytes += bytes;
                 self.vote_bytes += bytes;
                 return self.count_vote(number, shard, clock);
@@ -348,6 +355,7 @@ impl Coordinator {
             (Topic::Lapse(_), Delivery::Voted(_)) => self.cancel(shard, topic),
             (Topic::Finish(number), Delivery::Done) => {
                 self.cancel(shard, topic);
+                // The decision is forgotten only after every participant has confirmed it, so each must count once.
                 if self.unfinished.remove(&(shard, number))
                     && let Some((_, left)) = self.finishing.get_mut(&number)
                 {
@@ -369,9 +377,12 @@ impl Coordinator {
 
     /// Lets time pass. Call it many times a second while it or the state is not idle. `time_ms` is the log time.
     pub fn tick(&mut self, state: &Transactions, time_ms: u64, now: Duration, network: &dyn Network) {
+        let has_votes = !self.voting.is_empty() || !self.deciding.is_empty();
+        assert!(has_votes || self.vote_bytes == 0, "only undecided attempts may keep votes");
         self.links.values_mut().for_each(|link| link.tick(now, network));
         self.ready.extend(self.links.iter().filter(|(_, link)| !link.is_idle()).map(|(shard, _)| *shard));
         self.is_idle = self.ready.is_empty();
+        // Giving up is safe at any time before the decision, because no participant commits on its own.
         let ended = self.voting.iter().filter_map(|(number, voting)| {
             let repeat = voting.must_yield_at(now).map(|first| Decision::Repeat { first });
             Some((*number, self.why_late(voting, now).map(Decision::GiveUp).or(repeat)?))
@@ -489,6 +500,8 @@ impl Coordinator {
             Topic::Lapse(id) => Step::Release { id },
             Topic::Decide(number) => self.deciding[&number].0.clone(),
             Topic::Finish(number) => {
+                // The participant aborts all its parts below `over_below`, so that must not pass any attempt that it
+                // has not finished, decided or not.
                 let (_, lowest) =
                     self.unfinished.range((shard, 0)..).next().expect("this attempt is unfinished");
                 assert!(*lowest <= number, "a participant must not drop a part that it has yet to apply");

@@ -107,6 +107,10 @@ impl<T: Copy + Ord> Node<T> {
         let mut farthest = &self.claim;
         self.oldest = self.owner;
         for child in self.left.0.iter().chain(&self.right.0) {
+            debug_assert!(
+                child.priority <= self.priority,
+                "no node may have a higher priority than its parent"
+            );
             self.oldest = self.oldest.min(child.oldest);
             if child.farthest.end_order() > farthest.end_order() {
                 farthest = &child.farthest;

@@ -200,12 +200,17 @@ impl Link {
         let topics = std::iter::from_fn(|| self.unsent.pop_first());
         let topics = topics.take(if self.is_paused { PROBES } else { usize::MAX });
         let tickets: Vec<Ticket> = topics.map(|topic| Ticket { shard, route, at: now, topic }).collect();
+        debug_assert!(
+            tickets.iter().all(|ticket| !self.sent.contains_key(&ticket.topic)),
+            "a step must not be sent again while its answer is awaited"
+        );
         self.sent.extend(tickets.iter().map(|ticket| (ticket.topic, *ticket)));
         tickets
     }
 
     /// Notes an answer. The step is sent again, unless the coordinator [removes](Self::remove) it.
     pub(super) fn note(&mut self, ticket: Ticket, delivery: &Delivery, now: Duration) {
+        // A late answer to an earlier copy must not cause another one while the latest is on its way.
         if self.sent.get(&ticket.topic) == Some(&ticket) {
             self.sent.remove(&ticket.topic);
             let is_busy = matches!(delivery, Delivery::Busy(_));

@@ -208,6 +208,10 @@ impl<R> Queue<R> {
         if let Some(Proposed { attempt, claims, bytes, .. }) = self.proposed.remove(&id) {
             self.proposed_claims.remove(attempt, &claims);
             self.proposed_bytes -= bytes;
+            if self.proposed.is_empty() {
+                assert_eq!(self.proposed_bytes, 0, "only proposed parts may take space");
+                assert!(self.proposed_claims.oldest().is_none(), "only proposed parts may claim keys");
+            }
         }
         if let Some(&place) = self.parts.get(&id) {
             self.wake_at(place);
@@ -247,6 +251,7 @@ impl<R> Queue<R> {
         self.arrivals += 1;
         let place = (attempt, self.arrivals);
         let bytes = bytes + REQUEST_BYTES + CLAIM_BYTES * claims.len();
+        // The youngest give way, so that a full queue cannot starve the oldest transaction.
         while self.bytes + bytes > MAX_BYTES
             && let Some(&youngest) = self.places.last()
         {
@@ -318,6 +323,13 @@ impl<R> Queue<R> {
         }
         if let Want::Use { session: Some(session), .. } = waiter.want {
             self.sessions.remove(&(session, arrival));
+        }
+        assert_eq!(self.places.len(), self.waiters.len(), "each waiter must have one place");
+        assert_eq!(self.time_limits.len(), self.waiters.len(), "each waiter must have one time limit");
+        if self.waiters.is_empty() {
+            assert_eq!(self.bytes, 0, "only waiters may take space");
+            assert!(self.claims.oldest().is_none(), "only waiters may claim keys");
+            assert!(self.parts.is_empty() && self.sessions.is_empty(), "only waiters may be indexed");
         }
         self.wake(Wakeup::Left(arrival));
         waiter
@@ -401,6 +413,8 @@ impl<R> Queue<R> {
                 }
                 Next::Leave(departure) => {
                     let Waiter { request, claims, .. } = self.remove(place);
+                    // The store shows the reservation only after the entry is applied. Until then the queue must
+                    // remember it, or the next waiter would get the same keys.
                     if departure == Departure::Go
                         && let Want::Reserve { attempt, bytes, .. } = want
                     {
@@ -412,6 +426,7 @@ impl<R> Queue<R> {
                 }
             }
         }
+        assert_eq!(self.sleeping.len(), self.waiters.len(), "each waiter must have something that wakes it");
         leaving
     }
 

@@ -178,6 +178,13 @@ impl Transactions {
         self.claims.conflict(claims, None).map(Blocker::from)
     }
 
+    /// Whether no other request could write any key of this part.
+    pub(super) fn has_reserved(&self, part: &Txn) -> bool {
+        Claim::of_txn(part)
+            .into_iter()
+            .all(|claim| self.blocker(&[Claim { writes: true, ..claim }]).is_some())
+    }
+
     /// Whether an attempt has a part here that is stuck at this log time.
     pub(super) fn is_stuck(&self, id: TxnId, time_ms: u64) -> bool {
         self.held.get(&id).is_some_and(|held| held.is_stuck(time_ms))
@@ -212,11 +219,17 @@ impl Transactions {
     pub(super) fn note_finished(&mut self, id: TxnId, over_below: u64) -> Vec<TxnId> {
         self.finished.insert(id);
         let below = self.over_below.entry(id.home).or_default();
+        // The bound only rises, because steps can be reordered. It replaces the IDs below it, which keeps `finished`
+        // small without letting a late `Prepare` through.
         *below = over_below.max(*below);
         let over = TxnId { number: 0, ..id }..TxnId { number: *below, ..id };
         for id in self.finished.range(over.clone()).copied().collect::<Vec<_>>() {
             self.finished.remove(&id);
         }
+        debug_assert!(
+            self.finished.contains(&id) || over.contains(&id),
+            "a finished attempt must be remembered"
+        );
         self.held.range(over).map(|(id, _)| *id).collect()
     }
 
@@ -228,23 +241,33 @@ impl Transactions {
             self.by_stamp.extend(request.stamp.map(|stamp| (stamp, open.age)));
         }
         self.open.insert(number, Arc::new(open));
+        assert!(self.undecided <= self.open.len(), "every undecided attempt must be open");
     }
 
     pub(super) fn remove_open(&mut self, number: u64) {
         let Some(open) = self.open.remove(&number) else { return };
         if let Some(request) = &open.request {
+            assert!(self.undecided > 0, "an undecided attempt must have been counted");
             self.undecided -= 1;
             self.open_bytes -= footprint(&request.txn);
             if let Some(stamp) = &request.stamp {
                 self.by_stamp.remove(stamp);
             }
             assert!(self.undecided > 0 || self.open_bytes == 0, "only undecided attempts take space");
+            assert!(
+                self.undecided > 0 || self.by_stamp.is_empty(),
+                "retries may only join undecided attempts"
+            );
         }
     }
 
     /// Reserves the claims of a part.
     pub(super) fn hold(&mut self, held: Held, claims: &[Claim]) {
         assert!(!self.held.contains_key(&held.attempt.id), "an attempt has one part in a shard");
+        debug_assert!(
+            claims == Claim::of_txn(&held.part),
+            "a part must reserve the claims that it later releases"
+        );
         self.claims.add(held.attempt, claims);
         self.pins.extend(leases_of(&held.part).map(|(lease, key)| ((lease, held.attempt), key.clone())));
         self.held_bytes += footprint(&held.part);
@@ -260,6 +283,7 @@ impl Transactions {
         self.held_bytes -= footprint(&held.part);
         if self.held.is_empty() {
             assert!(self.claims.oldest().is_none(), "only parts reserve keys");
+            assert_eq!(self.claims.ranges(), 0, "only parts reserve ranges");
             assert!(self.pins.is_empty() && self.held_bytes == 0, "only parts keep leases and space");
         }
         Some(held)
