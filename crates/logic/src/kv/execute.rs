@@ -41,7 +41,9 @@ pub(super) fn check_size(txn: &Txn) -> Result<(), KvError> {
 impl Machine {
     /// Executes an operation on its own.
     pub(super) fn execute_alone(&mut self, op: &Op) -> Result<OpResult, KvError> {
+        debug_assert!(self.changes.is_empty(), "an operation must begin with an empty undo log");
         let before = self.rows.bytes();
+        // An operation fails before it changes anything. Only its growth is known afterwards, and may need an undo.
         let within = if self.restrictions.no_growth { Within::Txn } else { Within::Nothing };
         let result = self.execute_op(op, within)?;
         self.check_growth(before).inspect_err(|_| self.undo())?;
@@ -52,7 +54,9 @@ impl Machine {
     /// Executes a transaction atomically. An undo log is cheaper than working on a clone of the map, which would copy
     /// every node that the transaction touches.
     pub(super) fn txn(&mut self, txn: &Txn) -> Result<OpResult, KvError> {
+        assert!(self.changes.is_empty(), "a transaction must begin with an empty undo log");
         check_size(txn)?;
+        // All conditions, also the nested ones, see the state before the first write, as in etcd.
         let plan = self.plan(txn)?;
         let before = self.rows.bytes();
         let result = self.carry_out(plan).and_then(|result| self.check_growth(before).map(|()| result));
@@ -63,6 +67,7 @@ impl Machine {
         // A deleted key may have been created again.
         let rows = &self.rows;
         self.deleted.retain(|key| rows.get(key.as_slice()).is_none());
+        // The transaction is one revision, and neither watchers nor reads of the past may see the states within it.
         self.merge_changes();
         self.commit();
         result
@@ -70,12 +75,16 @@ impl Machine {
 
     /// Returns what the operations of a branch would return, and changes nothing.
     pub(super) fn try_ops(&mut self, ops: &[Op]) -> Result<Vec<OpResult>, KvError> {
+        assert!(self.changes.is_empty(), "a trial must begin with an empty undo log");
+        let digest = self.rows.digest();
+        // Only one branch is carried out in the end, so each has the whole limit to itself.
         self.unlimited_effort += std::mem::take(&mut self.effort);
         let before = self.rows.bytes();
         let plan = self.plan_branch(true, ops);
         let results =
             self.carry_out_ops(plan).and_then(|results| self.check_growth(before).map(|()| results));
         self.undo();
+        assert!(self.rows.digest() == digest || mutant!(TxnByHalves), "an undo must restore every record");
         results
     }
 
@@ -102,6 +111,7 @@ impl Machine {
     }
 
     fn carry_out_ops(&mut self, Plan { ops, decided, .. }: Plan<'_>) -> Result<Vec<OpResult>, KvError> {
+        // The plan has its decisions in the order of the operations that need one.
         let mut decided = decided.into_iter();
         let mut results = Vec::with_capacity(ops.len());
         for (position, op) in ops.iter().enumerate() {
@@ -114,6 +124,7 @@ impl Machine {
             };
             results.push(result.map_err(|error| at_position(position, error))?);
         }
+        debug_assert_eq!(decided.len(), 0, "each decision of a plan must belong to an operation");
         Ok(results)
     }
 
@@ -123,6 +134,7 @@ impl Machine {
         if mutant!(TxnByHalves) {
             return self.commit();
         }
+        // In reverse, so that a key that was changed several times ends with its first record.
         for change in self.changes.iter().rev() {
             let old = match &change.old {
                 State::Absent => None,
@@ -169,9 +181,15 @@ impl Machine {
 
     /// Ends a revision: moves its changes, if there are any, to the history.
     pub(super) fn commit(&mut self) {
+        // Changes that take no revision were noted only for an undo.
         self.changes.retain(|change| change.revision > self.state.revision);
         if !self.changes.is_empty() {
             self.state.revision += 1;
+            assert!(self.state.has_history, "without a history, entries take revisions and changes do not");
+            debug_assert!(
+                self.changes.iter().all(|change| change.revision == self.state.revision),
+                "changes that are committed together must have the same revision"
+            );
             self.history.reach(self.state.revision);
             // A key that a transaction has created and deleted was never there.
             let changes =
@@ -326,6 +344,7 @@ impl Machine {
         let copied = if within == Within::Txn { length } else { length.min(BLOCK) };
         self.spend(copied + more.len())?;
         let old = self.rows.get(key).expect("the record exists");
+        // An undo needs the whole old record. Sharing it makes the append copy the value instead of changing it.
         let old = if within == Within::Txn { State::Whole(old.clone()) } else { State::of(old) };
         let row = self.rows.append(key, self.now(key), more);
         let version = row.version();

@@ -139,6 +139,7 @@ impl History {
         self.check_not_future(below)?;
         let is_new = below > self.oldest;
         if is_new {
+            // The changes of the revision `below` stay, so that a watch can still start there.
             self.forget_while(|revision, _| revision < below);
             self.journal.floor = below - 1;
             self.oldest = below;
@@ -189,6 +190,7 @@ impl History {
     pub(super) fn forget_while(&mut self, is_unwanted: impl Fn(Revision, u64) -> bool) {
         let mut forgotten = 0;
         for change in &self.journal.changes {
+            // The condition is checked only at the first change of a revision, so no revision is kept in part.
             if change.revision > self.journal.floor {
                 if !is_unwanted(change.revision, self.bytes) {
                     break;
@@ -200,10 +202,15 @@ impl History {
             forgotten += 1;
         }
         self.remove_oldest(forgotten);
+        assert!(
+            !self.journal.changes.is_empty() || self.bytes == 0,
+            "only changes may take space in the history"
+        );
     }
 
     /// Removes the changes of whole revisions from the journal, the digest and the checkpoints.
     fn remove_oldest(&mut self, mut count: usize) {
+        assert!(count <= self.journal.changes.len(), "only changes in the journal can be removed");
         let mut revision = 0;
         let mut position = 0;
         while count > 0 {
@@ -283,6 +290,7 @@ impl History {
         if let Some(row) = current.filter(|row| row.modified() <= at) {
             return Some(row.into());
         }
+        // A deletion always leaves a checkpoint. So if the key existed at that revision, this record descends from it.
         let mut past = Past::from(self.checkpoint_after(key, at).or(current)?);
         if past.head.created() > at {
             return None;

@@ -43,6 +43,7 @@ impl Lease {
     }
 
     fn acknowledge(&mut self, acked_below: u64) {
+        // A delayed command carries an older number. Going back to it would let a duplicate be executed again.
         self.acked_below = self.acked_below.max(acked_below);
         while let Some(first) = self.replies.first_entry()
             && *first.key() < self.acked_below
@@ -61,6 +62,7 @@ impl Lease {
         if let Some(outcome) = self.replies.get(&seq) {
             return (!mutant!(RetriesAgain)).then(|| outcome.clone());
         }
+        // A full session refuses the command. Dropping a reply instead would let its retry be executed twice.
         let is_full = self.replies.len() >= self.window as usize || self.bytes >= caps::SESSION_BYTES;
         is_full.then(|| {
             let max = self.window.into();
@@ -129,6 +131,7 @@ impl Leases {
         let lease = Arc::make_mut(self.table.get_mut(&id)?);
         if lease.renewed_ms != now_ms && !(lease.window == 0 && mutant!(RenewalsAreLost)) {
             let was_due = self.by_deadline.remove(&(lease.deadline_ms(), id));
+            assert!(was_due || mutant!(DeadSessionsServe), "the lease {id} must be indexed by its deadline");
             lease.renewed_ms = now_ms;
             if was_due {
                 self.by_deadline.insert((lease.deadline_ms(), id));
@@ -136,6 +139,7 @@ impl Leases {
         }
         let before = lease.bytes;
         lease.acknowledge(acked_below);
+        debug_assert!(!lease.replies.is_empty() || lease.bytes == 0, "only stored replies may take space");
         self.bytes -= before - lease.bytes;
         Some(lease)
     }
@@ -161,9 +165,14 @@ impl Leases {
     /// Removes a lease, if it exists.
     pub(super) fn remove(&mut self, id: LeaseId) {
         let Some(lease) = self.table.remove(&id) else { return };
+        assert!(self.bytes >= lease.bytes, "the replies of the session {id} must have been counted");
         self.bytes -= lease.bytes;
         self.sessions -= u64::from(lease.window > 0);
         self.by_deadline.remove(&(lease.deadline_ms(), id));
+        if self.table.is_empty() {
+            assert_eq!((self.bytes, self.sessions), (0, 0), "only existing sessions may be counted");
+            assert!(self.by_deadline.is_empty(), "only existing leases may have deadlines");
+        }
     }
 
     /// Returns the leases that have expired at this time, the earliest first.

@@ -216,9 +216,11 @@ impl Machine {
             _ if !is_current => return Err(KvError::LoadReplaced),
             LoadStep::Read(range) => return Ok(read_range(self.rows.map(), self.state.time_ms, &range)),
             LoadStep::Write { number, leases, records } if next_write > 0 && number >= next_write => {
+                // Later writes may replace the records of earlier ones, so none may be skipped or reordered.
                 if number > next_write {
                     return Err(KvError::Malformed(format!("write {next_write} of the load is missing")));
                 }
+                // Loaded records have no undo log, so everything is checked before the first one is stored.
                 self.check_loaded(&leases, &records)?;
                 self.write_loaded(leases, &records);
             }
@@ -288,6 +290,7 @@ impl Machine {
     }
 
     fn write_loaded(&mut self, leases: Vec<LoadedLease>, records: &[Record]) {
+        assert!(self.state.last_load.is_closed(), "only a closed store may bypass its history");
         self.state.last_load.next_write += 1;
         for LoadedLease { lease: id, ttl_ms, owner } in leases {
             let mut lease = Lease::new(ttl_ms, 0, self.state.time_ms);
@@ -307,6 +310,8 @@ impl Machine {
     }
 
     fn open_loaded(&mut self, after: Revision) -> Result<(), KvError> {
+        assert!(self.state.last_load.is_closed(), "only a closed store can be opened");
+        // Leases may follow their keys, so only now is it clear whether a key would never expire.
         if self.rows.leased().any(|(lease, _)| !self.leases.table().contains_key(&lease)) {
             return Err(KvError::LeaseExpired);
         }

@@ -166,6 +166,8 @@ impl Machine {
             self.close_at_start(&command.command);
         }
         self.skip(index);
+        // Time comes from the log, so that all replicas expire the same keys. It never goes back, although the clock of
+        // a new leader may be behind.
         self.state.time_ms = self.state.time_ms.max(command.time_ms);
         self.max_value_bytes = command.max_value_bytes.unwrap_or(u64::MAX).min(caps::VALUE_BYTES);
         // Before the session, which must not store this refusal: the client tries again.
@@ -177,10 +179,25 @@ impl Machine {
         let (command, restrictions) = command.command.without_restrictions();
         self.restrictions = restrictions;
         self.check_judged(&command)?;
-        match stamp {
+        let revision = self.state.revision;
+        let outcome = match stamp {
             None => self.execute(command, None),
             Some(stamp) => self.execute_once(stamp, command),
-        }
+        };
+        self.check_invariants(revision);
+        outcome
+    }
+
+    /// Asserts, in debug builds, what holds between two entries. `before` is the revision before the last command.
+    fn check_invariants(&self, before: Revision) {
+        let revision = self.state.revision;
+        debug_assert!(revision >= before, "the revision must not fall from {before} to {revision}");
+        debug_assert!(self.changes.is_empty(), "a command must commit or undo all its changes");
+        let journal = self.history.journal();
+        let oldest = self.history.oldest();
+        debug_assert_eq!(journal.revision(), revision, "the history must end at the revision of the store");
+        debug_assert!(oldest <= revision, "the current revision must be readable");
+        debug_assert!(journal.floor() <= oldest, "the journal must have all changes after revision {oldest}");
     }
 
     /// Advances to the committed entry at `index`. An entry without a command (a no-op or a membership change) needs
@@ -360,6 +377,7 @@ impl Machine {
         };
         let leases = self.leases.due(now_ms).filter(|lease| is_free(self.keeps_lease(*lease)));
         for lease in leases.take(caps::EXPIRIES).collect::<Vec<_>>() {
+            // A lease ends with all its keys in one revision, so the limit applies only between leases.
             if removed < caps::EXPIRIES {
                 removed += 1 + self.end_lease(lease);
             }
@@ -370,6 +388,7 @@ impl Machine {
             self.commit();
             removed += 1;
         }
+        // All that is still due is reserved. Without a pause, the leader would propose one `Advance` after another.
         let pauses = kept > 0 && removed < caps::EXPIRIES;
         self.expiry_paused_until =
             if pauses { now_ms.saturating_add(EXPIRY_PAUSE_MS + kept / KEPT_PER_MS) } else { 0 };
@@ -385,6 +404,7 @@ impl Machine {
         let keys: Vec<Key> = self.rows.keys_of_lease(id).cloned().collect();
         let count = keys.len();
         keys.into_iter().for_each(|key| self.delete(key));
+        debug_assert!(self.rows.keys_of_lease(id).next().is_none(), "no key may outlive the lease {id}");
         self.commit();
         count
     }
@@ -443,6 +463,8 @@ impl Machine {
         if is_session || !self.state.has_history {
             self.check_session(stamp.session)?;
         }
+        // The replies of an expired session are gone, so a retry cannot be told from a new command, and neither may be
+        // executed (Raft dissertation, section 6.3).
         if !is_session {
             return Err(KvError::SessionExpired);
         }
@@ -454,6 +476,8 @@ impl Machine {
             return self.execute(command, None);
         }
         let known = session.outcome(stamp.seq);
+        // A transaction over several shards has no reply until it is decided, so its retry must be recognized by its
+        // open attempt.
         if matches!(command, Command::Step(_)) {
             self.check_not_begun(stamp)?;
         }
@@ -461,6 +485,8 @@ impl Machine {
             return outcome;
         }
         let outcome = self.execute(command, Some(stamp));
+        // Final errors are stored, too. A retry that succeeded later would contradict an answer that the client may
+        // have seen.
         self.leases.remember_final(stamp.session, stamp.seq, &outcome);
         outcome
     }
@@ -474,6 +500,7 @@ impl Machine {
         for lease in command.ops().filter_map(Op::lease) {
             self.check_owner(lease)?;
         }
+        // Prepared parts have voted on the present state of their keys, and the check must precede any change.
         if self.transactions.has_parts() {
             self.check_unreserved(&command)?;
         }

@@ -63,6 +63,14 @@ impl Rows {
                 let old = self.map.remove(key);
                 self.reserved -= u64::from(old.is_some() && is_reserved(key));
                 self.note_replaced(key, old.as_ref(), Expiry::Never);
+                if self.map.is_empty() {
+                    debug_assert_eq!(
+                        (self.bytes, self.digest, self.reserved),
+                        (0, 0, 0),
+                        "only records may be counted"
+                    );
+                    debug_assert!(self.by_expiry.is_empty(), "only records may wait for their expiry");
+                }
                 old
             }
         }
@@ -73,6 +81,7 @@ impl Rows {
         let mut expiry = Expiry::Never;
         let old = self.map.put(key, |old| {
             let row = make(old);
+            debug_assert!(row.key() == key, "a record must be stored under its own key");
             expiry = row.expiry();
             self.digest = self.digest.wrapping_add(row.digest());
             self.bytes += row.footprint();
@@ -96,12 +105,21 @@ impl Rows {
     fn note_replaced(&mut self, key: &[u8], old: Option<&Row>, expiry: Expiry) {
         if let Some(old) = old {
             self.digest = self.digest.wrapping_sub(old.digest());
+            debug_assert!(
+                self.bytes >= old.footprint(),
+                "a record must have been counted when it was stored"
+            );
             self.bytes -= old.footprint();
         }
         let old_expiry = old.map_or(Expiry::Never, Row::expiry);
         if old_expiry != expiry {
             let key = Key::new(key);
-            self.by_expiry.remove(&(old_expiry, key.clone()));
+            let was_indexed = self.by_expiry.remove(&(old_expiry, key.clone()));
+            assert_eq!(
+                was_indexed,
+                old_expiry != Expiry::Never,
+                "exactly the records that can expire must be indexed"
+            );
             if expiry != Expiry::Never {
                 self.by_expiry.insert((expiry, key));
             }

@@ -71,6 +71,7 @@ impl Restorer {
             return Err(RestoreError("the snapshot is incomplete".to_owned()));
         };
         self.restore_history()?;
+        // The checksums show that the chunks are intact. The hash shows that they add up to the state that was saved.
         let actual = self.machine.hash();
         if actual != expected {
             return Err(RestoreError(format!("the restored state has hash {actual}, expected {expected}")));
@@ -258,6 +259,7 @@ impl Restorer {
                 if is_ahead && !machine.state.has_history {
                     return Err("a lease ID above the revision".to_owned());
                 }
+                // This also rules out a duplicate, which `Leases::add` would take for a bug.
                 if matches!(previous, Previous::Lease(before, _) if *before >= id) {
                     return Err("the leases are out of order".to_owned());
                 }
@@ -285,6 +287,7 @@ impl Restorer {
             (REPLY, _) => return Err("a reply without a lease".to_owned()),
             (RECORD, previous) => {
                 let row = Row::from_body(std::mem::take(&mut body.0)).ok_or("an invalid record")?;
+                // The tree appends the record without a search, and relies on this order.
                 if matches!(previous, Previous::Record(before) if before.key() >= row.key()) {
                     return Err("the records are out of order".to_owned());
                 }

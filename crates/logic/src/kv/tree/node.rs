@@ -50,6 +50,11 @@ impl Node {
     }
 
     fn branch(separators: Vec<Key>, children: Vec<Node>, bounds: Bounds<'_>) -> Node {
+        assert_eq!(
+            children.len(),
+            separators.len() + 1,
+            "a branch must have a separator between any two children"
+        );
         let len = children.iter().map(Node::len).sum::<usize>();
         let separators = Sorted::new(separators, bounds);
         let children = children.into_iter().collect();
@@ -205,6 +210,7 @@ impl Branch {
         let mut content = Content::of(&mut self.children[at]);
         let mut next = Content::of(&mut self.children.remove(at + 1));
         let separator = self.separators.remove(at);
+        // Between leaves the separator is only a bound. Between branches it must go on separating their children.
         if !content.children.is_empty() {
             content.separators.push(separator);
         }
@@ -249,6 +255,7 @@ impl Content {
             let rows = self.rows.split_off(kept);
             let below = self.rows[kept - 1].key();
             let above = rows[0].key();
+            assert!(below < above, "the keys of a leaf must ascend");
             // The shortest key between the two saves memory, and is more often inline.
             let shared = below.iter().zip(above).take_while(|(one, other)| one == other).count();
             return (Key::new(&above[..=shared]), Content { rows, ..Content::default() });

@@ -69,6 +69,10 @@ impl<T: Keyed> Sorted<T> {
     pub(super) fn new(entries: impl IntoIterator<Item = T>, bounds: Bounds<'_>) -> Self {
         let entries = entries.into_iter().collect();
         let mut sorted = Sorted { shared: bounds.shared() as u32, heads: [0; CAPACITY], entries };
+        debug_assert!(
+            sorted.entries.is_sorted_by(|one, next| one.key() < next.key()),
+            "the keys of a node must ascend"
+        );
         for at in 0..sorted.entries.len() {
             sorted.heads[at] = sorted.head(sorted.entries[at].key());
         }
