@@ -90,7 +90,13 @@ impl Log {
         // A shard's positions ascend with its indexes, so its entries come out in order.
         wanted.sort_unstable_by_key(|(_, _, position)| (position.segment, position.at));
         self.read_entries(&wanted, |at, entry| {
-            shards.get_mut(&wanted[at].0).expect("inserted above").entries.push(entry);
+            let shard = shards.get_mut(&wanted[at].0).expect("inserted above");
+            assert_eq!(
+                entry.index,
+                shard.last().index + 1,
+                "the entries of a shard must be read without a gap"
+            );
+            shard.entries.push(entry);
         })?;
         Ok(shards)
     }
@@ -242,6 +248,7 @@ impl Log {
         }
         self.leave_large_segment()?;
         loop {
+            // Only the lowest segment is ever released, so recovery can take any gap in the numbers for a lost file.
             while self.segments.len() > 1 && self.blockers().next().is_none() {
                 self.release_lowest()?;
             }
@@ -277,6 +284,10 @@ impl Log {
     /// Moves the shards that keep the lowest segment alive to the end of the log. Returns false if that is not possible
     /// now.
     fn relocate(&mut self) -> Result<bool, StorageError> {
+        assert!(
+            self.segments.len() > 1,
+            "shards must be moved to another segment than the one that they leave"
+        );
         let lowest = self.segments[0].id;
         let state: Vec<(ShardId, Index)> = self.blockers().map(|(id, log)| (id, log.first)).collect();
         if self.rounds == 0 || self.considered == state {
@@ -315,6 +326,8 @@ impl Log {
             return self.note_damage(segment, read.map(drop)).map(|()| false);
         }
         let shard = read?.remove(&id).unwrap_or_default();
+        // Entries replace all later ones, so the whole log of the shard moves, and in one frame: a crash leaves either
+        // the old copy or the new one.
         let mut batch = Batch { entries: shard.entries, ..Batch::new(id) };
         if mutant!(RelocatesParts) {
             let positions = &self.shards[&id].positions;

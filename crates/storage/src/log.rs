@@ -168,6 +168,7 @@ impl Log {
 
     /// Like [`Log::append`], with a choice of whether the reserved spare may be used.
     pub(super) fn append_within(&mut self, batches: &[Batch], reserve: Reserve) -> Result<(), StorageError> {
+        // Encoding changes the state in memory, so everything that can refuse the batches comes first.
         self.ensure_space(batches, reserve)?;
         if mutant!(ManyUnsyncedFrames) && batches.len() > 1 {
             let (first, rest) = batches.split_at(1);
@@ -179,6 +180,12 @@ impl Log {
 
     /// Writes the batches as one frame.
     fn write_frame(&mut self, batches: &[Batch], durably: bool) -> Result<(), StorageError> {
+        assert!(!self.stopped, "nothing may be written after a failed write");
+        assert!(
+            !self.is_reopened,
+            "a torn frame must be erased or left behind before the next one is written"
+        );
+        assert!(!self.is_active_damaged(), "a damaged segment must take no more frames");
         self.buffer.clear();
         self.buffer.resize(FRAME_HEADER, 0);
         for batch in batches {
@@ -188,6 +195,9 @@ impl Log {
             return Ok(());
         }
         let active = self.segments.back().expect("an open log has a segment");
+        // A frame shares no block with the one before it, so a torn write cannot damage what was acknowledged.
+        assert!(self.offset.is_multiple_of(active.block.into()), "a frame must begin at a block boundary");
+        assert_eq!(active.block, self.options.block, "a frame must be padded to the blocks of its segment");
         frame::seal(&mut self.buffer, 0, active.salt, self.seq, self.options.block);
         let end = self.offset + self.buffer.len() as u64;
         assert!(end <= active.end(), "`Batch::cost` must be an upper bound, so that a frame fits");
@@ -197,6 +207,8 @@ impl Log {
         } else {
             self.disk.write(&self.active, self.offset, &self.buffer)
         };
+        // A failed write is not retried. The kernel may have dropped the pages, and a second sync would then report
+        // success for data that never reached the disk.
         if let Err(error) = written
             && (!mutant!(RetriesFailedSync) || self.disk.sync(&self.active).is_err())
         {
@@ -266,10 +278,12 @@ impl Log {
             write(out, shard, Change::Snapshot(mark.clone()));
             self.is_seal_due = true;
         }
+        // The snapshot of this batch counts: a frame is atomic, so no crash keeps the compaction without the snapshot.
         let covered = shard.meta.snapshot.as_ref().map_or(0, |mark| mark.meta.last.index);
         if let Some(to) = batch.reset {
             assert!(to.index <= covered, "{id}: the log is reset to {to}, but no snapshot covers this");
             assert!(to.index >= shard.meta.compacted.index, "{id}: snapshot {to} is older than the log");
+            // Later entries stay only if the log agrees with the snapshot at its last entry (Raft paper, section 7).
             let keep_tail = to.index <= shard.meta.last.index && shard.term_at(to.index) == Some(to.term);
             write(out, shard, Change::Compact { to, keep_tail });
         }
@@ -280,6 +294,11 @@ impl Log {
             if let Err(reason) = shard.accepts(first.index) {
                 panic!("{id}: {reason}");
             }
+            debug_assert!(
+                batch.entries.is_sorted_by(|entry, next| entry.index + 1 == next.index),
+                "{id}: the entries of a batch must be consecutive, because only the first index is stored"
+            );
+            // Replaced entries stay in their frames. Recovery replays the same cut, and so drops them again.
             shard.cut(first.index);
             let segment = self.segments.back().expect("an open log has a segment").id;
             let frame = u32::try_from(self.offset).expect("segments are shorter than 4 GiB");

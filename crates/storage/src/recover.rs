@@ -44,6 +44,8 @@ pub(super) fn open(
     options: LogOptions,
     entries: Load,
 ) -> Result<(Log, Recovered), StorageError> {
+    // The last process may have ended between a rename and its sync. Nothing may build on a name that a power failure
+    // could still undo.
     if !mutant!(NamesUnsyncedAtOpen) {
         disk.sync_dir().map_err(|error| StorageError::failed("sync", "the log directory", &error))?;
     }
@@ -154,9 +156,11 @@ fn missing_behind(id: u32) -> StorageError {
 fn load(disk: &dyn Disk, id: u32, mut bytes: Vec<u8>) -> Result<Image, StorageError> {
     let name = segment_name(id);
     let failed = |call, error| StorageError::failed(call, &name, &error);
+    // The last process may have written a frame without syncing it. Whatever is recovered counts as durable.
     if !mutant!(FilesUnsyncedAtOpen) {
         disk.sync(&name).map_err(|error| failed("sync", error))?;
     }
+    // After a failed sync, the cache can hold pages that look clean and are not on the device.
     if !mutant!(StalePagesAtOpen) {
         disk.evict(&name).map_err(|error| failed("evict", error))?;
     }
@@ -185,6 +189,8 @@ impl Replay {
         let damaged = |offset: usize, found: String| StorageError::damaged(&image.name, offset as u64, found);
         // Data from earlier uses of the file have another salt.
         for (start, found, payload) in frame::scan(&image.bytes, header.salt, header.block) {
+            // A valid frame is written only after all earlier ones are durable, so a gap before it is damage, not a
+            // torn write. If frames are merely missing, `holes` decides later whether they are needed.
             if start != offset || (found != seq && !mutant!(FramesFitAnywhere)) {
                 let error = damaged(
                     offset,
@@ -208,6 +214,7 @@ impl Replay {
                 "the first frame of the segment is damaged, but it was durable before the file was renamed";
             return Err(damaged(offset, found.to_owned()));
         }
+        // No frame follows the last one to show that it was durable. Only a seal tells its loss from a torn write.
         if let Some(seal) = seal.filter(|seal| seal.seq >= seq) {
             if seal.seq > seq {
                 let found =
@@ -219,6 +226,11 @@ impl Replay {
         }
         self.note_torn_write(image, &header, offset, seq);
         self.log.sealed = seal.map(|seal| seal.seq);
+        assert!(offset as u64 <= header.end(), "the frames of a segment must end before its last block");
+        assert!(
+            self.log.segments.back().is_none_or(|last| last.id + 1 == header.id),
+            "segments must be replayed in order, without gaps"
+        );
         self.log.segments.push_back(header);
         self.log.active.clone_from(&image.name);
         self.log.offset = offset as u64;
@@ -308,6 +320,7 @@ impl Replay {
                 }
                 Record::Meta(meta) if announced.is_some() => {
                     described += 1;
+                    // The first segment supplies the state. Each later one must repeat what the replay has arrived at.
                     let known = match self.log.shards.get(&shard) {
                         Some(shard) => shard.meta == meta,
                         None => self.log.segments.is_empty(),

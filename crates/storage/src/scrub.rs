@@ -183,6 +183,7 @@ impl Log {
         let inside =
             self.shards.iter().filter(|(_, it)| it.positions.front().is_some_and(|it| it.segment <= last));
         let inside: Vec<_> = inside.map(|(id, shard)| (*id, shard.first)).collect();
+        assert!(!self.is_active_damaged(), "shards must be moved to an intact segment");
         let tried = std::mem::take(&mut self.stranded);
         for (id, first) in inside {
             let may_move =

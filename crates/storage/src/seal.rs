@@ -79,6 +79,10 @@ impl Log {
             return Ok(());
         }
         let active = self.segments.back().expect("an open log has a segment");
+        debug_assert!(
+            self.sealed < Some(self.seq),
+            "a seal must cover more frames than the one that it replaces"
+        );
         let block = Seal::of(self.seq, &self.shards).encode(active);
         match self.disk.write_durable(&self.active, active.end(), &block) {
             Ok(()) => self.sealed = Some(self.seq),

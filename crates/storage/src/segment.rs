@@ -202,10 +202,12 @@ impl Log {
     pub(super) fn start_segment(&mut self, frame_bytes: u64, reserve: Reserve) -> Result<(), StorageError> {
         let id = self.segments.back().map_or(1, |segment| segment.id + 1);
         let block = self.options.block;
+        // Each segment begins with the state of all shards, so that releasing earlier ones loses no term or vote.
         self.encode_state();
         let head = frame::padded(self.buffer.len(), block) as u64;
         let bytes = self.options.segment_bytes.max(head + frame_bytes + u64::from(block));
         let spare = self.take_spare(bytes, reserve)?;
+        // A recycled file still contains valid frames. A new salt keeps recovery from taking them for new ones.
         let salt = if mutant!(FramesFitAnywhere) { 0 } else { salt(self.options.seed, id) };
         let node = self.options.node;
         let first_seq = self.seq;
@@ -213,6 +215,11 @@ impl Log {
         let segment = SegmentHeader { id, node, block, first_seq, bytes, salt };
         segment.write(&mut self.buffer);
         frame::seal(&mut self.buffer, block as usize, salt, first_seq, block);
+        assert_eq!(self.buffer.len() as u64, head, "the next frame must begin where the first one ends");
+        assert!(
+            head + frame_bytes <= segment.end(),
+            "a new segment must have space for the frame that needs it"
+        );
         let name = segment_name(id);
         if mutant!(NameBeforeHead) {
             self.name_segment(&spare.name, &name)?;
@@ -222,6 +229,7 @@ impl Log {
         let seal = Seal::of(first_seq + 1, &self.shards);
         let written = self.disk.write_durable(target, segment.end(), &seal.encode(&segment));
         if let Err(error) = written.and_then(|()| self.disk.write_durable(target, 0, &self.buffer)) {
+            // The file does not have the name of a segment yet, so the log is unchanged and can go on.
             if is_full(&error) {
                 self.spares.ready.push(spare.clone());
                 return Err(StorageError::Full { file: spare.name, needed: head });
@@ -231,6 +239,7 @@ impl Log {
         if !mutant!(NameBeforeHead) {
             self.name_segment(&spare.name, &name)?;
         }
+        // The note comes last. Before the new name is durable, a crash would make it report a segment as lost.
         if let Some(last) = self.segments.back().copied() {
             self.note_successor(last, segment)?;
         }
@@ -288,6 +297,7 @@ impl Log {
 
     /// Notes in a segment that another one follows it. That one must be durable.
     fn note_successor(&mut self, last: SegmentHeader, next: SegmentHeader) -> Result<(), StorageError> {
+        assert_eq!(next.id, last.id + 1, "segments must be numbered without gaps");
         let mut note = vec![0; FRAME_HEADER];
         note.extend_from_slice(&next.id.to_le_bytes());
         frame::seal(&mut note, 0, last.salt, next.first_seq, last.block);
@@ -331,7 +341,15 @@ impl Log {
 
     /// Releases the lowest segment, which must have no live entries.
     pub(super) fn release_lowest(&mut self) -> Result<(), StorageError> {
+        assert!(self.segments.len() > 1, "the segment that takes the appends must not be released");
         let segment = self.segments.pop_front().expect("there is a lowest segment");
+        debug_assert!(
+            self.shards
+                .values()
+                .filter_map(|shard| shard.positions.front())
+                .all(|first| first.segment > segment.id),
+            "a released segment must have no live entries"
+        );
         let name = segment_name(segment.id);
         let spare = self.spares.fresh_name();
         let exists = match self.disk.rename(&name, &spare) {
@@ -339,6 +357,8 @@ impl Log {
             Err(error) if self.is_known_loss(segment.id, &error) => false,
             Err(error) => return Err(self.fail("rename", &name, &error)),
         };
+        // The new name must be durable before the file is overwritten, or a crash could bring back the old name with
+        // other contents.
         if !mutant!(ReusesBeforeSync) {
             self.disk.sync_dir().map_err(|error| self.fail("sync", "the log directory", &error))?;
         }
@@ -439,6 +459,7 @@ impl Log {
         result: Result<(), StorageError>,
     ) -> Result<(), StorageError> {
         if let FileTask::Prepare { name, bytes } = task {
+            assert!(self.spares.preparing > 0, "a spare must have been requested before it is finished");
             self.spares.preparing -= 1;
             match &result {
                 Ok(()) => self.spares.ready.push(Spare { name, bytes }),

@@ -113,6 +113,7 @@ impl ShardLog {
     pub fn cut(&mut self, index: Index) {
         while self.first + self.positions.len() as u64 > index {
             let Some(position) = self.positions.pop_back() else {
+                // During recovery, the replaced entries may have been in segments that are released.
                 self.first = index;
                 break;
             };
@@ -124,7 +125,12 @@ impl ShardLog {
     pub fn push(&mut self, segment: u32, frame: u32, EntrySpan { term, at, length }: EntrySpan) {
         self.meta.last = LogPosition { index: self.first + self.positions.len() as u64, term };
         self.bytes += u64::from(length);
-        self.positions.push_back(Position { term, segment, frame, at: frame + at, length });
+        let position = Position { term, segment, frame, at: frame + at, length };
+        debug_assert!(
+            self.positions.back().is_none_or(|last| (last.segment, last.at) < (segment, position.at)),
+            "the positions of a shard must ascend with its indexes"
+        );
+        self.positions.push_back(position);
     }
 
     /// Checks that the log can be compacted to this position without losing later entries.
@@ -151,6 +157,7 @@ impl ShardLog {
             self.bytes -= u64::from(position.length);
             self.first += 1;
         }
+        assert!(!self.positions.is_empty() || self.bytes == 0, "only live entries may be counted");
         self.meta.compacted = to;
     }
 

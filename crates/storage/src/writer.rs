@@ -455,6 +455,7 @@ impl Writer {
                     self.add(batch, cost, done);
                 }
                 Item::Reload(shard, done) => {
+                    // The shard continues from the result, so that must include all batches that it submitted before.
                     self.flush()?;
                     self.work.refused.remove(&shard);
                     let result = self.log.reload(shard);
@@ -519,6 +520,11 @@ impl Writer {
         if self.work.batches.is_empty() {
             return Ok(());
         }
+        assert_eq!(self.work.batches.len(), self.work.done.len(), "each batch must have one completion");
+        debug_assert!(
+            self.work.batches.iter().all(|batch| !self.work.refused.contains(&batch.shard)),
+            "a batch must not be written after an earlier one of its shard was refused"
+        );
         let mut result = self.log.append(&self.work.batches);
         let has_commands =
             |batch: &Batch| batch.entries.iter().any(|it| matches!(it.payload, Payload::Command(_)));
@@ -527,6 +533,7 @@ impl Writer {
             result = self.log.append_within(&self.work.batches, Reserve::Use);
         }
         self.shared.full.store(matches!(result, Err(StorageError::Full { .. })), Ordering::Relaxed);
+        // Later batches of these shards build on the refused ones, and would leave a gap in their logs.
         if result.is_err() {
             self.work.refused.extend(self.work.batches.iter().map(|batch| batch.shard));
         }

@@ -94,6 +94,7 @@ impl SnapshotWriter {
     /// `Refused` if it is damaged or not the next chunk, and `Full` if there is no space. Else `Failed`.
     pub fn push_stored(&mut self, stored: &[u8]) -> Result<(), StorageError> {
         let number = self.summary.count;
+        // The checksum is that of the sender's file, so this also finds damage on its disk.
         if let Err(reason) = format::verify_chunk(stored, number) {
             return Err(StorageError::Refused(format!("refused chunk {number} of {}: {reason}", self.name)));
         }
@@ -148,6 +149,8 @@ impl SnapshotWriter {
         let disk = &self.store.disk;
         let digest = self.summary.digest();
         let name = complete_name(&self.meta, digest);
+        // The contents are durable before the name, and the name before the log refers to it. So no crash leaves a
+        // snapshot that the log names incomplete or missing.
         disk.sync(&self.name).map_err(|error| StorageError::failed("sync", &self.name, &error))?;
         disk.rename(&self.name, &name).map_err(|error| StorageError::failed("rename", &self.name, &error))?;
         self.published = true;
