@@ -305,7 +305,9 @@ impl Raft {
         let Mode::Replicate(window) = &mut progress.mode else { return };
         // A late answer is dropped, and the entries are requested again.
         let is_next = entries.first().is_some_and(|first| first.index == progress.next);
-        if !std::mem::take(&mut window.is_reading) || !is_next {
+        // If the log was compacted meanwhile, the entry before these is gone, and the follower gets a snapshot.
+        let is_compacted = progress.next <= self.log.base().index;
+        if !std::mem::take(&mut window.is_reading) || !is_next || is_compacted {
             return;
         }
         let mut entries = entries.into_iter().peekable();

@@ -889,3 +889,19 @@ fn random_messages_cause_no_panic() {
         }
     }
 }
+
+#[test]
+fn entries_that_were_compacted_while_they_were_read_are_replaced_by_the_snapshot() {
+    let all = entries(&[1, 1, 2, 2, 2, 3]);
+    let cost = all[0].cost();
+    let unread = Unread { base: at(1, 1), runs: vec![(at(2, 1), cost), (at(5, 2), 3 * cost)] };
+    let mut raft = start(Restored { unread, ..restored(3, Some(meta(5, 2)), all[5..].to_vec()) }).unwrap();
+    lead(&mut raft);
+    let reply = |outcome| from(2, 4, Message::AppendReply { outcome, round: 0 });
+    drive(&mut raft, reply(AppendOutcome::Rejected { prev: 6, hint: at(2, 1) }));
+    drive(&mut raft, reply(AppendOutcome::Accepted { matched: 2 }));
+    raft.limit_log(cost);
+    raft.step(Input::SnapshotTaken { position: at(5, 2), keep_bytes: 0 });
+    raft.step(Input::EntriesRead { to: NodeId(2), entries: all[2..5].to_vec() });
+    assert!(raft.ready().snapshot_wanted.iter().any(|wanted| wanted.to == NodeId(2)));
+}
