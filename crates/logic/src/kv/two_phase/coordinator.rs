@@ -208,8 +208,11 @@ impl Coordinator {
     /// Asks the participant that comes first, or after its vote all others.
     fn ask(&mut self, number: u64) {
         let voting = self.voting.get_mut(&number).expect("the attempt votes");
-        let first = voting.request().first.filter(|first| !voting.trials.contains_key(first));
         let all = voting.open.others.iter().copied().chain([self.home]);
+        // Another node may have chosen the first one, and the vote of a shard that takes no part must not count.
+        let is_pending =
+            |first: &ShardId| all.clone().any(|it| it == *first) && !voting.trials.contains_key(first);
+        let first = voting.request().first.filter(is_pending);
         voting.asked = match first {
             Some(first) => BTreeSet::from([first]),
             None => all.filter(|shard| !voting.trials.contains_key(shard)).collect(),
