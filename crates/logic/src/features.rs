@@ -65,5 +65,8 @@ pub const VISITORS: Level = HEALING;
 /// Lets a cluster know that a copy has replaced it, and the copy whether clients have used it.
 #[doc(hidden)]
 pub const SUCCESSORS: Level = HEALING;
+/// Counts each record that a transaction lists towards its effort, not only the keys and values.
+#[doc(hidden)]
+pub const LISTING_EFFORT: Level = HEALING;
 /// The highest level that this program supports.
 pub const NEWEST: Level = HEALING;

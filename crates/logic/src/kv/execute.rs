@@ -231,6 +231,9 @@ impl Machine {
         match op {
             Op::Get { .. } | Op::Range(_) => {
                 let result = self.read(op)?.result;
+                if self.state.level >= features::LISTING_EFFORT {
+                    self.effort += (result.parts() as u64 - 1) * caps::LISTED_RECORD_EFFORT;
+                }
                 self.spend(result.payload())?;
                 Ok(result)
             }

@@ -42,6 +42,9 @@ pub mod caps {
     /// append in a transaction copies the whole value, and the old value is kept until the transaction has succeeded.
     /// So without this limit, a small request could block every replica for seconds and take gigabytes of memory.
     pub const TXN_EFFORT: u64 = 32 << 20;
+    /// The cost of a record in a range, apart from its key and value. It is less than the record takes in a frame, so
+    /// no deliverable reply is refused. It is enough to keep a stored reply within one chunk of a snapshot.
+    pub(crate) const LISTED_RECORD_EFFORT: u64 = 40;
     /// Maximum size of the results of a transaction over several shards, and of each branch in each shard, as a frame
     /// has them. A vote with two branches must fit into a frame.
     pub(crate) const TXN_REPLY_BYTES: u64 = 7 << 20;

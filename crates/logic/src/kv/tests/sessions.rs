@@ -240,3 +240,20 @@ fn a_session_from_before_an_upgrade_stays_usable() {
     rig.user = Some("ann");
     assert_eq!(rig.log(stamp(session, 1, 1), add("a")), version(1));
 }
+
+#[test]
+fn a_transaction_cannot_store_a_reply_of_millions_of_small_records() {
+    let mut rig = Rig::new();
+    rig.log(None, Command::use_level(crate::features::LISTING_EFFORT)).unwrap();
+    for number in 0..10_000 {
+        rig.op(put(&format!("{number:04}"), "")).unwrap();
+    }
+    let session = rig.grant(60_000, 8);
+    let mut list = |seq, times| {
+        let txn = Txn { then: vec![Op::Range(Range::default()); times], ..Txn::default() };
+        rig.log(Some(Stamp { session, seq, acked_below: seq }), Command::Txn(txn))
+    };
+    assert!(list(1, 35).is_ok(), "this reply nearly fills a frame");
+    let refused = list(2, 200).map(drop).unwrap_err();
+    assert!(refused.to_string().contains("max_txn_effort"), "{refused}");
+}
