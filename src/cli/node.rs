@@ -30,7 +30,7 @@ use crate::node::process::{logging, run};
   quorate node --config config/single.toml               run the only node of a configuration
   quorate node --join 127.0.0.1:7101 --data /tmp/new     join a running cluster as a new node
   quorate node --data /tmp/new                           restart that node
-  quorate node --join n1:7101 --data /data --replace 3   replace a node whose disk was lost
+  quorate node --join n1:7101 --data /data --replace 3   replace a node that is gone for good
   quorate node list")]
 pub(super) struct Args {
     #[command(subcommand)]

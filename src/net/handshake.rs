@@ -167,9 +167,9 @@ pub enum HandshakeError {
     /// The node has another data directory than before.
     #[error(
         "{node} has a different data directory ({actual:016x}) than before ({known:016x}), so its votes and \
-         acknowledged writes are missing. Unless it heals by itself, restore the old directory; if that is lost, \
-         replace this node with a new one: `quorate node --join HOST:PORT --data DIR --replace {0}` with an \
-         empty DIR",
+         acknowledged writes are missing. Unless it heals by itself, restore the old directory (never a backup \
+         of it); if that is lost, replace this node with a new one: `quorate node --join HOST:PORT --data DIR \
+         --replace {0}` with an empty DIR",
         node.0
     )]
     Store {

@@ -47,12 +47,19 @@ pub const PASSWORD_BYTES: usize = 72;
 pub type Users = BTreeMap<String, User>;
 
 /// A user.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
     /// [`Token::digest`] of the user's token.
     pub token: String,
     /// The permissions of the user.
     pub access: Access,
+}
+
+/// Leaves out the digest, because changes of users are logged.
+impl std::fmt::Debug for User {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("User").field("access", &self.access).finish_non_exhaustive()
+    }
 }
 
 /// The permissions of a user.
