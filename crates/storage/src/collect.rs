@@ -309,26 +309,34 @@ impl Log {
             return Ok(false);
         }
         self.rounds -= 1;
-        for (_, id) in blockers {
-            if !self.move_shard(id, lowest)? {
+        self.move_shards(blockers.into_iter().map(|(_, id)| id), lowest)
+    }
+
+    /// Appends the whole logs of shards again, which replaces the old copies. Returns false if one of them is damaged,
+    /// or the disk is full.
+    pub(super) fn move_shards(
+        &mut self,
+        ids: impl IntoIterator<Item = ShardId>,
+        lowest: u32,
+    ) -> Result<bool, StorageError> {
+        // Their entries are mixed in the same frames, so one pass for all costs as much as one for each.
+        let read = self.read_shards(ids, Load::AllEntries);
+        if let Err(StorageError::Damaged { file, .. }) = &read {
+            let segment = segment_id(file).expect("entries are read from segments");
+            return self.note_damage(segment, read.map(drop)).map(|()| false);
+        }
+        for (id, shard) in read? {
+            if !self.append_again(id, shard.entries, lowest)? {
                 return Ok(false);
             }
         }
         Ok(true)
     }
 
-    /// Appends the whole log of a shard again, which replaces the old copy. Returns false if that is damaged, or the
-    /// disk is full.
-    pub(super) fn move_shard(&mut self, id: ShardId, lowest: u32) -> Result<bool, StorageError> {
-        let read = self.read_shards([id], Load::AllEntries);
-        if let Err(StorageError::Damaged { file, .. }) = &read {
-            let segment = segment_id(file).expect("entries are read from segments");
-            return self.note_damage(segment, read.map(drop)).map(|()| false);
-        }
-        let shard = read?.remove(&id).unwrap_or_default();
+    fn append_again(&mut self, id: ShardId, entries: Vec<Entry>, lowest: u32) -> Result<bool, StorageError> {
         // Entries replace all later ones, so the whole log of the shard moves, and in one frame: a crash leaves either
         // the old copy or the new one.
-        let mut batch = Batch { entries: shard.entries, ..Batch::new(id) };
+        let mut batch = Batch { entries, ..Batch::new(id) };
         if mutant!(RelocatesParts) {
             let positions = &self.shards[&id].positions;
             batch.entries.truncate(positions.iter().filter(|position| position.segment == lowest).count());

@@ -188,7 +188,7 @@ impl Log {
         for (id, first) in inside {
             let may_move =
                 self.shards[&id].bytes <= self.options.relocate_bytes && tried.get(&id) != Some(&first);
-            if !may_move || !self.move_shard(id, last)? {
+            if !may_move || !self.move_shards([id], last)? {
                 self.stranded.insert(id, first);
             }
         }
