@@ -194,7 +194,8 @@ impl RaftPeer {
         self.flushing = false;
         self.tick();
         self.check_map();
-        self.limit_log();
+        let allowance = self.allowance();
+        self.limit_log(allowance);
         let output = self.core.ready();
         let commit = self.core.commit();
         self.replica.observer.observe(self.replica.shard, || Observation::Output { commit, output: &output });
@@ -202,7 +203,7 @@ impl RaftPeer {
         self.compare_if_due();
         let (used, limit) = self.core.log_bytes();
         self.replica.log_space.set(used as u64, limit as u64, self.schedule.snapshot_time(self.last_tick));
-        self.consider_snapshot();
+        self.consider_snapshot(allowance.log_disk_bytes);
         self.set_timer(ctx);
     }
 

@@ -2,8 +2,12 @@
 
 use std::collections::BTreeSet;
 
+use arrayvec::ArrayVec;
+
 use super::membership::Membership;
 use crate::ids::NodeId;
+
+const FEW_VOTERS: usize = 7;
 
 /// The result of an election so far.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,10 +38,19 @@ pub fn reached<T: Ord + Copy>(membership: &Membership, value: impl Fn(NodeId) ->
 }
 
 fn reached_by_majority<T: Ord + Copy>(voters: &BTreeSet<NodeId>, value: &impl Fn(NodeId) -> T) -> Option<T> {
-    let mut values: Vec<T> = voters.iter().map(|node| value(*node)).collect();
-    values.sort_unstable_by(|a, b| b.cmp(a));
     // In descending order, the voters up to the middle one are the smallest majority.
     let rank = if mutant!(HalfIsAMajority) { voters.len().saturating_sub(1) / 2 } else { voters.len() / 2 };
+    let values = voters.iter().map(|node| value(*node));
+    // A leader asks this several times for each batch of inputs, so the usual number of voters needs no allocation.
+    if voters.len() <= FEW_VOTERS {
+        nth_largest(&mut values.collect::<ArrayVec<T, FEW_VOTERS>>(), rank)
+    } else {
+        nth_largest(&mut values.collect::<Vec<T>>(), rank)
+    }
+}
+
+fn nth_largest<T: Ord + Copy>(values: &mut [T], rank: usize) -> Option<T> {
+    values.sort_unstable_by(|a, b| b.cmp(a));
     values.get(rank).copied()
 }
 

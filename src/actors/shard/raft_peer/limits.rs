@@ -25,9 +25,9 @@ impl RaftPeer {
     }
 
     /// Sets the size limit of the log from the free disk space. Small entries take more space on disk than in memory.
-    pub(super) fn limit_log(&mut self) {
+    pub(super) fn limit_log(&mut self, allowance: Allowance) {
         let (used, _) = self.core.log_bytes();
-        let Allowance { log_disk_bytes, log_bytes, is_disk_full, .. } = self.allowance();
+        let Allowance { log_disk_bytes, log_bytes, is_disk_full, .. } = allowance;
         // Reserve an eighth for what must be written even when the log is full: elections and membership changes.
         let left = (log_disk_bytes / 8 * 7).saturating_sub(self.replica.wal.disk_bytes());
         let mut limit = (used as u64).saturating_add(left).min(log_bytes);

@@ -21,9 +21,9 @@ const LOG: &str = "quorate::actors::raft_peer::snapshotting";
 const SEGMENT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 impl RaftPeer {
-    pub(super) fn consider_snapshot(&mut self) {
+    pub(super) fn consider_snapshot(&mut self, log_disk_bytes: u64) {
         self.release_old_snapshot();
-        let (node, log_disk_bytes) = self.node_log();
+        let node = self.node_log(log_disk_bytes);
         if self.last_tick >= self.check_segments_at {
             self.check_segments_at = self.last_tick + SEGMENT_CHECK_INTERVAL;
             // Logs that are kept for followers may take half of the space. The last quarter is for entries that arrive
@@ -51,13 +51,13 @@ impl RaftPeer {
         if self.has_damaged_snapshot || (self.is_stranded && is_newer) {
             self.schedule.demand();
         }
-        // A new replica takes no snapshot until it has received the membership of its shard.
-        let is_useful = (is_newer || self.has_damaged_snapshot) && self.core.snapshot_meta(upto).is_some();
         let wanted = TakeSnapshot { generation: self.generation, upto };
         let log = self.core.bytes_since_snapshot() as u64;
-        if is_useful
+        if (is_newer || self.has_damaged_snapshot)
             && !self.has_two_snapshots()
             && self.schedule.is_due(self.last_tick, log, node, pinned)
+            // A new replica takes no snapshot until it has received the membership of its shard.
+            && self.core.snapshot_meta(upto).is_some()
             && self.replica.applier.tell(ApplierMessage::TakeSnapshot(wanted)).is_ok()
         {
             self.schedule.begin(self.last_tick, log, node);
@@ -70,12 +70,11 @@ impl RaftPeer {
         Arc::strong_count(&self.replacing) > 1
     }
 
-    /// Returns the state of the node's log, and its maximum size on disk.
-    fn node_log(&self) -> (NodeLog, u64) {
+    /// Returns the state of the node's log, which may take `log_disk_bytes` on disk.
+    fn node_log(&self, log_disk_bytes: u64) -> NodeLog {
         let written = self.replica.wal.entry_bytes();
         let state = self.replica.size.stored().node;
-        let log_disk_bytes = self.allowance().log_disk_bytes;
-        (NodeLog { written, state, space: log_disk_bytes / 4 * 3 }, log_disk_bytes)
+        NodeLog { written, state, space: log_disk_bytes / 4 * 3 }
     }
 
     /// Handles a snapshot that cannot be read. If it is the latest one, it is replaced with a new snapshot of the
@@ -170,7 +169,8 @@ impl RaftPeer {
                 }
             }),
         );
-        let keep_bytes = usize::try_from(self.schedule.keep(self.node_log().0)).unwrap_or(usize::MAX);
+        let node = self.node_log(self.allowance().log_disk_bytes);
+        let keep_bytes = usize::try_from(self.schedule.keep(node)).unwrap_or(usize::MAX);
         self.feed(Input::SnapshotTaken { position, keep_bytes }, ctx);
     }
 
