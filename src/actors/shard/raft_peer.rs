@@ -47,6 +47,10 @@ const LOG: &str = "quorate::actors::raft_peer";
 /// next append carries it earlier.
 const ANNOUNCE_DELAY: Duration = Duration::from_millis(1);
 
+/// The same for a shard that has several writers, on a node with other shards. Its next append comes after some
+/// milliseconds, because it waits for the batches of those shards.
+const BUSY_ANNOUNCE_DELAY: Duration = Duration::from_millis(10);
+
 /// The number of entries that are freed at once. More would delay the thread, so another one frees them.
 const QUICK_GARBAGE: usize = 4096;
 
@@ -471,6 +475,8 @@ impl Handler<PeerMessage> for RaftPeer {
                 self.report_results(Vec::new(), refused, Vec::new());
             }
             PeerMessage::Propose(proposals) => {
+                let is_busy = proposals.len() > 1 && self.replica.router.me().shards > 1;
+                self.core.announce_commits(if is_busy { BUSY_ANNOUNCE_DELAY } else { ANNOUNCE_DELAY });
                 for Proposal { id, command } in proposals {
                     self.feed(Input::Propose { id, command }, ctx);
                 }

@@ -4,8 +4,8 @@
 //! alone. So a batch that is ready by that rule must pass the same rule again, for the sum of all shards. A shard that
 //! is slow or stuck delays the others only briefly, because its commands soon stop counting.
 //!
-//! Clients that have their answers move on to other nodes, and return one by one. So a batch also waits until most of
-//! the usual commands are there, but only for as long as the last batch has taken. A single client never waits.
+//! Clients that have their answers move on to other nodes, and return one by one. So a batch also waits until the
+//! usual commands are there, but at most twice as long as the last batch has taken. A single client never waits.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,14 +19,20 @@ const MAX_DELAY: Duration = Duration::from_millis(10);
 /// The resolution of timers. After a batch that has taken less, the next one does not wait for more commands.
 const MIN_DELAY: Duration = Duration::from_millis(1);
 
-/// The part of the usual commands for which a batch waits. If all nodes waited for all, they would wait for each other.
-const AWAITED_PART: f64 = 0.75;
+/// How long a batch waits for the usual commands, as a multiple of the time that the last batch has taken.
+const PATIENCE: u32 = 2;
 
 /// With this many commands for each of its shards, a batch waits for no more. Batches should rather overlap then.
-const AMPLE_COMMANDS: usize = 4;
+const AMPLE_COMMANDS: usize = 8;
 
-/// The weight of the last batch in the usual number of commands.
-const WEIGHT: f64 = 0.25;
+/// The weight of the last batch in the usual number of commands: if it had more, and if it had fewer at its deadline.
+/// A small batch that needed no deadline says little, because its clients may be at other nodes.
+const RISING_WEIGHT: f64 = 0.5;
+const OVERDUE_WEIGHT: f64 = 0.3;
+const FALLING_WEIGHT: f64 = 0.1;
+
+/// If a batch has less than this part of the usual commands at its deadline, their clients have gone.
+const REMAINING_PART: f64 = 0.25;
 
 /// The commands of a shard.
 #[derive(Clone, Copy, Debug, Default)]
@@ -85,14 +91,16 @@ impl JointBatch {
             return Decision::Propose(Vec::new());
         }
         let commands = (ready + in_flight) as f64;
-        if should_send_batch(ready, bytes, in_flight.max(self.awaited())) {
-            self.usual += (commands - self.usual) * WEIGHT;
+        let weight = if should_send_batch(ready, bytes, in_flight.max(self.awaited())) {
+            if commands > self.usual { RISING_WEIGHT } else { FALLING_WEIGHT }
         } else if now < self.deadline() {
             return Decision::WaitUntil(self.deadline());
+        } else if commands < self.usual * REMAINING_PART {
+            1.0
         } else {
-            // Some of the clients have gone.
-            self.usual = commands;
-        }
+            OVERDUE_WEIGHT
+        };
+        self.usual += (commands - self.usual) * weight;
         self.proposed_at = now;
         self.drained_at = None;
         let mut proposing = Vec::new();
@@ -122,7 +130,7 @@ impl JointBatch {
     /// Returns the number of commands for which a batch waits, even if none is in flight.
     fn awaited(&self) -> usize {
         let shards = self.shards.values().filter(|(load, _)| load.ready > 0).count();
-        ((self.usual * AWAITED_PART) as usize).min(AMPLE_COMMANDS * shards)
+        (self.usual as usize).min(AMPLE_COMMANDS * shards)
     }
 
     /// Returns the time at which the next batch is proposed, however small it is.
@@ -130,7 +138,7 @@ impl JointBatch {
         let latest = self.proposed_at + MAX_DELAY;
         let Some(drained_at) = self.drained_at else { return latest };
         let took = drained_at.saturating_sub(self.proposed_at);
-        if took < MIN_DELAY { drained_at } else { latest.min(drained_at + took) }
+        if took < MIN_DELAY { drained_at } else { latest.min(drained_at + took * PATIENCE) }
     }
 }
 
@@ -196,19 +204,19 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_waits_for_the_usual_commands_as_long_as_the_last_one_took() {
+    fn a_batch_waits_for_the_usual_commands_twice_as_long_as_the_last_one_took() {
         let mut batch = busy(2000);
         for shard in 2..6 {
-            assert_eq!(step(&mut batch, 102_100, shard, 3, 0), wait_until(104_000));
+            assert_eq!(step(&mut batch, 102_100, shard, 4, 0), wait_until(106_000));
         }
-        assert_eq!(step(&mut batch, 102_200, 6, 3, 0), propose([2, 3, 4, 5, 6]));
+        assert_eq!(step(&mut batch, 102_200, 6, 4, 0), propose([2, 3, 4, 5, 6]));
 
         let mut batch = busy(2000);
-        assert_eq!(step(&mut batch, 102_100, 2, 1, 0), wait_until(104_000));
-        assert_eq!(batch.decide(Duration::from_millis(104)), propose([2]));
-        assert_eq!(step(&mut batch, 106_000, 2, 1, 0), propose([2]), "the last client waits only once");
+        assert_eq!(step(&mut batch, 102_100, 2, 1, 0), wait_until(106_000));
+        assert_eq!(batch.decide(Duration::from_millis(106)), propose([2]));
+        assert_eq!(step(&mut batch, 108_000, 2, 1, 0), propose([2]), "the last client waits only once");
 
         assert_eq!(step(&mut busy(300), 100_400, 2, 1, 0), propose([2]), "a timer would take longer");
-        assert_eq!(step(&mut busy(2000), 102_100, 2, 4, 0), propose([2]), "one busy shard batches by itself");
+        assert_eq!(step(&mut busy(2000), 102_100, 2, 8, 0), propose([2]), "one busy shard batches by itself");
     }
 }
