@@ -32,7 +32,7 @@ done
 headers=$(readelf --program-headers --dynamic bin/quorate)
 if grep -E 'INTERP|NEEDED' <<<"$headers"; then fail 'the program is not static'; fi
 
-for tool in bash cat dirname mktemp realpath rm sleep sort tr; do
+for tool in bash cat dirname echo mktemp realpath rm sleep sort tr; do
     ln -s "$(type -P "$tool")" "$dir/path"
 done
 without_rust() { env -i PATH="$dir/path" HOME="$dir" "$@"; }
