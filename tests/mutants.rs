@@ -51,6 +51,7 @@ const OPERATIONS: Suite = suite("simulated changes of members", "store", "simula
 const LIMITS: Suite = suite("simulated limits", "store", "simulation::writes_are_acknowledged");
 const DAMAGE: Suite = suite("simulated damage", "store", "simulation::damaged_nodes");
 const MACHINES: Suite = suite("simulated machines", "store", "simulation::copies_of");
+const UPKEEP: Suite = suite("short-lived copies", "store", "rsm::upkeep::copies_that_end");
 const REMOTE: Suite = suite("simulated remote actors", "store", "simulation::remote_actors");
 const REMOTE_ORDER: Suite = suite("order of messages", "store", "remote::a_replaced_connection");
 const TRANSACTIONS: Suite = suite("simulated transactions", "store", "simulation::transactions");
@@ -98,6 +99,7 @@ const SUITES: &[(Mutant, &[Suite])] = &[
     (Mutant::KeepsUnreadPages, &[LIMITS]),
     (Mutant::UnstartedReducersHoldSlots, &[SCHEDULER, JOBS]),
     (Mutant::QueriesWithoutWaiting, &[MACHINES]),
+    (Mutant::OpensBeforeSnapshot, &[UPKEEP]),
     (Mutant::RepeatsAsks, &[REMOTE, REMOTE_ORDER]),
 ];
 
@@ -135,6 +137,7 @@ fn run(programs: &BTreeMap<String, PathBuf>, suite: &Suite, mutant: &str) -> Opt
         .env("QUORATE_RIGHTS_SEEDS", "300")
         .env("QUORATE_MEMBERS_SEEDS", "300")
         .env("QUORATE_SIM_SEEDS", "12")
+        .env("QUORATE_DAMAGE_SEEDS", "36")
         .env("QUORATE_MACHINES_SEEDS", "40")
         .env("QUORATE_REMOTE_SEEDS", "60")
         .env("QUORATE_RESHARD_SEEDS", "24")
