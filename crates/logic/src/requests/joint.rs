@@ -25,10 +25,13 @@ const PATIENCE: u32 = 2;
 /// With this many commands for each of its shards, a batch waits for no more. Batches should rather overlap then.
 const AMPLE_COMMANDS: usize = 8;
 
-/// The weight of the last batch in the usual number of commands: if it had more, and if it had fewer at its deadline.
-/// A small batch that needed no deadline says little, because its clients may be at other nodes.
+/// The weight of a batch in the moving average, if it has more commands than usual.
 const RISING_WEIGHT: f64 = 0.5;
+
+/// The weight of a batch that has waited until its deadline.
 const OVERDUE_WEIGHT: f64 = 0.3;
+
+/// The weight of any other batch. It is low, because the missing clients may only be at other nodes.
 const FALLING_WEIGHT: f64 = 0.1;
 
 /// If a batch has less than this part of the usual commands at its deadline, their clients have gone.
@@ -218,5 +221,21 @@ mod tests {
 
         assert_eq!(step(&mut busy(300), 100_400, 2, 1, 0), propose([2]), "a timer would take longer");
         assert_eq!(step(&mut busy(2000), 102_100, 2, 8, 0), propose([2]), "one busy shard batches by itself");
+    }
+
+    #[test]
+    fn one_overdue_batch_lowers_the_usual_commands_only_in_part() {
+        let mut batch = busy(2000);
+        assert_eq!(step(&mut batch, 102_100, 2, 6, 0), wait_until(106_000));
+        assert_eq!(step(&mut batch, 102_100, 3, 4, 0), wait_until(106_000));
+        assert_eq!(batch.decide(Duration::from_millis(106)), propose([2, 3]));
+        for shard in [2, 3] {
+            assert_eq!(step(&mut batch, 108_000, shard, 0, 0), propose([]));
+        }
+        // Ten commands came instead of twenty, and now the batch waits for sixteen.
+        for shard in 2..5 {
+            assert_eq!(step(&mut batch, 108_100, shard, 5, 0), wait_until(112_000));
+        }
+        assert_eq!(step(&mut batch, 108_200, 5, 1, 0), propose([2, 3, 4, 5]));
     }
 }
