@@ -136,6 +136,64 @@ fn unescape(text: &str) -> Result<String, Error> {
 mod tests {
     use super::*;
 
+    fn file(value: &str) -> String {
+        format!("<configuration><property><name>a</name><value>{value}</value></property></configuration>")
+    }
+
+    fn value(xml: &str) -> String {
+        parse(xml).expect(xml).pop().expect("the file must have a property").value
+    }
+
+    #[test]
+    fn what_precedes_the_configuration_is_ignored() {
+        for start in [
+            "\u{feff}<?xml version='1.0' encoding='ISO-8859-1'?>\r\n",
+            "\n<!-- License -->\n<?xml version='1.0'?>",
+            "<?xml-stylesheet type='text/xsl' href='configuration.xsl'?>",
+            "<!DOCTYPE configuration SYSTEM 'missing.dtd'>",
+            "<!DOCTYPE configuration [<!ELEMENT name (#PCDATA)><!ENTITY unused 'x'>]>",
+            "<!----- run with --verbose ----->",
+        ] {
+            assert_eq!(value(&format!("{start}{}", file("1"))), "1");
+        }
+    }
+
+    #[test]
+    fn a_value_is_all_the_text_of_its_element() {
+        for (written, expected) in [
+            ("\t", "\t"),
+            (" a\r\nb ", " a\nb "),
+            ("&#13;&#10;&#x9;&quot;&apos;&amp;lt;", "\r\n\t\"'&lt;"),
+            ("a<!-- <![CDATA[ -- -->b", "ab"),
+            ("a<![CDATA[<!-- - --><?xml &]]>b", "a<!-- - --><?xml &b"),
+        ] {
+            assert_eq!(value(&file(written)), expected);
+        }
+    }
+
+    #[test]
+    fn errors_say_where_and_what() {
+        let no_configuration = "it has no element <configuration>";
+        let include = "\n<xi:include xmlns:xi='http://www.w3.org/2001/XInclude' href='a.xml'/>";
+        let external = format!("<!DOCTYPE configuration [<!ENTITY e SYSTEM 'a.xml'>]>{}", file("&e;"));
+        for (xml, expected) in [
+            (String::new(), no_configuration),
+            ("a=b".to_owned(), no_configuration),
+            ("<other/>".to_owned(), no_configuration),
+            ("<configuration>".to_owned(), "<configuration> is not closed"),
+            ("<configuration>\n<property></name>".to_owned(), "line 2: </name> closes another element"),
+            ("<configuration><xi:include href='a.xml'/>".to_owned(), "line 1: <xi:include> is not supported"),
+            (file(include), "line 2: <xi:include> is not supported"),
+            (file("\na & b"), "line 2: an & begins no known entity"),
+            (external, "line 1: an & begins no known entity"),
+            ("<configuration><property name=a/>".to_owned(), "line 1: the value of name is not in quotes"),
+            (file("<!--"), "line 1: --> is missing"),
+        ] {
+            let error = parse(&xml).expect_err(&xml).to_string();
+            assert!(error.contains(expected), "{xml}: {error}");
+        }
+    }
+
     /// A strict parser refuses or changes all of these, but released programs have read them.
     #[test]
     fn separators_and_loose_xml_are_read_as_written() {
