@@ -74,7 +74,7 @@ def export(commit: str) -> Path:
 @functools.cache
 def present_artifacts() -> list[dict[str, Any]]:
     """Builds the present tree with the features and the profile of `cargo test`, so usually there is nothing to do."""
-    build = [CARGO, "test", "--locked", "--workspace", "--no-run", "--test=docs"]
+    build = [CARGO, "test", "--locked", "--workspace", "--no-run", "--test=supervision"]
     build.append("--message-format=json-render-diagnostics")
     messages = map(json.loads, output(build).splitlines())
     return [message for message in messages if message["reason"] == "compiler-artifact"]
