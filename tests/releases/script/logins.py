@@ -142,7 +142,8 @@ def replica(r: Recording, node: int, shard: int) -> Json:
 def take_snapshot(r: Recording, node: int, shard: int) -> None:
     last, key = wait_for("a replica", lambda: replica(r, node, shard))["last"], key_in(shard, "filler")
     while replica(r, node, shard).get("snapshot", 0) < last:
-        r.shell(f"for n in 1 2 3; do quorate put {key} {'x' * 8192} {TIMEOUT}; done; quorate del {key} {TIMEOUT}")
+        # A failed write fills only the log. A growing history would delay the snapshot until all shards take one.
+        r.quorate(f"cas {key} 1 {'x' * 16384}", code=1)
 
 
 def leave_transactions_open(r: Recording) -> list[str]:
