@@ -40,6 +40,8 @@ ELSEWHERE = {
 }
 # The macros that implement supertraits.
 DERIVES = {"Default": "Default", "Serialize": "serde::Serialize", "DeserializeOwned": "serde::Deserialize"}
+# The supertraits that have no such macro.
+IMPLEMENTATIONS = {"Message": "impl actix::Message for S { type Result = (); }"}
 AUTO_TRAITS = {"Send", "Sync"}
 UNSTABLE_TRAITS = {"StructuralPartialEq", "TrivialClone"}
 HEADER = """\
@@ -294,7 +296,7 @@ class Generator:
             return self.function(outer, [], f"let _ = {path};")
 
     def trait(self, path: str, trait: Item) -> str:
-        """Implements a trait with only its required methods, and calls all of them."""
+        """Implements a trait with only its required items, and calls all of them."""
         self.self_type, required, calls = "S", [], []
         path += angled(["()" for each in trait["generics"]["params"] if "type" in each["kind"]])
         for member in map(self.item, trait["items"]):
@@ -303,6 +305,10 @@ class Generator:
                 required.append(f"    type {member['name']} = ();")
                 continue
             calls.append(self.member(f"<S as {path}>::{member['name']}", member, []))
+            if kind == "assoc_const" and function["value"] is None:
+                # The compiler evaluates a constant, so it needs a real value.
+                value = '""' if "borrowed_ref" in function["type"] else "0"
+                required.append(f"    const {member['name']}: {self.type(function['type'])} = {value};")
             if kind == "function" and not function["has_body"]:
                 parameters, conditions = self.generics(function["generics"])
                 signature = function["sig"]
@@ -312,6 +318,7 @@ class Generator:
                 required.append(f"    {head}{output}{where(conditions)} {{ loop {{}} }}")
         bounds = [bound["trait_bound"]["trait"]["path"] for bound in trait["bounds"] if "trait_bound" in bound]
         derives = "".join(f"#[derive({DERIVES[bound]})] " for bound in bounds if bound in DERIVES)
+        calls += [IMPLEMENTATIONS[bound] for bound in bounds if bound in IMPLEMENTATIONS]
         return "\n".join([f"const _: () = {{ {derives}struct S; impl {path} for S {{", *required, "}", *calls, "};"])
 
     def lines(self) -> Iterator[str]:
