@@ -26,6 +26,8 @@ def check(old: Program, new: Program) -> None:
                 if old.has_level_6:
                     use_history(cluster, clients)
                     run_job_with_options(cluster, clients)
+                if old.has_python_jobs:
+                    run_job(cluster, clients, "python-counts", str(clients.source / "examples/word_count.py"))
                 administer(cluster, clients)
             print(f"ok: clients of {clients.name} with nodes of {nodes.name}, shards: {shards}", flush=True)
         writes = upgrade_under_load(old, new, shards)
@@ -107,9 +109,9 @@ def use_history(cluster: Cluster, program: Program) -> None:
     expect((done.returncode, changes), (0, expected), f"`client.py watch` of {program.name} ({done.stderr})")
 
 
-def run_job(cluster: Cluster, program: Program, output: str = "counts") -> None:
+def run_job(cluster: Cluster, program: Program, output: str = "counts", application: str = "wc") -> None:
     (cluster.directory / "words.txt").write_text("to be or not to be\n")
-    cluster.run(program, "mr", "run", "wc", "--input", "words.txt", "--output", output, "--cluster")
+    cluster.run(program, "mr", "run", application, "--input", "words.txt", "--output", output, "--cluster")
     lines = [line for part in (cluster.directory / output).glob("part*") for line in part.read_text().splitlines()]
     expect(sorted(lines), ["be\t2", "not\t1", "or\t1", "to\t2"], f"output of a job of {program.name}")
 

@@ -10,7 +10,8 @@ import subprocess
 import tempfile
 import time
 import tomllib
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Self, TypeVar
@@ -59,6 +60,11 @@ class Program:
     def has_logins(self) -> bool:
         """Whether it has passwords, roles and logins."""
         return "password_cost" in (self.source / "config/reference.toml").read_text()
+
+    @property
+    def has_python_jobs(self) -> bool:
+        """Whether `mr run` accepts a Python file."""
+        return (self.source / "examples/word_count.py").exists()
 
 
 class Cluster:
@@ -207,6 +213,23 @@ class Cluster:
             )
         self._clients.append(process)
         return process
+
+    @contextmanager
+    def interact(self, binary: Path, name: str) -> Iterator[Callable[[object], str]]:
+        """Runs a program with a name and the addresses as arguments. The function sends a line, and reads a line."""
+        command = [str(binary), name, *self.addresses]
+        with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
+
+            def ask(line: object) -> str:
+                assert process.stdin
+                assert process.stdout
+                print(line, file=process.stdin, flush=True)
+                answer: str = process.stdout.readline()
+                expect(bool(answer), True, f"`{binary.name} {name}` answers {line!r}")
+                return answer.strip()
+
+            yield ask
+        expect(process.returncode, 0, f"exit code of `{binary.name} {name}`")
 
     def wait_until_healthy(self, program: Program) -> None:
         """Waits until `status` exits with code 0, as an operator does between two restarts."""

@@ -364,6 +364,30 @@ def record_read_only(program: Program, directory: Path) -> None:
         r.shell(list_all())
 
 
+def record_replaced(program: Program, directory: Path) -> None:
+    """A cluster that a reshard has replaced still names its successor, and reopens only by force without it."""
+    with record(program, directory / "replaced", 21, groups=[1], shards=2) as r:
+        r.start()
+        r.quorate("put a before")
+        r.quorate("put b before")
+        with record(program, None, 22, groups=[1], extra="[restore]\nstart_closed = true\n") as new:
+            new.cluster.config.write_text(new.cluster.config.read_text().replace('"demo"', '"successor"'))
+            new.start(is_healthy=False)
+            successor = new.cluster.addresses[0]
+            r.quorate(f"reshard --to {successor} --check", wait=True)
+            r.quorate(f"reshard --to {successor}")
+        r.kill()
+
+        r.begin_with(r.cluster.directory, "data")
+        r.start(is_healthy=False)
+        for words in ("get a", "get b", "put a refused"):
+            r.shell(f"quorate {words} {TIMEOUT} 2>&1 | grep -qF {successor}")
+        r.shell("! quorate read-only off --timeout 1s", "nothing")
+        r.quorate("read-only off --allow-split-brain", "types")
+        r.quorate("append a +after")
+        r.shell(list_all())
+
+
 def record_all(program: Program, directory: Path) -> None:
     with record(program, directory / "one-shard", 1, groups=[1, 1, 1], extra=CONFIG) as r:
         record_data(r, shards=1)
@@ -372,3 +396,4 @@ def record_all(program: Program, directory: Path) -> None:
     record_backup_of_level_5(program, directory)
     record_small_files(program, directory)
     record_read_only(program, directory)
+    record_replaced(program, directory)

@@ -30,11 +30,50 @@ JOBS = [
 ]
 HADOOP = f"""hadoop jar hadoop-streaming.jar -input {INPUT}/payments.csv -mapper cat -reducer cat
     -D stream.map.output.field.separator=, -D mapreduce.output.textoutputformat.separator=: -numReduceTasks 2"""
+PYTHON_FILES = {
+    "parsing.py": """\
+def parse(line):
+    user, amount = line.split(",")
+    return user, int(amount)
+""",
+    "totals.py": """\
+import os
+from parsing import parse
+
+def map(path, line):
+    user, amount = parse(line)
+    yield (os.path.basename(path), user), amount * int(os.environ["FACTOR"])
+
+def reduce(key, amounts):
+    yield key, sum(amounts)
+
+combine = reduce
+""",
+    "kinds.py": """\
+from datetime import date
+
+def map(path, line):
+    for key in ("größer", "a\\tb", 10, 9, -1, 1.5, True, None, b"bytes", date(2020, 2, 29), ("a", 1)):
+        yield key, {"length": len(line)}
+
+def reduce(key, values):
+    yield key, [type(key).__name__, {value["length"] for value in values}]
+    yield key, None
+""",
+}
+TOTALS = "totals.py --file parsing.py --env FACTOR=2"
+PYTHON_JOBS = [f"{TOTALS} --reducers 2", f"{TOTALS} --reducers 0", "kinds.py --reducers 1"]
 
 
 def show(r: Recording, directory: str) -> None:
     """Records the names and the lines of the files of an output."""
     r.shell(f'cd {directory} && for file in part*; do echo "$file"; quorate mr cat "$file" || exit; done')
+
+
+def occupy_slot(r: Recording) -> int:
+    """Submits a job that takes the only slot, so that later jobs wait. Returns its ID."""
+    blocking = f"--mapper 'sleep 600' -i {INPUT}/payments.csv --task-timeout 1h"
+    return int(r.quorate(f"mr run {blocking} -o blocking --cluster --detach")["job"])
 
 
 def record_waiting_jobs(program: Program, directory: Path) -> None:
@@ -43,11 +82,9 @@ def record_waiting_jobs(program: Program, directory: Path) -> None:
         for name, content in INPUTS.items():
             (r.cluster.directory / "input" / name).write_bytes(content)
         r.start()
-        # The first job has finished. The second one takes the only slot, so that all others wait.
         finished = r.quorate(f"mr run {JOBS[1]} -o finished --cluster --detach")["job"]
         wait_for("the end of the job", lambda: r.quorate(f"mr status {finished}")["state"] != "running")
-        blocking = f"--mapper 'sleep 600' -i {INPUT}/payments.csv --task-timeout 1h"
-        first = r.quorate(f"mr run {blocking} -o blocking --cluster --detach")["job"]
+        first = occupy_slot(r)
         for number, options in enumerate(JOBS):
             last = r.quorate(f"mr run {options} -o output-{number} --cluster --detach")["job"]
         r.cluster.environment["QUORATE_HADOOP_CLUSTER"] = r.cluster.addresses[0]
@@ -67,6 +104,30 @@ def record_waiting_jobs(program: Program, directory: Path) -> None:
             show(r, f"local-{number}")
         r.shell(f"env -u QUORATE_HADOOP_CLUSTER quorate {' '.join(HADOOP.split())} -output local", "nothing")
         show(r, "local")
+
+
+def record_python_jobs(program: Program, directory: Path) -> None:
+    """A stored job contains the runner of its release. A local job gets the runner of the present program."""
+    with record(program, directory / "python-jobs", 20, groups=[1], extra=CONFIG) as r:
+        (r.cluster.directory / "input").mkdir()
+        (r.cluster.directory / "input/payments.csv").write_bytes(PAYMENTS)
+        for name, text in PYTHON_FILES.items():
+            (r.cluster.directory / name).write_text(text, encoding="utf-8")
+        r.start()
+        first = occupy_slot(r)
+        runs = [f"mr run {options} -i {INPUT}/payments.csv" for options in PYTHON_JOBS]
+        jobs = [r.quorate(f"{run} -o output-{number} --cluster --detach")["job"] for number, run in enumerate(runs)]
+        expect({r.quorate(f"mr status {job}")["state"] for job in jobs}, {"running"}, "the states of the jobs")
+        r.kill()
+
+        r.begin_with(r.cluster.directory, "data", "input", *PYTHON_FILES)
+        r.start()
+        r.quorate(f"mr cancel {first}", "types", wait=True)
+        for job, run in zip(jobs, runs, strict=True):
+            r.shell(f"quorate mr collect {job} --output job-{job} {TIMEOUT}", "nothing")
+            show(r, f"job-{job}")
+            r.shell(f"quorate {run} -o local-{job}", "nothing")
+            show(r, f"local-{job}")
 
 
 def record_hadoop_jobs(program: Program, directory: Path) -> None:

@@ -1,48 +1,44 @@
-"""Machines of `quorate::rsm`: a release stores one for `../data.rs`, and shares others with the present library."""
+"""Machines of `quorate::rsm`: a release stores some for `../data.rs`, and shares others with the present library."""
 
-import subprocess
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
 from build import Libraries, link_with_present
 from cluster import Cluster, Program, expect, wait_for
-from recording import list_all, record
+from recording import Recording, list_all, record
+
+
+def begin_with_machines(r: Recording, libraries: Libraries, writer: str) -> None:
+    """Runs `WRITER.rs`, and begins the recording with a restart on its data."""
+    binary = libraries.link(libraries.directory / writer, Path(__file__).resolve().with_name(f"{writer}.rs"))
+    r.start()
+    done = r.cluster.execute([str(binary), r.cluster.addresses[0]])
+    expect(done.returncode, 0, f"exit code of {writer} ({done.stderr})")
+    r.kill()
+    r.begin_with(r.cluster.directory, "data")
+    r.start()
+
+
+def kinds_of_keys(r: Recording, name: str) -> set[str]:
+    return {key.split("/")[2] for key in r.shell(list_all("--keys-only")).splitlines() if key.startswith(f"{name}/")}
 
 
 def record_machine(program: Program, directory: Path, libraries: Libraries) -> None:
-    writer = libraries.link(libraries.directory / "write_diary", Path(__file__).resolve().with_name("write_diary.rs"))
     with record(program, directory / "machine", 17, groups=[1], shards=2) as r:
-        r.start()
-        done = r.cluster.execute([str(writer), r.cluster.addresses[0]])
-        expect(done.returncode, 0, f"exit code of the writer ({done.stderr})")
-        r.kill()
-
-        r.begin_with(r.cluster.directory, "data")
-        r.start()
-        kinds = {key.split("/")[2] for key in r.shell(list_all("--keys-only")).splitlines() if key.startswith("diary/")}
-        expect(kinds - {"type", "is-exact"}, {"head", "segment", "log", "snapshot", "chunk"}, "the keys of the machine")
+        begin_with_machines(r, libraries, "write_diary")
+        kinds = kinds_of_keys(r, "diary") - {"is-exact"}
+        expect(kinds, {"head", "segment", "log", "snapshot", "chunk", "type"}, "the keys of the machine")
+        r.quorate("machine show diary")
 
 
-@contextmanager
-def running_copy(cluster: Cluster, program: Path, name: str) -> Iterator[Callable[[int], str]]:
-    """Runs `share_diary.rs`. The function submits this many commands, and returns a summary of the state."""
-    command = [str(program), name, *cluster.addresses]
-    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
-
-        def submit(count: int) -> str:
-            assert process.stdin
-            assert process.stdout
-            print(count, file=process.stdin, flush=True)
-            state: str = process.stdout.readline()
-            expect(bool(state), True, f"the {program.name} copy of {name} answers")
-            return state
-
-        yield submit
+def record_digests(program: Program, directory: Path, libraries: Libraries) -> None:
+    with record(program, directory / "digests", 19, groups=[1]) as r:
+        begin_with_machines(r, libraries, "write_sample")
+        expect(kinds_of_keys(r, "sample"), {"head", "log", "type", "is-exact"}, "the keys of the machine")
+        r.quorate("machine list")
 
 
 def share(cluster: Cluster, server: Program, creator: Path, other: Path) -> None:
-    """Lets two programs work on one machine at once, and then each load a snapshot that the other has written."""
+    """Lets two builds of `share_diary.rs` work on one machine at once, and then each load a snapshot of the other."""
     name = f"by-{creator.name}"
 
     def snapshot() -> str:
@@ -50,14 +46,14 @@ def share(cluster: Cluster, server: Program, creator: Path, other: Path) -> None
 
     def hand_over(writer: Path, reader: Path) -> None:
         before = snapshot()
-        with running_copy(cluster, writer, name) as submit:
+        with cluster.interact(writer, name) as submit:
             wait_for("a snapshot", lambda: submit(10) and snapshot() != before)
-            with running_copy(cluster, reader, name) as read:
+            with cluster.interact(reader, name) as read:
                 expect(read(0), submit(0), f"the state from the snapshot of the {writer.name} copy")
 
-    with running_copy(cluster, creator, name) as first:
+    with cluster.interact(creator, name) as first:
         first(3)
-        with running_copy(cluster, other, name) as second:
+        with cluster.interact(other, name) as second:
             for _ in range(5):
                 expect(second(10), first(0), f"the state of {name}")
                 expect(first(10), second(0), f"the state of {name}")

@@ -40,6 +40,7 @@ def keys(r: Recording) -> None:
     operation = '{"put":{"key":"{t}d","value":"v"}}'
     r.shell(f"printf '%s\\n' '{exported}' '{operation}' | quorate batch {TIMEOUT}")
     r.quorate("backup keys.backup", "types")
+    r.shell("quorate check - --json < keys.backup", "types")
     r.quorate("restore keys.backup", "types", code=1)
     r.quorate("import --cancel", "types")
     r.quorate("settle 1:999999/1", code=4)
@@ -76,10 +77,26 @@ def revisions(r: Recording) -> None:
     r.quorate("compact 1 --shard 1", "types")
 
 
+def etcdctl_forms(r: Recording) -> None:
+    r.shell(f"quorate --endpoints {r.cluster.addresses[0]} put {{e}}a one {TIMEOUT}")
+    r.shell(f"quorate get {{e}} --prefix {TIMEOUT}")
+    r.quorate("watch {e} --prefix --initial --count 0", "types", wait=True)
+    r.quorate("del {e} --prefix")
+
+
+def machines(r: Recording) -> None:
+    """`machine.py` records what these commands say about real machines."""
+    r.quorate("machine list")
+    r.quorate("machine show m", "types", code=1)
+    r.quorate("put m/{m}/head 0")
+    r.quorate("machine delete m")
+
+
 def jobs(r: Recording) -> None:
     r.shell("echo 'to be or not to be' > words.txt")
     r.shell("quorate mr generate text --size 1K --to text.txt --json", "types")
     r.shell("quorate mr cat words.txt")
+    r.shell("quorate mr run wc -i - -o - --reducers 1 < words.txt")
     for number, application in enumerate(["wc", "indexer", "grep not", "sort"]):
         r.shell(f"quorate mr run {application} -i words.txt -o local-{number} --json", "types")
         r.shell(f'sed "s|$PWD/||; s|$(pwd -P)/||" local-{number}/part* | sort')
@@ -121,6 +138,7 @@ def administration(r: Recording) -> None:
     r.quorate("user list", "types", wait=True)
     r.quorate("user remove ann")
     accounts(r)
+    r.quorate("alarm clear")
     r.quorate("leader transfer --to 2 --shard 1", "types", wait=True)
     for fault in ["hang node/admin 1ms", "link-delay 2 0ms", "link-drop 2 0", "disk-delay 0ms", "disk-hang 1ms"]:
         r.quorate(f"chaos {fault} --node 1")
@@ -181,18 +199,20 @@ def errors(r: Recording) -> None:
 def stopped_nodes(r: Recording) -> None:
     fails(r, "quorate get {t}a --timeout 100ms", 3)
     r.shell("quorate check data/node-2 --json", "types")
+    r.shell("quorate salvage saved.backup data/node-2 --json", "types")
     r.shell("quorate migrate --config cluster.toml --data data --id 2 --json", "types")
     r.shell("quorate shard recover --data data/node-2 --json", "types")
     node = "quorate node --config cluster.toml --data data"
     r.shell(f"QUORATE_NODE=3 {node}", code=66)
     r.shell(f"echo 'it was recovered' > data/node-2/outdated; {node} --id 2", code=67)
     # A release that can heal would wait for the other nodes.
-    no_healing = r"quorate alarm --help > /dev/null && printf '[healing]\nenabled = false\n' >> cluster.toml"
+    no_healing = r"quorate alarm --help > /dev/null && printf '\n[healing]\nenabled = false\n' >> cluster.toml"
     r.shell(f"{no_healing}; rm -r data/node-4/log; {node} --id 4", code=65)
     r.shell("quorate check data/node-4 --json", "types", code=65)
 
 
 def tools(r: Recording) -> None:
+    r.shell("quorate version --json", "types")
     r.shell("quorate cert certs --json", "types")
     r.shell("quorate config check cluster.toml --json", "types")
     r.shell("printf '[raft]\\nunknown = 1\\n' > bad.toml; quorate config check bad.toml --json", "types", code=2)
@@ -226,7 +246,17 @@ def record_tour(program: Program, directory: Path, commands: list[str]) -> None:
     """`commands` are those with the option --json. The tour must run them all."""
     with record(program, directory / "tour", 4, groups=[1, 1, 1, 2], shards=SHARDS, extra=CONFIG) as r:
         r.start()
-        for part in (keys, leases_and_locks, revisions, jobs, errors, monitoring, administration):
+        for part in (
+            keys,
+            leases_and_locks,
+            revisions,
+            etcdctl_forms,
+            machines,
+            jobs,
+            errors,
+            monitoring,
+            administration,
+        ):
             part(r)
         r.kill()
         stopped_nodes(r)

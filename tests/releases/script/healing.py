@@ -1,0 +1,66 @@
+"""Makes nodes of a release heal, and records what the cluster knows about that after a restart."""
+
+import shutil
+from pathlib import Path
+
+from cluster import Program, expect
+from fixtures import list_keys, take_snapshots
+from recording import TIMEOUT, Recording, list_all, record
+
+SHARDS = 2
+
+
+def wait_for_heals(r: Recording, counts: str) -> None:
+    """Waits until the cluster is healthy, and its nodes have healed this often."""
+    heals = """grep -o '"heals":[0-9]*' status | cut -d : -f 2 | xargs"""
+    r.shell(f'quorate status --json > status && {heals} && test "$({heals})" = "{counts}"', wait=True)
+
+
+def write(r: Recording, prefix: str) -> None:
+    r.shell(f"seq 6 | sed 's|.*|put {prefix}/& &|' | quorate batch --no-atomic {TIMEOUT}")
+
+
+def read_each_node(r: Recording) -> None:
+    """Records the keys in the replicas of each node."""
+    r.cluster.expect_equal_replicas(r.program)
+    for node in r.cluster.nodes:
+        r.shell(list_all(f"--consistency stale --node {node}"), wait=True)
+
+
+def record_healed(program: Program, directory: Path) -> None:
+    """n2 heals from an empty disk before a snapshot, and n3 from a lost log after it."""
+    with record(program, directory / "healed", 18, groups=[1, 1, 1], shards=SHARDS) as r:
+
+        def heal(node: int, lost: Path, counts: str) -> None:
+            r.cluster.kill(node)
+            shutil.rmtree(lost)
+            write(r, f"without-{node}")
+            r.cluster.start(program, node)
+            wait_for_heals(r, counts)
+
+        r.start()
+        write(r, "before")
+        take_snapshots(r, SHARDS)
+        heal(2, r.cluster.data_dir(2), "0 1 0")
+        take_snapshots(r, SHARDS)
+        heal(3, r.cluster.data_dir(3) / "log", "0 1 1")
+        write(r, "after")
+        records = list_keys(r)
+        r.kill()
+
+        r.begin_with(r.cluster.directory, "data")
+        for node in r.cluster.nodes:
+            r.shell(f"quorate check data/node-{node} --json", "types")
+        r.start()
+        expect(list_keys(r), records, "the keys after the restart")
+        read_each_node(r)
+        # A program that misread these directories could hide that by healing them again.
+        wait_for_heals(r, "0 1 1")
+        r.shell("test -s data/node-3/set-aside/damaged-*/cause")
+        # n1 can heal only if both healed nodes vote.
+        r.kill()
+        r.shell("rm -r data/node-1/log")
+        r.start()
+        wait_for_heals(r, "1 1 1")
+        write(r, "later")
+        read_each_node(r)
