@@ -5,6 +5,9 @@ use std::path::{Path, PathBuf};
 use common::project_file;
 use serde::de::DeserializeOwned;
 
+/// The releases that lack some recordings, with their feature levels.
+const EARLY_RELEASES: [(&str, u32); 4] = [("d425237", 5), ("5d6c033", 6), ("64dbc58", 8), ("b8324ef", 10)];
+
 /// Returns the directory of each recorded release.
 pub fn releases() -> Vec<PathBuf> {
     let entries = std::fs::read_dir(project_file("tests/releases")).expect("the directory is readable");
@@ -13,6 +16,14 @@ pub fn releases() -> Vec<PathBuf> {
     assert!(!releases.is_empty(), "tests/releases has no recorded release");
     releases.sort();
     releases
+}
+
+/// Returns the directory of each release that supports this feature level.
+pub fn releases_from_level(level: u32) -> Vec<PathBuf> {
+    let mut later = releases();
+    later.retain(|release| !EARLY_RELEASES.iter().any(|&(name, own)| release.ends_with(name) && own < level));
+    assert!(!later.is_empty(), "no release has feature level {level}");
+    later
 }
 
 pub fn read_json<T: DeserializeOwned>(path: &Path) -> T {

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use common::{binary, tail};
+use common::{binary, project_file, tail};
 use quorate::net::transport::{Stream, TcpTransport};
 use quorate::node::launcher::end_with_parent;
 use quorate::node::security::client_transport;
@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 use crate::archive::unpack;
 use crate::compare::Compare;
 use crate::messagepack::{from_hex, to_json};
-use crate::recorded::{read_json, releases};
+use crate::recorded::{read_json, releases_from_level};
 
 /// The time limit of a step, with its repetitions.
 const DEADLINE: Duration = Duration::from_secs(120);
@@ -126,39 +126,18 @@ struct Response {
     _writer: Box<dyn AsyncWrite + Send + Unpin>,
 }
 
-/// Repeats the recording with this name of every release.
-pub async fn replay_all(name: &str) {
-    replay(name, releases()).await;
+/// Repeats the recording with this name of one release.
+pub async fn replay_release(commit: &str, name: &str) {
+    replay_and_inspect(name, vec![project_file("tests/releases").join(commit)], async |_| {}).await;
 }
 
-/// Repeats a recording that the releases have from feature level 6 on.
-pub async fn replay_from_level_6(name: &str) {
-    replay(name, releases_except(&["d425237"])).await;
+/// Repeats a recording that the releases have from this feature level on.
+pub async fn replay_from_level(level: u32, name: &str) {
+    replay_and_inspect(name, releases_from_level(level), async |_| {}).await;
 }
 
-/// Repeats a recording that the releases have from feature level 8 on.
-pub async fn replay_from_level_8(name: &str) {
-    replay(name, releases_except(&["d425237", "5d6c033"])).await;
-}
-
-/// Repeats a recording that the releases have from feature level 10 on. Then calls `inspect` with the addresses of the
-/// nodes, which still run.
-pub async fn replay_from_level_10(name: &str, inspect: impl AsyncFn(&[String])) {
-    replay_and_inspect(name, releases_except(&["d425237", "5d6c033", "64dbc58"]), inspect).await;
-}
-
-fn releases_except(earlier: &[&str]) -> Vec<PathBuf> {
-    let mut later = releases();
-    later.retain(|release| !earlier.iter().any(|name| release.ends_with(name)));
-    assert!(!later.is_empty(), "no release is later than {earlier:?}");
-    later
-}
-
-async fn replay(name: &str, releases: Vec<PathBuf>) {
-    replay_and_inspect(name, releases, async |_| {}).await;
-}
-
-async fn replay_and_inspect(name: &str, releases: Vec<PathBuf>, inspect: impl AsyncFn(&[String])) {
+/// Repeats a recording of these releases. Then calls `inspect` with the addresses of the nodes, which still run.
+pub async fn replay_and_inspect(name: &str, releases: Vec<PathBuf>, inspect: impl AsyncFn(&[String])) {
     for release in releases {
         let path = release.join(name).with_extension("json");
         let mut recording: Recording = read_json(&path);

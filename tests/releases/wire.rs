@@ -7,9 +7,9 @@ use quorate::messages::wire::Packet;
 use quorate::net::codec::Codec;
 
 use crate::compare::same_values;
+use crate::each_release::test_each_release;
 use crate::messagepack::{from_hex, to_json};
 use crate::recorded::{read_json, releases, report};
-use crate::replay::replay_all;
 
 fn encode_again(frame: &[u8]) -> Result<(), String> {
     let codec = Codec::new(1 << 20);
@@ -36,7 +36,4 @@ fn example_frames_are_decoded_and_encoded_as_before() {
     }
 }
 
-#[tokio::test]
-async fn example_requests_are_answered_as_before() {
-    replay_all("wire").await;
-}
+test_each_release!(example_requests_are_answered_as_before, "wire");
