@@ -152,17 +152,21 @@ fn a_client_that_stops_waiting_leaves_the_queue_before_it_exits() {
 
 fn a_stopped_holder_loses_the_lock_and_terminates_its_command(cluster: &Cluster) {
     let binary = env!("CARGO_BIN_EXE_quorate");
+    let attempts = tempfile::NamedTempFile::new().expect("a file");
+    let attempts_path = attempts.path().display();
     // The command ignores SIGTERM and keeps writing.
     let script = format!(
         "trap '' TERM; echo begun; while :; do {binary} put stopped old --fence $QUORATE_FENCE || echo refused >&2; \
-         sleep 0.1; done"
+         echo >> {attempts_path}; sleep 0.1; done"
     );
     let (mut holder, _) = start_locked(cluster, "stopped", &["--ttl", "500ms", "--grace", "1s"], &script);
     assert!(signal(holder.id(), libc::SIGSTOP));
     let put = format!("{binary} put stopped new --fence $QUORATE_FENCE");
     assert_eq!(locked(cluster, "stopped", &[], &put).0, Some(0), "the lock is free after its time to live");
     // The old command is still running, but its writes are rejected.
-    std::thread::sleep(Duration::from_millis(300));
+    let count = || attempts.as_file().metadata().expect("it exists").len();
+    let before = count();
+    block_until("a write that began after the new one", || count() >= before + 2);
     assert_eq!(run(cluster, &["get", "stopped"]).1, "new");
     assert!(signal(holder.id(), libc::SIGCONT));
     let mut stderr = String::new();

@@ -134,7 +134,7 @@ async fn a_node_with_several_shards_heals_until_it_reaches_its_limit() {
     assert_eq!(cluster.ended(node).await, Some(65));
     let words =
         format!("{} does not heal: it has reached healing.max_per_day", cluster.data_dir(node).display());
-    assert!(cluster.log().contains(&words), "{}", cluster.log());
+    cluster.wait_for_log(&words).await;
 }
 
 #[tokio::test]

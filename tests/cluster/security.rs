@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use common::wait::wait_for;
-use common::{Certificates, Cluster, Reserved, binary, cluster_id, tail};
+use common::{Certificates, Cluster, Reserved, binary, cluster_id};
 use quorate::logic::access::{Access, Token, User};
 use quorate::logic::clerk::ClerkError;
 use quorate::logic::cluster::ClusterChange;
@@ -174,7 +174,6 @@ async fn strangers_get_no_data_and_are_logged() {
     for (before, now) in before.into_iter().zip(memory(&cluster)) {
         assert!(now < before + MAX_GROWTH, "from {before} to {now} bytes");
     }
-    let log = cluster.log();
     for reason in [
         "the other side does not use TLS",
         "authentication required",
@@ -184,7 +183,7 @@ async fn strangers_get_no_data_and_are_logged() {
         "has expired",
         "refused an HTTP request without a valid token",
     ] {
-        assert!(log.contains(reason), "`{reason}` is not in the log\n{}", tail(&log, 40));
+        cluster.wait_for_log(reason).await;
     }
     // A client with a valid token gets the metrics.
     let token = std::fs::read_dir(cluster.data_dir(NodeId(1)).parent().expect("a directory"));
@@ -282,9 +281,8 @@ async fn a_user_can_do_only_what_the_role_allows() {
     operator.revoke_lease(own).await.expect("administrators may revoke all leases");
     let reserved = user.put("_quorate/x", "2").await;
     assert!(matches!(&reserved, Err(ClerkError::Invalid(text)) if text.contains("reserved")), "{reserved:?}");
-    let log = cluster.log();
-    assert!(log.contains("the user backend may not write"), "{}", tail(&log, 40));
-    assert!(log.contains("the user other may not use the lease"), "{}", tail(&log, 40));
+    cluster.wait_for_log("the user backend may not write").await;
+    cluster.wait_for_log("the user other may not use the lease").await;
 
     // The token does not allow the user to act as a node.
     let hello = encode(&Packet::Hello(Hello { token, ..client_hello("") }));

@@ -209,6 +209,13 @@ impl Cluster {
         child.wait().expect("the process can be reaped");
     }
 
+    /// Sends Ctrl-C to the launcher, and returns its exit code.
+    pub fn interrupt(&mut self) -> Option<i32> {
+        let RunBy::Launcher(launcher) = &mut self.run_by else { panic!("the cluster has no launcher") };
+        assert!(signal(launcher.id(), libc::SIGINT));
+        launcher.wait().expect("the process can be reaped").code()
+    }
+
     /// Waits until a node exits by itself, and returns its exit code. The cluster must have no launcher.
     pub async fn ended(&self, node: NodeId) -> Option<i32> {
         let RunBy::Test(children) = &self.run_by else { panic!("the launcher owns the nodes") };
@@ -225,6 +232,12 @@ impl Cluster {
     /// Like [`wait::wait_for`], and shows the end of the log after a timeout.
     pub async fn wait_for<T>(&self, what: &str, check: impl AsyncFn() -> Option<T>) -> T {
         wait::wait_for(wait::with_details(what, || tail(&self.log(), 60)), check).await
+    }
+
+    /// Waits until the log contains a text. A node may answer a request before it has written the log line about it.
+    pub async fn wait_for_log(&self, text: &str) {
+        self.wait_for(&format!("{text:?} in the log"), async || self.log().contains(text).then_some(()))
+            .await;
     }
 
     pub fn nodes(&self) -> impl Iterator<Item = NodeId> + use<> {
@@ -289,11 +302,7 @@ impl Cluster {
 
     /// Sends a signal to a node's process. Returns false if the node is not running.
     pub fn signal(&self, node: NodeId, signal: i32) -> bool {
-        match self.pid(node) {
-            // SAFETY: kill takes plain numbers.
-            Some(pid) => unsafe { libc::kill(pid, signal) == 0 },
-            None => false,
-        }
+        self.pid(node).is_some_and(|pid| crate::signal(pid.unsigned_abs(), signal))
     }
 
     /// Waits until all replicas of shard 1 have applied the same index, and returns the status of all nodes.
@@ -447,10 +456,25 @@ pub fn run(command: &mut Command) -> (Option<i32>, String, String) {
 }
 
 /// Sends a signal to a process. Returns false if there is no such process.
+///
+/// After SIGSTOP, waits until the process has stopped. Its threads keep running until the kernel schedules the thread
+/// that handles the signal, which on a busy machine leaves time to answer a request.
 pub fn signal(pid: u32, signal: i32) -> bool {
     let pid = i32::try_from(pid).expect("a process ID");
     // SAFETY: kill takes plain numbers.
-    unsafe { libc::kill(pid, signal) == 0 }
+    let is_sent = unsafe { libc::kill(pid, signal) == 0 };
+    if is_sent && signal == libc::SIGSTOP {
+        wait::block_until(format!("process {pid} to stop"), || !has_running_thread(pid));
+    }
+    is_sent
+}
+
+/// Whether a process has a thread that has neither stopped nor exited.
+fn has_running_thread(pid: i32) -> bool {
+    let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+    let mut stats = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
+    stats
+        .any(|stat| stat.rsplit_once(") ").is_some_and(|(_, state)| !state.starts_with(['T', 't', 'Z', 'X'])))
 }
 
 /// Creates a directory with the configuration of a cluster. `groups` has the replica group of each node.

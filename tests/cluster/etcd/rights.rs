@@ -231,7 +231,7 @@ async fn a_restore_and_an_import_serve_no_stranger_who_waits_for_the_keys() {
 
     let fill = async |args: &[&str]| {
         let port = Port::reserve();
-        let cluster = Cluster::start(1, &port.config("[restore]\nstart_closed = true"));
+        let mut cluster = Cluster::start(1, &port.config("[restore]\nstart_closed = true"));
         let etcd = Etcd::connect(&port.of(1)).await;
         let is_over = Cell::new(false);
         let wait = async |path: &str, request: Value| {
@@ -255,6 +255,8 @@ async fn a_restore_and_an_import_serve_no_stranger_who_waits_for_the_keys() {
             log_in(&etcd, "root").await.call("auth/user/list", json!({})).await["users"],
             json!([OPS, "root"])
         );
+        // The log is complete only when the node has exited.
+        assert_eq!(cluster.interrupt(), Some(0));
         // The order does not depend on the luck of the strangers.
         let log = cluster.log();
         let changes: Vec<&str> = log.lines().filter(|line| line.contains("cluster map changed")).collect();
