@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use common::wait::{block_until, with_details};
 use common::{Cluster, Reserved, quorate, run, signal, tail};
 
+use quorate::logic::ids::NodeId;
 use serde_json::Value;
 
 /// The time limit for every wait.
@@ -138,6 +139,29 @@ fn a_repaired_node_is_started_while_the_others_run() {
     let (code, ..) = run(&mut quorate(&cluster.addresses, &["put", "k", "v", "--timeout", "60s"]));
     assert_eq!(code, Some(0), "{}", tail(&cluster.log(), 60));
     assert_eq!(cluster.nodes().next().and_then(|node| cluster.pid(node)), first, "the other one ran on");
+}
+
+#[test]
+fn ctrl_c_logs_no_warnings() {
+    let mut cluster = Cluster::start(3, "[raft]\nelection_timeout_ms = 1000\n");
+    block_until("all links", || cluster.log().matches("link up").count() >= 6);
+    assert_eq!(cluster.interrupt(), Some(0));
+    let log = log_after(&cluster, "stopping all nodes");
+    assert!(!log.contains("WARN") && !log.contains("ERROR"), "{log}");
+}
+
+#[tokio::test]
+async fn a_stopped_peer_causes_a_warning_only_if_it_stays_away() {
+    let cluster = Cluster::start_without_launcher(2, "").await;
+    let seen = cluster.log().len();
+    let stopped = Instant::now();
+    assert!(cluster.signal(NodeId(2), libc::SIGTERM));
+    let warning = async || {
+        cluster.log()[seen..].split_once("WARN")?.1.split_once('\n').map(|(line, _)| line.to_owned())
+    };
+    let warning = cluster.wait_for("a warning", warning).await;
+    assert!(warning.contains("cannot connect to peer"), "{warning}");
+    assert!(stopped.elapsed() >= Duration::from_secs(5), "{warning}");
 }
 
 /// A pipe can be read once, and the node is started twice.
