@@ -357,14 +357,15 @@ fn open_files(pid: u32) -> Option<(String, String)> {
 #[cfg(target_os = "linux")]
 #[test]
 fn nodes_and_workers_raise_their_limit_of_open_files() {
-    let address = TcpListener::bind("127.0.0.1:0").and_then(|free| free.local_addr()).expect("an address");
+    let reserved = common::Reserved::addresses(2);
+    let address = &reserved.addresses[0];
     let node = format!("[cluster]\nid = \"files\"\nnodes = [{{ id = 1, address = \"{address}\" }}]\n");
     let (dir, config) = file(&node);
     let data = dir.path().join("data").display().to_string();
     let worker = dir.path().join("worker").display().to_string();
     for args in [
         &["node", "--config", &config, "--data", &data][..],
-        &["mr", "worker", "--endpoints", "127.0.0.1:1", "--dir", &worker],
+        &["mr", "worker", "--endpoints", &reserved.addresses[1], "--dir", &worker],
     ] {
         let mut command = Command::new("sh");
         command.args(["-c", "ulimit -Sn 200; exec \"$@\"", "sh", env!("CARGO_BIN_EXE_quorate")]);

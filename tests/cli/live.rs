@@ -3,7 +3,6 @@
 //! The checks of a sharded cluster share it, so each uses its own keys.
 
 use std::io::Write;
-use std::net::TcpListener;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
@@ -540,7 +539,8 @@ fn leadership_transfers(shell: &Shell<'_>) {
 }
 
 fn unreachable(shell: &Shell<'_>) {
-    let closed = TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().expect("bound").to_string();
+    let reserved = Reserved::addresses(1);
+    let closed = reserved.addresses[0].clone();
     for args in [&["get", "k"][..], &["put", "k", "v"], &["status"], &["tree"], &["lease", "grant", "5s"]] {
         let args = [args, &["--endpoints", &closed, "--timeout", "300ms"]].concat();
         let run = shell.run(&args);
