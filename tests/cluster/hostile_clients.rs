@@ -617,7 +617,7 @@ async fn large_frames(target: &mut AttackedCluster) -> String {
     const MAX_FRAME: usize = 16 << 20;
     let mut nils = vec![0xdd];
     nils.put_u32((MAX_FRAME - 5) as u32);
-    nils.resize(MAX_FRAME, 0xc0);
+    nils.extend_from_slice(&vec![0xc0; MAX_FRAME - 5]);
     let then = (0..400_000).map(|_| Op::Delete { key: Bytes::new() }).collect();
     let txn = Command::Txn(Txn { then, ..Txn::default() });
     let txn = encode(&Packet::Request(request(1, write(txn))));

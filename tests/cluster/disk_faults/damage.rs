@@ -37,7 +37,8 @@ pub(crate) fn files(dir: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 /// Returns where a text occurs in the files whose names have this ending.
 pub(crate) fn find(dir: &Path, ending: &str, text: &str) -> Vec<(PathBuf, usize)> {
     let named = files(dir).into_iter().filter(|(path, _)| path.to_string_lossy().ends_with(ending));
-    let place = |bytes: &[u8]| bytes.windows(text.len()).rposition(|window| window == text.as_bytes());
+    let pattern = regex::bytes::Regex::new(&regex::escape(text)).expect("a literal");
+    let place = |bytes: &[u8]| pattern.find_iter(bytes).last().map(|found| found.start());
     named.filter_map(|(path, bytes)| Some((path, place(&bytes)?))).collect()
 }
 

@@ -1,6 +1,7 @@
 //! A small client of the etcd port, for JSON and for gRPC.
 
 use std::convert::Infallible;
+use std::io::BufRead;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -171,15 +172,16 @@ pub struct Lines {
 
 impl Lines {
     pub async fn next(&mut self) -> Result<Value, String> {
-        while !self.buffer.contains(&b'\n') {
+        let mut searched = 0;
+        while !self.buffer[searched..].contains(&b'\n') {
+            searched = self.buffer.len();
             let Some(frame) = timeout(DEADLINE, self.body.frame()).await.expect("the node sends") else {
                 break;
             };
             self.buffer
                 .extend_from_slice(&frame.map_err(|error| error.to_string())?.into_data().expect("data"));
         }
-        let length =
-            self.buffer.iter().position(|byte| *byte == b'\n').map_or(self.buffer.len(), |at| at + 1);
+        let length = searched + (&self.buffer[searched..]).skip_until(b'\n').expect("in memory");
         let value: Value =
             serde_json::from_slice(&self.buffer.split_to(length)).map_err(|_| "the stream has ended")?;
         match value.get("error") {

@@ -27,7 +27,7 @@ async fn snapshot(etcd: &Etcd) -> Vec<u8> {
 }
 
 fn contains(bytes: &[u8], text: &str) -> bool {
-    bytes.windows(text.len()).any(|window| window == text.as_bytes())
+    regex::bytes::Regex::new(&regex::escape(text)).expect("a literal").is_match(bytes)
 }
 
 #[tokio::test]
