@@ -134,7 +134,8 @@ async fn responses_in_json_stay_within_the_limit_over_http1_and_with_many_short_
 
 #[tokio::test]
 async fn native_reads_and_large_writes_stay_within_the_limit() {
-    let (cluster, _etcd, _port) = single_node(LIMIT).await;
+    // Renewals queue behind the large write of their client, so sessions must last as long as a write may wait.
+    let (cluster, _etcd, _port) = single_node(&format!("{LIMIT}\n[limits]\nsession_ttl_ms = 600000")).await;
     let work = async |number: usize| {
         let client = cluster.client().await.with_deadline(Duration::from_secs(120));
         client.put(format!("k{}", number % 4), vec![b'v'; 1 << 20]).await.expect("it is served in its turn");
