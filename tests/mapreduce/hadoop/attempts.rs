@@ -1,14 +1,16 @@
 //! The directories, IDs and logs of attempts, and the commands that watch and stop jobs.
 
 use std::fs;
+use std::net::TcpListener;
 use std::os::unix::fs::symlink;
 use std::time::{Duration, Instant};
 
 use common::wait::block_until;
 use common::{binary, signal};
+use quorate::logic::ids::NodeId;
 
 use super::paths::snapshot;
-use super::{HDFS, Shell, everywhere, job_with_files};
+use super::{HDFS, Shell, everywhere, job_with_files, on_a_cluster};
 use crate::processes::{FileSystems, JobTest};
 
 /// Prints its input and all that it finds, and then spoils all of it.
@@ -53,24 +55,38 @@ fn with_vandal(shell: Shell) -> Shell {
 
 #[test]
 fn tasks_find_the_files_of_the_caller_and_cannot_change_them() {
+    check_files_of_the_caller("");
+}
+
+#[test]
+fn tasks_on_one_core_find_the_files_of_the_caller_and_cannot_change_them() {
+    check_files_of_the_caller(
+        "taskset -c \"$(sed -n 's/^Cpus_allowed_list:.\\([0-9]*\\).*/\\1/p' /proc/self/status)\"",
+    );
+}
+
+fn check_files_of_the_caller(before_command: &str) {
     let shell = with_vandal(Shell::new(""));
     symlink(shell.path("a.txt"), shell.path("lib/link")).expect("created");
-    for before_command in
-        ["", "taskset -c \"$(sed -n 's/^Cpus_allowed_list:.\\([0-9]*\\).*/\\1/p' /proc/self/status)\""]
-    {
-        check_vandals(&shell, before_command, "", &["a", "b"]);
-    }
+    check_vandals(&shell, before_command, "", &["a", "b"]);
 }
 
 #[test]
 fn tasks_cannot_change_shipped_files_and_archives() {
-    everywhere("", |shell| {
-        let shell = with_vandal(shell);
-        shell.write(&format!("{HDFS}/c.txt"), "c\n");
-        assert_eq!(shell.script("tar -cf lib.tar lib").0, Some(0));
-        let options = "-files vandal.sh,a.txt,hdfs:///c.txt -archives lib.tar";
-        check_vandals(&shell, "", options, &["a", "b", "c"]);
-    });
+    check_shipped_files(Shell::new(""));
+}
+
+#[test]
+fn tasks_cannot_change_shipped_files_and_archives_on_a_cluster() {
+    on_a_cluster("", check_shipped_files);
+}
+
+fn check_shipped_files(shell: Shell) {
+    let shell = with_vandal(shell);
+    shell.write(&format!("{HDFS}/c.txt"), "c\n");
+    assert_eq!(shell.script("tar -cf lib.tar lib").0, Some(0));
+    let options = "-files vandal.sh,a.txt,hdfs:///c.txt -archives lib.tar";
+    check_vandals(&shell, "", options, &["a", "b", "c"]);
 }
 
 #[test]
@@ -122,15 +138,22 @@ fn mr_run_isolates_commands_only_if_asked() {
 
 #[test]
 fn each_mapper_has_its_own_task_id() {
-    everywhere("", |shell| {
-        write_files(&shell, "many");
-        shell.write(
-            "m.sh",
-            "#!/bin/sh\necho $(cat) $mapreduce_task_partition ${mapred_task_id#*_m_} $mapreduce_job_maps\n",
-        );
-        let expected: String = (0..FILES).map(|n| format!("{n:03} {n} {n:06}_0 {FILES}\t\n")).collect();
-        assert_eq!(shell.text("-input many -file m.sh -mapper m.sh"), expected);
-    });
+    check_task_ids(Shell::new(""));
+}
+
+#[test]
+fn each_mapper_has_its_own_task_id_on_a_cluster() {
+    on_a_cluster("", check_task_ids);
+}
+
+fn check_task_ids(shell: Shell) {
+    write_files(&shell, "many");
+    shell.write(
+        "m.sh",
+        "#!/bin/sh\necho $(cat) $mapreduce_task_partition ${mapred_task_id#*_m_} $mapreduce_job_maps\n",
+    );
+    let expected: String = (0..FILES).map(|n| format!("{n:03} {n} {n:06}_0 {FILES}\t\n")).collect();
+    assert_eq!(shell.text("-input many -file m.sh -mapper m.sh"), expected);
 }
 
 #[test]
@@ -187,6 +210,51 @@ fn a_hanging_job_is_found_read_and_killed() {
         }
         assert!(shell.ok("job -list all").starts_with("Total jobs:2\n"));
         assert_eq!(shell.hadoop("job -kill job_1_0001").0, Some(255));
+    });
+}
+
+/// Puts the record of a running job back into the states that it has during the submission.
+#[test]
+fn a_job_has_no_second_id_while_it_is_submitted() {
+    let test = JobTest::new(1, FileSystems::Shared);
+    let _worker = test.worker("w");
+    test.wait_for_workers(1);
+    let shell = Shell::new("a\n").on(&test.cluster);
+    let jobs = shell.home.path().join(".local/state/quorate/jobs");
+    let record_path = || Some(fs::read_dir(&jobs).ok()?.next()?.ok()?.path().join("job.json"));
+    let record = || serde_json::from_slice::<serde_json::Value>(&fs::read(record_path()?).ok()?).ok();
+    std::thread::scope(|threads| {
+        threads.spawn(|| shell.try_job("-mapper 'sleep 600'"));
+        block_until("the submission", || record().is_some_and(|record| record["number"] == 1));
+        let path = record_path().expect("the job has registered");
+        let submitted = record().expect("the job has registered");
+
+        let mut submitting = submitted.clone();
+        submitting["number"] = serde_json::Value::Null;
+        submitting["is_submitting"] = true.into();
+        fs::write(&path, submitting.to_string()).expect("written");
+        let without_number = shell.ok("job -list");
+
+        // The command has read the records when it dials this listener, and gets no answer until the node resumes.
+        fs::remove_file(&path).expect("removed");
+        let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
+        let endpoints = format!("{},{}", listener.local_addr().expect("bound"), test.cluster.addresses[0]);
+        let line = format!("QUORATE_HADOOP_CLUSTER={endpoints} bin/hadoop job -list");
+        assert!(test.cluster.signal(NodeId(1), libc::SIGSTOP));
+        let shell = &shell;
+        let listing = threads.spawn(move || shell.script(&line).1);
+        listener.set_nonblocking(true).expect("supported");
+        block_until("a connection", || listener.accept().is_ok());
+        drop(listener);
+        fs::write(&path, submitted.to_string()).expect("written");
+        assert!(test.cluster.signal(NodeId(1), libc::SIGCONT));
+        let without_record = listing.join().expect("no panic");
+
+        let id = format!("job_{}", submitted["id"].as_str().expect("an ID"));
+        shell.ok(&format!("job -kill {id}"));
+        let lists = format!("{id}\n{without_number}{without_record}");
+        assert!(without_number.starts_with("Total jobs:1\n") && without_number.contains(&id), "{lists}");
+        assert!(without_record.starts_with("Total jobs:0\n"), "{lists}");
     });
 }
 
@@ -261,8 +329,8 @@ fn both_command_lines_show_the_counters_and_the_cause_of_a_failure() {
         std::thread::scope(|threads| {
             let running = threads.spawn(|| shell.try_job(&mapper));
             block_until("the mapper", || started.exists());
-            // For a moment after the submission, the record and the cluster may list the job separately.
-            let list = wait_for(&shell, "job -list", "Total jobs:1\n");
+            let list = shell.ok("job -list");
+            assert!(list.starts_with("Total jobs:1\n"), "{list}");
             assert_eq!(mr(&shell, &format!("cancel {}", job_id(&list))), "cancelled\n");
             assert_eq!(running.join().expect("no panic").0, Some(1));
         });

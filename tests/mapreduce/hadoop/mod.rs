@@ -131,6 +131,11 @@ impl Shell {
 /// Runs a test on this machine and on a cluster with one worker. `input` becomes the file `in`.
 fn everywhere(input: &str, check: impl Fn(Shell)) {
     check(Shell::new(input));
+    on_a_cluster(input, check);
+}
+
+/// Runs a test on a cluster with one worker.
+fn on_a_cluster(input: &str, check: impl Fn(Shell)) {
     let test = JobTest::new(1, FileSystems::Shared);
     let _worker = test.worker("w");
     test.wait_for_workers(1);
