@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::sync::LazyLock;
 
 use common::skip::skip_without;
 use common::wait::block_until;
@@ -24,6 +25,14 @@ enum Language {
 fn example(name: &str) -> PathBuf {
     Path::new(env!("CARGO_BIN_EXE_quorate")).with_file_name("examples").join(name)
 }
+
+/// `PATH` with the directory of the Python interpreter first. `python3` may be a wrapper, such as that of pyenv, which
+/// takes longer to start than a task takes to run.
+static PATH_WITH_PYTHON: LazyLock<String> = LazyLock::new(|| {
+    let script =
+        "import os, sys; print(os.path.dirname(sys.executable), os.environ['PATH'], sep=':', end='')";
+    run(Command::new("python3").args(["-c", script])).1
+});
 
 fn python(script: &Path) -> Command {
     let mut command = Command::new(binary());
@@ -59,7 +68,13 @@ impl Language {
     /// Returns the command that runs a job of the tests on `input`, and writes to `out`.
     fn job(self, name: &str, dir: &Path) -> Command {
         let mut command = match self {
-            Self::Python => python(&project_file("tests/python-jobs/jobs.py")),
+            Self::Python => {
+                let mut command = python(&project_file("tests/python-jobs/jobs.py"));
+                command
+                    .env("PATH", &*PATH_WITH_PYTHON)
+                    .args(["--env", &format!("PATH={}", *PATH_WITH_PYTHON)]);
+                command
+            }
             Self::Rust => Command::new(example("test_jobs")),
         };
         command.env("JOB", name).args(["--env", &format!("JOB={name}")]);
