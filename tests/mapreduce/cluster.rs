@@ -42,7 +42,7 @@ fn a_job_runs_on_all_nodes() {
 #[test]
 fn no_task_is_repeated_after_coordinator_crashes() {
     run_system(async {
-        let cluster = Embedded::start(3).await;
+        let cluster = Embedded::start_without_failovers(3).await;
         let input = text::files(cluster.path(), 8, 2_000);
         let client = cluster.client().await;
         // Tasks take some time, so that the crashes hit all stages of the job.
@@ -82,7 +82,10 @@ fn a_job_finishes_while_the_coordinators_node_is_partitioned() {
         let mapper = "sleep 0.3; tr -cs A-Za-z '\\n' | grep .";
         let job = cluster.stream(mapper, "uniq -c | awk '{print $2 \"\\t\" $1}'", &input, 3);
         let job = cluster.submit(&client, job).await;
-        tokio::time::sleep(Duration::from_millis(400)).await;
+        wait_until("a finished map task", async || {
+            client.job(job).await.expect("the job exists").status.map.done > 0
+        })
+        .await;
         // Partition the coordinator's node, including its worker and the output of finished tasks.
         let leader = cluster.leader(&client).await;
         cluster.set_partitioned(leader, true);
@@ -250,15 +253,18 @@ fn a_reducer_survives_the_loss_of_a_node_with_map_output() {
 #[test]
 fn many_lost_map_outputs_are_repeated_at_once() {
     run_system(async {
-        let cluster = Embedded::start(1).await;
+        let cluster = Embedded::start_without_failovers(1).await;
         let input = text::files(cluster.path(), 45, 20);
         let client = cluster.client().await;
-        let (marker, reducer) = (cluster.path().join("mark"), "uniq -c | awk '{print $2 \"\\t\" $1}'");
-        let reducer = format!("if mkdir {}; then sleep 2; exit 1; fi; {reducer}", marker.display());
+        let marker = cluster.path().join("mark");
+        let reducer = reducer_that_fails_once(&marker);
         let job = cluster.stream("tr -cs A-Za-z '\\n' | grep .", &reducer, &input, 1);
         let job = cluster.submit(&client, job).await;
+        cluster.wait_for_map_attempts(&client, job, 45).await;
         wait_until("the reducer to start", async || marker.exists()).await;
         (0..45).for_each(|map| cluster.delete_map_output(job, map));
+        std::fs::write(marker.join("resume"), "").expect("written");
+        cluster.wait_for_map_attempts(&client, job, 90).await;
         assert_eq!(cluster.collect(&client, job).await, text::word_counts(&input));
         let status = client.job(job).await.expect("the job exists").status;
         assert!(status.reduce.losses <= 2, "{} attempts were lost", status.reduce.losses);
@@ -267,29 +273,43 @@ fn many_lost_map_outputs_are_repeated_at_once() {
     });
 }
 
-/// The files exist, but their blocks are damaged, or the files are truncated.
+/// Returns a reducer that counts words. Its first attempt creates `marker`, and fails once that contains `resume`.
+fn reducer_that_fails_once(marker: &Path) -> String {
+    format!(
+        "if mkdir {0}; then until [ -e {0}/resume ]; do sleep 0.05; done; exit 1; fi; \
+         uniq -c | awk '{{print $2 \"\\t\" $1}}'",
+        marker.display()
+    )
+}
+
 #[test]
 fn many_damaged_map_outputs_are_repeated_at_once() {
+    damage_many_map_outputs(|bytes| bytes[13] ^= 1);
+}
+
+#[test]
+fn many_truncated_map_outputs_are_repeated_at_once() {
+    damage_many_map_outputs(|bytes| bytes.truncate(13));
+}
+
+fn damage_many_map_outputs(damage: fn(&mut Vec<u8>)) {
     run_system(async {
         let cluster = Embedded::start_without_failovers(2).await;
         let input = text::files(cluster.path(), 90, 20);
         let client = cluster.client().await;
-        for damage in ["changed", "truncated"] {
-            let (marker, reducer) = (cluster.path().join(damage), "uniq -c | awk '{print $2 \"\\t\" $1}'");
-            let reducer = format!("if mkdir {}; then sleep 2; exit 1; fi; {reducer}", marker.display());
-            let job = cluster.stream("tr -cs A-Za-z '\\n' | grep .", &reducer, &input, 1);
-            let job = cluster.submit(&client, job).await;
-            wait_until("the reducer to start", async || marker.exists()).await;
-            let apply_damage = |bytes: &mut Vec<u8>| match damage {
-                "changed" => bytes[13] ^= 1,
-                _ => bytes.truncate(13),
-            };
-            (0..90).for_each(|map| cluster.change_map_output(job, map, apply_damage));
-            assert_eq!(cluster.collect(&client, job).await, text::word_counts(&input), "{damage}");
-            let status = client.job(job).await.expect("the job exists").status;
-            assert!(status.reduce.losses <= 4, "{damage}: {} attempts were lost", status.reduce.losses);
-            assert_eq!(status.map.attempts, 180, "{damage}: each task ran twice");
-        }
+        let marker = cluster.path().join("mark");
+        let job =
+            cluster.stream("tr -cs A-Za-z '\\n' | grep .", &reducer_that_fails_once(&marker), &input, 1);
+        let job = cluster.submit(&client, job).await;
+        cluster.wait_for_map_attempts(&client, job, 90).await;
+        wait_until("the reducer to start", async || marker.exists()).await;
+        (0..90).for_each(|map| cluster.change_map_output(job, map, damage));
+        std::fs::write(marker.join("resume"), "").expect("written");
+        cluster.wait_for_map_attempts(&client, job, 180).await;
+        assert_eq!(cluster.collect(&client, job).await, text::word_counts(&input));
+        let status = client.job(job).await.expect("the job exists").status;
+        assert!(status.reduce.losses <= 4, "{} attempts were lost", status.reduce.losses);
+        assert_eq!(status.map.attempts, 180, "each task ran twice");
         cluster.stop().await;
     });
 }

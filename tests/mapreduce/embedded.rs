@@ -4,10 +4,10 @@ use std::future::Future;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use common::wait::wait_for;
+use common::wait::{wait_for, wait_until};
 use quorate::logic::ids::NodeId;
 use quorate::logic::mapreduce::coordinator::JobState;
-use quorate::logic::mapreduce::job::{Function, Job, TaskId};
+use quorate::logic::mapreduce::job::{Function, Job, Plan, TaskId};
 use quorate::logic::mapreduce::record::JobId;
 use quorate::mapreduce::builtin;
 use quorate::mapreduce::function::Functions;
@@ -114,11 +114,13 @@ impl Embedded {
         Job { reducers: Some(reducers), ..job }
     }
 
-    pub async fn submit(&self, client: &Client, job: Job) -> JobId {
+    pub fn plan(&self, job: Job) -> Plan {
         // With 32 slots, the small files of the tests do not share a task.
-        let plan =
-            plan(String::new(), job, 32, &Functions::builtin(), &Control::default()).expect("a valid job");
-        client.submit_job(fastrand::u64(..), plan).await.expect("it is accepted")
+        plan(String::new(), job, 32, &Functions::builtin(), &Control::default()).expect("a valid job")
+    }
+
+    pub async fn submit(&self, client: &Client, job: Job) -> JobId {
+        client.submit_job(fastrand::u64(..), self.plan(job)).await.expect("it is accepted")
     }
 
     /// Collects the output of a job, and returns its lines, sorted.
@@ -140,6 +142,15 @@ impl Embedded {
         let collected = collect(client, self.network.host(host), job, &output);
         let collected = tokio::time::timeout(Duration::from_secs(60), collected).await;
         collected.expect("collecting ends in time").map(|_| path)
+    }
+
+    /// Waits until a job has started `count` map attempts. The time limit applies to each attempt, because tasks run at
+    /// a low priority, and get little CPU time beside other tests.
+    pub async fn wait_for_map_attempts(&self, client: &Client, job: JobId, count: u32) {
+        let started = async || client.job(job).await.expect("the job exists").status.map.attempts;
+        for number in 1..=count {
+            wait_until(format!("map attempt {number}"), async || started().await >= number).await;
+        }
     }
 
     pub async fn wait_until_ended(&self, client: &Client, job: JobId) -> JobState {

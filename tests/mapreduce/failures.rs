@@ -299,8 +299,9 @@ fn an_interrupted_command_removes_its_output_but_the_job_continues() {
         // With --json, the message is in the output.
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
     };
-    // Longer than the commands need, but shorter than the time limit of the test.
-    let wait = ["--mapper", "sleep 5; cat", "--reducer", "cat", "--reducers", "1", "--input", &files[0]];
+    let resume = test.path().join("resume");
+    let mapper = format!("until [ -e {} ]; do sleep 0.05; done; cat", resume.display());
+    let wait = ["--mapper", &mapper, "--reducer", "cat", "--reducers", "1", "--input", &files[0]];
     let job = submit_detached(&test, &wait, "running");
     for signal in [libc::SIGINT, libc::SIGTERM] {
         let mut collect = processes::command(&test.cluster, &["mr", "collect", &job]);
@@ -325,6 +326,7 @@ fn an_interrupted_command_removes_its_output_but_the_job_continues() {
     ];
     let message = interrupted(submit_command(&test.cluster, &out, &plan), &sampled, libc::SIGINT);
     assert!(message.contains("the job was not submitted"), "{message}");
+    std::fs::write(resume, "").expect("written");
     let collect = processes::command(&test.cluster, &["mr", "collect", &job]).output().expect("it runs");
     assert!(collect.status.success(), "the job continued: {collect:?}");
     assert!(!text::sorted_output(&test.path().join(DETACHED)).is_empty());

@@ -7,13 +7,14 @@ use std::fmt;
 use std::fs;
 use std::future::Future;
 use std::io::{Read, Write};
-use std::net::{TcpListener, TcpStream};
+use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Output, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, mpsc};
 use std::time::{Duration, Instant};
 
+use common::Reserved;
 use common::skip::skip_without;
 
 use crate::embedded::{Embedded, run_system};
@@ -526,11 +527,11 @@ fn workers_of_a_cluster_read_objects() {
         assert!(output.lines().eq(expected));
 
         // Delete the objects after planning, but before the tasks run.
-        let mapper = "sleep 0.2; cat";
-        let job = cluster.submit(&client, cluster.stream(mapper, "cat", &inputs, 1)).await;
+        let plan = cluster.plan(cluster.stream("cat", "cat", &inputs, 1));
         for number in 0..4 {
             store.delete(&Path::from(format!("{number}.txt"))).await.expect("it is there");
         }
+        let job = client.submit_job(fastrand::u64(..), plan).await.expect("it is accepted");
         let JobState::Failed { why, .. } = cluster.wait_until_ended(&client, job).await else {
             panic!("it succeeded")
         };
@@ -548,14 +549,15 @@ struct Moto {
 
 impl Moto {
     fn start() -> Option<Self> {
-        let port = TcpListener::bind("127.0.0.1:0").and_then(|l| l.local_addr()).expect("a free port").port();
-        let address = format!("127.0.0.1:{port}");
+        let reserved = Reserved::addresses(1);
+        let address = &reserved.addresses[0];
+        let (host, port) = address.split_once(':').expect("a port");
         let mut command = Command::new("moto_server");
-        command.args(["-H", "127.0.0.1", "-p", &port.to_string()]);
+        command.args(["-H", host, "-p", port]);
         let server = command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().ok()?;
         let moto = Self { server, endpoint: format!("http://{address}") };
         let until = Instant::now() + TIMEOUT;
-        while let Err(error) = make_bucket(&address) {
+        while let Err(error) = make_bucket(address) {
             assert!(Instant::now() < until, "moto_server does not start: {error}");
             std::thread::sleep(Duration::from_millis(200));
         }

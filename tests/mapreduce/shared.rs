@@ -35,7 +35,7 @@ fn names(path: &Path) -> Vec<String> {
 #[test]
 fn workers_complete_the_output_although_the_coordinator_crashes() {
     run_system(async {
-        let cluster = Embedded::start(3).await;
+        let cluster = Embedded::start_without_failovers(3).await;
         let input = text::files(cluster.path(), 6, 2_000);
         let client = cluster.client().await;
         let (mapper, reducer) =
