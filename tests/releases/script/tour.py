@@ -205,9 +205,9 @@ def stopped_nodes(r: Recording) -> None:
     node = "quorate node --config cluster.toml --data data"
     r.shell(f"QUORATE_NODE=3 {node}", code=66)
     r.shell(f"echo 'it was recovered' > data/node-2/outdated; {node} --id 2", code=67)
-    # A release that can heal would wait for the other nodes.
-    no_healing = r"quorate alarm --help > /dev/null && printf '\n[healing]\nenabled = false\n' >> cluster.toml"
-    r.shell(f"{no_healing}; rm -r data/node-4/log; {node} --id 4", code=65)
+    # A node that can heal would wait for the others. A change of cluster.toml would be saved with the recording.
+    r.shell(r"(cat cluster.toml; printf '\n[healing]\nenabled = false\n') > no-healing.toml")
+    r.shell("rm -r data/node-4/log && quorate node --config no-healing.toml --data data --id 4", code=65)
     r.shell("quorate check data/node-4 --json", "types", code=65)
 
 
