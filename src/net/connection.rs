@@ -101,6 +101,23 @@ pub enum Disconnect {
     Stopped,
 }
 
+impl Disconnect {
+    /// Whether the other side has closed or reset the connection, as every process does when it stops.
+    pub(super) fn is_hang_up(&self) -> bool {
+        match self {
+            Disconnect::Closed => true,
+            Disconnect::Io(error) => is_hang_up(error),
+            _ => false,
+        }
+    }
+}
+
+/// Whether an error means that the other side has closed its socket. With unread data, that causes a reset.
+pub(super) fn is_hang_up(error: &io::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, NotConnected, UnexpectedEof};
+    matches!(error.kind(), BrokenPipe | ConnectionReset | NotConnected | UnexpectedEof)
+}
+
 impl Connection {
     pub(super) fn new(stream: Stream, peer: Peer, buffer: BytesMut, settings: &NetSettings) -> Self {
         let settings = settings.clone();

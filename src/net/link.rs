@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::connection::{Connection, Disconnect};
+use super::connection::{Connection, Disconnect, is_hang_up};
 use super::faults::LinkFaults;
 use super::handshake::{HandshakeError, Peer, client_hello};
 use super::healing;
@@ -45,6 +45,10 @@ pub enum LinkEvent {
 /// Failures to connect are not logged for this duration after the start, because nodes that start together do not reach
 /// each other immediately.
 const STARTUP_GRACE: Duration = Duration::from_secs(3);
+
+/// A peer that has closed its connection is not reported as unreachable for this duration. The peer may be restarting,
+/// or the whole cluster may be stopping, and this node may need a few seconds more to drain its etcd ports.
+const HANG_UP_GRACE: Duration = Duration::from_secs(5);
 
 /// After this many failed attempts to reach a peer that has left the cluster, it is dialled only when it has connected
 /// to this node.
@@ -127,6 +131,7 @@ impl Link {
         let mut backoff = Backoff::new(self.settings.retry_first, self.settings.retry_cap, self.seed);
         let mut attempts_left = REMOVED_PEER_ATTEMPTS;
         let mut quick_retries = 0;
+        let mut grace_ends = started;
         while !self.outbound.is_closed() {
             let mut is_quick = false;
             let mut address = self.router.next_address(self.to);
@@ -160,7 +165,12 @@ impl Link {
                             end = connection.run(&self.outbound, &self.faults, sink) => end,
                         }
                     };
-                    tracing::warn!(peer = %self.to, %address, %reason, "link down");
+                    if reason.is_hang_up() {
+                        grace_ends = Instant::now() + HANG_UP_GRACE;
+                        tracing::info!(peer = %self.to, %address, %reason, "link down");
+                    } else {
+                        tracing::warn!(peer = %self.to, %address, %reason, "link down");
+                    }
                     on(LinkEvent::Down { reason });
                     quick_retries = QUICK_RETRIES;
                     // A connection that breaks quickly counts as a failed attempt.
@@ -171,6 +181,7 @@ impl Link {
                 Err(reason) => {
                     if !self.has_left()
                         && started.elapsed() >= STARTUP_GRACE
+                        && (reason.is_answer() || Instant::now() >= grace_ends)
                         && let Some(repeats) = log.admit_as(reason.kind(), &reason.to_string())
                     {
                         tracing::warn!(peer = %self.to, %address, %reason, repeats, "cannot connect to peer");
@@ -265,9 +276,8 @@ impl Link {
 
 /// Returns whether an attempt reached a listener, which then dropped it.
 fn is_reset(error: &OpenError) -> bool {
-    use ErrorKind::{BrokenPipe, ConnectionReset, NotConnected, UnexpectedEof};
     matches!(error, OpenError::Unreachable(error) | OpenError::Broken(error)
-        if matches!(error.kind(), BrokenPipe | ConnectionReset | NotConnected | UnexpectedEof))
+        if is_hang_up(error))
 }
 
 /// Marks the queue as disconnected on drop, which also happens when the link's future is dropped.

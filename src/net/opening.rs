@@ -16,7 +16,7 @@ use tokio::time::timeout;
 
 use super::authentication::identify;
 use super::codec::{Codec, CodecError};
-use super::connection::Connection;
+use super::connection::{Connection, is_hang_up};
 use super::handshake::{self, HandshakeError, MAX_HELLO, MAX_WELCOME, Peer, printable};
 use super::log_limiter::LogLimiter;
 use super::router::Router;
@@ -109,6 +109,11 @@ impl OpenError {
         let is_foreign =
             matches!(self, OpenError::Broken(error) if error.kind() == io::ErrorKind::Unsupported);
         (discriminant(self), refusal, frame, is_foreign)
+    }
+
+    /// Whether the other side has hung up during the handshake, as a stopping node or a TCP probe does.
+    fn is_abandoned(&self) -> bool {
+        matches!(self, OpenError::Broken(error) | OpenError::Tls(error) if is_hang_up(error))
     }
 
     /// Whether a node or a member of etcd has answered at the address, although no connection came of it.
@@ -345,7 +350,11 @@ pub(crate) async fn accept_arrival(
     }
     let reason = error.to_string();
     if let Some(repeats) = log.admit_as(error.kind(), &reason) {
-        tracing::warn!(%remote, %reason, repeats, "rejected connection");
+        if error.is_abandoned() {
+            tracing::info!(%remote, %reason, repeats, "connection abandoned");
+        } else {
+            tracing::warn!(%remote, %reason, repeats, "rejected connection");
+        }
     }
     Err(error)
 }

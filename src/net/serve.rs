@@ -96,6 +96,7 @@ pub(crate) async fn serve_connection(
         Disconnect::Closed | Disconnect::Stopped | Disconnect::Goodbye(_) => {
             tracing::debug!(%peer, %remote, %end, "disconnected");
         }
+        reset if reset.is_hang_up() => tracing::debug!(%peer, %remote, %end, "disconnected"),
         fault => {
             let frame = if let Disconnect::Codec(error) = fault { Some(discriminant(error)) } else { None };
             let kind = (discriminant(&peer), discriminant(fault), frame);
