@@ -11,7 +11,7 @@ use super::record::{self, Change, Reader, Record, ShardMeta};
 use super::seal::{SEAL_BYTES, Seal, checksum_of_states};
 use super::segment::{segment_id, segment_name};
 use quorate_logic::ids::{Index, LogPosition, ShardId};
-use quorate_logic::raft::entry::Entry;
+use quorate_logic::raft::entry::{Entry, Incarnation};
 
 /// The smallest block size. Every frame begins at a multiple of it.
 const SECTOR: usize = 512;
@@ -46,6 +46,11 @@ impl ShardRemains {
     pub fn last(&self) -> LogPosition {
         let of_snapshot = self.meta.snapshot.as_ref().map(|mark| mark.meta.last);
         of_snapshot.filter(|last| last.index > self.meta.last.index).unwrap_or(self.meta.last)
+    }
+
+    /// Whether the replica was never removed from its shard, or added to it later.
+    pub fn is_first_incarnation(&self) -> bool {
+        self.meta.incarnation == Incarnation::default()
     }
 
     /// Drops the entries that a log with this one cannot have: an unreadable frame has replaced them.

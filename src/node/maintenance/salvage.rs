@@ -15,7 +15,7 @@ use super::export::{check_new, publish, update_from_store, write_for_etcd};
 use crate::logic::access::Roster;
 use crate::logic::cluster::{Catalog, ClusterMap, all_shards, system_shard};
 use crate::logic::features::NEWEST;
-use crate::logic::ids::ShardId;
+use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Machine;
 use crate::logic::kv::op::{Command, LogCommand, Range};
 use crate::messages::admin::{AdminReply, AdminRequest};
@@ -23,7 +23,7 @@ use crate::messages::backup::{Part, ShardSaver, head};
 use crate::node::exit::{DAMAGED, Failure, INTERNAL, REFUSED};
 use crate::node::machine::environment::NodeFiles;
 use crate::node::machine::identity::{DataDir, LOCK_FILE, RealFiles};
-use crate::storage::{LogRemains, SnapshotRemains};
+use crate::storage::{LogRemains, ShardRemains, SnapshotRemains};
 
 /// What to write.
 #[derive(Clone, Copy)]
@@ -45,6 +45,7 @@ pub(crate) struct Salvaged {
 /// What is left in one directory.
 struct Source {
     dir: PathBuf,
+    node: Option<NodeId>,
     map: Option<ClusterMap>,
     catalog: Option<Catalog>,
     log: LogRemains,
@@ -110,7 +111,17 @@ impl Source {
         let log = LogRemains::read(&dir.join("log")).map_err(unreadable(dir))?;
         damage.extend(log.findings.iter().map(|finding| format!("{}: {finding}", dir.display())));
         let snapshots = SnapshotRemains::list(&dir.join("snapshots")).map_err(unreadable(dir))?;
-        Ok(Source { dir: dir.to_owned(), map, catalog, log, snapshots, _lock: lock })
+        let node = owner.map(|(node, _)| node);
+        Ok(Source { dir: dir.to_owned(), node, map, catalog, log, snapshots, _lock: lock })
+    }
+
+    /// Whether the directory has had a replica of the shard since the cluster was created.
+    fn has_founding_replica(&self, shard: ShardId) -> bool {
+        let (Some(node), Some(map), Some(catalog)) = (self.node, &self.map, &self.catalog) else {
+            return false;
+        };
+        catalog.is_first_voter(map, shard, node)
+            && self.log.shards.get(&shard).is_none_or(ShardRemains::is_first_incarnation)
     }
 
     fn shards(&self) -> impl Iterator<Item = ShardId> {
@@ -248,13 +259,36 @@ fn write_shard(machine: &Machine, shards: u32, output: &mut dyn Write) -> io::Re
 mod tests {
     use super::*;
     use crate::logic::cluster::Member;
-    use crate::logic::ids::{GroupId, NodeId};
+    use crate::logic::ids::GroupId;
 
     fn map(host: &str, stores: [u64; 3]) -> ClusterMap {
         let member =
             |(id, store)| (NodeId(id), Member { address: format!("{host}:{id}"), store, removed: false });
         let groups = [(GroupId(1), (1..=3).map(NodeId).collect())].into();
         ClusterMap::initial("quorate", 1, NEWEST, (1..).zip(stores).map(member).collect(), groups)
+    }
+
+    #[test]
+    fn a_shard_before_its_first_election_has_lost_nothing() {
+        let source = |node| Source {
+            dir: PathBuf::new(),
+            node: Some(NodeId(node)),
+            map: Some(map("here", [11, 12, 13])),
+            catalog: Some(Catalog::default()),
+            log: LogRemains::default(),
+            snapshots: Vec::new(),
+            _lock: None,
+        };
+        let is_complete = |source: Source| {
+            let (_, report) = shard::rebuild(ShardId(1), &[source], false, &mut Vec::new()).expect("rebuilt");
+            report.missing.is_empty()
+        };
+        assert!(is_complete(source(1)));
+        assert!(!is_complete(source(4)), "the replicas are on other nodes");
+        assert!(!is_complete(Source { map: None, ..source(1) }), "the replicas may be on other nodes");
+        let mut damaged = source(1);
+        damaged.log.findings.push("the log is missing".to_owned());
+        assert!(!is_complete(damaged));
     }
 
     #[test]

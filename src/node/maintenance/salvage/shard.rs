@@ -97,7 +97,14 @@ pub(super) fn rebuild(
             rebuild.follow_logs()?;
         }
     }
-    rebuild.note_end(newer.map(|(_, snapshot)| snapshot.last));
+    // A shard has no entries until its first election, while other shards may already accept writes.
+    let is_unwritten = rebuild.logs.is_empty()
+        && snapshots.is_empty()
+        && sources.iter().any(|source| source.has_founding_replica(shard))
+        && sources.iter().all(|source| source.log.findings.is_empty());
+    if !is_unwritten {
+        rebuild.note_end(newer.map(|(_, snapshot)| snapshot.last));
+    }
     let Rebuild { machine, last, dir, missing, .. } = rebuild;
     let dir = dir.map(|dir| dir.display().to_string());
     Ok((machine, SalvagedShard { shard, term: last.term, index: last.index, dir, missing, has_more }))
