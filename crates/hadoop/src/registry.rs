@@ -49,6 +49,8 @@ pub struct Record {
     pub permille: [u16; 2],
     /// Its number, if it was submitted to a cluster.
     pub number: Option<JobId>,
+    /// Whether it is being submitted to a cluster, which may list it before its number is recorded here.
+    pub is_submitting: bool,
     /// Its last known status, with the counters once it has ended. `None` in the records of earlier releases.
     pub status: Option<JobStatus>,
     /// Why it has failed.
@@ -171,7 +173,13 @@ impl Registration {
         self.write();
     }
 
+    pub fn submitting(&mut self) {
+        self.record.is_submitting = true;
+        self.write();
+    }
+
     pub fn submitted(&mut self, number: JobId) {
+        self.record.is_submitting = false;
         self.record.number = Some(number);
         self.write();
     }

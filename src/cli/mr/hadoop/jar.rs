@@ -178,6 +178,7 @@ fn execute(
             !registration.is_killed()
         });
     };
+    registration.submitting();
     let (finished, report) =
         submit::run_on_cluster(job.clone(), Path::new(&job.output.directory), cluster, &mut |number| {
             registration.submitted(number)

@@ -51,12 +51,19 @@ fn registered() -> Result<Vec<Known>, Failure> {
 }
 
 fn add_cluster(jobs: &mut Vec<Known>, cluster: &ClusterArgs) -> Result<(), Failure> {
-    for summary in cluster.run(async |client| Ok(client.jobs().await?))? {
-        let JobSummary { job, name, output, submitted_ms, .. } = &summary;
-        // Other clusters have the same numbers.
-        let is_it =
-            |known: &Known| known.record.number == Some(*job) && known.record.output == output.directory;
-        let at = jobs.iter().rposition(is_it).unwrap_or_else(|| {
+    let summaries = cluster.run(async |client| Ok(client.jobs().await?))?;
+    // Jobs may have registered, or received their numbers, while the cluster was answering.
+    let latest = registered()?;
+    for summary in summaries {
+        let JobSummary { job, name, submitted_ms, .. } = &summary;
+        let position = jobs.iter().rposition(|known| is_same_job(&known.record, &summary));
+        let claims =
+            |known: &Known| is_same_job(&known.record, &summary) || is_submitting(&known.record, &summary);
+        if position.is_none() && latest.iter().any(claims) {
+            // The job has the ID of its record. No later command would find it by a second ID.
+            continue;
+        }
+        let at = position.unwrap_or_else(|| {
             let id = format!("{submitted_ms}_{:04}", job.0);
             let record = Record { id, name: name.clone(), ..Record::default() };
             jobs.push(Known { record, registered: None, on_cluster: None });
@@ -66,6 +73,22 @@ fn add_cluster(jobs: &mut Vec<Known>, cluster: &ClusterArgs) -> Result<(), Failu
         update(&mut jobs[at].record, summary);
     }
     Ok(())
+}
+
+/// Compares the outputs, too, because other clusters have the same numbers.
+fn is_same_job(record: &Record, summary: &JobSummary) -> bool {
+    record.number == Some(summary.job) && record.output == summary.output.directory
+}
+
+/// Whether the process of a record seems to have submitted this job, and still waits for its number.
+fn is_submitting(record: &Record, summary: &JobSummary) -> bool {
+    // An earlier run may have had the same output. The time alone does not tell, because the clocks may differ.
+    let is_recent = summary.status.state == JobState::Running
+        || record.start_ms().parse::<u64>().is_ok_and(|start_ms| start_ms <= summary.submitted_ms);
+    record.is_submitting
+        && record.state == State::Running
+        && record.output == summary.output.directory
+        && is_recent
 }
 
 /// Adds what the cluster knows to a record. A job has succeeded only when its output is in its directory.
