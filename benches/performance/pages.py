@@ -19,7 +19,11 @@ PAUSE = "pause after kill -9 of the leader, ms"
 def kubernetes(nodes: int, *names: str) -> list[Row]:
     figures = load("kubernetes").figures | load("small-kubernetes").figures
     rows = [(name, figures[f"{nodes} nodes: {name}"]) for name in names]
-    return [*rows, ("highest rate, writes/s", figures[f"{nodes} nodes, highest rate: writes/s"])]
+    # A system that cannot keep up with the nodes may be faster at their rate than without a limit.
+    paced = figures[f"{nodes} nodes: writes/s"]
+    unlimited = figures[f"{nodes} nodes, highest rate: writes/s"]
+    highest = {system: max(rounds, paced[system], key=median) for system, rounds in unlimited.items()}
+    return [*rows, ("highest rate, writes/s", highest)]
 
 
 def rates(cases: str, part: str = "small-values") -> list[Row]:

@@ -2,8 +2,8 @@
 //! is a lease that also stores replies, so that a retried command takes effect only once (Raft dissertation, section
 //! 6.3).
 //!
-//! In the dissertation, a client has one command in flight. Here it may have a window of them, in any order. The
-//! server stores each reply until the client acknowledges it with `acked_below`.
+//! As in that section, a client may have a window of commands in flight. The server stores each reply until the client
+//! acknowledges it with `acked_below`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
