@@ -47,7 +47,7 @@ spec:
             seccompProfile: {type: RuntimeDefault}
           containers:
             - name: backup
-              image: registry.example.com/quorate:0.4.0
+              image: registry.example.com/quorate:0.5.0
               command: [sh, /etc/quorate/script/backup.sh]
               args: [/backups, "28", --config, /etc/quorate/config/cluster.toml, --timeout, 1m]
               resources:

@@ -1,6 +1,6 @@
 # Three nodes on Kubernetes 1.31 or later. To install them:
 #
-#   podman build -f contrib/Containerfile -t REGISTRY/quorate:0.4.0 . && podman push REGISTRY/quorate:0.4.0
+#   podman build -f contrib/Containerfile -t REGISTRY/quorate:0.5.0 . && podman push REGISTRY/quorate:0.5.0
 #   quorate cert certificates
 #   kubectl create namespace quorate
 #   kubectl -n quorate create secret generic quorate-certificates --from-file=certificates/node
@@ -114,7 +114,7 @@ spec:
                   app.kubernetes.io/name: quorate
       containers:
         - name: quorate
-          image: registry.example.com/quorate:0.4.0
+          image: registry.example.com/quorate:0.5.0
           args: [node, --config, /etc/quorate/config/cluster.toml]
           env:
             - name: QUORATE_NODE

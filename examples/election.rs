@@ -1,8 +1,8 @@
 //! Elects a leader among several copies of this program. Start some, and end the leader with Ctrl-C or `kill -9`.
 //!
 //! ```sh
-//! cargo run --example election -- ann 127.0.0.1:7101
-//! cargo run --example election -- bob 127.0.0.1:7101
+//! cargo run --profile quick --example election -- ann 127.0.0.1:7101
+//! cargo run --profile quick --example election -- bob 127.0.0.1:7101
 //! ```
 
 use std::time::Duration;

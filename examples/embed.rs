@@ -1,7 +1,7 @@
 //! Uses the client library: counts how often this program was run.
 //!
 //! ```sh
-//! cargo run --example embed -- 127.0.0.1:7101
+//! cargo run --profile quick --example embed -- 127.0.0.1:7101
 //! ```
 
 use std::time::Duration;

@@ -2,7 +2,7 @@
 //! Any one of them may be killed: its job is then run by another.
 //!
 //! ```sh
-//! cargo run --example job_queue -- config/local.toml 1    # and 2 and 3, in other terminals
+//! cargo run --profile quick --example job_queue -- config/local.toml 1    # and 2 and 3, in other terminals
 //! ```
 //!
 //! Each line of the standard input adds a job: a name, a space, and a shell command. A name is used only once, so

@@ -3,9 +3,9 @@
 //!
 //! ```sh
 //! quorate up
-//! cargo run --example scheduler -- scheduler       # in two terminals; one of them is active
-//! cargo run --example scheduler -- worker          # in any number of terminals
-//! cargo run --example scheduler -- add greet
+//! cargo run --profile quick --example scheduler -- scheduler       # in two terminals; one of them is active
+//! cargo run --profile quick --example scheduler -- worker          # in any number of terminals
+//! cargo run --profile quick --example scheduler -- add greet
 //! ```
 //!
 //! `QUORATE_ENDPOINTS` names another cluster than that of `quorate up`.

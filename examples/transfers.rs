@@ -1,7 +1,7 @@
 //! Moves money between accounts in any shards, with several tasks at once. The total never changes.
 //!
 //! ```sh
-//! cargo run --example transfers -- 127.0.0.1:7101
+//! cargo run --profile quick --example transfers -- 127.0.0.1:7101
 //! ```
 
 use quorate::client::{Range, Transaction};

@@ -1,4 +1,4 @@
-//! Counts words: `cargo run --example word_count -- -i books -o counts`, on a cluster with `--cluster`.
+//! Counts words: `cargo run --profile quick --example word_count -- -i books -o counts`, on a cluster with `--cluster`.
 
 use quorate::job::MapReduce;
 

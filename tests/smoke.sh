@@ -50,7 +50,8 @@ for i in 0 1 2; do
 done
 
 if [[ -z $program ]]; then
-    cargo build --quiet --locked --bin quorate
+    # Unlike `cargo build`, this reuses the program of the tests.
+    cargo test --quiet --locked --no-run --test supervision
     program=${CARGO_TARGET_DIR:-target}/debug/quorate
 fi
 quorate() { "$program" "$@"; }

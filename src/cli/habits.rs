@@ -12,7 +12,7 @@ use super::cluster::ClusterArgs;
 const PREFIX: &str = "--prefix";
 
 /// Commands of other programs, each with the command that does the same here.
-const OTHER_NAMES: [(&str, &str); 11] = [
+pub const OTHER_NAMES: [(&str, &str); 11] = [
     ("set", "put"),
     ("delete", "del"),
     ("rm", "del"),
@@ -27,7 +27,7 @@ const OTHER_NAMES: [(&str, &str); 11] = [
 ];
 
 /// Rewrites a command line, given without the name of the program. `root` is the definition of all commands.
-pub(super) fn rewrite(root: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
+pub fn rewrite(root: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
     move_connection_options(root, &mut words);
     if words.first().is_some_and(|name| name == "get") && options(&words).any(is_prefix_option) {
         words[0] = "range".into();
@@ -112,61 +112,5 @@ fn take_key_as_prefix(command: &Command, words: &mut Vec<OsString>) {
         words[flag].push("=");
         words[flag].push(prefix);
         words.remove(key);
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::cli::{check_words, definition};
-
-    fn rewritten(line: &str) -> String {
-        let words = rewrite(&definition(), line.split(' ').map(OsString::from).collect());
-        words.join(" ".as_ref()).into_string().expect("UTF-8")
-    }
-
-    #[test]
-    fn the_forms_of_etcdctl_become_valid_command_lines() {
-        for (line, expected) in [
-            ("get a --prefix", "range --prefix=a"),
-            ("get --prefix a", "range --prefix a"),
-            ("get --limit 3 a --prefix --keys-only", "range --limit 3 --prefix=a --keys-only"),
-            ("get --prefix --keys-only a", "range --prefix=a --keys-only"),
-            ("del a --prefix --timeout 1s", "del --prefix=a --timeout 1s"),
-            ("watch a --prefix -- cat --prefix", "watch --prefix=a -- cat --prefix"),
-            ("--endpoints h:1 --json get a", "get --endpoints h:1 --json a"),
-            ("--endpoints=h:1 shard list", "shard list --endpoints=h:1"),
-            ("--timeout 1s del a --prefix", "del --timeout 1s --prefix=a"),
-            ("--config get lock a -- true", "lock --config get a -- true"),
-        ] {
-            assert_eq!(rewritten(line), expected);
-            assert_eq!(check_words(line.split(' ')), Ok(()), "{line}");
-        }
-    }
-
-    #[test]
-    fn keys_values_and_unclear_command_lines_stay_as_they_are() {
-        for line in [
-            "get -- --prefix",
-            "put a -- --prefix",
-            "del --prefix a",
-            "del a --prefix b",
-            "del a b --prefix",
-            "del --timeout 1s --prefix",
-            "--endpoints",
-            "--endpoints h:1 unknown",
-            "--version",
-        ] {
-            assert_eq!(rewritten(line), line);
-        }
-    }
-
-    #[test]
-    fn commands_of_other_programs_suggest_their_equivalents() {
-        for (other, name) in OTHER_NAMES {
-            assert!(definition().find_subcommand(name).is_some(), "{name}");
-            let error = check_words([other, "a"]).expect_err("no such command");
-            assert!(error.contains(&format!("a similar subcommand exists: '{name}'")), "{error}");
-        }
     }
 }

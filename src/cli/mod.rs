@@ -82,6 +82,11 @@ use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use serde_json::json;
 
+#[doc(hidden)]
+pub use self::{
+    habits::{OTHER_NAMES, rewrite},
+    overview::GROUPS,
+};
 use crate::compat::commands::{self, Translation};
 use crate::node::exit::{self, Failure};
 use crate::node::process::logging;
@@ -227,7 +232,8 @@ fn parse(
 }
 
 /// Returns the definition of the command line.
-fn definition() -> clap::Command {
+#[doc(hidden)]
+pub fn definition() -> clap::Command {
     // Clients name the file of the authority in this variable. A node that is started in their shell needs a directory.
     let path = PathBuf::from(std::env::var_os(cluster::CERTIFICATES_VARIABLE).unwrap_or_default());
     let is_file =
@@ -397,35 +403,7 @@ fn report_with_timeout(failure: Failure, json: bool) -> u8 {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
-
-    #[test]
-    fn clap_accepts_the_command_definitions() {
-        Cli::command().debug_assert();
-    }
-
-    /// Collects the commands that have no subcommands, each with its full name.
-    fn leaves(command: &clap::Command, words: &str, found: &mut Vec<(String, clap::Command)>) {
-        let words = format!("{words} {}", command.get_name());
-        let mut subcommands = command.get_subcommands().filter(|sub| sub.get_name() != "help").peekable();
-        if subcommands.peek().is_none() {
-            found.push((words.trim().to_string(), command.clone()));
-        }
-        for sub in subcommands {
-            leaves(sub, &words, found);
-        }
-    }
-
-    /// Splits a shell command line into words. Only single quotes are supported.
-    fn shell_words(line: &str) -> Vec<String> {
-        let quoted = |(i, part): (usize, &str)| match i % 2 {
-            1 => vec![part.to_string()],
-            _ => part.split_whitespace().map(ToString::to_string).collect(),
-        };
-        line.split('\'').enumerate().flat_map(quoted).collect()
-    }
 
     #[test]
     fn the_help_lists_all_exit_codes() {
@@ -445,30 +423,5 @@ mod tests {
             exit::STDOUT_CLOSED,
         ];
         assert_eq!(listed, all);
-    }
-
-    #[test]
-    fn every_command_has_a_description_and_examples_that_parse() {
-        let mut found = Vec::new();
-        leaves(&Cli::command(), "", &mut found);
-        assert!(found.len() > 20, "{} commands", found.len());
-        let mut descriptions = BTreeSet::new();
-        for (words, command) in found {
-            let about = command.get_about().map(ToString::to_string).expect("a description");
-            // The doc comment of a flattened struct can replace the description of a command.
-            assert!(descriptions.insert(about), "{words} has the description of another command");
-            let help = command.get_after_help().map(ToString::to_string).unwrap_or_default();
-            let examples: Vec<&str> =
-                help.lines().map(str::trim).filter(|l| l.starts_with("quorate ")).collect();
-            assert!(!examples.is_empty(), "{words} has no example");
-            for example in examples {
-                // Text after two spaces is an explanation. Pipes and redirections belong to the shell.
-                let line = example.split("  ").next().expect("a first part");
-                let line = line.split([';', '|', '>', '<']).next().expect("a first part");
-                if let Err(error) = check_words(shell_words(line).iter().skip(1).map(String::as_str)) {
-                    panic!("the example {example:?} does not parse: {error}");
-                }
-            }
-        }
     }
 }

@@ -5,7 +5,7 @@ use std::fmt::Write;
 use clap::Command;
 
 /// The everyday commands come first.
-const GROUPS: [(&str, &[&str]); 8] = [
+pub const GROUPS: [(&str, &[&str]); 8] = [
     ("Everyday", &["up", "put", "get", "del", "range", "watch", "status"]),
     ("Data", &["append", "cas", "incr", "expire", "batch", "settle", "lease", "lock", "machine", "compact"]),
     ("MapReduce", &["mr", "hadoop"]),
@@ -34,20 +34,4 @@ pub(super) fn add_to(root: Command) -> Command {
     }
     let _ = write!(template, "{heading}Options:{heading:#}\n{{options}}{{after-help}}");
     root.help_template(template)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::cli::definition;
-
-    #[test]
-    fn every_command_is_in_exactly_one_group() {
-        let root = definition();
-        let mut commands: Vec<&str> = root.get_subcommands().map(Command::get_name).collect();
-        let mut listed: Vec<&str> = GROUPS.iter().flat_map(|(_, names)| *names).copied().collect();
-        commands.sort_unstable();
-        listed.sort_unstable();
-        assert_eq!(listed, commands);
-    }
 }

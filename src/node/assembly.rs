@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
 
-use actix_supervision::{ActorSlot, AnyChild, Child, FutureActor, Port, Registry, Tree, TreeRef};
+use actix_supervision::{ActorSlot, AnyChild, Child, FutureActor, Place, Port, Registry, Tree, TreeRef};
 use futures_util::future::join_all;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::oneshot;
@@ -252,9 +252,14 @@ impl Node {
         &self.registry
     }
 
-    #[cfg(feature = "simulation")]
-    pub(crate) fn router(&self) -> Arc<Router> {
+    #[doc(hidden)]
+    pub fn router(&self) -> Arc<Router> {
         self.shared.router.clone()
+    }
+
+    #[doc(hidden)]
+    pub fn shard_threads(&self) -> &[Place] {
+        &self.shared.threads.shards
     }
 
     /// The faults that are injected into its links to other nodes. Links to nodes that join later are added.
@@ -664,6 +669,3 @@ fn merge_map(config: &Config, map: &ClusterMap, me: NodeId) -> Result<Config, Fa
     merged.cluster.shards = map.shards;
     Ok(merged)
 }
-
-#[cfg(test)]
-mod tests;

@@ -11,7 +11,7 @@ pub(super) const MAX_BODY_BYTES: usize = 1 << 20;
 /// The longest name of a type of message.
 pub(super) const MAX_LABEL_BYTES: usize = u8::MAX as usize;
 /// The largest frame, without its length.
-pub(super) const MAX_FRAME_BYTES: usize = FIXED_BYTES + MAX_LABEL_BYTES + MAX_BODY_BYTES;
+pub const MAX_FRAME_BYTES: usize = FIXED_BYTES + MAX_LABEL_BYTES + MAX_BODY_BYTES;
 /// The largest frame of a caller that has not been admitted yet.
 pub(super) const MAX_HELLO_BYTES: usize = 1024;
 /// The most asks and sends of one connection that wait for their replies.
@@ -35,7 +35,7 @@ const HEARTBEAT: u8 = 9;
 const CLOSING: u8 = 10;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Frame {
+pub enum Frame {
     /// The first frame of a caller, which then waits for `Welcome` or a failure.
     Hello(Hello),
     Welcome,
@@ -53,7 +53,7 @@ pub(super) enum Frame {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Hello {
+pub struct Hello {
     /// Which of the actors of the provider's process is meant. Each tenure of a singleton has another number.
     pub offer: u64,
     /// Names the key with which the caller has registered.
@@ -65,7 +65,7 @@ pub(super) struct Hello {
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Envelope {
+pub struct Envelope {
     pub id: u64,
     pub mode: Mode,
     /// The name of the type of the message.
@@ -75,7 +75,7 @@ pub(super) struct Envelope {
 
 /// What the caller waits for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Mode {
+pub enum Mode {
     /// Nothing.
     Tell,
     /// An empty reply, when the message is in the mailbox.
@@ -87,7 +87,7 @@ pub(super) enum Mode {
 /// Why a provider has failed a hello or a message.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-pub(super) enum Failure {
+pub enum Failure {
     Rejected(String),
     UnknownMessage(String),
     BadMessage(String),
@@ -105,7 +105,7 @@ pub(super) fn brief(text: &str) -> String {
 
 /// Why bytes are not a frame. The connection must be closed.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(super) enum FrameError {
+pub enum FrameError {
     #[error("a frame of {length} bytes exceeds the limit of {limit}")]
     TooLong { length: usize, limit: usize },
     #[error("a frame is malformed")]

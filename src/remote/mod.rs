@@ -68,7 +68,8 @@
 mod bridge;
 mod error;
 mod expose;
-mod frame;
+#[doc(hidden)]
+pub mod frame;
 mod handle;
 mod inbound;
 mod link;
@@ -81,10 +82,12 @@ mod singleton;
 mod task;
 #[cfg(all(test, feature = "simulation"))]
 mod tests;
-mod tls;
+#[doc(hidden)]
+pub mod tls;
 mod value;
 mod view;
-mod wire;
+#[doc(hidden)]
+pub mod wire;
 
 use actix::Message;
 use serde::Serialize;

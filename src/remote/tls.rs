@@ -33,7 +33,7 @@ const PKCS8_PREFIX: [u8; 16] =
     [0x30, 0x2e, 0x02, 0x01, 0x00, 0x30, 0x05, 0x06, 0x03, 0x2b, 0x65, 0x70, 0x04, 0x22, 0x04, 0x20];
 
 /// The key pair of a bridge.
-pub(super) struct Identity {
+pub struct Identity {
     /// A SubjectPublicKeyInfo in DER.
     pub public_key: Bytes,
     connector: TlsConnector,

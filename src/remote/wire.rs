@@ -13,17 +13,17 @@ const READ_BYTES: usize = 4 << 10;
 const BATCH_BYTES: usize = 64 << 10;
 
 /// A byte stream.
-pub(super) trait Io: AsyncRead + AsyncWrite + Unpin {}
+pub trait Io: AsyncRead + AsyncWrite + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Unpin> Io for T {}
 
-pub(super) fn split(stream: Box<dyn Io>) -> (Reader, Writer) {
+pub fn split(stream: Box<dyn Io>) -> (Reader, Writer) {
     let (reader, writer) = tokio::io::split(stream);
     let writer = Writer { stream: writer, buffer: BytesMut::new(), is_flushed: true, state: State::Open };
     (Reader { stream: reader, buffer: BytesMut::new() }, writer)
 }
 
-pub(super) struct Reader {
+pub struct Reader {
     stream: ReadHalf<Box<dyn Io>>,
     buffer: BytesMut,
 }
@@ -54,7 +54,7 @@ impl Reader {
     }
 }
 
-pub(super) struct Writer {
+pub struct Writer {
     stream: WriteHalf<Box<dyn Io>>,
     buffer: BytesMut,
     is_flushed: bool,

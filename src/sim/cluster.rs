@@ -420,7 +420,8 @@ impl Cluster {
     }
 
     /// Like [`registry`](Self::registry), with the type of the supervision crate.
-    pub(super) fn actors(&self, node: NodeId) -> Option<Arc<Registry>> {
+    #[doc(hidden)]
+    pub fn actors(&self, node: NodeId) -> Option<Arc<Registry>> {
         let ProcessState::Up(registry, ..) = self.state(node)? else { return None };
         Some(registry)
     }
@@ -491,98 +492,4 @@ impl Cluster {
 /// Returns the address of a node.
 pub fn address(node: NodeId) -> String {
     format!("{node}:1")
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::sim::simulate;
-
-    /// It starts an election right away. The only lease that could delay it is its own, which is gone.
-    #[test]
-    fn a_leader_whose_actor_panics_is_reelected_within_the_election_timeout() {
-        for lease_reads in [false, true] {
-            simulate(async || {
-                let mut options = ClusterOptions::new(1, 3);
-                options.config.raft.lease_reads = lease_reads;
-                let timeout = Duration::from_millis(options.config.raft.election_timeout_ms);
-                let cluster = Cluster::start(options);
-                let leader = cluster.wait_for_leader(Duration::from_secs(5)).await.expect("a leader");
-                let term = || cluster.watch().replica(leader, |replica| replica.term).expect("it is up");
-                let before = term();
-                let registry = cluster.actors(leader).expect("it is up");
-                let paths = registry.actors();
-                let raft = paths.iter().find(|path| path.ends_with("/raft")).expect("there is a Raft peer");
-                registry.crash(raft, crate::sim::panics::INJECTED_PANIC).expect("the Raft peer is running");
-                cluster.run_for(timeout / 2).await;
-                assert_eq!((cluster.leader(), term()), (Some(leader), before + 1), "{lease_reads}");
-            });
-        }
-    }
-
-    #[test]
-    fn an_actor_that_hangs_is_reported_as_hung() {
-        simulate(async || {
-            let limit = Duration::from_secs(60);
-            let cluster = Cluster::start(ClusterOptions::new(1, 1));
-            let node = cluster.wait_for_leader(limit).await.expect("a leader");
-            let client = cluster.client("client", |_| {}).await.expect("the client starts");
-            let registry = cluster.actors(node).expect("it is up");
-            registry.stall("node/host", Duration::MAX).expect("the host is running");
-            cluster.run_for(2 * limit).await;
-
-            let host = registry.status("node/host").expect("the path exists");
-            assert_eq!(host.last_exit, Some(actix_supervision::Exit::Hung(limit)));
-            let tree = client.tree(node).await.expect("the node answers");
-            let host = tree.children.iter().find(|child| child.name == "host").expect("it is listed");
-            assert_eq!(host.last_cause.as_deref(), Some("hung: no progress for 60s"));
-        });
-    }
-
-    #[test]
-    fn a_stopped_leader_transfers_its_leadership_first() {
-        simulate(async || {
-            let cluster = Cluster::start(ClusterOptions::new(1, 3));
-            let leader = cluster.wait_for_leader(Duration::from_secs(5)).await.expect("a leader");
-            let term = |node| cluster.watch().replica(node, |replica| replica.term).expect("it is up");
-            let before = term(leader);
-            cluster.stop(leader).await;
-            let next = cluster.leader().expect("another node leads before the election timeout");
-            assert_eq!((next == leader, term(next)), (false, before + 1));
-        });
-    }
-
-    /// Otherwise it would wait for the other founders, and create a second cluster when they start without data, too.
-    #[test]
-    fn a_founder_without_data_stops_even_if_only_later_nodes_are_left() {
-        simulate(async || {
-            let cluster = Cluster::start(ClusterOptions { spares: 1, ..ClusterOptions::new(1, 2) });
-            cluster.wait_for_leader(Duration::from_secs(5)).await.expect("a leader");
-            let client = cluster.client("operator", |_| {}).await.expect("a client");
-            let [replaced, wiped, joined] = [1, 2, 3].map(NodeId);
-            assert_eq!(cluster.join(&client, Some(replaced)).await, Some(joined));
-            cluster.run_for(Duration::from_secs(10)).await;
-            assert_eq!(cluster.members(ShardId(1)), [BTreeSet::from([wiped, joined])]);
-            cluster.crash(replaced);
-            cluster.lose_power(wiped);
-            cluster.machine(wiped).wipe();
-            cluster.start_node(wiped);
-            cluster.run_for(Duration::from_secs(10)).await;
-            let failure = cluster.failure(wiped).expect("it stops");
-            assert_eq!(failure.code, DAMAGED, "{failure}");
-            assert!(failure.message.contains("replace this node with a new one"), "{failure}");
-        });
-    }
-
-    /// A leak would add up over thousands of runs in one process.
-    #[test]
-    fn dropping_a_cluster_with_running_nodes_leaks_nothing() {
-        let (shared, machine) = simulate(async || {
-            let cluster = Cluster::start(ClusterOptions::new(1, 3));
-            cluster.wait_for_leader(Duration::from_secs(5)).await.expect("a leader");
-            let machine = &cluster.server(NodeId(1)).machine;
-            (Rc::downgrade(&cluster.shared), Rc::downgrade(machine))
-        });
-        assert!(shared.upgrade().is_none() && machine.upgrade().is_none());
-    }
 }

@@ -8,8 +8,6 @@ mod caller;
 mod keys;
 mod leases;
 mod locks;
-#[cfg(test)]
-mod tests;
 mod watches;
 
 use std::cell::{Cell, RefCell};
@@ -32,13 +30,14 @@ use crate::logic::etcd::proto::{KeyValue, ResponseHeader};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{Range, Revision};
+pub use crate::net::etcd::EtcdClient;
 use crate::node::config::{Config, ID_PLACEHOLDER};
 
 /// How long leases may take to end, and watchers to catch up, in a cluster that has recovered.
 const SETTLING: Duration = Duration::from_secs(30);
 
 /// Makes the nodes serve etcd's API.
-pub(super) fn open_port(config: &mut Config) {
+pub fn open_port(config: &mut Config) {
     config.etcd.address = format!("n{ID_PLACEHOLDER}:2379");
     config.etcd.name = if config.cluster.shards > 1 { "etcd".to_owned() } else { String::new() };
     config.etcd.progress_interval_ms = 700;
@@ -50,7 +49,8 @@ pub(super) fn keyspace(config: &Config) -> Keyspace {
     Keyspace::new(&config.etcd.name, Sharding::new(config.cluster.shards))
 }
 
-pub(super) fn address(node: NodeId) -> String {
+/// Returns the address of the port of a node.
+pub fn address(node: NodeId) -> String {
     format!("{node}:2379")
 }
 

@@ -8,10 +8,12 @@
 //!
 //! `site`: a machine with the flags of a member. `writes`: the clients, and the first rule. `survey`: what the members
 //! say. `operator`: the steps. `losses`: the steps that lose data, and the second rule. `drills`: the third rule.
+//! `scripts`: fixed steps for cases that are rarely drawn.
 
 mod drills;
 mod losses;
 mod operator;
+pub(super) mod scripts;
 mod site;
 mod survey;
 mod writes;
@@ -104,10 +106,18 @@ async fn eventually<T>(what: &str, mut attempt: impl AsyncFnMut() -> Option<T>) 
 }
 
 pub(super) async fn run(plan: &RunPlan, random: fastrand::Rng) -> Outcome {
+    run_steps(plan, random, async |shared| execute(plan, shared).await).await
+}
+
+async fn run_steps(
+    plan: &RunPlan,
+    random: fastrand::Rng,
+    steps: impl AsyncFnOnce(&Rc<Shared>) -> Result<(), Broken>,
+) -> Outcome {
     fastrand::seed(plan.seed);
     let shared = Rc::new(prepare(plan, random));
     let watch = &shared.watch;
-    if let Err((rule, what)) = execute(plan, &shared).await
+    if let Err((rule, what)) = steps(&shared).await
         && !watch.is_violated()
     {
         watch.violation(rule, what);

@@ -58,7 +58,8 @@ pub mod chain;
 pub mod cluster;
 mod damage;
 pub mod disk;
-mod etcd;
+#[doc(hidden)]
+pub mod etcd;
 pub mod faults;
 mod health;
 pub mod invariants;
@@ -95,6 +96,8 @@ use tokio::task::LocalSet;
 
 pub use cluster::{Cluster, ClusterOptions};
 pub use faults::{Fault, Faults};
+#[doc(hidden)]
+pub use members::scripts::MemberScript;
 pub use nemesis::Nemesis;
 pub use run::{Outcome, RunPlan, run};
 #[doc(hidden)]

@@ -90,7 +90,8 @@ impl Watch {
     }
 
     /// Keeps a model of each shard from now on. No entry may have been committed yet.
-    pub(super) fn start_oracle(&self) {
+    #[doc(hidden)]
+    pub fn start_oracle(&self) {
         self.state().oracle = Some(Oracle::default());
     }
 

@@ -9,8 +9,6 @@ use quorate::node::client::{Leader, Observer};
 use quorate::{Client, Error};
 use tokio::time::timeout;
 
-use super::examples::example;
-
 const DEADLINE: Duration = Duration::from_secs(60);
 
 /// A process that is killed when this is dropped.
@@ -34,7 +32,7 @@ async fn wait_for_candidates(client: &Client, waiting: u64) {
 
 #[tokio::test]
 async fn the_next_candidate_leads_when_the_leader_dies_or_resigns() {
-    let program = example("election");
+    let Some(program) = common::example("election") else { return };
     let cluster = Cluster::start_sharded(2, &[1], "").await;
     let client = cluster.client().await.with_deadline(DEADLINE);
     let start = |name: &str| {

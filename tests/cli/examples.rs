@@ -2,30 +2,19 @@
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
-use std::path::Path;
 use std::process::{Child, Command, Stdio};
 
 use common::skip::skip_without;
 use common::wait::{block_until, with_details};
-use common::{Cluster, Reserved, cluster_id, project_file, run};
+use common::{Cluster, Reserved, cluster_id, example, project_file, run};
 
 #[path = "../../examples/job_queue.rs"]
 #[allow(dead_code, reason = "only its test runs here")]
 mod job_queue;
 
-/// Builds an example with the profile of the binary, and returns its path.
-pub(super) fn example(name: &str) -> std::path::PathBuf {
-    let folder = Path::new(env!("CARGO_BIN_EXE_quorate")).parent().expect("it is in a folder");
-    let mut build = common::profile::cargo("build");
-    build.args(["--quiet", "--locked", "--example", name]);
-    let (code, _, stderr) = run(build.current_dir(env!("CARGO_MANIFEST_DIR")));
-    assert_eq!(code, Some(0), "{stderr}");
-    folder.join("examples").join(name)
-}
-
 #[test]
 fn the_embedded_client_counts_its_runs() {
-    let program = example("embed");
+    let Some(program) = example("embed") else { return };
     let cluster = Cluster::start(3, "");
     for number in 1..=3 {
         // The address of any node is enough.
@@ -37,7 +26,7 @@ fn the_embedded_client_counts_its_runs() {
 
 #[test]
 fn the_transfers_of_the_example_keep_the_total() {
-    let program = example("transfers");
+    let Some(program) = example("transfers") else { return };
     let cluster = Cluster::launch(4, &[1], "", |_| {});
     for _ in 0..2 {
         let (code, stdout, stderr) = run(Command::new(&program).args(&cluster.addresses));
@@ -57,7 +46,7 @@ impl Drop for Process {
 
 #[test]
 fn the_job_queue_retries_jobs_and_survives_the_death_of_a_process() {
-    let program = example("job_queue");
+    let Some(program) = example("job_queue") else { return };
     let directory = tempfile::tempdir().expect("a directory can be created");
     let reserved = Reserved::addresses(3);
     let mut config = format!("[cluster]\nid = \"{}\"\n", cluster_id());
@@ -90,7 +79,7 @@ fn the_job_queue_retries_jobs_and_survives_the_death_of_a_process() {
 
 #[test]
 fn the_scheduler_of_the_example_continues_in_another_process() {
-    let program = example("scheduler");
+    let Some(program) = example("scheduler") else { return };
     let cluster = Cluster::start(1, "");
     let directory = tempfile::tempdir().expect("a directory can be created");
     let command = |arguments: &[&str]| {

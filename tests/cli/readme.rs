@@ -14,7 +14,7 @@ use common::wait::{block_until, wait_until, with_details};
 use common::writers::Writers;
 use common::{Cluster, Reserved, project_file, signal, tail};
 
-use super::examples::{example, has_msgpack};
+use super::examples::has_msgpack;
 use quorate::logic::ids::NodeId;
 use quorate::node::config::Config;
 use quorate::node::exit;
@@ -183,7 +183,7 @@ fn shell(stage: &Stage, line: &str) -> Vec<String> {
     let cluster = &stage.cluster;
     let mut line = stage.with_real_addresses(line);
     if let Some(arguments) = line.strip_prefix("cargo run --profile quick --example embed -- ") {
-        line = format!("{} {arguments}", example("embed").display());
+        line = format!("{} {arguments}", common::example("embed").expect("it is built").display());
     }
     let output = Command::new("/bin/sh")
         .args(["-c", &format!("{{ {line}\n}} 2>&1")])
@@ -290,6 +290,8 @@ async fn every_command_prints_what_the_pages_show() {
             // `up_prints_what_the_tutorial_shows` checks this command.
         } else if step.command.starts_with("quorate node --join") {
             stage.join(&step.command);
+        } else if step.command.contains("--example embed") && common::example("embed").is_none() {
+            // The step has been reported as skipped.
         } else if step.command.starts_with("python3") && !python {
             common::skip::skip_without("python3 with the package msgpack");
         } else {

@@ -1,6 +1,6 @@
 //! Tests of `quorate backup`, `restore` and `check`.
 //!
-//! With 1 GiB of data: `QUORATE_BACKUP_MIB=1024 cargo test --release --test cluster backup -- --nocapture`
+//! With 1 GiB of data: `QUORATE_BACKUP_MIB=1024 cargo test --test cluster backup -- --nocapture`
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::{PermissionsExt, symlink};

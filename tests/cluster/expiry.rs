@@ -1,6 +1,6 @@
 //! Expires many keys in the same second, while other clients write.
 //!
-//! With a million keys: `QUORATE_EXPIRING=1000000 cargo test --release --test cluster expire -- --nocapture`
+//! With a million keys: `QUORATE_EXPIRING=1000000 cargo test --test cluster expire -- --nocapture`
 
 use std::time::{Duration, Instant};
 

@@ -2,10 +2,10 @@
 //! linearizable, and each shard must end up on exactly the nodes of its group, with equal replicas.
 //!
 //! For a longer run:
-//! `QUORATE_FAULT_SECONDS=600 cargo test --release --test cluster groups_join -- --nocapture`
+//! `QUORATE_FAULT_SECONDS=600 cargo test --test cluster groups_join -- --nocapture`
 //!
 //! To measure how long clients wait while a shard with 256 MiB moves, twenty times:
-//! `QUORATE_MOVE_MIB=256 cargo test --release --test cluster shards_move -- --nocapture`
+//! `QUORATE_MOVE_MIB=256 cargo test --test cluster shards_move -- --nocapture`
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -1,7 +1,7 @@
 //! Nodes whose data directories are damaged, emptied or rolled back, and that are started with the same command.
 //!
 //! To see how long a heal takes with more data:
-//! `QUORATE_HEAL_MIB=100 cargo test --release --test cluster ten_times -- --nocapture`
+//! `QUORATE_HEAL_MIB=100 cargo test --test cluster ten_times -- --nocapture`
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -3,7 +3,7 @@
 //!
 //! At the end, no process may have restarted, no actor may have panicked, memory and the log must not have grown much,
 //! and the replicas must be equal. To run more attacks, with another seed:
-//! `QUORATE_FUZZ_ROUNDS=20 QUORATE_FUZZ_SEED=7 cargo test --test cluster hostile -- --nocapture`
+//! `QUORATE_FUZZ_ROUNDS=20 QUORATE_SEED=7 cargo test --test cluster hostile -- --nocapture`
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -149,7 +149,7 @@ async fn run_normal_client(client: Client, stop: Arc<AtomicBool>, count: Arc<Ato
 
 #[tokio::test]
 async fn attacks_on_all_ports_do_not_disturb_a_cluster() {
-    let seed = from_environment("QUORATE_FUZZ_SEED", 1);
+    let seed = seeds::chosen().unwrap_or(1);
     let rounds = from_environment("QUORATE_FUZZ_ROUNDS", 1);
     let cluster = Cluster::start(NODES, CONFIG);
     let client = cluster.client().await.with_deadline(Duration::from_secs(20));

@@ -2,7 +2,7 @@
 //! write must take effect once, the replicas must end up on the right nodes, and removed nodes must delete their data.
 //!
 //! For a longer run:
-//! `QUORATE_FAULT_SECONDS=600 cargo test --release --test cluster come_and_go -- --nocapture`
+//! `QUORATE_FAULT_SECONDS=600 cargo test --test cluster come_and_go -- --nocapture`
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};

@@ -3,7 +3,7 @@
 //! replicas must end up equal.
 //!
 //! For a longer run:
-//! `QUORATE_FAULT_SECONDS=1800 cargo test --release --test cluster under_random_faults -- --nocapture`
+//! `QUORATE_FAULT_SECONDS=1800 cargo test --test cluster under_random_faults -- --nocapture`
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -58,11 +58,7 @@ impl Run {
         let seconds = from_environment("QUORATE_FAULT_SECONDS");
         // Use longer pauses in long runs, so that the history fits into memory.
         let pause = if seconds.is_some() { Duration::from_millis(30) } else { Duration::from_millis(10) };
-        Run {
-            seconds: seconds.unwrap_or(default_seconds),
-            seed: from_environment("QUORATE_FAULT_SEED").unwrap_or(1),
-            pause,
-        }
+        Run { seconds: seconds.unwrap_or(default_seconds), seed: seeds::chosen().unwrap_or(1), pause }
     }
 }
 

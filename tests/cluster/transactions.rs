@@ -127,7 +127,7 @@ async fn a_new_leader_of_the_home_finishes_the_transaction() {
 }
 
 /// For a longer run, on three nodes:
-/// `QUORATE_CONTENTION_ROUNDS=20 cargo test --release --test cluster contend -- --nocapture`
+/// `QUORATE_CONTENTION_ROUNDS=20 cargo test --test cluster contend -- --nocapture`
 #[tokio::test]
 async fn clients_that_contend_for_ten_keys_all_make_progress() {
     let rounds = std::env::var("QUORATE_CONTENTION_ROUNDS").map(|text| text.parse().expect("a number"));

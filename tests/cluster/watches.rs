@@ -1,8 +1,8 @@
 //! Tests of watches on clusters of real processes.
 //!
 //! For a longer run of faults, and for a larger deletion:
-//! `QUORATE_FAULT_SECONDS=300 cargo test --release --test cluster a_copy_equals -- --nocapture`
-//! `QUORATE_DELETED_KEYS=1000000 cargo test --release --test cluster a_large_deletion -- --nocapture`
+//! `QUORATE_FAULT_SECONDS=300 cargo test --test cluster a_copy_equals -- --nocapture`
+//! `QUORATE_DELETED_KEYS=1000000 cargo test --test cluster a_large_deletion -- --nocapture`
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -3,9 +3,8 @@
 
 pub mod namespaces;
 pub mod nemesis;
-pub mod profile;
+pub mod programs;
 pub mod recorder;
-pub mod seeds;
 pub mod skip;
 pub mod wait;
 pub mod writers;
@@ -28,6 +27,7 @@ use quorate::{Client, ClientOptions};
 use tokio::net::TcpSocket;
 
 use self::namespaces::Namespaces;
+pub use self::programs::{binary, example};
 
 /// Added to a configuration without a section `[storage]`.
 const SMALL_SEGMENTS: &str = "\n[storage]\nsegment_bytes = 4194304\n";
@@ -422,21 +422,6 @@ impl Certificates {
 pub fn tail(text: &str, lines: usize) -> String {
     let all: Vec<&str> = text.lines().collect();
     all[all.len().saturating_sub(lines)..].join("\n")
-}
-
-/// The binary under test. `QUORATE_BINARY` selects another one, such as a release build.
-pub fn binary() -> PathBuf {
-    std::env::var_os("QUORATE_BINARY").map_or_else(built_binary, PathBuf::from)
-}
-
-/// The binary that cargo built with the running test or benchmark.
-fn built_binary() -> PathBuf {
-    if let Some(path) = std::env::var_os("CARGO_BIN_EXE_quorate") {
-        return path.into();
-    }
-    // The test was started without cargo, such as in a debugger. It is in `deps`, which is beside the binary.
-    let test = std::env::current_exe().expect("this program has a path");
-    test.parent().expect("this program is in a directory").with_file_name("quorate")
 }
 
 /// Returns the command `quorate` with these arguments, for the cluster at these addresses. Without addresses, it looks

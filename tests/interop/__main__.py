@@ -85,7 +85,7 @@ def main() -> int:
     for part in set(options.parts) - set(PARTS):
         parser.error(f"there is no part {part}")
     if not options.binary.exists():
-        parser.error(f"{options.binary} does not exist; run `cargo build`, or pass --binary")
+        parser.error(f"{options.binary} does not exist; run `cargo test --no-run`, or pass --binary")
     for part in options.parts or PARTS:
         directory, started = Path(tempfile.mkdtemp(prefix="quorate-interop-")), time.monotonic()
         context = Context(options.binary.resolve(), options.tools.resolve(), directory, options.requests, options.seed)

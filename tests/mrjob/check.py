@@ -3,7 +3,7 @@
 
 Needs Python 3.11 with mrjob 0.7.4 from PyPI, and a binary:
 
-    cargo build && python3 tests/mrjob/check.py [BINARY]
+    cargo test --no-run && python3 tests/mrjob/check.py [BINARY]
 """
 
 import contextlib

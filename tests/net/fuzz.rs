@@ -1,9 +1,7 @@
 //! Runs the fuzz targets of `fuzz/` on random bytes and on damaged valid input. No target may panic, or use much more
 //! memory than the size of its input.
 //!
-//! For a longer run: `QUORATE_FUZZ_CASES=1000000 cargo test --release --test net fuzz`. To repeat a failure, set
-//! `QUORATE_FUZZ_SEED` to the seed that it printed. For coverage-guided fuzzing: `cargo +nightly fuzz run packet`, see
-//! docs/internals/testing.md.
+//! For longer runs and coverage-guided fuzzing, see docs/internals/testing.md.
 
 #[path = "../../fuzz/src/lib.rs"]
 mod bodies;
@@ -21,18 +19,11 @@ use quorate::net::codec::{Codec, HEADER};
 const PER_BYTE: usize = 512;
 const BASE: usize = 4 << 20;
 
-fn from_environment(name: &str, default: u64) -> u64 {
-    let Ok(text) = std::env::var(name) else { return default };
-    text.parse().unwrap_or_else(|_| panic!("{name}={text:?} is not a number"))
-}
-
 /// Runs a target on random bytes and on damaged copies of valid input. Slow targets run only one in `share` cases.
 fn fuzz(name: &str, share: u64, valid: impl Fn(&mut Rng) -> Vec<u8>) {
     let (_, body): &(_, Body) =
         BODIES.iter().find(|(known, _)| *known == name).expect("a target of this name");
-    let cases = from_environment("QUORATE_FUZZ_CASES", 2000).div_ceil(share);
-    let first = from_environment("QUORATE_FUZZ_SEED", 0);
-    for seed in first..first + cases {
+    for seed in seeds::draw_fraction(2000, share) {
         let mut rng = Rng::with_seed(seed);
         let mut data = valid(&mut rng);
         match rng.u8(0..8) {
@@ -47,11 +38,11 @@ fn fuzz(name: &str, share: u64, valid: impl Fn(&mut Rng) -> Vec<u8>) {
         let mut outcome = Ok(());
         let peak = counting::peak_of(|| outcome = std::panic::catch_unwind(|| body(&data)));
         if let Err(cause) = outcome {
-            eprintln!("{name}: QUORATE_FUZZ_SEED={seed}: \"{}\"", data.escape_ascii());
+            eprintln!("{name}: QUORATE_SEED={seed}: \"{}\"", data.escape_ascii());
             std::panic::resume_unwind(cause);
         }
         let limit = BASE + PER_BYTE * length;
-        assert!(peak <= limit, "{name}: QUORATE_FUZZ_SEED={seed}: {peak} bytes of memory for {length}");
+        assert!(peak <= limit, "{name}: QUORATE_SEED={seed}: {peak} bytes of memory for {length}");
     }
 }
 
@@ -283,7 +274,7 @@ fn configurations_of_etcd() {
 
 #[test]
 fn configurations() {
-    let reference = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/config/reference.toml"));
+    let reference = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../config/reference.toml"));
     let reference = reference.expect("the reference");
     let all: Vec<&str> = reference.lines().map(|line| line.trim_start_matches("# ")).collect();
     fuzz("config", 4, |rng| if rng.bool() { reference.clone().into_bytes() } else { lines(rng, &all, 40) });
@@ -426,8 +417,8 @@ fn openings_of_connections_to_the_etcd_port() {
 #[test]
 fn every_target_is_tested_and_registered() {
     let source = include_str!("fuzz.rs");
-    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/fuzz_targets");
-    let manifest = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/fuzz/Cargo.toml"))
+    let folder = concat!(env!("CARGO_MANIFEST_DIR"), "/../fuzz/fuzz_targets");
+    let manifest = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../fuzz/Cargo.toml"))
         .expect("it is there");
     for (name, _) in BODIES {
         assert!(source.contains(&format!("fuzz(\"{name}\", ")), "no test runs {name}");

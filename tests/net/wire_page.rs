@@ -218,8 +218,8 @@ const PAGE: &str = include_str!("../../docs/reference/wire.md");
 
 /// Returns all pages of the protocol as one text.
 fn all_pages() -> String {
-    let docs =
-        std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/docs/reference")).expect("there are pages");
+    let docs = std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/reference"))
+        .expect("there are pages");
     docs.map(|entry| entry.expect("readable"))
         .filter(|entry| entry.file_name().to_string_lossy().starts_with("wire"))
         .map(|entry| std::fs::read_to_string(entry.path()).expect("readable"))

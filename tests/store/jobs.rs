@@ -1,8 +1,6 @@
 //! Simulated MapReduce jobs under faults. Each reduce task must have read the output of each map task exactly once, and
 //! a finished task runs again only if its output was lost.
 //!
-//! `QUORATE_SIM_JOBS` sets the number of seeds (4 by default), `QUORATE_SIM_SEED` selects a single one.
-//!
 //! * `run`: runs a job on a simulated cluster.
 //! * `worker`: the simulated workers. `worker_faults`: their faults.
 
@@ -15,17 +13,9 @@ use std::time::Duration;
 
 use self::run::{JobOutcome, JobPlan, Outage, run};
 
-fn number(variable: &str) -> Option<u64> {
-    let text = std::env::var(variable).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{variable}={text:?} is not a number")))
-}
-
 /// Returns the seeds for a test in which one seed costs this many times as much as usual.
 fn seeds(cost: u64) -> Range<u64> {
-    match number("QUORATE_SIM_SEED") {
-        Some(seed) => seed..seed + 1,
-        None => 0..number("QUORATE_SIM_JOBS").unwrap_or(4).div_ceil(cost),
-    }
+    seeds::draw_fraction(4, cost)
 }
 
 /// Runs a job.
@@ -35,7 +25,7 @@ fn seeds(cost: u64) -> Range<u64> {
 fn run_checked(plan: &JobPlan, test: &str) -> JobOutcome {
     let outcome = run(plan);
     let violations: Vec<String> = outcome.violations.iter().map(ToString::to_string).collect();
-    let command = format!("QUORATE_SIM_SEED={} cargo test --test store {test}", plan.seed);
+    let command = format!("QUORATE_SEED={} cargo test --test store {test}", plan.seed);
     assert!(violations.is_empty(), "{}\n{plan:?}\nREPRODUCE WITH: {command}", violations.join("\n"));
     outcome
 }
@@ -53,7 +43,7 @@ fn jobs_survive_random_faults() {
         "{failed_attempts} failed attempts, {reopened} lost outputs, {coordinator_elections} coordinators"
     );
     // Without enough faults the test would prove nothing.
-    let (single, count) = (number("QUORATE_SIM_SEED").is_some(), seeds(1).end);
+    let (single, count) = (seeds::chosen().is_some(), seeds(1).end);
     assert!(
         single || (failed_attempts > count && reopened > 0 && coordinator_elections > count),
         "{failed_attempts}, {reopened}, {coordinator_elections}"

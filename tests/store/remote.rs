@@ -1,5 +1,7 @@
 //! Remote actors and singletons, in virtual time. So the durations here are exact, and take no time.
 
+mod intruders;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
@@ -411,7 +413,8 @@ fn a_receiver_that_never_reads_takes_bounded_memory_and_delays_no_other_name() {
 /// It has 200 callers, unless `QUORATE_REMOTE_CALLERS` is set.
 #[test]
 fn callers_that_have_gone_leave_no_connection_key_or_task() {
-    let callers = common::seeds::number("QUORATE_REMOTE_CALLERS").unwrap_or(200);
+    let callers =
+        std::env::var("QUORATE_REMOTE_CALLERS").map_or(200_u64, |text| text.parse().expect("a number"));
     in_world(1, async |world| {
         let provider = world.provider("a").await;
         let call = async |number: u64| {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate::ClientOptions;
 use quorate::logic::kv::op::{Lifetime, Range};
 use quorate::sim::{
-    Cluster, ClusterOptions, Fault, Faults, Outcome, RunPlan, Scenario, run, simulate, timeline,
+    Cluster, ClusterOptions, Fault, Faults, MemberScript, Outcome, RunPlan, Scenario, run, simulate, timeline,
 };
 
 /// Runs a cluster whose leader loses power while a client writes. Returns the hash and the number of steps of the run.
@@ -136,9 +136,10 @@ fn many_shards_share_a_small_disk() {
     });
 }
 
-/// The number of seeds with mixed faults, 4 unless `QUORATE_SIM_SEEDS` is set.
-fn seeds() -> u64 {
-    std::env::var("QUORATE_SIM_SEEDS").map_or(4, |text| text.parse().expect("a number of seeds"))
+/// Asserts that the runs together have done enough to prove something.
+#[track_caller]
+fn assert_totals(are_enough: bool, totals: String) {
+    assert!(are_enough || seeds::chosen().is_some(), "{totals}");
 }
 
 /// Runs a plan.
@@ -161,13 +162,17 @@ fn run_scenario(scenario: Scenario, plan: &RunPlan) -> Outcome {
 #[test]
 fn mixed_faults_violate_no_invariant() {
     let (mut acknowledged, mut faults) = (0, 0);
-    for seed in 0..seeds() {
+    for seed in seeds::draw(4) {
         let outcome = run_checked(&RunPlan::new(seed));
         acknowledged += outcome.acknowledged;
         faults += outcome.faults;
     }
     // Without enough calls and faults the test would prove nothing.
-    assert!(acknowledged > 50 * seeds() && faults > seeds(), "{acknowledged} calls, {faults} faults");
+    let runs = seeds::draw(4).count() as u64;
+    assert_totals(
+        acknowledged > 50 * runs && faults > runs,
+        format!("{acknowledged} calls, {faults} faults"),
+    );
 }
 
 /// The rules hold in every run with several shards. These runs are short, and have few other calls.
@@ -180,22 +185,22 @@ fn transactions_over_several_shards_are_strictly_serializable() {
         ..RunPlan::new(seed)
     };
     // Faults can take most of a short run, so fewer runs would check too few transactions.
-    let runs = (seeds() / 2).max(3);
-    let committed: u64 = (0..runs).map(|seed| run_checked(&plan(seed)).transactions).sum();
-    assert!(committed > 20 * runs, "{committed} transactions");
+    let runs = seeds::draw(3).count() as u64;
+    let committed: u64 = seeds::draw(3).map(|seed| run_checked(&plan(seed)).transactions).sum();
+    assert_totals(committed > 20 * runs, format!("{committed} transactions"));
 }
 
 /// With three nodes and one of them dead, each mistake of the cluster costs its majority.
 #[test]
 fn shards_make_progress_with_a_cut_link_and_beside_a_dead_group() {
     let outcomes: Vec<Outcome> =
-        (0..seeds().div_ceil(4)).map(|seed| run_scenario(Scenario::Shards, &RunPlan::new(seed))).collect();
+        seeds::draw(1).map(|seed| run_scenario(Scenario::Shards, &RunPlan::new(seed))).collect();
     assert!(outcomes.iter().all(|outcome| outcome.transactions > 0));
 }
 
 #[test]
 fn any_command_of_an_operator_is_safe_while_nodes_are_dead() {
-    for seed in 0..seeds() {
+    for seed in seeds::draw(4) {
         run_checked(&RunPlan {
             nodes: 3,
             shards: Some(1),
@@ -222,18 +227,6 @@ fn the_same_seed_gives_the_same_run_under_all_faults() {
         assert_eq!(fingerprint(&first), fingerprint(&second), "{}", plan.command());
         assert!(!second.timeline.is_empty(), "the timeline is empty");
     }
-}
-
-/// Another process has other memory addresses and another environment, which must not influence the run.
-#[test]
-fn the_same_seed_gives_the_same_run_in_another_process() {
-    let plan = RunPlan { duration: Duration::from_secs(5), ..RunPlan::new(7) };
-    let output = std::process::Command::new(env!("CARGO_BIN_EXE_quorate"))
-        .args(["sim", "--seed", "7", "--duration", "5s", "--json"])
-        .output()
-        .expect("the binary runs");
-    let printed: serde_json::Value = serde_json::from_slice(&output.stdout).expect("the output is JSON");
-    assert_eq!(printed["hash"], format!("{:016x}", run(&plan).hash), "{printed}");
 }
 
 #[test]
@@ -338,16 +331,18 @@ fn rights_plan(seed: u64) -> RunPlan {
     RunPlan { nodes: 3, duration: Duration::from_secs(4), ..RunPlan::new(seed) }
 }
 
-/// It runs 6 seeds, unless `QUORATE_RIGHTS_SEEDS` is set.
 #[test]
 fn rights_hold_from_the_acknowledgement_of_their_change() {
-    let runs = std::env::var("QUORATE_RIGHTS_SEEDS").map_or(6, |text| text.parse().expect("a number"));
     let outcomes: Vec<Outcome> =
-        (0..runs).map(|seed| run_scenario(Scenario::Rights, &rights_plan(seed))).collect();
+        seeds::draw(6).map(|seed| run_scenario(Scenario::Rights, &rights_plan(seed))).collect();
+    let runs = outcomes.len() as u64;
     let served: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
     let refused = outcomes.iter().map(|outcome| outcome.calls).sum::<u64>() - served;
     // A cluster that serves no client would keep the rule, too.
-    assert!(served > 10 * runs && refused > 10 * runs, "{served} calls served, {refused} refused");
+    assert_totals(
+        served > 10 * runs && refused > 10 * runs,
+        format!("{served} calls served, {refused} refused"),
+    );
 }
 
 /// Secrets, the times in tokens and the revisions after a restore differ between two runs, and must not influence them.
@@ -366,58 +361,71 @@ fn members_plan(seed: u64) -> RunPlan {
     RunPlan { nodes: 3, ..RunPlan::new(seed) }
 }
 
-/// Runs as many seeds with three nodes as the environment variable says, or else the default number.
-fn run_seeds(scenario: Scenario, variable: &str, default: u64) -> Vec<Outcome> {
-    let runs = std::env::var(variable).map_or(default, |text| text.parse().expect("a number"));
-    (0..runs).map(|seed| run_scenario(scenario, &members_plan(seed))).collect()
+/// Runs a scenario with three nodes, by default on `count` seeds.
+fn run_seeds(scenario: Scenario, count: u64) -> Vec<Outcome> {
+    seeds::draw(count).map(|seed| run_scenario(scenario, &members_plan(seed))).collect()
 }
 
-/// It runs 6 seeds, unless `QUORATE_MEMBERS_SEEDS` is set.
 #[test]
 fn members_keep_one_cluster_that_survives_what_they_promise() {
-    let outcomes = run_seeds(Scenario::Members, "QUORATE_MEMBERS_SEEDS", 6);
+    let outcomes = run_seeds(Scenario::Members, 6);
     let runs = outcomes.len() as u64;
     let acknowledged: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
     let faults: u64 = outcomes.iter().map(|outcome| outcome.faults).sum();
-    assert!(acknowledged > 20 * runs && faults > runs, "{acknowledged} writes, {faults} faults");
+    assert_totals(
+        acknowledged > 20 * runs && faults > runs,
+        format!("{acknowledged} writes, {faults} faults"),
+    );
 }
 
-/// It runs 12 seeds, unless `QUORATE_DAMAGE_SEEDS` is set.
 #[test]
 fn damaged_nodes_heal_or_the_cluster_stops() {
-    let outcomes = run_seeds(Scenario::Damage, "QUORATE_DAMAGE_SEEDS", 12);
+    let outcomes = run_seeds(Scenario::Damage, 12);
     let runs = outcomes.len() as u64;
     let acknowledged: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
     let faults: u64 = outcomes.iter().map(|outcome| outcome.faults).sum();
-    assert!(acknowledged > 20 * runs && faults > runs, "{acknowledged} calls, {faults} faults");
+    assert_totals(
+        acknowledged > 20 * runs && faults > runs,
+        format!("{acknowledged} calls, {faults} faults"),
+    );
 }
 
-/// In 377 and 1423, all other members move while one is down. In 1664, a removed member is asked whether it is ready.
 #[test]
-fn members_survive_the_rare_cases_that_long_runs_have_found() {
-    for seed in [377, 1423, 1664] {
-        run_scenario(Scenario::Members, &members_plan(seed));
+fn a_member_returns_after_all_others_have_moved() {
+    for plan in seeds::draw(3).map(members_plan) {
+        assert_eq!(MemberScript::OthersMove.run(&plan).violations, [], "seed {}", plan.seed);
     }
 }
 
-/// It runs 6 seeds, unless `QUORATE_LIMITS_SEEDS` is set.
+#[test]
+fn a_removed_member_is_not_ready_while_it_still_runs() {
+    for plan in seeds::draw(3).map(members_plan) {
+        assert_eq!(MemberScript::ProbeAfterRemoval.run(&plan).violations, [], "seed {}", plan.seed);
+    }
+}
+
 #[test]
 fn writes_are_acknowledged_or_refused_under_shrinking_limits() {
-    let outcomes = run_seeds(Scenario::Limits, "QUORATE_LIMITS_SEEDS", 6);
+    let outcomes = run_seeds(Scenario::Limits, 6);
     let runs = outcomes.len() as u64;
     let acknowledged: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
     let refused = outcomes.iter().map(|outcome| outcome.calls).sum::<u64>() - acknowledged;
-    assert!(acknowledged > 100 * runs && refused > runs, "{acknowledged} writes, {refused} refusals");
+    assert_totals(
+        acknowledged > 100 * runs && refused > runs,
+        format!("{acknowledged} writes, {refused} refusals"),
+    );
 }
 
-/// It runs 6 seeds, unless `QUORATE_MACHINES_SEEDS` is set.
 #[test]
 fn copies_of_a_machine_agree_and_are_linearizable() {
-    let outcomes = run_seeds(Scenario::Machines, "QUORATE_MACHINES_SEEDS", 6);
+    let outcomes = run_seeds(Scenario::Machines, 6);
     let runs = outcomes.len() as u64;
     let acknowledged: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
     let failed = outcomes.iter().map(|outcome| outcome.calls).sum::<u64>() - acknowledged;
-    assert!(acknowledged > 100 * runs && failed > runs, "{acknowledged} answers, {failed} failures");
+    assert_totals(
+        acknowledged > 100 * runs && failed > runs,
+        format!("{acknowledged} answers, {failed} failures"),
+    );
     for outcome in outcomes.iter().take(4) {
         assert_eq!(
             Scenario::Machines.run(&members_plan(outcome.seed)).hash,
@@ -427,28 +435,29 @@ fn copies_of_a_machine_agree_and_are_linearizable() {
     }
 }
 
-/// It runs 6 seeds, unless `QUORATE_REMOTE_SEEDS` is set.
 #[test]
 fn remote_actors_get_messages_at_most_once_and_singletons_are_fenced() {
-    let outcomes = run_seeds(Scenario::Remote, "QUORATE_REMOTE_SEEDS", 6);
+    let outcomes = run_seeds(Scenario::Remote, 6);
     let runs = outcomes.len() as u64;
     let answered: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
     let failed = outcomes.iter().map(|outcome| outcome.calls).sum::<u64>() - answered;
-    assert!(answered > 100 * runs && failed > runs, "{answered} answers, {failed} failures");
+    assert_totals(answered > 100 * runs && failed > runs, format!("{answered} answers, {failed} failures"));
     for outcome in outcomes.iter().take(3) {
         let again = Scenario::Remote.run(&members_plan(outcome.seed));
         assert_eq!(again.hash, outcome.hash, "a seed repeats its run");
     }
 }
 
-/// It runs 6 seeds, unless `QUORATE_RESHARD_SEEDS` is set.
 #[test]
 fn a_copy_to_other_shards_loses_no_write_and_keeps_one_holder() {
-    let outcomes = run_seeds(Scenario::Reshard, "QUORATE_RESHARD_SEEDS", 6);
+    let outcomes = run_seeds(Scenario::Reshard, 6);
     let runs = outcomes.len() as u64;
     let acknowledged: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
     let faults: u64 = outcomes.iter().map(|outcome| outcome.faults).sum();
-    assert!(acknowledged > 20 * runs && faults > runs, "{acknowledged} writes, {faults} faults");
+    assert_totals(
+        acknowledged > 20 * runs && faults > runs,
+        format!("{acknowledged} writes, {faults} faults"),
+    );
     for outcome in outcomes.iter().take(4) {
         assert_eq!(
             Scenario::Reshard.run(&members_plan(outcome.seed)).hash,
@@ -458,16 +467,15 @@ fn a_copy_to_other_shards_loses_no_write_and_keeps_one_holder() {
     }
 }
 
-/// It runs 12 seeds, unless `QUORATE_RESTORE_SEEDS` is set.
 #[test]
 fn backups_restore_and_copies_keep_their_word() {
-    let outcomes = run_seeds(Scenario::Restores, "QUORATE_RESTORE_SEEDS", 12);
+    let outcomes = run_seeds(Scenario::Restores, 12);
     let acknowledged: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
     let refused = outcomes.iter().map(|outcome| outcome.calls).sum::<u64>() - acknowledged;
     // Without refusals, no store has been full.
-    assert!(
+    assert_totals(
         acknowledged > 20 * outcomes.len() as u64 && refused > 0,
-        "{acknowledged} puts, {refused} refused"
+        format!("{acknowledged} puts, {refused} refused"),
     );
     for outcome in outcomes.iter().take(2) {
         let again = Scenario::Restores.run(&members_plan(outcome.seed));

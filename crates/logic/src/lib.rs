@@ -30,7 +30,7 @@
 //!    an actor that violated the documented contract.
 //! 3. Nothing here blocks, and everything that a peer or client can make grow is bounded.
 //!
-//! Not in this layer: sockets, files, threads, actors and logging (`tests/tidy.rs` checks that), and the values of
+//! Not in this layer: sockets, files, threads, actors and logging (`tests/tidy/tidy.rs` checks that), and the values of
 //! limits and timeouts, which come from the configuration.
 
 /// Whether the named mutant (an intentional bug, see `mutants`) is active. Always `false` without the feature

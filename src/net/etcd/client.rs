@@ -38,7 +38,8 @@ const WINDOW_BYTES: u32 = 8 << 20;
 /// The least time that a call may take.
 const CALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-pub(crate) struct EtcdClient {
+/// A connection to one member.
+pub struct EtcdClient {
     sender: SendRequest<Bytes>,
     /// The scheme and the authority.
     origin: String,
@@ -140,7 +141,7 @@ impl EtcdClient {
     }
 
     /// Connects without TLS and without a user. The caller is responsible for a timeout.
-    pub(crate) async fn dial(transport: &dyn Transport, address: &str) -> Result<EtcdClient, Status> {
+    pub async fn dial(transport: &dyn Transport, address: &str) -> Result<EtcdClient, Status> {
         EtcdClient::dial_with_window(transport, address, WINDOW_BYTES).await
     }
 
@@ -183,7 +184,7 @@ impl EtcdClient {
     }
 
     /// Makes a call with one response.
-    pub(crate) async fn call<A: Message + Default>(
+    pub async fn call<A: Message + Default>(
         &self,
         method: Method,
         request: &impl Message,

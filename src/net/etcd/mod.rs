@@ -32,7 +32,8 @@ mod rules;
 mod stop;
 
 pub(crate) use self::call::{Call, Requests, Service};
-pub(crate) use self::client::{Answers, EtcdClient};
+pub(crate) use self::client::Answers;
+pub use self::client::EtcdClient;
 pub(crate) use self::connection::{Entrance, EtcdPort, PortSpec};
 pub(crate) use self::exposition::{Member, log_write_buckets};
 pub(crate) use self::health::{Check, Unhealthy};

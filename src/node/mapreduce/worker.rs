@@ -281,10 +281,6 @@ pub fn run(options: WorkerOptions) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::net::memory::MemoryNetwork;
-    use crate::node::assembly::Node;
-    use crate::node::config::{ClusterNode, Config};
-    use crate::node::exit::INTERNAL;
 
     #[test]
     fn the_unspecified_address_means_every_interface() {
@@ -296,67 +292,5 @@ mod tests {
     fn the_advertised_host_replaces_the_local_one() {
         assert_eq!(announced_address("0.0.0.0:7".into(), Some("a.example")), "a.example:7");
         assert_eq!(announced_address("127.0.0.1:7".into(), None), "127.0.0.1:7");
-    }
-
-    /// After a power failure, all machines start at the same time.
-    #[tokio::test]
-    async fn a_worker_waits_until_the_cluster_exists() {
-        let root = tempfile::tempdir().expect("a directory");
-        let mut config = Config::default();
-        let node = |id| ClusterNode { id: NodeId(id), address: format!("host-{id}:1"), ..Default::default() };
-        config.cluster.nodes = vec![node(1), node(2)];
-        config.set_data_root(root.path());
-        config.storage.segment_bytes = 1 << 20;
-        let network = MemoryNetwork::new(1);
-        let start = async |id: u64| {
-            let started = Node::start(&config, NodeId(id), network.host(&format!("host-{id}"))).await;
-            started.expect("a new node")
-        };
-        let work = async {
-            let first = start(1).await;
-            let options = WorkerOptions::new(vec!["host-1:1".to_owned()], root.path().join("worker"));
-            let options = WorkerOptions { transport: network.host("worker"), ..options };
-            let mut worker = pin!(Worker::start(options));
-            let early = timeout(RETRY_INTERVAL, &mut worker).await;
-            assert!(early.is_err(), "the cluster needs both nodes: {:?}", early.map(|started| started.err()));
-            let second = start(2).await;
-            worker.await.expect("the cluster exists").stop().await;
-            first.stop_now().await;
-            second.stop_now().await;
-        };
-        tokio::task::LocalSet::new().run_until(work).await;
-    }
-
-    const HANGING: &str = "QUORATE_TEST_HANGING_WORKER";
-
-    /// Not a test, but the process that `a_worker_with_a_blocked_thread_exits` starts.
-    #[test]
-    fn hanging_worker() {
-        let Some(directory) = std::env::var_os(HANGING) else { return };
-        System::new().block_on(async {
-            let hang_timeout = Duration::from_millis(200);
-            let unreachable = vec!["127.0.0.1:1".to_owned()];
-            let cluster = "known".to_owned();
-            let options =
-                WorkerOptions { cluster, hang_timeout, ..WorkerOptions::new(unreachable, directory) };
-            let worker = Worker::start(options).await.expect("starting requires no cluster");
-            worker
-                .registry()
-                .inner()
-                .block("process/worker/tasks", Duration::from_secs(30))
-                .expect("the actor is running");
-            worker.stop().await;
-        });
-    }
-
-    #[test]
-    fn a_worker_with_a_blocked_thread_exits() {
-        let directory = tempfile::tempdir().expect("a directory");
-        let mut worker = std::process::Command::new(std::env::current_exe().expect("this program"));
-        worker
-            .args(["--exact", "node::mapreduce::worker::tests::hanging_worker"])
-            .env(HANGING, directory.path());
-        let ended = worker.output().expect("it starts");
-        assert_eq!(ended.status.code(), Some(INTERNAL.into()), "{ended:?}");
     }
 }

@@ -184,21 +184,6 @@ pub(crate) fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::logic::cluster::{ClusterMap, Member};
-    use crate::logic::ids::GroupId;
-
-    #[test]
-    fn a_node_that_joined_is_not_restarted_without_protection() {
-        let root = tempfile::tempdir().expect("a directory");
-        let member = Member { address: "203.0.113.1:7101".to_owned(), store: 7, removed: false };
-        let groups = [(GroupId(1), [NodeId(1)].into())].into();
-        let map = ClusterMap::initial("local", 1, 1, [(NodeId(1), member)].into(), groups);
-        RealFiles(root.path().to_owned()).write_map(&map).expect("written");
-        let mut config = Config::default();
-        config.node.data_dir = root.path().to_owned();
-        let refused = run(&config, NodeId(1)).expect_err("other machines can reach it").message;
-        assert!(refused.contains("refusing to listen on 203.0.113.1:7101"), "{refused}");
-    }
 
     #[test]
     fn a_slow_start_is_reported_until_it_is_over() {

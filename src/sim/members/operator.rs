@@ -107,7 +107,7 @@ fn report<A>(shared: &Shared, call: String, outcome: &Result<A, Status>) -> bool
     outcome.is_ok()
 }
 
-async fn change(
+pub(super) async fn change(
     shared: &Shared,
     asked: &Site,
     method: Method,
@@ -135,7 +135,7 @@ async fn add(shared: &Shared, asked: &Site, members: &[Listed<'_>]) {
 }
 
 /// Moves a member to another port, which may be only its second URL.
-async fn update(shared: &Shared, asked: &Site, listed: &Listed<'_>) {
+pub(super) async fn update(shared: &Shared, asked: &Site, listed: &Listed<'_>) {
     let site = listed.site;
     // The flags of a member that has not started would have to change, too.
     if listed.member.name.is_empty() {

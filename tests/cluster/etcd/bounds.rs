@@ -1,6 +1,6 @@
 //! Long lists and floods of calls need bounded memory.
 //!
-//! For lists of the full size: `QUORATE_LIST_MIB=500 cargo test --release --test cluster ten_long_lists -- --nocapture`
+//! For lists of the full size: `QUORATE_LIST_MIB=500 cargo test --test cluster ten_long_lists -- --nocapture`
 
 use bytes::{Buf, Bytes, BytesMut};
 use common::Cluster;

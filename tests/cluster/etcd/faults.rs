@@ -1,6 +1,6 @@
 //! A history that is recorded through the port under kills and partitions is linearizable.
 //!
-//! For a longer run: `QUORATE_FAULT_SECONDS=300 cargo test --release --test cluster etcd::faults -- --nocapture`
+//! For a longer run: `QUORATE_FAULT_SECONDS=300 cargo test --test cluster etcd::faults -- --nocapture`
 
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};

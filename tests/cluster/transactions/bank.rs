@@ -4,7 +4,7 @@
 //! must be, and whether a transfer took effect twice.
 //!
 //! For ten minutes:
-//! `QUORATE_FAULT_SECONDS=600 cargo test --release --test cluster transfers_keep -- --nocapture`
+//! `QUORATE_FAULT_SECONDS=600 cargo test --test cluster transfers_keep -- --nocapture`
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;

@@ -21,9 +21,8 @@ enum Language {
     Rust,
 }
 
-/// Returns the path of a program that `cargo test` builds unless it is told to build only some tests.
 fn example(name: &str) -> PathBuf {
-    Path::new(env!("CARGO_BIN_EXE_quorate")).with_file_name("examples").join(name)
+    common::example(name).expect("jobs in Rust run only if the examples are built")
 }
 
 /// `PATH` with the directory of the Python interpreter first. `python3` may be a wrapper, such as that of pyenv, which
@@ -47,20 +46,13 @@ impl Language {
     }
 
     fn is_available(self) -> bool {
-        let (is_available, what) = match self {
-            Self::Python => {
-                let check = ["-c", "import sys; sys.exit(sys.version_info < (3, 9))"];
-                (
-                    Command::new("python3").args(check).status().is_ok_and(|status| status.success()),
-                    "Python 3.9",
-                )
-            }
-            Self::Rust => {
-                (example("test_jobs").exists(), "the examples, which `cargo build --examples` builds")
-            }
-        };
+        if self == Self::Rust {
+            return ["test_jobs", "word_count"].iter().all(|name| common::example(name).is_some());
+        }
+        let check = ["-c", "import sys; sys.exit(sys.version_info < (3, 9))"];
+        let is_available = Command::new("python3").args(check).status().is_ok_and(|status| status.success());
         if !is_available {
-            skip_without(what);
+            skip_without("Python 3.9");
         }
         is_available
     }

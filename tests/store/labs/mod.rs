@@ -16,8 +16,7 @@
 //! Where a check of the course is weak, the one here is stricter and says so. A history that cannot be checked fails
 //! the run. At the end of each run, the Raft invariants that the simulation checks must have held.
 //!
-//! `QUORATE_LAB_SEEDS=1000 cargo test --release --test store labs -- --nocapture` runs each scenario with that many
-//! seeds and prints the time; `QUORATE_LAB_SEED=n` runs a single one.
+//! `QUORATE_SEED_FACTOR=1000 cargo test --test store labs -- --nocapture` draws more seeds, and prints the times.
 
 mod appends;
 mod controller;
@@ -43,8 +42,8 @@ use quorate::sim::simulate;
 
 /// The maximum virtual duration of a scenario.
 const LIMIT: Duration = Duration::from_secs(120);
-/// The default number of seeds per scenario.
-const SEEDS: u64 = 1;
+/// One seed of all scenarios takes minutes, so only a larger `QUORATE_SEED_FACTOR` than this draws a second one.
+const FACTOR_PER_SEED: u64 = 8;
 
 type Body = fn(Rc<Lab>) -> Pin<Box<dyn Future<Output = ()>>>;
 
@@ -57,7 +56,7 @@ struct Scenario {
 
 impl Scenario {
     fn play_on_all_seeds(&self) {
-        common::seeds::run_seeds(self.name, SEEDS, |seed| self.play(seed));
+        seeds::play_all(self.name, seeds::draw_fraction(1, FACTOR_PER_SEED), |seed| self.play(seed));
     }
 
     /// Runs the scenario with one seed. Returns its virtual duration.
@@ -76,7 +75,7 @@ impl Scenario {
                 time
             }
             Err(cause) => {
-                println!("REPRODUCE WITH: QUORATE_LAB_SEED={seed} cargo test --test store {}", self.name);
+                println!("REPRODUCE WITH: QUORATE_SEED={seed} cargo test --test store {}", self.name);
                 std::panic::resume_unwind(cause);
             }
         }

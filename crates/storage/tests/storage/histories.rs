@@ -1,8 +1,7 @@
 //! Random histories of the log on a simulated disk, compared with a model.
 //!
 //! After every simulated crash the log must contain exactly the acknowledged calls, or these and the complete call that
-//! was in progress. `QUORATE_HISTORIES=100000 cargo test --release -p quorate-storage --test storage histories` runs more histories;
-//! `QUORATE_SEED=n` runs a single one.
+//! was in progress.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -10,18 +9,14 @@ use quorate_storage::SimDisk;
 
 use crate::model::history::{Totals, run};
 
-fn from_environment(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|value| value.parse().expect("a number"))
-}
-
 #[test]
 fn acknowledged_writes_survive_every_history() {
-    if let Some(seed) = from_environment("QUORATE_SEED") {
+    if let Some(seed) = seeds::chosen() {
         let totals = run(seed, |_| {}).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
         println!("{totals:?}");
         return;
     }
-    let histories = from_environment("QUORATE_HISTORIES").unwrap_or(200);
+    let histories = 250 * seeds::factor();
     let workers = std::thread::available_parallelism().map_or(1, |n| n.get() as u64);
     let next = AtomicU64::new(0);
     let totals = std::thread::scope(|scope| {

@@ -1156,11 +1156,9 @@ fn rebuilt(spec: JobSpec, records: &[JobEvent]) -> Table {
 
 /// Runs a test with many seeds.
 fn for_each_seed(test: fn(u64)) {
-    let histories = std::env::var("QUORATE_MR_HISTORIES").map_or(50, |n| n.parse().expect("a number"));
-    let first = std::env::var("QUORATE_MR_SEED").map_or(0, |n| n.parse().expect("a number"));
-    for seed in first..first + histories {
+    for seed in seeds::draw(50) {
         let ran = std::panic::catch_unwind(|| test(seed));
-        assert!(ran.is_ok(), "REPRODUCE WITH: QUORATE_MR_SEED={seed} QUORATE_MR_HISTORIES=1");
+        assert!(ran.is_ok(), "REPRODUCE WITH: QUORATE_SEED={seed}");
     }
 }
 

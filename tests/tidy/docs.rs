@@ -1,12 +1,10 @@
 //! Checks that the documentation points at things that exist: links, headings, pages and source files. Also checks that
-//! its lists of pages, commands, exit codes, metrics, feature levels and fields of the status are complete.
+//! its lists of pages, metrics and fields of the status are complete. `tests/cli/help.rs` checks the lists that need the
+//! program.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
-
-use quorate::logic::features::{FIRST, Level, NEWEST};
 
 /// The directories of the project. Anything else below the root, such as the data of a cluster, is not checked.
 const DIRECTORIES: &[&str] =
@@ -19,7 +17,7 @@ const TEXT: &[&str] = &["md", "rs", "py", "sh", "toml", "yml", "service"];
 const SOURCES: &[&str] = &["md", "rs"];
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this package is in tests/tidy")
 }
 
 fn has_ending(path: &Path, endings: &[&str]) -> bool {
@@ -147,7 +145,7 @@ fn links_lead_to_files_and_headings() {
 #[test]
 fn named_pages_and_source_files_exist() {
     let (mut problems, mut checked) = (Vec::new(), 0);
-    for file in files(TEXT).iter().filter(|file| name(file) != "tests/docs.rs") {
+    for file in files(TEXT).iter().filter(|file| name(file) != "tests/tidy/docs.rs") {
         let is_page = has_ending(file, &["md"]);
         for path in paths(&read(file)) {
             let is_source = has_ending(Path::new(path.split('#').next().unwrap_or(path)), SOURCES);
@@ -181,58 +179,6 @@ fn the_index_lists_every_page() {
     report(&problems);
 }
 
-/// Returns the first word of each entry below this heading in the help of a command.
-fn help_entries(command: &str, heading: &str) -> Vec<String> {
-    let output = Command::new(env!("CARGO_BIN_EXE_quorate"))
-        .arg("help")
-        .args(command.split_whitespace())
-        .output()
-        .expect("the binary starts");
-    assert!(output.status.success(), "`quorate help {command}` failed");
-    let help = String::from_utf8(output.stdout).expect("the help is UTF-8");
-    // The commands of `quorate` itself are in several groups, such as "Data commands:".
-    let group = format!(" {}", heading.to_lowercase());
-    let has_heading = |first: &str| first == heading || (command.is_empty() && first.ends_with(&group));
-    let mut section = Vec::new();
-    let mut lines = help.lines();
-    while lines.any(has_heading) {
-        section.extend(lines.by_ref().take_while(|line| !line.is_empty()));
-    }
-    // A line that is indented further continues the entry before it.
-    let words = section.into_iter().filter_map(|line| line.strip_prefix("  ")?.split(' ').next());
-    words.filter(|word| !["", "help"].contains(word)).map(str::to_owned).collect()
-}
-
-/// Returns the first cell of each table row of a page.
-fn first_cells(page: &str) -> impl Iterator<Item = &str> {
-    page.lines().filter_map(|line| line.strip_prefix("| ")?.split(" |").next())
-}
-
-#[test]
-fn the_commands_and_exit_codes_are_those_of_the_help() {
-    let page = read(&root().join("docs/commands.md"));
-    let (commands, rest) = page.split_once("\n## Options").expect("the options follow the commands");
-    let listed: BTreeSet<&str> =
-        first_cells(commands).flat_map(|cell| cell.split('`').skip(1).step_by(2)).collect();
-    let (mut problems, mut known) = (Vec::new(), BTreeSet::new());
-    let mut pending = help_entries("", "Commands:");
-    while let Some(command) = pending.pop() {
-        // The commands that the help of `hadoop` lists are Hadoop's.
-        let below = if command == "hadoop" { Vec::new() } else { help_entries(&command, "Commands:") };
-        if below.is_empty() && !listed.contains(command.as_str()) {
-            problems.push(format!("docs/commands.md does not list `{command}`"));
-        }
-        pending.extend(below.iter().map(|word| format!("{command} {word}")));
-        known.insert(command);
-    }
-    let unknown = listed.iter().filter(|command| !known.contains(**command));
-    problems
-        .extend(unknown.map(|command| format!("docs/commands.md lists `{command}`, which does not exist")));
-    report(&problems);
-    let codes: Vec<&str> = first_cells(rest).filter(|cell| cell.parse::<u8>().is_ok()).collect();
-    assert_eq!(codes, help_entries("", "Exit codes:"));
-}
-
 #[test]
 fn every_metric_is_listed() {
     let page = read(&root().join("docs/metrics.md"));
@@ -258,14 +204,6 @@ fn every_metric_is_listed() {
 fn section<'a>(page: &'a str, heading: &str) -> &'a str {
     let (_, rest) = page.split_once(&format!("\n## {heading}\n")).expect("the page has the heading");
     rest.split("\n## ").next().unwrap_or(rest)
-}
-
-#[test]
-fn every_feature_level_is_listed() {
-    let page = read(&root().join("docs/upgrade.md"));
-    let listed: Vec<Level> =
-        first_cells(section(&page, "Feature levels")).filter_map(|cell| cell.parse().ok()).collect();
-    assert_eq!(listed, Vec::from_iter(FIRST..=NEWEST), "the levels in docs/upgrade.md");
 }
 
 #[test]

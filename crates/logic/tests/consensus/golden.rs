@@ -33,10 +33,10 @@ use std::time::Duration;
 
 use crate::cluster::{Cluster, command};
 use crate::show::{kind, show_envelope, show_output, show_status};
-use quorate::logic::ids::{NodeId, ShardId};
-use quorate::logic::raft::Input;
-use quorate::logic::raft::membership::{Membership, Placement};
-use quorate::logic::raft::message::{Births, Envelope, Message};
+use quorate_logic::ids::{NodeId, ShardId};
+use quorate_logic::raft::Input;
+use quorate_logic::raft::membership::{Membership, Placement};
+use quorate_logic::raft::message::{Births, Envelope, Message};
 
 /// A running script.
 struct Runner {

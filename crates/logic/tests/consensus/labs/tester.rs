@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::logic::ids::Term;
-use quorate::logic::raft::entry::Entry;
-use quorate::logic::raft::{Input, Role};
+use quorate_logic::ids::Term;
+use quorate_logic::raft::entry::Entry;
+use quorate_logic::raft::{Input, Role};
 use serde::Serialize;
 
 use super::server::Value;

@@ -191,7 +191,7 @@ struct Source {
 }
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR"))
+    Path::new(env!("CARGO_MANIFEST_DIR")).ancestors().nth(2).expect("this package is in tests/tidy")
 }
 
 fn rust_files(folder: &str) -> Vec<Source> {
@@ -494,7 +494,7 @@ fn configuration_keys_in_messages_exist() {
 fn no_forbidden_names_leftovers_or_long_lines() {
     let mut problems = Vec::new();
     for folder in ["src", "crates", "tests", "benches", "examples", "fuzz/src"] {
-        for source in rust_files(folder).iter().filter(|s| s.name != "tests/tidy.rs") {
+        for source in rust_files(folder).iter().filter(|s| s.name != "tests/tidy/tidy.rs") {
             for (number, line) in source.text.lines().enumerate() {
                 let is_exempt = line.trim_start().starts_with("//") || source.name == ACTIX_COMPARISON;
                 let words = LEFTOVERS.iter().chain((!is_exempt).then_some(&SUPERVISED));

@@ -1,10 +1,10 @@
 //! The simulated disk of a node, and its state machine.
 
 use bytes::Bytes;
-use quorate::logic::ids::{Index, LogPosition};
-use quorate::logic::raft::entry::{Entry, HardState, Payload, SnapshotMeta};
-use quorate::logic::raft::message::Chunk;
-use quorate::logic::raft::{Input, Persist, StoreChunk};
+use quorate_logic::ids::{Index, LogPosition};
+use quorate_logic::raft::entry::{Entry, HardState, Payload, SnapshotMeta};
+use quorate_logic::raft::message::Chunk;
+use quorate_logic::raft::{Input, Persist, StoreChunk};
 
 /// The state machine of a node.
 pub trait State: Clone + Default {

@@ -1,21 +1,28 @@
+//! Tests of how a node starts and stops, on a real disk.
+
 use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix_supervision::Place;
 use futures_util::FutureExt;
+use quorate::logic::cluster::{ClusterMap, Member};
+use quorate::logic::ids::{GroupId, LogPosition, NodeId, ShardId};
+use quorate::logic::raft::entry::{HardState, SnapshotMeta};
+use quorate::logic::raft::membership::Membership;
+use quorate::net::memory::MemoryNetwork;
+use quorate::node::assembly::Node;
+use quorate::node::check::check;
+use quorate::node::config::{ClusterNode, Config};
+use quorate::node::environment::NodeFiles;
+use quorate::node::exit::{DAMAGED, Failure, INTERNAL, UNAVAILABLE};
+use quorate::node::identity::{DataDir, RealFiles};
+use quorate::node::run::run;
+use quorate::node::worker::{Worker, WorkerOptions};
+use quorate::storage::{Batch, Log, LogOptions, RealDisk, SnapshotMark};
 use tokio::task::LocalSet;
-
-use super::*;
-use crate::logic::cluster::Member;
-use crate::logic::ids::LogPosition;
-use crate::logic::raft::entry::{HardState, SnapshotMeta};
-use crate::logic::raft::membership::Membership;
-use crate::net::memory::MemoryNetwork;
-use crate::node::config::ClusterNode;
-use crate::node::exit::DAMAGED;
-use crate::node::machine::identity::DataDir;
-use crate::node::maintenance::check::check;
-use crate::storage::{Batch, Log, LogOptions, RealDisk, SnapshotMark};
+use tokio::time::timeout;
 
 const ID: NodeId = NodeId(1);
 
@@ -51,7 +58,7 @@ fn a_stopped_node_frees_its_memory_and_threads() {
     let (router, arbiters) = actix::System::new().block_on(async {
         let network = MemoryNetwork::new(1);
         let node = Node::start(&config, ID, network.host("host-1")).await.expect("a new node");
-        let (router, arbiters) = (Arc::downgrade(&node.shared.router), node.shared.threads.shards.clone());
+        let (router, arbiters) = (Arc::downgrade(&node.router()), node.shard_threads().to_vec());
         node.stop().await;
         (router, arbiters)
     });
@@ -182,4 +189,75 @@ async fn a_missing_snapshot_is_damage() {
     let failure = start(&config).await.expect_err("its state is gone");
     assert_eq!(failure.code, DAMAGED, "{failure}");
     assert!(failure.message.starts_with("the snapshot 1-5-1-0.snap is missing"), "{failure}");
+}
+
+#[test]
+fn a_node_that_joined_is_not_restarted_without_protection() {
+    let root = tempfile::tempdir().expect("a directory");
+    let member = Member { address: "203.0.113.1:7101".to_owned(), store: 7, removed: false };
+    let groups = [(GroupId(1), [NodeId(1)].into())].into();
+    let map = ClusterMap::initial("local", 1, 1, [(NodeId(1), member)].into(), groups);
+    RealFiles(root.path().to_owned()).write_map(&map).expect("written");
+    let mut config = Config::default();
+    config.node.data_dir = root.path().to_owned();
+    let refused = run(&config, NodeId(1)).expect_err("other machines can reach it").message;
+    assert!(refused.contains("refusing to listen on 203.0.113.1:7101"), "{refused}");
+}
+
+/// After a power failure, all machines start at the same time.
+#[tokio::test]
+async fn a_worker_waits_until_the_cluster_exists() {
+    let root = tempfile::tempdir().expect("a directory");
+    let mut config = Config::default();
+    let node = |id| ClusterNode { id: NodeId(id), address: format!("host-{id}:1"), ..Default::default() };
+    config.cluster.nodes = vec![node(1), node(2)];
+    config.set_data_root(root.path());
+    config.storage.segment_bytes = 1 << 20;
+    let network = MemoryNetwork::new(1);
+    let start = async |id: u64| {
+        let started = Node::start(&config, NodeId(id), network.host(&format!("host-{id}"))).await;
+        started.expect("a new node")
+    };
+    let work = async {
+        let first = start(1).await;
+        let options = WorkerOptions::new(vec!["host-1:1".to_owned()], root.path().join("worker"));
+        let options = WorkerOptions { transport: network.host("worker"), ..options };
+        let mut worker = pin!(Worker::start(options));
+        let early = timeout(Duration::from_millis(500), &mut worker).await;
+        assert!(early.is_err(), "the cluster needs both nodes: {:?}", early.map(|started| started.err()));
+        let second = start(2).await;
+        worker.await.expect("the cluster exists").stop().await;
+        first.stop_now().await;
+        second.stop_now().await;
+    };
+    LocalSet::new().run_until(work).await;
+}
+
+const HANGING: &str = "QUORATE_TEST_HANGING_WORKER";
+
+/// Not a test, but the process that `a_worker_with_a_blocked_thread_exits` starts.
+#[test]
+fn hanging_worker() {
+    let Some(directory) = std::env::var_os(HANGING) else { return };
+    actix::System::new().block_on(async {
+        let hang_timeout = Duration::from_millis(200);
+        let unreachable = vec!["127.0.0.1:1".to_owned()];
+        let cluster = "known".to_owned();
+        let options = WorkerOptions { cluster, hang_timeout, ..WorkerOptions::new(unreachable, directory) };
+        let worker = Worker::start(options).await.expect("starting requires no cluster");
+        worker
+            .registry()
+            .hang("process/worker/tasks", Duration::from_secs(30))
+            .expect("the actor is running");
+        worker.stop().await;
+    });
+}
+
+#[test]
+fn a_worker_with_a_blocked_thread_exits() {
+    let directory = tempfile::tempdir().expect("a directory");
+    let mut worker = std::process::Command::new(std::env::current_exe().expect("this program"));
+    worker.args(["--exact", "startup::hanging_worker"]).env(HANGING, directory.path());
+    let ended = worker.output().expect("it starts");
+    assert_eq!(ended.status.code(), Some(INTERNAL.into()), "{ended:?}");
 }

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use quorate::logic::ids::NodeId;
-use quorate::logic::raft::entry::{Entry, Payload};
-use quorate::logic::raft::membership::Membership;
-use quorate::logic::raft::message::{AppendOutcome, Envelope, Message};
-use quorate::logic::raft::{Output, PeerMode, Persist, RoleChange, StoreChunk};
+use quorate_logic::ids::NodeId;
+use quorate_logic::raft::entry::{Entry, Payload};
+use quorate_logic::raft::membership::Membership;
+use quorate_logic::raft::message::{AppendOutcome, Envelope, Message};
+use quorate_logic::raft::{Output, PeerMode, Persist, RoleChange, StoreChunk};
 
 use crate::cluster::Node;
 

@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use fastrand::Rng;
-use quorate::logic::raft::message::{Envelope, Message};
+use quorate_logic::raft::message::{Envelope, Message};
 use serde::Serialize;
 
 use super::world::server;

@@ -6,10 +6,10 @@ use std::collections::BinaryHeap;
 use std::time::Duration;
 
 use fastrand::Rng;
-use quorate::logic::ids::NodeId;
-use quorate::logic::raft::membership::Membership;
-use quorate::logic::raft::message::Envelope;
-use quorate::logic::raft::{Config, Input, Output};
+use quorate_logic::ids::NodeId;
+use quorate_logic::raft::membership::Membership;
+use quorate_logic::raft::message::Envelope;
+use quorate_logic::raft::{Config, Input, Output};
 
 use super::network::Network;
 use super::server::{Server, Service};

@@ -20,8 +20,7 @@
 //!   writes, which reveals replies that are sent before the data is durable.
 //! * The guarantees of figure 3 are checked at every step, not only the applied commands.
 //!
-//! `QUORATE_LAB_SEEDS=1000 cargo test --release --test consensus labs -- --nocapture` runs each scenario with that
-//! many seeds and prints the time; `QUORATE_LAB_SEED=n` runs a single one.
+//! `QUORATE_SEED_FACTOR=1000 cargo test --test consensus labs -- --nocapture` draws more seeds, and prints the times.
 
 mod elections;
 mod network;
@@ -45,7 +44,7 @@ use world::World;
 
 /// The maximum virtual duration of a scenario.
 const LIMIT: Duration = Duration::from_secs(120);
-/// The default number of seeds per scenario. `QUORATE_RAFT_LAB_SEEDS` changes it without affecting the labs of the store.
+/// The default number of seeds per scenario.
 const SEEDS: u64 = 2;
 
 /// A row of the tables below.
@@ -59,8 +58,7 @@ struct Scenario {
 
 impl Scenario {
     fn play_on_all_seeds(&self) {
-        let count = common::seeds::number("QUORATE_RAFT_LAB_SEEDS").unwrap_or(SEEDS);
-        common::seeds::run_seeds(self.name, count, |seed| self.play(seed));
+        seeds::play_all(self.name, seeds::draw(SEEDS), |seed| self.play(seed));
     }
 
     /// Runs the scenario with one seed. Returns its virtual duration.
@@ -74,7 +72,7 @@ impl Scenario {
         }));
         if let Err(cause) = played {
             println!(
-                "REPRODUCE WITH: QUORATE_LAB_SEED={seed} cargo test --test consensus {} (failed after {:.3} s)",
+                "REPRODUCE WITH: QUORATE_SEED={seed} cargo test --test consensus {} (failed after {:.3} s)",
                 self.name,
                 lab.now().as_secs_f64()
             );

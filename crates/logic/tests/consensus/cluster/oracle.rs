@@ -2,10 +2,10 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use quorate::logic::ids::{Index, NodeId, Term};
-use quorate::logic::raft::entry::{Entry, Payload, SnapshotMeta};
-use quorate::logic::raft::message::{AppendOutcome, Envelope, Message};
-use quorate::logic::raft::{Persist, Raft, Role, RoleChange};
+use quorate_logic::ids::{Index, NodeId, Term};
+use quorate_logic::raft::entry::{Entry, Payload, SnapshotMeta};
+use quorate_logic::raft::message::{AppendOutcome, Envelope, Message};
+use quorate_logic::raft::{Persist, Raft, Role, RoleChange};
 
 use super::disk::{Disk, State};
 

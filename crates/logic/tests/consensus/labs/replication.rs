@@ -1,7 +1,7 @@
 //! Part B: replication.
 
 use bytes::Bytes;
-use quorate::logic::ids::Term;
+use quorate_logic::ids::Term;
 
 use super::server::Value;
 use super::tasks::Lab;

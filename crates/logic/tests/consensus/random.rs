@@ -1,9 +1,6 @@
 //! Random schedules for whole shards: messages are lost, duplicated, reordered and delayed; processes crash and lose
 //! unwritten data; disks lag; members change. Every step is checked (`cluster::oracle`). At the end all faults stop,
 //! and the shard must converge.
-//!
-//! A failure prints its seed. `QUORATE_RAFT_SEED=<seed> cargo test --test consensus random` repeats that schedule
-//! alone, and `QUORATE_RAFT_SCHEDULES=<n>` sets the number of schedules.
 
 use std::collections::BTreeSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -11,15 +8,15 @@ use std::time::Duration;
 
 use crate::cluster::{Cluster, command};
 use fastrand::Rng;
-use quorate::logic::ids::NodeId;
-use quorate::logic::raft::membership::{Membership, Placement};
-use quorate::logic::raft::message::{Envelope, Message};
-use quorate::logic::raft::{Input, Role};
+use quorate_logic::ids::NodeId;
+use quorate_logic::raft::membership::{Membership, Placement};
+use quorate_logic::raft::message::{Envelope, Message};
+use quorate_logic::raft::{Input, Role};
 
 /// Seeds outside the default range that have found a bug.
 const REGRESSIONS: &[u64] = &[16846];
 /// The number of seeds, starting at 0, that run by default.
-const SCHEDULES: u64 = 300;
+const SCHEDULES: u64 = 750;
 const STEPS: usize = 400;
 
 /// The state of one schedule.
@@ -501,22 +498,18 @@ fn play_and_report(seed: u64) -> u64 {
     let mut world = World::new(seed);
     catch_unwind(AssertUnwindSafe(|| play(&mut world))).unwrap_or_else(|cause| {
         let time = world.virtual_time.as_secs_f64();
-        println!("REPRODUCE WITH: QUORATE_RAFT_SEED={seed} cargo test --test consensus random (failed after {time:.3} s)");
+        println!("REPRODUCE WITH: QUORATE_SEED={seed} cargo test --test consensus random (failed after {time:.3} s)");
         std::panic::resume_unwind(cause);
     })
 }
 
-fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().map(|text| text.parse().unwrap_or_else(|_| panic!("{name} must be a number")))
-}
-
 #[test]
 fn random_histories_preserve_all_invariants() {
-    if let Some(seed) = number("QUORATE_RAFT_SEED") {
+    if let Some(seed) = seeds::chosen() {
         play_and_report(seed);
         return;
     }
-    let schedules = number("QUORATE_RAFT_SCHEDULES").unwrap_or(SCHEDULES);
+    let schedules = SCHEDULES * seeds::factor();
     let committed: u64 = REGRESSIONS.iter().copied().chain(0..schedules).map(play_and_report).sum();
     assert!(committed > schedules * 10, "only {committed} entries were committed in {schedules} schedules");
 }

@@ -1,14 +1,18 @@
 //! The orders in which the writes of a lock call that was given up can meet those of other calls.
 
-use tokio::task::JoinHandle;
+use std::time::Duration;
 
-use super::*;
-use crate::logic::etcd::method::Method;
-use crate::logic::etcd::proto::{
-    CampaignRequest, CampaignResponse, Done, LeaseGrantRequest, LeaseResponse, UnlockRequest,
+use bytes::Bytes;
+use quorate::logic::ids::NodeId;
+use quorate::sim::etcd::{EtcdClient, address, open_port};
+use quorate::sim::{Cluster, ClusterOptions, simulate};
+use quorate_etcd::logic::method::Method;
+use quorate_etcd::logic::proto::{
+    CampaignRequest, CampaignResponse, Done, LeaseGrantRequest, LeaseResponse, RangeRequest, RangeResponse,
+    UnlockRequest,
 };
-use crate::net::etcd::EtcdClient;
-use crate::sim::{ClusterOptions, simulate};
+use tokio::task::{JoinHandle, spawn_local};
+use tokio::time::sleep;
 
 /// The time that a message takes between the leader and the slow node.
 const DELAY: Duration = Duration::from_millis(20);
@@ -20,7 +24,7 @@ const THIRD: i64 = 3;
 
 /// A cluster with a follower whose messages are slow, so that it can be cut off between any two steps of a call.
 struct Rig {
-    shared: Rc<Shared>,
+    cluster: Cluster,
     leader: NodeId,
     slow: NodeId,
 }
@@ -32,8 +36,7 @@ impl Rig {
         let cluster = Cluster::start(options);
         cluster.watch().start_oracle();
         let leader = cluster.wait_for_leader(Duration::from_secs(10)).await.expect("a leader");
-        let shared = EtcdClients::new(&cluster, &[], Rc::default()).0;
-        let rig = Rig { shared, leader, slow: NodeId(leader.0 % 3 + 1) };
+        let rig = Rig { cluster: cluster.clone(), leader, slow: NodeId(leader.0 % 3 + 1) };
         // This also opens the session of the slow node.
         for id in [FIRST, SECOND, THIRD] {
             let request = LeaseGrantRequest { ttl: 3600, id };
@@ -47,7 +50,7 @@ impl Rig {
 
     /// Starts a call. Its task ends when it has won.
     fn campaign(&self, node: NodeId, lease: i64, value: &'static str) -> JoinHandle<()> {
-        let cluster = self.shared.cluster.clone();
+        let cluster = self.cluster.clone();
         spawn_local(async move {
             let request = CampaignRequest { name: "q".into(), lease, value: value.into() };
             let connection = connect(&cluster, node).await;
@@ -67,26 +70,29 @@ impl Rig {
     async fn give_up_after(&self, messages: u32) -> bool {
         let call = self.campaign(self.slow, SECOND, "given up");
         sleep(DELAY * messages + DELAY / 2).await;
-        self.shared.cluster.isolate(self.slow, true);
+        self.cluster.isolate(self.slow, true);
         call.abort();
         call.await.is_ok()
     }
 
     /// Lets the slow node finish what it has begun.
     async fn heal(&self) {
-        self.shared.cluster.isolate(self.slow, false);
+        self.cluster.isolate(self.slow, false);
         sleep(Duration::from_secs(2)).await;
     }
 
     async fn unlock(&self, lease: i64) {
         let request = UnlockRequest { key: format!("q/{lease}").into() };
-        let connection = connect(&self.shared.cluster, self.leader).await;
+        let connection = connect(&self.cluster, self.leader).await;
         connection.call::<Done>(Method::Unlock, &request).await.expect("it is released");
     }
 
     /// Returns the values in the order of the queue.
-    fn queue(&self) -> Vec<Bytes> {
-        let mut queue = self.shared.records("q/", self.shared.revision()).expect("it is committed");
+    async fn queue(&self) -> Vec<Bytes> {
+        let request = RangeRequest { key: "q/".into(), range_end: "q0".into(), ..RangeRequest::default() };
+        let connection = connect(&self.cluster, self.leader).await;
+        let mut queue =
+            connection.call::<RangeResponse>(Method::Range, &request).await.expect("it is read").kvs;
         queue.sort_by_key(|kv| kv.create_revision);
         queue.into_iter().map(|kv| kv.value).collect()
     }
@@ -106,7 +112,7 @@ fn at_each_step(scenario: impl AsyncFn(&Rig, u32)) {
                 rig.unlock(lease).await;
             }
         }
-        assert_eq!(rig.shared.cluster.watch().violations(), []);
+        assert_eq!(rig.cluster.watch().violations(), []);
     });
 }
 
@@ -116,7 +122,7 @@ fn a_retry_keeps_what_it_has_won() {
         rig.give_up_after(messages).await;
         rig.enter(SECOND, "retry").await.await.expect("it wins");
         rig.heal().await;
-        assert_eq!(rig.queue(), ["retry"], "after {messages} messages");
+        assert_eq!(rig.queue().await, ["retry"], "after {messages} messages");
     });
 }
 
@@ -127,7 +133,7 @@ fn no_key_is_left_after_a_retry_has_won_and_unlocked() {
         rig.enter(SECOND, "retry").await.await.expect("it wins");
         rig.unlock(SECOND).await;
         rig.heal().await;
-        assert_eq!(rig.queue(), [""; 0], "after {messages} messages");
+        assert_eq!(rig.queue().await, [""; 0], "after {messages} messages");
     });
 }
 
@@ -139,7 +145,7 @@ fn a_retry_that_waits_keeps_its_place() {
         let retry = rig.enter(SECOND, "retry").await;
         let third = rig.enter(THIRD, "third").await;
         rig.heal().await;
-        assert_eq!(rig.queue(), ["first", "retry", "third"], "after {messages} messages");
+        assert_eq!(rig.queue().await, ["first", "retry", "third"], "after {messages} messages");
         rig.unlock(FIRST).await;
         retry.await.expect("it wins");
         rig.unlock(SECOND).await;
@@ -153,7 +159,7 @@ fn a_holder_that_calls_again_and_gives_up_keeps_the_lock() {
         rig.enter(SECOND, "held").await.await.expect("it wins");
         rig.give_up_after(messages).await;
         rig.heal().await;
-        assert_eq!(rig.queue().len(), 1, "after {messages} messages");
+        assert_eq!(rig.queue().await.len(), 1, "after {messages} messages");
     });
 }
 
@@ -164,7 +170,7 @@ fn a_late_write_does_not_replace_a_newer_value() {
         rig.give_up_after(messages).await;
         rig.enter(SECOND, "newer").await.await.expect("it wins");
         rig.heal().await;
-        assert_eq!(rig.queue(), ["newer"], "after {messages} messages");
+        assert_eq!(rig.queue().await, ["newer"], "after {messages} messages");
     });
 }
 
@@ -177,7 +183,7 @@ fn an_earlier_call_that_still_waited_keeps_what_it_has_won() {
         rig.unlock(FIRST).await;
         earlier.await.expect("it wins");
         rig.heal().await;
-        assert_eq!(rig.queue().len(), 1, "after {messages} messages");
+        assert_eq!(rig.queue().await.len(), 1, "after {messages} messages");
     });
 }
 
@@ -188,9 +194,9 @@ fn a_key_leaves_the_queue_if_the_retry_is_given_up_too() {
         rig.give_up_after(messages).await;
         rig.enter(SECOND, "retry").await.abort();
         sleep(DELAY).await;
-        assert_eq!(rig.queue(), ["first"], "after {messages} messages");
+        assert_eq!(rig.queue().await, ["first"], "after {messages} messages");
         rig.heal().await;
-        assert_eq!(rig.queue(), ["first"], "after {messages} messages");
+        assert_eq!(rig.queue().await, ["first"], "after {messages} messages");
     });
 }
 
@@ -200,9 +206,9 @@ fn a_call_leaves_the_queue_after_an_outage_that_is_longer_than_a_request_may_tak
         let rig = Rig::start().await;
         assert!(!rig.give_up_after(1).await);
         sleep(Duration::from_secs(15)).await;
-        assert_eq!(rig.queue(), ["given up"]);
+        assert_eq!(rig.queue().await, ["given up"]);
         rig.heal().await;
         sleep(Duration::from_secs(5)).await;
-        assert_eq!(rig.queue(), [""; 0]);
+        assert_eq!(rig.queue().await, [""; 0]);
     });
 }

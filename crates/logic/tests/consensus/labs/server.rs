@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::logic::ids::Index;
-use quorate::logic::raft::Output;
-use quorate::logic::raft::entry::{Entry, Payload};
+use quorate_logic::ids::Index;
+use quorate_logic::raft::Output;
+use quorate_logic::raft::entry::{Entry, Payload};
 
 use crate::cluster::{Machine, Node, State};
 

@@ -8,11 +8,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate::logic::ids::{Index, LogPosition, NodeId, ShardId, Term};
-use quorate::logic::raft::entry::SnapshotMeta;
-use quorate::logic::raft::membership::Membership;
-use quorate::logic::raft::message::{Chunk, Envelope};
-use quorate::logic::raft::{Config, Input, Output, Raft, Restored, Role};
+use quorate_logic::ids::{Index, LogPosition, NodeId, ShardId, Term};
+use quorate_logic::raft::entry::SnapshotMeta;
+use quorate_logic::raft::membership::Membership;
+use quorate_logic::raft::message::{Chunk, Envelope};
+use quorate_logic::raft::{Config, Input, Output, Raft, Restored, Role};
 
 pub use disk::{Disk, Machine, State, Write};
 pub use oracle::Oracle;
