@@ -5,7 +5,7 @@
 //! `QUORATE_MUTANTS=VotesTwice,ForgetsTerm` selects mutants. Each suite runs in its own process, because an environment
 //! variable selects the mutant.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{BufRead, BufReader};
 use std::path::PathBuf;
 use std::process::{Command, Stdio};
@@ -13,10 +13,9 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
-use common::profile;
 use quorate::mutants::{ALL, Mutant};
 
-/// A suite that takes longer counts as failed: the mutant made it hang.
+/// A suite that takes longer is stopped. It has no result, because the machine may only be busy.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
 /// The tests of one test program whose names contain `filter`.
@@ -24,14 +23,30 @@ struct Suite {
     name: &'static str,
     target: &'static str,
     filter: &'static str,
+    /// The value of `QUORATE_SEED_FACTOR`.
+    factor: u64,
+}
+
+impl Suite {
+    const fn times(self, factor: u64) -> Suite {
+        Suite { factor, ..self }
+    }
+}
+
+/// How a suite has ended.
+#[derive(Debug, PartialEq)]
+enum End {
+    Passed,
+    Failed(String),
+    TimedOut,
 }
 
 const fn suite(name: &'static str, target: &'static str, filter: &'static str) -> Suite {
-    Suite { name, target, filter }
+    Suite { name, target, filter, factor: 1 }
 }
 
 const GOLDEN: Suite = suite("golden scripts", "consensus", "golden::");
-const RANDOM: Suite = suite("random schedules", "consensus", "random::random_histories");
+const RANDOM: Suite = suite("random schedules", "consensus", "random::random_histories").times(3);
 const CORE: Suite = suite("core", "quorate_logic", "raft::");
 const LAB: Suite = suite("Raft labs", "consensus", "labs::Test");
 const FOUNDING: Suite = suite("founding", "quorate_logic", "founding::");
@@ -39,25 +54,26 @@ const STORE: Suite = suite("store", "quorate_logic", "kv::");
 const PENDING: Suite = suite("pending requests", "quorate_logic", "requests::");
 const CLERK: Suite = suite("clerk", "quorate", "actors::clerk::core::");
 const EMBEDDED: Suite = suite("nodes in one process", "store", "embedded::");
-const SHARDS: Suite = suite("sharded store", "store", "labs::TestJoinLeave");
-const CONTROLLER: Suite = suite("shard controller", "store", "labs::TestMulti");
+const SHARDS: Suite = suite("sharded store", "store", "labs::TestJoinLeave").times(16);
+const CONTROLLER: Suite = suite("shard controller", "store", "labs::TestMulti").times(16);
 const SERVER: Suite = suite("KV server", "quorate", "actors::shard::kv_server");
 const PAGES: Suite = suite("pages", "quorate", "client::pages");
-const OPERATOR: Suite = suite("simulated operator", "store", "simulation::any_command");
+const OPERATOR: Suite = suite("simulated operator", "store", "simulation::any_command").times(3);
 const WATCHERS: Suite = suite("simulated watchers", "store", "simulation::watchers");
 const ETCD: Suite = suite("simulated clients of etcd", "store", "simulation::clients_of_etcd");
-const RIGHTS: Suite = suite("simulated changes of rights", "store", "simulation::rights_hold");
-const OPERATIONS: Suite = suite("simulated changes of members", "store", "simulation::members_keep");
+const RIGHTS: Suite = suite("simulated changes of rights", "store", "simulation::rights_hold").times(50);
+const OPERATIONS: Suite =
+    suite("simulated changes of members", "store", "simulation::members_keep").times(50);
 const LIMITS: Suite = suite("simulated limits", "store", "simulation::writes_are_acknowledged");
-const DAMAGE: Suite = suite("simulated damage", "store", "simulation::damaged_nodes");
-const MACHINES: Suite = suite("simulated machines", "store", "simulation::copies_of");
+const DAMAGE: Suite = suite("simulated damage", "store", "simulation::damaged_nodes").times(3);
+const MACHINES: Suite = suite("simulated machines", "store", "simulation::copies_of").times(7);
 const UPKEEP: Suite = suite("short-lived copies", "store", "rsm::upkeep::copies_that_end");
-const REMOTE: Suite = suite("simulated remote actors", "store", "simulation::remote_actors");
+const REMOTE: Suite = suite("simulated remote actors", "store", "simulation::remote_actors").times(10);
 const REMOTE_ORDER: Suite = suite("order of messages", "store", "remote::a_replaced_connection");
-const TRANSACTIONS: Suite = suite("simulated transactions", "store", "simulation::transactions");
-const PROGRESS: Suite = suite("simulated lasting faults", "store", "simulation::shards_make");
-const COPIES: Suite = suite("simulated changes of shards", "store", "simulation::a_copy_to");
-const PLANS: Suite = suite("simulated restores", "store", "simulation::backups_restore");
+const TRANSACTIONS: Suite = suite("simulated transactions", "store", "simulation::transactions").times(2);
+const PROGRESS: Suite = suite("simulated lasting faults", "store", "simulation::shards_make").times(3);
+const COPIES: Suite = suite("simulated changes of shards", "store", "simulation::a_copy_to").times(4);
+const PLANS: Suite = suite("simulated restores", "store", "simulation::backups_restore").times(8);
 const RESERVATIONS: Suite = suite("failures in transactions", "store", "transactions::");
 const LISTINGS: Suite = suite("listings", "store", "watches::");
 const FOLLOWERS: Suite = suite("reads at followers", "store", "reads::a_follower");
@@ -65,55 +81,144 @@ const FAILOVER: Suite = suite("fail-over", "store", "failover::");
 const MAP: Suite = suite("cluster map", "quorate_logic", "cluster::");
 const MEMBERS: Suite = suite("changes of nodes", "store", "members::");
 const SCHEDULER: Suite =
-    suite("histories of a job", "quorate_mapreduce", "coordinator::tests::liveness::a_job_ends");
-const JOBS: Suite = suite("simulated jobs", "store", "jobs::jobs_end");
-const LOG: Suite = suite("histories of the log", "storage", "histories::acknowledged");
+    suite("histories of a job", "quorate_mapreduce", "coordinator::tests::liveness::a_job_ends").times(6);
+const JOBS: Suite = suite("simulated jobs", "store", "jobs::jobs_end").times(3);
+const LOG: Suite = suite("histories of the log", "storage", "histories::acknowledged").times(12);
 const ROT: Suite = suite("damage to the log", "storage", "damage::a_sealed_log");
 
-/// The suites that may detect a mutant, in the order in which they run. An entry also applies to the mutants that
-/// follow it in [`Mutant`], up to the next entry.
-const SUITES: &[(Mutant, &[Suite])] = &[
-    (Mutant::VotesTwice, &[GOLDEN, CORE, RANDOM, LAB]),
-    (Mutant::FoundsAlone, &[FOUNDING]),
-    (Mutant::RetriesAgain, &[STORE]),
-    (Mutant::UndoneTxnEmits, &[WATCHERS]),
-    (Mutant::ListsBehindHistory, &[LISTINGS]),
-    (Mutant::TimeFromLocalClock, &[PENDING]),
-    (Mutant::NewNumberPerRetry, &[CLERK]),
-    (Mutant::NeverSyncs, &[LOG]),
-    (Mutant::RotPassesForTornWrite, &[ROT]),
-    (Mutant::ServesStaleReads, &[EMBEDDED]),
-    (Mutant::FollowerReadsWithoutWaiting, &[FOLLOWERS]),
-    (Mutant::HandsOverToDeadNode, &[FAILOVER]),
-    (Mutant::ServesForeignKeys, &[SERVER, CONTROLLER, SHARDS, PAGES]),
-    (Mutant::LatePrepareReserves, &[TRANSACTIONS, RESERVATIONS]),
-    (Mutant::AnswersLapsedReads, &[RESERVATIONS, PROGRESS]),
-    (Mutant::CopiesWhileWritable, &[COPIES]),
-    (Mutant::GivesUpOnPassingLimits, &[PLANS]),
-    (Mutant::RemovesReplacedAtOnce, &[OPERATOR]),
-    (Mutant::DrainsToDeadNode, &[MAP, MEMBERS]),
-    (Mutant::ServesBeforeReplay, &[RIGHTS]),
-    (Mutant::ReadyWithoutCopy, &[OPERATIONS]),
-    (Mutant::HealingReplicaVotes, &[DAMAGE]),
-    (Mutant::LeavesQueueForOthers, &[ETCD]),
-    (Mutant::KeepsUnreadPages, &[LIMITS]),
-    (Mutant::UnstartedReducersHoldSlots, &[SCHEDULER, JOBS]),
-    (Mutant::QueriesWithoutWaiting, &[MACHINES]),
-    (Mutant::OpensBeforeSnapshot, &[UPKEEP]),
-    (Mutant::RepeatsAsks, &[REMOTE, REMOTE_ORDER]),
-];
-
+/// Returns the suites that may detect a mutant, in the order in which they run.
 fn suites(mutant: Mutant) -> &'static [Suite] {
-    let entry = SUITES.iter().rev().find(|(first, _)| *first as usize <= mutant as usize);
-    entry.expect("the first mutant has an entry").1
+    use Mutant::*;
+    match mutant {
+        VotesTwice
+        | VotesForOlderLog
+        | VotesForShorterLog
+        | VotesBeforeSync
+        | CampaignsBeforeSync
+        | ForgetsVotes
+        | ForgetsTerm
+        | ElectsUnderALeader
+        | ForgetsLoyalty
+        | AlarmEndsLease
+        | HalfIsAMajority
+        | OneMajorityOfTwo
+        | LearnersCount
+        | NeverStepsDown
+        | LeadsWithStuckDisk
+        | CountsOldTerms
+        | CountsItselfBeforeSync
+        | AcknowledgesBeforeSync
+        | AcknowledgesForgottenTerm
+        | AnswersNewTermUnseen
+        | LateRefusalRaisesMatch
+        | IgnoresTermOfPrevious
+        | TruncatesOnRepetition
+        | CommitsWhatItDidNotCheck
+        | AppliesUncommitted
+        | ServesAfterLoss
+        | AppliesAgainAfterRestart
+        | SnapshotOfPresentTerm
+        | SnapshotKeepsTail
+        | SnapshotAcknowledgedBeforeSync
+        | CutIsNotRetried
+        | NewerSnapshotOfTheDead
+        | ReadsWithoutConfirmation
+        | ReadsJoinOldRound
+        | ReadsBeforeOwnEntry
+        | CommitsLearnedIndexOnly
+        | LeaseTooLong
+        | LeaseWithoutPromise
+        | LeaseByOldClock
+        | LeaseSurvivesTransfer
+        | ChangesBeforeOwnEntry
+        | ChangesOverlap
+        | TruncatedMembershipStays
+        | FollowsOldPlacement
+        | PromotesTooEarly
+        | TakesBackChangesOfOthers
+        | DropsReplicaForSilentNode
+        | VotesOfFormerReplica
+        | IgnoresBirths => &[GOLDEN, CORE, RANDOM, LAB],
+        FoundsAlone => &[FOUNDING],
+        RetriesAgain
+        | LateDuplicates
+        | RepliesPileUp
+        | SnapshotWithoutSessions
+        | SnapshotWithoutReplies
+        | SnapshotWithoutOwners
+        | IgnoresOwners
+        | OwnersKeepKeys
+        | DeadSessionsServe
+        | TxnByHalves
+        | DeleteLeavesTheKey
+        | ConditionsAlwaysHold
+        | HidesMissingKeys
+        | CursorIgnored
+        | LeasesNeverEnd
+        | RenewalsAreLost => &[STORE],
+        UndoneTxnEmits | UptoOvertakes | HidesCompaction => &[WATCHERS],
+        ListsBehindHistory => &[LISTINGS],
+        TimeFromLocalClock | AnswersForOthers => &[PENDING],
+        NewNumberPerRetry
+        | RetriesWithoutSession
+        | AcknowledgesUnanswered
+        | SureOfRefusals
+        | RetriesInNewSession
+        | WindowIgnored => &[CLERK],
+        NeverSyncs | FramesFitAnywhere | ManyUnsyncedFrames | HardStateOnlyOnce | RelocatesParts
+        | DemandsTheBeginning | NameBeforeHead | ReusesBeforeSync | NamesUnsyncedAtOpen
+        | FilesUnsyncedAtOpen | StalePagesAtOpen | RetriesFailedSync => &[LOG],
+        RotPassesForTornWrite => &[ROT],
+        ServesStaleReads | ServesLeaseReadsStale => &[EMBEDDED],
+        FollowerReadsWithoutWaiting => &[FOLLOWERS],
+        HandsOverToDeadNode | TransferEndsSilently => &[FAILOVER],
+        ServesForeignKeys | OverwritesConfigurations | PagesSkipKeys => &[SERVER, CONTROLLER, SHARDS, PAGES],
+        LatePrepareReserves | ReadsPassReservations | ReservedKeysExpire | AnswersBeforeDecision => {
+            &[TRANSACTIONS, RESERVATIONS]
+        }
+        AnswersLapsedReads | ReadsNeverLapse | NeverRelays | WritesWhileReadOnly => &[RESERVATIONS, PROGRESS],
+        CopiesWhileWritable | LeavesLockEntries => &[COPIES],
+        GivesUpOnPassingLimits | LeavesPermissions | OpensBesideOriginal | RetractsUsedCopies => &[PLANS],
+        RemovesReplacedAtOnce | RemovesVoters | WaitsForDeadVoters => &[OPERATOR],
+        DrainsToDeadNode | RejectsNewerNodes => &[MAP, MEMBERS],
+        ServesBeforeReplay | LendsNodeRights | IgnoresRightsNumber | OpensBeforeLogins => &[RIGHTS],
+        ReadyWithoutCopy | FoundsBesideCluster => &[OPERATIONS],
+        HealingReplicaVotes | ComparesNoHashes | ForgetsWatermarks => &[DAMAGE],
+        LeavesQueueForOthers => &[ETCD],
+        KeepsUnreadPages => &[LIMITS],
+        UnstartedReducersHoldSlots => &[SCHEDULER, JOBS],
+        QueriesWithoutWaiting
+        | FreesLogEarly
+        | SubmitsAgain
+        | TrustsOwnClock
+        | BeginsWithOwnDefault
+        | StoresPartialState
+        | IgnoresDigests
+        | DigestsOrderOfSets
+        | KeepsNoRoom => &[MACHINES],
+        OpensBeforeSnapshot => &[UPKEEP],
+        KeepsEarlierConnections | TimeoutsAreNotDelivered | IgnoresFences => &[REMOTE, REMOTE_ORDER],
+    }
 }
 
-/// Builds the test programs with mutants enabled. Returns their paths by target name.
-fn build() -> BTreeMap<String, PathBuf> {
-    let mut command = profile::cargo("test");
-    command.args(["--no-run", "--workspace", "--features", "mutants", "--message-format", "json", "--lib"]);
-    for target in ["consensus", "storage", "store"] {
-        command.args(["--test", target]);
+/// Builds the test programs of these suites with mutants enabled. Returns their paths by target name.
+fn build(suites: &[&Suite]) -> BTreeMap<String, PathBuf> {
+    let mut command = Command::new(env!("CARGO"));
+    command.args(["test", "--no-run", "--features", "mutants", "--message-format", "json"]);
+    let option = |suite: &&Suite| {
+        if suite.target.starts_with("quorate") {
+            "--lib".to_owned()
+        } else {
+            format!("--test={}", suite.target)
+        }
+    };
+    command.args(suites.iter().map(option).collect::<BTreeSet<_>>());
+    // Cargo sets these for tests. The build script of ring depends on them, so it would be built again.
+    for (variable, _) in std::env::vars_os() {
+        if ["CARGO_PKG_", "CARGO_MANIFEST_"].iter().any(|start| variable.to_string_lossy().starts_with(start))
+        {
+            command.env_remove(variable);
+        }
     }
     let built = command.stderr(Stdio::inherit()).output().expect("cargo runs");
     assert!(built.status.success(), "cannot build the test programs");
@@ -127,24 +232,12 @@ fn build() -> BTreeMap<String, PathBuf> {
     programs.collect()
 }
 
-/// Runs a suite. Returns a description of the failure, or `None` if it passed.
-fn run(programs: &BTreeMap<String, PathBuf>, suite: &Suite, mutant: &str) -> Option<String> {
+fn run(programs: &BTreeMap<String, PathBuf>, suite: &Suite, mutant: &str) -> End {
     let mut child = Command::new(&programs[suite.target])
         .arg(suite.filter)
         .env("QUORATE_MUTANT", mutant)
-        .env("QUORATE_LAB_SEEDS", "2")
-        .env("QUORATE_RAFT_SCHEDULES", "2000")
-        .env("QUORATE_RIGHTS_SEEDS", "300")
-        .env("QUORATE_MEMBERS_SEEDS", "300")
-        .env("QUORATE_SIM_SEEDS", "12")
-        .env("QUORATE_DAMAGE_SEEDS", "36")
-        .env("QUORATE_MACHINES_SEEDS", "40")
-        .env("QUORATE_REMOTE_SEEDS", "60")
-        .env("QUORATE_RESHARD_SEEDS", "24")
-        .env("QUORATE_RESTORE_SEEDS", "100")
-        .env("QUORATE_SIM_JOBS", "10")
-        .env("QUORATE_MR_HISTORIES", "300")
-        .env("QUORATE_HISTORIES", "3000")
+        .env("QUORATE_SEED_FACTOR", suite.factor.to_string())
+        .env_remove("QUORATE_SEED")
         .env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1")
         .env("RUST_TEST_THREADS", "1")
         .env("RUST_BACKTRACE", "0")
@@ -176,44 +269,74 @@ fn run(programs: &BTreeMap<String, PathBuf>, suite: &Suite, mutant: &str) -> Opt
     assert!(!output.contains("running 0 tests"), "{}: no test matches the filter", suite.name);
     let failed = output.lines().find_map(|line| line.strip_prefix("test ")?.strip_suffix(" ... FAILED"));
     match failed {
-        Some(test) => Some(format!("`{test}`")),
-        None if output.contains("test result: ok") => None,
-        None if timed_out => Some(format!("timed out after {} s", TIMEOUT.as_secs())),
-        None => Some("the process crashed".to_owned()),
+        Some(test) => End::Failed(format!("`{test}`")),
+        None if output.contains("test result: ok") => End::Passed,
+        None if timed_out => End::TimedOut,
+        None => End::Failed("the process crashed".to_owned()),
     }
 }
 
-#[test]
-fn every_mutant_is_killed() {
-    let programs = build();
-    for (_, suites) in SUITES {
-        for suite in *suites {
-            let failure = run(&programs, suite, "");
-            assert_eq!(failure, None, "{}: fails without a mutant", suite.name);
+/// Returns the failure that kills a mutant, or else why there is none.
+fn find_kill(suites: &[Suite], run: impl Fn(&Suite) -> End) -> Result<String, String> {
+    let mut reason = "SURVIVED".to_owned();
+    for suite in suites {
+        match run(suite) {
+            End::Passed => {}
+            End::Failed(failure) => return Ok(format!("{}: {failure}", suite.name)),
+            End::TimedOut => reason = format!("NO RESULT: {} timed out after {TIMEOUT:?}", suite.name),
         }
     }
-    let chosen = std::env::var("QUORATE_MUTANTS").unwrap_or_default();
-    let chosen: Vec<&str> = chosen.split(',').filter(|name| !name.is_empty()).collect();
-    let is_chosen = |name: &str| chosen.is_empty() || chosen.contains(&name);
-    let mutants: Vec<_> = ALL.iter().filter(|(_, name, _)| is_chosen(name)).collect();
+    Err(reason)
+}
+
+/// Calls `work` for each item, on all cores.
+fn in_parallel<T: Sync>(items: &[T], work: impl Fn(&T) + Sync) {
     let next = AtomicUsize::new(0);
-    let survivors = Mutex::new(Vec::new());
-    println!("\n| mutant | bug | killed by |\n|---|---|---|");
     std::thread::scope(|scope| {
         for _ in 0..std::thread::available_parallelism().map_or(1, usize::from) {
             scope.spawn(|| {
-                while let Some((mutant, name, what)) = mutants.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let kill = suites(*mutant).iter().find_map(|suite| {
-                        run(&programs, suite, name).map(|failure| format!("{}: {failure}", suite.name))
-                    });
-                    println!("| {name} | {what} | {} |", kill.as_deref().unwrap_or("SURVIVED"));
-                    if kill.is_none() {
-                        survivors.lock().expect("no thread panics").push(name);
-                    }
+                while let Some(item) = items.get(next.fetch_add(1, Ordering::Relaxed)) {
+                    work(item);
                 }
             });
         }
     });
-    let survivors = survivors.into_inner().expect("no thread panics");
-    assert!(survivors.is_empty(), "{} of {} mutants survived: {survivors:?}", survivors.len(), mutants.len());
+}
+
+#[test]
+fn a_timeout_kills_no_mutant() {
+    let result =
+        find_kill(
+            &[GOLDEN, CORE],
+            |suite| if suite.name == GOLDEN.name { End::TimedOut } else { End::Passed },
+        );
+    assert!(result.is_err_and(|reason| reason.starts_with("NO RESULT")));
+}
+
+#[test]
+fn every_mutant_is_killed() {
+    let chosen = std::env::var("QUORATE_MUTANTS").unwrap_or_default();
+    let find =
+        |name| ALL.iter().find(|it| it.1 == name).unwrap_or_else(|| panic!("{name} is not a known mutant"));
+    let mutants: Vec<_> =
+        if chosen.is_empty() { ALL.iter().collect() } else { chosen.split(',').map(find).collect() };
+    let mut needed: Vec<&Suite> = mutants.iter().flat_map(|(mutant, ..)| suites(*mutant)).collect();
+    needed.sort_by_key(|suite| suite.name);
+    needed.dedup_by_key(|suite| suite.name);
+    let programs = build(&needed);
+    in_parallel(&needed, |suite| {
+        assert_eq!(run(&programs, suite, ""), End::Passed, "{} without a mutant", suite.name);
+    });
+    let missed = Mutex::new(Vec::new());
+    println!("\n| mutant | bug | killed by |\n|---|---|---|");
+    in_parallel(&mutants, |(mutant, name, what)| {
+        let result =
+            find_kill(suites(*mutant), |suite| run(&programs, suite, name)).unwrap_or_else(|reason| {
+                missed.lock().expect("no thread panics").push(*name);
+                reason
+            });
+        println!("| {name} | {what} | {result} |");
+    });
+    let missed = missed.into_inner().expect("no thread panics");
+    assert!(missed.is_empty(), "{} of {} mutants were not killed: {missed:?}", missed.len(), mutants.len());
 }

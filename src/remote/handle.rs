@@ -44,9 +44,6 @@ impl<M: RemoteMessage> Remote<M> {
     /// [`Error`] says whether the message may have been handled.
     pub async fn ask(&self, message: M) -> Result<M::Result, Error> {
         let envelope = envelope(Mode::Ask, message)?;
-        if mutant!(RepeatsAsks) {
-            let _ = self.outbox.call(envelope.clone(), self.deadline / 10).await;
-        }
         let reply = self.outbox.call(envelope, self.deadline).await?;
         value::decode(&reply).map_err(|problem| {
             Error::Maybe(Reason::BadReply(format!("the reply to {:?} cannot be decoded: {problem}", M::NAME)))

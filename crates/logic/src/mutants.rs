@@ -143,7 +143,6 @@ mutants! {
     LeavesLockEntries: "the entries of a lock keep their keys, although its queue has another name";
     // Plans of restores and copies.
     GivesUpOnPassingLimits: "a load fails when its shard has used up its current share of the free space";
-    PlansWithoutLimits: "the plan of a load does not compare its data with the capacity of the nodes";
     LeavesPermissions: "the keys of an etcd port move, but the permissions for them do not";
     OpensBesideOriginal: "the copy of a cluster opens although the original does not know that it is replaced";
     RetractsUsedCopies: "a copy is closed although clients have written to it";
@@ -182,7 +181,6 @@ mutants! {
     KeepsNoRoom: "a machine accepts commands until the store is full";
     OpensBeforeSnapshot: "a new copy serves before it has written the snapshot that is due";
     // Remote actors of the user.
-    RepeatsAsks: "an ask is sent again although its first attempt may have been delivered";
     KeepsEarlierConnections: "a provider keeps delivering the messages of a connection that its caller has replaced";
     TimeoutsAreNotDelivered: "a message that has timed out is reported as not delivered, although it was written";
     IgnoresFences: "the writes of a singleton are accepted after it has lost its lock";

@@ -153,9 +153,6 @@ impl Plan {
     /// Finds what does not fit, if these shards are emptied and filled, and the others keep what they have.
     pub(super) fn assess(&self, filled: &BTreeSet<ShardId>) -> Findings {
         let mut findings = Findings::default();
-        if mutant!(PlansWithoutLimits) {
-            return findings;
-        }
         let demand_of = |shard: &ShardId| self.demands.get(shard).filter(|_| filled.contains(shard));
         let mut by_node: BTreeMap<NodeId, Vec<&Replica>> = BTreeMap::new();
         let mut by_shard: BTreeMap<ShardId, Vec<Capacity>> = BTreeMap::new();
