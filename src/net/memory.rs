@@ -34,6 +34,8 @@ pub struct MemoryNetwork {
 
 struct State {
     listeners: BTreeMap<String, Listening>,
+    /// The names that lead to other addresses.
+    names: BTreeMap<String, Vec<String>>,
     /// The rules by direction: (sending host, receiving host).
     rules: BTreeMap<(String, String), Rule>,
     /// The pipes by direction. A test may have thousands.
@@ -76,6 +78,7 @@ impl MemoryNetwork {
     pub fn new(seed: u64) -> Self {
         let state = State {
             listeners: BTreeMap::new(),
+            names: BTreeMap::new(),
             rules: BTreeMap::new(),
             pipes: BTreeMap::new(),
             random: fastrand::Rng::with_seed(seed),
@@ -124,6 +127,11 @@ impl MemoryNetwork {
     /// Makes `to` refuse new connections from `from`, as a firewall does, or accept them again.
     pub(crate) fn reject(&self, from: &str, to: &str, rejects: bool) {
         self.change(from, to, |rule| rule.rejects = rejects);
+    }
+
+    /// Leads each new connection to `name` to a random one of these addresses, as DNS or a load balancer does.
+    pub(crate) fn resolve(&self, name: &str, addresses: Vec<String>) {
+        self.state.lock().names.insert(name.to_owned(), addresses);
     }
 
     fn change(&self, from: &str, to: &str, change: impl FnOnce(&mut Rule)) {
@@ -189,7 +197,9 @@ impl Host {
     fn connect(&self, address: &str) -> io::Result<Option<Stream>> {
         let mut state = self.network.state.lock();
         let refused = || io::Error::from(io::ErrorKind::ConnectionRefused);
-        let listening = state.listeners.get(address).ok_or_else(refused)?;
+        let State { names, listeners, random, .. } = &mut *state;
+        let resolved = names.get(address).and_then(|addresses| random.choice(addresses));
+        let listening = listeners.get(resolved.map_or(address, String::as_str)).ok_or_else(refused)?;
         let host = listening.host.clone();
         let arrivals = listening.arrivals.clone();
         if state.rule(&self.name, &host).rejects {

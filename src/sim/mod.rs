@@ -43,6 +43,7 @@
 //! * `shards`: a run in which a link stays cut, or a replica group stays dead. `reshard`: one in which a cluster is
 //!   copied to another number of shards. `health`: one in which probes and the status are compared with what works.
 //! * `restores`: a run in which a cluster of any size is restored, copied, and reopened.
+//! * `returns`: a run in which nodes return from snapshots of their machines, or behind shared and wrong names.
 //! * `remote`: a run in which processes with the program of `messaging` call remote actors.
 //! * [`TestCluster`]: a cluster for the tests of a program, also in real time.
 //!
@@ -79,6 +80,7 @@ pub mod process;
 mod remote;
 mod reshard;
 mod restores;
+mod returns;
 mod rights;
 mod run;
 mod scenario;

@@ -10,7 +10,9 @@ use futures_util::FutureExt;
 use super::panics::PanicCollector;
 use super::run::{Outcome, RunPlan, run_store};
 use super::watch::Violation;
-use super::{damage, health, limits, machines, members, remote, reshard, restores, rights, shards, simulate};
+use super::{
+    damage, health, limits, machines, members, remote, reshard, restores, returns, rights, shards, simulate,
+};
 
 /// What a run simulates.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
@@ -39,6 +41,8 @@ pub enum Scenario {
     Remote,
     /// A cluster of any size, with ports and roles, is restored and copied to other nodes, and then reopened
     Restores,
+    /// Three nodes return from snapshots of different times, or behind shared, stale and swapped names
+    Returns,
 }
 
 impl Scenario {
@@ -66,6 +70,7 @@ impl Scenario {
             Scenario::Health => health::run(plan, random).boxed_local(),
             Scenario::Remote => remote::run(plan, random).boxed_local(),
             Scenario::Restores => restores::run(plan, random).boxed_local(),
+            Scenario::Returns => returns::run(plan, random).boxed_local(),
             Scenario::Reshard => reshard::run(plan, random).boxed_local(),
         })
     }

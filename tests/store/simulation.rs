@@ -391,6 +391,13 @@ fn damaged_nodes_heal_or_the_cluster_stops() {
 }
 
 #[test]
+fn nodes_that_return_serve_no_stale_read_and_are_found() {
+    let outcomes = run_seeds(Scenario::Returns, 24);
+    let served: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
+    assert_totals(served > 30 * outcomes.len() as u64, format!("{served} calls served"));
+}
+
+#[test]
 fn a_member_returns_after_all_others_have_moved() {
     for plan in seeds::draw(3).map(members_plan) {
         assert_eq!(MemberScript::OthersMove.run(&plan).violations, [], "seed {}", plan.seed);
@@ -469,7 +476,7 @@ fn a_copy_to_other_shards_loses_no_write_and_keeps_one_holder() {
 
 #[test]
 fn backups_restore_and_copies_keep_their_word() {
-    let outcomes = run_seeds(Scenario::Restores, 12);
+    let outcomes = run_seeds(Scenario::Restores, 13);
     let acknowledged: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
     let refused = outcomes.iter().map(|outcome| outcome.calls).sum::<u64>() - acknowledged;
     // Without refusals, no store has been full.

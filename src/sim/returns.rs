@@ -1,0 +1,47 @@
+//! The scenario `returns`: nodes come back, and clients must find them and get no outdated answer.
+//!
+//! Even seeds run `rollbacks`, and odd seeds `names`.
+
+mod names;
+mod rollbacks;
+
+use std::time::Duration;
+
+use fastrand::Rng;
+use tokio::time::sleep;
+
+use super::cluster::Cluster;
+use super::run::{Outcome, RunPlan};
+use crate::logic::ids::NodeId;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+pub(super) async fn run(plan: &RunPlan, mut random: Rng) -> Outcome {
+    let mut options = plan.cluster_options(random.u64(..), 3);
+    let config = &mut options.config;
+    config.cluster.shards = plan.shards.unwrap_or_else(|| [1, 1, 2][random.usize(..3)]);
+    config.healing.enabled = true;
+    config.raft.election_timeout_ms = [300, 600][random.usize(..2)];
+    config.storage.snapshot_after_log_bytes = [2 << 10, 1 << 20][random.usize(..2)];
+    let rolls_back = plan.seed.is_multiple_of(2);
+    // The monitor would report what the replicas have forgotten.
+    let cluster = if rolls_back { Cluster::start_unobserved(options) } else { Cluster::start(options) };
+    let result = if rolls_back {
+        rollbacks::run(&cluster, &mut random).await
+    } else {
+        names::run(&cluster, &mut random).await
+    };
+    let served = *result.as_ref().unwrap_or(&0);
+    cluster.watch().check(result.map(drop));
+    Outcome { calls: served, acknowledged: served, ..Outcome::finish(&cluster, Vec::new()) }
+}
+
+fn shuffled(random: &mut Rng) -> [NodeId; 3] {
+    let mut nodes = [1, 2, 3].map(NodeId);
+    random.shuffle(&mut nodes);
+    nodes
+}
+
+async fn pause(random: &mut Rng, longest_ms: u64) {
+    sleep(Duration::from_millis(random.u64(..longest_ms))).await;
+}
