@@ -50,6 +50,7 @@ use crate::actors::mapreduce::task_store::TaskStore;
 use crate::actors::shard::kv_server::Neighbors;
 use crate::compat;
 use crate::logic::cluster::{Catalog, ClusterMap, all_shards, system_shard};
+use crate::logic::features::HEALING;
 use crate::logic::founding::Founding;
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
 use crate::messages::host::HostStateChanged;
@@ -340,7 +341,11 @@ async fn assemble(
     let mut root = Tree::new(ROOT).policy(policy.clone()).start_timeout(timeout).hang_timeout(timeout);
     for shard in all_shards(config.cluster.shards) {
         if shared.host_state.presence(shard) == Presence::Here {
-            root = root.child(replica(shard, recovered.shards.remove(&shard).unwrap_or_default()));
+            let state = recovered.shards.remove(&shard).unwrap_or_default();
+            if state.last().index > 0 && shared.router.level() >= HEALING {
+                shared.router.require_confirmation(shard);
+            }
+            root = root.child(replica(shard, state));
         }
     }
     let seed = environment.random();

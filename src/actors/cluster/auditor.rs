@@ -7,13 +7,15 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use actix_supervision::Port;
-use tokio::time::sleep;
+use tokio::sync::mpsc::unbounded_channel;
+use tokio::time::{sleep, timeout};
 
 use crate::logic::cluster::Distrust;
 use crate::logic::comparison::{Comparison, Finding};
 use crate::logic::features::HEALING;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::integrity::Alarm;
+use crate::messages::client::{Answer, RequestBody, Response};
 use crate::messages::integrity::{DigestTaken, StartComparison};
 use crate::messages::shard::{ObservePeer, ReplicaStatus};
 use crate::net::router::Router;
@@ -51,7 +53,7 @@ impl Auditor {
         Auditor { spec, comparisons: BTreeMap::new(), until_comparison: Duration::ZERO }
     }
 
-    fn tick(&mut self) {
+    fn tick(&mut self, ctx: &mut Context<Self>) {
         let AuditorSpec { router, peers, compare_interval } = &self.spec;
         if router.level() < HEALING {
             return;
@@ -62,10 +64,40 @@ impl Auditor {
         if is_due {
             self.until_comparison = *compare_interval;
         }
-        for peer in peers.iter().filter(|peer| is_due || router.is_disputed(peer.shard)) {
-            // This node may have no replica of the shard.
-            let _ = peer.compare.tell(StartComparison);
+        for peer in peers.iter() {
+            let is_unconfirmed = router.is_unconfirmed(peer.shard);
+            if is_due || is_unconfirmed || router.is_disputed(peer.shard) {
+                // This node may have no replica of the shard.
+                let _ = peer.compare.tell(StartComparison);
+            }
+            if is_unconfirmed {
+                ctx.spawn(check_not_ahead(router.clone(), peer.clone()).into_actor(self));
+            }
         }
+    }
+}
+
+/// Stops the node if its replica has committed more than the leader. No comparison of hashes would show that, because
+/// the replica is already past each index that the leader chooses.
+async fn check_not_ahead(router: Arc<Router>, peer: AuditedPeer) {
+    let me = router.me().node;
+    let shard = peer.shard;
+    let Ok(ReplicaStatus { status, .. }) = peer.observe.ask(ObservePeer, TICK).await else { return };
+    let Some(leader) = status.leader.filter(|leader| *leader != me) else { return };
+    let (reply, mut responses) = unbounded_channel();
+    let Some(id) = router.ask(leader, None, shard, RequestBody::ReadIndex, &reply) else { return };
+    let response = timeout(TICK, responses.recv()).await;
+    router.forget(id);
+    // A read index covers every entry that was committed before the request.
+    if let Ok(Some(Response { result: Ok(Answer::ReadIndex { commit, .. }), .. })) = response
+        && commit.index < status.commit
+    {
+        let cause = format!(
+            "{me} has committed {} entries of {shard}, but its leader {leader} only {}: other nodes have lost \
+             acknowledged writes",
+            status.commit, commit.index
+        );
+        router.distrust(Distrust { cause, has_diverged: true });
     }
 }
 
@@ -102,7 +134,7 @@ impl Actor for Auditor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.spawn(self.spec.clone().follow_healing().into_actor(self));
-        ctx.run_interval(TICK, |auditor, _| auditor.tick());
+        ctx.run_interval(TICK, Auditor::tick);
     }
 }
 
@@ -125,6 +157,7 @@ impl Handler<DigestTaken> for Auditor {
             }
             Finding::Majority { diverged } => {
                 router.set_disputed(shard, false);
+                router.confirm(shard);
                 if !diverged.is_empty() {
                     let nodes = diverged.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
                     let text = format!(

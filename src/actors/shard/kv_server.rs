@@ -767,6 +767,7 @@ impl Actor for KvServer {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.listen_to_leader(ctx);
+        self.await_confirmation(ctx);
         self.listen_to_participants(ctx);
         // The applier has started first, so its report was lost. Without a leader, it would send no other.
         let _ = self.replica.applier.tell(ApplierMessage::Committed { entries: Vec::new(), report: false });

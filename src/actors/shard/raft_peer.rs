@@ -287,6 +287,8 @@ impl RaftPeer {
                 leader = change.leader.map(|node| node.0), "role changed");
             self.successor = if change.leader.is_none() { successor.or(self.successor) } else { None };
             let leads = change.role == Role::Leader;
+            // Reads wait for this comparison.
+            self.is_comparison_due |= leads && self.replica.router.is_unconfirmed(self.replica.shard);
             let leader = change.leader.or(self.successor);
             let takeover = self.core.predecessor().map(|(last_index, silence)| Takeover {
                 last_index,

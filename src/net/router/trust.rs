@@ -42,6 +42,7 @@ pub(super) struct TrustState {
     has_new_link: AtomicBool,
     peers: Mutex<BTreeMap<NodeId, PeerMemory>>,
     disputed: RwLock<BTreeSet<ShardId>>,
+    unconfirmed: RwLock<BTreeSet<ShardId>>,
 }
 
 struct PeerMemory {
@@ -132,6 +133,24 @@ impl Router {
         let before = self.update_integrity(|integrity| integrity.alarms.insert(alarm, text.clone()));
         if before.as_ref() != Some(&text) {
             tracing::error!(alarm = alarm.name(), "{text}");
+        }
+    }
+
+    /// Whether a replica has started with data from disk, and no majority has had its hash since.
+    ///
+    /// After a rollback of several machines, two logs can have different entries with equal indexes and terms. Raft
+    /// takes such logs for equal, so the replica must not serve linearizable reads yet.
+    pub(crate) fn is_unconfirmed(&self, shard: ShardId) -> bool {
+        self.trust.unconfirmed.read().contains(&shard)
+    }
+
+    pub(crate) fn require_confirmation(&self, shard: ShardId) {
+        self.trust.unconfirmed.write().insert(shard);
+    }
+
+    pub(crate) fn confirm(&self, shard: ShardId) {
+        if self.trust.unconfirmed.write().remove(&shard) {
+            self.wake();
         }
     }
 

@@ -66,7 +66,7 @@ impl Raft {
             return self.stop_after_loss(loss);
         }
         let is_heartbeat = entries.is_empty();
-        match self.merge(prev, entries) {
+        match self.merge(prev, entries, commit) {
             Some(matched) => {
                 assert!(matched <= self.log.last().index, "only entries in the log can match the leader's");
                 // The leader waits for no answer if it only announces a commit index. Each heartbeat has a new round.
@@ -128,7 +128,7 @@ impl Raft {
     /// Appends the entries that are missing or different, as long as the log is not full. Matching entries are kept,
     /// because this may be a delayed duplicate (paper, figure 2, AppendEntries, steps 2 to 4). Returns the last index
     /// up to which the log matches the leader's, or `None` if `prev` does not match.
-    fn merge(&mut self, prev: LogPosition, entries: Vec<Entry>) -> Option<Index> {
+    fn merge(&mut self, prev: LogPosition, entries: Vec<Entry>, leader_commit: Index) -> Option<Index> {
         let commit = self.log.commit();
         // Committed entries match the log of every later leader, so there is no need to compare entries below the
         // commit index, and many of them are compacted.
@@ -154,7 +154,11 @@ impl Raft {
             }
             self.log.truncate(first.index - 1);
         }
-        let mut matched = commit.max(prev.index + known as u64);
+        // If other disks were rolled back, the leader may have its own entries where this log is committed. They must
+        // be compared before they count as stored here.
+        let is_of_leader = self.log.term_at(commit) == Some(self.hard_state.term);
+        let shared = if is_of_leader { commit } else { commit.min(leader_commit) };
+        let mut matched = shared.max(prev.index + known as u64);
         for entry in entries.into_iter().skip(known) {
             if self.is_full() {
                 break;

@@ -738,6 +738,16 @@ fn a_replica_that_lost_acknowledged_entries_stops() {
 }
 
 #[test]
+fn a_follower_confirms_no_entry_that_a_new_leader_may_lack() {
+    let mut raft =
+        start(Restored { commit: 4, ..restored(2, None, entries(&[1, 1, 1, 1])) }).expect("valid state");
+    let probe = Message::Append { prev: at(1, 1), entries: vec![], commit: 2, round: 1, acknowledged: 0 };
+    let replies: Vec<_> =
+        drive(&mut raft, from(2, 2, probe)).send.into_iter().map(|sent| sent.body).collect();
+    assert_eq!(replies, [Message::AppendReply { outcome: AppendOutcome::Accepted { matched: 2 }, round: 1 }]);
+}
+
+#[test]
 fn a_replica_does_not_follow_a_leader_that_lacks_committed_entries() {
     let stored = Restored { commit: 3, ..restored(2, None, entries(&[1, 1, 1, 1])) };
     let compacted = restored(2, Some(meta(3, 1)), entries(&[1, 1, 1, 1]).split_off(3));

@@ -18,7 +18,10 @@ impl Applier {
 
     fn take_digest(&self) {
         let membership = self.state.membership.clone();
-        if membership.is_joint() || membership.members().len() < 2 || self.lacks_part {
+        if membership.members().len() < 2 {
+            return self.replica.router.confirm(self.replica.shard);
+        }
+        if membership.is_joint() || self.lacks_part {
             return;
         }
         let frozen = self.state.machine.freeze();

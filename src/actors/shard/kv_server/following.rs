@@ -68,7 +68,9 @@ impl KvServer {
         // A batch from the time when this replica led may have requests that only a leader can answer.
         let asked = match (self.leadership.leader, &self.following.answers) {
             (Some(leader), Some(answers))
-                if batch.followers.is_empty() && router.level() >= REPLICA_READS =>
+                if batch.followers.is_empty()
+                    && router.level() >= REPLICA_READS
+                    && !router.is_unconfirmed(self.replica.shard) =>
             {
                 router.ask(leader, None, self.replica.shard, RequestBody::ReadIndex, answers)
             }

@@ -1,6 +1,8 @@
 //! Reads: they wait for a barrier, which confirms that the leader still leads, and then for the applier. They write
 //! nothing to the log. On a follower, `following` takes the place of the barrier.
 
+use actix::prelude::*;
+
 use super::{Caller, Kind, KvServer};
 use crate::logic::ids::{Index, LogPosition};
 use crate::logic::kv::op::Op;
@@ -101,6 +103,15 @@ impl KvServer {
         }
     }
 
+    /// Continues the reads that a leader holds back until a majority has confirmed its data.
+    pub(super) fn await_confirmation(&mut self, ctx: &mut Context<Self>) {
+        let router = self.replica.router.clone();
+        let shard = self.replica.shard;
+        let confirmed =
+            async move { router.wait_until(|| (!router.is_unconfirmed(shard)).then_some(())).await };
+        ctx.spawn(confirmed.into_actor(self).map(|(), server, _| server.request_barrier_for_all()));
+    }
+
     pub(super) fn request_barrier_for_all(&mut self) {
         let linearizable = std::mem::take(&mut self.reads.linearizable);
         self.request_barrier(linearizable, false);
@@ -112,6 +123,9 @@ impl KvServer {
         }
         if !self.leadership.leads {
             return self.ask_leader(batch);
+        }
+        if self.replica.router.is_unconfirmed(self.replica.shard) {
+            return self.reads.linearizable.append(batch);
         }
         let id = self.next_batch();
         if self.replica.peer.tell(PeerMessage::ReadBarrier { id, lease }).is_ok() {
