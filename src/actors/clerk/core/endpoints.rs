@@ -1,6 +1,10 @@
 //! The known addresses, and the state of the connection to each.
+//!
+//! The table has the address of each node, and the configured addresses as seeds. An address is only a hint, because
+//! names are shared, stale and used again. So the clerk keeps one connection to each node, wherever the node has
+//! answered, and dials all addresses at which a missing node may be.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::backoff;
@@ -16,6 +20,12 @@ const MAX_ADDRESS: usize = 300;
 /// new user yet.
 const REJECTION_TIME: Duration = Duration::from_millis(300);
 
+/// The first pause before an address at which a connected node has answered is dialled again. It doubles each time.
+const DUPLICATE_PAUSE: Duration = Duration::from_millis(250);
+/// The longest such pauses, for the address of a node and for a seed. Each attempt costs a whole handshake.
+const MAX_NODE_PAUSE: Duration = Duration::from_secs(1);
+const MAX_SEED_PAUSE: Duration = Duration::from_secs(8);
+
 /// The ID of an address in the clerk's table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct EndpointId(pub u32);
@@ -25,8 +35,12 @@ struct Endpoint {
     address: String,
     /// Whether it was configured by the user; such an address is never dropped.
     configured: bool,
-    /// The node at this address, if known.
+    /// The node that the cluster lists with this address.
+    owner: Option<NodeId>,
+    /// The node that has last answered at this address, or else its owner.
     node: Option<NodeId>,
+    /// How often a node that was already connected has answered, since any connection was last lost.
+    duplicates: u32,
     /// The ID of its data directory when it was last connected.
     store: Option<u64>,
     /// The feature level of its program when it was last connected; 0 if it has not named one.
@@ -44,6 +58,19 @@ struct Endpoint {
     heard_at: Option<Duration>,
     /// When the first request was sent whose caller has given up, if there has been no response since.
     silent_since: Option<Duration>,
+}
+
+impl Endpoint {
+    /// Delays the next attempt, because the address leads to this node, which is connected already.
+    fn pause_as_duplicate(&mut self, node: NodeId, now: Duration) {
+        let longest = if self.owner.is_some() { MAX_NODE_PAUSE } else { MAX_SEED_PAUSE };
+        let pause = DUPLICATE_PAUSE.saturating_mul(2_u32.saturating_pow(self.duplicates)).min(longest);
+        self.link = Link::Down { dial_at: now + pause };
+        self.node = Some(node);
+        self.duplicates = self.duplicates.saturating_add(1);
+        self.failure = Some(format!("{node} answers at this address"));
+        self.was_up = false;
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -81,8 +108,9 @@ impl Endpoints {
         endpoints
     }
 
+    /// Adds an endpoint, unless another one dials its address already.
     fn insert(&mut self, endpoint: Endpoint) {
-        let known = self.table.values().any(|e| e.address == endpoint.address);
+        let known = self.table.values().any(|e| e.address == endpoint.address && e.link != Link::Up);
         if known || self.table.len() >= MAX_ENDPOINTS {
             return;
         }
@@ -186,7 +214,7 @@ impl Endpoints {
 
     /// Handles a new connection. Returns the endpoints to disconnect: duplicates of other connections, and addresses
     /// that nodes have left.
-    pub(super) fn link_up(&mut self, id: EndpointId, welcome: &Welcome) -> Vec<EndpointId> {
+    pub(super) fn link_up(&mut self, id: EndpointId, welcome: &Welcome, now: Duration) -> Vec<EndpointId> {
         let duplicate = self.of_node(welcome.node).filter(|&other| other != id);
         let Some(endpoint) = self.table.get_mut(&id) else { return vec![id] };
         endpoint.node = Some(welcome.node);
@@ -197,36 +225,66 @@ impl Endpoints {
         endpoint.failure = None;
         self.rejected = None;
         if duplicate.is_some() {
-            // One connection per node is enough. This address is tried again if the other one fails.
-            endpoint.link = Link::Down { dial_at: Duration::MAX };
+            endpoint.pause_as_duplicate(welcome.node, now);
+            self.drop_twins(id);
             return vec![id];
         }
         endpoint.link = Link::Up;
-        self.learn(&welcome.nodes)
+        self.learn(&welcome.nodes, now)
+    }
+
+    /// Drops the other endpoints that wait to dial the same address.
+    fn drop_twins(&mut self, id: EndpointId) {
+        let address = self.table[&id].address.clone();
+        self.table
+            .retain(|other, e| *other == id || e.address != address || !matches!(e.link, Link::Down { .. }));
+    }
+
+    fn connected(&self) -> BTreeSet<NodeId> {
+        self.up().filter_map(|id| self.node(id)).collect()
     }
 
     /// Updates the table from a list of all nodes. Returns the endpoints that were dropped.
-    pub(super) fn learn(&mut self, nodes: &[(NodeId, String)]) -> Vec<EndpointId> {
+    pub(super) fn learn(&mut self, nodes: &[(NodeId, String)], now: Duration) -> Vec<EndpointId> {
+        if nodes.is_empty() {
+            return Vec::new();
+        }
         // A node that has moved is connected at its new address, so the old one is not needed any more.
-        let connected: Vec<NodeId> = self.up().filter_map(|id| self.node(id)).collect();
+        let connected = self.connected();
         let listed = |e: &Endpoint| {
             let is_needed = |node: &NodeId| e.node == Some(*node) && !connected.contains(node);
             nodes.iter().any(|(node, address)| e.address == *address || is_needed(node))
         };
-        let is_obsolete = |_: &EndpointId, e: &mut Endpoint| {
-            !nodes.is_empty() && !e.configured && e.link != Link::Up && !listed(e)
-        };
+        let is_obsolete =
+            |_: &EndpointId, e: &mut Endpoint| !e.configured && e.link != Link::Up && !listed(e);
         let dropped = self.table.extract_if(.., is_obsolete).map(|(id, _)| id).collect();
-        for (node, address) in nodes {
-            let connected = self.of_node(*node).is_some();
+        for (_, address) in nodes {
             let is_valid = !address.is_empty() && address.len() <= MAX_ADDRESS;
-            if let Some(e) = self.table.values_mut().find(|e| e.address == *address) {
-                e.node.get_or_insert(*node);
-            } else if !connected && is_valid {
-                self.insert(Endpoint { address: address.clone(), node: Some(*node), ..Endpoint::default() });
+            if is_valid && !self.addresses().any(|known| known == address) {
+                self.insert(Endpoint { address: address.clone(), ..Endpoint::default() });
             }
         }
+        for endpoint in self.table.values_mut() {
+            endpoint.owner =
+                nodes.iter().find(|(_, address)| *address == endpoint.address).map(|(node, _)| *node);
+            endpoint.node = endpoint.node.or(endpoint.owner);
+        }
+        self.add_twins(now);
         dropped
+    }
+
+    /// Adds a second endpoint for each address that is connected to another node than its owner. The next connection to
+    /// that address may reach a missing node.
+    fn add_twins(&mut self, now: Duration) {
+        for id in Vec::from_iter(self.up()) {
+            let Endpoint { ref address, configured, owner, node, .. } = self.table[&id];
+            if node != owner && (configured || owner.is_some()) {
+                let mut twin =
+                    Endpoint { address: address.clone(), configured, owner, ..Endpoint::default() };
+                twin.pause_as_duplicate(node.expect("a connected node has named itself"), now);
+                self.insert(twin);
+            }
+        }
     }
 
     /// Handles a lost connection or a failed connection attempt. `is_rejection`: the node rejected the credentials of
@@ -247,31 +305,43 @@ impl Endpoints {
             self.rejected.get_or_insert_with(|| (now, reason.clone()));
         }
         endpoint.failure = Some(reason);
-        let node = endpoint.node;
-        for other in self.table.values_mut() {
-            if other.node == node && other.link == (Link::Down { dial_at: Duration::MAX }) {
+        let lost = endpoint.node.filter(|_| endpoint.was_up);
+        self.drop_twins(id);
+        if lost.is_none() {
+            return;
+        }
+        for (_, other) in self.table.iter_mut().filter(|(other, _)| **other != id) {
+            other.duplicates = 0;
+            if other.node == lost && matches!(other.link, Link::Down { .. }) {
                 other.link = Link::Down { dial_at: now };
+                other.failure = None;
             }
         }
     }
 
+    /// Returns the endpoints at which a missing node may be, each with the time of its next attempt.
+    fn planned_dials(&self) -> impl Iterator<Item = (EndpointId, Duration)> {
+        let connected = self.connected();
+        let lacks_a_node = self.table.values().filter_map(|e| e.owner).any(|node| !connected.contains(&node));
+        self.table.iter().filter_map(move |(id, e)| {
+            let Link::Down { dial_at } = e.link else { return None };
+            let was_duplicate = e.node.is_some_and(|node| connected.contains(&node));
+            (!was_duplicate || (lacks_a_node && e.node != e.owner)).then_some((*id, dial_at))
+        })
+    }
+
     /// Adds the addresses to connect to now.
     pub(super) fn dials(&mut self, now: Duration, dial: &mut Vec<(EndpointId, String)>) {
-        for (id, endpoint) in &mut self.table {
-            if matches!(endpoint.link, Link::Down { dial_at } if dial_at <= now) {
-                endpoint.link = Link::Dialling;
-                dial.push((*id, endpoint.address.clone()));
-            }
+        for (id, _) in Vec::from_iter(self.planned_dials().filter(|(_, at)| *at <= now)) {
+            let endpoint = self.table.get_mut(&id).expect("it is in the table");
+            endpoint.link = Link::Dialling;
+            dial.push((id, endpoint.address.clone()));
         }
     }
 
     /// Returns the time of the next connection attempt.
     pub(super) fn next_dial(&self) -> Option<Duration> {
-        let due = |e: &Endpoint| match e.link {
-            Link::Down { dial_at } if dial_at != Duration::MAX => Some(dial_at),
-            _ => None,
-        };
-        self.table.values().filter_map(due).min()
+        self.planned_dials().map(|(_, at)| at).min()
     }
 
     /// Explains why no node is connected.
@@ -286,7 +356,9 @@ impl Endpoints {
     /// which it may be was not tried yet, and after a rejection, which may be temporary. A lost connection does not
     /// count as a try, because a healthy node closes connections, too.
     pub(super) fn unreachable(&self, node: Option<NodeId>) -> Option<&str> {
-        let may_be_at = |e: &&Endpoint| node.is_none() || e.node.is_none() || e.node == node;
+        let may_be_at = |e: &&Endpoint| {
+            node.is_none() || e.node.is_none() || e.node == node || (e.owner == node && e.link != Link::Up)
+        };
         let mut reason = None;
         for endpoint in self.table.values().filter(may_be_at) {
             if endpoint.was_up {
@@ -307,6 +379,7 @@ impl Endpoints {
 
     /// Whether all nodes are known and this one is not among them.
     pub(super) fn is_unknown_node(&self, node: NodeId) -> bool {
-        self.up().next().is_some() && self.table.values().all(|e| e.node.is_some_and(|n| n != node))
+        self.up().next().is_some()
+            && self.table.values().all(|e| e.node.is_some_and(|n| n != node) && e.owner != Some(node))
     }
 }

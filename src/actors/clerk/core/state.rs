@@ -210,7 +210,7 @@ impl Clerk {
             Input::Response { from, response } => self.on_response(from, response, out),
             Input::LinkUp { endpoint, welcome } => self.on_link_up(endpoint, &welcome, out),
             Input::Nodes(nodes) => {
-                out.close.extend(self.endpoints.learn(&nodes));
+                out.close.extend(self.endpoints.learn(&nodes, self.now));
                 self.dial(out);
             }
             Input::LinkDown { endpoint, reason, is_rejection } => {
@@ -338,7 +338,7 @@ impl Clerk {
                 self.end_session(session.shard, session, out);
             }
         }
-        let closed = self.endpoints.link_up(endpoint, welcome);
+        let closed = self.endpoints.link_up(endpoint, welcome, self.now);
         out.close.extend(closed);
         for shard in self.shards.values_mut() {
             shard.route.link_up(welcome.node);

@@ -1,5 +1,6 @@
 //! Scripted tests of each rule, and random histories with a model of the server.
 
+mod addresses;
 mod leader;
 mod levels;
 mod model;
