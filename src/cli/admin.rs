@@ -172,7 +172,7 @@ fn status_text(survey: &Survey, replicas: bool) -> String {
             "transactions across shards: {open} open, {conflicts} so far, oldest wait {wait} ms"
         ));
     }
-    for mut sentences in [survey.problems(), survey.notes()] {
+    for mut sentences in [survey.problems(), survey.notes(), recent_heals(survey)] {
         if !sentences.is_empty() {
             if summary.is_some() {
                 shorten(&mut sentences);
@@ -182,6 +182,19 @@ fn status_text(survey: &Survey, replicas: bool) -> String {
         }
     }
     lines.join("\n")
+}
+
+/// Names the nodes that have healed within a week. A heal needs no operator, but its cause may.
+fn recent_heals(survey: &Survey) -> Vec<String> {
+    const WEEK_MS: u64 = 7 * 24 * 60 * 60 * 1000;
+    let now_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
+    let healed = survey.integrity.iter().filter(|(_, integrity)| integrity.healing.is_none());
+    let ages = healed
+        .filter_map(|(node, integrity)| Some((node, now_ms.saturating_sub(integrity.last_heal_unix_ms?))));
+    let advice = "if you did not expect that, check its disk, and that its volume is mounted";
+    ages.filter(|(_, age_ms)| *age_ms < WEEK_MS)
+        .map(|(node, age_ms)| format!("{node} lost its data and healed {} ago; {advice}", age_text(age_ms)))
+        .collect()
 }
 
 /// Says how many failures the cluster survives, and how old the oldest of the nodes' last scrubs is.

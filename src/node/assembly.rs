@@ -64,7 +64,7 @@ use crate::net::opening::OpenError;
 use crate::net::peer_urls::PeerUrls;
 use crate::net::router::{Router, Service};
 use crate::net::transport::Transport;
-use crate::storage::{Recovered, is_full};
+use crate::storage::{OpenDir, Recovered, is_full};
 
 /// The name of the root supervisor.
 const ROOT: &str = "node";
@@ -353,6 +353,7 @@ async fn assemble(
     for other in config.cluster.nodes.iter().filter(|node| node.id != shared.node) {
         links = links.child(link(shared, &alarms, seed, other.id));
     }
+    let directory = files.directory();
     let map_thread = environment.background("cluster-map").map_err(no_thread)?;
     let scrub = scrub::child(environment, shared, files.clone(), map_thread.clone());
     let host = HostSpec {
@@ -379,8 +380,10 @@ async fn assemble(
         stop_node: stop_node(shared),
     };
     let host = Child::new("host", move |_| Host::new(host.clone())).slot(&shared.host);
-    root =
-        root.child(host).child(controller(shared, system, environment.secret())).child(admin(shared, &ports));
+    root = root
+        .child(host)
+        .child(controller(shared, system, directory, environment.secret()))
+        .child(admin(shared, &ports));
     root = root.child(auditor);
     if config.mapreduce.enabled {
         // The coordinator and the worker have separate supervisors, so that a failing coordinator does not stop the
@@ -515,17 +518,24 @@ fn admin(shared: &Arc<Shared>, ports: &[ShardPorts]) -> Child<Admin> {
     Child::new("admin", build).slot(&admin).unlimited_restarts()
 }
 
-fn controller(shared: &Arc<Shared>, system: &ShardPorts, secret: [u8; 32]) -> Child<Controller> {
+fn controller(
+    shared: &Arc<Shared>,
+    system: &ShardPorts,
+    directory: Option<Arc<OpenDir>>,
+    secret: [u8; 32],
+) -> Child<Controller> {
     let controller = ActorSlot::new("controller");
     shared.router.register(Service::Controller, Incoming::sink(controller.port()));
     let config = &shared.config;
     let has_users = !config.security.certificates.as_os_str().is_empty();
-    let token = || Arc::new(TokenFile::in_dir(&config.data_dir(shared.node))) as Arc<dyn FirstToken>;
+    // The environment of another program opens no directory.
+    let directory = || directory.or_else(|| OpenDir::open(&config.data_dir(shared.node)).ok().map(Arc::new));
+    let token = |directory| Arc::new(TokenFile(directory)) as Arc<dyn FirstToken>;
     let spec = ControllerSpec {
         peer: system.peer.clone(),
         store: LocalStore::new(system.shard, shared.router.clone()),
         router: shared.router.clone(),
-        first_token: has_users.then(token),
+        first_token: has_users.then(directory).flatten().map(token),
     };
     let description = config.description(shared.node, shared.router.me().store);
     let build = move |_: &_| Controller::new(spec.clone()).of_node(description.clone(), secret);

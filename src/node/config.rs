@@ -65,6 +65,7 @@ pub struct Config {
     pub etcd: EtcdConfig,
     pub storage: StorageConfig,
     pub scrub: ScrubConfig,
+    pub volume: VolumeConfig,
     pub limits: LimitsConfig,
     pub history: HistoryConfig,
     pub restore: RestoreConfig,
@@ -248,6 +249,13 @@ pub struct StorageConfig {
     pub segment_bytes: u64,
     pub snapshot_after_log_bytes: u64,
     pub snapshot_rate_bytes_per_s: u64,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct VolumeConfig {
+    pub mount_point: String,
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]

@@ -1,10 +1,10 @@
 //! Certificates and tokens: builds transports from the configuration, and keeps the first administrator's token.
 
-use std::fs::{self, File};
-use std::io::{self, Write};
+use std::fs::File;
+use std::io;
 use std::net::IpAddr;
 use std::os::unix::ffi::OsStrExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use super::config::{Config, SecurityConfig, is_unix_socket};
@@ -15,7 +15,7 @@ use crate::logic::access::{Token, Users, user_of};
 use crate::net::peer_urls::OtherScheme;
 use crate::net::tls::{CA_FILE, KEY_FILE, PeerFiles, TlsTransport, random_secret};
 use crate::net::transport::Transport;
-use crate::storage::private_file;
+use crate::storage::OpenDir;
 
 /// The file in the data directory that holds the token of the first administrator.
 const TOKEN_FILE: &str = "admin-token";
@@ -129,16 +129,11 @@ pub(crate) fn is_loopback(address: &str) -> bool {
 }
 
 /// The file with the token of the first administrator. Only the user that runs the node can read it.
-pub(super) struct TokenFile(PathBuf);
+pub(super) struct TokenFile(pub Arc<OpenDir>);
 
 impl TokenFile {
-    /// The token file of a data directory.
-    pub(super) fn in_dir(data_dir: &Path) -> Self {
-        TokenFile(data_dir.join(TOKEN_FILE))
-    }
-
     fn read(&self) -> Option<Token> {
-        let text = fs::read_to_string(&self.0).ok()?;
+        let text = self.0.read_text(TOKEN_FILE).ok()?;
         Some(Token::from(text.as_str())).filter(|token| !token.is_empty())
     }
 }
@@ -149,27 +144,27 @@ impl FirstToken for TokenFile {
             return Ok(token);
         }
         let token = Token::new(random_secret());
-        let mut file = private_file().create(true).truncate(true).open(&self.0)?;
-        writeln!(file, "{}", token.expose())?;
-        file.sync_all()?;
+        self.0.replace(TOKEN_FILE, &format!("{}\n", token.expose()))?;
         Ok(token)
     }
 
     fn discard_unless_used(&self, users: &Users) {
         if self.read().is_some_and(|token| user_of(users, &token).is_none()) {
             // If the file cannot be deleted, the token in it is no longer valid anyway.
-            let _ = fs::remove_file(&self.0);
+            let _ = self.0.remove_if_present(TOKEN_FILE);
         }
     }
 
     fn place(&self) -> String {
-        self.0.display().to_string()
+        self.0.path().join(TOKEN_FILE).display().to_string()
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
     use std::os::unix::fs::PermissionsExt;
+    use std::path::PathBuf;
 
     use super::*;
     use crate::logic::access::{Access, User};
@@ -191,7 +186,7 @@ mod tests {
     #[test]
     fn the_first_token_is_private_and_deleted_once_invalid() {
         let dir = tempfile::tempdir().expect("a directory");
-        let file = TokenFile::in_dir(dir.path());
+        let file = TokenFile(Arc::new(OpenDir::open(dir.path()).expect("it exists")));
         let token = file.create().expect("written");
         assert_eq!(file.create().expect("read"), token, "the same after a crash");
         let mode = fs::metadata(file.place()).expect("there").permissions().mode();

@@ -23,4 +23,5 @@ mod snapshots;
 mod threads;
 mod transactions;
 mod upgrade;
+mod volumes;
 mod watches;

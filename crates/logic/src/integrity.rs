@@ -14,6 +14,8 @@ pub struct Integrity {
     pub healing: Option<String>,
     /// The number of times that this node has healed.
     pub heals: u64,
+    /// The start of the last heal.
+    pub last_heal_unix_ms: Option<u64>,
     /// Damage that the scrub has found, and that is not repaired yet.
     pub damage: Option<String>,
     /// The number of times that damage was found.

@@ -1,9 +1,11 @@
 //! Creating directories and private files, and replacing small files durably.
 
-use std::fs::{self, DirBuilder, File, OpenOptions};
-use std::io::{self, Read, Write};
+use std::fs::{DirBuilder, File, OpenOptions};
+use std::io::{self, Read};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt};
 use std::path::Path;
+
+use super::open_dir::OpenDir;
 
 /// Creates a directory and its missing parents, and syncs the parent of each. The parent of an existing directory is
 /// synced too, because an earlier process may have crashed before doing so. New directories have mode 0700.
@@ -32,17 +34,7 @@ pub fn private_file() -> OpenOptions {
 /// Any error of the operating system.
 #[doc(hidden)]
 pub fn replace_file(dir: &Path, name: &str, text: &str) -> io::Result<()> {
-    let temporary = dir.join(temporary_name(name));
-    // A file that a crash has left would keep its mode, and another user may have opened it.
-    match fs::remove_file(&temporary) {
-        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-        _ => {}
-    }
-    let mut file = private_file().create_new(true).open(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(&temporary, dir.join(name))?;
-    File::open(dir)?.sync_all()
+    OpenDir::open(dir)?.replace(name, text)
 }
 
 /// Reads a small file, on Linux from the device rather than from the page cache.

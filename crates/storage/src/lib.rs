@@ -42,6 +42,7 @@ mod frame;
 mod holes;
 mod lock;
 mod log;
+mod open_dir;
 mod real;
 mod record;
 mod recover;
@@ -71,6 +72,8 @@ pub use lock::lock;
 #[doc(hidden)]
 pub use log::MAX_SEGMENT;
 pub use log::{Log, LogOptions};
+#[doc(hidden)]
+pub use open_dir::OpenDir;
 pub use quorate_logic::raft::entry::SnapshotMark;
 pub use real::RealDisk;
 #[doc(hidden)]

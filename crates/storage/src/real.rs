@@ -2,19 +2,21 @@
 
 use std::cell::RefCell;
 use std::collections::HashMap;
-use std::fs::{File, OpenOptions, TryLockError};
+use std::fs::{File, TryLockError};
 use std::io;
-use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
+use rustix::fs::OFlags;
 
-use super::directory::{create_durably, private_file};
+use super::directory::create_durably;
 use super::disk::Disk;
 use super::error::StorageError;
 use super::faults::DiskFaults;
+use super::open_dir::OpenDir;
 
 /// The file that is locked while the directory is in use. [`Disk::list`] omits it.
 const LOCK_FILE: &str = "LOCK";
@@ -43,8 +45,7 @@ thread_local! {
 
 /// A directory that is locked against other processes while this value exists.
 pub struct RealDisk {
-    path: PathBuf,
-    directory: File,
+    directory: OpenDir,
     /// It is changed by single inserts and removals, so a panic elsewhere cannot leave it inconsistent.
     files: Mutex<HashMap<String, Arc<Open>>>,
     /// Whether the file system has rejected a direct write.
@@ -78,18 +79,16 @@ impl RealDisk {
         let shown = path.display().to_string();
         let failed = |call, error| StorageError::failed(call, &shown, &error);
         create_durably(&path).map_err(|error| failed("create", error))?;
-        let directory = File::open(&path).map_err(|error| failed("open", error))?;
-        let lock = private_file()
-            .create(true)
-            .truncate(false)
-            .open(path.join(LOCK_FILE))
+        let directory = OpenDir::open(&path).map_err(|error| failed("open", error))?;
+        let lock = directory
+            .file(LOCK_FILE, OFlags::WRONLY | OFlags::CREATE)
             .map_err(|error| failed("create the lock file in", error))?;
         match super::lock::lock(&lock) {
             Ok(()) => {
                 let files = Mutex::default();
                 let no_direct = AtomicBool::new(false);
                 let faults = DiskFaults::default();
-                Ok(RealDisk { path, directory, files, no_direct, faults, _lock: lock })
+                Ok(RealDisk { directory, files, no_direct, faults, _lock: lock })
             }
             Err(TryLockError::WouldBlock) => Err(StorageError::Locked { directory: shown }),
             Err(TryLockError::Error(error)) => Err(failed("lock", error)),
@@ -107,7 +106,7 @@ impl RealDisk {
         if let Some(open) = files.get(name) {
             return Ok(Arc::clone(open));
         }
-        let open = Open::new(OpenOptions::new().read(true).write(true).open(self.path.join(name))?);
+        let open = Open::new(self.directory.file(name, OFlags::RDWR)?);
         files.insert(name.to_owned(), Arc::clone(&open));
         Ok(open)
     }
@@ -122,8 +121,8 @@ impl RealDisk {
             return Ok(false);
         }
         let reopen = || {
-            let mut options = OpenOptions::new();
-            options.write(true).custom_flags(DIRECT_FLAGS?).open(self.path.join(name)).ok()
+            let direct = OFlags::from_bits_retain(DIRECT_FLAGS?.cast_unsigned());
+            self.directory.file(name, OFlags::WRONLY | direct).ok()
         };
         let Some(direct) = open.direct.get_or_init(reopen) else { return Ok(false) };
         let written = ALIGNED.with_borrow_mut(|memory| {
@@ -209,16 +208,8 @@ fn invalidate_mapping(file: &File) -> io::Result<()> {
 
 impl Disk for RealDisk {
     fn list(&self) -> io::Result<Vec<String>> {
-        let mut names = Vec::new();
-        for entry in std::fs::read_dir(&self.path)? {
-            let entry = entry?;
-            if let Some(name) = entry.file_name().to_str()
-                && name != LOCK_FILE
-                && entry.file_type()?.is_file()
-            {
-                names.push(name.to_owned());
-            }
-        }
+        let mut names = self.directory.list()?;
+        names.retain(|name| name != LOCK_FILE);
         names.sort_unstable();
         Ok(names)
     }
@@ -226,7 +217,7 @@ impl Disk for RealDisk {
     fn is_in_place(&self, name: &str) -> io::Result<bool> {
         // The lock keeps a rename by this process from falling between the two calls.
         let files = self.files.lock();
-        let named = match std::fs::metadata(self.path.join(name)) {
+        let named = match std::fs::metadata(self.directory.path().join(name)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(false),
             named => named?,
         };
@@ -238,20 +229,20 @@ impl Disk for RealDisk {
     }
 
     fn create(&self, name: &str) -> io::Result<()> {
-        let file = private_file().read(true).create_new(true).open(self.path.join(name))?;
+        let file = self.directory.create(name)?;
         self.files.lock().insert(name.to_owned(), Open::new(file));
         Ok(())
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        std::fs::remove_file(self.path.join(name))?;
+        self.directory.remove(name)?;
         self.files.lock().remove(name);
         Ok(())
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut files = self.files.lock();
-        std::fs::rename(self.path.join(from), self.path.join(to))?;
+        self.directory.rename(from, to)?;
         files.remove(to);
         if let Some(file) = files.remove(from) {
             files.insert(to.to_owned(), file);
@@ -307,11 +298,11 @@ impl Disk for RealDisk {
     }
 
     fn sync_dir(&self) -> io::Result<()> {
-        self.directory.sync_all()
+        self.directory.sync()
     }
 
     fn available(&self) -> io::Result<u64> {
-        Ok(free_bytes(&self.path)?.min(self.faults.space()))
+        Ok(free_bytes(self.directory.path())?.min(self.faults.space()))
     }
 
     fn evict(&self, name: &str) -> io::Result<()> {

@@ -112,7 +112,10 @@ impl Router {
     /// Shows the heals and alarms of a new catalog.
     pub(super) fn follow_alarms(&self, before: &Catalog, catalog: &Catalog) {
         self.update_integrity(|integrity| {
-            integrity.heals = catalog.heals.get(&self.me.node).map_or(0, |heals| heals.count);
+            let heals = catalog.heals.get(&self.me.node);
+            integrity.heals = heals.map_or(0, |heals| heals.count);
+            integrity.last_heal_unix_ms =
+                heals.and_then(|heals| heals.replaced.last()).map(|(_, at_ms)| *at_ms);
             if catalog.alarms_cleared != before.alarms_cleared {
                 integrity.alarms.clear();
             }

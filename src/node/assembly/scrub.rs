@@ -71,8 +71,8 @@ pub(super) fn child(
 ) -> Child<FutureActor> {
     let scrub = Arc::new(Scrub {
         shared: shared.clone(),
+        metadata: files.directory().map(Metadata::read),
         files,
-        metadata: environment.data_dir(&shared.config, shared.node).map(Metadata::read),
         map_thread,
         wall_clock: environment.wall_clock(),
         findings: Mutex::default(),
@@ -113,7 +113,7 @@ impl Scrub {
                 let text = format!(
                     "the data directory {} or its file `lock` was deleted or replaced; the node stops, because its \
                      writes would be lost. If the directory was moved, put it back before the next start",
-                    metadata.dir.display()
+                    metadata.dir.path().display()
                 );
                 self.shared.fail(INTERNAL, text);
             }

@@ -40,6 +40,7 @@ impl Storage {
         let disks = environment.disks(config, id).map_err(storage_failure)?;
         let Disks { log, snapshots, faults, bytes } = disks;
         let must_exist = files.has_log()?;
+        files.check_in_place()?;
         let seed = environment.random();
         let durations = Some(timings.log_writes.clone());
         let options = LogOptions { segment_bytes, must_exist, seed, durations, ..LogOptions::new(id) };

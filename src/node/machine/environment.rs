@@ -5,7 +5,6 @@
 use std::any::Any;
 use std::hash::{BuildHasher, RandomState};
 use std::io::{self, Write};
-use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -15,6 +14,7 @@ use tokio::sync::oneshot;
 use super::disk::{bytes_below, closer};
 use super::identity::{DataDir, make_private};
 use super::resources::{Resources, memory_of_one, neighbours};
+use super::volume::check_mounted;
 use crate::actors::common::background::Background;
 use crate::actors::common::clock::{NodeClock, WallClock};
 use crate::actors::shard::observer::ObserverHandle;
@@ -26,7 +26,8 @@ use crate::node::config::{Config, WARNED_VARIABLE, settings};
 use crate::node::exit::{Failure, INTERNAL};
 use crate::node::process::logging;
 use crate::storage::{
-    Disk, DiskFaults, Fatal, Load, LogOptions, LogWriter, RealDisk, Recovered, StorageError, WalHandle,
+    Disk, DiskFaults, Fatal, Load, LogOptions, LogWriter, OpenDir, RealDisk, Recovered, StorageError,
+    WalHandle,
 };
 
 /// The log target, which users filter by.
@@ -62,12 +63,6 @@ pub trait Environment {
     /// # Errors
     /// If it belongs to another node, is in use, or is damaged.
     fn identify(&self, config: &Config, id: NodeId) -> Result<NodeIdentity, Failure>;
-
-    /// Returns the directory that [`identify`](Self::identify) has locked, if it is a real one.
-    #[doc(hidden)]
-    fn data_dir(&self, _config: &Config, _id: NodeId) -> Option<PathBuf> {
-        None
-    }
 
     /// Returns the resources that the node can use.
     fn resources(&self, config: &Config, id: NodeId) -> Resources;
@@ -180,6 +175,27 @@ pub trait NodeFiles: Send + Sync {
         self.read_distrust().map_or(Ok(()), |distrust| Err(Failure::distrusted(&distrust)))
     }
 
+    /// Returns the open data directory; `None` in a simulation.
+    #[doc(hidden)]
+    fn directory(&self) -> Option<Arc<OpenDir>> {
+        None
+    }
+
+    /// Fails if the path of that directory leads elsewhere now. What was opened by path may belong to other data then.
+    #[doc(hidden)]
+    fn check_in_place(&self) -> Result<(), Failure> {
+        match self.directory() {
+            Some(dir) if dir.is_at_path().is_ok_and(|is_there| !is_there) => {
+                Err(Failure::unavailable(format!(
+                    "the data directory {} was replaced, for example by a volume that was mounted late; start the node \
+                 again, and set volume.mount_point to prevent this",
+                    dir.path().display()
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Whether the log was created.
     ///
     /// # Errors
@@ -274,6 +290,7 @@ impl Environment for OperatingSystem {
                 tracing::warn!(target: LOG, "configuration: {warning}");
             }
         }
+        check_mounted(config, id, &config.data_dir(id))?;
         let data = DataDir::open(&config.data_dir(id), &config.cluster.id, id)?;
         make_private(&config.data_dir(id));
         // A node that has joined takes the number from the cluster.
@@ -287,11 +304,7 @@ impl Environment for OperatingSystem {
                 map.shards
             );
         }
-        Ok(NodeIdentity { store: data.store(), files: Arc::new(data.files()), lock: Box::new(data) })
-    }
-
-    fn data_dir(&self, config: &Config, id: NodeId) -> Option<PathBuf> {
-        Some(config.data_dir(id))
+        Ok(NodeIdentity { store: data.store(), files: Arc::new(data.own_files()), lock: Box::new(data) })
     }
 
     fn resources(&self, config: &Config, id: NodeId) -> Resources {

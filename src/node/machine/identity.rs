@@ -27,6 +27,7 @@ use crate::node::exit::{DAMAGED, Failure, OUTDATED, REMOVED};
 use crate::node::maintenance::migration;
 use crate::storage::{create_durably, private_file, replace_file, temporary_name};
 
+pub(crate) use self::files::OwnFiles;
 pub use self::files::RealFiles;
 use self::files::{LOG_NOTE_FILE, MAP_FILE};
 pub(super) use self::modes::make_private;
@@ -70,6 +71,7 @@ fn damage(path: &Path, what: &str) -> Failure {
 #[derive(Debug)]
 pub struct DataDir {
     path: PathBuf,
+    files: OwnFiles,
     store: u64,
     /// Held for its lock.
     _lock: File,
@@ -107,12 +109,14 @@ impl DataDir {
     /// written.
     pub fn open(path: &Path, cluster: &str, node: NodeId) -> Result<Self, Failure> {
         create_durably(path).map_err(io_error("create", path))?;
+        let files = OwnFiles::open(path)?;
         let lock = lock(path)?;
         let file = path.join(IDENTITY_FILE);
         let identity = match read_text(&file)? {
             Some(text) => check(path, &file, &text)?,
-            None => create(path, cluster, node)?,
+            None => create(path, &files, cluster, node)?,
         };
+        files.check_in_place()?;
         if identity.cluster != cluster || identity.node != node {
             return Err(Failure::usage(format!(
                 "data directory {} belongs to {} of cluster \"{}\", not to {node} of cluster \"{cluster}\"; check \
@@ -123,7 +127,7 @@ impl DataDir {
             )));
         }
         let store = parse_store(&file, &identity.store)?;
-        let data = Self { path: path.into(), store, _lock: lock };
+        let data = Self { path: path.into(), files, store, _lock: lock };
         let removed = path.join(REMOVED_FILE);
         if removed.try_exists().map_err(io_error("look for", &removed))? {
             // A crash may have interrupted the deletion.
@@ -148,7 +152,7 @@ impl DataDir {
     /// # Errors
     /// If the disk cannot be written.
     pub fn mark_outdated(&self, reason: &str) -> Result<(), Failure> {
-        write_durably(&self.path, OUTDATED_FILE, &format!("{reason}\n"))
+        self.files.write(OUTDATED_FILE, &format!("{reason}\n"))
     }
 
     /// Deletes the data of a node that was removed from its cluster, and marks the directory so that it is rejected
@@ -158,7 +162,7 @@ impl DataDir {
     /// If something cannot be deleted. The rest is deleted when the directory is opened again.
     pub fn retire(self, work: &Path) -> Result<(), Failure> {
         const TEXT: &str = "# This node was removed from its cluster. The directory can be deleted.\n";
-        write_durably(&self.path, REMOVED_FILE, TEXT)?;
+        self.files.write(REMOVED_FILE, TEXT)?;
         let is_inside = work.components().all(|part| matches!(part, Component::Normal(_)));
         if is_inside && !work.as_os_str().is_empty() {
             delete(&self.path.join(work))?;
@@ -239,10 +243,10 @@ impl DataDir {
         node: NodeId,
         store: u64,
     ) -> Result<(), Failure> {
-        let files = RealFiles(path.into());
+        let files = OwnFiles::open(path)?;
         files.write_map_and_catalog(map, catalog)?;
         files.record_log()?;
-        write_identity(path, &map.cluster, node, store).map(drop)
+        write_identity(&files, &map.cluster, node, store).map(drop)
     }
 
     /// Gives the files that this process has written to the user that runs the node. Root may have repaired the data,
@@ -272,6 +276,10 @@ impl DataDir {
     /// The files of the node besides its log and snapshots.
     pub fn files(&self) -> RealFiles {
         RealFiles(self.path.clone())
+    }
+
+    pub(crate) fn own_files(&self) -> OwnFiles {
+        self.files.clone()
     }
 
     /// The store id: a random number, never 0, by which peers recognize this directory.
@@ -397,12 +405,12 @@ pub(crate) fn check_unused(dir: &Path) -> Result<(), Failure> {
 }
 
 /// Writes the identity file of an unused directory.
-fn create(dir: &Path, cluster: &str, node: NodeId) -> Result<Identity, Failure> {
+fn create(dir: &Path, files: &OwnFiles, cluster: &str, node: NodeId) -> Result<Identity, Failure> {
     check_unused(dir)?;
-    write_identity(dir, cluster, node, joining_store(dir)?.unwrap_or_else(random_store))
+    write_identity(files, cluster, node, joining_store(dir)?.unwrap_or_else(random_store))
 }
 
-fn write_identity(dir: &Path, cluster: &str, node: NodeId, store: u64) -> Result<Identity, Failure> {
+fn write_identity(files: &OwnFiles, cluster: &str, node: NodeId, store: u64) -> Result<Identity, Failure> {
     let mut identity = Identity {
         format: FORMAT,
         cluster: cluster.into(),
@@ -413,7 +421,7 @@ fn write_identity(dir: &Path, cluster: &str, node: NodeId, store: u64) -> Result
     identity.crc = identity.crc();
     let text = toml::to_string(&identity).expect("an identity is a table of plain values");
     let header = "# The node that owns this directory. Written once; do not edit or delete.\n";
-    write_durably(dir, IDENTITY_FILE, &format!("{header}{text}"))?;
+    files.write(IDENTITY_FILE, &format!("{header}{text}"))?;
     Ok(identity)
 }
 

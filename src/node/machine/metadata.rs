@@ -4,10 +4,11 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::io;
 use std::os::unix::fs::MetadataExt;
-use std::path::{Path, PathBuf};
+use std::path::Path;
+use std::sync::Arc;
 
 use super::identity::{DataDir, IDENTITY_FILE, LOCK_FILE};
-use crate::storage::{StorageError, read_uncached, replace_file};
+use crate::storage::{OpenDir, StorageError, read_uncached};
 
 /// The files that a start needs, and that a running node does not change.
 const FIXED_FILES: [&str; 3] = [IDENTITY_FILE, "log-begun", "takeover"];
@@ -21,7 +22,7 @@ pub(crate) enum Depth {
 
 /// What a node remembers of its data directory. All methods may block.
 pub(crate) struct Metadata {
-    pub(crate) dir: PathBuf,
+    pub(crate) dir: Arc<OpenDir>,
     /// The device and the inode of the locked file.
     lock: Option<(u64, u64)>,
     texts: BTreeMap<&'static str, String>,
@@ -33,15 +34,18 @@ fn find_lock(dir: &Path) -> io::Result<(u64, u64)> {
 
 impl Metadata {
     /// Reads a directory that the node has just verified and locked.
-    pub(crate) fn read(dir: PathBuf) -> Metadata {
-        let read = |name| Some((name, fs::read_to_string(dir.join(name)).ok()?));
+    pub(crate) fn read(dir: Arc<OpenDir>) -> Metadata {
+        let read = |name| Some((name, dir.read_text(name).ok()?));
         let texts = FIXED_FILES.into_iter().filter_map(read).collect();
-        Metadata { lock: find_lock(&dir).ok(), texts, dir }
+        Metadata { lock: find_lock(dir.path()).ok(), texts, dir }
     }
 
     /// Whether the directory was deleted, emptied, moved or replaced. Another process may own its path by now.
     pub(crate) fn is_gone(&self) -> bool {
-        self.lock.is_some_and(|lock| match find_lock(&self.dir) {
+        if self.dir.is_at_path().is_ok_and(|is_there| !is_there) {
+            return true;
+        }
+        self.lock.is_some_and(|lock| match find_lock(self.dir.path()) {
             Ok(found) => found != lock,
             Err(error) => error.kind() == io::ErrorKind::NotFound,
         })
@@ -49,14 +53,14 @@ impl Metadata {
 
     /// Whether a file is missing or unreadable, or differs from what is remembered of it.
     pub(crate) fn is_damaged(&self, name: &str, depth: Depth) -> bool {
-        let path = self.dir.join(name);
+        let path = self.dir.path().join(name);
         if depth == Depth::Presence {
             return path.try_exists().is_ok_and(|exists| !exists);
         }
         match read_uncached(&path) {
             Ok(bytes) if self.texts.get(name).is_none_or(|text| text.as_bytes() == bytes) => false,
             // Rot does not produce a matching checksum.
-            Ok(_) => name != IDENTITY_FILE || DataDir::owner(&self.dir).is_err(),
+            Ok(_) => name != IDENTITY_FILE || DataDir::owner(self.dir.path()).is_err(),
             Err(error) => matches!(StorageError::of_read(name, 0, &error), StorageError::Damaged { .. }),
         }
     }
@@ -64,6 +68,6 @@ impl Metadata {
     /// Writes the damaged files again. Returns their names, each with the result.
     pub(crate) fn repair(&self, depth: Depth) -> impl Iterator<Item = (&'static str, io::Result<()>)> {
         let damaged = self.texts.iter().filter(move |(name, _)| self.is_damaged(name, depth));
-        damaged.map(|(name, text)| (*name, replace_file(&self.dir, name, text)))
+        damaged.map(|(name, text)| (*name, self.dir.replace(name, text)))
     }
 }

@@ -15,3 +15,4 @@ pub(super) mod metadata;
 pub mod resources;
 pub(crate) mod sizing;
 pub(super) mod threads;
+pub(crate) mod volume;

@@ -1,7 +1,7 @@
 //! Starts a node again on a new data directory when it cannot trust its old one.
 
 use std::path::Path;
-use std::time::UNIX_EPOCH;
+use std::time::{Duration, UNIX_EPOCH};
 
 use actix::System;
 
@@ -15,6 +15,7 @@ use crate::node::config::Config;
 use crate::node::exit::{DAMAGED, Failure};
 use crate::node::machine::environment::NodeFiles;
 use crate::node::machine::identity::{DistrustedDir, RealFiles, random_store};
+use crate::node::machine::volume::check_mounted;
 use crate::node::security::{check_exposure, peer_transport};
 
 /// The log target, which users filter by.
@@ -28,6 +29,7 @@ pub(super) fn run_and_heal(
 ) -> Result<(), Failure> {
     let path = founder.map_or_else(|| config.node.data_dir.clone(), |id| config.data_dir(id));
     let files = RealFiles(path.clone());
+    check_mounted(config, founder.unwrap_or(NodeId(0)), &path)?;
     loop {
         // A heal that was interrupted may have left any part of the files.
         let outcome = files.check_trusted().and_then(|()| run(config.clone()));
@@ -42,6 +44,7 @@ pub(super) fn run_and_heal(
             tokio::select! {
                 biased;
                 () = stop_signal()? => Ok(None),
+                failure = displaced(&dir.files) => Err(failure),
                 outcome = wait(&node, config.clone()) => outcome.map(Some),
             }
         };
@@ -63,6 +66,16 @@ pub(super) fn run_and_heal(
                 return run(config);
             }
             Some(Err(why)) => return Err(explain(&failure, &path, &why)),
+        }
+    }
+}
+
+/// Waits until a volume is mounted over the directory. That volume may have the data that the node is waiting for.
+async fn displaced(files: &dyn NodeFiles) -> Failure {
+    loop {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        if let Err(failure) = files.check_in_place() {
+            return failure;
         }
     }
 }

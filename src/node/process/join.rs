@@ -15,7 +15,7 @@ use crate::logic::ids::NodeId;
 use crate::node::config::{Config, ID_PLACEHOLDER};
 use crate::node::exit::Failure;
 use crate::node::machine::environment::NodeFiles;
-use crate::node::machine::identity::{DataDir, RealFiles};
+use crate::node::machine::identity::{DataDir, OwnFiles, check_unused};
 use crate::node::security;
 
 /// The log target, which users filter by.
@@ -60,9 +60,13 @@ pub async fn join(
     };
     security::check_exposure(&address, &config.security)?;
     let store = DataDir::begin_to_join(dir)?;
+    let files = OwnFiles::open(dir)?;
+    // A volume may have been mounted since the directory was found empty.
+    check_unused(dir)?;
     let mut options = ClientOptions::new(endpoints.iter().cloned());
     options.transport = security::peer_transport(options.transport, config)?;
-    let (cluster, node) = enter(config, options, address, store, replace, &RealFiles(dir.clone())).await?;
+    let (cluster, node) = enter(config, options, address, store, replace, &files).await?;
+    files.check_in_place()?;
     // The map comes first: a directory with an identity but no map would be that of a founder.
     drop(DataDir::open(dir, &cluster, node)?);
     tracing::info!(target: LOG, "joined cluster {cluster:?} as {node}");

@@ -4,15 +4,16 @@
 //! After a restart the map tells the node where its peers are and that the cluster exists. If the log is missing
 //! although it was recorded, it was lost, and the node's votes with it.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use serde::de::DeserializeOwned;
 
-use super::{checksum, damage, delete, io_error, read_text, write_durably};
+use super::{checksum, damage, io_error, read_text};
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
 use crate::node::exit::Failure;
 use crate::node::machine::environment::NodeFiles;
-use crate::storage::{is_full, replace_file};
+use crate::storage::{OpenDir, is_full};
 
 /// The log target, which users filter by.
 const LOG: &str = "quorate::node::identity::files";
@@ -63,17 +64,7 @@ impl NodeFiles for RealFiles {
     }
 
     fn write_map_and_catalog(&self, map: &ClusterMap, catalog: &Catalog) -> Result<(), Failure> {
-        let line = |json: serde_json::Result<String>| {
-            let json = json.expect("the configuration is plain data");
-            format!("{} {json}\n", checksum(&json))
-        };
-        let map = line(serde_json::to_string(map));
-        let text = if *catalog == Catalog::default() {
-            format!("{MAP_HEADER}{map}")
-        } else {
-            format!("{CATALOG_HEADER}{map}{}", line(serde_json::to_string(catalog)))
-        };
-        write_durably(&self.0, MAP_FILE, &text)
+        OwnFiles::open(&self.0)?.write_map_and_catalog(map, catalog)
     }
 
     fn read_distrust(&self) -> Option<Distrust> {
@@ -91,14 +82,7 @@ impl NodeFiles for RealFiles {
     }
 
     fn write_distrust(&self, distrust: Option<&Distrust>) -> Result<(), Failure> {
-        let Some(distrust) = distrust else {
-            delete(&self.0.join(DISTRUST_FILE))?;
-            return std::fs::File::open(&self.0)
-                .and_then(|dir| dir.sync_all())
-                .map_err(io_error("sync", &self.0));
-        };
-        let json = serde_json::to_string(distrust).expect("the record is plain data");
-        write_durably(&self.0, DISTRUST_FILE, &format!("{json}\n"))
+        OwnFiles::open(&self.0)?.write_distrust(distrust)
     }
 
     fn has_log(&self) -> Result<bool, Failure> {
@@ -107,17 +91,89 @@ impl NodeFiles for RealFiles {
     }
 
     fn record_log(&self) -> Result<(), Failure> {
-        match replace_file(&self.0, LOG_NOTE_FILE, LOG_NOTE) {
+        OwnFiles::open(&self.0)?.record_log()
+    }
+}
+
+/// The files in a data directory that this process has opened. Writes stay in that directory, even if a volume is
+/// mounted over it.
+#[derive(Clone, Debug)]
+pub(crate) struct OwnFiles(Arc<OpenDir>);
+
+impl OwnFiles {
+    pub(crate) fn open(path: &Path) -> Result<OwnFiles, Failure> {
+        Ok(OwnFiles(Arc::new(OpenDir::open(path).map_err(io_error("open", path))?)))
+    }
+
+    pub(super) fn write(&self, name: &str, text: &str) -> Result<(), Failure> {
+        self.0.replace(name, text).map_err(io_error("write", &self.0.path().join(name)))
+    }
+
+    fn at_path(&self) -> RealFiles {
+        RealFiles(self.0.path().into())
+    }
+}
+
+impl NodeFiles for OwnFiles {
+    fn directory(&self) -> Option<Arc<OpenDir>> {
+        Some(self.0.clone())
+    }
+
+    fn read_map(&self) -> Result<Option<ClusterMap>, Failure> {
+        self.at_path().read_map()
+    }
+
+    fn write_map(&self, map: &ClusterMap) -> Result<(), Failure> {
+        self.write_map_and_catalog(map, &self.read_catalog()?)
+    }
+
+    fn read_catalog(&self) -> Result<Catalog, Failure> {
+        self.at_path().read_catalog()
+    }
+
+    fn write_map_and_catalog(&self, map: &ClusterMap, catalog: &Catalog) -> Result<(), Failure> {
+        let line = |json: serde_json::Result<String>| {
+            let json = json.expect("the configuration is plain data");
+            format!("{} {json}\n", checksum(&json))
+        };
+        let map = line(serde_json::to_string(map));
+        let text = if *catalog == Catalog::default() {
+            format!("{MAP_HEADER}{map}")
+        } else {
+            format!("{CATALOG_HEADER}{map}{}", line(serde_json::to_string(catalog)))
+        };
+        self.write(MAP_FILE, &text)
+    }
+
+    fn read_distrust(&self) -> Option<Distrust> {
+        self.at_path().read_distrust()
+    }
+
+    fn write_distrust(&self, distrust: Option<&Distrust>) -> Result<(), Failure> {
+        let Some(distrust) = distrust else {
+            let deleted = self.0.remove_if_present(DISTRUST_FILE).and_then(|()| self.0.sync());
+            return deleted.map_err(io_error("delete", &self.0.path().join(DISTRUST_FILE)));
+        };
+        let json = serde_json::to_string(distrust).expect("the record is plain data");
+        self.write(DISTRUST_FILE, &format!("{json}\n"))
+    }
+
+    fn has_log(&self) -> Result<bool, Failure> {
+        self.at_path().has_log()
+    }
+
+    fn record_log(&self) -> Result<(), Failure> {
+        match self.0.replace(LOG_NOTE_FILE, LOG_NOTE) {
             // This must not keep a node from starting. The next start tries again.
             Err(error) if is_full(&error) => {
                 tracing::warn!(
                     target: LOG,
                     "cannot write {}: {error}; until the next start, a lost log would go unnoticed",
-                    self.0.join(LOG_NOTE_FILE).display()
+                    self.0.path().join(LOG_NOTE_FILE).display()
                 );
                 Ok(())
             }
-            written => written.map_err(io_error("write", &self.0.join(LOG_NOTE_FILE))),
+            written => written.map_err(io_error("write", &self.0.path().join(LOG_NOTE_FILE))),
         }
     }
 }

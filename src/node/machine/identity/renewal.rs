@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use super::{
-    IDENTITY_FILE, JOINING_FILE, NODE_FILES, RealFiles, check, delete, io_error, lock, parse_store,
-    read_text, write_durably, write_identity,
+    IDENTITY_FILE, JOINING_FILE, NODE_FILES, OwnFiles, check, delete, io_error, lock, parse_store, read_text,
+    write_durably, write_identity,
 };
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
 use crate::logic::ids::NodeId;
@@ -36,13 +36,14 @@ pub(crate) struct Owner {
 /// A data directory in any state of damage. It is locked until this value is dropped.
 pub(crate) struct DistrustedDir {
     path: PathBuf,
+    pub files: OwnFiles,
     _lock: File,
 }
 
 impl DistrustedDir {
     pub(crate) fn lock(path: &Path) -> Result<Self, Failure> {
         create_durably(path).map_err(io_error("create", path))?;
-        Ok(DistrustedDir { path: path.into(), _lock: lock(path)? })
+        Ok(DistrustedDir { path: path.into(), files: OwnFiles::open(path)?, _lock: lock(path)? })
     }
 
     pub(crate) fn owner(&self) -> Option<Owner> {
@@ -62,6 +63,8 @@ impl DistrustedDir {
         store: u64,
     ) -> Result<PathBuf, Failure> {
         self.wait_until_released()?;
+        let files = &self.files;
+        files.check_in_place()?;
         let all = self.path.join(SET_ASIDE);
         // A majority has all that these files had, and the disk must not fill up with them.
         for entry in fs::read_dir(&all).into_iter().flatten().flatten() {
@@ -69,7 +72,6 @@ impl DistrustedDir {
                 delete(&entry.path())?;
             }
         }
-        let files = RealFiles(self.path.clone());
         files.write_distrust(Some(distrust))?;
         // The name is the same when an interrupted heal is repeated, as long as the old identity is there.
         let old_store = self.owner().map_or(store, |owner| owner.store);
@@ -80,6 +82,7 @@ impl DistrustedDir {
         }
         create_durably(&kept).map_err(io_error("create", &kept))?;
         for name in NODE_FILES.into_iter().chain([JOINING_FILE, IDENTITY_FILE]) {
+            files.check_in_place()?;
             let from = self.path.join(name);
             if from.try_exists().map_err(io_error("look for", &from))? {
                 fs::rename(&from, kept.join(name)).map_err(io_error("move", &from))?;
@@ -88,12 +91,12 @@ impl DistrustedDir {
         // This also syncs the folder.
         write_durably(&kept, "cause", &format!("{}\n", distrust.cause))?;
         files.write_map_and_catalog(map, catalog)?;
-        write_identity(&self.path, &map.cluster, node, store)?;
+        write_identity(files, &map.cluster, node, store)?;
         files.write_distrust(None)?;
         Ok(kept)
     }
 
-    /// Threads open files by their paths, so a late thread of the stopped node would change the new files.
+    /// A late thread of the stopped node would change the files that are set aside.
     fn wait_until_released(&self) -> Result<(), Failure> {
         let deadline = Instant::now() + RELEASE_TIMEOUT;
         for name in ["log", "snapshots"] {
