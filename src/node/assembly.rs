@@ -1,10 +1,12 @@
 //! Assembles a node from its parts, and stops it.
 //!
 //! `shard` builds the actors of a replica, and `server` those that accept connections. `shared` is what all actors of a
-//! node share. `handover` transfers leadership before the node stops. `scrub` looks for damage in its files.
+//! node share. `handover` transfers leadership before the node stops. `scrub` looks for damage in its files, and
+//! `old_files` frees the space of damaged ones.
 
 mod auditor;
 mod handover;
+mod old_files;
 mod scrub;
 pub(super) mod server;
 pub(super) mod shard;

@@ -1,9 +1,12 @@
-//! Volumes that are mounted late or not at all. A directory that takes over the path stands in for a mount.
+//! Volumes that are mounted late or not at all, or that are small. A directory that takes over the path stands in for
+//! a late mount, which would need root.
 
 use std::fs;
 use std::path::Path;
+use std::process::Command;
 use std::time::Duration;
 
+use common::skip::skip_without;
 use common::{Cluster, quorate, run};
 use quorate::logic::ids::NodeId;
 
@@ -95,4 +98,52 @@ async fn a_required_volume_prevents_a_heal_that_the_status_would_otherwise_show(
         (code == Some(0) && output.contains("n3 lost its data and healed")).then_some(())
     };
     cluster.wait_for("the status to show the heal", shows_heal).await;
+}
+
+fn succeeds(command: &mut Command) -> bool {
+    command.status().is_ok_and(|status| status.success())
+}
+
+#[tokio::test]
+async fn a_full_store_heals_on_a_small_disk_and_accepts_the_same_writes() {
+    // SAFETY: unshare takes plain flags and affects only the calling thread.
+    if unsafe { libc::unshare(libc::CLONE_NEWNS) } != 0
+        || !succeeds(Command::new("mount").args(["--make-rprivate", "/"]))
+    {
+        return skip_without("root, for a mount namespace");
+    }
+    // The section keeps the default sizes.
+    let mut cluster = stopped_cluster("[storage]\n").await;
+    for node in cluster.nodes() {
+        let options = ["-t", "tmpfs", "-o", "size=128m,mode=700", "tmpfs"];
+        assert!(succeeds(Command::new("mount").args(options).arg(cluster.data_dir(node))));
+    }
+    cluster.nodes().for_each(|node| cluster.start_node(node));
+    let client = cluster.client().await.with_deadline(Duration::from_secs(60));
+    let put = async |number: u32| client.put(format!("{number:03}"), vec![7; 256 << 10]).await;
+    let mut count = 0;
+    while put(count).await.is_ok() {
+        count += 1;
+    }
+    assert!(count > 35 * 4, "only {count} values fit");
+    cluster.settled(&client).await;
+
+    let node = NodeId(1);
+    let set_aside = cluster.data_dir(node).join("set-aside");
+    cluster.kill_node(node);
+    fs::create_dir_all(set_aside.join("diverged-1")).expect("created");
+    fs::write(cluster.data_dir(node).join("cluster-map"), "damaged").expect("written");
+    cluster.start_node(node);
+    cluster.wait_for("the heal", async || cluster.log().contains("this node has healed").then_some(())).await;
+    for number in 0..8 {
+        assert!(client.delete(format!("{number:03}")).await.expect("it is deleted"));
+        put(number).await.expect("it fits as before");
+    }
+    let kept: Vec<_> =
+        fs::read_dir(set_aside).expect("it exists").flatten().map(|it| it.file_name()).collect();
+    assert_eq!(kept, ["diverged-1"]);
+    for node in cluster.nodes() {
+        cluster.kill_node(node);
+        assert!(succeeds(Command::new("umount").arg(cluster.data_dir(node))));
+    }
 }

@@ -9,11 +9,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix_supervision::{Child, FutureActor};
-use futures_util::future::join;
+use futures_util::future::join3;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
+use super::old_files::free_when_needed;
 use super::shared::Shared;
 use crate::actors::common::background::Background;
 use crate::actors::common::clock::WallClock;
@@ -88,7 +89,8 @@ async fn ask_log<T: Send + 'static>(request: impl FnOnce(Done<T>)) -> Result<T, 
 
 impl Scrub {
     async fn run(self: Arc<Self>) {
-        join(self.watch(), self.reread_regularly()).await;
+        let old_files = free_when_needed(self.shared.clone(), self.files.directory());
+        join3(self.watch(), self.reread_regularly(), old_files).await;
     }
 
     /// Whether the node has left its cluster. Its files are then deleted, by itself or by its operator.

@@ -31,7 +31,7 @@ pub(crate) use self::files::OwnFiles;
 pub use self::files::RealFiles;
 use self::files::{LOG_NOTE_FILE, MAP_FILE};
 pub(super) use self::modes::make_private;
-pub(crate) use self::renewal::{DistrustedDir, Owner};
+pub(crate) use self::renewal::{DistrustedDir, Owner, damaged_bytes, delete_damaged};
 
 /// Version of the layout of a data directory.
 pub const FORMAT: u32 = 2;

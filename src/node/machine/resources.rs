@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::disk::bytes_below;
+use super::identity::damaged_bytes;
 use crate::logic::ids::NodeId;
 use crate::mapreduce::task::open_file_limit;
 use crate::node::config::{ClusterNode, Config};
@@ -88,6 +89,8 @@ fn disk_space(dir: &Path, dirs: &[PathBuf]) -> io::Result<DiskSpace> {
     let mut nodes = 0;
     for dir in sharing {
         stored += bytes_below(&dir.join("log")) + bytes_below(&dir.join("snapshots"));
+        // The node deletes these files before it needs their space.
+        stored += damaged_bytes(dir);
         nodes += 1;
     }
     Ok(DiskSpace { free: free_bytes(dir)?, stored, nodes: nodes.max(1) })

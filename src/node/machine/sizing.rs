@@ -126,6 +126,12 @@ impl Sizing {
         })
     }
 
+    /// Whether stores and a log of these sizes may soon need more than the free space. May block.
+    pub(crate) fn is_disk_tight(&self, stored: u64, log_bytes: u64) -> bool {
+        let needed = reserved_bytes(self.disk_bytes, stored, log_bytes);
+        (self.resources.disk)().is_ok_and(|space| space.free / space.nodes < needed)
+    }
+
     /// Returns the budgets for calls and watchers. `resident` is the size of all stores with their histories.
     pub(crate) fn memory(&self, config: &Config, resident: Arc<AtomicU64>) -> Arc<Memory> {
         let plan = self.plan;

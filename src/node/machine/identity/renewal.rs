@@ -13,7 +13,7 @@ use super::{
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
 use crate::logic::ids::NodeId;
 use crate::node::exit::Failure;
-use crate::node::machine::disk::storage_failure;
+use crate::node::machine::disk::{bytes_below, storage_failure};
 use crate::node::machine::environment::NodeFiles;
 use crate::storage::{RealDisk, StorageError, create_durably};
 
@@ -25,6 +25,22 @@ const DIVERGED: &str = "diverged-";
 
 /// How long the threads of a node may still use its files after the node has stopped.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Returns the folders of a data directory with old files whose data other nodes have, too.
+fn damaged_folders(dir: &Path) -> impl Iterator<Item = PathBuf> {
+    let entries = fs::read_dir(dir.join(SET_ASIDE)).into_iter().flatten().flatten();
+    entries.filter(|entry| entry.file_name().to_string_lossy().starts_with(DAMAGED)).map(|entry| entry.path())
+}
+
+/// Returns the space that [`delete_damaged`] would free.
+pub(crate) fn damaged_bytes(dir: &Path) -> u64 {
+    damaged_folders(dir).map(|folder| bytes_below(&folder)).sum()
+}
+
+/// Deletes the files that heals have set aside, except those that may have the only copy of a write.
+pub(crate) fn delete_damaged(dir: &Path) -> Result<(), Failure> {
+    damaged_folders(dir).try_for_each(|folder| delete(&folder))
+}
 
 /// What a readable identity file says.
 pub(crate) struct Owner {
@@ -67,11 +83,7 @@ impl DistrustedDir {
         files.check_in_place()?;
         let all = self.path.join(SET_ASIDE);
         // A majority has all that these files had, and the disk must not fill up with them.
-        for entry in fs::read_dir(&all).into_iter().flatten().flatten() {
-            if entry.file_name().to_string_lossy().starts_with(DAMAGED) {
-                delete(&entry.path())?;
-            }
-        }
+        delete_damaged(&self.path)?;
         files.write_distrust(Some(distrust))?;
         // The name is the same when an interrupted heal is repeated, as long as the old identity is there.
         let old_store = self.owner().map_or(store, |owner| owner.store);
