@@ -233,6 +233,10 @@ impl Log {
     /// Like [`Log::maintain`], but without the file tasks that another thread can do.
     pub(super) fn collect(&mut self) -> Result<(), StorageError> {
         self.check_running()?;
+        for id in std::mem::take(&mut self.leftovers) {
+            // If this fails, the next start finds the file again.
+            let _ = self.disk.remove(&segment_name(id));
+        }
         if self.segments.back().is_some_and(|active| active.id > self.held_until) {
             self.release_segments().or_else(StorageError::ignore_unless_fatal)?;
         }

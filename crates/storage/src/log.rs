@@ -116,6 +116,8 @@ pub struct Log {
     /// After a start with damage, nothing is released while the last segment has at most this number. The snapshots
     /// may turn out to be damaged, too.
     pub(super) held_until: u32,
+    /// Released segments that a copy has left behind. Opening the log keeps them, so that a check deletes no data.
+    pub(super) leftovers: Vec<u32>,
 }
 
 impl Log {

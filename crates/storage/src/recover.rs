@@ -49,7 +49,7 @@ pub(super) fn open(
     if !mutant!(NamesUnsyncedAtOpen) {
         disk.sync_dir().map_err(|error| StorageError::failed("sync", "the log directory", &error))?;
     }
-    let (ids, spares) = inventory(&*disk, &options)?;
+    let (mut ids, spares) = inventory(&*disk, &options)?;
     if ids.is_empty() && options.must_exist {
         return Err(StorageError::Unusable(format!(
             "the log is missing: the directory `log` in the data directory contains no segment, but this node has \
@@ -57,31 +57,47 @@ pub(super) fn open(
              lost, {REPLACE_NODE}"
         )));
     }
-    let log = Log {
-        disk,
-        options,
-        load: entries,
-        shards: BTreeMap::new(),
-        segments: VecDeque::new(),
-        active: String::new(),
-        offset: 0,
-        is_reopened: !ids.is_empty(),
-        without_note: Vec::new(),
-        seq: 1,
-        spares,
-        buffer: Vec::new(),
-        pinning: Vec::new(),
-        rounds: ROUNDS,
-        considered: Vec::new(),
-        stopped: false,
-        sealed: None,
-        is_seal_due: false,
-        damage: BTreeMap::new(),
-        damage_found: 0,
-        stranded: BTreeMap::new(),
-        held_until: 0,
+    // A copy in two passes leaves segments that the log has released meanwhile, with a gap after them.
+    let first = ids.windows(2).rposition(|pair| pair[1] != pair[0] + 1).map_or(0, |gap| gap + 1);
+    let leftovers: Vec<u32> = ids.drain(..first).collect();
+    let opened = replay_all(Replay::new(disk, options, entries, spares), ids);
+    let Some(&before_gap) = leftovers.last() else { return opened };
+    match opened {
+        Ok((mut log, mut recovered)) if leftovers.iter().all(|id| precedes(*id, &log)) => {
+            let note =
+                |id: &u32| format!("{} is left from an earlier copy, and is not needed", segment_name(*id));
+            recovered.notes.extend(leftovers.iter().map(note));
+            log.leftovers = leftovers;
+            Ok((log, recovered))
+        }
+        Ok(_) | Err(StorageError::Damaged { .. }) => Err(missing_behind(before_gap)),
+        Err(error) => Err(error),
+    }
+}
+
+/// Whether a segment shows an earlier state of the same replicas. Its number does not prove that, because the numbers
+/// start again after a heal.
+fn precedes(id: u32, log: &Log) -> bool {
+    let mut replay = Replay::new(log.disk.clone(), log.options.clone(), log.load, Spares::default());
+    let is_readable =
+        load(&*log.disk, id, Vec::new()).and_then(|mut image| replay.segment(&mut image)).is_ok();
+    let progress = |shard: &ShardLog| {
+        let birth = shard.meta.incarnation.birth;
+        (
+            birth.term,
+            birth.index,
+            shard.meta.incarnation.removed,
+            shard.meta.hard_state.term,
+            shard.meta.compacted.index,
+        )
     };
-    let mut replay = Replay { log, is_followed: false, notes: Vec::new(), holes: Holes::default() };
+    let is_earlier = |(id, old)| log.shards.get(id).is_some_and(|new| progress(old) <= progress(new));
+    is_readable && !replay.log.shards.is_empty() && replay.log.shards.iter().all(is_earlier)
+}
+
+/// Replays consecutive segments, and checks that they are a complete log.
+fn replay_all(mut replay: Replay, ids: Vec<u32>) -> Result<(Log, Recovered), StorageError> {
+    replay.log.is_reopened = !ids.is_empty();
     // New memory for each segment would take longer to touch than the segment takes to check.
     let mut buffer = Vec::new();
     for id in ids {
@@ -109,7 +125,7 @@ pub(super) fn open(
             log.check_free_space()?;
         }
     }
-    let shards = log.read_shards(log.shards.keys().copied(), entries)?;
+    let shards = log.read_shards(log.shards.keys().copied(), log.load)?;
     Ok((log, Recovered { shards, notes }))
 }
 
@@ -134,11 +150,6 @@ fn inventory(disk: &dyn Disk, options: &LogOptions) -> Result<(Vec<u32>, Spares)
                     .map_err(|error| StorageError::failed("write", &name, &error))?;
                 spares.found(number, bytes);
             }
-        }
-    }
-    for pair in ids.windows(2) {
-        if pair[1] != pair[0] + 1 {
-            return Err(missing_behind(pair[0]));
         }
     }
     Ok((ids, spares))
@@ -174,6 +185,35 @@ fn load(disk: &dyn Disk, id: u32, mut bytes: Vec<u8>) -> Result<Image, StorageEr
 }
 
 impl Replay {
+    fn new(disk: Arc<dyn Disk>, options: LogOptions, entries: Load, spares: Spares) -> Replay {
+        let log = Log {
+            disk,
+            options,
+            load: entries,
+            shards: BTreeMap::new(),
+            segments: VecDeque::new(),
+            active: String::new(),
+            offset: 0,
+            is_reopened: false,
+            without_note: Vec::new(),
+            seq: 1,
+            spares,
+            buffer: Vec::new(),
+            pinning: Vec::new(),
+            rounds: ROUNDS,
+            considered: Vec::new(),
+            stopped: false,
+            sealed: None,
+            is_seal_due: false,
+            damage: BTreeMap::new(),
+            damage_found: 0,
+            stranded: BTreeMap::new(),
+            held_until: 0,
+            leftovers: Vec::new(),
+        };
+        Replay { log, is_followed: false, notes: Vec::new(), holes: Holes::default() }
+    }
+
     /// Replays a segment.
     fn segment(&mut self, image: &mut Image) -> Result<(), StorageError> {
         if !self.log.segments.is_empty() && !self.is_followed {

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use quorate_logic::ids::{NodeId, ShardId};
-use quorate_logic::raft::entry::SnapshotMeta;
+use quorate_logic::ids::{LogPosition, NodeId, ShardId};
+use quorate_logic::raft::entry::{Incarnation, SnapshotMeta};
 use quorate_storage::{Batch, Disk, Log, LogOptions, ScrubCursor, SimDisk, SnapshotMark, StorageError};
 
 use crate::model::Model;
@@ -152,4 +152,63 @@ fn an_open_log_replaces_damaged_and_missing_segments() {
         }
         world.repair(seed);
     }
+}
+
+fn segments(disk: &SimDisk) -> Vec<(String, Vec<u8>)> {
+    let read = |(name, length): (String, u64)| {
+        let mut bytes = vec![0; length as usize];
+        disk.read(&name, 0, &mut bytes).expect("a segment");
+        (name, bytes)
+    };
+    disk.files().into_iter().filter(|(name, _)| name.ends_with(".wal")).map(read).collect()
+}
+
+/// Adds those of the files that the disk lacks.
+fn add_missing(disk: &SimDisk, files: Vec<(String, Vec<u8>)>) {
+    let present = disk.list().expect("readable");
+    for (name, bytes) in files.into_iter().filter(|(name, _)| !present.contains(name)) {
+        disk.create(&name).and_then(|()| disk.write_durable(&name, 0, &bytes)).expect("enough space");
+    }
+    disk.sync_dir().expect("it works");
+}
+
+/// As after two passes of `rsync` without `--delete`.
+#[test]
+fn segments_of_an_earlier_copy_are_no_damage() {
+    let is_leftover = |note: &String| note.contains("earlier copy");
+    let mut gaps = 0;
+    for seed in 0..200 {
+        let mut world = World::new(seed);
+        let first_pass = segments(&world.disk);
+        world.write_some(80);
+        world.take_snapshots(true);
+        world.write_some(20);
+        world.log.seal().expect("enough space");
+        add_missing(&world.disk, first_pass);
+        let notes = world.reopen(seed).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
+        gaps += u32::from(notes.iter().any(is_leftover));
+        world.write_some(3);
+        world.log.seal().expect("enough space");
+        world.disk.sync_dir().expect("it works");
+        assert!(!world.reopen(seed).expect("it opens again").iter().any(is_leftover), "seed {seed}");
+    }
+    assert!(gaps > 50, "only {gaps} logs had a gap");
+}
+
+/// The numbers start again after a heal, so the old copy has the higher ones.
+#[test]
+fn segments_of_an_earlier_log_do_not_replace_the_present_one() {
+    let mut old = World::new(1);
+    for _ in 0..10 {
+        old.write_some(80);
+        old.take_snapshots(true);
+    }
+    let disk = Arc::new(SimDisk::new(2));
+    let (mut log, _) = Log::open(disk.clone(), options()).expect("an empty disk");
+    let incarnation =
+        Some(Incarnation { birth: LogPosition { index: 1 << 40, term: 1 << 40 }, removed: false });
+    log.append(&[Batch { incarnation, ..Batch::new(ShardId(1)) }]).expect("enough space");
+    drop(log);
+    add_missing(&disk, segments(&old.disk));
+    assert!(matches!(Log::open(disk, options()), Err(StorageError::Damaged { .. })));
 }
