@@ -198,7 +198,7 @@ fn print_changed(json: bool, name: &str) -> Result<u8, Failure> {
 
 async fn set_password(client: &Client, name: &str, password: &str) -> Result<(), Failure> {
     // At the first levels, only another hash ends the tokens.
-    let may_keep_hash = client.cluster().await?.level >= VISITORS;
+    let may_keep_hash = client.await_cluster().await?.level >= VISITORS;
     let accounts = client.roster(may_keep_hash).await?.accounts;
     // The cluster accepts the change without an effect, as etcd does.
     if *accounts.secret_of(name) == Secret::NoPassword {
@@ -211,7 +211,7 @@ async fn set_password(client: &Client, name: &str, password: &str) -> Result<(),
 
 /// Any node answers. Only an administrator sees the roles.
 async fn visible_users(client: &Client) -> Result<Roster, ClerkError> {
-    let map = client.cluster().await?;
+    let map = client.await_cluster().await?;
     let has_accounts = |user: &User| user.access.etcd_rules || has_ranges(&user.access);
     if map.level >= ACCOUNTS && map.users.values().any(has_accounts) {
         match client.with_consistency(Consistency::Stale).roster(false).await {

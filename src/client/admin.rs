@@ -60,6 +60,18 @@ impl Client {
         self.cluster_map(AdminRequest::Cluster).await
     }
 
+    /// Like [`cluster`](Self::cluster), but waits until the deadline for a cluster that is still being created.
+    pub(crate) async fn await_cluster(&self) -> Result<ClusterMap, ClerkError> {
+        match self.cluster().await {
+            // This request waits for a leader.
+            Err(refusal @ ClerkError::Invalid(_)) => match self.cluster_at(u64::MAX).await {
+                Err(ClerkError::Timeout { .. }) => Err(refusal),
+                outcome => outcome,
+            },
+            outcome => outcome,
+        }
+    }
+
     /// Returns an earlier cluster map, or the newest if `number` is higher. The last thousand are kept.
     ///
     /// # Errors
@@ -96,7 +108,7 @@ impl Client {
     /// off, nodes below feature level [`RIGHTS`] close its connections, and refuse it instead of answering.
     #[doc(hidden)]
     pub async fn turn_logins_on(&self) -> Result<(), ClerkError> {
-        let is_answered = self.cluster().await?.level >= RIGHTS;
+        let is_answered = self.await_cluster().await?.level >= RIGHTS;
         match self.change_accounts(AccountChange::Enable).await {
             outcome if is_answered => outcome,
             Err(ClerkError::PermissionDenied(_)) => Ok(()),

@@ -46,7 +46,7 @@ impl Client {
     pub async fn submit_job(&self, token: u64, plan: Plan) -> Result<JobId, ClerkError> {
         if plan.setup.job.level() > FIRST {
             // A coordinator of an earlier release would accept the job.
-            plan.setup.job.check_level(self.cluster().await?.level).map_err(ClerkError::Invalid)?;
+            plan.setup.job.check_level(self.await_cluster().await?.level).map_err(ClerkError::Invalid)?;
         }
         match self.mapreduce(MapReduceRequest::Submit { token, plan: Box::new(plan) }).await? {
             MapReduceReply::Submitted { job } => Ok(job),

@@ -5,6 +5,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use quorate::logic::ids::{NodeId, ShardId};
+use quorate::node::backup;
 use quorate::node::exit::DAMAGED;
 use quorate::sim::panics::INJECTED_PANIC;
 use quorate::sim::{Cluster, ClusterOptions, simulate};
@@ -95,4 +96,27 @@ fn dropping_a_cluster_with_running_nodes_leaks_nothing() {
         Rc::downgrade(&cluster.machine(NodeId(1)).latency)
     });
     assert!(owned.upgrade().is_none());
+}
+
+#[test]
+fn a_restore_waits_for_a_cluster_that_is_being_created() {
+    simulate(async || {
+        let old = Cluster::start(ClusterOptions::new(1, 1));
+        let client = old.client("client", |_| {}).await.expect("the client starts");
+        client.put("color", "red").await.expect("it is acknowledged");
+        let file = tempfile::NamedTempFile::new().expect("a temporary file");
+        let mut target = backup::Target::Stream(Box::new(file.reopen().expect("it exists")));
+        backup::save(&client, &mut target, &|_, _| {}).await.expect("it is saved");
+
+        let new = Cluster::start(ClusterOptions::new(2, 3));
+        new.crash(NodeId(3));
+        let client = new.client("client", |_| {}).await.expect("the client starts");
+        let client = client.with_deadline(Duration::from_secs(20));
+        let start_late = async {
+            new.run_for(Duration::from_secs(5)).await;
+            new.start_node(NodeId(3));
+        };
+        let (restored, ()) = tokio::join!(backup::restore(&client, &file, &|_| {}), start_late);
+        assert_eq!(restored.expect("it has waited"), 1);
+    });
 }

@@ -72,7 +72,7 @@ fn share(clients: u64, number: u64, conns: u64) -> u64 {
 pub(super) async fn find(load: &Load) -> Result<Found, Failure> {
     let client = load.target.client(load.args.cluster.timeout, true).await?;
     let sharding = client.sharding().await?;
-    let map = client.cluster().await?;
+    let map = client.await_cluster().await?;
     let started = Instant::now();
     let mut last_led = started;
     let _progress = Progress::waiting("waiting for the leaders".to_owned());

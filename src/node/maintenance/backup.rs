@@ -150,7 +150,7 @@ pub(crate) async fn save_with_summary(
     progress: &dyn Fn(u64, u64),
 ) -> Result<Summary, BackupError> {
     let mut warnings = Vec::new();
-    let mut map = client.cluster().await?;
+    let mut map = client.await_cluster().await?;
     let mut is_newest = false;
     if client.reads_stale() {
         warnings.push(MAY_BE_OLD.to_owned());
@@ -234,7 +234,7 @@ async fn save_shard(
     let mut tried = BTreeSet::new();
     for attempt in 1.. {
         // The shard may have moved to nodes that joined after the backup began.
-        let map = client.cluster().await?;
+        let map = client.await_cluster().await?;
         let Some((node, keys)) = replica(client, &map, shard, down, &mut tried).await else {
             let text = format!("no reachable node has a replica of {shard}");
             return Err(ClerkError::Unavailable(text).into());
@@ -556,7 +556,7 @@ fn is_loaded(client: &Client, reader: &Reader<'_>, options: &Options) -> Result<
 
 /// Plans a restore with ordinary puts.
 async fn plan_puts(client: &Client, mut reader: Reader<'_>) -> Result<Summary, BackupError> {
-    let map = client.cluster().await?;
+    let map = client.await_cluster().await?;
     // In the other cases, `prepare` finds the keys before anything is written.
     if map.level >= HISTORY
         && !client.has_key_prefix()
@@ -603,7 +603,7 @@ async fn restore_with_puts(
     options: &Options,
     progress: &dyn Fn(u64),
 ) -> Result<Summary, BackupError> {
-    let map = client.cluster().await?;
+    let map = client.await_cluster().await?;
     if map.level >= STORE_LEVELS {
         // Ordinary puts cannot fill the shards that have started closed.
         load::open_empty(client, map.shards, LoadStatus::is_closed_since_start).await?;
@@ -679,7 +679,7 @@ async fn prepare(client: &Client, id: u64, seen_revision: Revision) -> Result<()
         }
         None => {}
     }
-    let map = client.cluster().await?;
+    let map = client.await_cluster().await?;
     // The internal keys of the cluster lie between the two ranges.
     let behind = Range::prefix(RESERVED_KEYS).end;
     for shard in (1..=map.shards).map(ShardId) {

@@ -115,7 +115,7 @@ struct Destination<'a> {
 
 /// Returns the keys of the port with this name, after checking that its shard can take an import.
 pub(crate) async fn prepare(client: &Client, port: &str) -> Result<Keyspace, Failure> {
-    let map = client.cluster().await?;
+    let map = client.await_cluster().await?;
     if map.shards > 1 && port.is_empty() {
         let text =
             format!("the cluster has {} shards; pass --port with the etcd.name of its nodes", map.shards);
@@ -144,7 +144,7 @@ pub(crate) async fn prepare(client: &Client, port: &str) -> Result<Keyspace, Fai
 
 /// Removes what unfinished imports and restores have written, and opens their shards. Returns those.
 pub(crate) async fn cancel(client: &Client) -> Result<Vec<ShardId>, Failure> {
-    Ok(load::open_empty(client, client.cluster().await?.shards, |status| status.closed).await?)
+    Ok(load::open_empty(client, client.await_cluster().await?.shards, |status| status.closed).await?)
 }
 
 /// Adds to an error what it means for the cluster, once the import has begun.

@@ -104,7 +104,7 @@ pub(super) async fn behind_logins<T, E: From<ClerkError>>(
     if !has_logins {
         return open(client).await;
     }
-    if client.cluster().await?.level < ACCOUNTS {
+    if client.await_cluster().await?.level < ACCOUNTS {
         warnings.push(format!("a node has an older version, so {NO_LOGINS}"));
         return open(client).await;
     }

@@ -103,7 +103,7 @@ pub(super) fn size_of(record: &Record) -> u64 {
 impl Plan {
     /// Asks the nodes of a cluster for their capacities. Those that do not answer do not limit its shards either.
     pub(super) async fn for_cluster(client: &Client) -> Result<Plan, ClerkError> {
-        let map = client.cluster().await?;
+        let map = client.await_cluster().await?;
         Ok(Plan::new(map.shards, &replicas(client, &map).await))
     }
 

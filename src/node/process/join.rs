@@ -93,7 +93,7 @@ pub(crate) async fn enter(
     };
     let client = Client::local(options).await.map_err(|error| unavailable(endpoints, &error))?;
     tracing::info!(target: LOG, address, "joining the cluster at {}", endpoints.join(", "));
-    let map = client.cluster().await.map_err(|error| unavailable(endpoints, &error))?;
+    let map = client.await_cluster().await.map_err(|error| unavailable(endpoints, &error))?;
     if map.level > config.internal.level {
         let version = env!("CARGO_PKG_VERSION");
         let supported = config.internal.level;

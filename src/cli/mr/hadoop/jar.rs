@@ -88,7 +88,8 @@ fn place(translation: &Translation, cluster: Option<&ClusterArgs>) -> Result<Pla
     let Some(cluster) = cluster else { return Ok(Place::ThisMachine) };
     let matters = has_combiner_command(translation)
         || translation.options.shipped.iter().any(|shipped| shipped.is_archive);
-    let is_old = matters && cluster.run(async |client| Ok(client.cluster().await?.level))? < HADOOP_OPTIONS;
+    let is_old =
+        matters && cluster.run(async |client| Ok(client.await_cluster().await?.level))? < HADOOP_OPTIONS;
     Ok(if is_old { Place::OldCluster } else { Place::Cluster })
 }
 

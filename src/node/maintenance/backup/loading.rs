@@ -34,7 +34,7 @@ impl Shards {
         id: u64,
         is_copy: bool,
     ) -> Result<Shards, BackupError> {
-        let map = client.cluster().await?;
+        let map = client.await_cluster().await?;
         let sharding = Sharding::new(map.shards);
         let wanted: Vec<ShardId> = sharding.all().filter(|shard| contents.fills(sharding, *shard)).collect();
         let statuses = try_join_all(wanted.iter().map(|shard| client.load_status(*shard))).await?;

@@ -72,7 +72,7 @@ impl Copies {
     async fn choose(client: &Client) -> Result<Copies, ClerkError> {
         // Waiting for a node that is down would let the other replicas forget the revision.
         let client = client.failing_fast();
-        let map = client.cluster().await?;
+        let map = client.await_cluster().await?;
         let asked = ask_statuses(&client, &map).await;
         let mut replicas = shards(&asked);
         // Copies take memory, so they are spread over the followers.

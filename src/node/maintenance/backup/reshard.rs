@@ -170,8 +170,8 @@ impl Reshard<'_> {
     }
 
     async fn clusters(&self) -> Result<Clusters, BackupError> {
-        let old = self.old.cluster().await?;
-        let new = self.new.cluster().await?;
+        let old = self.old.await_cluster().await?;
+        let new = self.new.await_cluster().await?;
         if old.shards == new.shards {
             return refused(format!(
                 "both clusters have the same number of shards, {}; set cluster.shards before the new one first starts",

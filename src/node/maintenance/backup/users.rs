@@ -22,7 +22,7 @@ pub(in crate::node::maintenance) async fn assess(
 ) -> Result<(), ClerkError> {
     let has_accounts = !(roster.accounts.users.is_empty() && roster.accounts.roles.is_empty());
     let mut existing = Roster::default();
-    if has_accounts && client.cluster().await?.level >= ACCOUNTS {
+    if has_accounts && client.await_cluster().await?.level >= ACCOUNTS {
         existing = client.roster(true).await?;
     } else if !saved.is_empty() || had_other_load {
         existing.users = client.cluster_at(u64::MAX).await?.users;
@@ -154,7 +154,7 @@ pub(in crate::node::maintenance) async fn merge(
     if saved.accounts.users.is_empty() && saved.accounts.roles.is_empty() {
         return Ok(());
     }
-    if client.cluster().await?.level < ACCOUNTS {
+    if client.await_cluster().await?.level < ACCOUNTS {
         let text = "the users with passwords and the roles were left out, because a node has an older version; \
                     `quorate status` names it";
         summary.warnings.push(text.to_owned());
