@@ -8,7 +8,7 @@ use super::output;
 use super::progress::Progress;
 use super::text::counted;
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::check::own_dir_of_member;
+use crate::node::maintenance::check::{is_set_aside_by_member, own_dir_of_member};
 use crate::node::maintenance::salvage::{Options, Salvaged, salvage};
 
 /// Save what is readable in the damaged data directories of stopped nodes.
@@ -50,7 +50,8 @@ impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let dirs: Vec<_> =
             self.dirs.iter().map(|dir| own_dir_of_member(dir).unwrap_or_else(|| dir.clone())).collect();
-        let for_etcd = self.format.map_or(dirs != self.dirs, |format| format == Format::Etcd);
+        let is_of_member = dirs != self.dirs || dirs.iter().any(|dir| is_set_aside_by_member(dir));
+        let for_etcd = self.format.map_or(is_of_member, |format| format == Format::Etcd);
         let waiting = Progress::waiting("reading the directories".to_owned());
         let Salvaged { keys, damage, shards } =
             salvage(&dirs, &self.file, Options { for_etcd, past_gaps: self.past_gaps })?;

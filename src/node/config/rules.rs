@@ -325,6 +325,19 @@ impl Rules<'_, '_> {
         if let Some(http) = self.config.http_address(NodeId(1)) {
             self.require("http.address", check_listening(&http));
         }
+        let shared_http = |id| {
+            let http = self.config.http_address(id).filter(|http| !http.ends_with(":0"))?;
+            let all = self.config.addresses(id).chain(self.config.etcd_addresses(id));
+            (all.filter(|other| *other == http).count() > 1).then_some(http)
+        };
+        // A node that joins has no ID yet.
+        let mut ids = nodes.iter().map(|node| node.id).chain(nodes.is_empty().then_some(NodeId(1)));
+        if let Some(http) = ids.find_map(shared_http) {
+            self.report(
+                "http.address",
+                format!("the node already listens on \"{http}\"; choose another port"),
+            );
+        }
         for (i, node) in nodes.iter().enumerate() {
             let path = |key: &str| format!("cluster.nodes[{i}].{key}");
             if node.id.0 == 0 {
@@ -432,6 +445,18 @@ mod tests {
                 RANGES.iter().find(|row| row.0 == path).unwrap_or_else(|| panic!("no range for {path}"));
             assert!((row.1..=row.2).contains(&default), "the default of {path} is out of its own range");
         }
+    }
+
+    #[test]
+    fn the_http_port_needs_its_own_address() {
+        let parse = |port| {
+            let text = format!(
+                "[[cluster.nodes]]\nid = 2\naddress = 'localhost:7102'\n[http]\naddress = 'localhost:{port}'"
+            );
+            Config::parse(&text, "test")
+        };
+        assert!(parse("720{id}").is_ok());
+        assert!(parse("710{id}").is_err_and(|problems| problems.to_string().contains("already listens")));
     }
 
     #[test]

@@ -31,7 +31,10 @@ pub(crate) use self::files::OwnFiles;
 pub use self::files::RealFiles;
 use self::files::{LOG_NOTE_FILE, MAP_FILE};
 pub(super) use self::modes::make_private;
-pub(crate) use self::renewal::{DistrustedDir, Owner, damaged_bytes, delete_damaged};
+pub(crate) use self::renewal::{DistrustedDir, Owner, SET_ASIDE, damaged_bytes, delete_damaged};
+
+/// The log target, which users filter by.
+const LOG: &str = "quorate::node::identity";
 
 /// Version of the layout of a data directory.
 pub const FORMAT: u32 = 2;
@@ -186,7 +189,13 @@ impl DataDir {
     }
 
     fn delete_contents(&self) -> Result<(), Failure> {
-        NODE_FILES.iter().try_for_each(|name| delete(&self.path.join(name)))
+        NODE_FILES.iter().try_for_each(|name| delete(&self.path.join(name)))?;
+        delete_damaged(&self.path)?;
+        let set_aside = self.path.join(SET_ASIDE);
+        if fs::remove_dir(&set_aside).is_err_and(|error| error.kind() == io::ErrorKind::DirectoryNotEmpty) {
+            tracing::warn!(target: LOG, "{} is kept, because it may have writes that the cluster lacks", set_aside.display());
+        }
+        Ok(())
     }
 
     /// Returns the cluster and the node that own a directory, or `None` if it has no owner yet.
@@ -376,7 +385,7 @@ pub(crate) fn check_unused(dir: &Path) -> Result<(), Failure> {
     let harmless = [
         LOCK_FILE,
         "lost+found",
-        renewal::SET_ASIDE,
+        SET_ASIDE,
         JOINING_FILE,
         &temporary_name(IDENTITY_FILE),
         &temporary_name(JOINING_FILE),

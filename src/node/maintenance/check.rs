@@ -20,7 +20,7 @@ use crate::node::config::{Config, settings};
 use crate::node::exit::{DAMAGED, Failure, REFUSED};
 use crate::node::machine::disk::storage_failure;
 use crate::node::machine::environment::NodeFiles;
-use crate::node::machine::identity::{DataDir, check_unused};
+use crate::node::machine::identity::{DataDir, SET_ASIDE, check_unused};
 use crate::storage::{
     Disk, Log, LogOptions, REPLACE_NODE, RealDisk, Recovered, RecoveredShard, SnapshotStore,
 };
@@ -167,6 +167,13 @@ pub(in crate::node) fn check_replicas(
 pub(crate) fn own_dir_of_member(path: &Path) -> Option<PathBuf> {
     let own = path.join(OWN_DIR);
     (own.is_dir() && !path.join("snapshots").exists()).then_some(own)
+}
+
+/// Whether this is a folder in which a member of etcd has set its files aside.
+pub(crate) fn is_set_aside_by_member(path: &Path) -> bool {
+    let path = path.canonicalize().unwrap_or_default();
+    path.parent().is_some_and(|all| all.ends_with(Path::new(OWN_DIR).join(SET_ASIDE)))
+        && path.ancestors().nth(3).is_some_and(takeover::Fence::is_in)
 }
 
 /// Checks a data directory. This changes nothing: the node can be started afterwards.

@@ -107,7 +107,9 @@ pub(super) fn run_once(config: &Config, id: NodeId) -> Result<(), Failure> {
             started = start => started?,
         };
         drop(starting);
-        tracing::info!(target: LOG, node = id.0, version = env!("CARGO_PKG_VERSION"), "node is up");
+        let dir = std::path::absolute(config.data_dir(id)).unwrap_or_else(|_| config.data_dir(id));
+        let version = env!("CARGO_PKG_VERSION");
+        tracing::info!(target: LOG, node = id.0, version, data_dir = %dir.display(), "node is up");
         let ready = notify::report_when(node.ready());
         let (outcome, is_down) = tokio::select! {
             never = ready => match never {},

@@ -18,7 +18,7 @@ use crate::node::machine::environment::NodeFiles;
 use crate::storage::{RealDisk, StorageError, create_durably};
 
 /// The folder with the earlier files of a node.
-pub(super) const SET_ASIDE: &str = "set-aside";
+pub(crate) const SET_ASIDE: &str = "set-aside";
 /// The beginnings of the names in that folder.
 const DAMAGED: &str = "damaged-";
 const DIVERGED: &str = "diverged-";

@@ -150,3 +150,13 @@ fn files_that_are_not_text_are_damaged() {
     fs::write(root.path().join(IDENTITY_FILE), [0xff]).expect("written");
     assert_eq!(open(root.path()).expect_err("damaged").code, DAMAGED);
 }
+
+#[test]
+fn a_removed_node_keeps_only_files_that_may_have_the_last_copy_of_a_write() {
+    let root = tempfile::tempdir().expect("a directory");
+    let data = DataDir::open(root.path(), "local", NodeId(1)).expect("a new directory");
+    let folders = ["damaged-1", "diverged-2"].map(|name| root.path().join(SET_ASIDE).join(name));
+    folders.iter().try_for_each(fs::create_dir_all).expect("created");
+    data.retire(Path::new("")).expect("deleted");
+    assert_eq!(folders.map(|folder| folder.exists()), [false, true]);
+}

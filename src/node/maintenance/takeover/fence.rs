@@ -34,6 +34,11 @@ pub(crate) struct Fence {
 }
 
 impl Fence {
+    /// Whether this is the `--data-dir` of a member that has run.
+    pub(crate) fn is_in(data_dir: &Path) -> bool {
+        data_dir.join(FENCE_FILE).is_file()
+    }
+
     /// Must be called after the takeover, and before the node serves. A failure is only logged, because
     /// earlier releases needed no right to write outside of its own directory.
     pub(crate) fn raise(places: &Places) -> Fence {
