@@ -127,10 +127,10 @@ impl Raft {
         };
         let keeps_live_voters = wanted.iter().filter(|node| is_ready(node)).count()
             >= voters.iter().filter(|node| answers(node)).count();
-        let holds_up_others = ready.len() > late.len() || (!ready.is_empty() && keeps_live_voters);
-        late.is_empty()
-            || (late.iter().all(is_overdue) && (holds_up_others || mutant!(DropsReplicaForSilentNode)))
-            || mutant!(PromotesTooEarly)
+        let holds_up_others = ready.len() > late.len()
+            || (!ready.is_empty() && keeps_live_voters)
+            || mutant!(DropsReplicaForSilentNode);
+        late.is_empty() || (late.iter().all(is_overdue) && holds_up_others) || mutant!(PromotesTooEarly)
     }
 
     fn has_contact(&self, progress: &Progress) -> bool {

@@ -206,10 +206,8 @@ impl Machine {
         self.check_not_overdue(&new.part, claims)?;
         let revision = self.state.revision;
         let vote = self.vote(&new.part);
-        assert!(
-            self.state.revision == revision || mutant!(TxnByHalves) || mutant!(UndoneTxnEmits),
-            "a trial changes nothing"
-        );
+        let is_undone = self.state.revision == revision || mutant!(TxnByHalves);
+        assert!(is_undone || mutant!(UndoneTxnEmits), "a trial changes nothing");
         // The vote is a promise to carry out either branch. The reservation is in the same entry, so every later leader
         // of this shard keeps that promise.
         if matches!(vote, Vote::Prepared { .. }) {
