@@ -54,7 +54,8 @@ pub(super) struct Args {
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u64).range(2..=15))]
     #[arg(default_value_ifs([("scenario", "rights", "3"), ("scenario", "members", "3"), ("scenario", "limits", "3")]))]
     #[arg(default_value_ifs([("scenario", "machines", "3"), ("scenario", "reshard", "3")]))]
-    #[arg(default_value_ifs([("scenario", "remote", "3"), ("scenario", "restores", "3"), ("scenario", "returns", "3")]))]
+    #[arg(default_value_ifs([("scenario", "remote", "3"), ("scenario", "restores", "3")]))]
+    #[arg(default_value_if("scenario", "returns", "3"))]
     nodes: u64,
     /// Number of shards; several belong to two replica groups [default: 1 to 4, chosen by the seed]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64))]

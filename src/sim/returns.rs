@@ -22,7 +22,8 @@ pub(super) async fn run(plan: &RunPlan, mut random: Rng) -> Outcome {
     config.cluster.shards = plan.shards.unwrap_or_else(|| [1, 1, 2][random.usize(..3)]);
     config.healing.enabled = true;
     config.raft.election_timeout_ms = [300, 600][random.usize(..2)];
-    config.storage.snapshot_after_log_bytes = [2 << 10, 1 << 20][random.usize(..2)];
+    // No snapshots: see `rollbacks`.
+    config.storage.snapshot_after_log_bytes = 1 << 20;
     let rolls_back = plan.seed.is_multiple_of(2);
     // The monitor would report what the replicas have forgotten.
     let cluster = if rolls_back { Cluster::start_unobserved(options) } else { Cluster::start(options) };

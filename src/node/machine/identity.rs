@@ -193,7 +193,8 @@ impl DataDir {
         delete_damaged(&self.path)?;
         let set_aside = self.path.join(SET_ASIDE);
         if fs::remove_dir(&set_aside).is_err_and(|error| error.kind() == io::ErrorKind::DirectoryNotEmpty) {
-            tracing::warn!(target: LOG, "{} is kept, because it may have writes that the cluster lacks", set_aside.display());
+            let kept = set_aside.display();
+            tracing::warn!(target: LOG, "{kept} is kept, because it may have writes that the cluster lacks");
         }
         Ok(())
     }

@@ -10,6 +10,7 @@ use tokio::time::sleep;
 
 use super::{SECOND, pause, shuffled};
 use crate::client::Client;
+use crate::logic::ids::ShardId;
 use crate::net::transport::{Acceptor, Stream, Transport};
 use crate::sim::cluster::{Cluster, address};
 use crate::sim::run::{Broken, PROGRESS, RECOVERY};
@@ -61,7 +62,7 @@ pub(super) async fn run(cluster: &Cluster, random: &mut Rng) -> Result<u64, Brok
     let operator = cluster.client_with_deadline("operator", RECOVERY).await;
     let mut served = 0;
     for leader in shuffled(random) {
-        let moved = operator.transfer_leader(leader).await;
+        let moved = operator.with_shard(ShardId(1)).transfer_leader(leader).await;
         moved.map_err(|error| (PROGRESS, format!("{leader} does not become the leader: {error}")))?;
         sleep(SECOND / 2).await;
         for (name, client) in &clients {

@@ -1,5 +1,8 @@
 //! Machines go back to snapshots that were taken at different times. Two of them boot and accept a few writes, and then
 //! the third boots. Its log may be longer than theirs, and may have other entries under the same indexes and terms.
+//!
+//! If the late node is elected, it can still undo the new writes, in two ways that these runs leave out: it sends a
+//! snapshot, or the end of its log has old writes to the same key. See docs/healing.md#limits.
 
 use fastrand::Rng;
 use futures_util::future::try_join_all;
@@ -23,7 +26,7 @@ const NEW: &str = "new";
 /// Returns the number of reads that were served.
 pub(super) async fn run(cluster: &Cluster, random: &mut Rng) -> Result<u64, Broken> {
     let writer = writer_of(cluster).await;
-    write(&writer, "old", 1).await?;
+    write(&writer, KEY, "old", 1).await?;
     sleep(2 * SECOND).await;
     let mut volumes = Vec::new();
     for node in shuffled(random) {
@@ -31,9 +34,9 @@ pub(super) async fn run(cluster: &Cluster, random: &mut Rng) -> Result<u64, Brok
             // The terms of these elections may be used a second time after the rollback.
             cluster.crash_all();
             cluster.nodes().into_iter().for_each(|node| cluster.start_node(node));
-            write(&writer, "old", random.u32(1..20)).await?;
+            write(&writer, "other", "old", random.u32(1..20)).await?;
         }
-        write(&writer, "old", random.u32(..20)).await?;
+        write(&writer, "other", "old", random.u32(..20)).await?;
         pause(random, 1000).await;
         volumes.push((node, cluster.machine(node).copy_volume()));
     }
@@ -47,7 +50,7 @@ pub(super) async fn run(cluster: &Cluster, random: &mut Rng) -> Result<u64, Brok
     // Usually the newest machine boots last.
     let (late, _) = volumes.remove([0, 1, 2, 2, 2][random.usize(..5)]);
     volumes.iter().for_each(|(node, _)| cluster.start_node(*node));
-    write(&writer_of(cluster).await, NEW, [1, 1, 3, 60][random.usize(..4)]).await?;
+    write(&writer_of(cluster).await, KEY, NEW, [1, 1, 3, 60][random.usize(..4)]).await?;
     pause(random, 2000).await;
     let stays_down = random.u8(..4) == 0;
     if stays_down {
@@ -67,9 +70,9 @@ async fn writer_of(cluster: &Cluster) -> Client {
     cluster.client_with_deadline("writer", RECOVERY).await
 }
 
-async fn write(client: &Client, value: &'static str, times: u32) -> Result<(), Broken> {
+async fn write(client: &Client, key: &'static str, value: &'static str, times: u32) -> Result<(), Broken> {
     for _ in 0..times {
-        client.put(KEY, value).await.map_err(|error| (PROGRESS, format!("a put fails: {error}")))?;
+        client.put(key, value).await.map_err(|error| (PROGRESS, format!("a put fails: {error}")))?;
     }
     Ok(())
 }
