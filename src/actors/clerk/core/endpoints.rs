@@ -216,6 +216,10 @@ impl Endpoints {
     /// that nodes have left.
     pub(super) fn link_up(&mut self, id: EndpointId, welcome: &Welcome, now: Duration) -> Vec<EndpointId> {
         let duplicate = self.of_node(welcome.node).filter(|&other| other != id);
+        // The node may have healed since it answered at another address.
+        for known in self.table.values_mut().filter(|e| e.node == Some(welcome.node)) {
+            known.store = Some(welcome.store);
+        }
         let Some(endpoint) = self.table.get_mut(&id) else { return vec![id] };
         endpoint.node = Some(welcome.node);
         endpoint.store = Some(welcome.store);
@@ -258,7 +262,11 @@ impl Endpoints {
         let is_obsolete =
             |_: &EndpointId, e: &mut Endpoint| !e.configured && e.link != Link::Up && !listed(e);
         let dropped = self.table.extract_if(.., is_obsolete).map(|(id, _)| id).collect();
-        for (_, address) in nodes {
+        for (node, address) in nodes {
+            // Every seed leads to the only node. Behind a tunnel, its own address may be that of another cluster.
+            if nodes.len() == 1 && connected.contains(node) {
+                break;
+            }
             let is_valid = !address.is_empty() && address.len() <= MAX_ADDRESS;
             if is_valid && !self.addresses().any(|known| known == address) {
                 self.insert(Endpoint { address: address.clone(), ..Endpoint::default() });
@@ -277,10 +285,10 @@ impl Endpoints {
     /// that address may reach a missing node.
     fn add_twins(&mut self, now: Duration) {
         for id in Vec::from_iter(self.up()) {
-            let Endpoint { ref address, configured, owner, node, .. } = self.table[&id];
+            let Endpoint { ref address, configured, owner, node, store, .. } = self.table[&id];
             if node != owner && (configured || owner.is_some()) {
                 let mut twin =
-                    Endpoint { address: address.clone(), configured, owner, ..Endpoint::default() };
+                    Endpoint { address: address.clone(), configured, owner, store, ..Endpoint::default() };
                 twin.pause_as_duplicate(node.expect("a connected node has named itself"), now);
                 self.insert(twin);
             }

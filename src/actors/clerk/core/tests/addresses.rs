@@ -106,3 +106,11 @@ fn all_nodes_are_found_through_a_load_balancer_alone() {
     }
     assert!(dialler.clerk.addresses().len() <= 7, "{:?}", dialler.clerk.addresses());
 }
+
+#[test]
+fn a_single_node_behind_a_tunnel_is_not_dialled_at_its_own_address() {
+    let Dialler { mut clerk, now, mut out, .. } = Dialler::new();
+    clerk.step(now, Input::Tick, &mut out);
+    clerk.step(now, Input::LinkUp { endpoint: out.dial[0].0, welcome: welcome(1, &[1]) }, &mut out);
+    assert!(clerk.addresses().iter().all(|address| address == SERVICE));
+}
