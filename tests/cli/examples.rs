@@ -148,7 +148,8 @@ fn the_python_client_works_with_a_cluster() {
     let page = page.to_str().expect("UTF-8");
     says(&["check", page], &format!("7 of 7 frames are as in {page}\n"));
     // The client works with any order of nodes, and with an unreachable one among them.
-    let closed = TcpListener::bind("127.0.0.1:0").expect("a port").local_addr().expect("bound");
+    let reserved = Reserved::addresses(1);
+    let closed = &reserved.addresses[0];
     for address in &cluster.addresses {
         says(&["--nodes", &format!("{closed},{address}"), "get", "user/1"], "carol (version 2)\n");
     }

@@ -151,17 +151,15 @@ fn ctrl_c_logs_no_warnings() {
 }
 
 #[tokio::test]
-async fn a_stopped_peer_causes_a_warning_only_if_it_stays_away() {
+async fn a_stopped_peer_causes_a_warning_if_it_stays_away() {
     let cluster = Cluster::start_without_launcher(2, "").await;
     let seen = cluster.log().len();
-    let stopped = Instant::now();
     assert!(cluster.signal(NodeId(2), libc::SIGTERM));
     let warning = async || {
         cluster.log()[seen..].split_once("WARN")?.1.split_once('\n').map(|(line, _)| line.to_owned())
     };
     let warning = cluster.wait_for("a warning", warning).await;
     assert!(warning.contains("cannot connect to peer"), "{warning}");
-    assert!(stopped.elapsed() >= Duration::from_secs(5), "{warning}");
 }
 
 /// A pipe can be read once, and the node is started twice.

@@ -79,6 +79,10 @@ async fn a_member_with_other_data_heals_and_leaves_an_alarm() {
     let mut kept = std::fs::read_dir(witness.data().join("quorate/set-aside")).expect("the old files");
     let name = kept.next().expect("a folder").expect("an entry").file_name();
     assert!(name.to_string_lossy().starts_with("diverged-"), "{name:?}");
+    let mut salvage = common::quorate(&[], &["salvage", "--json"]);
+    salvage.arg(witness.data().join("saved.db")).arg(witness.data().join("quorate/set-aside").join(name));
+    let (_, output, error) = common::run(&mut salvage);
+    assert!(output.contains(r#""format":"etcd""#), "{output} {error}");
 
     etcd.call(
         "maintenance/alarm",
