@@ -12,6 +12,9 @@ use crate::ids::{Index, NodeId, ShardId};
 /// The number of hashes that are kept of each node, for a replica that reaches their indexes late.
 pub const KEPT_DIGESTS: usize = 4;
 
+/// The reason with which a shard refuses requests during a [`Finding::Dispute`].
+pub const DISPUTE: &str = "replicas with different data (see `quorate status`)";
+
 /// The hash of a replica after an entry.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Digest {

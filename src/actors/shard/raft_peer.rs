@@ -28,6 +28,7 @@ use super::snapshot_schedule::Schedule;
 use super::snapshots::SnapshotIo;
 use crate::logic::capacity::{Allowance, StoreLimit, Stored};
 use crate::logic::cluster::Distrust;
+use crate::logic::comparison::DISPUTE;
 use crate::logic::ids::{Index, LogPosition, NodeId};
 use crate::logic::raft::entry::{Entry, SnapshotMark};
 use crate::logic::raft::message::Message as RaftMessage;
@@ -471,8 +472,7 @@ impl Handler<PeerMessage> for RaftPeer {
                 }
             }
             PeerMessage::Propose(proposals) if self.replica.router.is_disputed(self.replica.shard) => {
-                let refusal =
-                    raft::Refusal::Busy { limit: "replicas with different data (see `quorate status`)" };
+                let refusal = raft::Refusal::Busy { limit: DISPUTE };
                 let refused = proposals.iter().map(|proposal| (proposal.id, refusal)).collect();
                 self.report_results(Vec::new(), refused, Vec::new());
             }

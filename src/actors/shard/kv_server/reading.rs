@@ -4,6 +4,7 @@
 use actix::prelude::*;
 
 use super::{Caller, Kind, KvServer};
+use crate::logic::comparison::DISPUTE;
 use crate::logic::ids::{Index, LogPosition};
 use crate::logic::kv::op::Op;
 use crate::logic::kv::scans::is_scan;
@@ -125,6 +126,9 @@ impl KvServer {
             return self.ask_leader(batch);
         }
         if self.replica.router.is_unconfirmed(self.replica.shard) {
+            if self.replica.router.is_disputed(self.replica.shard) {
+                return self.refuse_reads(batch, ProposalError::Busy(DISPUTE));
+            }
             return self.reads.linearizable.append(batch);
         }
         let id = self.next_batch();
