@@ -149,7 +149,7 @@ impl LogRemains {
             let name = segment_name(*id);
             let is_followed = log.segment(&name, &read_around_errors(&dir.join(&name))?);
             let next = id.saturating_add(1);
-            if is_followed && !ids.contains(&next) {
+            if (is_followed || ids.last() != Some(id)) && !ids.contains(&next) {
                 log.lose(format!("{} is missing", segment_name(next)));
                 log.seq = None;
             }

@@ -290,7 +290,7 @@ impl Environment for OperatingSystem {
                 tracing::warn!(target: LOG, "configuration: {warning}");
             }
         }
-        check_mounted(config, id, &config.data_dir(id))?;
+        check_mounted(config, Some(id), &config.data_dir(id))?;
         let data = DataDir::open(&config.data_dir(id), &config.cluster.id, id)?;
         make_private(&config.data_dir(id));
         // A node that has joined takes the number from the cluster.

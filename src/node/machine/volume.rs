@@ -4,12 +4,19 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use crate::logic::ids::NodeId;
-use crate::node::config::{Config, with_id};
+use crate::node::config::{Config, ID_PLACEHOLDER, with_id};
 use crate::node::exit::Failure;
 
-/// Fails unless `data_dir` is on the volume that `volume.mount_point` requires.
-pub(crate) fn check_mounted(config: &Config, id: NodeId, data_dir: &Path) -> Result<(), Failure> {
-    let name = with_id(&config.volume.mount_point, id);
+/// Fails unless `data_dir` is on the volume that `volume.mount_point` requires. `id` is `None` for a node that
+/// learns its ID from that directory.
+pub(crate) fn check_mounted(config: &Config, id: Option<NodeId>, data_dir: &Path) -> Result<(), Failure> {
+    let configured = &config.volume.mount_point;
+    let name = id.map_or_else(|| configured.clone(), |id| with_id(configured, id));
+    if name.contains(ID_PLACEHOLDER) {
+        return Err(Failure::usage(format!(
+            "this node has no ID before it reads its volume; remove {ID_PLACEHOLDER} from volume.mount_point"
+        )));
+    }
     if name.is_empty() {
         return Ok(());
     }

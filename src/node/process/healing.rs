@@ -29,7 +29,7 @@ pub(super) fn run_and_heal(
 ) -> Result<(), Failure> {
     let path = founder.map_or_else(|| config.node.data_dir.clone(), |id| config.data_dir(id));
     let files = RealFiles(path.clone());
-    check_mounted(config, founder.unwrap_or(NodeId(0)), &path)?;
+    check_mounted(config, founder, &path)?;
     loop {
         // A heal that was interrupted may have left any part of the files.
         let outcome = files.check_trusted().and_then(|()| run(config.clone()));
