@@ -4,12 +4,14 @@
 //! `QUORATE_HEAL_MIB=100 cargo test --test cluster ten_times -- --nocapture`
 
 use std::fs;
+use std::io::Write;
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
 use common::writers::Writers;
-use common::{Cluster, quorate, run};
+use common::{Cluster, Reserved, quorate, run};
 use quorate::Client;
 use quorate::logic::ids::NodeId;
 use quorate::messages::admin::ShardStatus;
@@ -220,4 +222,33 @@ async fn a_running_node_is_not_displaced_by_an_empty_one_with_its_address() {
         run(&mut quorate(&cluster.addresses, &["alarm", "clear", "--json"])).1,
         "{\"cleared\":true}\n"
     );
+}
+
+#[tokio::test]
+async fn a_waiting_node_is_alive_but_not_ready_and_its_metrics_say_why() {
+    let mut cluster = Cluster::start_without_launcher(3, "[http]\naddress = ''\n").await;
+    cluster.settled(&cluster.client().await).await;
+    let [damaged, absent] = [2, 3].map(NodeId);
+    cluster.kill_node(absent);
+    cluster.kill_node(damaged);
+    flip_bit(&last_segment(&cluster.data_dir(damaged)), |_| 20);
+    let port = Reserved::addresses(1);
+    let setting = format!("address = '{}'", port.addresses[0]);
+    cluster.reconfigure("address = ''", &setting);
+    cluster.start_node(damaged);
+    let get = |path: &str| {
+        let mut stream = TcpStream::connect(&port.addresses[0]).ok()?;
+        write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n").ok()?;
+        std::io::read_to_string(stream).ok()
+    };
+    let live = cluster.wait_for("the HTTP port", async || get("/health/live")).await;
+    assert!(live.starts_with("HTTP/1.1 200"), "{live}");
+    assert!(get("/health/ready").expect("it answers").starts_with("HTTP/1.1 503"));
+    assert!(get("/metrics").expect("it answers").contains("\nquorate_healing 1\n"));
+
+    cluster.reconfigure(&setting, "address = ''");
+    cluster.start_node(absent);
+    cluster
+        .wait_for("the heal", async || get("/health/ready").filter(|it| it.starts_with("HTTP/1.1 200")))
+        .await;
 }

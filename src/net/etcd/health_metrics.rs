@@ -6,11 +6,22 @@ use crate::logic::ids::ShardId;
 use crate::logic::integrity::{Alarm, Integrity};
 use crate::net::router::Router;
 
+const READY_HELP: &str = "1 if this node is known to be able to serve.";
+const HEALING_HELP: &str = "1 while this node is refilled by its peers, or waits for that.";
+
+/// Returns the metrics of a node that waits to be healed.
+pub(crate) fn waiting_metrics() -> String {
+    let mut page = Page::default();
+    page.gauge("quorate_ready", READY_HELP).one(false);
+    page.gauge("quorate_healing", HEALING_HELP).one(true);
+    page.text
+}
+
 /// Returns the metrics in the text format of Prometheus. `labels` returns those of a shard.
 pub(crate) fn health_metrics(router: &Router, health: &Health, labels: fn(ShardId) -> String) -> String {
     let me = router.me().node;
     let mut page = Page::default();
-    page.gauge("quorate_ready", "1 if this node is known to be able to serve.").one(health.ready(me).is_ok());
+    page.gauge("quorate_ready", READY_HELP).one(health.ready(me).is_ok());
     page.gauge("quorate_shard_can_commit", "1 if a put to the shard commits.");
     for (id, shard) in &health.shards {
         if let Some(commits) = shard.commits.puts() {
@@ -33,8 +44,7 @@ fn add_integrity(page: &mut Page, integrity: &Integrity) {
     for alarm in Alarm::ALL {
         page.sample(&format!("alarm=\"{}\"", alarm.name()), integrity.alarms.contains_key(&alarm).into());
     }
-    page.gauge("quorate_healing", "1 while this node is refilled by its peers.")
-        .one(integrity.healing.is_some());
+    page.gauge("quorate_healing", HEALING_HELP).one(integrity.healing.is_some());
     page.counter("quorate_heals_total", "Times that this node has healed.").one(integrity.heals);
     page.gauge("quorate_damaged", "1 while files have damage that is not repaired.")
         .one(integrity.damage.is_some());

@@ -37,7 +37,7 @@ pub use self::client::EtcdClient;
 pub(crate) use self::connection::{Entrance, EtcdPort, PortSpec};
 pub(crate) use self::exposition::{Member, log_write_buckets};
 pub(crate) use self::health::{Check, Unhealthy};
-pub(crate) use self::health_metrics::health_metrics;
+pub(crate) use self::health_metrics::{health_metrics, waiting_metrics};
 pub(crate) use self::metrics::{EtcdMetrics, PortMetrics};
 pub(crate) use self::responses::{Responses, Taken};
 pub(crate) use self::rules::HttpRules;

@@ -8,6 +8,7 @@ mod keys;
 mod metrics;
 mod overview;
 mod traffic;
+pub(crate) mod waiting;
 
 use std::convert::Infallible;
 use std::net::IpAddr;

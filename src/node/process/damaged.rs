@@ -191,7 +191,7 @@ impl DamagedNode {
     }
 }
 
-fn connections(acceptor: Box<dyn Acceptor>) -> impl Stream<Item = Incoming> {
+pub(super) fn connections(acceptor: Box<dyn Acceptor>) -> impl Stream<Item = Incoming> {
     unfold(acceptor, async |mut acceptor| {
         loop {
             match acceptor.accept().await {

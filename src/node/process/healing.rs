@@ -1,21 +1,23 @@
 //! Starts a node again on a new data directory when it cannot trust its old one.
 
+use std::convert::Infallible;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use actix::System;
 
-use super::damaged::{DamagedNode, Healed, NotHealed};
+use super::damaged::{DamagedNode, Healed, NotHealed, connections};
 use super::listen::avoid_loopback;
 use super::run::stop_signal;
 use crate::logic::cluster::HealError;
 use crate::logic::ids::NodeId;
-use crate::net::transport::TcpTransport;
-use crate::node::config::Config;
+use crate::net::transport::{TcpTransport, Transport};
+use crate::node::config::{Config, ID_PLACEHOLDER};
 use crate::node::exit::{DAMAGED, Failure};
 use crate::node::machine::environment::NodeFiles;
 use crate::node::machine::identity::{DistrustedDir, RealFiles, random_store};
 use crate::node::machine::volume::check_mounted;
+use crate::node::monitoring::http::waiting;
 use crate::node::security::{check_exposure, peer_transport};
 
 /// The log target, which users filter by.
@@ -90,5 +92,25 @@ async fn wait(node: &DamagedNode, mut config: Config) -> Result<Result<Healed, N
     }
     avoid_loopback(&mut config, node.request.node.unwrap_or(NodeId(0)), node.map.as_ref()).await;
     let transport = peer_transport(TcpTransport::shared(), &config)?;
-    Ok(node.wait(&config, &*transport).await)
+    tokio::select! {
+        biased;
+        outcome = node.wait(&config, &*transport) => Ok(outcome),
+        never = answer_probes(node, &config, &*transport) => match never {},
+    }
+}
+
+/// Serves the HTTP port, if the node can open it. A heal does not depend on that.
+async fn answer_probes(node: &DamagedNode, config: &Config, transport: &dyn Transport) -> Infallible {
+    let needs_id = config.http.address.contains(ID_PLACEHOLDER);
+    let id = node.request.node.or((!needs_id).then_some(NodeId(0)));
+    if let Some(address) = id.and_then(|id| config.http_address(id))
+        && check_exposure(&address, &config.security).is_ok()
+    {
+        let native_address = node.addresses(config).into_iter().next().unwrap_or_default();
+        match transport.bind(&address).await {
+            Ok(acceptor) => waiting::serve(connections(acceptor), config, &native_address).await,
+            Err(error) => tracing::warn!(target: LOG, address, %error, "cannot answer probes while waiting"),
+        }
+    }
+    std::future::pending().await
 }
