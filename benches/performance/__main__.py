@@ -20,8 +20,8 @@ def run(parts: list[str], binary: Path | None) -> None:
         if not shutil.which(program):
             sys.exit(f"{program} is not on the PATH; install it, because the page compares with it")
     if binary is None:
-        subprocess.run(["cargo", "build", "--release", "--locked", "--target-dir", "target"], cwd=ROOT, check=True)
-        binary = ROOT / "target/release/quorate"
+        subprocess.run(["cargo", "build", "--profile=dist", "--locked", "--target-dir", "target"], cwd=ROOT, check=True)
+        binary = ROOT / "target/dist/quorate"
     for part in parts or measure.PARTS:
         print(f"== {part}", file=sys.stderr)
         results.save(part, measure.PARTS[part](str(binary.resolve())))
