@@ -250,7 +250,7 @@ impl Link {
         let me = self.router.me().node;
         let mut hello = self.hello.clone();
         if self.router.catalog().fixes_address(me) {
-            hello.address = self.router.address(me);
+            hello.address = self.router.announced_address();
         }
         hello
     }

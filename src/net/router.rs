@@ -67,6 +67,8 @@ pub struct Router {
     pub(crate) needs_certificates: AtomicBool,
     /// The budgets for the connections of clients, if this is a node.
     pub(crate) memory: OnceLock<Arc<Memory>>,
+    /// The addresses on which this node listens for other nodes.
+    pub(crate) listening: OnceLock<Vec<String>>,
     #[cfg(feature = "server")]
     pub(crate) passwords: super::passwords::Passwords,
 }
@@ -103,6 +105,7 @@ impl Router {
             shares_authority: AtomicBool::new(false),
             needs_certificates: AtomicBool::new(false),
             memory: OnceLock::new(),
+            listening: OnceLock::new(),
             #[cfg(feature = "server")]
             passwords: Default::default(),
         })

@@ -172,6 +172,7 @@ impl Node {
         let thread = |name| environment.background(name).map_err(no_thread);
         let disk_watch = thread("disk-use")?;
         let listen = config.listen_address(id).unwrap_or_else(|| address.clone());
+        router.listening.get_or_init(|| config.further_addresses(id).chain([listen.clone()]).collect());
         let others = config.member.founders.iter().filter(|profile| profile.name != config.member.name);
         let transport = Arc::new(PeerUrls {
             own: environment.transport(),

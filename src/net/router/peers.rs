@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::Router;
-use crate::logic::cluster::{Catalog, Member};
+use crate::logic::cluster::{Catalog, Member, address_of};
 use crate::logic::features::Level;
 use crate::logic::ids::NodeId;
 use crate::logic::raft::membership::Membership;
@@ -109,6 +109,19 @@ impl Router {
     /// Returns the address of a node; empty if unknown.
     pub fn address(&self, node: NodeId) -> String {
         self.peers.read().get(&node).map(|entry| entry.address.clone()).unwrap_or_default()
+    }
+
+    /// Returns the address of the first peer URL of this member on whose port it listens, or else its address in the
+    /// map. A peer that has missed a change of the URLs learns only this address.
+    pub(in crate::net) fn announced_address(&self) -> String {
+        let listens_at = |address: &String| {
+            let port = address.rsplit(':').next();
+            self.listening.get().into_iter().flatten().any(|own| own.rsplit(':').next() == port)
+        };
+        let catalog = self.catalog();
+        let urls = catalog.profile(self.me.node).into_iter().flat_map(|profile| &profile.peer_urls);
+        let found = urls.filter_map(|url| address_of(url)).find(listens_at);
+        found.unwrap_or_else(|| self.address(self.me.node))
     }
 
     /// Returns the address for the next attempt to connect to a node. If it may have moved, its possible addresses are
