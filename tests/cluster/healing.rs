@@ -195,7 +195,13 @@ async fn an_emptied_node_whose_settings_list_no_other_raises_an_alarm_and_heals_
     cluster.kill_node(node);
     empty(&cluster.data_dir(node));
     cluster.reconfigure(&all, &first);
+    // If a peer reached the node first, the node would not create a cluster.
+    let signal_peers = |signal| assert!([2, 3].into_iter().all(|peer| cluster.signal(NodeId(peer), signal)));
+    signal_peers(libc::SIGSTOP);
     cluster.start_node(node);
+    let (code, _, error) = run(&mut quorate(&cluster.addresses[..1], &["put", "k", "v", "--timeout", "60s"]));
+    assert_eq!(code, Some(0), "{error}");
+    signal_peers(libc::SIGCONT);
     let has_alarm = async || {
         let (code, output, _) = run(&mut quorate(&cluster.addresses[..1], &["status"]));
         (code != Some(0) && output.contains("created a second cluster")).then_some(())

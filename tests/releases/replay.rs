@@ -376,7 +376,13 @@ impl<'a> Replay<'a> {
             self.post(address, path, body, count, Some(token)).await
         };
         let outcome = attempt().await?;
-        if outcome.output.contains("invalid auth token") { attempt().await } else { Ok(outcome) }
+        // A stream that is already open when its token ends gets the second message.
+        let messages = ["invalid auth token", "the rights of this client have changed"];
+        if messages.iter().any(|message| outcome.output.contains(message)) {
+            attempt().await
+        } else {
+            Ok(outcome)
+        }
     }
 
     /// Reads `count` messages of the answer. Each event counts as one, because a node may group them at will.
