@@ -222,9 +222,9 @@ async fn make_node_1_leader(cluster: &Cluster) {
 
 /// Runs a command and compares its output. Repeats a command that only reads until the output matches.
 fn check_step(stage: &Stage, step: &Step) {
-    // The directory of the page may belong to another user, or have real certificates.
-    const CERTIFICATES: &str = "/tmp/certificates";
-    let private = stage.cluster.data_dir(NodeId(1)).with_file_name("certificates").display().to_string();
+    // The files that a page names there may belong to another user.
+    const SHOWN_DIR: &str = "/tmp/";
+    let private = stage.cluster.data_dir(NodeId(1)).with_file_name("tmp-").display().to_string();
     let is_read =
         ["quorate status", "quorate tree", "quorate get", "quorate node list", "quorate shard list"]
             .iter()
@@ -236,8 +236,8 @@ fn check_step(stage: &Stage, step: &Step) {
     };
     let until = Instant::now() + TIMEOUT;
     loop {
-        let real = shell(stage, &step.command.replace(CERTIFICATES, &private));
-        let real: Vec<String> = real.iter().map(|line| line.replace(&private, CERTIFICATES)).collect();
+        let real = shell(stage, &step.command.replace(SHOWN_DIR, &private));
+        let real: Vec<String> = real.iter().map(|line| line.replace(&private, SHOWN_DIR)).collect();
         if fits(&step.output, &real, same) {
             return;
         }
