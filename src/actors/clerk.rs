@@ -27,7 +27,7 @@ use crate::logic::kv::Sharding;
 use crate::logic::kv::op::LeaseId;
 use crate::messages::call::{Action, Outcome};
 pub use crate::messages::clerk::{Invoke, KnownSharding, OpenSessions};
-use crate::messages::clerk::{InvokeAs, InvokeStamped, KnownAddresses, TakeUnsettled};
+use crate::messages::clerk::{InvokeAs, InvokeStamped, InvokeWithReceipt, KnownAddresses, Unsettled};
 use crate::messages::client::{Request, Response, ServerError};
 use crate::messages::wire::{Hello, Packet, Visitor, Welcome};
 use crate::net::faults::LinkFaults;
@@ -147,6 +147,8 @@ fn visitor(principal: &Principal, level: Level) -> Result<Option<Visitor>, Serve
 struct Callers {
     slots: Vec<Option<oneshot::Sender<Outcome>>>,
     free: Vec<usize>,
+    /// Where to note the receipts of the callers that want one.
+    unsettled: BTreeMap<CallId, Unsettled>,
 }
 
 impl Callers {
@@ -163,6 +165,7 @@ impl Callers {
         let slot = usize::try_from(call.0).ok()?;
         let reply = self.slots.get_mut(slot)?.take()?;
         self.free.push(slot);
+        self.unsettled.remove(&call);
         Some(reply)
     }
 
@@ -212,6 +215,11 @@ impl ClerkActor {
     /// Carries out the output of the core, and sets the timer.
     fn carry_out(&mut self, ctx: &mut Context<Self>) {
         loop {
+            for (call, stamp) in self.out.receipts.drain(..) {
+                if let Some(unsettled) = self.callers.unsettled.get(&call) {
+                    unsettled.push(stamp);
+                }
+            }
             for (call, outcome) in self.out.done.drain(..) {
                 if let Some(reply) = self.callers.remove(call) {
                     // The caller may no longer wait.
@@ -420,13 +428,16 @@ impl Handler<InvokeStamped> for ClerkActor {
     }
 }
 
-impl Handler<TakeUnsettled> for ClerkActor {
-    type Result = Vec<(LeaseId, u64)>;
+impl Handler<InvokeWithReceipt> for ClerkActor {
+    type Result = ();
 
-    fn handle(&mut self, _: TakeUnsettled, ctx: &mut Context<Self>) -> Self::Result {
-        let unsettled = self.clerk.take_unsettled(&mut self.out);
+    fn handle(&mut self, InvokeWithReceipt(invoke, unsettled): InvokeWithReceipt, ctx: &mut Context<Self>) {
+        let Invoke { shard, action, deadline, fail_fast, reply } = invoke;
+        let call = Call { id: self.callers.insert(reply), shard, action, deadline, fail_fast };
+        self.callers.unsettled.insert(call.id, unsettled);
+        self.clerk.call_with_receipt(self.started.elapsed(), call, &mut self.out);
         self.carry_out(ctx);
-        unsettled
+        self.fair.handled(ctx);
     }
 }
 

@@ -202,7 +202,7 @@ impl ClusterArgs {
     ) -> Result<(), Failure> {
         // A single thread runs the command, the client and its connections, which saves switches between threads.
         actix::System::new().block_on(async {
-            let mut client = target.client(self.timeout, self.stateless).await?;
+            let mut client = target.client(self.timeout, self.stateless).await?.keeping_receipts();
             if let Some(shard) = self.shard {
                 client = client.with_shard(ShardId(shard));
             }
@@ -211,7 +211,7 @@ impl ClusterArgs {
             }
             let mut result = work(client.clone()).await;
             if let Err(failure) = &mut result {
-                settle::name_receipts(&client, failure).await;
+                settle::name_receipts(&client, failure);
             }
             close(client).await;
             result

@@ -63,11 +63,11 @@ impl Args {
 }
 
 /// Adds to a failure with an unknown outcome how to settle it.
-pub(super) async fn name_receipts(client: &Client, failure: &mut Failure) {
+pub(super) fn name_receipts(client: &Client, failure: &mut Failure) {
     if failure.code != exit::MAYBE {
         return;
     }
-    let receipts: Vec<String> = client.take_receipts().await.iter().map(Receipt::to_string).collect();
+    let receipts: Vec<String> = client.take_receipts().iter().map(Receipt::to_string).collect();
     if receipts.is_empty() {
         return;
     }

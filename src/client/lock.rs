@@ -125,7 +125,8 @@ impl Client {
     /// Returns the lock with this name. It can protect keys of any shards. The name must not end with `/` or
     /// contain `//`.
     pub fn lock(&self, name: impl Into<Vec<u8>>) -> Lock {
-        let client = Client { fence: None, ..self.with_consistency(Consistency::Linearizable) };
+        let client =
+            Client { fence: None, unsettled: None, ..self.with_consistency(Consistency::Linearizable) };
         Lock {
             client,
             name: name.into().into(),

@@ -154,7 +154,7 @@ use crate::logic::kv::op::Stamp;
 use crate::logic::kv::scans;
 use crate::logic::notation::parse_endpoint;
 use crate::messages::call::Action;
-use crate::messages::clerk::{Invoke, InvokeStamped};
+use crate::messages::clerk::{Invoke, InvokeStamped, InvokeWithReceipt, Unsettled};
 use crate::messages::client::Answer;
 use crate::net::NetSettings;
 use crate::net::router::Router;
@@ -256,6 +256,8 @@ pub struct Client {
     key_prefix: Option<prefix::KeyPrefix>,
     /// The node that answers stale reads. `None`: any node.
     node: Option<NodeId>,
+    /// Set if the client keeps receipts.
+    unsettled: Option<Unsettled>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) token: Token,
 }
@@ -305,6 +307,7 @@ impl Client {
             is_atomic: false,
             key_prefix: None,
             node: None,
+            unsettled: None,
             transport: runtime.options.transport.clone(),
             token: runtime.options.token.clone(),
             runtime: Arc::new(runtime),
@@ -401,9 +404,12 @@ impl Client {
         let (reply, result) = oneshot::channel();
         let Client { shard, deadline, fail_fast, .. } = *self;
         let invoke = Invoke { shard, action, deadline, fail_fast, reply };
-        let is_sent = match stamp {
-            None => self.runtime.calls.tell(invoke).is_ok(),
-            Some(stamp) => self.runtime.clerk.port().tell(InvokeStamped(invoke, stamp)).is_ok(),
+        let is_sent = match (stamp, &self.unsettled) {
+            (Some(stamp), _) => self.runtime.clerk.port().tell(InvokeStamped(invoke, stamp)).is_ok(),
+            (None, Some(unsettled)) if effect => {
+                self.runtime.calls_with_receipts.tell(InvokeWithReceipt(invoke, unsettled.clone())).is_ok()
+            }
+            (None, _) => self.runtime.calls.tell(invoke).is_ok(),
         };
         if !is_sent {
             return Err(ClerkError::Unavailable("the client is restarting; try again".to_owned()));

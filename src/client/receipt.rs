@@ -6,13 +6,12 @@
 
 use thiserror::Error;
 
-use super::runtime::QUERY_TIMEOUT;
 use super::{Client, kv, unexpected_response};
 use crate::actors::clerk::core::is_session_full;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Command, KvError, LeaseId, OpResult, Reply, Stamp, Txn};
 use crate::messages::call::Action;
-use crate::messages::clerk::TakeUnsettled;
+use crate::messages::clerk::Unsettled;
 use crate::messages::client::Answer;
 
 /// Names one change, so that any client of the same user can [settle](Client::settle) it. As text, it is `1:42/7`.
@@ -122,12 +121,18 @@ impl Client {
         }
     }
 
-    /// Returns the receipts of the latest ordinary changes whose outcome is unknown. Their sessions stay open when this
-    /// client is closed. A later change in the same shard may have dropped their replies.
-    pub(crate) async fn take_receipts(&self) -> Vec<Receipt> {
-        // A restarting clerk has none.
-        let unsettled = self.runtime.clerk.port().ask(TakeUnsettled, QUERY_TIMEOUT).await.unwrap_or_default();
-        unsettled.into_iter().map(|(session, seq)| Receipt { session, seq }).collect()
+    /// Makes this client and its later clones keep a receipt for each ordinary change whose outcome stays unknown. The
+    /// session of such a change keeps its reply, also after further changes and after the client is closed.
+    #[doc(hidden)]
+    pub fn keeping_receipts(self) -> Client {
+        Client { unsettled: Some(Unsettled::default()), ..self }
+    }
+
+    /// Returns the latest receipts since [`keeping_receipts`](Self::keeping_receipts).
+    #[doc(hidden)]
+    pub fn take_receipts(&self) -> Vec<Receipt> {
+        let stamps = self.unsettled.iter().flat_map(Unsettled::take);
+        stamps.map(|(session, seq)| Receipt { session, seq }).collect()
     }
 
     async fn send_under(

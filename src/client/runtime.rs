@@ -18,7 +18,7 @@ use crate::logic::kv::Sharding;
 use crate::logic::kv::op::Command;
 use crate::messages::call::Action;
 use crate::messages::clerk::Renew;
-use crate::messages::clerk::{Invoke, KnownAddresses, KnownSharding, OpenSessions};
+use crate::messages::clerk::{Invoke, InvokeWithReceipt, KnownAddresses, KnownSharding, OpenSessions};
 use crate::net::router::Router;
 
 /// Timeout for queries to the clerk itself.
@@ -35,6 +35,7 @@ pub(super) struct ClerkRuntime {
     pub(super) clerk: ActorSlot<ClerkActor>,
     /// The port of the clerk that every call needs.
     pub(super) calls: Port<Invoke>,
+    pub(super) calls_with_receipts: Port<InvokeWithReceipt>,
     pub(super) renewals: Port<Renew>,
     /// Has a receiver for each lock that is held, waited for, or being released.
     pub(super) locks: watch::Sender<()>,
@@ -137,6 +138,7 @@ impl ClerkRuntime {
         }
         Ok(ClerkRuntime {
             calls: slot.port(),
+            calls_with_receipts: slot.port(),
             clerk: slot,
             renewals: renewer.port(),
             locks: watch::Sender::new(()),

@@ -1,9 +1,12 @@
 //! Messages to a clerk and to the renewer of its leases, from a client or from the etcd port.
 
+use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Message;
 use actix_supervision::Port;
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
 use super::call::{Action, Outcome, Renewed};
@@ -40,10 +43,30 @@ pub(crate) struct InvokeAs(pub(crate) Invoke, pub(crate) Principal);
 #[rtype(result = "()")]
 pub(crate) struct InvokeStamped(pub(crate) Invoke, pub(crate) Stamp);
 
-/// Returns the sessions and sequence numbers of the latest changes whose outcome is unknown, and leaves these sessions.
+/// Like [`Invoke`]. If the outcome of a change stays unknown, the clerk notes its stamp before it replies.
 #[derive(Debug, Message)]
-#[rtype(result = "Vec<(LeaseId, u64)>")]
-pub(crate) struct TakeUnsettled;
+#[rtype(result = "()")]
+pub(crate) struct InvokeWithReceipt(pub(crate) Invoke, pub(crate) Unsettled);
+
+/// The sessions and sequence numbers of the latest changes whose outcome is unknown.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Unsettled(Arc<Mutex<VecDeque<(LeaseId, u64)>>>);
+
+impl Unsettled {
+    const MAX: usize = 16;
+
+    pub(crate) fn push(&self, stamp: (LeaseId, u64)) {
+        let mut stamps = self.0.lock();
+        if stamps.len() == Self::MAX {
+            stamps.pop_front();
+        }
+        stamps.push_back(stamp);
+    }
+
+    pub(crate) fn take(&self) -> VecDeque<(LeaseId, u64)> {
+        std::mem::take(&mut self.0.lock())
+    }
+}
 
 /// Returns how keys are assigned to shards; `None` until the clerk has connected to a node.
 #[derive(Debug, Message)]

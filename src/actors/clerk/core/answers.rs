@@ -115,11 +115,13 @@ impl Clerk {
 
     fn on_refused(&mut self, serial: u64, from: EndpointId, current: bool, error: KvError, out: &mut Output) {
         self.note_leader(serial, from, current, !is_limit(&error));
-        let Some(pending) = self.pending.get(&serial) else { return };
+        let Some(pending) = self.pending.get_mut(&serial) else { return };
         if error == KvError::SessionExpired
             && let Some((expired, _)) = pending.stamp
         {
-            self.end_session(pending.shard, expired, out);
+            pending.last_ack = None;
+            let shard = pending.shard;
+            self.end_session(shard, expired, out);
             return self.enqueue(serial, out);
         }
         if is_session_full(&error) && !pending.unknown && pending.own_stamp.is_none() {
@@ -147,6 +149,7 @@ impl Clerk {
         let Some(pending) = self.pending.get_mut(&serial) else { return };
         pending.last_error = "the session has too many large replies".to_owned();
         let stamp = pending.stamp.take();
+        pending.last_ack = None;
         if let Some(shard) = self.shards.get_mut(&pending.shard) {
             shard.release(serial, stamp);
         }

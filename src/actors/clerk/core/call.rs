@@ -7,7 +7,7 @@ use crate::logic::features::{CATALOG, FIRST, HEALING, HISTORY, Level, TRANSACTIO
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::limits::check_depth;
-use crate::logic::kv::op::{Command, LeaseId, Op};
+use crate::logic::kv::op::{Command, LeaseId, Op, Stamp};
 use crate::logic::kv::scans;
 use crate::messages::admin::AdminRequest;
 use crate::messages::call::Action;
@@ -31,6 +31,17 @@ pub struct Call {
     /// Whether the call fails as soon as it is known that the nodes that can answer it cannot be reached. Otherwise it
     /// waits for them. Has no effect on calls to a leader.
     pub fail_fast: bool,
+}
+
+/// How the store recognizes the retries of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stamping {
+    /// By the session of the clerk.
+    Session,
+    /// The same, and the caller wants to know the stamp if the outcome stays unknown.
+    WithReceipt,
+    /// By a stamp of a session that the caller has opened.
+    Own(Stamp),
 }
 
 /// The node that can answer a call.

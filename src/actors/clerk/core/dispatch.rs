@@ -4,28 +4,19 @@ use std::time::Duration;
 
 use super::ClerkError;
 use super::backoff;
-use super::call::{Call, Destination};
+use super::call::{Call, Destination, Stamping};
 use super::endpoints::EndpointId;
 use super::pending::{Owner, Pending, State, request_id};
 use super::state::{Clerk, Output, Shard};
 use crate::logic::access::Principal;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
-use crate::logic::kv::op::{Command, OpResult, Reply, Stamp};
+use crate::logic::kv::op::{Command, LeaseId, OpResult, Reply, Stamp};
 use crate::messages::call::{Action, Outcome};
 use crate::messages::client::{Answer, Request, RequestBody};
 
-/// The number of changes with an unknown outcome that the clerk remembers.
-const MAX_UNSETTLED: usize = 16;
-
 impl Clerk {
-    pub(super) fn on_call(
-        &mut self,
-        call: Call,
-        principal: Principal,
-        own_stamp: Option<Stamp>,
-        out: &mut Output,
-    ) {
+    pub(super) fn on_call(&mut self, call: Call, principal: Principal, stamping: Stamping, out: &mut Output) {
         if let Err(error) = self.check_room(&call) {
             return out.done.push((call.id, Err(error)));
         }
@@ -48,8 +39,11 @@ impl Clerk {
             Pending::new(Owner::Caller(call.id), shard.unwrap_or(ShardId::SYSTEM), call.action, deadline);
         pending.fail_fast = call.fail_fast;
         pending.principal = principal;
-        pending.own_stamp = own_stamp;
-        pending.needs_session &= own_stamp.is_none();
+        pending.wants_receipt = stamping == Stamping::WithReceipt;
+        if let Stamping::Own(stamp) = stamping {
+            pending.own_stamp = Some(stamp);
+            pending.needs_session = false;
+        }
         if shard.is_none() {
             pending.state = State::Unrouted;
         }
@@ -102,7 +96,7 @@ impl Clerk {
         }
         let shard = self.shards.entry(pending.shard).or_default();
         let current = shard.session.as_ref().map(|session| session.id());
-        if pending.stamp.is_some_and(|(session, _)| Some(session) != current) {
+        if pending.stamp.is_some_and(|(session, _)| Some(session) != current) && pending.last_ack.is_none() {
             // Its session has ended, so copies in flight can no longer take effect.
             if pending.stamp.is_some_and(|(session, _)| pending.action.targets_session(session)) {
                 let ended = Reply { revision: 0, result: OpResult::Done };
@@ -301,7 +295,10 @@ impl Clerk {
         let body = match &pending.action {
             Action::Write(command) => {
                 let session = shard.and_then(|shard| shard.session.as_ref());
-                let stamp = pending.stamp.zip(session).map(|((_, seq), session)| session.stamp(seq));
+                let stamp = pending.stamp.and_then(|(id, seq)| match pending.last_ack {
+                    Some(acked_below) => Some(Stamp { session: id, seq, acked_below }),
+                    None => session.map(|session| session.stamp(seq)),
+                });
                 RequestBody::Write { stamp: stamp.or(pending.own_stamp), command: command.clone() }
             }
             Action::Read { op, consistency, wait_ms, .. } => {
@@ -341,21 +338,30 @@ impl Clerk {
 
     /// Finishes a call with this result.
     pub(super) fn finish(&mut self, serial: u64, outcome: Outcome, out: &mut Output) {
+        if outcome.as_ref().is_err_and(ClerkError::is_maybe)
+            && let Some(pending) = self.pending.get(&serial).filter(|pending| pending.wants_receipt)
+            && let (Owner::Caller(call), Some(stamp)) = (pending.owner, pending.stamp)
+        {
+            out.receipts.push((call, stamp));
+            self.leave_session(stamp.0);
+        }
         let Some(pending) = self.remove(serial) else { return };
         match pending.owner {
-            Owner::Caller(call) => {
-                if let Some(stamp) = pending.stamp
-                    && outcome.as_ref().is_err_and(ClerkError::is_maybe)
-                {
-                    if self.unsettled.len() == MAX_UNSETTLED {
-                        self.unsettled.pop_front();
-                    }
-                    self.unsettled.push_back(stamp);
-                }
-                out.done.push((call, outcome));
-            }
+            Owner::Caller(call) => out.done.push((call, outcome)),
             Owner::Open => self.on_opened(&pending, outcome, out),
             Owner::KeepAlive => {}
+        }
+    }
+
+    /// Stops acknowledging the replies of a session, so that the store keeps them until the session expires. The calls
+    /// that have a number finish in that session, and later ones open another.
+    fn leave_session(&mut self, id: LeaseId) {
+        let Some(shard) = self.shards.get_mut(&id.shard) else { return };
+        let Some(session) = shard.session.take_if(|session| session.id() == id) else { return };
+        for pending in self.pending.values_mut() {
+            if pending.stamp.is_some_and(|(session, _)| session == id) {
+                pending.last_ack = Some(session.base());
+            }
         }
     }
 

@@ -73,6 +73,10 @@ pub(super) struct Pending {
     pub(super) needs_session: bool,
     /// Its session and sequence number, once assigned.
     pub(super) stamp: Option<(LeaseId, u64)>,
+    /// Set when the clerk has left that session: the acknowledgement that all further attempts carry.
+    pub(super) last_ack: Option<u64>,
+    /// See [`Clerk::call_with_receipt`](super::Clerk::call_with_receipt).
+    pub(super) wants_receipt: bool,
     /// The stamp that the caller has chosen instead, in a session of its own.
     pub(super) own_stamp: Option<Stamp>,
     /// The number of pauses of this call.
@@ -110,6 +114,8 @@ impl Pending {
             was_silent: false,
             unknown: false,
             stamp: None,
+            last_ack: None,
+            wants_receipt: false,
             own_stamp: None,
             pauses: 0,
             not_hosting: 0,

@@ -41,7 +41,7 @@ impl Session {
     }
 
     /// Returns the lowest incomplete number, or the next one if all are complete.
-    fn base(&self) -> u64 {
+    pub(super) fn base(&self) -> u64 {
         self.incomplete.first().copied().unwrap_or(self.next)
     }
 

@@ -1,10 +1,10 @@
 //! The clerk: inputs, outputs and timeouts.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::ClerkError;
-use super::call::{Call, CallId, Destination};
+use super::call::{Call, CallId, Destination, Stamping};
 use super::endpoints::{EndpointId, Endpoints};
 use super::pending::{Owner, Pending, State, parse_request_id};
 use super::route::Route;
@@ -103,6 +103,9 @@ pub struct Output {
     pub close: Vec<EndpointId>,
     /// Finished calls.
     pub done: Vec<(CallId, Outcome)>,
+    /// The session and sequence number of each finished call that wants a receipt, and whose outcome is unknown.
+    #[doc(hidden)]
+    pub receipts: Vec<(CallId, (LeaseId, u64))>,
 }
 
 /// The state of a shard.
@@ -167,8 +170,6 @@ pub struct Clerk {
     /// Whether the last node that has answered belongs to a cluster with another number of shards.
     is_cluster_replaced: bool,
     pub(super) shards: BTreeMap<ShardId, Shard>,
-    /// The sessions and sequence numbers of the latest changes whose outcome is unknown.
-    pub(super) unsettled: VecDeque<(LeaseId, u64)>,
     /// The calls in progress, by serial number, that is, in the order in which they were made.
     pub(super) pending: BTreeMap<u64, Box<Pending>>,
     pub(super) next_serial: u64,
@@ -189,7 +190,6 @@ impl Clerk {
             endpoints: Endpoints::new(&options.endpoints, options.max_in_flight.max(1)),
             sharding: None,
             is_cluster_replaced: false,
-            unsettled: VecDeque::new(),
             shards: BTreeMap::new(),
             pending: BTreeMap::new(),
             next_serial: 1,
@@ -205,7 +205,7 @@ impl Clerk {
     pub fn step(&mut self, now: Duration, input: Input, out: &mut Output) {
         self.now = self.now.max(now);
         match input {
-            Input::Call(call) => self.on_call(call, Principal::Node, None, out),
+            Input::Call(call) => self.on_call(call, Principal::Node, Stamping::Session, out),
             Input::Abandon(calls) => self.on_abandon(&calls, out),
             Input::Response { from, response } => self.on_response(from, response, out),
             Input::LinkUp { endpoint, welcome } => self.on_link_up(endpoint, &welcome, out),
@@ -224,14 +224,21 @@ impl Clerk {
     /// [`Answer::Rejected`](crate::messages::client::Answer::Rejected).
     pub(crate) fn call_stamped(&mut self, now: Duration, call: Call, stamp: Stamp, out: &mut Output) {
         self.now = self.now.max(now);
-        self.on_call(call, Principal::Node, Some(stamp), out);
+        self.on_call(call, Principal::Node, Stamping::Own(stamp), out);
+    }
+
+    /// Starts a call that gets an entry in [`Output::receipts`] if its outcome stays unknown. The clerk never
+    /// acknowledges such a change, so a late copy can take effect until the receipt is settled or expires.
+    pub(crate) fn call_with_receipt(&mut self, now: Duration, call: Call, out: &mut Output) {
+        self.now = self.now.max(now);
+        self.on_call(call, Principal::Node, Stamping::WithReceipt, out);
     }
 
     /// Starts a call for a client of the clerk's node. All other requests are those of [`Principal::Node`], which
     /// stands for all rights of the clerk's connections.
     pub(crate) fn call_as(&mut self, now: Duration, call: Call, principal: Principal, out: &mut Output) {
         self.now = self.now.max(now);
-        self.on_call(call, principal, None, out);
+        self.on_call(call, principal, Stamping::Session, out);
     }
 
     /// Returns the principal of a request in [`Output::send`]; `None` if its call has ended since.
@@ -241,17 +248,6 @@ impl Clerk {
             (0, _) => Some(&Principal::Node),
             (serial, _) => self.pending.get(&serial).map(|pending| &pending.principal),
         }
-    }
-
-    /// Returns the latest changes whose outcome is unknown, and leaves their sessions, which then keep the replies
-    /// until they expire.
-    pub(crate) fn take_unsettled(&mut self, out: &mut Output) -> Vec<(LeaseId, u64)> {
-        let unsettled = Vec::from(std::mem::take(&mut self.unsettled));
-        for (session, _) in &unsettled {
-            self.end_session(session.shard, *session, out);
-        }
-        self.flush_all(out);
-        unsettled
     }
 
     /// Returns the time by which the clerk needs its next `Tick`; `None`: not before another input. It changes with
@@ -336,6 +332,10 @@ impl Clerk {
             // It may have given the IDs of these sessions to other clients.
             for session in self.sessions() {
                 self.end_session(session.shard, session, out);
+            }
+            for serial in self.serials(|pending| pending.last_ack.is_some()) {
+                self.pending.entry(serial).and_modify(|pending| pending.wants_receipt = false);
+                self.finish(serial, Err(ClerkError::Maybe), out);
             }
         }
         let closed = self.endpoints.link_up(endpoint, welcome, self.now);
