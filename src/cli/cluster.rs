@@ -8,6 +8,7 @@ use futures_util::future::LocalBoxFuture;
 
 use super::settle;
 use super::text::parse_duration;
+use crate::client::environment::{self, ENDPOINTS_VARIABLE};
 use crate::client::{Client, ClientOptions};
 use crate::logic::access::Token;
 use crate::logic::cluster::ClusterMap;
@@ -20,11 +21,6 @@ use crate::node::config::Config;
 use crate::node::exit::Failure;
 use crate::node::monitoring::cluster_status::{NodeResponse, ask_statuses};
 use crate::node::security;
-
-/// Addresses of nodes, separated by commas or spaces. `--endpoints` overrides it.
-pub(super) const ENDPOINTS_VARIABLE: &str = "QUORATE_ENDPOINTS";
-/// The path of the certificates. `--certificates` overrides it.
-pub(super) const CERTIFICATES_VARIABLE: &str = "QUORATE_CERTIFICATES";
 
 /// The time limit for closing a session.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
@@ -144,10 +140,9 @@ impl ClusterArgs {
     /// Returns the addresses of the cluster, and the certificates and the token for it.
     pub(super) fn target(&self) -> Result<Target, Failure> {
         let mut target = self.locate(std::env::var(ENDPOINTS_VARIABLE).ok())?;
-        let environment = std::env::var_os(CERTIFICATES_VARIABLE).filter(|path| !path.is_empty());
         let named = self.certificates.clone().or(target.certificates);
-        target.certificates = named.or(environment.map(PathBuf::from));
-        target.token = security::token_of_environment();
+        target.certificates = named.or_else(environment::certificates);
+        target.token = environment::token();
         Ok(target)
     }
 
@@ -156,20 +151,10 @@ impl ClusterArgs {
         if let Some(path) = &self.config {
             return Ok(Target::of(&Config::load(path)?));
         }
-        let mut endpoints = self.endpoints.clone();
-        if endpoints.is_empty()
-            && let Some(list) = environment.filter(|list| !list.is_empty())
-        {
-            endpoints = list.split(',').map(parse_endpoint).collect::<Result<_, _>>()?;
-        }
-        if !endpoints.is_empty() && endpoints.iter().all(String::is_empty) {
-            return Err(Failure::usage("the list of endpoints is empty; write HOST:PORT,HOST:PORT,..."));
-        }
-        endpoints = each_endpoint(&endpoints);
-        if endpoints.is_empty() {
-            // The local cluster may have another name, so none is expected.
-            endpoints = Target::of(&Config::local()).endpoints;
-        }
+        let given = (!self.endpoints.is_empty()).then(|| self.endpoints.join(","));
+        let list = given.or(environment.filter(|list| !list.is_empty()));
+        let endpoints = environment::endpoints(list.as_deref()).map_err(Failure::usage)?;
+        // The local cluster may have another name, so none is expected.
         Ok(Target { endpoints, ..Target::default() })
     }
 
@@ -271,6 +256,7 @@ mod tests {
         assert_eq!(args(&[]).locate(Some("b:2 c:3".into())).expect("good").endpoints, ["b:2", "c:3"]);
         let target = args(&[]).locate(Some(String::new())).expect("good");
         assert_eq!(target.endpoints, ["127.0.0.1:7101", "127.0.0.1:7102", "127.0.0.1:7103"]);
+        assert_eq!(target.endpoints, Target::of(&Config::local()).endpoints);
         for bad in ["a", "a:", "a:0", ":1", ","] {
             assert!(args(&[]).locate(Some(bad.to_owned())).is_err(), "{bad}");
         }

@@ -10,12 +10,13 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::cluster::{CERTIFICATES_VARIABLE, ClusterArgs, ENDPOINTS_VARIABLE, Target};
+use super::cluster::{ClusterArgs, Target};
 use super::output;
 use super::process_tree::{ProcessTree, exit_code, signal_exit_code};
 use super::progress::Progress;
 use super::relay::{CaughtStops, Relay, STOPS};
 use super::text::{Keep, escape, fence_text, parse_duration, parse_ttl};
+use crate::client::environment::{CERTIFICATES_VARIABLE, ENDPOINTS_VARIABLE};
 use crate::client::{Client, Lock, LockGuard, LockStatus};
 use crate::launcher::end_with_parent;
 use crate::logic::clerk_error::ClerkError;

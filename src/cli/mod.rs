@@ -235,7 +235,7 @@ fn parse(
 #[doc(hidden)]
 pub fn definition() -> clap::Command {
     // Clients name the file of the authority in this variable. A node that is started in their shell needs a directory.
-    let path = PathBuf::from(std::env::var_os(cluster::CERTIFICATES_VARIABLE).unwrap_or_default());
+    let path = crate::client::environment::certificates().unwrap_or_default();
     let is_file =
         path.is_file() || !path.exists() && path.extension().is_some_and(|end| end == "crt" || end == "pem");
     overview::add_to(Cli::command()).mut_subcommand("node", |node| {

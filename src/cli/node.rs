@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use super::cluster::{CERTIFICATES_VARIABLE, ClusterArgs, each_endpoint, parse_node};
+use super::cluster::{ClusterArgs, each_endpoint, parse_node};
 use super::group::{ChangeArgs, group_name};
 use super::output;
 use super::text::aligned;
+use crate::client::environment::CERTIFICATES_VARIABLE;
 use crate::logic::cluster::ClusterChange;
 use crate::logic::features::{Level, NEWEST};
 use crate::logic::ids::NodeId;

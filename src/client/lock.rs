@@ -305,6 +305,13 @@ impl LockGuard {
         let _ = self.state.ended().await;
     }
 
+    /// Returns a future that completes when the lock is released or lost, and that can outlive the guard.
+    #[doc(hidden)]
+    pub fn ended(&self) -> impl Future<Output = Result<(), ClerkError>> + use<> {
+        let state = self.state.clone();
+        async move { state.ended().await }
+    }
+
     /// Releases the lock.
     ///
     /// # Errors

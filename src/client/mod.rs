@@ -88,6 +88,7 @@
 //! | `transaction` | closures that run as one transaction |
 //! | `moment` | reads of several shards at one moment |
 //! | `lifetimes` | the lifetimes of keys, and the state of leases |
+//! | `ephemeral` | keys that exist while their program runs |
 //! | `lock` | locks, fencing and elections |
 //! | `pages` | ranges of keys, page by page |
 //! | `select` | reads of the past; counting and sorting |
@@ -98,11 +99,15 @@
 //! | `receipt` | finding out whether a change has taken effect |
 //! | `admin` | status and administration of nodes |
 //! | `mapreduce` | MapReduce jobs |
+//! | `environment` | the addresses and credentials in environment variables |
 //! | `runtime` | the thread and the supervisor behind a client |
 //! | `host` | the thread and the supervisor for [replicated machines](crate::rsm) |
 //! | `into_bytes` | the types that can be keys and values |
 
 mod admin;
+#[doc(hidden)]
+pub mod environment;
+mod ephemeral;
 mod errors;
 mod host;
 mod into_bytes;
@@ -130,6 +135,7 @@ use std::time::Duration;
 pub use bytes::Bytes;
 use tokio::sync::oneshot;
 
+pub use self::ephemeral::Ephemeral;
 pub use self::errors::RequestError;
 pub(crate) use self::host::Guest;
 pub use self::into_bytes::IntoBytes;

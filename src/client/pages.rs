@@ -160,7 +160,8 @@ pub struct Pages {
 
 impl Pages {
     /// Leaves out the keys of the cluster itself.
-    pub(crate) fn without_reserved_keys(self) -> Pages {
+    #[doc(hidden)]
+    pub fn without_reserved_keys(self) -> Pages {
         Pages { hides_reserved: true, ..self }
     }
 

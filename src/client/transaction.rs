@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::{Client, IntoBytes};
 use crate::logic::clerk_error::ClerkError;
-use crate::logic::kv::op::{Compare, Lifetime, Op, Record, Target, Txn};
+use crate::logic::kv::op::{Compare, Lifetime, Op, Record, Revision, Target, Txn};
 use crate::net::backoff;
 
 /// The longest pause after the first conflict. It doubles with each further one, up to `MAX_PAUSE`.
@@ -57,7 +57,9 @@ impl Client {
             if outcome.is_err() {
                 run.writes.clear();
             }
-            if self.commit(run).await? {
+            let reads = run.reads.into_iter().map(|(key, found)| (key, found.map_or(0, |it| it.modified)));
+            let reads = reads.collect();
+            if self.commit(reads, run.writes.into_values().collect()).await? {
                 return outcome;
             }
             let pause = backoff::pause(FIRST_PAUSE, MAX_PAUSE, conflicts, &mut fastrand::Rng::new());
@@ -86,15 +88,15 @@ impl Client {
         self.transact(move |txn| work.clone()(txn)).await
     }
 
-    /// Makes the writes of a run, unless a key that it has read has changed. Returns whether it has made them.
-    async fn commit(&self, Run { reads, writes }: Run) -> Result<bool, ClerkError> {
+    /// Makes the writes of a run, unless a key that it has read has changed. Returns whether it has made them. `reads`
+    /// has the revision of each key's last change, or 0 if the key was absent.
+    #[doc(hidden)]
+    pub async fn commit(&self, reads: Vec<(Bytes, Revision)>, writes: Vec<Op>) -> Result<bool, ClerkError> {
         let only_reads = writes.is_empty();
         // Unlike a version, the revision does not come back when a key is deleted and created again.
-        let is_unchanged = |(key, found): (Bytes, Option<Record>)| {
-            Compare::new(key, Target::Modified(found.map_or(0, |record| record.modified)))
-        };
+        let is_unchanged = |(key, modified): (Bytes, Revision)| Compare::new(key, Target::Modified(modified));
         let compare = reads.into_iter().map(is_unchanged).collect();
-        let txn = Txn { compare, then: writes.into_values().collect(), or_else: Vec::new() };
+        let txn = Txn { compare, then: writes, or_else: Vec::new() };
         if txn.is_empty() {
             return Ok(true);
         }

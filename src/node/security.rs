@@ -1,9 +1,7 @@
 //! Certificates and tokens: builds transports from the configuration, and keeps the first administrator's token.
 
-use std::fs::File;
 use std::io;
 use std::net::IpAddr;
-use std::os::unix::ffi::OsStrExt;
 use std::path::Path;
 use std::sync::Arc;
 
@@ -11,19 +9,15 @@ use super::config::{Config, SecurityConfig, is_unix_socket};
 use super::etcd::open_tls;
 use super::exit::Failure;
 use crate::actors::cluster::controller::FirstToken;
+use crate::client::environment;
 use crate::logic::access::{Token, Users, user_of};
 use crate::net::peer_urls::OtherScheme;
-use crate::net::tls::{CA_FILE, KEY_FILE, PeerFiles, TlsTransport, random_secret};
+use crate::net::tls::{TlsTransport, random_secret};
 use crate::net::transport::Transport;
 use crate::storage::OpenDir;
 
 /// The file in the data directory that holds the token of the first administrator.
 const TOKEN_FILE: &str = "admin-token";
-
-/// The certificate and the key of a member of etcd, as kubeadm names them.
-const PEER_FILES: [&str; 2] = ["peer.crt", "peer.key"];
-/// The certificate and the key that a member has made for itself.
-pub(crate) const SELF_SIGNED_FILES: [&str; 2] = ["self-signed.crt", "self-signed.key"];
 
 /// Like [`node_transport`], also for a node with the certificates of etcd.
 pub(crate) fn peer_transport(
@@ -49,17 +43,6 @@ pub(super) fn other_scheme(plain: Arc<dyn Transport>, config: &Config) -> OtherS
             tracing::warn!(%error, "this member cannot connect to peer URLs with https");
             OtherScheme::None
         }
-    }
-}
-
-/// Returns the token that the environment has, or else one for its name and password, or else an empty one. There are
-/// no flags for them, because other users of the machine can read command lines.
-pub(crate) fn token_of_environment() -> Token {
-    let [token, user, password] = ["QUORATE_TOKEN", "QUORATE_USER", "QUORATE_PASSWORD"].map(std::env::var_os);
-    let token = token.map(|token| Token::from(&*token.to_string_lossy())).unwrap_or_default();
-    match user.zip(password).filter(|(user, _)| token.is_empty() && !user.is_empty()) {
-        Some((user, password)) => Token::of_password(&user.to_string_lossy(), password.as_bytes()),
-        None => token,
     }
 }
 
@@ -90,22 +73,7 @@ pub fn client_transport(
     inner: Arc<dyn Transport>,
     certificates: &Path,
 ) -> Result<Arc<dyn Transport>, Failure> {
-    let of_member = |names: [&str; 2], authority| {
-        let [certificate, key] = names.map(|name| certificates.join(name));
-        key.exists().then(|| PeerFiles { certificate, key, authority, ..PeerFiles::default() })
-    };
-    let of_member =
-        of_member(PEER_FILES, Some(certificates.join(CA_FILE))).or(of_member(SELF_SIGNED_FILES, None));
-    let transport = if !certificates.is_dir() {
-        TlsTransport::client(inner, certificates)
-    } else if File::open(certificates.join(KEY_FILE)).is_ok() {
-        TlsTransport::node(inner, certificates)
-    } else if let Some(files) = of_member {
-        TlsTransport::peer(inner, files, None)
-    } else {
-        TlsTransport::client(inner, &certificates.join(CA_FILE))
-    };
-    transport.map_err(|error| Failure::usage(error.to_string()))
+    environment::transport(inner, certificates).map_err(|error| Failure::usage(error.to_string()))
 }
 
 /// Rejects an address that other machines can reach, unless certificates protect it or `security.insecure` is set.

@@ -314,3 +314,28 @@ async fn compete(cluster: &Embedded, host: &str, n: usize) -> Counts {
     }
     counts
 }
+
+#[test]
+fn an_ephemeral_key_returns_after_its_lease_has_ended_but_replaces_no_other_value() {
+    quorate::sim::TestCluster::simulate(1, 3, async |cluster| {
+        let client = cluster.client().await;
+        let ttl = Duration::from_secs(3);
+        let later = async || {
+            tokio::time::sleep(3 * ttl).await;
+            client.get("k").await.expect("a majority runs").expect("the key exists")
+        };
+        let key = client.ephemeral("k", "mine", ttl).await.expect("it is put");
+        let first = later().await;
+        cluster.kill(cluster.leader().await).await;
+        assert_eq!(later().await, first);
+
+        let Lifetime::Lease(lease) = first.lifetime else { panic!("{first:?}") };
+        client.put("k", "other").await.expect("it is put");
+        client.revoke_lease(lease).await.expect("the lease exists");
+        assert_eq!(later().await.value, "other");
+        client.delete("k").await.expect("it is deleted");
+        assert_eq!(later().await.value, "mine");
+        key.delete().await.expect("it is deleted");
+        assert_eq!(client.get("k").await, Ok(None));
+    });
+}

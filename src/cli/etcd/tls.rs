@@ -12,9 +12,10 @@ use super::urls::Url;
 use super::yaml::CLIENT_NAMES;
 use crate::cli::cert::{failed, valid_for, write};
 use crate::cli::output::unwritable;
+use crate::client::environment::SELF_SIGNED_FILES;
 use crate::net::tls::{PeerFiles, TlsRules, cipher_suites};
 use crate::node::exit::Failure;
-use crate::node::security::{SELF_SIGNED_FILES, is_loopback};
+use crate::node::security::is_loopback;
 use crate::storage::private_file;
 
 /// The names of the flags that differ by more than a prefix between clients and peers.

@@ -89,7 +89,7 @@ pub(crate) async fn enter(
     options.token = if config.member.was_added {
         Token::default().within_node(store)
     } else {
-        security::token_of_environment()
+        crate::client::environment::token()
     };
     let client = Client::local(options).await.map_err(|error| unavailable(endpoints, &error))?;
     tracing::info!(target: LOG, address, "joining the cluster at {}", endpoints.join(", "));

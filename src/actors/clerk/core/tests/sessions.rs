@@ -362,3 +362,29 @@ fn joint_renewals_wait_neither_for_the_window_nor_for_requests_in_flight() {
     rig.call(u64::MAX, Action::Write(Command::RenewMany { leases }), None);
     assert_eq!(stamp(&rig.sent1().1), None);
 }
+
+#[test]
+fn a_change_with_a_receipt_is_never_acknowledged_and_others_finish_in_its_session() {
+    let mut rig = Rig::session(8);
+    let action = append(None);
+    let call = Call { id: CallId(1), shard: Some(SHARD), action, deadline: Some(ms(50)), fail_fast: false };
+    rig.clerk.call_with_receipt(rig.now, call, &mut rig.out);
+    rig.call(2, append(None), None);
+    rig.call(3, append(None), None);
+    let sent = rig.sent();
+    rig.wait(ms(50));
+    assert!(rig.result().is_err_and(|error| error.is_maybe()));
+    assert_eq!(rig.out.receipts, [(CallId(1), (LeaseId { shard: SHARD, revision: 10 }, 2))]);
+    assert_eq!(rig.clerk.sessions(), [], "closing the client must not revoke the session");
+
+    rig.answer(&sent[1], Err(ServerError::Unknown));
+    let retry = rig.next_sent();
+    assert_eq!(stamp(&retry.1), stamp(&sent[1].1));
+    rig.answer(&retry, version(2));
+    assert!(rig.result().is_ok());
+
+    rig.answer(&sent[2], expired());
+    let open = rig.sent1();
+    rig.answer(&open, opened(11, 8));
+    assert_eq!(numbers(&rig.sent()), [(1, 1)]);
+}

@@ -1,0 +1,69 @@
+//! How the commands and the Python package find a cluster, and the credentials for it.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use crate::logic::access::Token;
+use crate::logic::notation::parse_endpoint;
+use crate::net::tls::{CA_FILE, KEY_FILE, PeerFiles, TlsError, TlsTransport};
+use crate::net::transport::Transport;
+
+/// Addresses of nodes, separated by commas or spaces.
+pub const ENDPOINTS_VARIABLE: &str = "QUORATE_ENDPOINTS";
+/// The path of the certificates.
+pub(crate) const CERTIFICATES_VARIABLE: &str = "QUORATE_CERTIFICATES";
+
+/// The nodes of `quorate up`.
+const LOCAL_ENDPOINTS: &str = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
+
+/// The certificate and the key of a member of etcd, as kubeadm names them.
+const PEER_FILES: [&str; 2] = ["peer.crt", "peer.key"];
+/// The certificate and the key that a member has made for itself.
+pub(crate) const SELF_SIGNED_FILES: [&str; 2] = ["self-signed.crt", "self-signed.key"];
+
+/// Returns the addresses in a list that commas or spaces separate. Without a list, returns those of the local cluster.
+pub fn endpoints(list: Option<&str>) -> Result<Vec<String>, String> {
+    let parts = list.unwrap_or(LOCAL_ENDPOINTS).split(',').flat_map(str::split_whitespace);
+    let endpoints: Vec<String> = parts.map(parse_endpoint).collect::<Result<_, _>>()?;
+    if endpoints.is_empty() {
+        return Err("the list of endpoints is empty; write HOST:PORT,HOST:PORT,...".to_owned());
+    }
+    Ok(endpoints)
+}
+
+/// Returns the path of the certificates that the environment names.
+pub fn certificates() -> Option<PathBuf> {
+    std::env::var_os(CERTIFICATES_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from)
+}
+
+/// Returns the token that the environment has, or else one for its name and password, or else an empty one. There are
+/// no flags for them, because other users of the machine can read command lines.
+pub fn token() -> Token {
+    let [token, user, password] = ["QUORATE_TOKEN", "QUORATE_USER", "QUORATE_PASSWORD"].map(std::env::var_os);
+    let token = token.map(|token| Token::from(&*token.to_string_lossy())).unwrap_or_default();
+    match user.zip(password).filter(|(user, _)| token.is_empty() && !user.is_empty()) {
+        Some((user, password)) => Token::of_password(&user.to_string_lossy(), password.as_encoded_bytes()),
+        None => token,
+    }
+}
+
+/// Returns the transport for the certificate of an authority, or for a directory with the certificates of a node or of
+/// a member of etcd.
+pub fn transport(inner: Arc<dyn Transport>, certificates: &Path) -> Result<Arc<dyn Transport>, TlsError> {
+    let of_member = |names: [&str; 2], authority| {
+        let [certificate, key] = names.map(|name| certificates.join(name));
+        key.exists().then(|| PeerFiles { certificate, key, authority, ..PeerFiles::default() })
+    };
+    let of_member =
+        of_member(PEER_FILES, Some(certificates.join(CA_FILE))).or(of_member(SELF_SIGNED_FILES, None));
+    if !certificates.is_dir() {
+        TlsTransport::client(inner, certificates)
+    } else if File::open(certificates.join(KEY_FILE)).is_ok() {
+        TlsTransport::node(inner, certificates)
+    } else if let Some(files) = of_member {
+        TlsTransport::peer(inner, files, None)
+    } else {
+        TlsTransport::client(inner, &certificates.join(CA_FILE))
+    }
+}
