@@ -1,6 +1,8 @@
 #!/usr/bin/env python3
 """A small client of Quorate, written from docs/reference/wire.md and the pages that it lists.
 
+It shows the protocol. Programs should use the package of docs/python.md, which also has locks and transactions.
+
 Needs Python 3.9 and the package `msgpack`. Usage:
 
     client.py [--nodes HOST:PORT,...] put KEY VALUE
@@ -20,6 +22,7 @@ QUORATE_TOKEN, or QUORATE_USER and QUORATE_PASSWORD.
 import argparse
 import binascii
 import contextlib
+import functools
 import heapq
 import itertools
 import os
@@ -251,6 +254,23 @@ class Session:
         return {"session": self.lease, "seq": seq, "acked_below": seq}
 
 
+def exclusive(method):
+    """Lets one thread at a time use the connections and sessions of a client, and gives a forked child its own.
+
+    If a child used its parent's session, the node would take its write for a retry, and answer without executing it.
+    """
+
+    @functools.wraps(method)
+    def locked(self, *args, **kwargs):
+        # An inherited lock may be held by a thread that the child does not have.
+        with self.locks.setdefault(os.getpid(), threading.RLock()):
+            if self.process != os.getpid():
+                self.process, self.connections, self.sessions = os.getpid(), {}, {}
+            return method(self, *args, **kwargs)
+
+    return locked
+
+
 class Client:
     """Finds the leader of each shard, repeats what may be repeated, and keeps a session in each shard it writes to."""
 
@@ -261,6 +281,7 @@ class Client:
         self.tls = trusting(certificates) if certificates else None
         self.rejected_since, self.level = None, 0
         self.seeds, self.nodes = list(addresses), {}
+        self.process, self.locks = os.getpid(), {}
         self.turns = itertools.count()
         self.connections = {}  # by address
         self.ids = itertools.count(1)
@@ -286,6 +307,7 @@ class Client:
         """The result of a request."""
         return self.reply(shard, body, effect)["result"]
 
+    @exclusive
     def reply(self, shard, body, effect=False):
         """Sends a request until there is a final answer: a read, or a write with a stamp (`effect`)."""
         until, pause = time.monotonic() + self.deadline, 0.001
@@ -353,11 +375,13 @@ class Client:
         if address in self.connections:
             self.connections.pop(address).close()
 
+    @exclusive
     def disconnect_except(self, kept):
         """An idle connection answers no pings, so the node would close it with a warning."""
         for address in self.connections.keys() - {kept}:
             self.disconnect(address)
 
+    @exclusive
     def write(self, shard, command):
         """Executes a command in the session of the shard, or in a new one if that may have expired."""
         while True:
@@ -474,6 +498,7 @@ class Client:
             records = [event["record"] for event in answer["events"]]
             yield [(shard, r["modified"], r["key"], r["value"] if r["version"] else None) for r in records]
 
+    @exclusive
     def close(self):
         while self.sessions:
             shard, session = self.sessions.popitem()

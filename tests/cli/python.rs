@@ -143,3 +143,29 @@ client.close()";
     drop(rounds);
     assert!(python.0.wait().expect("it ends").success());
 }
+
+#[test]
+fn the_python_client_stores_the_puts_of_threads_and_forked_children() {
+    const PROGRAM: &str = "import concurrent.futures, os, runpy, sys
+client = runpy.run_path(sys.argv[1])['Client']([sys.argv[2]], deadline=60)
+client.put(b'count', b'')
+with concurrent.futures.ThreadPoolExecutor(4) as threads:
+    versions = threads.map(client.put, [b'count'] * 100, [b''] * 100)
+    for _ in range(10):
+        if (child := os.fork()) == 0:
+            try:
+                client.put(b'count', b'')
+                client.close()
+            finally:
+                os._exit(0)
+        os.waitpid(child, 0)
+    print(len(set(versions)), client.get(b'count')[1])";
+    if python_client().is_none() {
+        return;
+    }
+    let cluster = Cluster::start(1, "");
+    let mut python = std::process::Command::new("python3");
+    python.args(["-c", PROGRAM]).arg(project_file("examples/client.py")).arg(&cluster.addresses[0]);
+    let (_, stdout, stderr) = run(&mut python);
+    assert_eq!(stdout, "100 111\n", "{stderr}");
+}
