@@ -49,7 +49,7 @@ from_packages() {
     git -C "$root" archive "$commit" | tar -x -C source
     rm -rf "$CARGO_TARGET_DIR/package"
     # The installation builds them all.
-    (cd source && cargo package --workspace --exclude={common,counting,quorate-tests,seeds,tidy} --locked --no-verify)
+    (cd source && cargo package --workspace --exclude={common,counting,quorate-python,quorate-tests,seeds,tidy} --locked --no-verify)
     local file package patches=()
     for file in "$CARGO_TARGET_DIR"/package/*.crate; do
         tar -xzf "$file" -C packages

@@ -80,9 +80,42 @@ jobs:
           if-no-files-found: error
           retention-days: 7
 
+  wheels:
+    needs: version
+    strategy:
+      matrix:
+        runner: [ubuntu-24.04, ubuntu-24.04-arm]
+    runs-on: ${{ matrix.runner }}
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
+        with:
+          persist-credentials: false
+      - name: Install the toolchain, and maturin with zig, which links against an old C library
+        run: |
+          rustup toolchain install
+          python3 -m venv "$RUNNER_TEMP/venv"
+          "$RUNNER_TEMP/venv/bin/pip" install 'maturin[zig]==1.17.3'
+          echo "$RUNNER_TEMP/venv/bin" >>"$GITHUB_PATH"
+      - name: Make and check the wheels
+        run: |
+          options=(--locked --profile dist --zig --compatibility manylinux_2_28 --out "$PWD/out/assets")
+          maturin build "${options[@]}"
+          (cd python/server && maturin build "${options[@]}")
+          tests/wheels.sh out/assets
+      - name: Make the source distribution
+        if: runner.arch == 'X64'
+        run: maturin sdist --out out/assets
+      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+        with:
+          name: wheels-${{ runner.arch }}
+          path: out
+          if-no-files-found: error
+          retention-days: 7
+
   # The only job that may write. It runs no code of the project or of its dependencies.
   publish:
-    needs: [checks, build]
+    needs: [checks, build, wheels]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:

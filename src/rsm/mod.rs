@@ -120,8 +120,3 @@ pub struct Meta {
 #[cfg(doctest)]
 #[doc = include_str!("../../docs/rsm.md")]
 struct Manual;
-
-/// Runs the example of the README.
-#[cfg(doctest)]
-#[doc = include_str!("../../README.md")]
-struct Readme;

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 /// The directories of the project. Anything else below the root, such as the data of a cluster, is not checked.
 const DIRECTORIES: &[&str] =
-    &["benches", "config", "contrib", "crates", "docs", "examples", "fuzz", "src", "tests"];
+    &["benches", "config", "contrib", "crates", "docs", "examples", "fuzz", "python", "src", "tests"];
 
 /// Files with these endings may name pages and source files in their text.
 const TEXT: &[&str] = &["md", "rs", "py", "sh", "toml", "yml", "service"];

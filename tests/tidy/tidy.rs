@@ -493,7 +493,7 @@ fn configuration_keys_in_messages_exist() {
 #[test]
 fn no_forbidden_names_leftovers_or_long_lines() {
     let mut problems = Vec::new();
-    for folder in ["src", "crates", "tests", "benches", "examples", "fuzz/src"] {
+    for folder in ["src", "crates", "tests", "benches", "examples", "fuzz/src", "python/src"] {
         for source in rust_files(folder).iter().filter(|s| s.name != "tests/tidy/tidy.rs") {
             for (number, line) in source.text.lines().enumerate() {
                 let is_exempt = line.trim_start().starts_with("//") || source.name == ACTIX_COMPARISON;

@@ -1,0 +1,141 @@
+"""Compares the Python package with aetcd on etcd, and with redis-py on Valkey: calls per second, and the CPU time that
+the client's process spends on a call.
+
+Needs the packages quorate, aetcd and redis[hiredis], and the programs quorate, etcd and valkey-server on the PATH.
+Quorate and etcd have three members. Valkey is one process that syncs each write. The clients take turns.
+"""
+
+import argparse
+import asyncio
+import contextlib
+import itertools
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
+
+import aetcd
+import redis
+import redis.asyncio
+from quorate.testing import Cluster, reserve_addresses
+
+KEYS = [b"key/%d" % number for number in range(64)]
+VALUE = b"x" * 100
+START_TIMEOUT = 30
+
+# Calls per second, and microseconds of CPU time for a call.
+Figures = tuple[float, float]
+
+
+class Stopwatch:
+    def __init__(self, seconds: float) -> None:
+        self.began = time.monotonic()
+        self.cpu = time.process_time()
+        self.end = self.began + seconds
+        self.calls = 0
+
+    def figures(self) -> Figures:
+        return self.calls / (time.monotonic() - self.began), (time.process_time() - self.cpu) / self.calls * 1e6
+
+
+def measure_blocking(call: Callable[..., object], arguments: list[bytes], seconds: float) -> Figures:
+    watch = Stopwatch(seconds)
+    while time.monotonic() < watch.end:
+        assert call(KEYS[0], *arguments) is not None
+        watch.calls += 1
+    return watch.figures()
+
+
+async def measure(
+    call: Callable[..., Awaitable[object]], arguments: list[bytes], callers: int, seconds: float
+) -> Figures:
+    async def repeat(key: bytes) -> None:
+        while time.monotonic() < watch.end:
+            assert await call(key, *arguments) is not None
+            watch.calls += 1
+
+    # This opens the connections.
+    await asyncio.gather(*(call(key, *arguments) for key in KEYS))
+    watch = Stopwatch(seconds)
+    await asyncio.gather(*map(repeat, KEYS[:callers]))
+    return watch.figures()
+
+
+def start(words: list[str], cleanup: contextlib.ExitStack) -> None:
+    directory = cleanup.enter_context(tempfile.TemporaryDirectory())
+    process = subprocess.Popen(words, cwd=directory, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
+    cleanup.enter_context(process)
+    cleanup.callback(process.kill)
+
+
+def port_of(address: str) -> int:
+    return int(address.rpartition(":")[2])
+
+
+async def start_etcd(cleanup: contextlib.ExitStack) -> int:
+    """Returns the port of the leader, where aetcd is fastest."""
+    clients = reserve_addresses(3, cleanup)
+    peers = reserve_addresses(3, cleanup)
+    members = ",".join(f"{number}=http://{peer}" for number, peer in enumerate(peers))
+    for number, (client, peer) in enumerate(zip(clients, peers, strict=True)):
+        words = ["etcd", f"--name={number}", f"--initial-cluster={members}"]
+        words += [f"--{flag}-client-urls=http://{client}" for flag in ("listen", "advertise")]
+        words += [f"--{flag}-peer-urls=http://{peer}" for flag in ("listen", "initial-advertise")]
+        start(words, cleanup)
+    for _ in range(START_TIMEOUT):
+        await asyncio.sleep(1)
+        with contextlib.suppress(aetcd.ClientError):
+            async with aetcd.Client("127.0.0.1", port_of(clients[0]), timeout=1) as etcd:
+                if leader := (await etcd.status()).leader:
+                    return port_of(leader.client_urls[0])
+    raise TimeoutError("etcd has no leader")
+
+
+async def compare(rounds: int, seconds: float, cleanup: contextlib.ExitStack) -> None:
+    port = port_of(reserve_addresses(1, cleanup)[0])
+    durable = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""]
+    start(["valkey-server", "--bind", "127.0.0.1", "--port", str(port), *durable], cleanup)
+    cluster = cleanup.enter_context(Cluster())
+    ours = cluster.async_client()
+    ours_blocking = cluster.client()
+    etcd = aetcd.Client("127.0.0.1", await start_etcd(cleanup))
+    valkey = redis.asyncio.Redis(host="127.0.0.1", port=port)
+    valkey_blocking = redis.Redis(host="127.0.0.1", port=port)
+    operations = [
+        ("put", [VALUE], [ours.put, etcd.put, valkey.set], [ours_blocking.put, None, valkey_blocking.set]),
+        ("get", [], [ours.get, etcd.get, valkey.get], [ours_blocking.get, None, valkey_blocking.get]),
+    ]
+    rows: dict[str, list[list[Figures]]] = defaultdict(lambda: [[], [], []])
+    for number, (name, arguments, awaited, blocking) in itertools.product(range(rounds), operations):
+        if sys.stderr.isatty():
+            print(f"round {number + 1} of {rounds}: {name}", file=sys.stderr)
+        for callers in (1, 64):
+            for cell, call in zip(rows[f"{name}, {callers} in asyncio"], awaited, strict=True):
+                cell.append(await measure(call, arguments, callers, seconds))
+        for cell, function in zip(rows[f"{name}, 1 blocking"], blocking, strict=True):
+            if function is not None:
+                cell.append(measure_blocking(function, arguments, seconds))
+    await asyncio.gather(etcd.close(), valkey.aclose())
+
+    print("| call and callers | quorate, calls/s | aetcd | redis-py | quorate, CPU µs/call | aetcd | redis-py |")
+    print("|---|--:|--:|--:|--:|--:|--:|")
+    for row, cells in rows.items():
+        medians = [
+            f"{statistics.median(it[at] for it in cell):,.0f}" if cell else "" for at in (0, 1) for cell in cells
+        ]
+        print(f"| {row} | {' | '.join(medians)} |")
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--rounds", type=int, default=3, help="each figure is the median of this many")
+    parser.add_argument("--seconds", type=float, default=2, help="the length of one measurement")
+    options = parser.parse_args()
+    with contextlib.ExitStack() as cleanup:
+        asyncio.run(compare(options.rounds, options.seconds, cleanup))
+
+
+main()

@@ -1,0 +1,97 @@
+"""The client for asyncio."""
+
+from __future__ import annotations
+
+import functools
+
+from . import _arguments as check
+from ._arguments import Key, Seconds, Value
+from ._async_keys import AsyncKeys
+from ._async_locks import AsyncElection, AsyncEphemeral, AsyncLock, Entering
+from ._link import CLOSE_TIMEOUT
+from ._records import Update, update_of
+from ._requests import BaseClient
+from ._waiting import suspend
+from ._watches import AsyncWatch
+
+
+class AsyncClient(BaseClient, AsyncKeys):
+    """A `Client` for asyncio. It can be created outside an event loop, and used in any number of them."""
+
+    def watch(
+        self,
+        key: Key | None = None,
+        *,
+        prefix: Key | None = None,
+        initial: bool = False,
+        after: str | None = None,
+        previous: bool = False,
+    ) -> AsyncWatch[Update]:
+        """Yields each later change of a key or a prefix once, and in order within a shard.
+
+        The watch begins with `await`, `async with` or `async for`.
+
+        Args:
+            initial: The first update has the existing keys. So has a later one if the watch has fallen behind the
+                history of the cluster, which would otherwise raise `HistoryLost`.
+            after: Continues after the `cursor` of an update, without a first listing.
+            previous: Each event also has the key as it was before.
+        """
+        bounds = check.watched(key, prefix)
+        channel = self._link.channel()
+        start = functools.partial(channel.native.watch, self._scope, bounds, after, bool(initial), bool(previous))
+        return AsyncWatch(channel, start, update_of, repr(key) if prefix is None else f"the prefix {prefix!r}")
+
+    def lock(
+        self, name: Key, *, timeout: Seconds | None = None, ttl: Seconds = 10, owner: Value | None = None
+    ) -> AsyncLock:
+        """Returns the lock with this name, which `async with` acquires. It is renewed for as long as it is held.
+
+        Args:
+            timeout: Raises `LockTimeout` after waiting for this time. By default, it waits forever.
+            ttl: For how long a holder that has died or is cut off keeps the lock.
+            owner: What others see of the holder. Default: the host and the process ID.
+        """
+        return AsyncLock(self._link, self._scope, name, ttl, timeout, owner)
+
+    def election(self, name: Key, *, ttl: Seconds = 10) -> AsyncElection:
+        """Returns the election with this name. A leader that has died or is cut off is replaced after `ttl`."""
+        return AsyncElection(self._link, self._scope, name, ttl)
+
+    def ephemeral(self, key: Key, value: Value, *, ttl: Seconds = 10) -> Entering[AsyncEphemeral]:
+        """Puts a key that expires `ttl` after this process has died or is cut off.
+
+        If the process reaches the cluster again, the key returns with this value, as soon as no other client has it.
+        """
+        return Entering(self._ephemeral(check.key(key), check.value(value), check.milliseconds(ttl, "ttl")))
+
+    async def _ephemeral(self, name: bytes, value: bytes, ttl_ms: int) -> AsyncEphemeral:
+        channel = self._link.channel()
+        call = channel.native.ephemeral(self._scope, name, value, ttl_ms)
+        await channel.run_async(call)
+        return AsyncEphemeral(channel, name, call)
+
+    def fenced(self, fence: str) -> AsyncKeys:
+        """Returns the calls on keys under the lock of another process, given its `.fence` or QUORATE_FENCE."""
+        return AsyncKeys(self._link, self._fenced_scope(fence))
+
+    async def settle(self, receipt: str | None) -> bool:
+        """Returns whether the change of an `OutcomeUnknown` took effect. If it did not, it never will.
+
+        Raises `OutcomeUnknown` again while the cluster is unavailable, and without a receipt if this one has expired.
+        """
+        channel = self._link.channel()
+        return await channel.run_async(self._start_settle(channel, receipt))
+
+    async def close(self) -> None:
+        """Ends the locks, ephemeral keys, watches and connections of this client. Takes at most 2 seconds."""
+        if call := self._link.close():
+            await suspend(call, CLOSE_TIMEOUT)
+
+    aclose = close
+
+    async def __aenter__(self) -> AsyncClient:
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        await self.close()

@@ -1,0 +1,175 @@
+"""What blocking locks and those for asyncio have in common."""
+
+from __future__ import annotations
+
+import math
+import os
+import socket
+import warnings
+from typing import TYPE_CHECKING, Generic, NoReturn, TypeVar
+
+from . import _arguments as check
+from ._arguments import UNSET, Key, Seconds, Unset, Value
+from ._errors import LockLost, LockTimeout
+from ._link import Channel, Link
+from ._records import key_text
+from ._requests import Scoped
+
+if TYPE_CHECKING:
+    from ._native import Call, Fence, Scope
+
+H = TypeVar("H", bound="BaseHeld")
+
+# After an exception such as Ctrl-C, `with` waits at most this long for the cluster. The release goes on without it.
+HASTY_RELEASE = 2.0
+
+
+class BaseHeld(Scoped):
+    _link: Channel
+
+    name: str
+    """The name of the lock."""
+    token: int
+    """The fencing token, which increases from holder to holder. Other systems can use it to refuse an old holder."""
+    fence: str
+    """Lets other processes write under this lock, with `Client.fenced` or `quorate put --fence`."""
+
+    def __init__(self, channel: Channel, scope: Scope, name: str, call: Call[object], fence: Fence) -> None:
+        # A stale read could miss a write of the previous holder.
+        super().__init__(channel, (scope[0], False, fence, call.id))
+        self.name = name
+        self.token = fence[1]
+        self.fence = f"{key_text(fence[0])}:{self.token}"
+        self._call = call
+        self._is_released = False
+
+    def _start_release(self) -> Call[bool] | None:
+        if self._is_released:
+            return None
+        self._is_released = True
+        self._link.holders.pop(self.name, None)
+        return self._link.release(self._call)
+
+    def _raise_lost(self) -> NoReturn:
+        raise LockLost(
+            f"the lock {self.name!r} was lost before its release, so another holder may have run at the same time;"
+            " check the work that was not fenced"
+        )
+
+    def __reduce__(self) -> NoReturn:
+        raise TypeError("a held lock stays in its process; pass its `.fence`, and use Client.fenced() there")
+
+    def __repr__(self) -> str:
+        state = "released" if self._is_released else "held" if self._call.holds_lock() else "lost"
+        return f"<quorate.{type(self).__name__} {self.name!r} token={self.token} {state}>"
+
+
+class BaseLoss:
+    def __init__(self, channel: Channel, call: Call[object]) -> None:
+        self._channel = channel
+        self._call = call
+
+    def is_set(self) -> bool:
+        """Whether the lock is lost or released, as far as this process knows."""
+        return not self._call.holds_lock()
+
+    def __bool__(self) -> bool:
+        return self.is_set()
+
+    def __repr__(self) -> str:
+        return f"<lost: {self.is_set()}>"
+
+
+class BaseLock(Generic[H]):
+    """Threads and tasks can share a lock object. Each is a *caller*, and releases only what it has acquired."""
+
+    _held_type: type[H]
+
+    def __init__(
+        self, link: Link, scope: Scope, name: Key, ttl: Seconds, timeout: Seconds | None, owner: Value | None
+    ) -> None:
+        self._link = link
+        self._scope = scope
+        self._name = check.lock_name(name)
+        self._ttl_ms = check.milliseconds(ttl, "ttl")
+        self._timeout = check.patience(timeout)
+        self._owner = None if owner is None else check.value(owner, "owner")
+        self._acquired: dict[H, object] = {}
+        self._entered: dict[H, object] = {}
+        self.name = key_text(self._name)
+
+    def _patience(self, timeout: Seconds | Unset | None) -> float | None:
+        return self._timeout if timeout is UNSET else check.patience(timeout)
+
+    def _start(self, channel: Channel, caller: object, patience: float | None) -> Call[Fence | None]:
+        if patience is None and channel.holders.get(self.name, UNSET) == caller:
+            text = f"this thread or task waits for the lock {self.name!r}, which it holds; locks are not reentrant"
+            warnings.warn(text, RuntimeWarning, stacklevel=4)
+        owner = f"{socket.gethostname()}:{os.getpid()}".encode() if self._owner is None else self._owner
+        patience_ms = None if patience is None else math.ceil(patience * 1000)
+        return channel.native.acquire(self._scope, self._name, owner, self._ttl_ms, patience_ms)
+
+    def _hold(self, channel: Channel, caller: object, call: Call[object], fence: Fence) -> H:
+        for old in self._acquired.copy():
+            if old._is_released:
+                self._acquired.pop(old, None)
+        held = self._held_type(channel, self._scope, self.name, call, fence)
+        self._acquired[held] = caller
+        channel.holders[self.name] = caller
+        channel.keep(call)
+        return held
+
+    def _require(self, held: H | None, patience: float | None) -> H:
+        if held is None:
+            raise LockTimeout(
+                f"the lock {self.name!r} was not acquired within {patience:g} s; holder() shows whether another client"
+                " has it"
+            )
+        return held
+
+    def _acquired_by(self, caller: object) -> H:
+        for held, holder in reversed(self._acquired.copy().items()):
+            if holder == caller and not held._is_released:
+                return held
+        raise RuntimeError(
+            f"this thread or task has not acquired {self.name!r} through this object; to release it elsewhere, call"
+            " release() on what acquire() has returned"
+        )
+
+    def _leave(self, caller: object) -> H:
+        entered = self._entered.copy()
+        own = [held for held, holder in entered.items() if holder == caller]
+        # Frameworks may leave a context in another thread or task than the one that has entered it.
+        held = own[-1] if own else next(iter(entered))
+        del self._entered[held]
+        return held
+
+    def __getstate__(self) -> dict[str, object]:
+        return {**vars(self), "_acquired": {}, "_entered": {}}
+
+    def __repr__(self) -> str:
+        return f"<quorate.{type(self).__name__} {self.name!r} ttl={self._ttl_ms / 1000:g}>"
+
+
+class BaseElection:
+    def __init__(self, link: Link, scope: Scope, name: Key, ttl: Seconds) -> None:
+        check.milliseconds(ttl, "ttl")
+        self._link = link
+        self._scope = scope
+        self._name = check.lock_name(name)
+        self._ttl = ttl
+        self.name = key_text(self._name)
+
+    def __repr__(self) -> str:
+        return f"<quorate.{type(self).__name__} {self.name!r}>"
+
+
+class BaseEphemeral:
+    def __init__(self, channel: Channel, key: bytes, call: Call[None]) -> None:
+        self._channel = channel
+        self._call = call
+        self.key = key_text(key)
+        channel.keep(call)
+
+    def __repr__(self) -> str:
+        return f"<quorate.{type(self).__name__} {self.key!r}>"

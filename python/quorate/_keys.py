@@ -1,0 +1,156 @@
+"""Blocking reads, writes and transactions."""
+
+from __future__ import annotations
+
+import inspect
+import itertools
+import time
+from collections.abc import Callable, Iterator
+from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
+
+from . import _arguments as check
+from ._arguments import UNSET, Key, Seconds, Unset, Value
+from ._errors import OutcomeUnknown, Unavailable
+from ._records import Record, record_of, record_or_none
+from ._requests import Attempts, BaseTransaction, Scoped
+
+if TYPE_CHECKING:
+    from ._native import Bounds
+
+T = TypeVar("T")
+P = ParamSpec("P")
+
+
+class Transaction(BaseTransaction):
+    """What the function of `transact` reads and writes with."""
+
+    def get(self, key: Key) -> Record | None:
+        """Returns a key, or None. After a change in this transaction, it has the new value, and its numbers are 0."""
+        name = check.key(key)
+        if self._must_read(name):
+            found = self._channel.run(self._channel.native.get(self._scope, name))
+            self._reads.setdefault(name, record_or_none(found))
+        return self._seen(name)
+
+
+class Keys(Scoped):
+    """The calls on keys, which both a client and a held lock have. Each change takes effect exactly once."""
+
+    def get(self, key: Key) -> Record | None:
+        """Returns a key with its value, or None if it does not exist."""
+        channel = self._link.channel()
+        return record_or_none(channel.run(channel.native.get(self._scope, check.key(key))))
+
+    def put(
+        self,
+        key: Key,
+        value: Value,
+        *,
+        ttl: Seconds | None = None,
+        keep_ttl: bool = False,
+        if_unchanged: Record | Unset | None = UNSET,
+        if_value: Value | Unset = UNSET,
+        if_absent: bool = False,
+    ) -> int:
+        """Puts a value, and returns the new version of the key. Raises `Conflict` if the condition does not hold.
+
+        Args:
+            ttl: The key expires after this time. Without it, the key stays, even if it had a time to live.
+            keep_ttl: The key keeps its time to live, or stays ephemeral.
+            if_unchanged: Only if the key is still what `get` has returned, which may be None.
+            if_value: Only if the key has this value.
+            if_absent: Only if the key does not exist.
+        """
+        change = check.put(key, value, ttl, keep_ttl)
+        condition = check.condition(change[0], if_unchanged, if_value, if_absent)
+        channel = self._link.channel()
+        return channel.run(channel.native.write(self._scope, change, condition))
+
+    def delete(self, key: Key, *, if_unchanged: Record | Unset | None = UNSET, if_value: Value | Unset = UNSET) -> bool:
+        """Deletes a key, and returns whether it existed. The conditions are those of `put`."""
+        change = check.deletion(key)
+        condition = check.condition(change[0], if_unchanged, if_value)
+        channel = self._link.channel()
+        return bool(channel.run(channel.native.write(self._scope, change, condition)))
+
+    def delete_prefix(self, prefix: Key) -> int:
+        """Deletes all keys with a prefix in one transaction, and returns their number."""
+        channel = self._link.channel()
+        return channel.run(channel.native.delete_prefix(self._scope, check.key(prefix, "the prefix")))
+
+    def incr(self, key: Key, by: int = 1) -> int:
+        """Adds to the decimal number in a key, and returns the sum. A missing key counts as 0."""
+        channel = self._link.channel()
+        return channel.run(channel.native.incr(self._scope, check.key(key), check.increment(by)))
+
+    def append(self, key: Key, value: Value) -> int:
+        """Appends to a value, and returns the new version of the key. A missing key counts as empty."""
+        channel = self._link.channel()
+        return channel.run(channel.native.append(self._scope, check.key(key), check.value(value)))
+
+    def expire(self, key: Key, ttl: Seconds | None) -> bool:
+        """Makes a key expire after this time, or never with None. Returns whether the key exists."""
+        channel = self._link.channel()
+        return channel.run(channel.native.expire(self._scope, check.key(key), check.optional_milliseconds(ttl, "ttl")))
+
+    def count(self, prefix: Key = "", *, start: Key | None = None, end: Key | None = None) -> int:
+        """Returns the number of keys that `list` would yield."""
+        channel = self._link.channel()
+        return channel.run(channel.native.count(self._scope, check.bounds(prefix, start, end)))
+
+    def list(
+        self,
+        prefix: Key = "",
+        *,
+        start: Key | None = None,
+        end: Key | None = None,
+        limit: int | None = None,
+        keys_only: bool = False,
+        atomic: bool = False,
+    ) -> Iterator[Record]:
+        """Yields the keys with a prefix in byte order. They are read in pages, as the loop needs them.
+
+        Args:
+            start: The first key.
+            end: The key after the last one.
+            limit: At most this many keys.
+            keys_only: The values are empty.
+            atomic: All shards are read at one moment, which costs a transaction.
+        """
+        bounds = check.bounds(prefix, start, end)
+        return itertools.islice(self._list(bounds, check.page_size(limit), bool(keys_only), bool(atomic)), limit)
+
+    def _list(self, bounds: Bounds, page_size: int, keys_only: bool, atomic: bool) -> Iterator[Record]:
+        channel = self._link.channel()
+        pages = channel.native.pages(self._scope, bounds, page_size, keys_only, atomic)
+        channel.run(pages)
+        while (page := channel.run(channel.native.next(pages.id))) is not None:
+            yield from map(record_of, page)
+
+    def transact(self, function: Callable[Concatenate[Transaction, P], T], /, *args: P.args, **kwargs: P.kwargs) -> T:
+        """Calls `function(txn, *args, **kwargs)` as one transaction over any shards, and returns its result.
+
+        Its changes take effect together, and only if no key that it has read has changed since. Otherwise it is called
+        again, so it should have no other effects. If it raises an exception, nothing is written.
+        """
+        channel = self._link.channel()
+        attempts = Attempts(self._scope)
+        while True:
+            txn = Transaction(channel, self._scope)
+            try:
+                result = function(txn, *args, **kwargs)
+            except (Unavailable, OutcomeUnknown):
+                raise
+            except Exception:
+                # The cause may be values from before and after another transaction.
+                if channel.run(txn._commit(with_changes=False)):
+                    raise
+            else:
+                if inspect.iscoroutine(result) or inspect.isgenerator(result):
+                    result.close()
+                    raise TypeError("the function must do its work before it returns; `async def` needs AsyncClient")
+                if channel.run(txn._commit(with_changes=True)):
+                    return result
+            finally:
+                txn._has_ended = True
+            time.sleep(attempts.next_pause())

@@ -1,0 +1,138 @@
+"""The connection behind a client. It opens with the first call, again after a fork, and is closed at the exit.
+
+Nothing here takes a lock, because a fork or a signal handler could find it held.
+"""
+
+from __future__ import annotations
+
+import atexit
+import threading
+import time
+import weakref
+from typing import TYPE_CHECKING, TypeVar
+
+from ._errors import Closed, error_of
+from ._native import Connection, Failed, Waker, generation
+from ._waiting import block, suspend
+
+if TYPE_CHECKING:
+    from ._native import Call, Settings
+
+T = TypeVar("T")
+
+CLOSE_TIMEOUT = 2.0
+
+
+class Channel:
+    """The connection of one process."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.native = Connection(settings)
+        self.generation = generation()
+        self.idle_wakers: list[Waker] = []
+        self.was_closed_at_exit = False
+        self.kept: set[Call[object]] = set()
+        # The thread or task that has acquired each held lock.
+        self.holders: dict[str, object] = {}
+        CHANNELS.add(weakref.ref(self, CHANNELS.discard))
+
+    def channel(self) -> Channel:
+        """Lets a channel stand in for a `Link`, for objects that must not connect again."""
+        return self
+
+    def is_inherited(self) -> bool:
+        return self.generation != generation()
+
+    def result(self, call: Call[T]) -> T:
+        try:
+            return call.result()
+        except Failed as failed:
+            arguments = failed.args
+        self.end_daemon_at_exit()
+        raise error_of(*arguments)
+
+    def end_daemon_at_exit(self) -> None:
+        """Ends a daemon thread without a traceback, as the interpreter is about to do."""
+        if self.was_closed_at_exit and threading.current_thread().daemon:
+            raise SystemExit
+
+    def run(self, call: Call[T]) -> T:
+        try:
+            block(call, self.idle_wakers)
+            return self.result(call)
+        except BaseException:
+            # The traceback would keep the call alive.
+            call.cancel()
+            raise
+
+    async def run_async(self, call: Call[T]) -> T:
+        try:
+            await suspend(call)
+            return self.result(call)
+        except BaseException:
+            call.cancel()
+            raise
+
+    def close(self) -> Call[None] | None:
+        self.idle_wakers = []
+        for call in self.kept.copy():
+            KEPT.pop(call, None)
+        return self.native.close()
+
+    def keep(self, call: Call[object]) -> None:
+        """Keeps a lock or an ephemeral key alive, even if the program drops all references to it and its client."""
+        self.kept.add(call)
+        KEPT[call] = self
+
+    def release(self, call: Call[object]) -> Call[bool]:
+        released = self.native.release(call.id)
+        self.kept.discard(call)
+        KEPT.pop(call, None)
+        return released
+
+
+class Link:
+    """What a client and its copies share."""
+
+    def __init__(self, settings: Settings) -> None:
+        self.settings = settings
+        self.is_closed = False
+        self.channels: dict[int, Channel] = {}
+
+    def channel(self) -> Channel:
+        channel = self.channels.get(generation())
+        if channel is not None and channel.was_closed_at_exit:
+            channel.end_daemon_at_exit()
+            # A later `atexit` handler uses the client.
+            self.channels.clear()
+            channel = None
+        if channel is None and not self.is_closed:
+            channel = self.channels.setdefault(generation(), Channel(self.settings))
+        if channel is None or self.is_closed:
+            self.close()
+            raise Closed("the client was closed; create a new one")
+        return channel
+
+    def close(self) -> Call[None] | None:
+        self.is_closed = True
+        channel = self.channels.pop(generation(), None)
+        return None if channel is None else channel.close()
+
+    def __reduce__(self) -> tuple[type[Link], tuple[Settings]]:
+        return Link, (self.settings,)
+
+
+CHANNELS: set[weakref.ref[Channel]] = set()
+KEPT: dict[Call[object], Channel] = {}
+
+
+@atexit.register
+def close_all() -> None:
+    deadline = time.monotonic() + CLOSE_TIMEOUT
+    closing = []
+    for reference in CHANNELS.copy():
+        if channel := reference():
+            channel.was_closed_at_exit = True
+            closing.append(channel.close())
+    for call in filter(None, closing):
+        block(call, [], deadline - time.monotonic())

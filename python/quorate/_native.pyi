@@ -1,0 +1,75 @@
+"""The Rust client: python/src. Durations are in milliseconds, except the time to live of a record."""
+
+from os import PathLike
+from pathlib import Path
+from typing import Any, Generic, TypeAlias, TypeVar, final
+
+_T_co = TypeVar("_T_co", covariant=True)
+
+# Endpoints, certificates and token.
+Settings: TypeAlias = tuple[list[str], Path | None, str]
+# The key of a holder in the queue of its lock, and its token.
+Fence: TypeAlias = tuple[bytes, int]
+# The timeout, whether reads may be stale, the fence, and the ID of the call that has acquired its lock.
+Scope: TypeAlias = tuple[int | None, bool, Fence | None, int | None]
+# The first key, and the key after the last, which is empty if there is no end.
+Bounds: TypeAlias = tuple[bytes, bytes]
+# The key, the value or None to delete, the time to live, and whether to keep the lifetime instead.
+Change: TypeAlias = tuple[bytes, bytes | None, int | None, bool]
+# The fields of a `Record`.
+Fields: TypeAlias = tuple[bytes, bytes, int, int, int, float | None]
+
+VERSION: str
+
+class Failed(Exception):
+    """Its arguments are the name of a public exception, the message, and a detail."""
+
+def generation() -> int:
+    """Returns a number that changes with each fork."""
+
+def resolve(
+    endpoints: str | None, certificates: str | PathLike[str] | None, token: str | None, login: tuple[str, bytes] | None
+) -> Settings: ...
+
+@final
+class Waker:
+    descriptor: int
+    def drain(self) -> list[int]:
+        """Returns the IDs of the calls that have made the descriptor readable."""
+
+@final
+class Call(Generic[_T_co]):
+    id: int
+    def poll(self, waker: Waker) -> bool:
+        """Returns whether the call has ended. If not, this waker is told when it does."""
+    def result(self) -> _T_co: ...
+    def holds_lock(self) -> bool: ...
+    def cancel(self) -> None:
+        """Ends the call, and the lock, ephemeral key or stream that it has created."""
+
+@final
+class Connection:
+    def __init__(self, settings: Settings) -> None: ...
+    def close(self) -> Call[None] | None: ...
+    def get(self, scope: Scope, key: bytes) -> Call[Fields | None]: ...
+    def count(self, scope: Scope, bounds: Bounds) -> Call[int]: ...
+    def write(self, scope: Scope, change: Change, condition: int | bytes | None) -> Call[int]: ...
+    def append(self, scope: Scope, key: bytes, value: bytes) -> Call[int]: ...
+    def incr(self, scope: Scope, key: bytes, by: int) -> Call[int]: ...
+    def expire(self, scope: Scope, key: bytes, ttl_ms: int | None) -> Call[bool]: ...
+    def delete_prefix(self, scope: Scope, prefix: bytes) -> Call[int]: ...
+    def commit(self, scope: Scope, reads: list[tuple[bytes, int]], changes: list[Change]) -> Call[bool]: ...
+    def settle(self, scope: Scope, receipt: str) -> Call[bool]: ...
+    def pages(self, scope: Scope, bounds: Bounds, max_keys: int, keys_only: bool, is_atomic: bool) -> Call[None]: ...
+    def watch(self, scope: Scope, bounds: Bounds, after: str | None, lists: bool, previous: bool) -> Call[None]: ...
+    def observe(self, scope: Scope, name: bytes) -> Call[None]: ...
+    def next(self, opened: int) -> Call[Any]:
+        """Reads the next item of the stream that the call with this ID has opened."""
+    def ephemeral(self, scope: Scope, key: bytes, value: bytes, ttl_ms: int) -> Call[None]: ...
+    def holder(self, scope: Scope, name: bytes) -> Call[tuple[bytes, int] | None]: ...
+    def acquire(
+        self, scope: Scope, name: bytes, owner: bytes, ttl_ms: int, patience_ms: int | None
+    ) -> Call[Fence | None]: ...
+    def lost(self, hold: int) -> Call[None]: ...
+    def release(self, hold: int) -> Call[bool]:
+        """Ends a lock or an ephemeral key. The result says whether it had lasted until now."""

@@ -1,0 +1,125 @@
+"""The values that calls return."""
+
+from __future__ import annotations
+
+from collections.abc import MutableMapping
+from dataclasses import dataclass, field
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from ._native import Fields
+
+SHOWN_BYTES = 60
+SHOWN_EVENTS = 5
+
+
+@dataclass(frozen=True, slots=True)
+class Record:
+    """A key with its value."""
+
+    key: str
+    """Bytes that are not UTF-8 are escaped as in file names, so every key can be passed back."""
+    value: bytes
+    version: int
+    """1 after the first put, and one more after each change."""
+    created: int
+    """The revision of the key's shard that created the key."""
+    modified: int
+    """The revision of the last change."""
+    ttl: float | None = field(default=None, compare=False)
+    """The seconds that were left at the time of the read, if the key was put with a `ttl`."""
+
+    @property
+    def text(self) -> str:
+        """The value, decoded as UTF-8."""
+        return self.value.decode()
+
+    def __repr__(self) -> str:
+        rest = f"... ({len(self.value)} bytes)" if len(self.value) > SHOWN_BYTES else ""
+        ttl = "" if self.ttl is None else f", ttl={self.ttl}"
+        value = f"{self.value[:SHOWN_BYTES]!r}{rest}"
+        return f"Record(key={self.key!r}, value={value}, version={self.version}, modified={self.modified}{ttl})"
+
+
+@dataclass(frozen=True, slots=True)
+class Event:
+    """A change of a key."""
+
+    key: str
+    record: Record | None
+    """The key after the change, or None if it was deleted or has expired."""
+    revision: int
+    previous: Record | None = None
+    """The key before the change, if it existed and the watch has `previous=True`."""
+
+    @property
+    def deleted(self) -> bool:
+        """Whether the key was deleted or has expired."""
+        return self.record is None
+
+
+@dataclass(frozen=True, slots=True)
+class Update:
+    """The next changes of a watch."""
+
+    events: list[Event]
+    cursor: str
+    """The position after these events. `watch(after=cursor)` continues there, also in another process."""
+    reset: bool
+    """Whether the events are all keys that exist, so that every other key must be forgotten."""
+
+    def apply(self, cache: MutableMapping[str, Record]) -> None:
+        """Brings a dict from keys to records up to date."""
+        if self.reset:
+            # `clear` would let other threads miss a key that has existed all the time.
+            for key in cache.keys() - {event.key for event in self.events}:
+                del cache[key]
+        for event in self.events:
+            if event.record is None:
+                cache.pop(event.key, None)
+            else:
+                cache[event.key] = event.record
+
+    def __repr__(self) -> str:
+        rest = f"... ({len(self.events)} events)" if len(self.events) > SHOWN_EVENTS else ""
+        return f"Update(events={self.events[:SHOWN_EVENTS]}{rest}, cursor={self.cursor!r}, reset={self.reset})"
+
+
+@dataclass(frozen=True, slots=True)
+class Holder:
+    """The holder of a lock, or the leader of an election."""
+
+    value: bytes
+    """The `owner` of the lock, or the value of the campaign."""
+    token: int
+    """The fencing token, which increases from holder to holder."""
+
+    @property
+    def text(self) -> str:
+        """The value, decoded as UTF-8."""
+        return self.value.decode()
+
+
+def key_text(key: bytes) -> str:
+    return key.decode("utf-8", "surrogateescape")
+
+
+def record_of(fields: Fields) -> Record:
+    return Record(key_text(fields[0]), *fields[1:])
+
+
+def record_or_none(fields: Fields | None) -> Record | None:
+    return None if fields is None else record_of(fields)
+
+
+def holder_or_none(fields: tuple[bytes, int] | None) -> Holder | None:
+    return None if fields is None else Holder(*fields)
+
+
+def update_of(item: tuple[list[tuple[Fields, Fields | None]], str, bool]) -> Update:
+    changes, cursor, reset = item
+    events = []
+    for after, before in changes:
+        record = record_of(after)
+        events.append(Event(record.key, record if record.version else None, record.modified, record_or_none(before)))
+    return Update(events, cursor, reset)

@@ -1,0 +1,330 @@
+//! The calls that Python can start.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use pyo3::exceptions::PyValueError;
+use pyo3::prelude::*;
+use quorate::client::{
+    Client, ClientOptions, Consistency, Error, Fence, Op, OpResult, Range, Receipt, Settlement, Token,
+    WatchOptions, environment,
+};
+use tokio::sync::SemaphorePermit;
+use tokio::time::{Instant, timeout};
+
+use crate::calls::{Call, Resource};
+use crate::fork::OfProcess;
+use crate::holds;
+use crate::outcome::{Failure, Kind, Outcome, Value};
+use crate::streams::Stream;
+use crate::thread::{Context, Thread};
+use crate::writes::{self, Change, Condition};
+
+/// The endpoints, the path of the certificates, and the token.
+type Settings = (Vec<String>, Option<PathBuf>, String);
+
+fn invalid(error: impl ToString) -> PyErr {
+    PyValueError::new_err(error.to_string())
+}
+
+/// Completes the arguments of a client from the environment, and checks them.
+#[pyfunction]
+pub fn resolve(
+    endpoints: Option<String>,
+    certificates: Option<PathBuf>,
+    token: Option<&str>,
+    login: Option<(String, Vec<u8>)>,
+) -> PyResult<Settings> {
+    let of_environment =
+        || std::env::var(environment::ENDPOINTS_VARIABLE).ok().filter(|list| !list.is_empty());
+    let endpoints = environment::endpoints(endpoints.or_else(of_environment).as_deref()).map_err(invalid)?;
+    let certificates =
+        certificates.or_else(environment::certificates).filter(|path| !path.as_os_str().is_empty());
+    // A daemon changes its directory before it connects.
+    let certificates = certificates.map(std::path::absolute).transpose()?;
+    let login = login.map(|(user, password)| Token::of_password(&user, &password));
+    let token = token.map(Token::from).or(login).unwrap_or_else(environment::token);
+    let settings = (endpoints, certificates, token.expose().to_owned());
+    options(&settings)?;
+    Ok(settings)
+}
+
+fn options((endpoints, certificates, token): &Settings) -> PyResult<ClientOptions> {
+    let mut options = ClientOptions { token: token.as_str().into(), ..ClientOptions::new(endpoints) };
+    if let Some(certificates) = certificates {
+        options.transport = environment::transport(options.transport, certificates).map_err(invalid)?;
+    }
+    Ok(options)
+}
+
+/// What applies to a call: its timeout in milliseconds, whether reads may be stale, its fence, and the call that has
+/// acquired the lock of that fence.
+#[derive(FromPyObject)]
+struct Scope(Option<u64>, bool, Option<(Vec<u8>, u64)>, Option<u64>);
+
+impl Scope {
+    fn client(&self, context: &Context) -> Client {
+        let Scope(timeout_ms, is_stale, fence, _) = self;
+        let mut client = context.client.with_deadline(timeout_ms.map(Duration::from_millis));
+        if *is_stale {
+            client = client.with_consistency(Consistency::Stale);
+        }
+        match fence {
+            Some((place, token)) => client.fenced(Fence { place: place.clone().into(), token: *token }),
+            None => client,
+        }
+    }
+
+    /// Waits for the turn of a call. Returns a client with the time that is left.
+    async fn turn<'a>(&self, context: &'a Context) -> Result<(Client, SemaphorePermit<'a>), Failure> {
+        let client = self.client(context);
+        if let Ok(turn) = context.turns.try_acquire() {
+            return Ok((client, turn));
+        }
+        let Scope(timeout_ms, ..) = self;
+        let limit = timeout_ms.map(Duration::from_millis);
+        let began = Instant::now();
+        match timeout(limit.unwrap_or(Duration::MAX), context.turns.acquire()).await {
+            Ok(Ok(turn)) => {
+                Ok((client.with_deadline(limit.map(|it| it.saturating_sub(began.elapsed()))), turn))
+            }
+            _ => Err(Failure::new(Kind::Unavailable, "timed out behind earlier calls of this client")),
+        }
+    }
+}
+
+/// The first key, and the key after the last one, which is empty if there is no end.
+#[derive(FromPyObject)]
+struct Bounds(Vec<u8>, Vec<u8>);
+
+impl From<Bounds> for Range {
+    fn from(Bounds(start, end): Bounds) -> Range {
+        Range { start: start.into(), end: end.into(), ..Range::default() }
+    }
+}
+
+#[pyclass(frozen, module = "quorate._native")]
+pub struct Connection(OfProcess<Thread>);
+
+impl Connection {
+    fn submit(
+        &self,
+        changes_keys: bool,
+        work: impl AsyncFnOnce(&Context, u64) -> Outcome + Send + 'static,
+    ) -> Call {
+        match self.0.get() {
+            Some(thread) => thread.submit(changes_keys, work),
+            None => Call::failed(Failure::inherited()),
+        }
+    }
+
+    fn read(&self, scope: Scope, work: impl AsyncFnOnce(&Client) -> Outcome + Send + 'static) -> Call {
+        self.submit(false, async move |context, _| {
+            let (client, _turn) = scope.turn(context).await?;
+            work(&client).await
+        })
+    }
+
+    fn change(
+        &self,
+        scope: Scope,
+        work: impl AsyncFnOnce(&Client) -> Result<Outcome, Error> + Send + 'static,
+    ) -> Call {
+        self.submit(true, async move |context, _| {
+            let (client, _turn) = scope.turn(context).await?;
+            let client = client.keeping_receipts();
+            let error = match work(&client).await {
+                Ok(outcome) => return outcome,
+                Err(error) => error,
+            };
+            if error.is_maybe() {
+                return Err(Failure::unknown(error, client.take_receipts().pop()));
+            }
+            if let (Error::LockLost { .. }, Scope(.., Some(hold))) = (&error, scope) {
+                context.calls.take(hold);
+            }
+            Err(error.into())
+        })
+    }
+
+    /// Starts a call that leaves a resource behind.
+    fn open(
+        &self,
+        scope: Scope,
+        work: impl AsyncFnOnce(&Client) -> Result<Resource, Failure> + Send + 'static,
+    ) -> Call {
+        self.submit(false, async move |context, id| {
+            // The resource keeps its client, which therefore gets the whole timeout.
+            let (_, _turn) = scope.turn(context).await?;
+            context.calls.store(id, work(&scope.client(context)).await?);
+            Ok(Value::None)
+        })
+    }
+}
+
+#[pymethods]
+impl Connection {
+    #[new]
+    fn new(settings: Settings) -> PyResult<Connection> {
+        Ok(Connection(OfProcess::new(Thread::spawn(options(&settings)?)?)))
+    }
+
+    fn close(&self) -> Option<Call> {
+        self.0.get()?.close()
+    }
+
+    fn get(&self, scope: Scope, key: Vec<u8>) -> Call {
+        self.read(scope, async |client| Ok(client.get(key).await?.into()))
+    }
+
+    fn count(&self, scope: Scope, bounds: Bounds) -> Call {
+        self.read(scope, async |client| Ok(Value::Unsigned(client.count(bounds.into(), 0).await?)))
+    }
+
+    fn write(&self, scope: Scope, change: Change, condition: Option<Condition>) -> Call {
+        self.change(scope, async |client| writes::execute(client, change.into(), condition).await)
+    }
+
+    fn append(&self, scope: Scope, key: Vec<u8>, value: Vec<u8>) -> Call {
+        self.change(scope, async |client| client.append(key, value).await.map(Value::Unsigned).map(Ok))
+    }
+
+    fn incr(&self, scope: Scope, key: Vec<u8>, by: i64) -> Call {
+        self.change(scope, async move |client| client.incr(key, by).await.map(Value::Signed).map(Ok))
+    }
+
+    fn expire(&self, scope: Scope, key: Vec<u8>, ttl_ms: Option<u64>) -> Call {
+        self.change(scope, async move |client| {
+            match client.set_lifetime(key, writes::lifetime(ttl_ms)).await {
+                Err(Error::NotFound { .. }) => Ok(Ok(Value::Bool(false))),
+                outcome => outcome.map(|_| Ok(Value::Bool(true))),
+            }
+        })
+    }
+
+    fn delete_prefix(&self, scope: Scope, prefix: Vec<u8>) -> Call {
+        self.change(scope, async |client| {
+            client.atomic().delete_prefix(prefix).await.map(Value::Unsigned).map(Ok)
+        })
+    }
+
+    fn commit(&self, scope: Scope, reads: Vec<(Vec<u8>, u64)>, changes: Vec<Change>) -> Call {
+        let reads = reads.into_iter().map(|(key, modified)| (key.into(), modified)).collect();
+        let writes = changes.into_iter().map(Op::from).collect();
+        self.change(scope, async |client| client.commit(reads, writes).await.map(Value::Bool).map(Ok))
+    }
+
+    fn settle(&self, scope: Scope, receipt: &str) -> PyResult<Call> {
+        let receipt: Receipt = receipt.parse().map_err(invalid)?;
+        // It does not wait for a turn, because every other error would claim that the change has had no effect.
+        Ok(self.submit(true, async move |context, _| match scope.client(context).settle(receipt).await {
+            Ok(Settlement::Executed(reply)) => {
+                Ok(Value::Bool(!matches!(reply.result, OpResult::Txn { succeeded: false, .. })))
+            }
+            Ok(Settlement::NoEffect) => Ok(Value::Bool(false)),
+            Ok(_) => Err(Failure::unknown("the receipt has expired, and its change cannot come later", None)),
+            Err(error) => {
+                let cause = format!("the outcome is still unknown: {}", Failure::from(error).message);
+                Err(Failure::unknown(cause, Some(receipt)))
+            }
+        }))
+    }
+
+    fn pages(&self, scope: Scope, bounds: Bounds, max_keys: u32, keys_only: bool, is_atomic: bool) -> Call {
+        self.open(scope, async move |client| {
+            let client = if is_atomic { &client.atomic() } else { client };
+            let pages = client.pages(Range { max_keys, keys_only, ..bounds.into() }).without_reserved_keys();
+            Ok(Resource::Stream(Box::new(Stream::Pages(pages))))
+        })
+    }
+
+    fn watch(
+        &self,
+        scope: Scope,
+        bounds: Bounds,
+        after: Option<&str>,
+        lists: bool,
+        previous: bool,
+    ) -> PyResult<Call> {
+        let mut options = WatchOptions::from(Range::from(bounds));
+        if let Some(cursor) = after {
+            options = options.after(cursor.parse().map_err(invalid)?);
+        }
+        if previous {
+            options = options.previous();
+        }
+        Ok(self.open(scope, async move |client| {
+            let stream = if lists {
+                Stream::ListAndWatch(client.list_and_watch(options).await?)
+            } else {
+                Stream::Watch(client.watch(options).await?)
+            };
+            Ok(Resource::Stream(Box::new(stream)))
+        }))
+    }
+
+    fn observe(&self, scope: Scope, name: Vec<u8>) -> Call {
+        self.open(scope, async |client| {
+            let observer = client.election(name).observe().await?;
+            Ok(Resource::Stream(Box::new(Stream::Leaders(observer))))
+        })
+    }
+
+    fn next(&self, opened: u64) -> Call {
+        self.submit(false, async move |context, _| {
+            let Some(Resource::Stream(mut stream)) = context.calls.take(opened) else {
+                return Err(Failure::closed());
+            };
+            let _turn =
+                if let Stream::Pages(_) = *stream { context.turns.acquire().await.ok() } else { None };
+            let value = stream.next().await?;
+            context.calls.store(opened, Resource::Stream(stream));
+            Ok(value)
+        })
+    }
+
+    fn ephemeral(&self, scope: Scope, key: Vec<u8>, value: Vec<u8>, ttl_ms: u64) -> Call {
+        self.open(scope, async move |client| {
+            let key = client.ephemeral(key, value, Duration::from_millis(ttl_ms)).await?;
+            Ok(Resource::Ephemeral(key))
+        })
+    }
+
+    fn holder(&self, scope: Scope, name: Vec<u8>) -> Call {
+        self.read(scope, async |client| Ok(client.election(name).leader().await?.into()))
+    }
+
+    fn acquire(
+        &self,
+        scope: Scope,
+        name: Vec<u8>,
+        owner: Vec<u8>,
+        ttl_ms: u64,
+        patience_ms: Option<u64>,
+    ) -> Call {
+        self.submit(false, async move |context, id| {
+            let client = scope.client(context);
+            let lock = client.lock(name).with_owner(owner).with_ttl(Duration::from_millis(ttl_ms));
+            let patience = patience_ms.map(Duration::from_millis);
+            // A call that waits for another holder must not keep other calls waiting.
+            let _turn = if patience_ms == Some(0) { Some(scope.turn(context).await?) } else { None };
+            let Some(guard) = holds::acquire(&client, &lock, patience).await? else { return Ok(Value::None) };
+            let Fence { place, token } = guard.fence();
+            context.calls.store(id, Resource::Lock(guard));
+            Ok(Value::Tuple(vec![Value::Bytes(place), Value::Unsigned(token)]))
+        })
+    }
+
+    fn lost(&self, hold: u64) -> Call {
+        self.submit(false, async move |context, _| {
+            holds::lost(context, hold).await;
+            Ok(Value::None)
+        })
+    }
+
+    fn release(&self, hold: u64) -> Call {
+        // Taken at once, so that it is released in the background if this call is cancelled.
+        let resource = self.0.get().and_then(|thread| thread.calls.take(hold));
+        self.submit(false, async |context, _| Ok(holds::release(context, resource).await))
+    }
+}

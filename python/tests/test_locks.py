@@ -1,0 +1,143 @@
+"""Locks, elections and ephemeral keys."""
+
+import asyncio
+import ctypes
+import gc
+import signal
+from concurrent.futures import ThreadPoolExecutor
+
+import pytest
+
+import quorate
+from quorate import Client
+from quorate.testing import find_program
+from support import LONG, PATIENCE, command, queue_of, revoke, running, script, wait_until
+
+
+def test_python_and_the_command_exclude_each_other(db: Client) -> None:
+    holding = ["sh", "-c", 'echo "$QUORATE_FENCE"; read line']
+    held = db.lock("job", ttl=LONG).acquire()
+    with running(find_program(), "lock", "job", "--ttl", "1h", "--timeout", "2m", "--", *holding) as other:
+        wait_until(lambda: len(queue_of(db, "job")) == 2)
+        assert command("put", "k", "1", "--fence", held.fence, "--timeout", "2m").returncode == 0
+        held.release()
+        fenced = db.fenced(other.stdout.readline().strip())
+        assert fenced.incr("k") == 2
+        assert db.lock("job").try_acquire() is None
+        with pytest.raises(quorate.LockTimeout), db.lock("job", timeout=0.2, ttl=LONG):
+            pytest.fail("entered without the lock")
+        other.communicate("\n")
+    with pytest.raises(quorate.LockLost):
+        fenced.incr("k")
+    wait_until(lambda: not queue_of(db, "job"))
+
+
+@pytest.mark.parametrize("how", ["revoked", "deleted"])
+@pytest.mark.parametrize("noticed_by", ["nothing", "waiting", "writing"])
+def test_leaving_a_lost_lock_raises(db: Client, how: str, noticed_by: str) -> None:
+    with pytest.raises(quorate.LockLost, match="before its release"), db.lock("job", ttl=LONG) as held:
+        assert not held.lost
+        if how == "revoked":
+            revoke(held)
+        else:
+            db.delete(queue_of(db, "job")[0])
+        if noticed_by == "waiting":
+            assert held.lost.wait(PATIENCE)
+        if noticed_by == "writing":
+            for write in [
+                lambda: held.put("k", "v", if_absent=True),
+                lambda: held.incr("k"),
+                lambda: held.append("k", "v"),
+                lambda: held.expire("k", 1),
+                lambda: held.delete_prefix("k"),
+                lambda: held.transact(lambda txn: (txn.get("k"), txn.put("k", "v"))),
+            ]:
+                with pytest.raises(quorate.LockLost):
+                    write()
+            assert held.lost.is_set()
+    assert db.count() == 0
+
+
+def test_an_exception_releases_the_lock_and_is_not_hidden(db: Client) -> None:
+    with pytest.raises(KeyError), db.lock("kept", ttl=LONG), db.lock("lost", ttl=LONG) as lost:
+        revoke(lost)
+        raise KeyError
+    wait_until(lambda: db.count() == 0)
+
+
+def test_a_thread_releases_only_its_own_hold_of_a_shared_lock(db: Client) -> None:
+    lock = db.lock("job", ttl=LONG)
+    with ThreadPoolExecutor(1) as thread:
+        with pytest.raises(quorate.LockLost), lock as first:
+            with pytest.raises(RuntimeError, match="has not acquired"):
+                thread.submit(lock.release).result()
+            revoke(first)
+            second = thread.submit(lock.__enter__).result()
+        assert lock.holder().token == second.token > first.token
+        thread.submit(lock.release).result()
+    assert lock.holder() is None
+
+
+def test_waiting_forever_for_ones_own_lock_warns(db: Client) -> None:
+    # The tests turn warnings into errors.
+    with db.lock("job", ttl=LONG), pytest.raises(RuntimeWarning, match="not reentrant"):
+        db.lock("job").acquire()
+
+
+def test_a_lock_survives_the_garbage_collector_and_a_held_gil_but_not_its_client(db: Client) -> None:
+    with Client(timeout=PATIENCE) as holder:
+        token = holder.lock("job", ttl=4).acquire().token
+        holder.lock("long", ttl=LONG).acquire()
+        holder.ephemeral("alive", "", ttl=4)
+        gc.collect()
+        ctypes.PyDLL(None).sleep(8)
+        assert db.lock("job").holder().token == token
+        assert db.get("alive").version == 1
+    wait_until(lambda: db.count() == 0)
+
+
+def test_a_paused_process_is_fenced_off_and_gets_its_ephemeral_keys_back(db: Client) -> None:
+    program = """
+        with db.ephemeral("w/1", "old", ttl=1), db.ephemeral("w/2", "old", ttl=1), db.lock("job", ttl=1) as held:
+            input("ready\\n")
+            held.put("report", "late")
+    """
+    with script(program) as process:
+        assert process.stdout.readline() == "ready\n"
+        process.send_signal(signal.SIGSTOP)
+        wait_until(lambda: db.count() == 0)
+        db.put("w/2", "new")
+        process.send_signal(signal.SIGCONT)
+        wait_until(lambda: db.get("w/1"))
+        assert "quorate.LockLost" in process.communicate("\n")[1]
+    wait_until(lambda: [(record.key, record.text) for record in db.list()] == [("w/2", "new")])
+
+
+def test_an_election_is_observed(db: Client) -> None:
+    async def campaign() -> None:
+        async with quorate.AsyncClient(timeout=PATIENCE) as client:
+            election = client.election("cron", ttl=LONG)
+            async with election.campaign("a") as first:
+                second = asyncio.create_task(election.campaign("b"))
+                await asyncio.to_thread(wait_until, lambda: len(queue_of(db, "cron")) == 2)
+                assert not await first.lost.wait(0.01)
+                assert await election.leader() == await election.observe().next() == quorate.Holder(b"a", first.token)
+            assert await first.lost.wait()
+            await (await second).release()
+
+    leaders = db.election("cron").observe()
+    assert leaders.next() is None
+    asyncio.run(campaign())
+    assert [leaders.next().text, leaders.next().text, leaders.next()] == ["a", "b", None]
+
+
+def test_one_client_holds_more_locks_and_ephemeral_keys_than_it_has_calls_in_flight(db: Client) -> None:
+    async def hold(count: int) -> None:
+        async with quorate.AsyncClient(timeout=None) as client:
+            locks = await asyncio.gather(*(client.lock(f"l{n}", ttl=LONG).try_acquire() for n in range(count)))
+            keys = await asyncio.gather(*(client.ephemeral(f"e{n}", "", ttl=LONG) for n in range(count)))
+            assert db.count() == 2 * count
+            await asyncio.gather(*(lock.release() for lock in locks), *(key.close() for key in keys))
+            assert db.count() == 0
+
+    asyncio.run(hold(17_000))
