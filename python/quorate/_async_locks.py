@@ -92,7 +92,7 @@ class AsyncLock(BaseLock[AsyncHeld]):
 
     async def _claim(self, caller: object, patience: float | None) -> AsyncHeld | None:
         channel = self._link.channel()
-        call = self._start(channel, caller, patience)
+        call = self._start(channel, current_task(), patience)
         fence = await channel.run_async(call)
         return None if fence is None else self._hold(channel, caller, call, fence)
 

@@ -101,8 +101,8 @@ class BaseLock(Generic[H]):
     def _patience(self, timeout: Seconds | Unset | None) -> float | None:
         return self._timeout if timeout is UNSET else check.patience(timeout)
 
-    def _start(self, channel: Channel, caller: object, patience: float | None) -> Call[Fence | None]:
-        if patience is None and channel.holders.get(self.name, UNSET) == caller:
+    def _start(self, channel: Channel, waiter: object, patience: float | None) -> Call[Fence | None]:
+        if patience is None and channel.holders.get(self.name, UNSET) == waiter:
             text = f"this thread or task waits for the lock {self.name!r}, which it holds; locks are not reentrant"
             warnings.warn(text, RuntimeWarning, stacklevel=4)
         owner = f"{socket.gethostname()}:{os.getpid()}".encode() if self._owner is None else self._owner

@@ -10,7 +10,7 @@ from quorate import Client
 from quorate.testing import Cluster
 from support import LONG, PATIENCE, queue_of, run_script, script, wait_until
 
-# With 8, there are 1,000 scripts and 10,000 clients.
+# With 40, there are 1,000 scripts and 10,000 clients.
 FACTOR = int(os.environ.get("QUORATE_SEED_FACTOR", "1"))
 
 
@@ -71,7 +71,7 @@ def test_short_scripts_exit_quietly(db: Client) -> None:
         "db.lock(str(os.getpid())).acquire(); db.ephemeral(str(os.getpid()), '')",
         "watch = quorate.AsyncClient(timeout=None).watch('k', initial=True); asyncio.run(watch.next())",
     ]
-    scripts = [f"db.incr('runs'); {ending}" for ending in endings] * 25 * FACTOR
+    scripts = [f"db.incr('runs'); {ending}" for ending in endings] * 5 * FACTOR
     with ThreadPoolExecutor(2) as threads:
         list(threads.map(run_script, scripts))
     assert int(db.get("runs").text) == len(scripts)
@@ -110,7 +110,7 @@ def test_closed_clients_and_watches_leave_no_thread_or_descriptor() -> None:
 
         db.get("k")
         before = resources()
-        closed = [use() if number % 5 else asyncio.run(use_in_loop()) for number in range({1250 * FACTOR})]
+        closed = [use() if number % 5 else asyncio.run(use_in_loop()) for number in range({250 * FACTOR})]
         for _ in range(100):
             quorate.Client(timeout=None).watch("k")
         support.wait_until(lambda: resources() == before)

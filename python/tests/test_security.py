@@ -17,7 +17,8 @@ def test_tls_with_tokens_and_passwords(tmp_path: Path, monkeypatch: pytest.Monke
     with Cluster(nodes=1, config=config) as cluster:
         admin = ["--config", str(cluster.directory / "cluster.toml"), "--timeout", f"{PATIENCE}s"]
         token = command("user", "add", "app", "--write", "app/", *admin).stdout
-        assert command("user", "add", "ann", "--read", "app/", "--password", *admin, stdin="sésame\n").returncode == 0
+        for words in ["user add ann --password", "role add r", "role grant r read app/ --prefix", "user grant ann r"]:
+            assert command(*words.split(), *admin, stdin="sésame\n").returncode == 0
         monkeypatch.setenv("QUORATE_ENDPOINTS", cluster.endpoints[0])
         monkeypatch.setenv("QUORATE_CERTIFICATES", str(tmp_path / "own/ca.crt"))
         monkeypatch.setenv("QUORATE_TOKEN", token)
