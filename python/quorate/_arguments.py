@@ -132,6 +132,8 @@ def condition(
     """Returns the revision that the key must have, which is 0 if it must be absent; or its value."""
     if (if_unchanged is not UNSET) + (if_value is not UNSET) + bool(if_absent) > 1:
         raise TypeError("give only one condition; transact() can check more")
+    if if_value is None:
+        raise TypeError("if_value cannot be None; for a key that must not exist, use if_absent=True")
     if if_value is not UNSET:
         return value(if_value, "if_value")
     if if_absent or if_unchanged is None:

@@ -61,7 +61,7 @@ class AsyncClient(BaseClient, AsyncKeys):
     def ephemeral(self, key: Key, value: Value, *, ttl: Seconds = 10) -> Entering[AsyncEphemeral]:
         """Puts a key that expires `ttl` after this process has died or is cut off.
 
-        If the process reaches the cluster again, the key returns with this value, as soon as no other client has it.
+        While the process runs, a missing key returns with this value. To change it, use `put(..., keep_ttl=True)`.
         """
         return Entering(self._ephemeral(check.key(key), check.value(value), check.milliseconds(ttl, "ttl")))
 
@@ -69,7 +69,7 @@ class AsyncClient(BaseClient, AsyncKeys):
         channel = self._link.channel()
         call = channel.native.ephemeral(self._scope, name, value, ttl_ms)
         await channel.run_async(call)
-        return AsyncEphemeral(channel, name, call)
+        return AsyncEphemeral(channel, name, ttl_ms / 1000, call)
 
     def fenced(self, fence: str) -> AsyncKeys:
         """Returns the calls on keys under the lock of another process, given its `.fence` or QUORATE_FENCE."""

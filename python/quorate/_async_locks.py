@@ -67,7 +67,7 @@ class AsyncHeld(BaseHeld, AsyncKeys):
     @property
     def lost(self) -> AsyncLoss:
         """Tells whether the lock is lost, with `is_set()` and `wait(timeout)`."""
-        return AsyncLoss(self._link, self._call)
+        return AsyncLoss(self)
 
     async def release(self) -> None:
         """Releases the lock. Raises `LockLost` if it was lost before. Further calls do nothing."""
@@ -94,7 +94,7 @@ class AsyncLock(BaseLock[AsyncHeld]):
         channel = self._link.channel()
         call = self._start(channel, current_task(), patience)
         fence = await channel.run_async(call)
-        return None if fence is None else self._hold(channel, caller, call, fence)
+        return None if fence is None else self._hold(channel, caller, call, fence)._keep()
 
     async def _acquire(self, caller: object, patience: float | None) -> AsyncHeld:
         return self._require(await self._claim(caller, patience), patience)
@@ -154,11 +154,11 @@ class AsyncEphemeral(BaseEphemeral):
     """A key that exists until the end of `async with`, until `close()`, or until this process ends."""
 
     async def close(self) -> None:
-        """Deletes the key, unless another client has put it since. If the cluster is unavailable, the key expires."""
+        """Deletes the key, unless a put has replaced it. If the cluster is unavailable, the key expires."""
         await self.__aexit__(None)
 
     async def __aenter__(self) -> AsyncEphemeral:
         return self
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        await suspend(self._channel.release(self._call), HASTY_RELEASE if kind else None)
+        await suspend(self._channel.release(self._call.id), HASTY_RELEASE if kind else self._ttl)

@@ -57,13 +57,13 @@ class Client(BaseClient, Keys):
     def ephemeral(self, key: Key, value: Value, *, ttl: Seconds = 10) -> Ephemeral:
         """Puts a key that expires `ttl` after this process has died or is cut off.
 
-        If the process reaches the cluster again, the key returns with this value, as soon as no other client has it.
+        While the process runs, a missing key returns with this value. To change it, use `put(..., keep_ttl=True)`.
         """
         name = check.key(key)
         channel = self._link.channel()
         call = channel.native.ephemeral(self._scope, name, check.value(value), check.milliseconds(ttl, "ttl"))
         channel.run(call)
-        return Ephemeral(channel, name, call)
+        return Ephemeral(channel, name, ttl, call)
 
     def fenced(self, fence: str) -> Keys:
         """Returns the calls on keys under the lock of another process, given its `.fence` or QUORATE_FENCE."""

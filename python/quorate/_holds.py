@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import os
 import socket
+import threading
 import warnings
 from typing import TYPE_CHECKING, Generic, NoReturn, TypeVar
 
@@ -42,13 +43,24 @@ class BaseHeld(Scoped):
         self.fence = f"{key_text(fence[0])}:{self.token}"
         self._call = call
         self._is_released = False
+        self._check: Call[None] | None = None
+
+    def _check_in_background(self) -> None:
+        """Renewals do not show that the key of the lock was deleted."""
+        if self._check is None:
+            self._check = self._link.native.lost(self._call.id)
+
+    def _keep(self: H) -> H:
+        """Not for `with lock`: if a signal interrupts its exit, the garbage collector still releases the lock."""
+        self._link.keep(self._call)
+        return self
 
     def _start_release(self) -> Call[bool] | None:
         if self._is_released:
             return None
         self._is_released = True
         self._link.holders.pop(self.name, None)
-        return self._link.release(self._call)
+        return self._link.release(self._call.id)
 
     def _raise_lost(self) -> NoReturn:
         raise LockLost(
@@ -65,9 +77,11 @@ class BaseHeld(Scoped):
 
 
 class BaseLoss:
-    def __init__(self, channel: Channel, call: Call[object]) -> None:
-        self._channel = channel
-        self._call = call
+    def __init__(self, held: BaseHeld) -> None:
+        held._check_in_background()
+        self._held = held
+        self._channel = held._link
+        self._call = held._call
 
     def is_set(self) -> bool:
         """Whether the lock is lost or released, as far as this process knows."""
@@ -116,14 +130,14 @@ class BaseLock(Generic[H]):
         held = self._held_type(channel, self._scope, self.name, call, fence)
         self._acquired[held] = caller
         channel.holders[self.name] = caller
-        channel.keep(call)
+        channel.holds[call.id] = threading.get_ident()
         return held
 
     def _require(self, held: H | None, patience: float | None) -> H:
         if held is None:
             raise LockTimeout(
                 f"the lock {self.name!r} was not acquired within {patience:g} s; holder() shows whether another client"
-                " has it"
+                " has it, or why the cluster is unavailable"
             )
         return held
 
@@ -142,6 +156,11 @@ class BaseLock(Generic[H]):
         # Frameworks may leave a context in another thread or task than the one that has entered it.
         held = own[-1] if own else next(iter(entered))
         del self._entered[held]
+        if held._is_released:
+            # The block may have released the lock for a while.
+            for other, holder in self._acquired.copy().items():
+                if holder == caller and other not in entered and not other._is_released:
+                    return other
         return held
 
     def __getstate__(self) -> dict[str, object]:
@@ -165,10 +184,12 @@ class BaseElection:
 
 
 class BaseEphemeral:
-    def __init__(self, channel: Channel, key: bytes, call: Call[None]) -> None:
+    def __init__(self, channel: Channel, key: bytes, ttl: Seconds, call: Call[None]) -> None:
         self._channel = channel
         self._call = call
+        self._ttl = check.seconds(ttl, "ttl")
         self.key = key_text(key)
+        channel.holds[call.id] = None
         channel.keep(call)
 
     def __repr__(self) -> str:

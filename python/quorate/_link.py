@@ -6,6 +6,7 @@ Nothing here takes a lock, because a fork or a signal handler could find it held
 from __future__ import annotations
 
 import atexit
+import sys
 import threading
 import time
 import weakref
@@ -31,7 +32,8 @@ class Channel:
         self.generation = generation()
         self.idle_wakers: list[Waker] = []
         self.was_closed_at_exit = False
-        self.kept: set[Call[object]] = set()
+        # The ID of each call with a lock, and the thread that has acquired it. An ephemeral key has None.
+        self.holds: dict[int, int | None] = {}
         # The thread or task that has acquired each held lock.
         self.holders: dict[str, object] = {}
         CHANNELS.add(weakref.ref(self, CHANNELS.discard))
@@ -75,19 +77,27 @@ class Channel:
 
     def close(self) -> Call[None] | None:
         self.idle_wakers = []
-        for call in self.kept.copy():
-            KEPT.pop(call, None)
+        for hold in self.holds.copy():
+            KEPT.pop(hold, None)
         return self.native.close()
+
+    def close_at_exit(self) -> list[Call[object] | None]:
+        """A daemon thread runs until the process ends, so its lock is renewed until then, and expires afterwards."""
+        running = sys._current_frames().keys() - {threading.get_ident()}
+        holds = self.holds.copy()
+        if not running.isdisjoint(holds.values()):
+            return [self.release(hold) for hold, thread in holds.items() if thread not in running]
+        self.was_closed_at_exit = True
+        return [self.close()]
 
     def keep(self, call: Call[object]) -> None:
         """Keeps a lock or an ephemeral key alive, even if the program drops all references to it and its client."""
-        self.kept.add(call)
-        KEPT[call] = self
+        KEPT[call.id] = (call, self)
 
-    def release(self, call: Call[object]) -> Call[bool]:
-        released = self.native.release(call.id)
-        self.kept.discard(call)
-        KEPT.pop(call, None)
+    def release(self, hold: int) -> Call[bool]:
+        released = self.native.release(hold)
+        self.holds.pop(hold, None)
+        KEPT.pop(hold, None)
         return released
 
 
@@ -123,7 +133,7 @@ class Link:
 
 
 CHANNELS: set[weakref.ref[Channel]] = set()
-KEPT: dict[Call[object], Channel] = {}
+KEPT: dict[int, tuple[Call[object], Channel]] = {}
 
 
 @atexit.register
@@ -132,7 +142,6 @@ def close_all() -> None:
     closing = []
     for reference in CHANNELS.copy():
         if channel := reference():
-            channel.was_closed_at_exit = True
-            closing.append(channel.close())
+            closing.extend(channel.close_at_exit())
     for call in filter(None, closing):
         block(call, [], deadline - time.monotonic())

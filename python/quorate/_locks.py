@@ -29,7 +29,7 @@ class Held(BaseHeld, Keys):
     @property
     def lost(self) -> Loss:
         """Tells whether the lock is lost, with `is_set()` and `wait(timeout)`."""
-        return Loss(self._link, self._call)
+        return Loss(self)
 
     def release(self) -> None:
         """Releases the lock. Raises `LockLost` if it was lost before. Further calls do nothing."""
@@ -61,11 +61,12 @@ class Lock(BaseLock[Held]):
     def acquire(self, *, timeout: Seconds | Unset | None = UNSET) -> Held:
         """Waits for the lock, or raises `LockTimeout`. It is held until it is released, or the client is closed."""
         patience = self._patience(timeout)
-        return self._require(self._claim(patience), patience)
+        return self._require(self._claim(patience), patience)._keep()
 
     def try_acquire(self) -> Held | None:
         """Acquires the lock if it is free, and otherwise returns None."""
-        return self._claim(0)
+        held = self._claim(0)
+        return held and held._keep()
 
     def release(self) -> None:
         """Releases what this thread has acquired. Raises `LockLost` if it was lost before."""
@@ -112,11 +113,11 @@ class Ephemeral(BaseEphemeral):
     """A key that exists until the end of `with`, until `close()`, or until this process ends."""
 
     def close(self) -> None:
-        """Deletes the key, unless another client has put it since. If the cluster is unavailable, the key expires."""
+        """Deletes the key, unless a put has replaced it. If the cluster is unavailable, the key expires."""
         self.__exit__(None)
 
     def __enter__(self) -> Ephemeral:
         return self
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        block(self._channel.release(self._call), self._channel.idle_wakers, HASTY_RELEASE if kind else None)
+        block(self._channel.release(self._call.id), self._channel.idle_wakers, HASTY_RELEASE if kind else self._ttl)

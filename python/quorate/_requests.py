@@ -23,6 +23,8 @@ S = TypeVar("S", bound="BaseClient")
 
 FIRST_PAUSE = 0.004
 MAX_PAUSE = 0.25
+# A function that takes longer than the timeout is repeated too.
+MIN_ATTEMPTS = 3
 # Forked workers, and programs that seed `random`, must not pause in step.
 JITTER = random.SystemRandom()
 
@@ -151,7 +153,7 @@ class Attempts:
         self.count += 1
         pause = JITTER.uniform(0, self.longest_pause)
         self.longest_pause = min(2 * self.longest_pause, MAX_PAUSE)
-        if self.deadline is not None and time.monotonic() + pause >= self.deadline:
+        if self.count >= MIN_ATTEMPTS and self.deadline is not None and time.monotonic() + pause >= self.deadline:
             raise Conflict(
                 f"other clients have changed the keys of the transaction in each of {self.count} attempts; nothing was"
                 " changed, so read fewer keys, take a lock, or raise the timeout"

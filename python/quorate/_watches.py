@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, Generic, TypeVar
 
 from . import _arguments as check
 from ._arguments import Seconds
-from ._errors import Closed
+from ._errors import Closed, Error
 from ._link import Channel
 from ._waiting import block, suspend
 
@@ -121,18 +121,23 @@ class AsyncWatch(BaseWatch[T]):
 
     _is_open = False
 
-    async def _open(self) -> AsyncWatch[T]:
+    async def _open(self, patience: float | None = None) -> AsyncWatch[T]:
         if not self._is_open:
             with self._reading():
-                await suspend(self._opening())
-                self._channel.result(self._opening())
+                if not await suspend(self._opening(), patience):
+                    raise TimeoutError(f"the watch of {self._what} has not begun in time; read it again")
+                try:
+                    self._channel.result(self._opening())
+                except Error:
+                    self._opened = None
+                    raise
             self._is_open = True
         return self
 
     async def next(self, timeout: Seconds | None = None) -> T:
         """Returns the next item, or raises `TimeoutError`. Neither that nor a cancellation loses an item."""
         patience = check.patience(timeout)
-        await self._open()
+        await self._open(patience)
         with self._reading():
             call = self._ask()
             return self._take(call, await suspend(call, patience))

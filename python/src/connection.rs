@@ -284,9 +284,15 @@ impl Connection {
     }
 
     fn ephemeral(&self, scope: Scope, key: Vec<u8>, value: Vec<u8>, ttl_ms: u64) -> Call {
-        self.open(scope, async move |client| {
-            let key = client.ephemeral(key, value, Duration::from_millis(ttl_ms)).await?;
-            Ok(Resource::Ephemeral(key))
+        self.submit(true, async move |context, id| {
+            let (_, _turn) = scope.turn(context).await?;
+            match scope.client(context).ephemeral(key, value, Duration::from_millis(ttl_ms)).await {
+                Ok(key) => context.calls.store(id, Resource::Ephemeral(key)),
+                // The put may have replaced an earlier value, and the key then ends with its lease.
+                Err(error) if error.is_maybe() => return Err(Failure::unknown(error, None)),
+                Err(error) => return Err(error.into()),
+            }
+            Ok(Value::None)
         })
     }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use quorate::client::{Client, Error, Fence, Lock, LockGuard};
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::calls::Resource;
 use crate::outcome::Value;
@@ -68,18 +68,26 @@ async fn is_broken(client: &Client, fence: &Fence) -> bool {
 /// Ends a lock or an ephemeral key, and returns whether it had lasted until then. If the cluster cannot be told, either
 /// expires. That is no error, because the work under it is complete.
 pub async fn release(context: &Context, resource: Option<Resource>) -> Value {
-    let was_held = matches!(&resource, Some(Resource::Lock(guard)) if guard.is_held());
-    let _turn = context.turns.acquire().await;
     Value::Bool(match resource {
-        Some(Resource::Lock(guard)) if was_held => {
-            let was_broken = is_broken(&context.client, &guard.fence()).await;
-            let was_lost = matches!(guard.release().await, Err(Error::LockLost { .. }));
-            !was_broken && !was_lost
-        }
+        Some(Resource::Lock(guard)) => release_lock(context, guard).await,
         Some(Resource::Ephemeral(key)) => {
+            let _turn = context.turns.acquire().await;
             let _ = key.delete().await;
             true
         }
         _ => false,
     })
+}
+
+async fn release_lock(context: &Context, guard: LockGuard) -> bool {
+    let began = Instant::now();
+    let Some(time_left) = guard.time_left() else { return false };
+    let release = async {
+        let _turn = context.turns.acquire().await;
+        let was_broken = is_broken(&context.client, &guard.fence()).await;
+        was_broken || matches!(guard.release().await, Err(Error::LockLost { .. }))
+    };
+    let was_lost = timeout(time_left, release).await == Ok(true);
+    // A lease that runs out during the release has covered all of the work.
+    !was_lost || began.elapsed() >= time_left
 }

@@ -10,7 +10,7 @@ import pytest
 
 import quorate
 from quorate import Client
-from quorate.testing import find_program
+from quorate.testing import Cluster, find_program
 from support import LONG, PATIENCE, command, queue_of, revoke, running, script, wait_until
 
 
@@ -141,3 +141,81 @@ def test_one_client_holds_more_locks_and_ephemeral_keys_than_it_has_calls_in_fli
             assert db.count() == 0
 
     asyncio.run(hold(17_000))
+
+
+def test_a_block_can_release_its_lock_for_a_while(db: Client) -> None:
+    lock = db.lock("job", ttl=LONG)
+    with lock:
+        lock.release()
+        lock.acquire()
+    assert lock.holder() is None
+
+
+def test_a_lock_whose_exit_was_interrupted_is_collected(db: Client) -> None:
+    db.lock("job", ttl=LONG).__enter__()
+    gc.collect()
+    wait_until(lambda: db.count() == 0)
+
+
+def test_polling_notices_a_deleted_lock(db: Client) -> None:
+    held = db.lock("job", ttl=LONG).acquire()
+    assert not held.lost.is_set()
+    db.delete(queue_of(db, "job")[0])
+    wait_until(held.lost.is_set)
+
+
+def test_the_exit_leaves_the_lock_of_a_daemon_thread(db: Client) -> None:
+    program = """
+        import threading
+        entered = threading.Event()
+        def work():
+            with db.lock("daemon", ttl=3600):
+                entered.set()
+                threading.Event().wait()
+        threading.Thread(target=work, daemon=True).start()
+        db.lock("main", ttl=3600).acquire()
+        entered.wait()
+    """
+    with script(program) as process:
+        assert process.communicate() == ("", "")
+    wait_until(lambda: not queue_of(db, "main"))
+    assert db.lock("daemon").holder()
+
+
+def test_an_ephemeral_key_returns_after_a_second_owner_has_left(db: Client) -> None:
+    with db.ephemeral("w", "first", ttl=3):
+        db.ephemeral("w", "second", ttl=LONG).close()
+        wait_until(lambda: db.get("w"))
+        assert db.get("w").text == "first"
+
+
+@pytest.mark.quorate(nodes=1)
+def test_an_outage_neither_blocks_nor_fails_a_release(quorate_cluster: Cluster) -> None:
+    db = quorate_cluster.client(timeout=None)
+    with db.ephemeral("w", "", ttl=1), db.lock("job", ttl=5):
+        quorate_cluster.freeze(1)
+
+
+@pytest.mark.quorate(nodes=1)
+def test_an_unanswered_ephemeral_key_has_an_unknown_outcome(quorate_cluster: Cluster) -> None:
+    db = quorate_cluster.client(timeout=PATIENCE)
+    db.put("w", "earlier")
+    quorate_cluster.freeze(1)
+    with pytest.raises(quorate.OutcomeUnknown):
+        db.with_options(timeout=1).ephemeral("w", "")
+
+
+@pytest.mark.quorate(nodes=1)
+def test_an_observer_that_has_failed_to_begin_can_be_read_again(quorate_cluster: Cluster) -> None:
+    async def observe() -> None:
+        async with quorate.AsyncClient(timeout=5) as client:
+            quorate_cluster.freeze(1)
+            leaders = client.election("cron").observe()
+            with pytest.raises(TimeoutError):
+                await leaders.next(timeout=0.01)
+            with pytest.raises(quorate.Unavailable):
+                await leaders.next()
+            quorate_cluster.recover()
+            assert await leaders.next() is None
+
+    asyncio.run(observe())

@@ -29,7 +29,7 @@ pub struct Ephemeral {
 
 impl Client {
     /// Puts a key under a lease that the client renews. The key expires `ttl` after the program has died or lost its
-    /// connection. If the program reaches the cluster again, it puts the key back as soon as no other client has it.
+    /// connection. While the program runs, it puts the key back with the next renewal whenever the key is missing.
     ///
     /// # Errors
     /// As for [`grant_lease`](Self::grant_lease) and [`put`](Self::put). The key is not kept alive then.
@@ -43,7 +43,7 @@ impl Client {
         let key = key.into_bytes();
         let value = value.into_bytes();
         let lease = client.grant_lease_for(&key, ttl).await?;
-        let mut keeper = Keeper { client: client.clone(), key, value, lease, is_missing: false };
+        let mut keeper = Keeper { client: client.clone(), key, value, lease };
         let put = keeper.put();
         let (keep, dropped) = oneshot::channel();
         let (report, deleted) = oneshot::channel();
@@ -84,8 +84,6 @@ struct Keeper {
     key: Bytes,
     value: Bytes,
     lease: Lease,
-    /// Whether the key has expired with an earlier lease, and was not put since.
-    is_missing: bool,
 }
 
 impl Keeper {
@@ -99,8 +97,11 @@ impl Keeper {
             while self.renew().await.is_err() {
                 tokio::time::sleep(RETRY_DELAY).await;
             }
-            if self.is_missing {
-                self.is_missing = self.client.execute_if(0, self.put()).await.is_err();
+            // The key may have expired, or a second instance of the program may have taken it over and ended.
+            let client = self.client.with_deadline(None);
+            if !matches!(client.get(self.key.clone()).await, Ok(Some(_))) {
+                // A failure is repeated after the next renewal.
+                let _ = client.execute_if(0, self.put()).await;
             }
         }
     }
@@ -112,7 +113,6 @@ impl Keeper {
         match client.renew_lease(self.lease.id).await {
             Err(ClerkError::LeaseExpired) => {
                 self.lease = client.grant_lease_for(&self.key, self.lease.ttl).await?;
-                self.is_missing = true;
                 Ok(())
             }
             renewed => renewed.map(drop),

@@ -282,7 +282,8 @@ impl LockGuard {
     }
 
     /// Returns for how long the lock stays held without another renewal, or `None` if it is lost.
-    pub(crate) fn time_left(&self) -> Option<Duration> {
+    #[doc(hidden)]
+    pub fn time_left(&self) -> Option<Duration> {
         match *self.state.current.lock() {
             State::Held { until, .. } => self.clock.until(until),
             State::Waiting | State::Ended(_) => None,
