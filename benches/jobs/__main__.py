@@ -49,6 +49,21 @@ for line in sys.stdin:
 if last is not None:
     write(f"{last}\\t{total}\\n")
 """
+LOOP = f"""
+import collections, os, runpy
+job = runpy.run_path({str(JOB)!r})
+def main(map, reduce):
+    groups = collections.defaultdict(list)
+    for line in open("text.txt"):
+        for key, value in map("text.txt", line[:-1]):
+            groups[key].append(value)
+    os.mkdir("out")
+    with open("out/part-0", "w") as out:
+        for key in sorted(groups):
+            for key, value in reduce(key, groups[key]):
+                out.write(f"{{key}}\\t{{value}}\\n")
+main(job["map"], job["reduce"])
+"""
 # DuckDB need not sort its output, and may split at spaces instead of looking for letters.
 DUCKDB = f"""
 import duckdb, os
@@ -92,6 +107,17 @@ def scripts(binary: str) -> Comparison:
     return Comparison("job.py with combine / streaming scripts", job(binary, "text.txt", str(JOB)), streaming, 1)
 
 
+def loop(binary: str) -> Comparison:
+    generate_text(binary, "16M")
+    return Comparison("job.py / a plain loop", job(binary, "text.txt", str(JOB)), [sys.executable, "-c", LOOP], 3)
+
+
+def versions(binary: str, other: str) -> Comparison:
+    generate_text(binary, "16M")
+    first, second = (job(program, "text.txt", str(JOB)) for program in (binary, other))
+    return Comparison("job.py / the same with the other program", first, second, 1.1)
+
+
 def files(binary: str) -> Comparison:
     generate_text(binary, "1M")
     lines = Path("text.txt").read_text().splitlines(keepends=True)[: TINY_FILES * LINES_PER_TINY_FILE]
@@ -114,7 +140,7 @@ def keys(binary: str) -> Comparison:
     return Comparison("wc with many keys / DuckDB", job(binary, "keys.txt", "wc"), [sys.executable, "-c", DUCKDB], 1)
 
 
-COMPARISONS = {prepare.__name__: prepare for prepare in (scripts, files, keys)}
+COMPARISONS = {prepare.__name__: prepare for prepare in (scripts, loop, files, keys)}
 
 
 def cpu_seconds(command: list[str]) -> float:
@@ -160,6 +186,7 @@ def main() -> None:
     parser.add_argument("binary", type=os.path.abspath, help="the program quorate")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--only", choices=COMPARISONS, action="append", help="run only this comparison")
+    parser.add_argument("--against", type=os.path.abspath, help="also compare job.py with this other version")
     arguments = parser.parse_args()
     # A version manager's wrapper for python3 would add its own CPU time to each process.
     os.environ["PATH"] = os.pathsep.join([os.path.dirname(sys.executable), os.environ["PATH"]])
@@ -167,6 +194,8 @@ def main() -> None:
         os.chdir(directory)
         names = arguments.only or COMPARISONS
         passed = [compare(COMPARISONS[name](arguments.binary), arguments.rounds) for name in names]
+        if arguments.against:
+            passed.append(compare(versions(arguments.binary, arguments.against), arguments.rounds))
     sys.exit(0 if all(passed) else 1)
 
 

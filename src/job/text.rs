@@ -23,6 +23,7 @@ const END: u8 = 0x01;
 const STRING: u8 = b's';
 /// Follows the part of a key that decides its order, and appears nowhere else.
 const ENCODING: u8 = 0x02;
+const SIGN_BIT: u64 = 1 << 63;
 
 fn escape(bytes: &[u8], to: &mut Vec<u8>) {
     for &byte in bytes {
@@ -56,7 +57,7 @@ pub(super) fn write_key<K: Serialize + DeserializeOwned>(key: &K, to: &mut Vec<u
     }
 }
 
-/// Writes a text whose bytes sort like strings, integers, options and tuples do.
+/// Writes a text whose bytes sort like strings, finite numbers, options and tuples do.
 fn write_order(value: &Value, to: &mut Vec<u8>) -> Result<()> {
     match value {
         Value::Null => to.push(b'!'),
@@ -67,7 +68,10 @@ fn write_order(value: &Value, to: &mut Vec<u8>) -> Result<()> {
                 write!(to, "i{}{number}", char::from(b'a' + digits))?;
             }
             (None, Some(negative)) => write!(to, "h{negative:016x}")?,
-            (None, None) => to.push(b'f'),
+            (None, None) => {
+                let bits = number.as_f64().unwrap_or_default().to_bits();
+                write!(to, "f{:016x}", if bits & SIGN_BIT == 0 { bits | SIGN_BIT } else { !bits })?;
+            }
         },
         Value::String(text) => {
             to.push(b'"');
@@ -110,13 +114,27 @@ pub(super) fn read_value<V: DeserializeOwned>(text: &[u8]) -> Result<V> {
 
 /// Writes a line of the job's output. A value that is `()` or `None` is left out.
 pub(super) fn write_output(key: &impl Serialize, value: &impl Serialize, to: &mut impl Write) -> Result<()> {
-    write_field(&serde_json::to_string(key)?, to)?;
-    let value = serde_json::to_string(value)?;
+    write_field(&to_json(key)?, to)?;
+    let value = to_json(value)?;
     if value != "null" {
         to.write_all(b"\t")?;
         write_field(&value, to)?;
     }
     Ok(to.write_all(b"\n")?)
+}
+
+/// Returns JSON, except for a lone float that is not finite. As `null`, it would vanish from the output.
+fn to_json(value: &impl Serialize) -> Result<String> {
+    let json = serde_json::to_string(value)?;
+    if json != "null" {
+        return Ok(json);
+    }
+    Ok(match rmp_serde::from_slice(&rmp_serde::to_vec(value)?) {
+        Ok(Some(f64::INFINITY)) => "Infinity".to_owned(),
+        Ok(Some(f64::NEG_INFINITY)) => "-Infinity".to_owned(),
+        Ok(Some(_)) => "NaN".to_owned(),
+        Ok(None) | Err(_) => json,
+    })
 }
 
 /// Writes a string as it is, if it fits into a field, and anything else as JSON.
@@ -164,5 +182,18 @@ mod tests {
     fn keys_that_json_confuses_stay_apart() {
         check(&None, &Some(None::<u8>));
         check(&(u128::MAX - 1), &u128::MAX);
+    }
+
+    #[test]
+    fn floats_sort_by_value_and_never_vanish_from_the_output() {
+        let texts = [-10.0, -1.5, 0.0, 9.99, 12.5].map(|key: f64| {
+            let mut text = Vec::new();
+            write_key(&key, &mut text).expect("it is a key");
+            text
+        });
+        assert!(texts.is_sorted());
+        let mut line = Vec::new();
+        write_output(&f32::NEG_INFINITY, &f64::NAN, &mut line).expect("it is written");
+        assert_eq!(line, b"-Infinity\tNaN\n");
     }
 }

@@ -65,8 +65,11 @@ pub fn counters(all: &BTreeMap<&str, BTreeMap<&str, Value>>, has_reducers: bool)
     write("INFO", JOB, &counters_text(all, has_reducers));
 }
 
-/// Formats the counters of a job as Hadoop does.
-pub fn counters_text(all: &BTreeMap<&str, BTreeMap<&str, Value>>, has_reducers: bool) -> String {
+/// Returns the counters of a job by the groups and names that Hadoop shows.
+fn translate<'a>(
+    all: &BTreeMap<&'a str, BTreeMap<&'a str, Value>>,
+    has_reducers: bool,
+) -> BTreeMap<&'a str, BTreeMap<&'a str, String>> {
     let mut groups: BTreeMap<&str, BTreeMap<&str, String>> = BTreeMap::new();
     for (group, name, amount) in
         all.iter().flat_map(|(group, names)| names.iter().map(move |(name, amount)| (*group, *name, amount)))
@@ -81,6 +84,32 @@ pub fn counters_text(all: &BTreeMap<&str, BTreeMap<&str, Value>>, has_reducers: 
         };
         groups.entry(group).or_default().insert(name, amount.to_string());
     }
+    groups
+}
+
+/// Returns one counter. One that the job has never changed is 0. Hadoop's own can also be named by class and constant,
+/// such as `org.apache.hadoop.mapreduce.TaskCounter` and `MAP_INPUT_RECORDS`; `None` if Quorate does not count it.
+pub fn counter(
+    all: &BTreeMap<&str, BTreeMap<&str, Value>>,
+    has_reducers: bool,
+    group: &str,
+    name: &str,
+) -> Option<String> {
+    let groups = translate(all, has_reducers);
+    if !group.starts_with("org.apache.hadoop.") {
+        return Some(
+            groups.get(group).and_then(|names| names.get(name)).map_or("0", String::as_str).to_owned(),
+        );
+    }
+    let mut of_hadoop = COUNTERS.iter().filter_map(|(_, group, _)| groups.get(group)).flatten();
+    of_hadoop
+        .find(|(shown, _)| shown.to_uppercase().replace(' ', "_") == name)
+        .map(|(_, amount)| amount.clone())
+}
+
+/// Formats the counters of a job as Hadoop does.
+pub fn counters_text(all: &BTreeMap<&str, BTreeMap<&str, Value>>, has_reducers: bool) -> String {
+    let groups = translate(all, has_reducers);
     let mut text = format!("Counters: {}", groups.values().map(BTreeMap::len).sum::<usize>());
     for (group, names) in groups {
         text += &format!("\n\t{}", terminal::field(group));

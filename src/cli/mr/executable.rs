@@ -36,6 +36,15 @@ impl Executable {
         Ok(Self { path: utf8(path)?, directory: None })
     }
 
+    /// Returns a path that leads to this version of the program even after the user has built another one, if the
+    /// system has such a path.
+    pub(super) fn running_version(&self) -> String {
+        let link = fs::canonicalize("/proc/self").map(|process| process.join("exe")).ok();
+        let link =
+            link.filter(|link| fs::read_link(link).is_ok_and(|target| target == Path::new(&self.path)));
+        link.map_or_else(|| self.path.clone(), |link| link.display().to_string())
+    }
+
     /// Returns a copy without symbols and debug information, with which most programs are too large to ship.
     pub(super) fn stripped(self) -> Result<Self, Failure> {
         let directory = std::env::temp_dir().join(format!("quorate-job-{:016x}", fastrand::u64(..)));

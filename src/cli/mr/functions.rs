@@ -7,11 +7,13 @@
 //! standard error. Without that line, a worker does not take exit code 0 for success.
 
 use std::ffi::OsStr;
+use std::os::fd::OwnedFd;
 use std::path::Path;
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 
 use super::executable::Executable;
+use super::python::PythonArgs;
 use crate::logic::mapreduce::job::{Function, Job};
 use crate::logic::mapreduce::options::JobOptions;
 use crate::mapreduce::builtin::APPLICATIONS;
@@ -21,11 +23,6 @@ use crate::node::exit::Failure;
 pub(crate) const TASK_OPTION: &str = "--quorate-task";
 pub(crate) const INPUT_DESCRIPTOR: i32 = 3;
 pub(crate) const OUTPUT_DESCRIPTOR: i32 = 4;
-
-/// Calls the functions of a Python file. It travels in a variable of the job, so workers of any release have the
-/// version that the submitter has.
-const RUNNER: &str = include_str!("python/runner.py");
-const RUNNER_VARIABLE: &str = "QUORATE_RUNNER";
 
 /// What the command of a task does.
 #[derive(Clone, Copy, Debug)]
@@ -57,45 +54,42 @@ pub(super) enum Functions<'a> {
 }
 
 impl Functions<'_> {
-    /// Gives a job its name and its commands, and adds what these need.
-    pub(super) fn apply(&self, job: &mut Job, has_reducers: bool) -> Result<(), Failure> {
+    /// Gives a job its name and its commands, and adds what these need. Returns the descriptors that they inherit.
+    pub(super) fn apply(&self, job: &mut Job, python: &PythonArgs) -> Result<Vec<OwnedFd>, Failure> {
         let (path, is_shipped) = match self {
             Self::Python(path) => (*path, true),
             Self::Rust(executable) => (executable.path(), executable.is_copy()),
         };
         let name = Path::new(path).file_name().and_then(OsStr::to_str).filter(|_| Path::new(path).is_file());
         let name = name.ok_or_else(|| Failure::usage(format!("cannot find the file {path} of the job")))?;
-        let quote = |word: &str| shlex::try_quote(word).expect("a path has no zero byte").into_owned();
-        let command = |task: Task| {
-            let task = task.name();
-            let program = match self {
-                Self::Python(_) => {
-                    let start = format!("import os; exec(os.environ[\"{RUNNER_VARIABLE}\"])");
-                    format!("python3 -B -c '{start}' {task} {}", quote(name))
-                }
-                Self::Rust(_) if is_shipped => format!("./{} {TASK_OPTION} {task}", quote(name)),
-                Self::Rust(_) => format!("{} {TASK_OPTION} {task}", quote(path)),
-            };
-            Function::command(format!(
-                "exec {program} {INPUT_DESCRIPTOR}<&0 {OUTPUT_DESCRIPTOR}>&1 </dev/null >&2"
-            ))
-        };
-        if has_reducers {
-            job.mapper = command(Task::Map);
-            job.reducer = command(Task::Reduce);
-        } else {
-            job.mapper = command(Task::MapOnly);
-        }
         name.clone_into(&mut job.name);
         if is_shipped && !job.files.iter().any(|file| file == path) {
             job.files.push(path.to_owned());
         }
-        if let Self::Python(_) = self {
-            job.environment.push((RUNNER_VARIABLE.to_owned(), RUNNER.to_owned()));
-        }
         job.add_options(JobOptions { framed_input: true, ..JobOptions::default() });
-        Ok(())
+        let program = match self {
+            Self::Python(_) => return python.apply(path.as_ref(), name, job),
+            Self::Rust(_) if is_shipped => format!("./{}", quote(name)),
+            Self::Rust(executable) => quote(&executable.running_version()),
+        };
+        let run = |task: Task| command(&format!("{program} {TASK_OPTION} {}", task.name()));
+        if job.reducers == Some(0) {
+            job.mapper = run(Task::MapOnly);
+        } else {
+            job.mapper = run(Task::Map);
+            job.reducer = run(Task::Reduce);
+        }
+        Ok(Vec::new())
     }
+}
+
+pub(super) fn quote(word: &str) -> String {
+    shlex::try_quote(word).expect("an argument has no zero byte").into_owned()
+}
+
+/// Returns the command that runs a program with the streams of a task.
+pub(super) fn command(program: &str) -> Function {
+    Function::command(format!("exec {program} {INPUT_DESCRIPTOR}<&0 {OUTPUT_DESCRIPTOR}>&1 </dev/null >&2"))
 }
 
 pub(super) fn is_python(application: &str) -> bool {

@@ -237,17 +237,19 @@ fn collect_job(job: JobId, cluster: &ClusterArgs, output: Option<PathBuf>) -> Re
         Some(printed) => printed.path.clone().into(),
         None => output.unwrap_or_else(|| summary.output.directory.into()),
     };
+    let mut counters = summary.status.counters;
     let files = with_output_directory(cluster, &directory, &Cell::new(Some(job)), async |client, output| {
         let files = collect_output(client, job, output).await?;
         // The output is complete, so the command succeeds even if the cluster does not answer any more.
         if let Ok(summary) = client.job(job).await {
             problems::warn_of_commands(&summary.status);
             warn_about_input(&summary.status.counters, true);
+            counters = summary.status.counters;
         }
         Ok(files)
     })?;
     if let Some(printed) = printed {
-        return printed.print();
+        return printed.print(&counters);
     }
     let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
     let directory = show::field(&directory.to_string_lossy());

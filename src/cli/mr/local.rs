@@ -17,20 +17,23 @@ use crate::node::exit::{self, Failure};
 const MAP_SHARE: u64 = 600;
 const COMMIT_SHARE: u64 = 10;
 
-/// Runs a job and shows its progress. It is cancelled when `goes_on` returns false.
+/// Runs a job. It is cancelled when `goes_on` returns false.
 pub(super) fn run_locally(
     job: Job,
     options: &LocalOptions,
+    shows_progress: bool,
     goes_on: &mut dyn FnMut(&JobStatus) -> bool,
 ) -> Result<JobReport, Failure> {
     let cancel = cancel_on_signals()?;
     raise_open_file_limit();
     return_freed_memory();
-    let progress = Progress::bar("mapreduce", 1000);
+    let progress = shows_progress.then(|| Progress::bar("mapreduce", 1000));
     let started = Instant::now();
     let report = run(job, options, &cancel, |status| {
         let (done, text) = progress_summary(status, started.elapsed());
-        progress.set(done, text);
+        if let Some(progress) = &progress {
+            progress.set(done, text);
+        }
         if !goes_on(status) {
             cancel.store(true, Ordering::Relaxed);
         }

@@ -9,7 +9,6 @@ use crate::logic::mapreduce::job::{Form, Job};
 use crate::logic::mapreduce::naming::Codec;
 use crate::logic::mapreduce::options::JobOptions;
 use crate::logic::mapreduce::order::KeyOrder;
-use crate::node::exit::Failure;
 
 /// Options for the tasks of a job and their limits.
 #[derive(Debug, clap::Args)]
@@ -68,16 +67,12 @@ fn codecs() -> impl TypedValueParser<Value = Codec> {
 }
 
 impl WorkArgs {
-    pub(super) fn has_reducers(&self) -> bool {
-        self.reducers != Some(0)
-    }
-
     pub(super) fn is_numeric(&self) -> bool {
         self.numeric
     }
 
-    /// Applies the options to a job, and validates it.
-    pub(super) fn apply(&self, job: &mut Job) -> Result<(), Failure> {
+    /// Applies the options to a job.
+    pub(super) fn apply(&self, job: &mut Job) {
         job.reducers = self.reducers;
         job.order = KeyOrder { numeric: self.numeric, reverse: self.reverse };
         job.compress = self.compress;
@@ -96,6 +91,5 @@ impl WorkArgs {
         job.limits.max_record_bytes = u32::try_from(self.max_record).unwrap_or(u32::MAX);
         job.limits.attempts = self.attempts;
         job.limits.task_timeout_ms = u64::try_from(self.task_timeout.as_millis()).unwrap_or(u64::MAX);
-        job.check().map_err(Failure::usage)
     }
 }

@@ -2,15 +2,18 @@
 //! temporary files.
 
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self, BufRead, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use crate::cli::output::{Output, unwritable};
+use crate::logic::mapreduce::counters::{Counters, TASK};
 use crate::logic::mapreduce::job::SUCCESS;
 use crate::mapreduce::scratch::ScratchDirectory;
 use crate::node::exit::Failure;
 
 const BUFFER_BYTES: usize = 64 << 10;
+/// The runner of Python jobs counts the CSV files that begin with the names of their columns.
+const FILES_WITH_HEADER: &str = "output files with a header";
 
 pub(super) fn is_stdin(input: &str) -> bool {
     matches!(input, "-" | "/dev/stdin")
@@ -65,8 +68,8 @@ impl PrintedOutput {
         Ok(Self { path: utf8(directory.path().join("output"))?, _directory: directory })
     }
 
-    /// Writes the files to standard output, in the order of their numbers.
-    pub(super) fn print(self) -> Result<u8, Failure> {
+    /// Writes the files to standard output, in the order of their numbers. A header is written once.
+    pub(super) fn print(self, counters: &Counters) -> Result<u8, Failure> {
         let unreadable =
             |error| Failure::unavailable(format!("cannot read the output in {}: {error}", self.path));
         let entries = fs::read_dir(&self.path).map_err(unreadable)?;
@@ -77,8 +80,17 @@ impl PrintedOutput {
         paths.sort_by_cached_key(|path| (path.as_os_str().len(), path.clone()));
         let mut out = Output::new(false);
         let mut buffer = vec![0; BUFFER_BYTES];
+        let mut header = Vec::new();
         for path in paths {
-            let mut file = File::open(path).map_err(unreadable)?;
+            let mut file = BufReader::new(File::open(&path).map_err(unreadable)?);
+            // Only compressed files have a suffix.
+            if counters.get(TASK, FILES_WITH_HEADER) > 1 && path.extension().is_none() {
+                let mut first = Vec::new();
+                if file.read_until(b'\n', &mut first).map_err(unreadable)? > 0 && first != header {
+                    out.raw(&first)?;
+                    header = first;
+                }
+            }
             while let read @ 1.. = file.read(&mut buffer).map_err(unreadable)? {
                 out.raw(&buffer[..read])?;
             }

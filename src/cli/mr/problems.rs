@@ -13,8 +13,11 @@ pub(super) fn warn(what: &str, files: &FileProblems) {
     }
 }
 
-/// Prints the end of what commands wrote to standard error, and a warning if counters were dropped.
+/// Prints the warnings of commands, the end of what they wrote to standard error, and a warning if counters were dropped.
 pub(super) fn warn_of_commands(status: &JobStatus) {
+    for warning in show::warnings(status) {
+        output::warn(show::field(&warning));
+    }
     if status.stderr.tasks > 0 {
         output::warn(show::stderr(&status.stderr));
     }

@@ -4,12 +4,22 @@ use crate::cli::output::warn;
 use crate::logic::mapreduce::counters::{Counters, TASK};
 use crate::logic::mapreduce::options::JobOptions;
 use crate::logic::mapreduce::reading::{
-    FILES_LIKE_UTF16, FILES_WITH_CR, LINES_NOT_UTF8, LINES_WITH_INVALID_CHARACTERS,
+    FILES_LIKE_UTF16, FILES_WITH_CR, LINES_NOT_UTF8, LINES_WITH_INVALID_CHARACTERS, LINES_WITH_OPEN_QUOTE,
+    PARTS_WITHOUT_HEADER,
 };
 use crate::logic::mapreduce::text::Encoding;
 
 /// The counters of doubtful input, each with its effect and the remedy.
-const WARNINGS: [(&str, &str); 4] = [
+const WARNINGS: [(&str, &str); 6] = [
+    (
+        PARTS_WITHOUT_HEADER,
+        "a job that takes the first line that it sees for the header loses a row in each; use --format csv in Python, \
+         or else --header or --whole-files",
+    ),
+    (
+        LINES_WITH_OPEN_QUOTE,
+        "a row with a line break between quotes has reached map as several lines; use --format csv in Python",
+    ),
     (
         LINES_NOT_UTF8,
         "their bytes beyond ASCII were not read as letters; if the input is Latin-1 or Windows-1252, use --encoding \

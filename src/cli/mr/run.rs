@@ -1,5 +1,6 @@
 //! mr run: describes a job, and runs it on this machine or on a cluster.
 
+use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use clap::builder::Resettable;
@@ -7,7 +8,9 @@ use clap::{Arg, ArgGroup};
 
 use super::functions::{ApplicationParser, Functions, is_python};
 use super::options::WorkArgs;
+use super::overwrite::Replacement;
 use super::pipes::{self, PrintedOutput};
+use super::python::{self, PythonArgs};
 use super::reading::{ReadingArgs, warn_about_input};
 use super::{files, local, problems, show, submit};
 use crate::cli::cluster::ClusterArgs;
@@ -40,7 +43,8 @@ _SUCCESS when the output is complete. If the job fails or is interrupted, the di
 A job on a cluster continues after an interruption; `quorate mr collect` fetches its output.
 
 A Python file defines map(path, line) and reduce(key, values), and may define combine(key, values).
-Each of them yields pairs of a key and a value.
+Each of them yields pairs of a key and a value. map_file(path, file) can replace map, and gets
+each whole file. The last function may also yield a row of any length, or a line as a string.
 
 A mapper command reads the lines of the input and writes lines KEY TAB VALUE. The reducer reads
 these lines, sorted by key, and writes the output. If a command exits with a code other than 0, its
@@ -52,6 +56,8 @@ mapreduce_job_name, mapreduce_job_maps, mapreduce_job_reduces.
 
 Examples:
   quorate mr run job.py --input books --output counts
+  quorate mr run job.py --format csv --input sales.csv --output totals --output-format csv --overwrite
+  quorate mr run job.py --inline --input sample.txt --output -
   quorate mr run wc --input 'books/*.txt' --output counts
   quorate mr run grep 'err(or)?' --input /var/log/app --output found
   quorate mr run sort --input big.txt --output sorted --memory 1G --json
@@ -88,8 +94,13 @@ pub(super) struct Args {
     /// Directory for the output on this machine; it must not exist. - is standard output
     #[arg(long, short, value_name = "DIR", help_heading = "Files")]
     output: String,
+    /// If the output directory contains the output of an earlier job, replace that when this job has succeeded
+    #[arg(long, conflicts_with = "detach", help_heading = "Files")]
+    overwrite: bool,
     #[command(flatten)]
     reading: ReadingArgs,
+    #[command(flatten)]
+    python: PythonArgs,
 
     /// Command that reads lines and writes lines KEY TAB VALUE. Commands are run by `sh -c`, so they may contain pipes
     #[arg(long, group = "functions", value_name = "COMMAND", help_heading = COMMANDS)]
@@ -186,7 +197,7 @@ fn restrict(arg: Arg) -> Arg {
 pub(super) fn is_for_functions(arg: &Arg) -> bool {
     match (arg.get_id().as_str(), arg.get_help_heading()) {
         ("file" | "isolate" | "env" | "total_order" | "reverse", _) => true,
-        ("worker_directory", _) | (_, Some(COMMANDS | "Keys")) => false,
+        ("worker_directory", _) | (_, Some(COMMANDS | "Keys" | python::HEADING)) => false,
         _ => !arg.is_positional(),
     }
 }
@@ -207,13 +218,16 @@ impl Args {
 
     /// Runs a job with these functions, or else the application or commands of the command line.
     pub(super) fn run_with(self, functions: Option<&Functions<'_>>) -> Result<u8, Failure> {
-        let mut job = self.job(functions)?;
+        let (mut job, _terminal) = self.job(functions)?;
         self.check_pipes()?;
         let scratch = self.scratch.as_deref();
         let _stdin = pipes::copy_stdin(&mut job.inputs, scratch)?;
         let printed =
             pipes::is_stdout(self.output.as_ref()).then(|| PrintedOutput::create(scratch)).transpose()?;
-        let output = printed.as_ref().map_or(&self.output, |printed| &printed.path);
+        let replacement =
+            if self.overwrite && printed.is_none() { Replacement::prepare(&job)? } else { None };
+        let output = printed.as_ref().map(|printed| &printed.path);
+        let output = output.or(replacement.as_ref().map(|it| &it.new)).unwrap_or(&self.output);
         job.output.directory.clone_from(output);
         let ships = self.on_cluster || !job.files.is_empty();
         if ships || self.isolate {
@@ -227,7 +241,7 @@ impl Args {
                 files::check_commands(&job, "--")?;
             }
         }
-        let (finished, report) = if self.on_cluster {
+        let (mut finished, mut report) = if self.on_cluster {
             if self.detach {
                 return submit::submit_detached(job, &self.cluster);
             }
@@ -235,15 +249,22 @@ impl Args {
                 submit::run_on_cluster(job, Path::new(output), &self.cluster, &mut |_| ())?;
             (Some(finished), report)
         } else {
-            let report = local::run_locally(job, &self.local_options(), &mut |_| true)?;
+            let report = local::run_locally(job, &self.local_options(), !self.python.inline, &mut |_| true)?;
             problems::warn("skipped input files", &report.skipped);
             (None, report)
         };
+        if let Some(replacement) = &replacement {
+            replacement.complete()?;
+            report.output = self.output.clone().into();
+            for file in finished.iter_mut().flat_map(|finished| finished.files.iter_mut().flatten()) {
+                *file = report.output.join(file.file_name().unwrap_or_default());
+            }
+        }
         problems::warn("damaged input files, read up to the damage", &report.status.damaged);
         warn_about_input(&report.status.counters, true);
         problems::warn_of_commands(&report.status);
         if let Some(printed) = printed {
-            return printed.print();
+            return printed.print(&report.status.counters);
         }
         let text = show::report(finished.as_ref().map(|finished| finished.job), &report);
         print(self.cluster.json, text, &show::report_value(finished, &report))
@@ -269,14 +290,15 @@ impl Args {
         }
     }
 
-    /// Returns the job with paths as the user wrote them.
-    fn job(&self, functions: Option<&Functions<'_>>) -> Result<Job, Failure> {
+    /// Returns the job with paths as the user wrote them, and the descriptors that its commands inherit.
+    fn job(&self, functions: Option<&Functions<'_>>) -> Result<(Job, Vec<OwnedFd>), Failure> {
+        if !matches!(functions, Some(Functions::Python(_))) {
+            self.python.reject()?;
+        }
         let mut job = match (functions, &self.mapper) {
-            (Some(functions), _) => {
+            (Some(_), _) => {
                 self.check_functions()?;
-                let mut job = self.command_job("");
-                functions.apply(&mut job, self.work.has_reducers())?;
-                job
+                self.command_job("")
             }
             (None, Some(mapper)) => self.command_job(mapper),
             (None, None) => {
@@ -286,19 +308,21 @@ impl Args {
                     .map_err(Failure::usage)?
             }
         };
-        if let Some(name) = &self.name {
-            job.name.clone_from(name);
-        }
         job.output.shared = self.shared_output.then(|| fastrand::u64(..));
         job.add_options(self.reading.options());
         self.apply_key_fields(&mut job)?;
-        self.work.apply(&mut job)?;
+        self.work.apply(&mut job);
+        let inherited = functions.map(|functions| functions.apply(&mut job, &self.python)).transpose()?;
+        if let Some(name) = &self.name {
+            job.name.clone_from(name);
+        }
+        job.check().map_err(Failure::usage)?;
         if job.order.numeric && job.fields.key_fields > 1 && self.sort_key.is_empty() {
             warn(
                 "--numeric compares only the number at the start of a key; for other fields, use -k1,1 -k2,2n",
             );
         }
-        Ok(job)
+        Ok((job, inherited.unwrap_or_default()))
     }
 
     /// Rejects the options of commands that a built-in application has no use for.
@@ -398,7 +422,7 @@ impl Args {
 }
 
 /// Makes a path absolute. Returns URLs unchanged.
-fn absolute(path: &str) -> Result<String, Failure> {
+pub(super) fn absolute(path: &str) -> Result<String, Failure> {
     if is_url(path) {
         return Ok(path.to_owned());
     }

@@ -18,6 +18,18 @@ use crate::mapreduce::local::JobReport;
 use crate::messages::mapreduce::JobSummary;
 use crate::node::mapreduce::collect::no_output;
 
+/// A counter whose group begins with this is a warning: the rest of the group is the problem, and its name the remedy.
+/// So nodes of all releases keep it, and keep it once.
+const WARNING: &str = "warning: ";
+
+/// Returns the warnings of a job's commands.
+pub(super) fn warnings(status: &JobStatus) -> Vec<String> {
+    let counters = status.counters.iter();
+    counters
+        .filter_map(|(group, remedy, _)| Some(format!("{}; {remedy}", group.strip_prefix(WARNING)?)))
+        .collect()
+}
+
 /// Formats a job for a table.
 pub(super) fn row(job: &JobSummary) -> [String; 6] {
     let JobStatus { state, map, reduce, .. } = &job.status;
@@ -153,11 +165,12 @@ pub(super) fn counters(status: &JobStatus) -> BTreeMap<&str, BTreeMap<&str, Valu
 
 fn counter_lines(status: &JobStatus) -> String {
     let mut text = String::new();
-    for (group, names) in counters(status) {
+    for (group, names) in counters(status).into_iter().filter(|(group, _)| !group.starts_with(WARNING)) {
         text.extend(
             names.iter().map(|(name, number)| format!("\n  {}: {} = {number}", field(group), field(name))),
         );
     }
+    text.extend(warnings(status).iter().map(|warning| format!("\n  {WARNING}{}", field(warning))));
     text
 }
 
@@ -255,6 +268,7 @@ fn status_value(status: &JobStatus, skipped: &FileProblems) -> Value {
         .iter()
         .map(|(attempt, text)| json!({"attempt": attempt.to_string(), "text": text}));
     value["stderr"] = json!({"tasks": status.stderr.tasks, "ends": ends.collect::<Value>()});
+    value["warnings"] = json!(warnings(status));
     if status.commit.tasks > 0 {
         value["commit"] = json!(status.commit);
     }

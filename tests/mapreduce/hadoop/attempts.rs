@@ -311,6 +311,9 @@ fn both_command_lines_show_the_counters_and_the_cause_of_a_failure() {
     everywhere("a\n", |shell| {
         let (_, log) = shell.try_job("-mapper \"sh -c 'echo reporter:counter:own,seen,7 >&2; cat'\"");
         assert!(shell.ok(&format!("job -status {}", job_id(&log))).contains("\town\n\t\tseen=7"));
+        for (name, amount) in [("seen", "7"), ("unseen", "0")] {
+            assert_eq!(shell.ok(&format!("job -counter {} own {name}", job_id(&log))).trim(), amount);
+        }
         let status = mr(&shell, &format!("status {} --json", job_id(&log)));
         let status: serde_json::Value = serde_json::from_str(&status).expect("JSON");
         assert!(status["counters"]["own"]["seen"] == 7 && status["output_written"] == true, "{status}");

@@ -24,6 +24,15 @@ pub(super) fn open<'a>(path: &str, mut file: Source<'a>) -> io::Result<(Format, 
     Ok((format, content(format, Box::new(Cursor::new(head).chain(file)), READ_BYTES)?))
 }
 
+/// Like [`open`], but returns a file of any other format as it is.
+pub(super) fn open_any<'a>(path: &str, mut file: Source<'a>) -> io::Result<Source<'a>> {
+    let head = read_head(&mut file)?;
+    // Binary data may begin with the two bytes of zlib by chance.
+    let is_certain = |format: &Format| *format != Format::Zlib || Format::of_name(path) == Format::Zlib;
+    let format = Format::of(path, &head).filter(is_certain).unwrap_or(Format::Plain);
+    content(format, Box::new(Cursor::new(head).chain(file)), READ_BYTES)
+}
+
 /// Returns the uncompressed content of a file, which is read in requests of `read_bytes`.
 pub(super) fn content(format: Format, file: Source<'_>, read_bytes: usize) -> io::Result<Source<'_>> {
     if format == Format::Plain {

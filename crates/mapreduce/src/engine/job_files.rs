@@ -19,6 +19,9 @@ use super::task::Control;
 use crate::logic::failure::TaskFailure;
 use crate::logic::shipped::{Archive, MAX_BYTES, MAX_FILES, ShippedFile, ShippedFiles, too_large, too_many};
 
+/// A local job copies its files up to this total size, in bytes. Larger ones are data, which editors do not save.
+const MAX_FROZEN_BYTES: u64 = 256 << 20;
+
 /// The files of a job on this machine: the originals of the user, or the copies of a worker.
 #[derive(Clone, Debug, Default)]
 pub struct JobFiles {
@@ -105,6 +108,26 @@ impl JobFiles {
             files.push(ShippedFile { path: path.clone(), executable, offset: offset as u64, size, checksum });
         }
         Ok((ShippedFiles { upload, directories: self.directories.clone(), files }, contents.into()))
+    }
+
+    /// Replaces the files by copies in an existing directory, the smallest first. All tasks then see one version, even
+    /// if the user saves another.
+    pub(super) fn freeze(&mut self, directory: &Path) -> io::Result<()> {
+        let directory = std::path::absolute(directory)?;
+        self.files.sort_by_cached_key(|(_, source)| source.metadata().map_or(0, |found| found.len()));
+        let mut bytes = 0;
+        for (number, (_, source)) in self.files.iter_mut().enumerate() {
+            let found = source.metadata()?;
+            bytes += found.len();
+            if found.is_file() && bytes <= MAX_FROZEN_BYTES {
+                let copy = directory.join(format!("file-{number}"));
+                fs::copy(&source, &copy)?;
+                // Python compares this time with that in its compiled files.
+                File::open(&copy)?.set_modified(found.modified()?)?;
+                *source = copy;
+            }
+        }
+        Ok(())
     }
 
     /// Unpacks the archives of a job into an existing directory, which the caller must remove. They then stand for

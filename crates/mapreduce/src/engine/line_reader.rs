@@ -10,7 +10,10 @@ use super::task::Control;
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::Limits;
 use crate::logic::options::JobOptions;
-use crate::logic::reading::{FILES_LIKE_UTF16, FILES_WITH_CR, LINES_WITH_INVALID_CHARACTERS};
+use crate::logic::reading::{
+    FILES_LIKE_UTF16, FILES_WITH_CR, LINES_NOT_UTF8, LINES_WITH_INVALID_CHARACTERS, LINES_WITH_OPEN_QUOTE,
+    PARTS_WITHOUT_HEADER,
+};
 use crate::logic::split::{Compression, FileRange, Format};
 use crate::logic::text::{Encoding, looks_like_utf16};
 
@@ -77,6 +80,9 @@ struct Doubts {
     first_line_has_cr: bool,
     looks_like_utf16: bool,
     invalid_lines: u64,
+    lines_not_utf8: u64,
+    lines_with_open_quote: u64,
+    lacks_header: bool,
 }
 
 impl<'a> LineReader<'a> {
@@ -297,14 +303,35 @@ impl<'a> LineReader<'a> {
         }
     }
 
+    /// Notes how a function that takes each of these lines for a record of text may be wrong.
+    pub(super) fn doubt_records(&mut self, lines: &[u8]) {
+        let count = |is_doubtful: fn(&&[u8]) -> bool| {
+            lines.split(|it| *it == b'\n').filter(is_doubtful).count() as u64
+        };
+        if str::from_utf8(lines).is_err() {
+            self.doubts.lines_not_utf8 += count(|line| str::from_utf8(line).is_err());
+        }
+        // The last suffix may be that of a compression.
+        let is_named = |suffix| self.range.file.rsplit('.').take(2).any(|it| it.eq_ignore_ascii_case(suffix));
+        if is_named("csv") && lines.contains(&b'"') {
+            self.doubts.lines_with_open_quote +=
+                count(|line| memchr::memchr_iter(b'"', line).count() % 2 == 1);
+        }
+        self.doubts.lacks_header =
+            (is_named("csv") || is_named("tsv")) && self.range.offset > 0 && !self.rules.options.header;
+    }
+
     /// Returns the counters, with their amounts, of what the user should be warned about.
     pub(super) fn doubts(&self) -> impl Iterator<Item = (&'static str, u64)> {
-        let Doubts { first_line_has_cr, looks_like_utf16, invalid_lines } = self.doubts;
+        let Doubts { first_line_has_cr, looks_like_utf16, invalid_lines, .. } = self.doubts;
         let all = [
             // In UTF-16 that is not decoded, a zero byte stands between CR and LF.
             (FILES_WITH_CR, u64::from(first_line_has_cr && !looks_like_utf16)),
             (FILES_LIKE_UTF16, u64::from(looks_like_utf16)),
             (LINES_WITH_INVALID_CHARACTERS, invalid_lines),
+            (LINES_NOT_UTF8, self.doubts.lines_not_utf8),
+            (LINES_WITH_OPEN_QUOTE, self.doubts.lines_with_open_quote),
+            (PARTS_WITHOUT_HEADER, u64::from(self.doubts.lacks_header)),
         ];
         all.into_iter().filter(|(_, amount)| *amount > 0)
     }
@@ -431,7 +458,7 @@ impl<'a> LineReader<'a> {
     }
 }
 
-fn cannot_read(file: &str, offset: u64, error: &io::Error) -> TaskFailure {
+pub(super) fn cannot_read(file: &str, offset: u64, error: &io::Error) -> TaskFailure {
     match input::task_failure_in(error) {
         Some(failure) => failure.clone(),
         None => TaskFailure::permanent(format!("cannot read {file} at byte {offset}: {error}")),

@@ -181,6 +181,9 @@ fn directories(
             _ => JobFailure::Refused(failure.message),
         })?;
     }
+    files
+        .freeze(scratch)
+        .map_err(|error| JobFailure::Machine(format!("cannot copy the files of the job: {error}")))?;
     Ok(Directories::local(job, files, job.runs_commands() && options.isolated, scratch))
 }
 

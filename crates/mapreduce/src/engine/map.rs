@@ -10,7 +10,7 @@ use super::input;
 use super::line_reader::{LineReader, LineRules};
 use super::part_writer::PartWriter;
 use super::sink::{Emitter, Sink};
-use super::stream::Command;
+use super::stream::{Command, write_file};
 use super::task::{Control, Env, RunningTask, Task, TaskOutput, catch};
 use crate::logic::counters::{Counters, MAP_INPUT_BYTES, MAP_INPUT_RECORDS, TASK};
 use crate::logic::failure::{Cause, TaskFailure};
@@ -103,6 +103,10 @@ pub(super) fn run_mapper(
             let command = Command { role: Role::Mapper, line, task, range: first.as_ref(), position: 0 };
             let mut summary = Summary::default();
             let mut feed = |stdin: &mut dyn Write| {
+                if task.options.whole_bytes {
+                    summary.0.count(MAP_INPUT_BYTES, write_files(task, split, max_bytes, stdin)?);
+                    return Ok(());
+                }
                 let read = read_split(task, split, max_bytes, &mut |range, records| {
                     // Any other error means that the command has stopped reading.
                     let error = command.write_records(range, records, stdin).err();
@@ -125,6 +129,19 @@ pub(super) fn run_mapper(
     };
     counters.iter().for_each(|(group, name, amount)| out.counter(group, name, amount));
     Ok(damaged)
+}
+
+/// Writes the whole files of a split, until they have `max_bytes`. Returns the number of bytes.
+fn write_files(task: &RunningTask<'_>, split: &Split, max_bytes: u64, to: &mut dyn Write) -> io::Result<u64> {
+    let mut bytes = 0;
+    for range in split.ranges() {
+        let range = range.map_err(|error| io::Error::other(TaskFailure::permanent(error.to_string())))?;
+        bytes += write_file(&range, task.control, to)?;
+        if bytes >= max_bytes {
+            break;
+        }
+    }
+    Ok(bytes)
 }
 
 /// The counters of what was read, and the damaged files.

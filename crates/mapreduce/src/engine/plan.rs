@@ -5,7 +5,7 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
 use super::function::Functions;
-use super::input::{Found, find};
+use super::input::{Found, find_formats};
 use super::job_files::JobFiles;
 use super::line_reader::{LineReader, LineRules};
 use super::map::run_mapper;
@@ -16,7 +16,7 @@ use super::workspace::{Directories, WORK};
 use crate::logic::failure::{Cause, TaskFailure};
 use crate::logic::job::{Attempt, Function, Job, Plan, Setup, TaskId};
 use crate::logic::key_fields::Order;
-use crate::logic::options::JobOptions;
+use crate::logic::options::{JobOptions, KEY_VARIANT};
 use crate::logic::partition::{Partitioner, Partitioning, boundaries_in};
 use crate::logic::problems::FileProblems;
 use crate::logic::split::{self, Compression, FileRange, Format, InputFile, Split};
@@ -56,12 +56,15 @@ pub fn plan(
     control: &Control,
 ) -> Result<Plan, String> {
     job.check()?;
-    let mut found = find(&job.inputs, &job.exclude)?;
+    let whole_bytes = job.options()?.whole_bytes;
+    let mut found = find_formats(&job.inputs, &job.exclude, whole_bytes)?;
     check_functions(&job, functions)?;
     check_skipped(&job, &found.skipped)?;
     let bytes = found.files.iter().map(uncompressed_bytes).sum();
     let split_bytes = job.limits.split_bytes.unwrap_or_else(|| split::split_bytes(bytes, slots));
-    found.inspect_objects(if job.limits.lines_per_task.is_some() { 0 } else { split_bytes }, control)?;
+    if !whole_bytes {
+        found.inspect_objects(if job.limits.lines_per_task.is_some() { 0 } else { split_bytes }, control)?;
+    }
     let Found { files, skipped, has_new_formats } = found;
     let has_codec_blocks = files.iter().any(|file| Format::is_named_as_blocks(&file.path));
     job.add_options(JobOptions { has_new_formats, has_codec_blocks, ..JobOptions::default() });
@@ -76,6 +79,7 @@ pub fn plan(
     let splits = match (job.limits.lines_per_task, options.whole_files) {
         (Some(_), true) => return Err("a job cannot both keep files whole and divide them by lines".into()),
         (Some(lines), false) => cut_by_lines(&files, lines, &options, job.limits.max_record_bytes, control)?,
+        (None, _) if whole_bytes => split::combine_whole(&files, split_bytes),
         (None, _) if options.has_one_mapper() => split::combine(&files, range_bytes, split_bytes),
         (None, _) => split::group(&files, range_bytes, split_bytes, for_slots),
     };
@@ -98,15 +102,26 @@ pub fn plan(
         }
         Partitioning::Range => {
             let order = setup.job.order;
-            let keys = match reducers {
+            let mut keys = match reducers {
                 1 => Vec::new(),
                 _ => sample_with_files(&setup, &splits, functions, control)?,
             };
+            if options.framed_input {
+                keys.iter_mut().for_each(|key| move_before_variants(key, order.reverse));
+            }
             let boundaries = boundaries_in(keys, reducers, &Order::of(&setup.job, &options));
             Partitioner::Range { boundaries, order }
         }
     };
     Ok(Plan { setup, splits, skipped })
+}
+
+/// Changes a sampled key so that, as a boundary, it does not separate the variants of a key.
+fn move_before_variants(key: &mut Vec<u8>, is_reversed: bool) {
+    key.truncate(memchr::memchr(KEY_VARIANT, key).unwrap_or(key.len()));
+    if is_reversed {
+        key.push(KEY_VARIANT + 1);
+    }
 }
 
 /// Returns [`JobOptions::mappers`] for a job that starts a mapper for each file of a split.

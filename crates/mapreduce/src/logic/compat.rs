@@ -31,6 +31,7 @@ const CODEC_BLOCKS: &str = "QUORATE_MR_OPTION_SNAPPY_OR_LZ4";
 const RECORD_DELIMITER: &str = "QUORATE_MR_OPTION_RECORD_DELIMITER";
 const COMBINE_FILES: &str = "QUORATE_MR_OPTION_COMBINE_FILES";
 const FRAMED_INPUT: &str = "QUORATE_MR_OPTION_FRAMED_INPUT";
+const WHOLE_BYTES: &str = "QUORATE_MR_OPTION_WHOLE_BYTES";
 const HADOOP_COMBINER: &str = "QUORATE_MR_OPTION_HADOOP_COMBINER";
 const ARCHIVES: &str = "QUORATE_MR_OPTION_ARCHIVES";
 const ISOLATED: &str = "QUORATE_MR_OPTION_ISOLATED";
@@ -74,6 +75,7 @@ impl Job {
             record_delimiter: value(RECORD_DELIMITER).filter(|text| !text.is_empty()).map(str::to_owned),
             combines_files: value(COMBINE_FILES) == Some(ON),
             framed_input: value(FRAMED_INPUT) == Some(ON),
+            whole_bytes: value(WHOLE_BYTES) == Some(ON),
             hadoop_combiner: value(HADOOP_COMBINER) == Some(ON),
             archives: value(ARCHIVES).map(decode_archives).transpose()?.unwrap_or_default(),
             isolated: value(ISOLATED) == Some(ON),
@@ -103,6 +105,7 @@ impl Job {
             record_delimiter,
             combines_files,
             framed_input,
+            whole_bytes,
             hadoop_combiner,
             archives,
             isolated,
@@ -130,6 +133,7 @@ impl Job {
             (RECORD_DELIMITER, record_delimiter),
             (COMBINE_FILES, flag(combines_files)),
             (FRAMED_INPUT, flag(framed_input)),
+            (WHOLE_BYTES, flag(whole_bytes)),
             (HADOOP_COMBINER, flag(hadoop_combiner)),
             (ARCHIVES, archives),
             (ISOLATED, flag(isolated)),

@@ -11,6 +11,9 @@ pub const LOG_BYTES: u64 = 512 << 10;
 /// The extension of the earlier one.
 pub const EARLIER_LOG: &str = "earlier";
 
+/// In a job with `framed_input`, keys that are equal up to this byte go to the same reducer.
+pub const KEY_VARIANT: u8 = 0;
+
 /// The options of a job. `Job::options` returns them, and `Job::add_options` sets them.
 ///
 /// Programs build a `Job` from its fields, so it cannot get any more. A new option is a field here.
@@ -49,6 +52,9 @@ pub struct JobOptions {
     /// Like `combines_files`, but the mapper reads frames with the path of their file. It must also accept the plain
     /// lines of one file, because workers of earlier releases ignore this option.
     pub framed_input: bool,
+    /// With `framed_input`: the frames have the bytes of whole files of any format, instead of lines. Workers of
+    /// earlier releases ignore this option, which the mapper must notice.
+    pub whole_bytes: bool,
     /// The lines of a combiner command stay in the partition of its input, and are divided by
     /// `Streaming::cut_combined`.
     pub hadoop_combiner: bool,

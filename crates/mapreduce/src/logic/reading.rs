@@ -4,7 +4,7 @@ use super::job::Job;
 use super::options::JobOptions;
 use super::text::Encoding;
 
-/// Counts the lines in which a built-in mapper found bytes that are not UTF-8.
+/// Counts the lines in which a built-in mapper, or a job of functions, found bytes that are not UTF-8.
 pub const LINES_NOT_UTF8: &str = "input lines that are not UTF-8";
 /// Counts the lines of UTF-16 or UTF-32 in which characters were replaced.
 pub const LINES_WITH_INVALID_CHARACTERS: &str = "input lines with invalid characters";
@@ -12,6 +12,12 @@ pub const LINES_WITH_INVALID_CHARACTERS: &str = "input lines with invalid charac
 pub const FILES_WITH_CR: &str = "input files with CR in a line";
 /// Counts the files that look like UTF-16, but have no byte order mark.
 pub const FILES_LIKE_UTF16: &str = "input files that look like UTF-16";
+/// Counts the parts of CSV and TSV files that a job of functions has read without the first line of their file.
+#[doc(hidden)]
+pub const PARTS_WITHOUT_HEADER: &str = "parts of CSV files without the header";
+/// Counts the lines of CSV files with an odd number of quotes that a job of functions has read.
+#[doc(hidden)]
+pub const LINES_WITH_OPEN_QUOTE: &str = "CSV lines with an open quote";
 
 impl Job {
     /// Gives the mapper of each part of a divided file the first line of the file before its own lines.

@@ -198,7 +198,7 @@ pub fn cut(files: &[InputFile], split_bytes: u64, slots: u32) -> Vec<Split> {
 pub(crate) fn group(files: &[InputFile], range_bytes: u64, split_bytes: u64, slots: u32) -> Vec<Split> {
     let tasks = u64::from(slots.max(1)) * TASKS_PER_SLOT;
     let max_files = (files.len() as u64).div_ceil(tasks);
-    join(files, range_bytes, &|ranges, bytes, next| {
+    join(files.iter().flat_map(|file| ranges(file, range_bytes.max(1))), &|ranges, bytes, next| {
         ranges.len() as u64 >= max_files || next.length > split_bytes.saturating_sub(bytes)
     })
 }
@@ -206,18 +206,23 @@ pub(crate) fn group(files: &[InputFile], range_bytes: u64, split_bytes: u64, slo
 /// Divides files into ranges of about `range_bytes`, and joins these as Hadoop's `CombineTextInputFormat` does: a split
 /// ends when it has at least `split_bytes`.
 pub(crate) fn combine(files: &[InputFile], range_bytes: u64, split_bytes: u64) -> Vec<Split> {
-    join(files, range_bytes, &|_, bytes, _| bytes >= split_bytes)
+    join(files.iter().flat_map(|file| ranges(file, range_bytes.max(1))), &|_, bytes, _| bytes >= split_bytes)
+}
+
+/// Like [`combine`], but divides no file, and keeps the empty ones.
+pub(crate) fn combine_whole(files: &[InputFile], split_bytes: u64) -> Vec<Split> {
+    join(files.iter().cloned().map(FileRange::from), &|_, bytes, _| bytes >= split_bytes)
 }
 
 /// Returns whether a split with these ranges and this length ends before the next range.
 type IsFull<'a> = &'a dyn Fn(&[FileRange], u64, &FileRange) -> bool;
 
-/// Divides files into ranges of about `range_bytes`, and joins these to splits.
-fn join(files: &[InputFile], range_bytes: u64, is_full: IsFull<'_>) -> Vec<Split> {
+/// Joins ranges to splits.
+fn join(all: impl Iterator<Item = FileRange>, is_full: IsFull<'_>) -> Vec<Split> {
     let mut splits = Vec::new();
     let mut pending: Vec<FileRange> = Vec::new();
     let mut pending_bytes: u64 = 0;
-    for range in files.iter().flat_map(|file| ranges(file, range_bytes.max(1))) {
+    for range in all {
         if !pending.is_empty() && is_full(&pending, pending_bytes, &range) {
             splits.push(Split::new(&pending));
             pending.clear();

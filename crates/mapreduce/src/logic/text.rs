@@ -48,7 +48,8 @@ impl Encoding {
     const ALL: [Self; 6] =
         [Self::Utf8, Self::Latin1, Self::Utf16Le, Self::Utf16Be, Self::Utf32Le, Self::Utf32Be];
 
-    pub(crate) fn name(self) -> &'static str {
+    #[doc(hidden)]
+    pub fn name(self) -> &'static str {
         match self {
             Self::Utf8 => "utf-8",
             Self::Latin1 => "latin1",

@@ -174,7 +174,7 @@ fn execute(
     registration: &mut Registration,
 ) -> Result<JobReport, Failure> {
     let Some(cluster) = cluster else {
-        return local::run_locally(job.clone(), &LocalOptions::default(), &mut |status| {
+        return local::run_locally(job.clone(), &LocalOptions::default(), true, &mut |status| {
             registration.report(status);
             !registration.is_killed()
         });

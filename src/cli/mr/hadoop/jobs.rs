@@ -215,6 +215,14 @@ pub(super) fn job(words: &[&str]) -> Result<u8, Failure> {
             }
             print_text(&text)
         }
+        ["-counter", id, group, name] => {
+            let amount = find(id)?.record.status.and_then(|status| {
+                log::counter(&show::counters(&status), status.reduce.tasks > 0, group, name)
+            });
+            let unknown =
+                || format!("{id} has no counter {name:?}; `mapred job -status {id}` lists its counters");
+            print_text(&amount.ok_or_else(|| Failure::new(UNKNOWN, unknown()))?)
+        }
         ["-kill", id] => match kill(&find(id)?)? {
             None => print_text(&format!("Killed job {id}")),
             Some(State::Killed) => print_text(&format!("The job {id} has already been killed.")),
@@ -223,7 +231,10 @@ pub(super) fn job(words: &[&str]) -> Result<u8, Failure> {
                 Err(Failure::new(UNKNOWN, format!("Could not kill the job {id}, as it has already {how}.")))
             }
         },
-        _ => Err(Failure::new(UNKNOWN, "write `mapred job` and -list, -list all, -status ID or -kill ID")),
+        _ => Err(Failure::new(
+            UNKNOWN,
+            "write `mapred job` and -list, -list all, -status ID, -counter ID GROUP NAME or -kill ID",
+        )),
     }
 }
 

@@ -41,9 +41,14 @@ impl From<io::Error> for Problem {
 }
 
 /// Adds the files that match an input, sorted by name.
-pub(super) fn find(input: &str, exclusions: &Exclusions, found: &mut Found) -> Result<(), TaskFailure> {
+pub(super) fn find(
+    input: &str,
+    exclusions: &Exclusions,
+    any_format: bool,
+    found: &mut Found,
+) -> Result<(), TaskFailure> {
     let path = Path::new(input);
-    let mut search = Search { exclusions, found, seen: None };
+    let mut search = Search { exclusions, any_format, found, seen: None };
     let (base, rest) = split_at_existing(input);
     if !path.exists() && rest.contains(WILDCARDS) {
         return search.add_matches(base, rest);
@@ -53,7 +58,7 @@ pub(super) fn find(input: &str, exclusions: &Exclusions, found: &mut Found) -> R
         let entries = sorted_entries(path).map_err(unreadable)?;
         return search.add_entries(&entries, "");
     }
-    let (file, has_new_format) = inspect(path).map_err(unreadable)?;
+    let (file, has_new_format) = inspect(path, any_format).map_err(unreadable)?;
     let name = path.file_name().unwrap_or_default().to_string_lossy();
     if exclusions.matches(&name) { Ok(()) } else { found.add(file, has_new_format) }
 }
@@ -68,6 +73,7 @@ fn split_at_existing(input: &str) -> (&str, &str) {
 /// Searches an input. Methods return an error only if there are too many files.
 struct Search<'a> {
     exclusions: &'a Exclusions,
+    any_format: bool,
     found: &'a mut Found,
     /// The paths that a pattern has found so far. A pattern may match a directory and files in it.
     seen: Option<HashSet<PathBuf>>,
@@ -164,7 +170,7 @@ impl Search<'_> {
                 Err(problem) => self.skip(path, problem),
             }
         } else {
-            match inspect(path) {
+            match inspect(path, self.any_format) {
                 Ok((file, has_new_format)) => return self.found.add(file, has_new_format),
                 Err(problem) => self.skip(path, problem),
             }
@@ -215,7 +221,7 @@ fn sorted_entries(path: &Path) -> Result<Vec<DirEntry>, Problem> {
 }
 
 /// Checks that a file can be read. Returns it and whether its format is new, or the problem if it cannot be an input.
-fn inspect(path: &Path) -> Result<(InputFile, bool), Problem> {
+fn inspect(path: &Path, any_format: bool) -> Result<(InputFile, bool), Problem> {
     // Opening a named pipe would wait for a writer.
     if !fs::metadata(path)?.is_file() {
         return Err(Problem::Special);
@@ -224,7 +230,8 @@ fn inspect(path: &Path) -> Result<(InputFile, bool), Problem> {
     let file = File::open(path)?;
     let metadata = file.metadata()?;
     let sample = sample(&file, metadata.len())?;
-    let format = Format::of(name, &sample).ok_or_else(|| Problem::Format(unsupported_format(&sample)))?;
+    let format = Format::of(name, &sample).or(any_format.then_some(Format::Plain));
+    let format = format.ok_or_else(|| Problem::Format(unsupported_format(&sample)))?;
     let has_new_format = !sample.is_empty() && is_new(format, &sample, file);
     let version = FileVersion { size: metadata.len(), fingerprint: fingerprint(&sample) };
     let file = InputFile { path: name.to_string(), compression: format.compression(), version };
@@ -436,7 +443,7 @@ mod tests {
         // The clock of file systems may be coarse.
         let time = SystemTime::now() - std::time::Duration::from_secs(10);
         File::options().append(true).open(&path).and_then(|file| file.set_modified(time)).expect("set");
-        let range = inspect(&path).expect("readable").0.into();
+        let range = inspect(&path, false).expect("readable").0.into();
         let opened = is_open.then(|| open(&range).expect("unchanged"));
         change(&path);
         let opened = opened.map_or_else(|| open(&range), Ok);

@@ -49,7 +49,8 @@ const UNSUPPORTED_FORMAT: &str =
 pub(super) fn unsupported_format(head: &[u8]) -> String {
     match Format::binary_records(head) {
         Some(name) => format!(
-            "has the binary format {name}, but jobs read lines of text; convert it, for example to CSV or JSON Lines"
+            "has the binary format {name}, but jobs read lines of text; convert it, for example to CSV or JSON \
+             Lines, or read it with map_file in a Python job"
         ),
         None => UNSUPPORTED_FORMAT.to_owned(),
     }
@@ -89,6 +90,11 @@ impl Found {
 /// # Errors
 /// If an input matches nothing or cannot be read, or if no readable file is left. The message is for the user.
 pub fn find(inputs: &[String], exclude: &[String]) -> Result<Found, String> {
+    find_formats(inputs, exclude, false)
+}
+
+/// Like [`find`]. With `any_format`, archives and binary formats are readable, too.
+pub(super) fn find_formats(inputs: &[String], exclude: &[String], any_format: bool) -> Result<Found, String> {
     let exclusions = Exclusions::new(exclude)?;
     let mut found = Found::default();
     for input in inputs {
@@ -96,7 +102,7 @@ pub fn find(inputs: &[String], exclude: &[String]) -> Result<Found, String> {
             Some(path) => {
                 let scheme = &input[..input.len() - path.len()];
                 let first = found.files.len();
-                files::find(path, &exclusions, &mut found)?;
+                files::find(path, &exclusions, any_format, &mut found)?;
                 found.files[first..].iter_mut().for_each(|file| file.path.insert_str(0, scheme));
                 // Older workers read such URLs only if they are built with object stores.
                 found.has_new_formats |= !scheme.is_empty() && !cfg!(feature = "object-store");
@@ -106,8 +112,10 @@ pub fn find(inputs: &[String], exclude: &[String]) -> Result<Found, String> {
             }
             None => {
                 let first = found.files.len();
-                objects::find(input, &exclusions, &mut found)?;
-                found.skip_objects_with_frames(first, input)?;
+                objects::find(input, &exclusions, any_format, &mut found)?;
+                if !any_format {
+                    found.skip_objects_with_frames(first, input)?;
+                }
             }
         }
     }

@@ -10,7 +10,7 @@ use crate::logic::split::FileRange;
 
 pub(super) const MEMORY: usize = 0;
 
-pub(super) fn find(url: &str, _: &Exclusions, _: &mut Found) -> Result<(), TaskFailure> {
+pub(super) fn find(url: &str, _: &Exclusions, _: bool, _: &mut Found) -> Result<(), TaskFailure> {
     Err(TaskFailure::permanent(unsupported(url)))
 }
 

@@ -31,6 +31,7 @@ mod stderr;
 mod unread;
 
 pub(super) use command::Command;
+pub(super) use frames::write_file;
 pub(super) use programs::{SHELL, add_file, make_runnable, spawn, wait_for_starts};
 pub(super) use stderr::Remarks;
 pub(super) use unread::UnreadInput;

@@ -40,7 +40,12 @@ const UNREADABLE_KEY: &str =
     "has a key with an empty part, a part . or .., or a control character; rename it";
 
 /// Adds the objects that match an input, sorted by key.
-pub(super) fn find(url: &str, exclusions: &Exclusions, found: &mut Found) -> Result<(), TaskFailure> {
+pub(super) fn find(
+    url: &str,
+    exclusions: &Exclusions,
+    any_format: bool,
+    found: &mut Found,
+) -> Result<(), TaskFailure> {
     let object_url = ObjectUrl::parse(url)?;
     let store = stores::find(&object_url)?;
     let max_files = super::MAX_FILES.saturating_sub(found.files.len());
@@ -48,7 +53,7 @@ pub(super) fn find(url: &str, exclusions: &Exclusions, found: &mut Found) -> Res
     // There is no control here that could cancel the request.
     let objects = background::start(search).and_then(|objects| objects.wait(&Control::default()));
     match objects.map_err(|error| error.failure(url, &format!("find {url}")))? {
-        Objects::Named(object) if Compression::is_unsupported(&object.path) => {
+        Objects::Named(object) if !any_format && Compression::is_unsupported(&object.path) => {
             Err(TaskFailure::permanent(format!("the input {url} {UNSUPPORTED_FORMAT}")))
         }
         Objects::Named(object) => {
@@ -62,7 +67,7 @@ pub(super) fn find(url: &str, exclusions: &Exclusions, found: &mut Found) -> Res
                     if object.version.size > 0 {
                         found.skipped.add(format!("{url} {UNREADABLE_KEY}"));
                     }
-                } else if Compression::is_unsupported(&object.path) {
+                } else if !any_format && Compression::is_unsupported(&object.path) {
                     found.skipped.add(format!("{} {UNSUPPORTED_FORMAT}", object.path));
                 } else {
                     add(found, object)?;

@@ -1,0 +1,202 @@
+//! Jobs in Python: their options, and what their commands need. `python/runner.py` calls their functions.
+
+mod source;
+
+use std::os::fd::{AsFd, AsRawFd, OwnedFd};
+use std::path::Path;
+
+use serde::Serialize;
+use serde_json::json;
+
+use super::functions::{Task, command, quote};
+use crate::logic::mapreduce::job::Job;
+use crate::logic::mapreduce::options::{JobOptions, KEY_VARIANT};
+use crate::logic::mapreduce::order::KeyOrder;
+use crate::logic::mapreduce::partition::Partitioning;
+use crate::node::exit::Failure;
+
+pub(super) const HEADING: &str = "Only for Python files";
+
+/// The runner travels in variables of the job, so workers of any release have the version that the submitter has.
+const RUNNER: [(&str, &str); 9] = [
+    ("QUORATE_RUNNER", include_str!("python/runner.py")),
+    ("QUORATE_RUNNER_functions", include_str!("python/_quorate_job/functions.py")),
+    ("QUORATE_RUNNER_inputs", include_str!("python/_quorate_job/inputs.py")),
+    ("QUORATE_RUNNER_output", include_str!("python/_quorate_job/output.py")),
+    ("QUORATE_RUNNER_pairs", include_str!("python/_quorate_job/pairs.py")),
+    ("QUORATE_RUNNER_report", include_str!("python/_quorate_job/report.py")),
+    ("QUORATE_RUNNER_tables", include_str!("python/_quorate_job/tables.py")),
+    ("QUORATE_RUNNER_tasks", include_str!("python/_quorate_job/tasks.py")),
+    ("QUORATE_RUNNER_values", include_str!("python/_quorate_job/values.py")),
+];
+const START: &str = r#"import os; exec(os.environ["QUORATE_RUNNER"])"#;
+const HASH_SEED: &str = "PYTHONHASHSEED";
+/// The time for which a task may wait in a debugger: a year.
+const INLINE_TIMEOUT_MS: u64 = 365 * 24 * 3600 * 1000;
+/// Above the descriptors that a shell uses.
+const FIRST_TERMINAL_DESCRIPTOR: i32 = 20;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+enum Format {
+    Lines,
+    Csv,
+    Jsonl,
+    File,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+enum OutputFormat {
+    Text,
+    Csv,
+    Jsonl,
+}
+
+// Not a doc comment, which would replace the description of the command.
+#[derive(Debug, Default, PartialEq, Eq, clap::Args)]
+pub(super) struct PythonArgs {
+    /// What map gets: each line, each row of CSV as a dict, or the value of each line of JSON. With file, map_file gets
+    /// each whole file [default: lines, or file if the job has only map_file]
+    #[arg(long, help_heading = HEADING)]
+    format: Option<Format>,
+    /// Separator of CSV input [default: found in each file]
+    #[arg(long, value_name = "C", value_parser = parse_delimiter, help_heading = HEADING)]
+    delimiter: Option<char>,
+    /// Line of CSV input with the names of the columns; with 0, map gets each row as a list [default: found in each
+    /// file]
+    #[arg(long, value_name = "N", help_heading = HEADING)]
+    header_line: Option<u16>,
+    /// Format of the output [default: text, with tabs between the fields]
+    #[arg(long, value_name = "FORMAT", help_heading = HEADING)]
+    output_format: Option<OutputFormat>,
+    /// In CSV output, do not put ' before text that a spreadsheet would run as a formula
+    #[arg(long, help_heading = HEADING)]
+    keep_formulas: bool,
+    /// Python interpreter, such as .venv/bin/python; each worker must have it [default: python3]
+    #[arg(long, value_name = "PROGRAM", help_heading = HEADING)]
+    python: Option<String>,
+    /// Run all functions in one process with this terminal, for print and breakpoint(). All pairs must fit into memory
+    #[arg(long, conflicts_with = "on_cluster", help_heading = HEADING)]
+    pub(super) inline: bool,
+}
+
+fn parse_delimiter(text: &str) -> Result<char, Failure> {
+    let parsed = if text == "\\t" { Ok('\t') } else { text.parse() };
+    parsed.ok().filter(|it| !"\"\r\n".contains(*it)).ok_or_else(|| {
+        Failure::usage(format!(
+            "{text:?} is not a single character that can separate fields; write a tab as \\t"
+        ))
+    })
+}
+
+impl PythonArgs {
+    /// Rejects these options for another kind of job.
+    pub(super) fn reject(&self) -> Result<(), Failure> {
+        if *self == Self::default() {
+            return Ok(());
+        }
+        Err(Failure::usage(
+            "--format, --delimiter, --header-line, --output-format, --keep-formulas, --python and --inline are only \
+             for Python files; leave them out",
+        ))
+    }
+
+    /// Gives a job, which has all its other options, the commands for the file `path` with this `name`. Returns the
+    /// descriptors that must stay open while it runs.
+    pub(super) fn apply(&self, path: &Path, name: &str, job: &mut Job) -> Result<Vec<OwnedFd>, Failure> {
+        let format =
+            self.format.unwrap_or(if source::maps_files(path) { Format::File } else { Format::Lines });
+        let options = job.options().map_err(Failure::usage)?;
+        let whole_bytes = matches!(format, Format::Csv | Format::File);
+        let mistakes = [
+            (format != Format::Csv && self.delimiter.is_some(), "--delimiter needs --format csv"),
+            (format != Format::Csv && self.header_line.is_some(), "--header-line needs --format csv"),
+            (
+                self.keep_formulas && self.output_format != Some(OutputFormat::Csv),
+                "--keep-formulas needs --output-format csv",
+            ),
+            (format == Format::Jsonl && options.header, "JSON lines have no header; leave out --header"),
+            (
+                format == Format::File && options.encoding.is_some(),
+                "map_file gets bytes; leave out --encoding",
+            ),
+            (
+                whole_bytes && job.limits.lines_per_task.is_some(),
+                "this job reads whole files; leave out --lines-per-task",
+            ),
+            (whole_bytes && job.allow_damaged, "this job reads whole files; leave out --allow-damaged"),
+        ];
+        if let Some((_, text)) = mistakes.into_iter().find(|(is_made, _)| *is_made) {
+            return Err(Failure::usage(text));
+        }
+        job.add_options(JobOptions { whole_bytes, whole_files: whole_bytes, ..JobOptions::default() });
+        source::add_neighbours(path, &mut job.files);
+        job.environment.extend(RUNNER.map(|(variable, text)| (variable.to_owned(), text.to_owned())));
+        // Otherwise `hash` and the order of a set would differ between tasks.
+        if !job.environment.iter().any(|(variable, _)| variable == HASH_SEED) {
+            let seed = std::env::var(HASH_SEED).ok().and_then(|seed| seed.parse::<u32>().ok());
+            job.environment.push((HASH_SEED.to_owned(), seed.unwrap_or(0).to_string()));
+        }
+
+        let terminal = if self.inline { share_terminal()? } else { Vec::new() };
+        let descriptors: Vec<_> = terminal.iter().map(AsRawFd::as_raw_fd).collect();
+        let settings = json!({
+            "format": format, "delimiter": self.delimiter, "header_line": self.header_line,
+            "encoding": options.encoding.unwrap_or_default().name(), "max_record": job.limits.max_record_bytes,
+            "output_format": self.output_format, "keep_formulas": self.keep_formulas, "reverse": job.order.reverse,
+            "terminal": self.inline.then(|| json!({"descriptors": descriptors, "parent": std::process::id()})),
+        });
+        let interpreter = quote(&self.interpreter()?);
+        let arguments = format!("{} {}", quote(name), quote(&settings.to_string()));
+        let run = |role: &str| command(&format!("{interpreter} -B -c '{START}' {role} {arguments}"));
+        if job.reducers == Some(0) {
+            job.mapper = run(Task::MapOnly.name());
+        } else if self.inline {
+            job.mapper = run("all");
+        } else {
+            job.mapper = run(Task::Map.name());
+            job.reducer = run(Task::Reduce.name());
+            if job.partitioning == Partitioning::Hash {
+                job.partitioning = Partitioning::Fields { separator: KEY_VARIANT, first: 1 };
+            }
+        }
+        if self.inline {
+            make_one_task(job);
+        }
+        Ok(terminal)
+    }
+
+    fn interpreter(&self) -> Result<String, Failure> {
+        match &self.python {
+            // Tasks run in other directories. Following links would leave a virtual environment.
+            Some(path) if path.contains('/') => super::run::absolute(path),
+            name => Ok(name.as_deref().unwrap_or("python3").to_owned()),
+        }
+    }
+}
+
+/// Lets one attempt of one mapper do the whole job.
+fn make_one_task(job: &mut Job) {
+    job.reducers = Some(0);
+    job.order = KeyOrder::default();
+    job.partitioning = Partitioning::Hash;
+    job.limits.split_bytes = Some(u64::MAX);
+    job.limits.lines_per_task = None;
+    job.limits.attempts = 1;
+    job.limits.task_timeout_ms = INLINE_TIMEOUT_MS;
+}
+
+/// Returns the standard streams for the functions, as descriptors that commands inherit. What the functions print goes
+/// to standard error, because standard output may have the result.
+fn share_terminal() -> Result<Vec<OwnedFd>, Failure> {
+    let inheritable = |stream| {
+        let copy = rustix::io::fcntl_dupfd_cloexec(stream, FIRST_TERMINAL_DESCRIPTOR)?;
+        rustix::io::fcntl_setfd(&copy, rustix::io::FdFlags::empty()).map(|()| copy)
+    };
+    let stdin = std::io::stdin();
+    let stderr = std::io::stderr();
+    let copies: Result<_, _> =
+        [stdin.as_fd(), stderr.as_fd(), stderr.as_fd()].into_iter().map(inheritable).collect();
+    copies.map_err(|error| Failure::unavailable(format!("cannot give the terminal to the job: {error}")))
+}

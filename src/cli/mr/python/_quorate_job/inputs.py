@@ -1,0 +1,134 @@
+"""Reads the input of a task. `crates/mapreduce/src/engine/stream/frames.rs` describes that of a mapper."""
+
+from __future__ import annotations
+
+import io
+import json
+import os
+
+from .report import InputError, shown, watch
+
+TYPE_CHECKING = False
+if TYPE_CHECKING:
+    from collections.abc import Iterable, Iterator
+    from typing import Any, BinaryIO
+
+    # The input of a mapper in portions: the path of a file, and some of its records.
+    Portions = Iterator[tuple[str, Iterable[Any]]]
+
+BUFFER_BYTES = 64 << 10
+# `map_file` gets a larger file as a temporary copy on the disk.
+MAX_FILE_IN_MEMORY = 8 << 20
+
+FRAMES = os.environ.pop("quorate_framed_input", None)
+WORKING_DIRECTORY = os.getcwd()
+
+
+def read_frames(source: BinaryIO) -> Iterator[tuple[str, bytes]]:
+    for header in source:
+        path, data = (source.read(int(size)) for size in header.split())
+        yield path.decode(errors="surrogateescape"), data
+
+
+def read_blocks(source: BinaryIO, errors: str) -> Iterator[Iterator[str]]:
+    while block := source.read(BUFFER_BYTES) + source.readline():
+        yield watch("lines", block[:-1].decode(errors=errors).split("\n"))
+
+
+def read_lines(source: BinaryIO) -> Portions:
+    # Workers of earlier releases start a mapper for each file, and send plain lines.
+    if FRAMES is None:
+        for lines in read_blocks(source, "surrogateescape"):
+            yield os.environ["mapreduce_map_input_file"], lines
+        return
+    for path, data in read_frames(source):
+        yield path, watch("lines", data[:-1].decode(errors="surrogateescape").split("\n"))
+
+
+def read_json_lines(source: BinaryIO) -> Portions:
+    number = 0
+
+    def parse(path: str, lines: Iterable[str]) -> Iterator[Any]:
+        nonlocal number
+        for line in lines:
+            number += 1
+            try:
+                value = json.loads(line)
+            except (ValueError, RecursionError) as error:
+                if not line.strip():
+                    continue
+                raise InputError(
+                    f"{path}, {line_in_file(path, number)}: {shown(line)} is not JSON ({getattr(error, 'msg', error)});"
+                    " each line must be one value, so read a whole document with map_file"
+                ) from None
+            yield value
+
+    previous = None
+    for path, lines in read_lines(source):
+        if path != previous:
+            previous = path
+            number = 0
+        yield path, parse(path, lines)
+
+
+def line_in_file(path: str, number: int) -> str:
+    """Returns where a line of this task is in its file. Only the first file of a task can lack its beginning."""
+    start = int(os.environ["mapreduce_map_input_start"]) if path == os.environ["mapreduce_map_input_file"] else 0
+    if start == 0:
+        return f"line {number}"
+    try:
+        with open(path, "rb") as file:
+            sizes = (min(BUFFER_BYTES, left) for left in range(start - 1, 0, -BUFFER_BYTES))
+            earlier = 1 + sum(file.read(size).count(b"\n") for size in sizes)
+    except OSError:
+        return f"line {number} after byte {start}"
+    return f"line {earlier + number}"
+
+
+class FileInFrames(io.RawIOBase):
+    """The bytes of one file, which end with an empty frame."""
+
+    def __init__(self, first: bytes, frames: Iterator[tuple[str, bytes]]) -> None:
+        self.rest = memoryview(first)
+        self.frames = frames
+        self.has_ended = not first
+
+    def readable(self) -> bool:
+        return True
+
+    def readinto(self, buffer: Any) -> int:
+        if not self.rest and not self.has_ended:
+            self.rest = memoryview(next(self.frames)[1])
+            self.has_ended = not self.rest
+        size = min(len(buffer), len(self.rest))
+        buffer[:size] = self.rest[:size]
+        self.rest = self.rest[size:]
+        return size
+
+
+def read_streams(source: BinaryIO) -> Iterator[tuple[str, io.BufferedReader[Any]]]:
+    """Yields each file as a stream, which the caller must read to its end."""
+    if FRAMES != "bytes":
+        raise InputError("this worker is too old for --format csv and for map_file; upgrade all workers")
+    frames = read_frames(source)
+    for path, first in frames:
+        yield path, io.BufferedReader(FileInFrames(first, frames), BUFFER_BYTES)
+
+
+def read_files(source: BinaryIO) -> Portions:
+    """Yields each file as one record, which can seek: Parquet and zip files are read from their end."""
+    for path, stream in read_streams(source):
+        data = stream.read(MAX_FILE_IN_MEMORY)
+        if len(data) < MAX_FILE_IN_MEMORY:
+            yield path, watch("files", [io.BytesIO(data)])
+            continue
+        name = os.path.join(WORKING_DIRECTORY, f".quorate-input-{os.getpid()}")
+        with open(name, "w+b") as copy:
+            os.unlink(name)
+            while data:
+                copy.write(data)
+                data = stream.read(BUFFER_BYTES)
+            copy.seek(0)
+            # Without a name, libraries do not try to open it again.
+            with open(os.dup(copy.fileno()), "rb") as file:
+                yield path, watch("files", [file])

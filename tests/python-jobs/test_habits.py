@@ -1,0 +1,286 @@
+"""A job gives what a plain loop over a dict of lists gives, or it tells the user."""
+
+import json
+import os
+import random
+import subprocess
+import sys
+from pathlib import Path
+
+import pyarrow.parquet
+import pytest
+
+from running import ECHO, FACTOR, PROGRAM, SUM, command, error, output, run, warning
+
+NUMBERS = "1\n2\n3\n"
+
+
+def reducing(expression: str) -> str:
+    imports = "import heapq, itertools, statistics" + (", numpy as np" if "np." in expression else "")
+    return (
+        f"{imports}\ndef map(path, line): yield 'k', int(line)\ndef reduce(key, values):\n    yield key, {expression}\n"
+    )
+
+
+@pytest.mark.parametrize(
+    "expression",
+    [
+        "([v for v in values if v < 2], [v for v in values if v > 2])",
+        "[(a, b) for a in 'xy' for b in values]",
+        "[(a, b) for a in values for b in values]",
+        "any(v > 1 for v in values) and sum(values)",
+        "[v in values for v in (2, 1)]",
+        "(heapq.nlargest(2, values), heapq.nsmallest(2, values))",
+        "(np.max(values), np.sum(values))",
+        "f'{values}'",
+        "list(zip(values, values))",
+        "(next(iter(values)), sum(values))",
+        "[any(v == wanted for v in values) for wanted in (2, 1)]",
+        "(sum(values), list(values))\n    iter([])",
+    ],
+)
+def test_taking_the_values_for_a_list_warns_with_the_line(expression: str) -> None:
+    text = warning(reducing(expression), NUMBERS)
+    assert "job.py:4" in text
+    assert "list(values)" in text
+
+
+@pytest.mark.parametrize(
+    ("expression", "expected"),
+    [
+        ("(next(values), sum(v for v in values))", "[1,5]"),
+        ("(list(itertools.islice(values, 1)), list(values))", "[[1],[2,3]]"),
+        ("list(iter(lambda: list(itertools.islice(values, 2)), []))", "[[1,2],[3]]"),
+        ("(list(zip(rest := iter(values), rest)), list(rest))", "[[[1,2]],[]]"),
+        ("values == [1, 2, 3]", "true"),
+        ("[sum(copy) for copy in itertools.tee(values)]", "[6,6]"),
+        ("statistics.mean(values)", "2"),
+        ("heapq.nlargest(2, values)", "[3,2]"),
+        ("sum(map(abs, values))", "6"),
+        ("reduce(lambda a, b: a - b, values)", "-4"),
+        ("values", "[1,2,3]"),
+        ("{v: v for v in values}.keys()", "[1,2,3]"),
+        ("np.sum(values)", "6"),
+        ("[np.int64(3), np.bool_(False), np.float32(0.1)]", "[3,false,0.1]"),
+        pytest.param("np.arange(1536)", str(list(range(1536))).replace(" ", ""), id="vector"),
+    ],
+)
+def test_ordinary_reducers_are_right_without_a_warning(expression: str, expected: str) -> None:
+    assert output(reducing(expression), NUMBERS) == f"k\t{expected}\n"
+
+
+@pytest.mark.parametrize(
+    ("job", "expected"),
+    [
+        (reducing("len(values)"), "list(values)"),
+        (reducing("values[0]"), "list(values)"),
+        (reducing("[object()]"), "cannot hold the data"),
+        (reducing("breakpoint()"), "--inline"),
+        ("def map(path, line): yield 'US'" + SUM, "is not a pair"),
+        ("def map(path, line): return 'US', 'UK'" + SUM, "not a list of pairs"),
+    ],
+)
+def test_mistakes_fail_with_their_remedy(job: str, expected: str) -> None:
+    assert expected in error(job, NUMBERS)
+
+
+@pytest.mark.parametrize(
+    ("job", "expected"),
+    [
+        ("def map(path, line): return ('a', 1), ('b', 2)", "pair of pairs"),
+        ("def map(path, line):\n yield 'a', 1\n return 'b', 1", "is dropped"),
+        (
+            "import decimal\ndef map(*_): yield 1, decimal.Decimal(1)\ndef combine(k, v): yield k, len(list(v))",
+            "two steps",
+        ),
+        ("def map(path, line): yield float('nan'), 1", "is NaN"),
+        (
+            "import datetime as d\ndef map(path, line): yield d.datetime.fromisoformat('2024-03-01T00:00+01:00'), 1",
+            "UTC",
+        ),
+        ("def map(path, line): yield 'a', 1\ndef combine(key, values): yield 'b', sum(values)", "changes keys"),
+    ],
+)
+def test_surprises_warn_once(job: str, expected: str) -> None:
+    assert warning(job + SUM, NUMBERS * 2, "--lines-per-task", "3").count(expected) == 1
+
+
+def test_warnings_reach_the_summary_and_the_record_of_a_cluster(cluster: list[str]) -> None:
+    _, stdout, stderr = run(
+        reducing("sum(values) + sum(values)"), NUMBERS, "--cluster", *cluster, "-o", "out", "--json"
+    )
+    report = json.loads(stdout)
+    [text] = report["warnings"]
+    assert "list(values)" in text
+    assert text in stderr
+    assert text in subprocess.check_output([PROGRAM, "mr", "status", str(report["job"]), *cluster], text=True)
+
+
+def test_map_reaches_both_the_builtin_and_the_function_of_the_file() -> None:
+    job = """
+def map(path, line):
+    map.calls += 1
+    if "," in line:
+        for part in map(str.strip, line.split(",")):
+            yield from map(path, part)
+    else:
+        yield line, WEIGHT * map.calls
+map.calls = 0
+WEIGHT = sum(map(int, "55"))
+"""
+    assert output(job + SUM, "a, b\n") == "a\t20\nb\t30\n"
+
+
+def test_all_tasks_hash_alike() -> None:
+    assert output("def map(path, line): yield hash('a'), 1" + SUM, NUMBERS, "--lines-per-task", "1").endswith("\t3\n")
+
+
+def test_the_output_has_lines_and_rows_of_any_length() -> None:
+    job = "def map(path, line): yield from [line, 'US', line.split(), (1, None, 'a\\tb'), {'a': 1, 'b': 2}]"
+    assert output(job, "1\tann\t30\n", "-r0") == '1\tann\t30\nUS\n1\tann\t30\n1\t\t"a\\tb"\n{"a":1,"b":2}\n'
+
+
+PRELUDE = """
+import collections, datetime, enum
+Point = collections.namedtuple("Point", "x y")
+Level = enum.IntEnum("Level", "LOW HIGH")
+Color = enum.Enum("Color", "RED BLUE")
+def map(path, line):
+    yield eval(line)
+"""
+NUMERIC = ["0", "1", "True", "Level.HIGH", "2", "5", "5.0", "9.99", "10", "12.5", "-1", "-1.5", "-2", "-0.25", "1e30"]
+NUMERIC += ["10**30", "2**53 + 1", "2.0**53", "1e999", "-1e999"]
+TEXT = ["''", "'a'", "'a\\t'", "'a\\0'", "'a b'", "'\\n'", "'é'", "'😀'", "'\\uffff'"]
+UNORDERED = ["None", "Color.RED", "Color.BLUE", "frozenset([1, 9])", "frozenset([9, 1])", "b'a'", "datetime.date.max"]
+# What `reduce` makes of the values, and what `combine` does.
+REDUCERS = [
+    ("list(values)", None),
+    ("list(values)", "values"),
+    ("sum(values)", "[sum(values)]"),
+    ("max(values)", "[max(values)]"),
+    ("len(list(values))", "[len(list(values))]"),
+    ("[max(values), sum(values)]", None),
+]
+
+
+@pytest.mark.parametrize(
+    "seed", [int(os.environ["QUORATE_SEED"])] if "QUORATE_SEED" in os.environ else range(10 * FACTOR)
+)
+def test_a_random_job_equals_the_plain_loop_or_names_the_difference(seed: int) -> None:
+    draw = random.Random(seed)
+    tuples = [f"{draw.choice(['', '', '', 'Point'])}({number}, {text})" for number in NUMERIC[:9] for text in TEXT[:2]]
+    pool = draw.choice([NUMERIC, NUMERIC, TEXT, tuples, UNORDERED + TEXT[:2] + NUMERIC[:3]])
+    keys = draw.sample(pool, draw.randint(2, len(pool)))
+    reducer, combiner = draw.choice(REDUCERS)
+    values = NUMERIC + TEXT + ["None", "{'a': [Color.RED]}"] if reducer == "list(values)" else ["1", "-7", "0.5", "99"]
+    lines = [f"{draw.choice(keys)}, {draw.choice(values)}" for _ in range(draw.randint(1, 80))]
+    job = (
+        f"{PRELUDE}def reduce(key, values): yield ascii((sorted(key) if type(key) is frozenset else key, {reducer}))\n"
+    )
+    if combiner:
+        job += f"def combine(key, values): return [(key, value) for value in {combiner}]\n"
+    options = draw.choice([["-r1"], ["-r3"], ["-r3", "--total-order"], ["--inline"]]) + draw.choice([[], ["--reverse"]])
+    options += ["--split", draw.choice(["400", "1M"])]
+
+    names = {"__name__": "job"}
+    exec(job, names)
+    groups = {}
+    kinds = set()
+    for line in lines:
+        for key, value in names["map"]("", line):
+            groups.setdefault(key, []).append(value)
+            kinds.add(key if isinstance(key, frozenset) else repr(key))
+    is_ordered = pool in (NUMERIC, TEXT, tuples) and ("-r3" not in options or "--total-order" in options)
+    order = sorted(groups, reverse="--reverse" in options) if is_ordered else groups
+    expected = [line for key in order for line in names["reduce"](key, groups[key])]
+
+    code, stdout, stderr = run(job, "\n".join(lines), *options)
+    assert code == 0, stderr
+    assert ("differ in their types" in stderr) == (len(kinds) > len(groups))
+    assert ("reads the values of a key again" in stderr) == (reducer.count("values") == 2)
+    assert "two steps" not in stderr or reducer.startswith("len")
+    if not any(text in stderr for text in ("their types", "again", "two steps")):
+        arrange = list if is_ordered else sorted
+        assert (arrange(stdout.splitlines()), stderr) == (arrange(expected), "")
+
+
+def test_numpy_keys_are_plain_keys() -> None:
+    keys = "[np.int8(5), 5, np.str_('a'), 'a', np.float32(0.5)]"
+    job = f"import numpy as np\ndef map(path, line): return [(key, 1) for key in {keys}]"
+    assert output(job + SUM, "x") == "0.5\t1\n5\t2\na\t2\n"
+
+
+def test_saving_the_files_does_not_change_a_running_job() -> None:
+    Path("helper.py").write_text("KEY = 'first'")
+    job = f"""
+import helper
+def map(path, line):
+    for name in ["job.py", "helper.py"]:
+        with open({os.getcwd()!r} + "/" + name, "w") as file:
+            file.write("raise SystemExit")
+    yield helper.KEY, 1
+"""
+    assert output(job + SUM, NUMBERS, "--lines-per-task", "1", "--slots", "1") == "first\t3\n"
+
+
+def test_neighbouring_modules_and_packages_are_found(place: list[str]) -> None:
+    Path("package").mkdir()
+    Path("package/part.py").write_text("from weights import WEIGHT")
+    Path("weights.py").write_text("WEIGHT = 2")
+    Path("helper.py").write_text(
+        "import package.part\ndef map(_, line): yield package.part.WEIGHT, sum(map(int, line))"
+    )
+    assert output("from helper import map" + SUM, NUMBERS, *place) == "2\t6\n"
+
+
+def test_inline_gives_the_terminal_to_the_debugger() -> None:
+    Path("job.py").write_text(reducing("sum(values)").replace("    yield", "    breakpoint()\n    yield"))
+    Path("input").write_text(NUMBERS)
+    # The session gets a controlling terminal, which stops a reader outside its foreground process group.
+    session = "import os, pty, sys; sys.exit(os.waitstatus_to_exitcode(pty.spawn(sys.argv[1:])))"
+    words = [sys.executable, "-c", session, *command("-i", "input", "--inline")]
+    screen = subprocess.check_output(words, input="p key * 3\nc\n", text=True)
+    assert "'kkk'" in screen
+    assert "k\t6" in screen
+
+
+def test_overwrite_replaces_only_output_and_only_on_success(place: list[str]) -> None:
+    options = ["-r0", "-o", "out", "--overwrite", *place]
+    part = Path("out/part-m-00000")
+    output(ECHO, "first\n", *options)
+    error(ECHO + " / 0", "second\n", *options)
+    assert part.read_text() == "first\n"
+    assert "contains the earlier output" in error(ECHO, None, *options, name=".")
+    assert output(ECHO + ".upper()", None, *options, name="out").startswith("out: ")
+    assert part.read_text() == "FIRST\n"
+    Path("out/notes.txt").touch()
+    assert "notes.txt" in error(ECHO, None, *options)
+    assert sorted(os.listdir()) == ["input", "job.py", "out"]
+
+
+def test_the_job_of_the_readme() -> None:
+    section = (Path(__file__).parents[2] / "README.md").read_text().split("## Run a MapReduce job")[1]
+    Path("job.py").write_text(section.split("```python\n")[1].split("```")[0])
+    Path("sales.csv").write_text("city,amount\nOslo,2.5\nBern,1\nOslo,4\n")
+    words = section.split("```sh\nquorate")[1].split("#")[0].split()
+    assert subprocess.check_output([PROGRAM, *words], text=True) == "Bern\t1.0\nOslo\t6.5\n"
+
+
+@pytest.mark.parametrize("result", ["0", "[key, sum(values)]"])
+def test_a_reducer_that_returns_its_result_is_told_to_yield_it(result: str) -> None:
+    assert "`yield key" in warning(reducing("").replace("yield key,", f"return {result}"), NUMBERS)
+
+
+def test_pandas_and_arrow_keep_their_data() -> None:
+    job = """
+        import pandas, pyarrow.parquet
+        def map_file(path, file):
+            for row in pyarrow.parquet.read_table(file).to_pylist():
+                yield "dicts", row
+                yield "tuples", tuple(row.values())
+        def reduce(key, values):
+            yield key, pyarrow.array(pandas.DataFrame(values, columns=["name", "n"]).n)
+    """
+    pyarrow.parquet.write_table(pyarrow.table({"name": ["a"] * 100, "n": range(100)}), "input")
+    numbers = ",".join(map(str, range(100)))
+    assert output(job, None, "-r1") == f"dicts\t[{numbers}]\ntuples\t[{numbers}]\n"
