@@ -149,6 +149,9 @@ pub async fn replay_and_inspect(name: &str, releases: Vec<PathBuf>, inspect: imp
         if release.ends_with("5d6c033") && name == "etcd" {
             claim_repeated_locks(&mut recording.steps);
         }
+        if release.ends_with("2bb2aa3") && name == "python-jobs" {
+            sort_numbers_by_value(recording.steps.last_mut().expect("it shows the output of a new job"));
+        }
         turn_healing_off_before_damage(&mut recording.steps);
         let mut replay = Replay::prepare(&recording, &path).await;
         for (number, step) in recording.steps.iter().enumerate() {
@@ -190,6 +193,14 @@ fn claim_repeated_locks(steps: &mut [Step]) {
             *line = corrected.into_owned();
         }
     }
+}
+
+/// 2bb2aa3 sorted Python's numbers by their types first, as `True`, 1.5, -1. The jobs that it has stored still do.
+fn sort_numbers_by_value(step: &mut Step) {
+    let is_early = |line: &mut String| line.starts_with("true") || line.starts_with("1.5");
+    let early: Vec<String> = step.output.extract_if(.., is_early).collect();
+    let after = 1 + step.output.iter().position(|line| line == "-1").expect("the job has this key");
+    step.output.splice(after..after, early);
 }
 
 /// The directory and the node processes of a run.
