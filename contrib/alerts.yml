@@ -49,6 +49,13 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} has the alarm {{ $labels.alarm }}"
           description: "`quorate status` says what has happened and what to do."
+      - alert: QuorateReplicasMissing
+        expr: quorate_missing_replicas > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: The cluster of {{ $labels.instance }} has fewer copies than before its recovery
+          description: Start the lost nodes on empty data directories, or let new nodes join. See `quorate status`.
       - alert: QuorateDamaged
         expr: quorate_damaged == 1
         for: 5m

@@ -47,6 +47,10 @@ async fn heal(
     if request.node.is_none() && map.nodes.get(&node).is_none_or(|member| member.address != address) {
         return Err(HealError::NoMajority);
     }
+    // This may be a copy in a drill, which must not end the wait of a node for its real cluster.
+    if map.recovery != 0 && map.is_removed(node) && !request.follows_recovery(&map) {
+        return Err(HealError::NoMajority);
+    }
     // These refusals need no leader: the level cannot rise while a member is absent, and the name never changes.
     let has_other_name = request.cluster.as_ref().is_some_and(|cluster| *cluster != map.cluster);
     if map.level < HEALING || (has_other_name && router.catalog().last_of_etcd == LogPosition::default()) {

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::connection::{Connection, Disconnect, is_hang_up};
 use super::faults::LinkFaults;
-use super::handshake::{HandshakeError, Peer, client_hello};
+use super::handshake::{HandshakeError, Peer, WAITS_TO_HEAL, client_hello};
 use super::healing;
 use super::log_limiter::LogLimiter;
 use super::opening::{OpenError, dial};
@@ -189,7 +189,9 @@ impl Link {
                     is_quick = quick_retries > 0 && is_reset(&reason);
                     quick_retries = quick_retries.saturating_sub(1);
                     on(LinkEvent::Failed { reason });
-                    attempts_left = attempts_left.saturating_sub(u32::from(self.has_left()));
+                    if self.has_left() && !self.router.catalog().vacancies.lost.contains(&self.to) {
+                        attempts_left = attempts_left.saturating_sub(1);
+                    }
                 }
             }
             let pause = async {
@@ -228,14 +230,15 @@ impl Link {
         let me = self.router.me();
         // With the ID of a data directory, a client needs no login for the welcome.
         let hello = Hello { store: me.store, ..client_hello(&me.cluster) };
-        let (_, welcome) =
-            dial(&*self.transport, address, &hello, None, &self.settings).await.map_err(|error| {
-                match error {
-                    // The refusal of a client says nothing about the data of this node.
-                    OpenError::Goodbye { reason, .. } => OpenError::Goodbye { reason, fatal: false },
-                    other => other,
-                }
-            })?;
+        let welcome = match dial(&*self.transport, address, &hello, None, &self.settings).await {
+            Ok((_, welcome)) => welcome,
+            Err(OpenError::Goodbye { reason, .. }) if reason == WAITS_TO_HEAL => return Ok(()),
+            // The refusal of a client says nothing about the data of this node.
+            Err(OpenError::Goodbye { reason, .. }) => {
+                return Err(OpenError::Goodbye { reason, fatal: false });
+            }
+            Err(error) => return Err(error),
+        };
         if welcome.level >= me.level || welcome.recovery >= recovery {
             return Ok(());
         }

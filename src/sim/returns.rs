@@ -1,8 +1,9 @@
 //! The scenario `returns`: nodes come back, and clients must find them and get no outdated answer.
 //!
-//! Even seeds run `rollbacks`, and odd seeds `names`.
+//! The seeds run `rollbacks`, `names` and `recoveries` in turn.
 
 mod names;
+mod recoveries;
 mod rollbacks;
 
 use std::time::Duration;
@@ -24,13 +25,22 @@ pub(super) async fn run(plan: &RunPlan, mut random: Rng) -> Outcome {
     config.raft.election_timeout_ms = [300, 600][random.usize(..2)];
     // No snapshots: see `rollbacks`.
     config.storage.snapshot_after_log_bytes = 1 << 20;
-    let rolls_back = plan.seed.is_multiple_of(2);
-    // The monitor would report what the replicas have forgotten.
-    let cluster = if rolls_back { Cluster::start_unobserved(options) } else { Cluster::start(options) };
-    let result = if rolls_back {
-        rollbacks::run(&cluster, &mut random).await
-    } else {
-        names::run(&cluster, &mut random).await
+    // Only `names` is observed, because the monitor would report what the replicas have forgotten.
+    let (result, cluster) = match plan.seed % 3 {
+        0 => {
+            let cluster = Cluster::start_unobserved(options);
+            (rollbacks::run(&cluster, &mut random).await, cluster)
+        }
+        1 => {
+            let cluster = Cluster::start(options);
+            (names::run(&cluster, &mut random).await, cluster)
+        }
+        _ => {
+            options.spares = 2;
+            options.config.storage.snapshot_after_log_bytes = [1 << 10, 1 << 20][random.usize(..2)];
+            let cluster = Cluster::start_unobserved(options);
+            (recoveries::run(&cluster, &mut random).await, cluster)
+        }
     };
     let served = *result.as_ref().unwrap_or(&0);
     cluster.watch().check(result.map(drop));

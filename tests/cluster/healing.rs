@@ -128,10 +128,14 @@ async fn a_node_with_several_shards_heals_until_it_reaches_its_limit() {
     let writers = Writers::start(&cluster, 4, Duration::from_millis(10)).await;
     damage_and_heal(&mut cluster, &client, node, empty).await;
     damage_and_heal(&mut cluster, &client, node, roll_back).await;
+    // The first two heals say nothing about the disk, and do not count.
+    let lose_log = |dir: &Path| empty(&dir.join("log"));
+    damage_and_heal(&mut cluster, &client, node, lose_log).await;
+    damage_and_heal(&mut cluster, &client, node, lose_log).await;
     writers.finish(&cluster).await;
 
     cluster.kill_node(node);
-    empty(&cluster.data_dir(node));
+    lose_log(&cluster.data_dir(node));
     cluster.start_node(node);
     assert_eq!(cluster.ended(node).await, Some(65));
     let words =
@@ -257,4 +261,63 @@ async fn a_waiting_node_is_alive_but_not_ready_and_its_metrics_say_why() {
     cluster
         .wait_for("the heal", async || get("/health/ready").filter(|it| it.starts_with("HTTP/1.1 200")))
         .await;
+}
+
+#[tokio::test]
+async fn a_lone_founder_that_others_can_reach_heals_instead_of_creating_a_cluster() {
+    let mut cluster = Cluster::start_without_launcher(3, "").await;
+    let client = cluster.client().await.with_deadline(Duration::from_secs(30));
+    let node = NodeId(1);
+    let old_store = store_of(&client, node).await;
+    let addresses = cluster.addresses.clone();
+    let moved = addresses[0].replace("127.0.0.1", "127.0.0.2");
+    cluster.kill_node(node);
+    cluster.reconfigure(&addresses[0], &moved);
+    cluster.start_node(node);
+    let has_moved = async || client.cluster().await.ok().filter(|map| map.nodes[&node].address == moved);
+    cluster.wait_for("the new address", has_moved).await;
+
+    cluster.kill_node(node);
+    empty(&cluster.data_dir(node));
+    for id in [2, 3] {
+        let address = &addresses[id - 1];
+        cluster
+            .reconfigure(&format!("[[cluster.nodes]]\nid = {id}\naddress = \"{address}\"\ngroup = 1\n"), "");
+    }
+    cluster.start_node(node);
+    cluster.wait_for_log("a running cluster has a member at this address").await;
+    wait_until_healed(&cluster, &client, node, old_store).await;
+}
+
+#[tokio::test]
+async fn status_leads_from_two_lost_disks_back_to_three_copies_with_the_same_commands() {
+    let mut cluster = Cluster::start_sharded(2, &[1, 1, 1], "").await;
+    let client = cluster.client().await.with_deadline(Duration::from_secs(30));
+    client.put("kept", "v").await.expect("it is acknowledged");
+    cluster.settled(&client).await;
+    let wait_for_status = async |cluster: &Cluster, code, words| {
+        let says = async || {
+            let (found, output, _) = run(&mut quorate(&cluster.addresses, &["status"]));
+            (found == Some(code) && output.contains(words)).then_some(())
+        };
+        cluster.wait_for(words, says).await;
+    };
+    let [survivor, lost @ ..] = [1, 2, 3].map(NodeId);
+    lost.into_iter().for_each(|node| cluster.kill_node(node));
+    for node in lost {
+        empty(&cluster.data_dir(node));
+        cluster.start_node(node);
+    }
+    wait_for_status(&cluster, 1, "`quorate shard recover --data DIR` on n1").await;
+    [1, 2, 3].into_iter().for_each(|node| cluster.kill_node(NodeId(node)));
+    let dir = cluster.data_dir(survivor);
+    let recover = ["shard", "recover", "--yes", "--data", dir.to_str().expect("UTF-8")];
+    let (code, _, error) = run(&mut quorate(&cluster.addresses, &recover));
+    assert_eq!(code, Some(0), "{error}");
+    cluster.start_node(survivor);
+    wait_for_status(&cluster, 1, "copies missing since a recovery: 2").await;
+    lost.into_iter().for_each(|node| cluster.start_node(node));
+    wait_for_status(&cluster, 0, "tolerated failures: 1").await;
+    cluster.kill_node(survivor);
+    assert!(client.get("kept").await.expect("two nodes run").is_some());
 }

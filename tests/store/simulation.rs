@@ -392,7 +392,7 @@ fn damaged_nodes_heal_or_the_cluster_stops() {
 
 #[test]
 fn nodes_that_return_serve_no_stale_read_and_are_found() {
-    let outcomes = run_seeds(Scenario::Returns, 24);
+    let outcomes = run_seeds(Scenario::Returns, 36);
     let served: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
     assert_totals(served > 30 * outcomes.len() as u64, format!("{served} calls served"));
 }

@@ -26,6 +26,8 @@ pub use self::leaving::{CommittedMembers, REPLACED_KEY, Replaced};
 #[doc(hidden)]
 pub use self::profiles::{Description, MemberChange, MemberError, Profile, address_of};
 pub use self::rebalance::rebalance;
+#[doc(hidden)]
+pub use self::vacancies::Vacancies;
 use super::access::{MAX_NAME_BYTES, User, Users};
 use super::features::{ACCOUNTS, Level, USERS};
 use super::ids::{GroupId, NodeId, ShardId};
@@ -37,6 +39,7 @@ mod healing;
 mod leaving;
 mod profiles;
 mod rebalance;
+mod vacancies;
 
 /// A change that leaves fewer replicas than this must be confirmed: three replicas survive the loss of one.
 const SAFE_REPLICAS: usize = 3;

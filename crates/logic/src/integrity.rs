@@ -26,6 +26,8 @@ pub struct Integrity {
     pub scrubs: u64,
     /// The end of the last complete scrub.
     pub last_scrub_unix_ms: Option<u64>,
+    /// The number of replicas of each shard that the cluster has lost in a recovery, and not replaced yet.
+    pub missing_replicas: u64,
 }
 
 /// A condition that needs an operator.

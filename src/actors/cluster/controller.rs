@@ -486,8 +486,7 @@ impl Task {
                 }
                 if let Change::Catalog(_, CatalogChange::Heal { node, .. }) = change {
                     // A node that is connected again has its data, and the request is from an earlier process.
-                    if !self.works_without(&newest.map, node).await || !self.down(&newest.map).contains(&node)
-                    {
+                    if !self.works_without(&newest.map, node).await || !self.down(&next.map).contains(&node) {
                         return Ok(Err(HealError::NoMajority.into()));
                     }
                 }

@@ -46,6 +46,11 @@ fn add_integrity(page: &mut Page, integrity: &Integrity) {
     }
     page.gauge("quorate_healing", HEALING_HELP).one(integrity.healing.is_some());
     page.counter("quorate_heals_total", "Times that this node has healed.").one(integrity.heals);
+    page.gauge(
+        "quorate_missing_replicas",
+        "Replicas that were lost in a recovery, and are not replaced yet.",
+    )
+    .one(integrity.missing_replicas);
     page.gauge("quorate_damaged", "1 while files have damage that is not repaired.")
         .one(integrity.damage.is_some());
     page.counter("quorate_damage_found_total", "Times that damage was found.").one(integrity.damage_found);

@@ -113,6 +113,7 @@ impl Router {
     pub(super) fn follow_alarms(&self, before: &Catalog, catalog: &Catalog) {
         self.update_integrity(|integrity| {
             let heals = catalog.heals.get(&self.me.node);
+            integrity.missing_replicas = catalog.vacancies.count as u64;
             integrity.heals = heals.map_or(0, |heals| heals.count);
             integrity.last_heal_unix_ms =
                 heals.and_then(|heals| heals.replaced.last()).map(|(_, at_ms)| *at_ms);

@@ -43,7 +43,7 @@ pub(crate) fn apply(is_set: bool, data_dir: &Path, dir: &Path) -> Result<(), Fai
     // A recovery that was interrupted has left a map with one member, too.
     let map = RealFiles(dir.to_owned()).read_map()?;
     if map.is_some_and(|map| map.members().count() > 1 || map.recovery != 0) {
-        Recovery::open(dir)?.execute()?;
+        Recovery::open(dir)?.forgetting_others().execute()?;
         tracing::warn!(
             target: LOG,
             "--force-new-cluster has made this the only member. Writes that it had not received are lost. Empty the \

@@ -14,10 +14,11 @@ use std::time::Duration;
 
 use super::check::NodeData;
 use super::revisions::{LEAST_LONG_REVISION, clock, now_us};
-use crate::logic::cluster::{ClusterMap, ReplicaGroup, address_of};
-use crate::logic::features::REVISIONS;
+use crate::logic::cluster::{CATALOG_KEY, Catalog, ClusterMap, ReplicaGroup, Vacancies, address_of};
+use crate::logic::features::{HEALING, REVISIONS};
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
-use crate::logic::kv::op::{Command, LogCommand, Revision};
+use crate::logic::kv::op::{Command, LogCommand, Op, OpResult, Revision};
+use crate::logic::messagepack;
 use crate::logic::raft::entry::{Entry, HardState, Payload};
 use crate::logic::raft::membership::Membership;
 use crate::node::exit::{Failure, REFUSED};
@@ -45,6 +46,7 @@ fn revision_after(known: Revision, last_recovery_us: u64, now_us: u64) -> Revisi
 pub struct Recovery {
     map: ClusterMap,
     data: NodeData,
+    keeps_places: bool,
 }
 
 impl Recovery {
@@ -62,10 +64,15 @@ impl Recovery {
         data.recovered.shards.retain(|_, shard| !shard.incarnation.removed && has_entries(shard));
         match data.map.take() {
             Some(map) if !data.recovered.shards.is_empty() && !map.is_removed(data.node) => {
-                Ok(Recovery { map, data })
+                Ok(Recovery { map, data, keeps_places: true })
             }
             _ => Err(Failure::new(REFUSED, format!("{} has no replica; choose another node", data.node))),
         }
+    }
+
+    /// Makes the single node a complete cluster, as etcd does.
+    pub(crate) fn forgetting_others(self) -> Recovery {
+        Recovery { keeps_places: false, ..self }
     }
 
     /// The node that owns the directory.
@@ -146,18 +153,36 @@ impl Recovery {
             ));
         }
         let map = self.map.recover(me, now_us);
+        let mut catalog = self.data.files.read_catalog()?;
+        let mut logged: Option<Catalog> = None;
         let mut known = 0;
         for id in shards.keys() {
             let machine = self.data.replay(*id)?;
             // Leases and transactions are numbered on from the last raise, too, with at most one for each entry.
             known = known.max(machine.stats().revision.saturating_add(machine.applied()));
+            if *id == map.system_shard()
+                && let Ok(reply) = machine.read(&Op::Get { key: CATALOG_KEY.into() })
+                && let OpResult::Record(Some(record)) = reply.result
+            {
+                logged = messagepack::from_slice(&record.value).ok();
+            }
+        }
+        let mut vacancies = Vacancies::default();
+        if self.keeps_places && map.level >= HEALING {
+            vacancies = catalog.vacancies.clone();
+            vacancies.add_recovery(&self.map, me);
+        }
+        if vacancies != catalog.vacancies {
+            // The file may lack what the log has, and from now on supersedes it.
+            let newest = logged.filter(|logged| logged.supersedes(&catalog)).unwrap_or(catalog);
+            catalog = Catalog { number: map.number, vacancies, ..newest };
         }
         let revision = revision_after(known, self.map.recovery, now_us);
         let batches: Vec<Batch> =
             shards.iter().map(|(id, shard)| self.batch(*id, shard, map.number, revision)).collect();
         // The map comes first: if a crash interrupts this, the node cannot commit anything. With only the log, it would
         // serve clients, and the other nodes would not stop.
-        self.data.files.write_map(&map)?;
+        self.data.files.write_map_and_catalog(&map, &catalog)?;
         let written = self.data.log.append(&batches).and_then(|()| self.data.log.seal());
         written.map_err(|error| Failure::internal(format!("cannot write the log: {error}")))?;
         // The operator has chosen this copy, whatever other nodes have said about it.

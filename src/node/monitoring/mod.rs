@@ -6,4 +6,5 @@
 
 pub mod cluster_status;
 pub(super) mod http;
+pub(crate) mod next_step;
 pub(crate) mod survey;

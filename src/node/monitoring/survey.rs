@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::cluster_status::{
     MOVE_COMPLETE, NodeResponse, ask_all, leaders, notes, replaced_by, shards, transaction_totals,
 };
+use super::next_step;
 use crate::client::Client;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::ClusterMap;
@@ -167,7 +168,19 @@ impl Survey {
                 }
             }
         }
-        problems
+        // It comes first, because a long list is shortened.
+        self.next_step().into_iter().chain(problems).collect()
+    }
+
+    fn next_step(&self) -> Option<String> {
+        let mut leaderless = self.health.shards.iter().filter(|(_, shard)| shard.leader.is_none());
+        let for_waiting = leaderless.find_map(|(id, _)| {
+            let nodes = self.map.as_ref()?.placement(*id).nodes;
+            let replicas: Vec<_> = self.asked.iter().filter(|asked| nodes.contains(&asked.node)).collect();
+            next_step::without_leader(&replicas)
+        });
+        let missing = self.integrity.values().map(|integrity| integrity.missing_replicas).max();
+        for_waiting.or(missing.filter(|count| *count > 0).map(next_step::with_missing_replicas))
     }
 
     /// Returns the problems of a node as a whole.

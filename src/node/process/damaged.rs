@@ -2,21 +2,22 @@
 //!
 //! It changes no file, and takes no part in Raft. `net::healing` is the other side.
 
+use std::future::ready;
 use std::io;
 use std::pin::pin;
 use std::time::Duration;
 
-use futures_util::stream::{select_all, unfold};
+use futures_util::stream::{FuturesUnordered, select_all, unfold};
 use futures_util::{Stream, StreamExt};
-use tokio::time::{interval, sleep};
+use tokio::time::{Instant, interval, sleep, timeout};
 
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust, HealError, HealRequest};
 use crate::logic::features::HEALING;
 use crate::logic::ids::NodeId;
 use crate::messages::integrity::IntegrityMessage;
-use crate::messages::wire::Packet;
+use crate::messages::wire::{Hello, Packet};
 use crate::net::exchange::{MAX_REPLY, REQUEST_TIMEOUT, receive, send, unexpected, within};
-use crate::net::handshake::MAX_HELLO;
+use crate::net::handshake::{MAX_HELLO, WAITS_TO_HEAL, client_hello};
 use crate::net::transport::{Acceptor, Incoming, Security, Transport};
 use crate::node::config::Config;
 use crate::node::exit::Failure;
@@ -30,6 +31,8 @@ const LOG: &str = "quorate::node::damaged";
 const SHORT_WAIT: Duration = Duration::from_secs(3);
 /// How often the log says what the node waits for.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
+/// How long a node looks for a recovered cluster. The dialling node waits meanwhile.
+const SEARCH_TIMEOUT: Duration = Duration::from_millis(800);
 const MAX_CONNECTIONS: usize = 256;
 
 /// The contents of the new data directory.
@@ -118,16 +121,8 @@ impl DamagedNode {
         if self.request.level < self.map.as_ref().map_or(HEALING, |map| map.level.max(HEALING)) {
             return Err(HealError::Level.into());
         }
-        let mut listeners = Vec::new();
-        for address in self.addresses(config) {
-            let bound = transport.bind(&address).await;
-            listeners
-                .push(Box::pin(connections(bound.map_err(|error| NotHealed::CannotListen(address, error))?)));
-        }
-        if listeners.is_empty() {
-            return Err(NotHealed::NoAddress);
-        }
-        let calls = select_all(listeners).map(|incoming| within(REQUEST_TIMEOUT, self.answer(incoming)));
+        let calls = self.listen(config, transport).await?;
+        let calls = calls.map(|incoming| within(REQUEST_TIMEOUT, self.answer(incoming, config, transport)));
         let mut answers = pin!(calls.buffer_unordered(MAX_CONNECTIONS));
         let mut short_wait = pin!(sleep(SHORT_WAIT));
         let mut reports = interval(REPORT_INTERVAL);
@@ -143,11 +138,62 @@ impl DamagedNode {
                     Ok(Ok(healed)) => return Ok(healed),
                     // Another cluster must not end the wait of a node that has data.
                     Ok(Err(HealError::Stranger)) if !self.is_empty => {}
+                    // It would found a second cluster.
+                    Ok(Err(HealError::NoMajority)) if self.is_empty && founds_alone(config) => {
+                        short_wait.as_mut().reset(Instant::now() + SHORT_WAIT);
+                    }
                     Ok(Err(HealError::NoMajority)) | Err(_) => {}
                     Ok(Err(error)) => return Err(error.into()),
                 },
             }
         }
+    }
+
+    /// Whether the recovered cluster of a dialling node runs at an address in the configuration.
+    async fn finds_recovery(&self, caller: &Hello, config: &Config, transport: &dyn Transport) -> bool {
+        // With the ID of a data directory, a client needs no login for the welcome.
+        let hello = Packet::Hello(Hello { store: caller.store, ..client_hello(&config.cluster.id) });
+        let recovery_at = async |address: &str| {
+            let mut stream = transport.dial(address).await?;
+            send(&mut stream, &hello).await?;
+            let Packet::Welcome(welcome) = receive(&mut stream, MAX_REPLY).await? else {
+                return unexpected();
+            };
+            Ok(welcome.recovery)
+        };
+        let others = config.cluster.nodes.iter().filter(|node| Some(node.id) != self.request.node);
+        let found: FuturesUnordered<_> =
+            others.map(|node| within(SEARCH_TIMEOUT, recovery_at(&node.address))).collect();
+        found.any(|recovery| ready(recovery.ok() == Some(caller.recovery))).await
+    }
+
+    /// Listens for a short time, and returns whether a cluster has dialled one of its members at this address.
+    pub(super) async fn is_expected(&self, config: &Config, transport: &dyn Transport) -> bool {
+        let Ok(calls) = self.listen(config, transport).await else { return false };
+        let is_for_member = async |incoming: Incoming| {
+            let Ok(mut stream) = incoming.stream.await else { return false };
+            let Ok(Packet::Hello(hello)) = receive(&mut stream, MAX_HELLO as u32).await else { return false };
+            hello.node.is_some() && hello.peer_store != 0 && stream.security != Security::Client
+        };
+        let found = calls.map(is_for_member).buffer_unordered(MAX_CONNECTIONS).any(ready);
+        timeout(SHORT_WAIT, found).await == Ok(true)
+    }
+
+    async fn listen(
+        &self,
+        config: &Config,
+        transport: &dyn Transport,
+    ) -> Result<impl Stream<Item = Incoming>, NotHealed> {
+        let mut listeners = Vec::new();
+        for address in self.addresses(config) {
+            let bound = transport.bind(&address).await;
+            listeners
+                .push(Box::pin(connections(bound.map_err(|error| NotHealed::CannotListen(address, error))?)));
+        }
+        if listeners.is_empty() {
+            return Err(NotHealed::NoAddress);
+        }
+        Ok(select_all(listeners))
     }
 
     fn note(&self) -> String {
@@ -159,20 +205,28 @@ impl DamagedNode {
     }
 
     /// Asks the node that has dialled to heal this one. Clients learn what it waits for.
-    async fn answer(&self, incoming: Incoming) -> io::Result<Result<Healed, HealError>> {
+    async fn answer(
+        &self,
+        incoming: Incoming,
+        config: &Config,
+        transport: &dyn Transport,
+    ) -> io::Result<Result<Healed, HealError>> {
         let mut stream = incoming.stream.await?;
         let Packet::Hello(hello) = receive(&mut stream, MAX_HELLO as u32).await? else { return unexpected() };
         if hello.node.is_none() || stream.security == Security::Client {
             // The cause has paths, and the client is not authenticated.
-            let reason =
-                "the node has lost data, and waits for a majority of the others to heal it".to_owned();
+            let reason = WAITS_TO_HEAL.to_owned();
             send(&mut stream, &Packet::Goodbye { reason, fatal: false }).await?;
-            return Ok(Err(HealError::NoMajority));
+            return unexpected();
         }
         if hello.level < HEALING {
             return Ok(Err(HealError::Stranger));
         }
-        send(&mut stream, &Packet::from(IntegrityMessage::Heal(self.request.clone()))).await?;
+        let mut request = self.request.clone();
+        if self.is_empty && hello.recovery != 0 && self.finds_recovery(&hello, config, transport).await {
+            request.recovery = hello.recovery;
+        }
+        send(&mut stream, &Packet::from(IntegrityMessage::Heal(request))).await?;
         let Packet::Integrity(message) = receive(&mut stream, MAX_REPLY).await? else { return unexpected() };
         match *message {
             IntegrityMessage::NotHealed(error) => Ok(Err(error)),
@@ -189,6 +243,11 @@ impl DamagedNode {
             _ => unexpected(),
         }
     }
+}
+
+/// Whether a node without data would create a cluster without asking another node.
+pub(super) fn founds_alone(config: &Config) -> bool {
+    config.cluster.nodes.len().max(config.member.founders.len()) == 1 && config.cluster.join.is_empty()
 }
 
 pub(super) fn connections(acceptor: Box<dyn Acceptor>) -> impl Stream<Item = Incoming> {

@@ -6,16 +6,16 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use actix::System;
 
-use super::damaged::{DamagedNode, Healed, NotHealed, connections};
+use super::damaged::{DamagedNode, Healed, NotHealed, connections, founds_alone};
 use super::listen::avoid_loopback;
-use super::run::stop_signal;
+use super::run::{stop_signal, unless_stopped};
 use crate::logic::cluster::HealError;
 use crate::logic::ids::NodeId;
 use crate::net::transport::{TcpTransport, Transport};
 use crate::node::config::{Config, ID_PLACEHOLDER};
 use crate::node::exit::{DAMAGED, Failure};
 use crate::node::machine::environment::NodeFiles;
-use crate::node::machine::identity::{DistrustedDir, RealFiles, random_store};
+use crate::node::machine::identity::{DistrustedDir, RealFiles, check_unused, random_store};
 use crate::node::machine::volume::check_mounted;
 use crate::node::monitoring::http::waiting;
 use crate::node::security::{check_exposure, peer_transport};
@@ -34,7 +34,10 @@ pub(super) fn run_and_heal(
     check_mounted(config, founder, &path)?;
     loop {
         // A heal that was interrupted may have left any part of the files.
-        let outcome = files.check_trusted().and_then(|()| run(config.clone()));
+        let outcome = files
+            .check_trusted()
+            .and_then(|()| check_unexpected(config, founder, &files))
+            .and_then(|()| run(config.clone()));
         let failure = match outcome {
             Err(failure) if failure.code == DAMAGED && config.healing.enabled => failure,
             outcome => return outcome,
@@ -70,6 +73,36 @@ pub(super) fn run_and_heal(
             Some(Err(why)) => return Err(explain(&failure, &path, &why)),
         }
     }
+}
+
+/// Fails if a lone founder without data is a member of a running cluster. The first member of a cluster that has grown,
+/// as with kubeadm, keeps the settings of its first start.
+fn check_unexpected(config: &Config, founder: Option<NodeId>, files: &RealFiles) -> Result<(), Failure> {
+    let is_new = !files.0.exists() || check_unused(&files.0).is_ok();
+    if !is_new || !founds_alone(config) || !config.healing.enabled {
+        return Ok(());
+    }
+    let failure = Failure::damaged(
+        "a running cluster has a member at this address, whose data is not in this directory".to_owned(),
+    );
+    let node = DamagedNode::new(config, founder, None, files, &failure, 0, 0);
+    let addresses = node.addresses(config);
+    // A node for development starts at once.
+    let is_local = |address: &String| {
+        ["localhost:", "127.0.0.1:", "[::1]:"].iter().any(|host| address.starts_with(host))
+    };
+    if addresses.iter().all(is_local) {
+        return Ok(());
+    }
+    addresses.iter().try_for_each(|address| check_exposure(address, &config.security))?;
+    let listening = async {
+        let mut config = config.clone();
+        avoid_loopback(&mut config, founder.unwrap_or(NodeId(0)), None).await;
+        let transport = peer_transport(TcpTransport::shared(), &config)?;
+        tracing::info!(target: LOG, "listening for an existing cluster before creating one");
+        if node.is_expected(&config, &*transport).await { Err(failure) } else { Ok(()) }
+    };
+    System::new().block_on(unless_stopped("created its cluster", listening))
 }
 
 /// Waits until a volume is mounted over the directory. That volume may have the data that the node is waiting for.

@@ -189,7 +189,10 @@ impl Site {
         let node = node.get().expect("the member has run");
         let data =
             NodeData::read(node, machine.files.clone(), machine.log.clone(), machine.snapshots.clone())?;
-        Recovery::of(data)?.execute_at(START_US + watch.now().as_micros() as u64, &BTreeSet::new()).map(drop)
+        Recovery::of(data)?
+            .forgetting_others()
+            .execute_at(START_US + watch.now().as_micros() as u64, &BTreeSet::new())
+            .map(drop)
     }
 }
 

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::healing::{HealError, HealRequest, Heals};
 use super::profiles::{MemberChange, MemberError, Profile};
-use super::{ClusterChange, ClusterMap, Replaced};
+use super::{ClusterChange, ClusterMap, Replaced, Vacancies};
 use crate::access::{AccountChange, AccountError, Accounts, ROOT};
 use crate::features::{CATALOG, HEALING, RIGHTS};
 use crate::ids::{LogPosition, NodeId, ShardId};
@@ -53,6 +53,9 @@ pub struct Catalog {
     /// How often an operator has cleared the alarms. Each node then forgets its own, too.
     #[serde(skip_serializing_if = "is_default")]
     pub alarms_cleared: u64,
+    /// The replicas that were lost in a recovery, and are not replaced yet.
+    #[serde(skip_serializing_if = "is_default")]
+    pub vacancies: Vacancies,
 }
 
 impl Catalog {
@@ -135,6 +138,7 @@ impl Configuration {
         let mut next = Configuration { map, catalog: self.catalog.clone(), replaced };
         next.map.number = self.map.number;
         next.follow_map_change(change)?;
+        next.change_vacancies(&self.map, change);
         if let ClusterChange::RemoveUser { name } = change {
             if name == ROOT && self.catalog.accounts.is_enabled {
                 return Err(AccountError::RootIsNeeded.into());
@@ -198,6 +202,7 @@ impl Configuration {
     fn succeed_with(&self, mut next: Configuration) -> Configuration {
         next.replaced.retain(|node| next.map.is_unassigned(*node));
         next.reconcile_profiles(&self.catalog);
+        next.reconcile_vacancies(&self.map);
         if next != *self {
             next.map.number += 1;
         }

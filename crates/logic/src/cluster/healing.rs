@@ -13,7 +13,7 @@ use super::catalog::{Catalog, Configuration};
 use crate::features::{HEALING, Level};
 use crate::ids::{LogPosition, NodeId, ShardId};
 
-/// The number of earlier directories by which a node is recognized. It also bounds `healing.max_per_day`.
+/// The number of earlier directories by which a node is recognized.
 const REMEMBERED_HEALS: usize = 100;
 /// The maximum length of a cause in the catalog, in characters.
 const MAX_CAUSE: usize = 1000;
@@ -41,7 +41,7 @@ pub struct HealRequest {
     pub name: String,
     /// The ID of its present directory, if that has a cluster map.
     pub old_store: Option<u64>,
-    /// The last recovery in that map.
+    /// The last recovery in that map. Without a map: that of the cluster at the addresses in its configuration.
     pub recovery: u64,
     /// The ID of its new directory.
     pub new_store: u64,
@@ -69,6 +69,8 @@ pub struct Heals {
     pub first_store: u64,
     /// The IDs of the directories that were replaced last, each with the Unix time of that in milliseconds.
     pub replaced: Vec<(u64, u64)>,
+    /// The times of the recent heals that count towards `healing.max_per_day`.
+    pub counted_ms: Vec<u64>,
 }
 
 /// Why a node is not healed.
@@ -84,9 +86,7 @@ pub enum HealError {
     TooFewReplicas,
     #[error("healing needs feature level {HEALING}, and a program that supports the level of the cluster")]
     Level,
-    #[error(
-        "it has reached healing.max_per_day = {0}; replace the disk, and raise that setting for one start"
-    )]
+    #[error("it has reached healing.max_per_day = {0}; replace the disk, or empty the data directory")]
     TooOften(u32),
 }
 
@@ -135,15 +135,30 @@ impl HealRequest {
         if map.level < HEALING || self.level < map.level {
             return Err(HealError::Level);
         }
-        if map.groups_of(node).any(|group| map.groups[&group].nodes.len() < super::SAFE_REPLICAS) {
+        let is_small = |group| map.groups[&group].nodes.len() < super::SAFE_REPLICAS;
+        if map.groups_of(node).any(is_small) && !self.follows_recovery(map) {
             return Err(HealError::TooFewReplicas);
         }
-        let earlier = catalog.heals.get(&node).into_iter().flat_map(|heals| &heals.replaced);
-        let recent = earlier.filter(|(_, at_ms)| self.unix_ms.abs_diff(*at_ms) < DAY_MS).count();
-        if recent >= self.max_per_day as usize {
+        let earlier = catalog.heals.get(&node).into_iter().flat_map(|heals| &heals.counted_ms);
+        let recent = earlier.filter(|at_ms| self.unix_ms.abs_diff(**at_ms) < DAY_MS).count();
+        if self.suggests_bad_disk(node, map) && recent >= self.max_per_day as usize {
             return Err(HealError::TooOften(self.max_per_day));
         }
         Ok(())
+    }
+
+    /// Whether the node has no data, and has found this recovered cluster at its configured addresses. A recovered copy
+    /// in a drill dials the same nodes, but runs elsewhere.
+    ///
+    /// While such a cluster grows, its map has more replicas than vote. So the map does not show whether the node is
+    /// needed for a majority; but if it is, the heal is not committed.
+    pub fn follows_recovery(&self, map: &ClusterMap) -> bool {
+        self.old_store.is_none() && map.recovery != 0 && self.recovery == map.recovery
+    }
+
+    /// Neither an empty directory suggests that, nor the repetition of a heal that has not replaced the files.
+    fn suggests_bad_disk(&self, node: NodeId, map: &ClusterMap) -> bool {
+        self.old_store.and_then(|store| map.node_of(store)) == Some(node)
     }
 
     fn is_from(&self, node: NodeId, map: &ClusterMap, catalog: &Catalog) -> bool {
@@ -160,7 +175,7 @@ impl HealRequest {
             && !catalog.has_replaced(node, self.new_store);
         is_member
             && is_new
-            && map.is_member(node)
+            && (map.is_member(node) || (catalog.vacancies.lost.contains(&node) && self.follows_recovery(map)))
             && self.node.is_none_or(|own| own == node)
             && self.cluster.as_ref().is_none_or(|cluster| *cluster == map.cluster || has_other_name)
     }
@@ -181,10 +196,11 @@ impl Configuration {
         for group in map.groups_of(node) {
             let nodes = &map.groups[&group].nodes;
             let intact = nodes.difference(down).filter(|other| **other != node).count();
-            if 2 * intact <= nodes.len() {
+            if 2 * intact <= nodes.len() && !request.follows_recovery(map) {
                 return Err(HealError::NoMajority);
             }
         }
+        let is_counted = request.suggests_bad_disk(node, map);
         let since = map.next_number();
         // The node may have replicas of any shard: as a learner, or because they have not moved away yet.
         for group in map.groups.values_mut() {
@@ -197,11 +213,20 @@ impl Configuration {
         heals.since = since;
         heals.cause = request.distrust.cause.chars().take(MAX_CAUSE).collect();
         if heals.replaced.len() == REMEMBERED_HEALS {
-            heals.replaced.remove(0);
+            // The node may fail to replace its directory again.
+            let is_oldest_in_use = request.old_store == Some(heals.replaced[0].0);
+            heals.replaced.remove(usize::from(is_oldest_in_use));
+        }
+        if is_counted {
+            heals.counted_ms.retain(|at_ms| request.unix_ms.abs_diff(*at_ms) < DAY_MS);
+            heals.counted_ms.push(request.unix_ms);
         }
         heals.replaced.push((old_store, request.unix_ms));
         if request.distrust.has_diverged {
             catalog.diverged.insert(node, heals.cause.clone());
+        }
+        if map.is_removed(node) {
+            self.fill_vacancy(node);
         }
         Ok(())
     }
@@ -210,7 +235,7 @@ impl Configuration {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::{CatalogChange, CatalogError, Member};
+    use crate::cluster::{CatalogChange, CatalogError, ClusterChange, Member, Vacancies};
     use crate::ids::GroupId;
 
     const NODE: NodeId = NodeId(1);
@@ -249,8 +274,50 @@ mod tests {
         let twice =
             heal(&healed, HealRequest { old_store: Some(11), ..request(22) }, &[1]).expect("an old copy");
         assert_eq!(heal(&twice, request(21), &[]), Err(HealError::Stranger.into()), "a delayed request");
-        assert_eq!(heal(&twice, request(23), &[1]), Err(HealError::TooOften(2).into()));
-        assert!(heal(&twice, HealRequest { unix_ms: DAY_MS, ..request(23) }, &[1]).is_ok());
+    }
+
+    #[test]
+    fn only_new_damage_counts_towards_the_limit() {
+        let damaged = |old, new| HealRequest { old_store: Some(old), ..request(new) };
+        let mut healed = cluster(3);
+        for store in 100..300 {
+            healed = heal(&healed, damaged(11, store), &[1]).expect("the last attempt has failed");
+        }
+        healed = heal(&healed, damaged(299, 21), &[1]).expect("the second damage");
+        assert_eq!(heal(&healed, damaged(21, 22), &[1]), Err(HealError::TooOften(2).into()));
+        assert!(heal(&healed, HealRequest { unix_ms: DAY_MS, ..damaged(21, 22) }, &[1]).is_ok());
+        assert!(heal(&healed, request(22), &[1]).is_ok(), "an empty directory");
+    }
+
+    #[test]
+    fn a_lost_node_returns_to_a_recovered_cluster_while_its_place_is_open() {
+        let mut recovered = cluster(3);
+        // A recovery may be repeated.
+        for time in [6, 7] {
+            recovered.catalog.vacancies.add_recovery(&recovered.map, NodeId(3));
+            recovered.map = recovered.map.recover(NodeId(3), time);
+        }
+        let returning = |store| HealRequest { recovery: 7, ..request(store) };
+        let changed =
+            |before: &Configuration, change| before.change_map(&change, &BTreeSet::new()).expect("valid");
+        let join =
+            |store, address: &str| ClusterChange::Admit { store, address: address.into(), replace: None };
+        let stranger = Err(HealError::Stranger.into());
+        assert_eq!(heal(&recovered, request(21), &[]), stranger, "a drill");
+        assert_eq!(heal(&recovered, HealRequest { old_store: Some(11), ..returning(21) }, &[]), stranger);
+        for change in [ClusterChange::Remove { node: NODE }, join(14, "n1:1")] {
+            let without = changed(&recovered, change);
+            assert_eq!(without.catalog.vacancies.count, 1);
+            assert_eq!(heal(&without, returning(21), &[]), stranger);
+        }
+
+        let mut grown = heal(&recovered, returning(21), &[]).expect("the place is open");
+        grown = heal(&grown, returning(22), &[1]).expect("the node has crashed before it got the answer");
+        for change in [join(14, "n4:1"), join(15, "spare:1")] {
+            grown = changed(&grown, change);
+        }
+        assert_eq!(grown.map.placement(ShardId(1)).nodes, [1, 3, 4].map(NodeId).into());
+        assert_eq!(grown.catalog.vacancies, Vacancies::default());
     }
 
     #[test]

@@ -1,0 +1,77 @@
+//! The one thing that an operator should do about nodes that wait, or replicas that are missing.
+
+use super::cluster_status::NodeResponse;
+use crate::logic::ids::NodeId;
+use crate::net::handshake::WAITS_TO_HEAL;
+
+/// Returns the advice if no node has answered, and one of them for this reason.
+pub(crate) fn without_answers(reason: &str) -> &'static str {
+    if reason.contains(WAITS_TO_HEAL) {
+        "Start the nodes that have their data, and run `quorate status` with their addresses. If there is none, use \
+         `quorate restore` or `quorate salvage`"
+    } else {
+        "Is the cluster running? `quorate up` starts one on this machine"
+    }
+}
+
+/// Returns the advice for the replicas of a shard without a leader, if some of them wait to be healed.
+pub(super) fn without_leader<T>(replicas: &[&NodeResponse<T>]) -> Option<String> {
+    let mut up = Vec::new();
+    let mut silent = Vec::new();
+    for replica in replicas {
+        match &replica.answer {
+            Ok(_) => up.push(replica.node),
+            Err(reason) if reason.contains(WAITS_TO_HEAL) => {}
+            Err(_) => silent.push(replica.node),
+        }
+    }
+    let names = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
+    let intact = [&up[..], &silent[..]].concat();
+    if intact.len() == replicas.len() || 2 * up.len() > replicas.len() {
+        return None;
+    }
+    Some(if 2 * intact.len() > replicas.len() {
+        format!("next step: start {}; the waiting nodes then heal by themselves", names(&silent))
+    } else if intact.is_empty() {
+        "next step: no replica is intact, so put a backup into a new cluster with `quorate restore`"
+            .to_owned()
+    } else {
+        format!(
+            "next step: too few replicas are intact to heal the others, so stop all nodes, and run `quorate shard \
+             recover --data DIR` on {} (with `quorate etcd`, use --force-new-cluster)",
+            names(&intact)
+        )
+    })
+}
+
+pub(super) fn with_missing_replicas(count: u64) -> String {
+    format!(
+        "copies missing since a recovery: {count}; start the lost nodes on empty data directories, or add nodes with \
+         `quorate node --join`. To do without a lost node, run `quorate node remove` with its ID"
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_recovery_is_advised_only_if_no_majority_can_return() {
+        let advice = |answers: [Result<(), &str>; 3]| {
+            let response = |at: usize| NodeResponse {
+                node: NodeId(at as u64 + 1),
+                address: String::new(),
+                answer: answers[at].map_err(str::to_owned),
+            };
+            without_leader(&[&response(0), &response(1), &response(2)]).unwrap_or_default()
+        };
+        let waits = Err(WAITS_TO_HEAL);
+        let silent = Err("timed out");
+        assert_eq!(advice([Ok(()), Ok(()), waits]), "");
+        assert_eq!(advice([Ok(()), silent, silent]), "");
+        assert!(advice([Ok(()), silent, waits]).contains("start n2;"));
+        assert!(advice([waits, waits, Ok(())]).contains("recover --data DIR` on n3"));
+        assert!(advice([waits; 3]).contains("quorate restore"));
+        assert!(!without_answers(WAITS_TO_HEAL).contains("quorate up"));
+    }
+}
