@@ -134,8 +134,8 @@ fn recover(data: &Path, yes: bool, json: bool) -> Result<u8, Failure> {
         lines.push(format!("{me} is now the only node of its cluster. Start it, and let new nodes join."));
         if !others.is_empty() {
             lines.push(format!(
-                "Do not start {names} on their data: they would serve other data until they reach {me}. With empty data \
-                 directories, they take their places again."
+                "Do not start {names} on their data: they would serve other data until they reach {me}. With empty \
+                 data directories, they take their places again."
             ));
         }
     } else if others.is_empty() {

@@ -13,7 +13,7 @@ pub(super) fn warn(what: &str, files: &FileProblems) {
     }
 }
 
-/// Prints the warnings of commands, the end of what they wrote to standard error, and a warning if counters were dropped.
+/// Prints the warnings of commands, the end of their standard error, and a warning if counters were dropped.
 pub(super) fn warn_of_commands(status: &JobStatus) {
     for warning in show::warnings(status) {
         output::warn(show::field(&warning));

@@ -143,7 +143,7 @@ impl PythonArgs {
         let descriptors: Vec<_> = terminal.iter().map(AsRawFd::as_raw_fd).collect();
         let settings = json!({
             "format": format, "delimiter": self.delimiter, "header_line": self.header_line,
-            "encoding": options.encoding.unwrap_or_default().name(), "max_record": job.limits.max_record_bytes,
+            "encoding": options.encoding.unwrap_or_default().name(), "row_limit": job.limits.max_record_bytes,
             "output_format": self.output_format, "keep_formulas": self.keep_formulas, "reverse": job.order.reverse,
             "terminal": self.inline.then(|| json!({"descriptors": descriptors, "parent": std::process::id()})),
         });

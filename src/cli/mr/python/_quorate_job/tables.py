@@ -99,7 +99,7 @@ class Table:
         return InputError(f"{self.path}, line {number}: {problem}")
 
     def lines(self) -> Iterator[str]:
-        limit = self.settings["max_record"]
+        limit = self.settings["row_limit"]
         while line := self.text.readline(limit + 1):
             self.lines_read += 1
             self.row_size += len(line)
@@ -233,7 +233,7 @@ class Table:
 
 
 def read_tables(source: BinaryIO, settings: dict[str, Any]) -> Portions:
-    csv.field_size_limit(max(csv.field_size_limit(), settings["max_record"]))
+    csv.field_size_limit(max(csv.field_size_limit(), settings["row_limit"]))
     lines = 0
     for path, stream in read_streams(source):
         table = Table(path, stream, settings)
