@@ -1,7 +1,7 @@
 //! What operators see of a running cluster.
 //!
 //! * [`cluster_status`]: the status of all nodes, and the problems that follow from it.
-//! * `survey`: their health and integrity.
+//! * `survey`: their health and integrity. `next_step`: what to do about it.
 //! * `http`: metrics, health checks and the web page.
 
 pub mod cluster_status;
