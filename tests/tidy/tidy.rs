@@ -159,8 +159,16 @@ const COMPARISONS: &[&str] = &[
     ".split_once(",
 ];
 
-/// Words that clap, OpenSSL and zstd write, and do not offer in another form.
-const FOREIGN_WORDS: &[&str] = &["error: ", "Proc-Type: 4,ENCRYPTED", "requires too much memory"];
+/// Words that clap, OpenSSL and zstd write, and do not offer in another form; and the syntax of Python.
+const FOREIGN_WORDS: &[&str] = &[
+    "error: ",
+    "Proc-Type: 4,ENCRYPTED",
+    "requires too much memory",
+    " import",
+    "import *",
+    "from ",
+    "import ",
+];
 
 const MAX_WIDTH: usize = 120;
 
