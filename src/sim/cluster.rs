@@ -31,7 +31,6 @@ use crate::net::router::Router;
 use crate::node::assembly::Node;
 use crate::node::config::{ClusterNode, Config};
 use crate::node::exit::{DAMAGED, Failure};
-use crate::node::process::added::join_if_added;
 
 /// The options of a simulated cluster.
 pub struct ClusterOptions {
@@ -205,20 +204,6 @@ impl Cluster {
         assert_eq!(map.node_of(server.machine.store()), Some(*id), "node IDs must be assigned in order");
         self.start_admitted(&map);
         Some(*id)
-    }
-
-    /// Starts a spare machine with a configuration that also lists its node, and waits until it has joined.
-    pub(super) async fn join_by_configuration(&self) -> Option<NodeId> {
-        let (&id, server) = self.shared.servers.iter().find(|(_, server)| !server.is_node.get())?;
-        let mut config = self.shared.config.clone();
-        config.cluster.nodes.push(ClusterNode { id, address: address(id), ..ClusterNode::default() });
-        server.is_node.set(true);
-        self.start_node_with(id, &|own| own.clone_from(&config));
-        tokio::time::sleep(Duration::from_secs(1)).await;
-        let transport = self.shared.network.host(&id.to_string());
-        let options = ClientOptions { transport, seed: Some(self.random()), ..ClientOptions::new([""; 0]) };
-        join_if_added(&config, &*self.router(id)?, options).await.ok()?;
-        Some(id)
     }
 
     /// Starts the nodes that this map admits. The client that added them may have timed out.

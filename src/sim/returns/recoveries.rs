@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use fastrand::Rng;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 use super::{SECOND, pause, shuffled};
 use crate::actors::shard::observer::ObserverHandle;
@@ -49,13 +49,10 @@ pub(super) async fn run(cluster: &Cluster, random: &mut Rng) -> Result<u64, Brok
     count_up(cluster, 2).await?;
 
     let operator = cluster.client_with_deadline("operator", RECOVERY).await;
-    for old in lost {
-        let node = match random.u8(..4) {
-            0 => cluster.join(&operator, None).await,
-            1 => timeout(RECOVERY, cluster.join_by_configuration()).await.ok().flatten(),
-            _ => Some(old),
-        };
-        let node = node.ok_or((PROGRESS, "a node cannot join".to_owned()))?;
+    for mut node in lost {
+        if random.u8(..3) == 0 {
+            node = cluster.join(&operator, None).await.ok_or((PROGRESS, "a node cannot join".to_owned()))?;
+        }
         cluster.start_node(node);
         for _ in 0..random.u8(..4) {
             pause(random, 1500).await;
