@@ -55,7 +55,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: The cluster of {{ $labels.instance }} has fewer copies than before its recovery
-          description: Start the lost nodes on empty data directories, or let new nodes join. See `quorate status`.
+          description: The lost nodes have not returned, and no new nodes have replaced them. See `quorate status`.
       - alert: QuorateDamaged
         expr: quorate_damaged == 1
         for: 5m

@@ -19,7 +19,7 @@ impl Replacement {
     pub(super) fn prepare(job: &Job) -> Result<Option<Self>, Failure> {
         let Ok(old) = fs::canonicalize(&job.output.directory) else { return Ok(None) };
         check_is_output(&old)?;
-        // A job may read the output of its last round, but only on purpose.
+        // An input may name the old output, but a parent directory or a pattern must not include it by accident.
         let is_inside =
             |path: &str| Path::new(path).ancestors().flat_map(fs::canonicalize).any(|it| it == old);
         for input in job.inputs.iter().filter(|input| !input.contains("://") && !is_inside(input)) {

@@ -46,8 +46,9 @@ pub(super) fn without_leader<T>(replicas: &[&NodeResponse<T>]) -> Option<String>
 
 pub(super) fn with_missing_replicas(count: u64) -> String {
     format!(
-        "copies missing since a recovery: {count}; start the lost nodes on empty data directories, or add nodes with \
-         `quorate node --join`. To do without a lost node, run `quorate node remove` with its ID"
+        "copies missing since a recovery: {count}; unless this is a drill, move the data directories of the lost \
+         nodes aside and start them, or add nodes with `quorate node --join`. To do without a lost node, \
+         run `quorate node remove` with its ID"
     )
 }
 

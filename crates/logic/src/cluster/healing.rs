@@ -86,7 +86,7 @@ pub enum HealError {
     TooFewReplicas,
     #[error("healing needs feature level {HEALING}, and a program that supports the level of the cluster")]
     Level,
-    #[error("it has reached healing.max_per_day = {0}; replace the disk, or empty the data directory")]
+    #[error("it has reached healing.max_per_day = {0}; replace the disk, or move its data directory aside")]
     TooOften(u32),
 }
 

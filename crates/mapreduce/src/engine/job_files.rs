@@ -122,7 +122,7 @@ impl JobFiles {
             if found.is_file() && bytes <= MAX_FROZEN_BYTES {
                 let copy = directory.join(format!("file-{number}"));
                 fs::copy(&source, &copy)?;
-                // Python compares this time with that in its compiled files.
+                // Python checks its cached bytecode against the modification time of the source.
                 File::open(&copy)?.set_modified(found.modified()?)?;
                 *source = copy;
             }
