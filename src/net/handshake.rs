@@ -157,7 +157,10 @@ pub enum HandshakeError {
         actual: NodeId,
     },
     /// The dialling node is not in the cluster map.
-    #[error("{node} is not a node of this cluster; a new node joins with `quorate node --join HOST:PORT`")]
+    #[error(
+        "{node} is not a node of this cluster; unless it is joining right now, start it with `quorate node --join \
+         HOST:PORT`"
+    )]
     UnknownNode {
         /// The node.
         node: NodeId,

@@ -309,6 +309,12 @@ pub(crate) async fn accept_arrival(
         if let Peer::Node { node: peer, .. } = peer {
             router.check_self(hello.peer_store).map_err(|reason| OpenError::MustStop { peer, reason })?;
             healing::check_second_cluster(router, &hello);
+            // An added node is on neither side of a recovery until it has got a map from its configured addresses.
+            if hello.recovery != 0 && router.is_founding() {
+                let reason = "it has no cluster map yet".to_owned();
+                send(stream, &Packet::Goodbye { reason: reason.clone(), fatal: false }).await?;
+                return Err(OpenError::Goodbye { reason, fatal: false });
+            }
             if let Err(error) = check_recovery(router, peer, &remote, &hello, &welcome) {
                 // The dialler learns of the recovery from the welcome.
                 send(stream, &Packet::Welcome(welcome)).await?;

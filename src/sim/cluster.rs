@@ -9,6 +9,7 @@ use std::sync::{Arc, PoisonError};
 use std::time::Duration;
 
 use actix_supervision::Registry;
+use futures_util::future::join_all;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
@@ -31,6 +32,7 @@ use crate::net::router::Router;
 use crate::node::assembly::Node;
 use crate::node::config::{ClusterNode, Config};
 use crate::node::exit::{DAMAGED, Failure};
+use crate::node::process::added::join_if_added;
 
 /// The options of a simulated cluster.
 pub struct ClusterOptions {
@@ -204,6 +206,28 @@ impl Cluster {
         assert_eq!(map.node_of(server.machine.store()), Some(*id), "node IDs must be assigned in order");
         self.start_admitted(&map);
         Some(*id)
+    }
+
+    /// Starts spare machines with a configuration that also lists their nodes, and waits until all have joined.
+    pub(super) async fn join_by_configuration(&self, count: usize) -> Option<Vec<NodeId>> {
+        let spares = self.shared.servers.iter().filter(|(_, server)| !server.is_node.get());
+        let added: Vec<NodeId> = spares.map(|(id, _)| *id).take(count).collect();
+        let mut config = self.shared.config.clone();
+        for &id in &added {
+            config.cluster.nodes.push(ClusterNode { id, address: address(id), ..ClusterNode::default() });
+        }
+        let join = async |id: NodeId| {
+            self.run_for(Duration::from_millis(self.random() % 2000)).await;
+            self.server(id).is_node.set(true);
+            self.start_node_with(id, &|own| own.clone_from(&config));
+            self.run_for(Duration::from_secs(1)).await;
+            let transport = self.shared.network.host(&id.to_string());
+            let options =
+                ClientOptions { transport, seed: Some(self.random()), ..ClientOptions::new([""; 0]) };
+            join_if_added(&config, &*self.router(id)?, options).await.ok()?;
+            Some(id)
+        };
+        join_all(added.into_iter().map(join)).await.into_iter().collect()
     }
 
     /// Starts the nodes that this map admits. The client that added them may have timed out.

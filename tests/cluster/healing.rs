@@ -321,3 +321,30 @@ async fn status_leads_from_two_lost_disks_back_to_three_copies_with_the_same_com
     cluster.kill_node(survivor);
     assert!(client.get("kept").await.expect("two nodes run").is_some());
 }
+
+#[tokio::test]
+async fn nodes_that_are_added_to_the_configuration_join_in_the_order_of_their_ids() {
+    let cluster = Cluster::start_without_launcher(3, "").await;
+    let client = cluster.client().await.with_deadline(Duration::from_secs(30));
+    let added = Reserved::addresses(2);
+    for (id, address) in (4..).zip(&added.addresses) {
+        let first = "[[cluster.nodes]]\nid = 1\n";
+        cluster
+            .reconfigure(first, &format!("[[cluster.nodes]]\nid = {id}\naddress = \"{address}\"\n{first}"));
+    }
+    cluster.start_node(NodeId(5));
+    cluster.wait_for_log("the next new node must be n4").await;
+    cluster.start_node(NodeId(4));
+    let has_all = async || client.cluster_at(u64::MAX).await.ok().filter(|map| map.members().count() == 5);
+    let map = cluster.wait_for("five members", has_all).await;
+    assert_eq!(map.nodes[&NodeId(5)].address, added.addresses[1]);
+    for node in ["4", "5"] {
+        let (code, _, error) =
+            run(&mut quorate(&cluster.addresses, &["group", "add", "1", "--node", node, "--timeout", "60s"]));
+        assert_eq!(code, Some(0), "{error}");
+    }
+    let tolerates_two = async || {
+        run(&mut quorate(&cluster.addresses, &["status"])).1.contains("tolerated failures: 2").then_some(())
+    };
+    cluster.wait_for("five replicas", tolerates_two).await;
+}

@@ -233,7 +233,8 @@ impl Host {
         }
         if self.spec.router.map().is_some() {
             self.spec.router.adopt(map);
-        } else if !self.is_joining {
+        } else if !self.is_joining && map.nodes.contains_key(&self.spec.router.me().node) {
+            // A node that was added to the configuration may get a map from another such node before it is admitted.
             // The sender checked the identity of this node's data directory before it accepted the connection.
             self.join(map, ctx);
         }

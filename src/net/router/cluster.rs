@@ -211,7 +211,7 @@ impl Router {
         is_listed && recovery > map.recovery
     }
 
-    pub(super) fn is_founding(&self) -> bool {
+    pub(in crate::net) fn is_founding(&self) -> bool {
         matches!(*self.cluster.announcements.borrow(), Announcement::Founding(_))
     }
 }

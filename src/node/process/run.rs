@@ -9,10 +9,12 @@ use actix_supervision::install_panic_hook;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::timeout;
 
+use super::added::join_if_added;
 use super::healing::run_and_heal;
 use super::join::join;
 use super::listen::avoid_loopback;
 use super::notify;
+use crate::client::{ClientOptions, environment};
 use crate::logic::ids::NodeId;
 use crate::mapreduce::task::{raise_open_file_limit, return_freed_memory};
 use crate::net::transport::TcpTransport;
@@ -111,7 +113,17 @@ pub(super) fn run_once(config: &Config, id: NodeId) -> Result<(), Failure> {
         let version = env!("CARGO_PKG_VERSION");
         tracing::info!(target: LOG, node = id.0, version, data_dir = %dir.display(), "node is up");
         let ready = notify::report_when(node.ready());
+        let router = node.router();
+        let joining = async {
+            if map.is_some() {
+                return Ok(());
+            }
+            let transport = peer_transport(TcpTransport::shared(), config)?;
+            let options = ClientOptions { transport, token: environment::token(), ..ClientOptions::new([""; 0]) };
+            join_if_added(config, &router, options).await
+        };
         let (outcome, is_down) = tokio::select! {
+            Err(failure) = joining => (Err(failure), timeout(STOP_TIMEOUT, node.stop_now()).await),
             never = ready => match never {},
             failure = node.failed() => match failure.code {
                 // The rest of the cluster works, so the calls at this node can finish.

@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use fastrand::Rng;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{SECOND, pause, shuffled};
 use crate::actors::shard::observer::ObserverHandle;
@@ -49,10 +49,15 @@ pub(super) async fn run(cluster: &Cluster, random: &mut Rng) -> Result<u64, Brok
     count_up(cluster, 2).await?;
 
     let operator = cluster.client_with_deadline("operator", RECOVERY).await;
-    for mut node in lost {
-        if random.u8(..3) == 0 {
-            node = cluster.join(&operator, None).await.ok_or((PROGRESS, "a node cannot join".to_owned()))?;
-        }
+    let added = timeout(RECOVERY, cluster.join_by_configuration([0, 0, 1, 2][random.usize(..4)])).await;
+    let mut added = added.ok().flatten().ok_or((PROGRESS, "an added node does not join".to_owned()))?;
+    for old in lost {
+        let node = match added.pop() {
+            Some(node) => Some(node),
+            None if random.u8(..3) == 0 => cluster.join(&operator, None).await,
+            None => Some(old),
+        };
+        let node = node.ok_or((PROGRESS, "a node cannot join".to_owned()))?;
         cluster.start_node(node);
         for _ in 0..random.u8(..4) {
             pause(random, 1500).await;
