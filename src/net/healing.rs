@@ -107,7 +107,7 @@ pub(super) fn check_second_cluster(router: &Router, hello: &Hello) {
     // Nodes join a single node only through that node, so its map is never outdated.
     let is_alone = router.map().is_some_and(|map| map.nodes.len() == 1);
     if is_alone && ![0, router.me().store].contains(&hello.peer_store) {
-        let text = "the nodes of another cluster with the same name expect one of their members at this address. If \
+        let text = "the nodes of another cluster expect one of their members at this address. If \
                     this node is that member, it has lost its data and created a second cluster: stop it, move its \
                     data directory away, and start it with settings that list the other members. Otherwise remove \
                     this address from the other cluster";

@@ -301,6 +301,8 @@ pub(crate) async fn accept_arrival(
             && router.heals_under_any_name()
         {
             router.check_self(hello.peer_store).map_err(|reason| OpenError::MustStop { peer, reason })?;
+            // A cluster that was taken over from etcd has another name than one that the same flags create.
+            healing::check_second_cluster(router, &hello);
         }
         let peer = handshake::check_hello(router.me(), &hello)?;
         let recovery = router.map().map_or(0, |map| map.recovery);
