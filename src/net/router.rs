@@ -7,12 +7,15 @@
 mod ask;
 mod cluster;
 #[cfg(feature = "server")]
+#[path = "health.rs"]
 mod health;
 #[cfg(feature = "server")]
+#[path = "modes.rs"]
 mod modes;
 mod peers;
 mod relay;
 mod rights;
+#[path = "trust.rs"]
 mod trust;
 
 use std::collections::BTreeMap;
