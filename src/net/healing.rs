@@ -96,7 +96,7 @@ pub(super) fn check_directories(router: &Router, hello: &Hello) -> Option<Integr
              members had lost their data. Keep the data directory of {peer}, which has the earlier writes",
             me.node
         );
-        router.raise_alarm(Alarm::Corrupt, text);
+        router.trust.raise_alarm(Alarm::Corrupt, text);
     }
     None
 }
@@ -111,7 +111,7 @@ pub(super) fn check_second_cluster(router: &Router, hello: &Hello) {
                     this node is that member, it has lost its data and created a second cluster: stop it, move its \
                     data directory away, and start it with settings that list the other members. Otherwise remove \
                     this address from the other cluster";
-        router.raise_alarm(Alarm::Corrupt, text.to_owned());
+        router.trust.raise_alarm(Alarm::Corrupt, text.to_owned());
     }
 }
 
@@ -121,7 +121,7 @@ pub(super) fn catch_up(router: &Router, map: ClusterMap, catalog: Catalog) {
     let me = router.me();
     let is_successor =
         map.cluster == known.cluster && map.recovery == known.recovery && map.number > known.number;
-    if is_successor && catalog.recognizes(&map, me.node, me.store) && !router.stop_if_replaced(&map) {
+    if is_successor && catalog.recognizes(&map, me.node, me.store) && !router.trust.stop_if_replaced(&map) {
         router.adopt_catalog(catalog);
         router.adopt(map);
     }

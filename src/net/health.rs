@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{sleep, timeout};
 
-use super::{Ask, Router};
+use super::router::{Ask, Router};
 use crate::logic::features::HEALING;
 use crate::logic::health::{DiskEvidence, Health, Lags, Report, Unready, assess};
 use crate::logic::ids::{NodeId, ShardId};
@@ -30,15 +30,15 @@ const LONGEST_PAUSE: Duration = Duration::from_millis(250);
 /// Probes need no login, so they must not be able to fill the links to other nodes.
 const MAX_SURVEYS: usize = 32;
 
-pub(super) struct HealthState {
+pub(crate) struct Evidence {
     disk: Mutex<DiskEvidence>,
     lags: Mutex<BTreeMap<ShardId, Lags>>,
     surveys: Semaphore,
 }
 
-impl Default for HealthState {
+impl Default for Evidence {
     fn default() -> Self {
-        HealthState { disk: Mutex::default(), lags: Mutex::default(), surveys: Semaphore::new(MAX_SURVEYS) }
+        Evidence { disk: Mutex::default(), lags: Mutex::default(), surveys: Semaphore::new(MAX_SURVEYS) }
     }
 }
 
@@ -51,28 +51,30 @@ impl Drop for Awaited<'_> {
     }
 }
 
-impl Router {
+impl Evidence {
     /// Returns the evidence about the disk, which all replicas of the node share.
     pub(crate) fn disk_evidence(&self) -> MutexGuard<'_, DiskEvidence> {
-        self.health.disk.lock()
+        self.disk.lock()
     }
 
     /// Returns the evidence about the log of a shard. It outlasts restarts of the replica.
     pub(crate) fn lags(&self, shard: ShardId) -> MappedMutexGuard<'_, Lags> {
-        MutexGuard::map(self.health.lags.lock(), |lags| lags.entry(shard).or_default())
+        MutexGuard::map(self.lags.lock(), |lags| lags.entry(shard).or_default())
     }
 
-    /// Handles the part of admin requests that concerns the records of the router. Returns the unanswered requests.
-    pub(super) fn note_health_requests(&self, mut asks: Vec<Ask>) -> Vec<Ask> {
+}
+
+    /// Handles the part of admin requests that concerns these records. Returns the unanswered requests.
+    pub(super) fn note_requests(router: &Router, mut asks: Vec<Ask>) -> Vec<Ask> {
         asks.retain(|ask| match ask.request.body {
             RequestBody::Admin(AdminRequest::Integrity) => {
-                let answer = Answer::Admin(Box::new(AdminReply::Integrity(Box::new(self.integrity()))));
+                let answer = Answer::Admin(Box::new(AdminReply::Integrity(Box::new(router.integrity()))));
                 // The client may have disconnected.
                 let _ = ask.reply.tell(Response { id: ask.request.id, result: Ok(answer) });
                 false
             }
             RequestBody::Admin(AdminRequest::Status | AdminRequest::Replicas { .. }) => {
-                self.disk_evidence().request();
+                router.health.disk_evidence().request();
                 true
             }
             _ => true,
@@ -81,41 +83,41 @@ impl Router {
     }
 
     /// Returns the health as soon as it shows whether this node can serve one shard, or else all that it needs.
-    pub(crate) async fn probe_health(&self, only: Option<ShardId>) -> Health {
-        let is_decided = |health: &Health| health.ready(self.me.node).err().is_none_or(Unready::is_lasting);
-        self.survey(only, PROBE_PATIENCE, is_decided).await
+    pub(crate) async fn probe_health(router: &Router, only: Option<ShardId>) -> Health {
+        let is_decided = |health: &Health| health.ready(router.me().node).err().is_none_or(Unready::is_lasting);
+        survey(router, only, PROBE_PATIENCE, is_decided).await
     }
 
-    /// Like [`probe_health`](Self::probe_health), but also waits for the number of tolerated failures.
-    pub(crate) async fn measure_health(&self, only: Option<ShardId>) -> Health {
+    /// Like [`probe_health`], but also waits for the number of tolerated failures.
+    pub(crate) async fn measure_health(router: &Router, only: Option<ShardId>) -> Health {
         let is_complete = |health: &Health| {
-            health.ready(self.me.node) != Err(Unready::Unknown)
+            health.ready(router.me().node) != Err(Unready::Unknown)
                 && health.shards.values().all(|shard| shard.tolerated_failures.is_some())
         };
-        self.survey(only, METRICS_PATIENCE, is_complete).await
+        survey(router, only, METRICS_PATIENCE, is_complete).await
     }
 
     /// Asks each node again and again until the result is enough. A silent node does not delay the others.
     async fn survey(
-        &self,
+        router: &Router,
         only: Option<ShardId>,
         patience: Duration,
         is_enough: impl Fn(&Health) -> bool,
     ) -> Health {
-        let placement = self.needed_placement(only);
+        let placement = needed_placement(router, only);
         let shards: BTreeSet<ShardId> = placement.keys().copied().collect();
         // During a move, the leader may be outside of the placement.
-        let mut nodes = BTreeSet::from([self.me.node]);
-        nodes.extend(self.peers.read().keys());
+        let mut nodes = BTreeSet::from([router.me().node]);
+        nodes.extend(router.peers());
         let mut reports = BTreeMap::new();
         let collect = async {
-            let _turn = self.health.surveys.acquire().await;
+            let _turn = router.health.surveys.acquire().await;
             let shards = &shards;
             let ask = |node, pause: Duration| async move {
                 if !pause.is_zero() {
                     sleep(pause).await;
                 }
-                (node, pause, self.report_of(node, shards).await)
+                (node, pause, report_of(router, node, shards).await)
             };
             let mut asked: FuturesUnordered<_> =
                 nodes.into_iter().map(|node| ask(node, Duration::ZERO)).collect();
@@ -134,31 +136,31 @@ impl Router {
     }
 
     /// Returns the placement of one shard, or else of the shards of this node, or else of all.
-    fn needed_placement(&self, only: Option<ShardId>) -> BTreeMap<ShardId, BTreeSet<NodeId>> {
-        let Some(map) = self.map().filter(|map| !map.is_removed(self.me.node)) else {
+    fn needed_placement(router: &Router, only: Option<ShardId>) -> BTreeMap<ShardId, BTreeSet<NodeId>> {
+        let Some(map) = router.map().filter(|map| !map.is_removed(router.me().node)) else {
             return BTreeMap::new();
         };
-        let learners = self.catalog().learners();
+        let learners = router.catalog().learners();
         let shards = map.all_shards().filter(|shard| only.is_none_or(|only| only == *shard));
         let mut placement: BTreeMap<_, BTreeSet<_>> = shards
             .map(|shard| (shard, map.replicas(shard).chain(learners.iter().copied()).collect()))
             .collect();
-        if placement.values().any(|nodes| nodes.contains(&self.me.node)) {
-            placement.retain(|_, nodes| nodes.contains(&self.me.node));
+        if placement.values().any(|nodes| nodes.contains(&router.me().node)) {
+            placement.retain(|_, nodes| nodes.contains(&router.me().node));
         }
         placement
     }
 
-    async fn report_of(&self, node: NodeId, shards: &BTreeSet<ShardId>) -> Option<Report> {
-        let is_me = node == self.me.node;
-        let request = if is_me || self.level() >= HEALING {
+    async fn report_of(router: &Router, node: NodeId, shards: &BTreeSet<ShardId>) -> Option<Report> {
+        let is_me = node == router.me().node;
+        let request = if is_me || router.level() >= HEALING {
             AdminRequest::Replicas { shards: shards.clone() }
         } else {
             AdminRequest::Status
         };
         let (reply, mut responses) = unbounded_channel();
         let _awaited =
-            Awaited(self, self.ask(node, None, ShardId::SYSTEM, RequestBody::Admin(request), &reply)?);
+            Awaited(router, router.ask(node, None, ShardId::SYSTEM, RequestBody::Admin(request), &reply)?);
         let Ok(Answer::Admin(answer)) = responses.recv().await?.result else { return None };
         let replicas = match *answer {
             AdminReply::Replicas(replicas) => replicas,
@@ -166,6 +168,5 @@ impl Router {
             _ => return None,
         };
         // Another node that heals has no vote, which is all that matters to this one.
-        Some(ShardStatus::report(&replicas, is_me && self.integrity.lock().healing.is_some()))
+        Some(ShardStatus::report(&replicas, is_me && router.trust.integrity().healing.is_some()))
     }
-}

@@ -263,7 +263,7 @@ impl Link {
         let deliver = |packet| match packet {
             Packet::Response(response) => self.router.deliver_response(response).map(Packet::Response),
             Packet::Integrity(message) => {
-                self.router.receive_standing(self.to, &message);
+                self.router.trust.receive_standing(self.to, &message);
                 None
             }
             other => Some(other),

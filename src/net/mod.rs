@@ -19,6 +19,7 @@
 //!   accepted connection until it ends.
 //! * [`router`]: finds the actor for each address. [`gate`]: checks packets that arrive on accepted connections.
 //!   `admission`: which requests a user may make. `translator`: serves clients that use another encoding.
+//! * `trust`: whether the nodes' data is sound. `health`: whether they work. `modes`: which stores take no writes.
 //! * `local`: the connection of a client to the node in its own process. `etcd`: the port for clients of etcd.
 //! * `exchange`: messages before the nodes run. `latecomer`: answers a member of etcd that has missed the takeover.
 //! * `wrong_port`: answers a native client at an HTTP port.
@@ -54,6 +55,8 @@ pub mod gate;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod handshake;
 mod healing;
+#[cfg(feature = "server")]
+pub(crate) mod health;
 mod latecomer;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod link;
@@ -62,6 +65,8 @@ pub mod listener;
 pub(crate) mod local;
 mod log_limiter;
 pub mod memory;
+#[cfg(feature = "server")]
+pub(crate) mod modes;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod opening;
 mod outbound;
@@ -77,6 +82,7 @@ pub mod tls;
 mod traffic;
 pub(crate) mod translator;
 pub mod transport;
+pub(crate) mod trust;
 #[cfg(unix)]
 pub(crate) mod unix;
 pub(crate) mod wait;

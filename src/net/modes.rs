@@ -3,15 +3,20 @@
 use std::collections::BTreeMap;
 
 use parking_lot::RwLock;
+use tokio::sync::Notify;
 
-use super::Router;
+use super::wait::wait_until;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::{StoreMode, Successor};
 
-/// The stores that are not writable.
-pub(super) type Modes = RwLock<BTreeMap<ShardId, StoreMode>>;
+#[derive(Default)]
+pub(crate) struct Modes {
+    /// The stores that are not writable.
+    modes: RwLock<BTreeMap<ShardId, StoreMode>>,
+    changed: Notify,
+}
 
-impl Router {
+impl Modes {
     /// Returns the mode of a store.
     pub(crate) fn store_mode(&self, shard: ShardId) -> StoreMode {
         self.modes.read().get(&shard).cloned().unwrap_or_default()
@@ -22,7 +27,7 @@ impl Router {
         if let StoreMode::Replaced(successor) = self.store_mode(shard) { Some(successor) } else { None }
     }
 
-    /// Records the mode of a store. A change wakes those that [wait](Self::wait_until).
+    /// Records the mode of a store.
     pub(crate) fn note_store_mode(&self, shard: ShardId, mode: StoreMode) {
         if self.store_mode(shard) == mode {
             return;
@@ -31,6 +36,11 @@ impl Router {
             StoreMode::Writable => self.modes.write().remove(&shard),
             mode => self.modes.write().insert(shard, mode),
         };
-        self.wake();
+        self.changed.notify_waiters();
+    }
+
+    /// Waits until a store has another mode than this one.
+    pub(crate) async fn wait_for_change(&self, shard: ShardId, seen: &StoreMode) {
+        wait_until(&self.changed, || (self.store_mode(shard) != *seen).then_some(())).await;
     }
 }

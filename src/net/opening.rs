@@ -216,7 +216,7 @@ async fn greet(
                 if let Some((node, router)) = expected {
                     check_recovery(router, node, address, &hello, &welcome)?;
                     router.check_peer(peer)?;
-                    if let Some(watermark) = router.watermark(welcome.level) {
+                    if let Some(watermark) = router.trust.watermark(welcome.level) {
                         send(&mut stream, &watermark.into()).await?;
                     }
                 }
@@ -298,7 +298,7 @@ pub(crate) async fn accept_arrival(
             error = hang_up(stream, &mut buffer) => return Err(error),
         };
         if let Some(peer) = hello.node
-            && router.heals_under_any_name()
+            && router.trust.heals_under_any_name()
         {
             router.check_self(hello.peer_store).map_err(|reason| OpenError::MustStop { peer, reason })?;
             // A cluster that was taken over from etcd has another name than one that the same flags create.

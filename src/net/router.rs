@@ -1,22 +1,13 @@
 //! Routes messages to actors, on this node and on other nodes.
 //!
 //! This file delivers them. `ask` has the requests, `relay` those that this node passes on, `peers` the other
-//! nodes, `cluster` the cluster map, `rights` its users, and `trust` the checks of the nodes' data.
-//! `health` asks the nodes whether they work, and `modes` knows which stores are read-only or replaced.
+//! nodes, `cluster` the cluster map, and `rights` its users.
 
 mod ask;
 mod cluster;
-#[cfg(feature = "server")]
-#[path = "health.rs"]
-mod health;
-#[cfg(feature = "server")]
-#[path = "modes.rs"]
-mod modes;
 mod peers;
 mod relay;
 mod rights;
-#[path = "trust.rs"]
-mod trust;
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -31,12 +22,11 @@ use self::cluster::ClusterState;
 use self::peers::PeerEntry;
 pub(crate) use self::rights::Grounds;
 use self::rights::RightsState;
-#[cfg(feature = "server")]
-pub(crate) use self::trust::TrustSpec;
-use self::trust::TrustState;
 use super::budget::Memory;
 use super::handshake::Identity;
 use super::outbound::Outbound;
+use super::trust::Trust;
+use crate::messages::integrity::IntegrityMessage;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::integrity::Integrity;
 use crate::logic::raft::membership::Membership;
@@ -54,16 +44,17 @@ pub struct Router {
     peers: RwLock<BTreeMap<NodeId, PeerEntry>>,
     cluster: ClusterState,
     access: RightsState,
-    trust: TrustState,
+    comparisons: OnceLock<Sink<(NodeId, IntegrityMessage)>>,
     raft: RwLock<BTreeMap<ShardId, Sink<Envelope>>>,
     services: RwLock<BTreeMap<Service, Sink<Ask>>>,
     asked: Mutex<Asked>,
     undelivered: AtomicU64,
-    integrity: Mutex<Integrity>,
+    // Released signatures give connections and replicas only the router, so it carries these parts of the node.
+    pub(crate) trust: Trust,
     #[cfg(feature = "server")]
-    health: health::HealthState,
+    pub(crate) health: super::health::Evidence,
     #[cfg(feature = "server")]
-    modes: modes::Modes,
+    pub(crate) modes: super::modes::Modes,
     /// Whether clients may have certificates that pass for those of nodes, as with etcd's.
     pub(crate) shares_authority: AtomicBool,
     /// Whether clients of etcd need a certificate, so that those without one must not get in at another port.
@@ -89,18 +80,22 @@ struct Asked {
 impl Router {
     /// Creates a router. `nodes` lists the addresses of all nodes of the cluster, including this one.
     pub fn new(me: Identity, nodes: impl IntoIterator<Item = (NodeId, String)>) -> Arc<Self> {
+        Router::with_trust(me.clone(), nodes, Trust::new(me, None))
+    }
+
+    pub(crate) fn with_trust(me: Identity, nodes: impl IntoIterator<Item = (NodeId, String)>, trust: Trust) -> Arc<Self> {
         let peers = nodes.into_iter().map(|(node, address)| (node, PeerEntry::at(address))).collect();
         Arc::new(Router {
             me,
             peers: RwLock::new(peers),
             cluster: ClusterState::default(),
             access: RightsState::default(),
-            trust: TrustState::default(),
+            comparisons: OnceLock::new(),
             raft: RwLock::default(),
             services: RwLock::default(),
             asked: Mutex::default(),
             undelivered: AtomicU64::new(0),
-            integrity: Mutex::default(),
+            trust,
             #[cfg(feature = "server")]
             health: Default::default(),
             #[cfg(feature = "server")]
@@ -122,13 +117,13 @@ impl Router {
     /// Returns what this node knows about the integrity of its data.
     #[doc(hidden)]
     pub fn integrity(&self) -> Integrity {
-        self.integrity.lock().clone()
+        self.trust.integrity().clone()
     }
 
     /// Changes the record of integrity. `change` runs under a lock, and must not call the router.
     #[doc(hidden)]
     pub fn update_integrity<T>(&self, change: impl FnOnce(&mut Integrity) -> T) -> T {
-        change(&mut self.integrity.lock())
+        change(&mut self.trust.integrity())
     }
 
     /// Registers the Raft peer of a shard. Replaces an earlier one.
@@ -140,10 +135,32 @@ impl Router {
     pub fn register(&self, service: Service, sink: Sink<Ask>) {
         self.services.write().insert(service, sink);
     }
+
+    /// Registers the recipient of the messages with which replicas are compared.
+    #[cfg(feature = "server")]
+    pub(crate) fn register_comparisons(&self, sink: Sink<(NodeId, IntegrityMessage)>) {
+        assert!(self.comparisons.set(sink).is_ok(), "a node is assembled once");
+    }
 }
 
 /// Message delivery.
 impl Router {
+    /// Sends a message to this node or to another. It may be lost.
+    #[cfg(feature = "server")]
+    pub(crate) fn send_integrity(&self, to: NodeId, message: IntegrityMessage) {
+        if to == self.me.node {
+            self.deliver_integrity(to, message);
+        } else if let Some(link) = self.outbound(to).filter(|link| link.is_connected()) {
+            let _ = link.try_send(message);
+        }
+    }
+
+    pub(super) fn deliver_integrity(&self, from: NodeId, message: IntegrityMessage) {
+        if let Some(sink) = self.comparisons.get() {
+            sink(vec![(from, message)]);
+        }
+    }
+
     /// Sends each envelope to its recipient. Envelopes that cannot be sent are dropped and counted: Raft retries.
     pub fn send_raft(&self, envelopes: impl IntoIterator<Item = Envelope>) {
         self.send_raft_of(None, envelopes);
@@ -191,7 +208,7 @@ impl Router {
     pub fn deliver_asks(&self, asks: Vec<Ask>) {
         for (service, asks) in group_by_address(asks, Ask::service) {
             #[cfg(feature = "server")]
-            let asks = if service == Service::Admin { self.note_health_requests(asks) } else { asks };
+            let asks = if service == Service::Admin { super::health::note_requests(self, asks) } else { asks };
             let sink = self.services.read().get(&service).cloned();
             match sink {
                 Some(sink) => sink(asks),

@@ -5,16 +5,20 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 
-use actix_supervision::Port;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{Mutex, MutexGuard, RwLock};
+use tokio::sync::Notify;
 
-use super::Router;
+use super::handshake::Identity;
+use super::wait::wait_until;
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
 use crate::logic::features::{HEALING, Level};
 use crate::logic::ids::{NodeId, ShardId};
-use crate::logic::integrity::Alarm;
+use crate::logic::integrity::{Alarm, Integrity};
 use crate::logic::watermark::{Remembered, Standing, Watermark};
-use crate::messages::integrity::{DigestTaken, IntegrityMessage, TakeDigest};
+use crate::messages::integrity::IntegrityMessage;
+
+/// The log target, which users filter by.
+const LOG: &str = "quorate::net::router::trust";
 
 /// The parts of a node that the checks need.
 pub(crate) struct TrustSpec {
@@ -28,14 +32,13 @@ pub(crate) struct TrustSpec {
     pub stop: Box<dyn Fn(Distrust) + Send + Sync>,
     /// Whether a founder without data should stop if a cluster of another name has a member at its address.
     pub heals_under_any_name: bool,
-    pub appliers: BTreeMap<ShardId, Port<TakeDigest>>,
-    pub auditor: Port<DigestTaken>,
 }
 
-#[derive(Default)]
-pub(super) struct TrustState {
-    /// Empty unless this is a node.
-    spec: OnceLock<TrustSpec>,
+pub(crate) struct Trust {
+    me: Identity,
+    /// `None` unless this is a node.
+    spec: Option<TrustSpec>,
+    integrity: Mutex<Integrity>,
     is_distrusted: AtomicBool,
     /// The number of the next frame when a peer first accepted this process.
     accepted_at: OnceLock<u64>,
@@ -43,6 +46,7 @@ pub(super) struct TrustState {
     peers: Mutex<BTreeMap<NodeId, PeerMemory>>,
     disputed: RwLock<BTreeSet<ShardId>>,
     unconfirmed: RwLock<BTreeSet<ShardId>>,
+    confirmed: Notify,
 }
 
 struct PeerMemory {
@@ -53,15 +57,30 @@ struct PeerMemory {
 }
 
 /// The data of this node.
-impl Router {
-    pub(crate) fn check_trust_with(&self, spec: TrustSpec) {
-        assert!(self.trust.spec.set(spec).is_ok(), "a node is assembled once");
+impl Trust {
+    pub(crate) fn new(me: Identity, spec: Option<TrustSpec>) -> Self {
+        Trust {
+            me,
+            spec,
+            integrity: Mutex::default(),
+            is_distrusted: AtomicBool::new(false),
+            accepted_at: OnceLock::new(),
+            has_new_link: AtomicBool::new(false),
+            peers: Mutex::default(),
+            disputed: RwLock::default(),
+            unconfirmed: RwLock::default(),
+            confirmed: Notify::new(),
+        }
+    }
+
+    pub(super) fn integrity(&self) -> MutexGuard<'_, Integrity> {
+        self.integrity.lock()
     }
 
     /// Stops this node because it cannot trust its data. Only the first call counts.
     pub(crate) fn distrust(&self, distrust: Distrust) {
-        if let Some(spec) = self.trust.spec.get()
-            && !self.trust.is_distrusted.swap(true, Ordering::Relaxed)
+        if let Some(spec) = self.spec.as_ref()
+            && !self.is_distrusted.swap(true, Ordering::Relaxed)
         {
             (spec.stop)(distrust);
         }
@@ -69,9 +88,9 @@ impl Router {
 
     /// Stops this node because its directory lacks what the node has written.
     pub(crate) fn went_back(&self, cause: String) {
-        let Some(spec) = self.trust.spec.get() else { return };
+        let Some(spec) = self.spec.as_ref() else { return };
         // Together with a peer that knew no better, it may have elected a leader that lacks acknowledged writes.
-        let has_diverged = self.trust.accepted_at.get().is_some_and(|frame| (spec.next_frame)() > *frame);
+        let has_diverged = self.accepted_at.get().is_some_and(|frame| (spec.next_frame)() > *frame);
         self.distrust(Distrust { cause, has_diverged });
     }
 
@@ -85,33 +104,25 @@ impl Router {
         is_replaced
     }
 
-    pub(in crate::net) fn heals_under_any_name(&self) -> bool {
-        self.trust.spec.get().is_some_and(|spec| spec.heals_under_any_name)
+    pub(super) fn heals_under_any_name(&self) -> bool {
+        self.spec.as_ref().is_some_and(|spec| spec.heals_under_any_name)
     }
 
     /// Returns the watermark for a peer whose program has this level, if both sides know watermarks.
-    pub(in crate::net) fn watermark(&self, level: Level) -> Option<IntegrityMessage> {
-        let spec = self.trust.spec.get()?;
+    pub(crate) fn watermark(&self, level: Level) -> Option<IntegrityMessage> {
+        let spec = self.spec.as_ref()?;
         let mark = Watermark { process: spec.process, at_start: spec.first_frame, now: (spec.next_frame)() };
         (level.min(self.me.level) >= HEALING).then_some(IntegrityMessage::Watermark(mark))
     }
 
-    pub(crate) fn send_watermarks(&self) {
-        for node in self.connected() {
-            if let Some(mark) = self.watermark(self.level()) {
-                self.send_integrity(node, mark);
-            }
-        }
-    }
-
     /// Returns whether a peer has accepted a link of this node since the last call.
     pub(crate) fn take_new_link(&self) -> bool {
-        self.trust.has_new_link.swap(false, Ordering::Relaxed)
+        self.has_new_link.swap(false, Ordering::Relaxed)
     }
 
     /// Shows the heals and alarms of a new catalog.
     pub(super) fn follow_alarms(&self, before: &Catalog, catalog: &Catalog) {
-        self.update_integrity(|integrity| {
+let mut integrity = self.integrity();
             let heals = catalog.heals.get(&self.me.node);
             integrity.missing_replicas = catalog.vacancies.count as u64;
             integrity.heals = heals.map_or(0, |heals| heals.count);
@@ -128,15 +139,14 @@ impl Router {
                 let text =
                     format!("{causes}. Check whether writes are missing, then run `quorate alarm clear`");
                 integrity.alarms.insert(Alarm::Corrupt, text);
-            }
-        });
+}
     }
 
     /// Raises an alarm on this node, and logs it if its text is new.
     pub(crate) fn raise_alarm(&self, alarm: Alarm, text: String) {
-        let before = self.update_integrity(|integrity| integrity.alarms.insert(alarm, text.clone()));
+        let before = self.integrity().alarms.insert(alarm, text.clone());
         if before.as_ref() != Some(&text) {
-            tracing::error!(alarm = alarm.name(), "{text}");
+            tracing::error!(target: LOG, alarm = alarm.name(), "{text}");
         }
     }
 
@@ -145,26 +155,30 @@ impl Router {
     /// After a rollback of several machines, two logs can have different entries with equal indexes and terms. Raft
     /// takes such logs for equal, so the replica must not serve linearizable reads yet.
     pub(crate) fn is_unconfirmed(&self, shard: ShardId) -> bool {
-        self.trust.unconfirmed.read().contains(&shard)
+        self.unconfirmed.read().contains(&shard)
     }
 
     pub(crate) fn require_confirmation(&self, shard: ShardId) {
-        self.trust.unconfirmed.write().insert(shard);
+        self.unconfirmed.write().insert(shard);
     }
 
     pub(crate) fn confirm(&self, shard: ShardId) {
-        if self.trust.unconfirmed.write().remove(&shard) {
-            self.wake();
+        if self.unconfirmed.write().remove(&shard) {
+            self.confirmed.notify_waiters();
         }
+    }
+
+    pub(crate) async fn wait_for_confirmation(&self, shard: ShardId) {
+        wait_until(&self.confirmed, || (!self.is_unconfirmed(shard)).then_some(())).await;
     }
 
     /// Whether the replicas of a shard differ, and no majority of them agrees.
     pub(crate) fn is_disputed(&self, shard: ShardId) -> bool {
-        self.trust.disputed.read().contains(&shard)
+        self.disputed.read().contains(&shard)
     }
 
     pub(crate) fn set_disputed(&self, shard: ShardId, is_disputed: bool) {
-        let mut disputed = self.trust.disputed.write();
+        let mut disputed = self.disputed.write();
         if is_disputed {
             disputed.insert(shard);
         } else {
@@ -174,39 +188,14 @@ impl Router {
 }
 
 /// The messages of peers.
-impl Router {
-    /// Sends a message to this node or to another. It may be lost.
-    pub(crate) fn send_integrity(&self, to: NodeId, message: IntegrityMessage) {
-        if to == self.me.node {
-            self.deliver_integrity(to, message);
-        } else if let Some(link) = self.outbound(to).filter(|link| link.is_connected()) {
-            let _ = link.try_send(message);
-        }
-    }
-
-    /// Passes on the messages of comparisons. An actor that is not running takes part in the next comparison.
-    pub(in crate::net) fn deliver_integrity(&self, from: NodeId, message: IntegrityMessage) {
-        let Some(spec) = self.trust.spec.get() else { return };
-        match message {
-            IntegrityMessage::Compare { shard, index } => {
-                if let Some(applier) = spec.appliers.get(&shard) {
-                    let _ = applier.tell(TakeDigest(index));
-                }
-            }
-            IntegrityMessage::Digest(digest) if spec.appliers.contains_key(&digest.shard) => {
-                let _ = spec.auditor.tell(DigestTaken(from, digest));
-            }
-            _ => {}
-        }
-    }
-
+impl Trust {
     /// Handles the answer of a peer to a watermark of this node.
-    pub(in crate::net) fn receive_standing(&self, from: NodeId, message: &IntegrityMessage) {
-        let Some(spec) = self.trust.spec.get() else { return };
+    pub(super) fn receive_standing(&self, from: NodeId, message: &IntegrityMessage) {
+        let Some(spec) = self.spec.as_ref() else { return };
         match message {
             IntegrityMessage::Accepted => {
-                self.trust.accepted_at.get_or_init(&spec.next_frame);
-                self.trust.has_new_link.store(true, Ordering::Relaxed);
+                self.accepted_at.get_or_init(&spec.next_frame);
+                self.has_new_link.store(true, Ordering::Relaxed);
             }
             IntegrityMessage::WentBack => self.went_back(format!(
                 "{} has lost acknowledged writes: {from} remembers writes that its data directory lacks, which was \
@@ -218,12 +207,12 @@ impl Router {
     }
 
     /// Whether the last process of a node that was accepted is still connected.
-    pub(in crate::net) fn has_process_of(&self, node: NodeId) -> bool {
-        self.trust.peers.lock().get(&node).is_some_and(|known| known.connection.strong_count() > 0)
+    pub(super) fn has_process_of(&self, node: NodeId) -> bool {
+        self.peers.lock().get(&node).is_some_and(|known| known.connection.strong_count() > 0)
     }
 
     /// Checks a watermark that has arrived over `connection`.
-    pub(in crate::net) fn check_watermark(
+    pub(super) fn check_watermark(
         &self,
         node: NodeId,
         store: u64,
@@ -233,7 +222,7 @@ impl Router {
     ) -> Standing {
         let first =
             || PeerMemory { store, remembered: Remembered::new(mark, address), connection: Weak::new() };
-        let mut peers = self.trust.peers.lock();
+        let mut peers = self.peers.lock();
         let known = peers.entry(node).or_insert_with(first);
         if known.store != store {
             *known = first();

@@ -48,7 +48,7 @@ impl<'a> WatermarkCheck<'a> {
         address: String,
     ) -> Self {
         // A copy of a running node must not take over its address.
-        if !router.has_process_of(node) {
+        if !router.trust.has_process_of(node) {
             router.set_address(node, &address);
         }
         WatermarkCheck {
@@ -80,7 +80,7 @@ impl<'a> WatermarkCheck<'a> {
 
     fn check(&mut self, mark: Watermark) -> Result<(), AlreadyConnected> {
         let node = self.node;
-        match self.router.check_watermark(node, self.store, &self.address, mark, &self.connection) {
+        match self.router.trust.check_watermark(node, self.store, &self.address, mark, &self.connection) {
             Standing::Twin => return Err(AlreadyConnected(node)),
             Standing::WentBack => {
                 self.state = State::WentBack;
@@ -93,7 +93,7 @@ impl<'a> WatermarkCheck<'a> {
                      Stop that process, then run `quorate alarm clear`",
                     printable(&address)
                 );
-                self.router.raise_alarm(Alarm::ClonedNode, text);
+                self.router.trust.raise_alarm(Alarm::ClonedNode, text);
             }
             Standing::Current => {}
         }

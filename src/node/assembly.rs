@@ -66,6 +66,7 @@ use crate::net::opening::OpenError;
 use crate::net::peer_urls::PeerUrls;
 use crate::net::router::{Router, Service};
 use crate::net::transport::Transport;
+use crate::net::trust::{Trust, TrustSpec};
 use crate::storage::{OpenDir, Recovered, is_full};
 
 /// The name of the root supervisor.
@@ -162,7 +163,9 @@ impl Node {
         let registry = Registry::new(environment.random());
         let public_registry = compat::supervision::Registry::wrap(&registry);
         let watchdog = environment.start_watchdog(&config, &public_registry).map_err(no_thread)?;
-        let router = router(&config, id, store, map, files.read_catalog()?);
+        let process = environment.random();
+        let trust = auditor::trust_spec(&config, storage.wal.clone(), files.clone(), fatal_errors.clone(), process);
+        let router = router(&config, id, store, map, files.read_catalog()?, trust);
         #[cfg(feature = "simulation")]
         if environment.has_virtual_time() {
             router.passwords.run_inline();
@@ -337,7 +340,7 @@ async fn assemble(
 
     shared.router.set_replaying(shared.host_state.presence(system.shard) == Presence::Here);
 
-    let auditor = auditor::auditor(shared, &shards, files.clone(), environment.random());
+    let auditor = auditor::auditor(shared, &shards);
     let hosted = shards.clone();
     let replica = Arc::new(move |shard: ShardId, state| AnyChild::from(hosted[&shard].replica(state)));
     let timeout = settings::progress_timeout(settings::hang_timeout(config));
@@ -346,7 +349,7 @@ async fn assemble(
         if shared.host_state.presence(shard) == Presence::Here {
             let state = recovered.shards.remove(&shard).unwrap_or_default();
             if state.last().index > 0 && shared.router.level() >= HEALING {
-                shared.router.require_confirmation(shard);
+                shared.router.trust.require_confirmation(shard);
             }
             root = root.child(replica(shard, state));
         }
@@ -432,7 +435,7 @@ async fn assemble(
 
 /// Creates the router. It accepts the nodes of the map, each with the data directory that is recorded there. Before the
 /// cluster exists, it accepts only founders.
-fn router(config: &Config, id: NodeId, store: u64, map: Option<ClusterMap>, catalog: Catalog) -> Arc<Router> {
+fn router(config: &Config, id: NodeId, store: u64, map: Option<ClusterMap>, catalog: Catalog, trust: TrustSpec) -> Arc<Router> {
     let me = Identity {
         cluster: config.cluster.id.clone(),
         node: id,
@@ -441,7 +444,7 @@ fn router(config: &Config, id: NodeId, store: u64, map: Option<ClusterMap>, cata
         level: config.internal.level,
     };
     let nodes = config.cluster.nodes.iter().map(|node| (node.id, node.address.clone()));
-    let router = Router::new(me, nodes);
+    let router = Router::with_trust(me.clone(), nodes, Trust::new(me, Some(trust)));
     let is_etcd = config.etcd.logins_end_trust;
     let has_authority = !config.etcd.client_authority.as_os_str().is_empty();
     router.shares_authority.store(is_etcd, Ordering::Relaxed);

@@ -22,6 +22,7 @@ use self::contents::Contents;
 use self::site::{PORT, Settings, Site};
 use super::run::{Broken, Outcome, PROGRESS, RunPlan};
 use super::trace::{Kind, Who};
+use crate::net::health::probe_health;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::health::Unready;
 use crate::logic::ids::NodeId;
@@ -172,7 +173,7 @@ impl Run {
             return Err((KNOWS_SUCCESSOR, "the switch of the old cluster can be turned off".to_owned()));
         }
         let router = self.old.cluster.router(NodeId(1)).ok_or_else(|| failed("n1 is down"))?;
-        match router.probe_health(None).await.ready(NodeId(1)) {
+        match probe_health(&router, None).await.ready(NodeId(1)) {
             Err(Unready::Replaced) => Ok(()),
             ready => Err((KNOWS_SUCCESSOR, format!("the readiness of n1 is {ready:?}"))),
         }

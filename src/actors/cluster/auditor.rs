@@ -58,15 +58,19 @@ impl Auditor {
         if router.level() < HEALING {
             return;
         }
-        router.send_watermarks();
+        if let Some(mark) = router.trust.watermark(router.level()) {
+            for node in router.connected() {
+                router.send_integrity(node, mark.clone());
+            }
+        }
         self.until_comparison = self.until_comparison.saturating_sub(TICK);
-        let is_due = router.take_new_link() || self.until_comparison.is_zero();
+        let is_due = router.trust.take_new_link() || self.until_comparison.is_zero();
         if is_due {
             self.until_comparison = *compare_interval;
         }
         for peer in peers.iter() {
-            let is_unconfirmed = router.is_unconfirmed(peer.shard);
-            if is_due || is_unconfirmed || router.is_disputed(peer.shard) {
+            let is_unconfirmed = router.trust.is_unconfirmed(peer.shard);
+            if is_due || is_unconfirmed || router.trust.is_disputed(peer.shard) {
                 // This node may have no replica of the shard.
                 let _ = peer.compare.tell(StartComparison);
             }
@@ -97,7 +101,7 @@ async fn check_not_ahead(router: Arc<Router>, peer: AuditedPeer) {
              acknowledged writes",
             status.commit, commit.index
         );
-        router.distrust(Distrust { cause, has_diverged: true });
+        router.trust.distrust(Distrust { cause, has_diverged: true });
     }
 }
 
@@ -151,31 +155,31 @@ impl Handler<DigestTaken> for Auditor {
         };
         match finding {
             Finding::Majority { diverged } if diverged.contains(&me) => {
-                router.set_disputed(shard, true);
+                router.trust.set_disputed(shard, true);
                 let cause = format!("{me} had other data than the majority of {shard} at entry {index}");
-                router.distrust(Distrust { cause, has_diverged: true });
+                router.trust.distrust(Distrust { cause, has_diverged: true });
             }
             Finding::Majority { diverged } => {
-                router.set_disputed(shard, false);
-                router.confirm(shard);
+                router.trust.set_disputed(shard, false);
+                router.trust.confirm(shard);
                 if !diverged.is_empty() {
                     let nodes = diverged.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
                     let text = format!(
                         "{nodes} had other data than the majority of {shard}. Check whether writes are missing, \
                          then run `quorate alarm clear`"
                     );
-                    router.raise_alarm(Alarm::Corrupt, text);
+                    router.trust.raise_alarm(Alarm::Corrupt, text);
                     // An idle shard compares the same index again, and the alarm may have been cleared by then.
                     self.comparisons.remove(&shard);
                 }
             }
             Finding::Dispute => {
-                router.set_disputed(shard, true);
+                router.trust.set_disputed(shard, true);
                 let text = format!(
                     "replicas of {shard} had different data, and the shard refuses writes while no majority agrees. \
                      Start all its nodes, and keep their data directories; see docs/healing.md"
                 );
-                router.raise_alarm(Alarm::Corrupt, text);
+                router.trust.raise_alarm(Alarm::Corrupt, text);
             }
         }
     }

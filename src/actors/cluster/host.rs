@@ -187,7 +187,7 @@ impl Host {
             self.adopt(map, ctx);
         }
         let Some(map) = self.spec.router.map() else { return self.bootstrap(ctx) };
-        if self.spec.router.stop_if_replaced(&map) {
+        if self.spec.router.trust.stop_if_replaced(&map) {
             return;
         }
         let connected = self.spec.router.connected();
@@ -228,7 +228,7 @@ impl Host {
 
     fn adopt(&mut self, map: ClusterMap, ctx: &mut Context<Self>) {
         let is_newer = self.spec.router.map().is_none_or(|known| known.number < map.number);
-        if !is_newer || self.spec.router.stop_if_replaced(&map) {
+        if !is_newer || self.spec.router.trust.stop_if_replaced(&map) {
             return;
         }
         if self.spec.router.map().is_some() {

@@ -7,6 +7,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::{CallContext, Gateway};
+use crate::net::health::measure_health;
 use crate::logic::access::Need;
 use crate::logic::cluster::CatalogChange;
 use crate::logic::etcd::proto::{AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
@@ -119,7 +120,7 @@ impl CallContext<'_> {
             nodes.into_iter().zip(answers).filter_map(|(node, is_full)| is_full.then_some(node)).collect();
         if !full.is_empty()
             && let Some(shard) =
-                router.measure_health(Some(self.keys.shard)).await.shards.get(&self.keys.shard)
+                measure_health(router, Some(self.keys.shard)).await.shards.get(&self.keys.shard)
             && shard.commits == Commits::Yes
         {
             full.retain(|node| *node == router.me().node || shard.replicas.get(node) == Some(&Ok(())));

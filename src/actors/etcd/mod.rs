@@ -49,6 +49,7 @@ pub(crate) use self::feed::Feed;
 pub(crate) use self::monitor::Monitor;
 use self::monitor::MonitorState;
 use self::restores::Restores;
+use crate::net::health::measure_health;
 use crate::actors::shard::watching::WatchMessage;
 use crate::logic::access::{AccountChange, Principal};
 use crate::logic::clerk_error::ClerkError;
@@ -308,7 +309,7 @@ impl Service for Gateway {
     fn metrics(self: Arc<Self>) -> LocalBoxFuture<'static, String> {
         Box::pin(async move {
             let spec = &self.spec;
-            let health = spec.router.measure_health(Some(spec.keys.shard)).await;
+            let health = measure_health(&spec.router, Some(spec.keys.shard)).await;
             let replica = self.local_status().await;
             let has_leader = match &replica {
                 Some(replica) => replica.leader.is_some(),

@@ -164,7 +164,7 @@ impl Monitor {
             };
             // A replica that has started meanwhile reports the mode itself.
             if !gateway.spec.replica.is_up() {
-                gateway.spec.router.note_store_mode(gateway.spec.keys.shard, mode);
+                gateway.spec.router.modes.note_store_mode(gateway.spec.keys.shard, mode);
             }
             Some(true)
         };
@@ -208,17 +208,17 @@ impl Monitor {
         let gateway = self.gateway.clone();
         let seen = gateway.spec.router.rights();
         let level = gateway.spec.router.level();
-        let mode = gateway.spec.router.store_mode(gateway.spec.keys.shard);
+        let mode = gateway.spec.router.modes.store_mode(gateway.spec.keys.shard);
         gateway.monitored.changed.notify_waiters();
         self.retire_clerks(ctx);
         let change = async move {
             let router = &gateway.spec.router;
-            let has_changed = || {
-                router.rights().differ_from(&seen)
-                    || router.level() != level
-                    || router.store_mode(gateway.spec.keys.shard) != mode
-            };
-            router.wait_until(|| has_changed().then_some(())).await;
+            let has_changed = || router.rights().differ_from(&seen) || router.level() != level;
+            tokio::select! {
+                biased;
+                () = router.wait_until(|| has_changed().then_some(())) => {}
+                () = router.modes.wait_for_change(gateway.spec.keys.shard, &mode) => {}
+            }
         };
         ctx.spawn(change.into_actor(self).map(|(), monitor, ctx| monitor.follow_users(ctx)));
     }

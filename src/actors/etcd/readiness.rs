@@ -6,6 +6,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::Gateway;
+use crate::net::health::probe_health;
 use crate::logic::health::{Commits, Unready};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::Revision;
@@ -82,7 +83,7 @@ impl Gateway {
 
     async fn check_health(&self, check: Check) -> Result<(), Unhealthy> {
         let router = &self.spec.router;
-        let health = router.probe_health(Some(self.spec.keys.shard)).await;
+        let health = probe_health(router, Some(self.spec.keys.shard)).await;
         if check == Check::Put && health.shards.values().any(|shard| shard.commits == Commits::OnlyDeletes) {
             return Err(Unhealthy::Full);
         }

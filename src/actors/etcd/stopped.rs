@@ -11,7 +11,7 @@ const READ_ONLY: Status =
 impl Gateway {
     /// Checks that a stream can go on. Clients would silently reconnect after the code `Unavailable`.
     pub(super) fn check_not_replaced(&self) -> Result<(), Status> {
-        match self.spec.router.successor(self.spec.keys.shard) {
+        match self.spec.router.modes.successor(self.spec.keys.shard) {
             Some(successor) => Err(Status::new(Code::FailedPrecondition, successor.refusal().to_string())),
             None => Ok(()),
         }
@@ -33,7 +33,7 @@ impl CallContext<'_> {
         let is_held_back =
             |mode: StoreMode| mode == StoreMode::ReadOnly && mode.check(command, |_| false).is_err();
         // This node may not have seen the end of the mode yet.
-        if is_held_back(self.gateway.spec.router.store_mode(self.keys.shard))
+        if is_held_back(self.gateway.spec.router.modes.store_mode(self.keys.shard))
             && is_held_back(Box::pin(self.gateway.current_mode()).await?)
         {
             return Err(READ_ONLY);

@@ -289,7 +289,7 @@ impl RaftPeer {
             self.successor = if change.leader.is_none() { successor.or(self.successor) } else { None };
             let leads = change.role == Role::Leader;
             // Reads wait for this comparison.
-            self.is_comparison_due |= leads && self.replica.router.is_unconfirmed(self.replica.shard);
+            self.is_comparison_due |= leads && self.replica.router.trust.is_unconfirmed(self.replica.shard);
             let leader = change.leader.or(self.successor);
             let takeover = self.core.predecessor().map(|(last_index, silence)| Takeover {
                 last_index,
@@ -471,7 +471,7 @@ impl Handler<PeerMessage> for RaftPeer {
                     }
                 }
             }
-            PeerMessage::Propose(proposals) if self.replica.router.is_disputed(self.replica.shard) => {
+            PeerMessage::Propose(proposals) if self.replica.router.trust.is_disputed(self.replica.shard) => {
                 let refusal = raft::Refusal::Busy { limit: DISPUTE };
                 let refused = proposals.iter().map(|proposal| (proposal.id, refusal)).collect();
                 self.report_results(Vec::new(), refused, Vec::new());
@@ -533,7 +533,7 @@ impl RaftPeer {
         let node = router.me().node;
         let shard = self.replica.shard;
         match loss {
-            DataLoss::Here { leader, acknowledged, last } => router.went_back(format!(
+            DataLoss::Here { leader, acknowledged, last } => router.trust.went_back(format!(
                 "{node} has lost acknowledged writes: it confirmed to {leader} that it has the log of {shard} up to \
                  entry {acknowledged}, but its log ends at {last} and does not contain them. The data directory was \
                  damaged or replaced by an older copy"
@@ -543,7 +543,7 @@ impl RaftPeer {
                     "the log of {leader}, which leads {shard}, contradicts the log of {node}, which is committed up \
                      to {committed}: other nodes have lost acknowledged writes"
                 );
-                router.distrust(Distrust { cause, has_diverged: true });
+                router.trust.distrust(Distrust { cause, has_diverged: true });
             }
         }
     }

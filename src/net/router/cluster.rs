@@ -72,7 +72,7 @@ impl Router {
             let is_new = catalog.supersedes(known)
                 || (catalog.is_awaited && self.map().is_none() && known.number == 0);
             if is_new {
-                self.follow_alarms(known, &catalog);
+                self.trust.follow_alarms(known, &catalog);
                 for (node, entry) in peers.iter_mut() {
                     entry.healed_since = catalog.healed_since(*node);
                 }

@@ -1,18 +1,23 @@
-//! Assembles the auditor, and gives the router what it needs to check the data of the node.
+//! Assembles the auditor, and the checks of the data of the node.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use actix_supervision::{ActorSlot, Child};
+use actix_supervision::{ActorSlot, Child, Port};
+use tokio::sync::mpsc::UnboundedSender;
 
 use super::shard::Shard;
 use super::shared::Shared;
 use crate::actors::cluster::auditor::{AuditedPeer, Auditor, AuditorSpec};
 use crate::actors::cluster::host_state::Presence;
 use crate::logic::cluster::Distrust;
-use crate::logic::ids::ShardId;
-use crate::net::router::TrustSpec;
+use crate::logic::ids::{NodeId, ShardId};
+use crate::net::router::Sink;
+use crate::net::trust::TrustSpec;
+use crate::node::config::Config;
+use crate::storage::WalHandle;
+use crate::messages::integrity::{DigestTaken, IntegrityMessage, TakeDigest};
 use crate::node::exit::Failure;
 use crate::node::machine::environment::NodeFiles;
 
@@ -20,16 +25,13 @@ use crate::node::machine::environment::NodeFiles;
 const LOG: &str = "quorate::node::auditor";
 
 /// `process` is a random number. No actor may have written to the log yet.
-pub(super) fn auditor(
-    shared: &Shared,
-    shards: &BTreeMap<ShardId, Arc<Shard>>,
+pub(super) fn trust_spec(
+    config: &Config,
+    wal: WalHandle,
     files: Arc<dyn NodeFiles>,
+    failures: UnboundedSender<Failure>,
     process: u64,
-) -> Child<Auditor> {
-    let Shared { router, config, .. } = shared;
-    let slot = ActorSlot::new("auditor");
-    let wal = shared.storage.wal.clone();
-    let failures = shared.fatal_errors.clone();
+) -> TrustSpec {
     let stop = move |distrust: Distrust| {
         // The files look intact, so after a restart only this record keeps the node from voting.
         if let Err(error) = files.write_distrust(Some(&distrust)) {
@@ -37,15 +39,40 @@ pub(super) fn auditor(
         }
         let _ = failures.send(Failure::distrusted(&distrust));
     };
-    router.check_trust_with(TrustSpec {
+    TrustSpec {
         process,
         first_frame: wal.first_frame(),
         next_frame: Box::new(move || wal.next_frame()),
         stop: Box::new(stop),
         heals_under_any_name: config.healing.enabled && config.member.found_with_majority,
-        appliers: shards.iter().map(|(id, shard)| (*id, shard.applier.port())).collect(),
-        auditor: slot.port(),
-    });
+    }
+}
+
+/// Passes on the messages of comparisons. An actor that is not running takes part in the next comparison.
+fn comparisons(
+    appliers: BTreeMap<ShardId, Port<TakeDigest>>,
+    auditor: Port<DigestTaken>,
+) -> Sink<(NodeId, IntegrityMessage)> {
+    Arc::new(move |messages| {
+        for (from, message) in messages {
+            match message {
+                IntegrityMessage::Compare { shard, index } if let Some(applier) = appliers.get(&shard) => {
+                    let _ = applier.tell(TakeDigest(index));
+                }
+                IntegrityMessage::Digest(digest) if appliers.contains_key(&digest.shard) => {
+                    let _ = auditor.tell(DigestTaken(from, digest));
+                }
+                _ => {}
+            }
+        }
+    })
+}
+
+pub(super) fn auditor(shared: &Shared, shards: &BTreeMap<ShardId, Arc<Shard>>) -> Child<Auditor> {
+    let Shared { router, config, .. } = shared;
+    let slot = ActorSlot::new("auditor");
+    let appliers = shards.iter().map(|(id, shard)| (*id, shard.applier.port())).collect();
+    router.register_comparisons(comparisons(appliers, slot.port()));
 
     let is_missing = |shard: &ShardId| {
         router.should_have_replica(*shard) && shared.host_state.presence(*shard) != Presence::Here

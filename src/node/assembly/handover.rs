@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use crate::net::health::probe_health;
 use crate::actors::cluster::admin::ShardPorts;
 use crate::logic::health::Unready;
 use crate::logic::ids::{Index, NodeId, ShardId};
@@ -37,7 +38,7 @@ pub(super) async fn wait_until_ready(shards: Vec<ShardPorts>, router: Arc<Router
     // A service manager kills a node that does not finish its start. That would free no space, and a replaced cluster
     // must run to be reopened.
     while !matches!(
-        router.probe_health(None).await.ready(router.me().node),
+        probe_health(&router, None).await.ready(router.me().node),
         Ok(()) | Err(Unready::NoSpace | Unready::Replaced)
     ) {
         sleep(START_INTERVAL).await;

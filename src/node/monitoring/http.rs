@@ -37,6 +37,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{interval, timeout};
 
 use self::connection::Activity;
+use crate::net::health::probe_health;
 use crate::actors::common::listener::{ServeConnection, bind, server_on};
 use crate::client::{Client, ClientOptions};
 use crate::logic::access::{Need, Principal, Token};
@@ -320,7 +321,7 @@ async fn live() -> &'static str {
 
 /// Succeeds if this node can serve. The read shows that its main port and a store answer, too.
 async fn ready(State(state): State<Arc<AppState>>) -> Result<&'static str, Refusal> {
-    let health = state.shared.router.probe_health(None).await;
+    let health = probe_health(&state.shared.router, None).await;
     health.ready(state.shared.node).map_err(|_| unavailable("not ready"))?;
     let shard =
         state.shared.router.map().and_then(|map| {

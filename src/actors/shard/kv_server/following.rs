@@ -70,7 +70,7 @@ impl KvServer {
             (Some(leader), Some(answers))
                 if batch.followers.is_empty()
                     && router.level() >= REPLICA_READS
-                    && !router.is_unconfirmed(self.replica.shard) =>
+                    && !router.trust.is_unconfirmed(self.replica.shard) =>
             {
                 router.ask(leader, None, self.replica.shard, RequestBody::ReadIndex, answers)
             }

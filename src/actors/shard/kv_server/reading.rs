@@ -109,7 +109,7 @@ impl KvServer {
         let router = self.replica.router.clone();
         let shard = self.replica.shard;
         let confirmed =
-            async move { router.wait_until(|| (!router.is_unconfirmed(shard)).then_some(())).await };
+            async move { router.trust.wait_for_confirmation(shard).await };
         ctx.spawn(confirmed.into_actor(self).map(|(), server, _| server.request_barrier_for_all()));
     }
 
@@ -125,8 +125,8 @@ impl KvServer {
         if !self.leadership.leads {
             return self.ask_leader(batch);
         }
-        if self.replica.router.is_unconfirmed(self.replica.shard) {
-            if self.replica.router.is_disputed(self.replica.shard) {
+        if self.replica.router.trust.is_unconfirmed(self.replica.shard) {
+            if self.replica.router.trust.is_disputed(self.replica.shard) {
                 return self.refuse_reads(batch, ProposalError::Busy(DISPUTE));
             }
             return self.reads.linearizable.append(batch);

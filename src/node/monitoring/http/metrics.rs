@@ -3,6 +3,7 @@
 use prometheus::{GaugeVec, IntCounterVec, Opts, Registry, TextEncoder};
 
 use super::{AppState, with_paths};
+use crate::net::health::measure_health;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::NodeId;
 use crate::logic::mapreduce::coordinator::JobState;
@@ -40,7 +41,7 @@ pub(super) async fn text(state: &AppState) -> Result<String, ClerkError> {
     let families = [metrics.0.gather(), state.shared.timings.own_log_writes()].concat();
     let router = &state.shared.router;
     let health =
-        health_metrics(router, &router.measure_health(None).await, |shard| format!("shard=\"{}\"", shard.0));
+        health_metrics(router, &measure_health(router, None).await, |shard| format!("shard=\"{}\"", shard.0));
     Ok(TextEncoder::new().encode_to_string(&families).expect("metrics are text") + &health)
 }
 
