@@ -51,8 +51,6 @@ pub struct Machine {
     started_at_ms: Arc<AtomicU64>,
     store: Cell<u64>,
     is_rolled_back: Cell<bool>,
-    /// The references to the disks that ended processes have left behind. A kill drops tasks, but not reference cycles.
-    stale_references: Cell<usize>,
     memory_bytes: Arc<AtomicU64>,
     /// Its files besides the log and the snapshots.
     pub files: Arc<SimFiles>,
@@ -96,7 +94,6 @@ impl Machine {
             started_at_ms: Arc::default(),
             store: Cell::new(random.u64(1..)),
             is_rolled_back: Cell::new(false),
-            stale_references: Cell::new(0),
             memory_bytes: Arc::new(AtomicU64::new(u64::MAX)),
             files: Arc::default(),
             transport,
@@ -124,7 +121,6 @@ impl Machine {
     /// Handles the end of the process: the page cache survives.
     pub fn process_ended(&self) {
         self.disks().into_iter().for_each(SimDisk::process_crash);
-        self.stale_references.set(self.disk_references());
     }
 
     /// The references to the disks besides those of this machine.
@@ -151,7 +147,6 @@ impl Machine {
     /// Handles a power failure: any part of the unsynced data may be lost.
     pub fn power_failed(&self) {
         self.disks().into_iter().for_each(SimDisk::power_loss);
-        self.stale_references.set(self.disk_references());
     }
 }
 

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use super::Machine;
 use crate::logic::cluster::{Catalog, ClusterMap};
@@ -16,6 +16,9 @@ use crate::node::machine::environment::{Environment, NodeFiles};
 use crate::node::machine::identity::Owner;
 use crate::node::process::damaged::{DamagedNode, Healed};
 use crate::storage::{Disk, SimDisk};
+
+/// Longer than any injected hang, and shorter than the wait of a scenario for a heal.
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(25);
 
 const WORKS: &str = "no fault is planned for the disk";
 
@@ -80,7 +83,9 @@ impl Machine {
         let damaged =
             DamagedNode::new(config, Some(node), Some(owner), &*self.files, &failure, new_store, unix_ms);
         // The tasks of the stopped node must have ended, and with them its listener.
-        while self.disk_references() > self.stale_references.get() {
+        let deadline = Instant::now() + RELEASE_TIMEOUT;
+        while self.disk_references() > 0 {
+            assert!(Instant::now() < deadline, "a node that has ended must leave no reference to its disks");
             sleep(Duration::from_millis(5)).await;
         }
         let healed = damaged.wait(config, &*self.transport).await;

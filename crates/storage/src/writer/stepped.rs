@@ -94,3 +94,14 @@ impl SteppedLog {
         Completed(self.writer.later.replace(Vec::new()).unwrap_or_default())
     }
 }
+
+impl Drop for SteppedLog {
+    /// A completion may hold a handle of this log, so the queue would keep itself alive, and the disks with it.
+    fn drop(&mut self) {
+        let mut queue = self.writer.shared.queue.lock();
+        queue.stopped = true;
+        let lost = (std::mem::take(&mut queue.items), queue.waker.take());
+        drop(queue);
+        drop(lost);
+    }
+}
