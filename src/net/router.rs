@@ -26,13 +26,13 @@ use super::budget::Memory;
 use super::handshake::Identity;
 use super::outbound::Outbound;
 use super::trust::Trust;
-use crate::messages::integrity::IntegrityMessage;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::integrity::Integrity;
 use crate::logic::raft::membership::Membership;
 use crate::logic::raft::message::Envelope;
 use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Request, RequestBody, Response, ServerError};
+use crate::messages::integrity::IntegrityMessage;
 use crate::messages::wire::Packet;
 
 /// Delivers messages to an actor of this process, in order and without blocking.
@@ -83,7 +83,11 @@ impl Router {
         Router::with_trust(me.clone(), nodes, Trust::new(me, None))
     }
 
-    pub(crate) fn with_trust(me: Identity, nodes: impl IntoIterator<Item = (NodeId, String)>, trust: Trust) -> Arc<Self> {
+    pub(crate) fn with_trust(
+        me: Identity,
+        nodes: impl IntoIterator<Item = (NodeId, String)>,
+        trust: Trust,
+    ) -> Arc<Self> {
         let peers = nodes.into_iter().map(|(node, address)| (node, PeerEntry::at(address))).collect();
         Arc::new(Router {
             me,
@@ -208,7 +212,8 @@ impl Router {
     pub fn deliver_asks(&self, asks: Vec<Ask>) {
         for (service, asks) in group_by_address(asks, Ask::service) {
             #[cfg(feature = "server")]
-            let asks = if service == Service::Admin { super::health::note_requests(self, asks) } else { asks };
+            let asks =
+                if service == Service::Admin { super::health::note_requests(self, asks) } else { asks };
             let sink = self.services.read().get(&service).cloned();
             match sink {
                 Some(sink) => sink(asks),

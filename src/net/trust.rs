@@ -122,24 +122,22 @@ impl Trust {
 
     /// Shows the heals and alarms of a new catalog.
     pub(super) fn follow_alarms(&self, before: &Catalog, catalog: &Catalog) {
-let mut integrity = self.integrity();
-            let heals = catalog.heals.get(&self.me.node);
-            integrity.missing_replicas = catalog.vacancies.count as u64;
-            integrity.heals = heals.map_or(0, |heals| heals.count);
-            integrity.last_heal_unix_ms =
-                heals.and_then(|heals| heals.replaced.last()).map(|(_, at_ms)| *at_ms);
-            if catalog.alarms_cleared != before.alarms_cleared {
-                integrity.alarms.clear();
-            }
-            let describe =
-                |(node, cause)| format!("{cause}; the old files of {node} are in its folder set-aside");
-            let causes: Vec<String> = catalog.diverged.iter().map(describe).collect();
-            if !causes.is_empty() {
-                let causes = causes.join(". ");
-                let text =
-                    format!("{causes}. Check whether writes are missing, then run `quorate alarm clear`");
-                integrity.alarms.insert(Alarm::Corrupt, text);
-}
+        let mut integrity = self.integrity();
+        let heals = catalog.heals.get(&self.me.node);
+        integrity.missing_replicas = catalog.vacancies.count as u64;
+        integrity.heals = heals.map_or(0, |heals| heals.count);
+        integrity.last_heal_unix_ms = heals.and_then(|heals| heals.replaced.last()).map(|(_, at_ms)| *at_ms);
+        if catalog.alarms_cleared != before.alarms_cleared {
+            integrity.alarms.clear();
+        }
+        let describe =
+            |(node, cause)| format!("{cause}; the old files of {node} are in its folder set-aside");
+        let causes: Vec<String> = catalog.diverged.iter().map(describe).collect();
+        if !causes.is_empty() {
+            let causes = causes.join(". ");
+            let text = format!("{causes}. Check whether writes are missing, then run `quorate alarm clear`");
+            integrity.alarms.insert(Alarm::Corrupt, text);
+        }
     }
 
     /// Raises an alarm on this node, and logs it if its text is new.

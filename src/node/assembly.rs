@@ -164,7 +164,8 @@ impl Node {
         let public_registry = compat::supervision::Registry::wrap(&registry);
         let watchdog = environment.start_watchdog(&config, &public_registry).map_err(no_thread)?;
         let process = environment.random();
-        let trust = auditor::trust_spec(&config, storage.wal.clone(), files.clone(), fatal_errors.clone(), process);
+        let trust =
+            auditor::trust_spec(&config, storage.wal.clone(), files.clone(), fatal_errors.clone(), process);
         let router = router(&config, id, store, map, files.read_catalog()?, trust);
         #[cfg(feature = "simulation")]
         if environment.has_virtual_time() {
@@ -435,7 +436,14 @@ async fn assemble(
 
 /// Creates the router. It accepts the nodes of the map, each with the data directory that is recorded there. Before the
 /// cluster exists, it accepts only founders.
-fn router(config: &Config, id: NodeId, store: u64, map: Option<ClusterMap>, catalog: Catalog, trust: TrustSpec) -> Arc<Router> {
+fn router(
+    config: &Config,
+    id: NodeId,
+    store: u64,
+    map: Option<ClusterMap>,
+    catalog: Catalog,
+    trust: TrustSpec,
+) -> Arc<Router> {
     let me = Identity {
         cluster: config.cluster.id.clone(),
         node: id,

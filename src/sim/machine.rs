@@ -8,7 +8,7 @@ use std::cell::{Cell, RefCell};
 use std::io;
 use std::rc::Rc;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -48,7 +48,7 @@ pub struct Machine {
     /// The start of the simulation.
     started_at: Instant,
     /// The Unix time in milliseconds at that start.
-    started_at_ms: Arc<AtomicU64>,
+    started_at_ms: Arc<AtomicI64>,
     store: Cell<u64>,
     is_rolled_back: Cell<bool>,
     memory_bytes: Arc<AtomicU64>,
@@ -114,8 +114,8 @@ impl Machine {
 
     /// Sets the wall clock to this Unix time.
     pub(super) fn set_wall_clock(&self, now: Duration) {
-        let at_start = now.saturating_sub(self.started_at.elapsed());
-        self.started_at_ms.store(at_start.as_millis() as u64, Ordering::Relaxed);
+        let at_start = now.as_millis() as i64 - self.started_at.elapsed().as_millis() as i64;
+        self.started_at_ms.store(at_start, Ordering::Relaxed);
     }
 
     /// Handles the end of the process: the page cache survives.
@@ -174,7 +174,10 @@ impl Environment for Machine {
     fn wall_clock(&self) -> WallClock {
         let started_at = self.started_at;
         let started_at_ms = self.started_at_ms.clone();
-        Arc::new(move || started_at_ms.load(Ordering::Relaxed) + started_at.elapsed().as_millis() as u64)
+        Arc::new(move || {
+            (started_at.elapsed().as_millis() as u64)
+                .saturating_add_signed(started_at_ms.load(Ordering::Relaxed))
+        })
     }
 
     fn identify(&self, _: &Config, _: NodeId) -> Result<NodeIdentity, Failure> {

@@ -23,13 +23,14 @@ pub(super) async fn run(plan: &RunPlan, mut random: Rng) -> Outcome {
     config.cluster.shards = plan.shards.unwrap_or_else(|| [1, 1, 2][random.usize(..3)]);
     config.healing.enabled = true;
     config.raft.election_timeout_ms = [300, 600][random.usize(..2)];
-    // No snapshots: see `rollbacks`.
-    config.storage.snapshot_after_log_bytes = 1 << 20;
+    let has_good_clocks = random.u8(..4) > 0;
+    config.storage.snapshot_after_log_bytes =
+        if has_good_clocks && random.bool() { 1 << 10 } else { 1 << 20 };
     // Only `names` is observed, because the monitor would report what the replicas have forgotten.
     let (result, cluster) = match plan.seed % 3 {
         0 => {
             let cluster = Cluster::start_unobserved(options);
-            (rollbacks::run(&cluster, &mut random).await, cluster)
+            (rollbacks::run(&cluster, has_good_clocks, &mut random).await, cluster)
         }
         1 => {
             let cluster = Cluster::start(options);
@@ -37,7 +38,6 @@ pub(super) async fn run(plan: &RunPlan, mut random: Rng) -> Outcome {
         }
         _ => {
             options.spares = 2;
-            options.config.storage.snapshot_after_log_bytes = [1 << 10, 1 << 20][random.usize(..2)];
             let cluster = Cluster::start_unobserved(options);
             (recoveries::run(&cluster, &mut random).await, cluster)
         }

@@ -7,7 +7,6 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 
 use super::{CallContext, Gateway};
-use crate::net::health::measure_health;
 use crate::logic::access::Need;
 use crate::logic::cluster::CatalogChange;
 use crate::logic::etcd::proto::{AlarmAction, AlarmMember, AlarmRequest, AlarmResponse, AlarmType};
@@ -18,6 +17,7 @@ use crate::logic::integrity::Alarm;
 use crate::logic::kv::Frozen;
 use crate::messages::admin::ShardStatus;
 use crate::messages::shard::{Freeze, ObservePeer, ReplicaStatus};
+use crate::net::health::measure_health;
 
 /// How long a replica may take to report. Checks of health list the alarms, and must not wait for a member that hangs.
 const TIMEOUT: Duration = Duration::from_secs(1);

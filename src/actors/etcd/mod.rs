@@ -49,7 +49,6 @@ pub(crate) use self::feed::Feed;
 pub(crate) use self::monitor::Monitor;
 use self::monitor::MonitorState;
 use self::restores::Restores;
-use crate::net::health::measure_health;
 use crate::actors::shard::watching::WatchMessage;
 use crate::logic::access::{AccountChange, Principal};
 use crate::logic::clerk_error::ClerkError;
@@ -74,6 +73,7 @@ use crate::messages::shard::FollowLeader;
 use crate::messages::shard::{Freeze, ObservePeer};
 use crate::net::budget::Memory;
 use crate::net::etcd::{Call, Check, Member, PortMetrics, Requests, Responses, Service, Unhealthy};
+use crate::net::health::measure_health;
 use crate::net::router::Router;
 use crate::net::wait::Unfinished;
 

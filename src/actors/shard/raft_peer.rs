@@ -26,6 +26,7 @@ use super::observer::Observation;
 use super::replica::Replica;
 use super::snapshot_schedule::Schedule;
 use super::snapshots::SnapshotIo;
+use crate::actors::common::clock::WallClock;
 use crate::logic::capacity::{Allowance, StoreLimit, Stored};
 use crate::logic::cluster::Distrust;
 use crate::logic::comparison::DISPUTE;
@@ -124,6 +125,8 @@ pub struct RaftPeer {
     full_since: Option<Duration>,
     /// Whether to start a comparison as soon as this replica leads.
     is_comparison_due: bool,
+    /// The source of new terms, from a start on stored data until this replica knows a leader.
+    term_clock: Option<WallClock>,
 }
 
 /// Sent by the actor to itself, and handled after the messages that are already in its mailbox.
@@ -177,6 +180,7 @@ impl RaftPeer {
             store_limits: BTreeMap::new(),
             full_since: None,
             is_comparison_due: false,
+            term_clock: None,
         }
     }
 

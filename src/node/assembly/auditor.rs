@@ -13,13 +13,13 @@ use crate::actors::cluster::auditor::{AuditedPeer, Auditor, AuditorSpec};
 use crate::actors::cluster::host_state::Presence;
 use crate::logic::cluster::Distrust;
 use crate::logic::ids::{NodeId, ShardId};
+use crate::messages::integrity::{DigestTaken, IntegrityMessage, TakeDigest};
 use crate::net::router::Sink;
 use crate::net::trust::TrustSpec;
 use crate::node::config::Config;
-use crate::storage::WalHandle;
-use crate::messages::integrity::{DigestTaken, IntegrityMessage, TakeDigest};
 use crate::node::exit::Failure;
 use crate::node::machine::environment::NodeFiles;
+use crate::storage::WalHandle;
 
 /// The log target, which users filter by.
 const LOG: &str = "quorate::node::auditor";

@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use crate::net::health::probe_health;
 use crate::actors::cluster::admin::ShardPorts;
 use crate::logic::health::Unready;
 use crate::logic::ids::{Index, NodeId, ShardId};
 use crate::messages::shard::{Freeze, ObservePeer, PeerMessage, ReplicaStatus};
+use crate::net::health::probe_health;
 use crate::net::router::Router;
 
 /// The log target, which users filter by.

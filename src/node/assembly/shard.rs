@@ -307,7 +307,8 @@ impl Factory {
             // makes this harmless if there is another leader, and the core respects the leases of others.
             core.step(Input::Campaign);
         }
-        Ok(RaftPeer::new(self.replica.clone(), spec, generation, core, snapshot, schedule))
+        let peer = RaftPeer::new(self.replica.clone(), spec, generation, core, snapshot, schedule);
+        Ok(peer.with_terms_from(shared.wall_clock.clone()))
     }
 }
 

@@ -37,13 +37,13 @@ use tokio::sync::Semaphore;
 use tokio::time::{interval, timeout};
 
 use self::connection::Activity;
-use crate::net::health::probe_health;
 use crate::actors::common::listener::{ServeConnection, bind, server_on};
 use crate::client::{Client, ClientOptions};
 use crate::logic::access::{Need, Principal, Token};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::Range;
 use crate::messages::admin::ActorStatus;
+use crate::net::health::probe_health;
 use crate::net::listener::{Listener, NewConnection};
 use crate::net::tls::admission::Admission;
 use crate::net::transport::{Arrival, Opening, Security, Stream};

@@ -1,8 +1,10 @@
 //! Machines go back to snapshots that were taken at different times. Two of them boot and accept a few writes, and then
 //! the third boots. Its log may be longer than theirs, and may have other entries under the same indexes and terms.
 //!
-//! If the late node is elected, it can still undo the new writes, in two ways that these runs leave out: it sends a
-//! snapshot, or the end of its log has old writes to the same key. See docs/healing.md#limits.
+//! In some runs the clocks go back, too, so that terms are used twice, and only the comparison of hashes protects the
+//! reads. Those runs take no snapshots, and the old writes go to another key. See docs/healing.md#limits.
+
+use std::time::Duration;
 
 use fastrand::Rng;
 use futures_util::future::try_join_all;
@@ -20,11 +22,14 @@ use crate::sim::trace::Who;
 const FRESH: &str = "a linearizable read sees the writes after a rollback";
 const NOTICED: &str = "a replica that has diverged stops, heals or raises an alarm";
 
+const RESTORE_TIME: Duration = Duration::from_secs(10);
+
 const KEY: &str = "owner";
 const NEW: &str = "new";
 
 /// Returns the number of reads that were served.
-pub(super) async fn run(cluster: &Cluster, random: &mut Rng) -> Result<u64, Broken> {
+pub(super) async fn run(cluster: &Cluster, has_good_clocks: bool, random: &mut Rng) -> Result<u64, Broken> {
+    let old_key = if has_good_clocks && random.bool() { KEY } else { "other" };
     let writer = writer_of(cluster).await;
     write(&writer, KEY, "old", 1).await?;
     sleep(2 * SECOND).await;
@@ -34,15 +39,19 @@ pub(super) async fn run(cluster: &Cluster, random: &mut Rng) -> Result<u64, Brok
             // The terms of these elections may be used a second time after the rollback.
             cluster.crash_all();
             cluster.nodes().into_iter().for_each(|node| cluster.start_node(node));
-            write(&writer, "other", "old", random.u32(1..20)).await?;
+            write(&writer, old_key, "old", random.u32(1..20)).await?;
         }
-        write(&writer, "other", "old", random.u32(..20)).await?;
+        write(&writer, old_key, "old", random.u32(..20)).await?;
         pause(random, 1000).await;
         volumes.push((node, cluster.machine(node).copy_volume()));
     }
     drop(writer);
     cluster.crash_all();
+    sleep(RESTORE_TIME).await;
     for (node, volume) in &volumes {
+        if !has_good_clocks {
+            cluster.machine(*node).set_wall_clock(Duration::ZERO);
+        }
         cluster.watch().fault(Who::Node(*node), "its volume is rolled back".to_owned());
         cluster.machine(*node).restore_volume(volume);
     }

@@ -31,6 +31,12 @@ impl Raft {
         }
     }
 
+    /// Makes this replica skip the terms below this one when it stands for election. Any value is safe.
+    #[doc(hidden)]
+    pub fn skip_terms_below(&mut self, term: Term) {
+        self.least_term = term.min(LIMIT / 2);
+    }
+
     /// Returns how many elections of this candidate in a row were not decided in time; 0 for other roles.
     pub(super) fn undecided_elections(&self) -> u32 {
         match self.state {
@@ -97,7 +103,7 @@ impl Raft {
     fn become_candidate(&mut self, transfer: bool) {
         assert!(!matches!(self.state, State::Leader(_)), "a leader must step down before it campaigns");
         self.reset_election_timer();
-        let term = self.hard_state.term + 1;
+        let term = (self.hard_state.term + 1).max(self.least_term);
         self.set_hard_state(HardState { term, vote: Some(self.config.id) });
         self.leader = None;
         self.confirmed_round = 0;

@@ -52,6 +52,8 @@ pub struct Raft {
     /// Present from an alarm about the leader until this replica knows a leader again.
     pub(super) succession: Option<Succession>,
     pub(super) election_at: Duration,
+    /// The least term in which this replica stands for election.
+    pub(super) least_term: Term,
     /// Whether the last message of the leader was an idle heartbeat, so that the next one may take longer.
     pub(super) leader_is_idle: bool,
     /// The highest heartbeat round of the current leader that this replica has confirmed.

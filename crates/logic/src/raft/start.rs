@@ -68,6 +68,7 @@ impl Raft {
             state: State::Follower,
             leader: None,
             election_at: Duration::ZERO,
+            least_term: 0,
             leader_is_idle: false,
             confirmed_round: 0,
             matched: 0,

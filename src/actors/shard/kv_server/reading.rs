@@ -108,8 +108,7 @@ impl KvServer {
     pub(super) fn await_confirmation(&mut self, ctx: &mut Context<Self>) {
         let router = self.replica.router.clone();
         let shard = self.replica.shard;
-        let confirmed =
-            async move { router.trust.wait_for_confirmation(shard).await };
+        let confirmed = async move { router.trust.wait_for_confirmation(shard).await };
         ctx.spawn(confirmed.into_actor(self).map(|(), server, _| server.request_barrier_for_all()));
     }
 

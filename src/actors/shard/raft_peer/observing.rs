@@ -53,7 +53,9 @@ impl RaftPeer {
         let router = self.replica.router.clone();
         let clock = self.replica.clock.clone();
         // A full disk is reported by the limit of the store, and any other error ends the process.
-        self.replica.wal.submit(batch, Box::new(move |_| router.health.disk_evidence().end_test(clock.now())));
+        self.replica
+            .wal
+            .submit(batch, Box::new(move |_| router.health.disk_evidence().end_test(clock.now())));
     }
 
     fn status(&self) -> ReplicaStatus {

@@ -3,13 +3,13 @@
 use prometheus::{GaugeVec, IntCounterVec, Opts, Registry, TextEncoder};
 
 use super::{AppState, with_paths};
-use crate::net::health::measure_health;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::NodeId;
 use crate::logic::mapreduce::coordinator::JobState;
 use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};
 use crate::messages::mapreduce::JobSummary;
 use crate::net::etcd::health_metrics;
+use crate::net::health::measure_health;
 use crate::net::router::Router;
 
 /// Returns all metrics in the Prometheus text format.
