@@ -52,6 +52,7 @@ pub struct Machine {
     store: Cell<u64>,
     is_rolled_back: Cell<bool>,
     memory_bytes: Arc<AtomicU64>,
+    volume_bytes: Cell<u64>,
     /// Its files besides the log and the snapshots.
     pub files: Arc<SimFiles>,
     transport: Arc<dyn Transport>,
@@ -65,6 +66,7 @@ pub struct SimFiles {
     map: Mutex<Option<Arc<ClusterMap>>>,
     catalog: Mutex<Catalog>,
     has_log: AtomicBool,
+    damaged_bytes: AtomicU64,
     distrust: Mutex<Option<Distrust>>,
 }
 
@@ -95,6 +97,7 @@ impl Machine {
             store: Cell::new(random.u64(1..)),
             is_rolled_back: Cell::new(false),
             memory_bytes: Arc::new(AtomicU64::new(u64::MAX)),
+            volume_bytes: Cell::new(u64::MAX),
             files: Arc::default(),
             transport,
             random: RefCell::new(random),
@@ -110,6 +113,12 @@ impl Machine {
     /// Sets the limit of the memory that the node sees. Nothing enforces it.
     pub(super) fn limit_memory(&self, bytes: u64) {
         self.memory_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// Sets the space that both disks share with the files that are set aside, from the next start. Only the node
+    /// enforces it.
+    pub(super) fn limit_volume(&self, bytes: u64) {
+        self.volume_bytes.set(bytes);
     }
 
     /// Sets the wall clock to this Unix time.
@@ -187,9 +196,12 @@ impl Environment for Machine {
     fn resources(&self, _: &Config, _: NodeId) -> Resources {
         let log = self.log.clone();
         let snapshots = self.snapshots.clone();
+        let files = self.files.clone();
+        let volume_bytes = self.volume_bytes.get();
         let disk = move || {
-            let free = log.available()?.min(snapshots.available()?);
-            Ok(DiskSpace { free, stored: log.used_bytes() + snapshots.used_bytes(), nodes: 1 })
+            let stored = log.used_bytes() + snapshots.used_bytes();
+            let left = volume_bytes.saturating_sub(stored + files.damaged_bytes());
+            Ok(DiskSpace { free: log.available()?.min(snapshots.available()?).min(left), stored, nodes: 1 })
         };
         let memory_bytes = self.memory_bytes.load(Ordering::Relaxed);
         Resources { disk: Arc::new(disk), memory_bytes, ..Resources::unlimited() }
@@ -268,6 +280,15 @@ impl NodeFiles for SimFiles {
 
     fn write_distrust(&self, distrust: Option<&Distrust>) -> Result<(), Failure> {
         *self.distrust.lock() = distrust.cloned();
+        Ok(())
+    }
+
+    fn damaged_bytes(&self) -> u64 {
+        self.damaged_bytes.load(Ordering::Relaxed)
+    }
+
+    fn delete_damaged(&self) -> Result<(), Failure> {
+        self.damaged_bytes.store(0, Ordering::Relaxed);
         Ok(())
     }
 

@@ -1,10 +1,11 @@
 //! The scenario `returns`: nodes come back, and clients must find them and get no outdated answer.
 //!
-//! The seeds run `rollbacks`, `names` and `recoveries` in turn.
+//! The seeds run `rollbacks`, `names` and `recoveries` in turn. `tight_disks` replaces every fourth run of `names`.
 
 mod names;
 mod recoveries;
 mod rollbacks;
+mod tight_disks;
 
 use std::time::Duration;
 
@@ -26,11 +27,16 @@ pub(super) async fn run(plan: &RunPlan, mut random: Rng) -> Outcome {
     let has_good_clocks = random.u8(..4) > 0;
     config.storage.snapshot_after_log_bytes =
         if has_good_clocks && random.bool() { 1 << 10 } else { 1 << 20 };
-    // Only `names` is observed, because the monitor would report what the replicas have forgotten.
+    // In rollbacks and recoveries, the monitor would report what the replicas have forgotten.
     let (result, cluster) = match plan.seed % 3 {
         0 => {
             let cluster = Cluster::start_unobserved(options);
             (rollbacks::run(&cluster, has_good_clocks, &mut random).await, cluster)
+        }
+        1 if plan.seed.is_multiple_of(4) => {
+            tight_disks::configure(&mut options.config);
+            let cluster = Cluster::start(options);
+            (tight_disks::run(&cluster, &mut random).await, cluster)
         }
         1 => {
             let cluster = Cluster::start(options);

@@ -9,8 +9,7 @@ use tokio::time::sleep;
 use super::shared::Shared;
 use crate::actors::cluster::host_state::Presence;
 use crate::logic::cluster::all_shards;
-use crate::node::machine::identity::{damaged_bytes, delete_damaged};
-use crate::storage::OpenDir;
+use crate::node::machine::environment::NodeFiles;
 
 /// The log target, which users filter by.
 const LOG: &str = "quorate::node::old_files";
@@ -20,8 +19,10 @@ const REPLICA_POLL: Duration = Duration::from_millis(50);
 const SPACE_POLL: Duration = Duration::from_secs(5);
 
 /// Returns when no such files are left.
-pub(super) async fn free_when_needed(shared: Arc<Shared>, dir: Option<Arc<OpenDir>>) {
-    let Some(dir) = dir.filter(|_| shared.router.integrity().heals > 0) else { return };
+pub(super) async fn free_when_needed(shared: Arc<Shared>, files: Arc<dyn NodeFiles>) {
+    if shared.router.integrity().heals == 0 {
+        return;
+    }
     // A leader adds the new replica only after it has committed the removal of the lost one. A majority of the other
     // nodes then has every entry that the lost replica has helped to commit.
     let is_missing = |shard| {
@@ -32,8 +33,8 @@ pub(super) async fn free_when_needed(shared: Arc<Shared>, dir: Option<Arc<OpenDi
     }
     loop {
         let node = shared.clone();
-        let dir = dir.clone();
-        if shared.disk_watch.ask(move || free_if_tight(&node, &dir)).await.unwrap_or(true) {
+        let files = files.clone();
+        if shared.disk_watch.ask(move || free_if_tight(&node, &*files)).await.unwrap_or(true) {
             return;
         }
         sleep(SPACE_POLL).await;
@@ -41,17 +42,15 @@ pub(super) async fn free_when_needed(shared: Arc<Shared>, dir: Option<Arc<OpenDi
 }
 
 /// Returns whether nothing is left to delete.
-fn free_if_tight(shared: &Shared, dir: &OpenDir) -> bool {
-    let bytes = damaged_bytes(dir.path());
+fn free_if_tight(shared: &Shared, files: &dyn NodeFiles) -> bool {
+    let bytes = files.damaged_bytes();
     if bytes == 0 {
         return true;
     }
     // Until the replicas are refilled, the old files tell best how large they will be.
     let stored = shared.resident.load(Ordering::Relaxed).max(bytes);
-    if shared.sizing.is_disk_tight(stored, shared.storage.wal.disk_bytes())
-        && dir.is_at_path().unwrap_or(false)
-    {
-        match delete_damaged(dir.path()) {
+    if shared.sizing.is_disk_tight(stored, shared.storage.wal.disk_bytes()) {
+        match files.delete_damaged() {
             Ok(()) => tracing::info!(target: LOG, bytes, "deleted set-aside/damaged-* to make room"),
             Err(error) => {
                 tracing::warn!(target: LOG, %error, "the disk needs the space of set-aside/damaged-*")

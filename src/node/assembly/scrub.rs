@@ -89,7 +89,7 @@ async fn ask_log<T: Send + 'static>(request: impl FnOnce(Done<T>)) -> Result<T, 
 
 impl Scrub {
     async fn run(self: Arc<Self>) {
-        let old_files = free_when_needed(self.shared.clone(), self.files.directory());
+        let old_files = free_when_needed(self.shared.clone(), self.files.clone());
         join3(self.watch(), self.reread_regularly(), old_files).await;
     }
 

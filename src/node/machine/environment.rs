@@ -181,7 +181,20 @@ pub trait NodeFiles: Send + Sync {
         None
     }
 
-    /// Fails if the path of that directory leads elsewhere now. What was opened by path may belong to other data then.
+    /// Returns the size of the damaged files that heals have set aside.
+    #[doc(hidden)]
+    fn damaged_bytes(&self) -> u64 {
+        self.directory().map_or(0, |dir| super::identity::damaged_bytes(dir.path()))
+    }
+
+    /// Deletes those files.
+    #[doc(hidden)]
+    fn delete_damaged(&self) -> Result<(), Failure> {
+        self.check_in_place()?;
+        self.directory().map_or(Ok(()), |dir| super::identity::delete_damaged(dir.path()))
+    }
+
+    /// Fails if the path of the data directory leads elsewhere now. What was opened by path may belong to other data then.
     #[doc(hidden)]
     fn check_in_place(&self) -> Result<(), Failure> {
         match self.directory() {

@@ -91,6 +91,9 @@ impl Machine {
         let healed = damaged.wait(config, &*self.transport).await;
         let Healed { store, map, catalog, .. } =
             healed.map_err(|why| Failure::damaged(format!("{failure}. The node does not heal: {why}")))?;
+        self.files
+            .damaged_bytes
+            .store(self.log.used_bytes() + self.snapshots.used_bytes(), Ordering::Relaxed);
         self.wipe();
         self.store.set(store);
         self.files.write_map_and_catalog(&map, &catalog)
