@@ -152,8 +152,18 @@ groups:
           summary: Actors on {{ $labels.instance }} restart repeatedly
           description: "`quorate tree` shows the actors and the reasons. Please report panics that are in the log."
       - alert: QuorateCertificateExpires
-        expr: quorate_certificate_expiry_timestamp_seconds - time() < 14 * 86400
+        # Nodes before 0.5.0 have only the second metric.
+        expr: >-
+          (quorate_tls_expiry_timestamp_seconds or ignoring (certificate, listener)
+          quorate_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
-          summary: The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
-          description: "Create a new one with `quorate cert` and copy it to the node, which loads it without a restart."
+          summary: A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
+          description: "`quorate status` says which. Replace its files; the node loads them without a restart."
+      - alert: QuorateCertificateRefused
+        expr: quorate_tls_reload_refused == 1
+        for: 2m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} refuses its new certificate files"
+          description: "Restart no node: it would use these files, and be cut off. `quorate status` names the cause."

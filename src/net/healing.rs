@@ -101,6 +101,29 @@ pub(super) fn check_directories(router: &Router, hello: &Hello) -> Option<Integr
     None
 }
 
+/// Explains why a dialling node with a new data directory cannot heal, if so. The usual advice would fail.
+pub(super) fn obstacle(router: &Router, hello: &Hello) -> Option<String> {
+    let node = hello.node?;
+    let map = router.map()?;
+    let member = map.nodes.get(&node).filter(|member| ![0, hello.store].contains(&member.store))?;
+    let catalog = router.catalog();
+    let has_moved = !hello.address.is_empty() && hello.address != member.address;
+    if member.removed && !catalog.vacancies.lost.contains(&node) {
+        Some(format!(
+            "{node} was removed from the cluster, and cannot heal; give this node the next unused ID in the \
+             configuration, and an empty data directory"
+        ))
+    } else if has_moved && !catalog.fixes_address(node) {
+        Some(format!(
+            "{node} has a different data directory, and can heal only at {}; start it there, or add it as a new node \
+             with `quorate node --join HOST:PORT --data DIR`",
+            member.address
+        ))
+    } else {
+        None
+    }
+}
+
 /// Raises the alarm if this node is a cluster by itself, while a dialling node expects another data directory at its
 /// address. That happens when the first member of a grown cluster loses its disk, and its settings list no other node.
 pub(super) fn check_second_cluster(router: &Router, hello: &Hello) {

@@ -326,6 +326,10 @@ pub(crate) async fn accept_arrival(
                 exchange::send(stream, &Packet::from(configuration)).await.map_err(OpenError::Broken)?;
                 return Err(OpenError::Goodbye { reason: format!("{peer} has missed a heal"), fatal: false });
             }
+            if let Some(reason) = healing::obstacle(router, &hello) {
+                goodbye(&mut stream.writer, reason.clone(), true).await;
+                return Err(OpenError::Goodbye { reason, fatal: true });
+            }
             router.introduce(&hello);
         }
         router.check_peer(peer)?;

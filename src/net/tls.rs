@@ -49,6 +49,7 @@ use self::rules::Filter;
 pub(crate) use self::rules::{TlsRules, cipher_suites};
 use super::log_limiter::LogLimiter;
 use super::transport::{Acceptor, Arrival, BoxFuture, Incoming, Security, Stream, Transport};
+use crate::logic::integrity::CertificateStatus;
 
 /// The DNS name in the certificates of all nodes.
 pub const NODE_NAME: &str = "node.quorate.internal";
@@ -66,7 +67,7 @@ const IDLE_RELOAD: Duration = Duration::from_secs(5);
 /// How long a new connection waits for such a check.
 const MAX_RELOAD_TIME: Duration = Duration::from_millis(250);
 /// How long before its expiry a certificate causes warnings.
-const EXPIRES_SOON: Duration = Duration::from_secs(14 * 86_400);
+pub(crate) const EXPIRES_SOON: Duration = Duration::from_secs(14 * 86_400);
 
 /// A certificate or key file that cannot be used. The text names the file and the cause.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -149,6 +150,11 @@ impl Transport for TlsTransport {
 
     fn certificate_expiry(&self) -> Option<u64> {
         self.certificates.current().expires_s
+    }
+
+    fn certificate_status(&self) -> Option<CertificateStatus> {
+        let refusal = self.certificates.refusal.read().clone();
+        Some(CertificateStatus { refusal, ..self.certificates.current().status.clone() })
     }
 }
 
@@ -273,6 +279,7 @@ struct Loaded {
     /// `None` for a client.
     own: Option<Own>,
     nodes: Nodes,
+    status: CertificateStatus,
 }
 
 /// The certificate of a node, and the authorities that it trusts.
@@ -297,6 +304,8 @@ struct Certificates {
     checked: Arc<Mutex<Instant>>,
     /// Whether a node or client has connected, and so relies on the authority.
     has_accepted: AtomicBool,
+    /// Why the last reload has failed.
+    refusal: RwLock<Option<String>>,
     log: LogLimiter,
 }
 
@@ -312,6 +321,7 @@ impl Certificates {
             current: RwLock::new(Arc::new(loaded)),
             checked: Arc::new(Mutex::new(Instant::now())),
             has_accepted: AtomicBool::new(false),
+            refusal: RwLock::default(),
             log: LogLimiter::default(),
         };
         certificates.warn_of_expiry();
@@ -331,9 +341,11 @@ impl Certificates {
     }
 
     fn reload(&self) {
+        let refusal = self.try_reload().err().map(|error| error.to_string());
+        self.refusal.write().clone_from(&refusal);
         // Perhaps only some of the files are replaced so far.
-        if let Err(error) = self.try_reload()
-            && let Some(repeats) = self.log.admit_as("reload", &error.to_string())
+        if let Some(error) = refusal
+            && let Some(repeats) = self.log.admit_as("reload", &error)
         {
             tracing::warn!(%error, repeats, "cannot reload certificates; keeping the old ones until the next restart");
         }
@@ -416,7 +428,15 @@ fn load(source: &Source) -> Result<Loaded, TlsError> {
     let client = rules.client(&[&TLS13]).with_root_certificates(roots.clone());
     let Some((certificate_path, key_path)) = own else {
         let client = without_resumption(client.with_no_client_auth());
-        return Ok(Loaded { files, client, server: None, expires_s: None, own: None, nodes: Nodes::Named });
+        return Ok(Loaded {
+            files,
+            client,
+            server: None,
+            expires_s: None,
+            own: None,
+            nodes: Nodes::Named,
+            status: CertificateStatus::default(),
+        });
     };
     files.extend([read(&certificate_path)?, read(&key_path)?]);
     let chain = certificates(&certificate_path, &files[1])?;
@@ -429,6 +449,7 @@ fn load(source: &Source) -> Result<Loaded, TlsError> {
     // For the HTTP port. Quorate's own protocol does not use ALPN.
     server.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(Loaded {
+        status: status_of(Some(expires_s), &files[1], Some(&files[0])),
         files,
         client: without_resumption(client.with_client_cert_resolver(identity)),
         server: Some(Arc::new(server)),
@@ -436,6 +457,21 @@ fn load(source: &Source) -> Result<Loaded, TlsError> {
         own: Some(Own { path: certificate_path, chain, verifiers }),
         nodes: Nodes::Named,
     })
+}
+
+/// Reads the ends of PEM certificates. `verified_end` is that of the chain `own`, if it could be verified.
+fn status_of(verified_end: Option<u64>, own: &str, authorities: Option<&String>) -> CertificateStatus {
+    let ends = |pem: &str| -> Vec<u64> {
+        CertificateDer::pem_slice_iter(pem.as_bytes()).flatten().filter_map(|der| chain::end(&der)).collect()
+    };
+    let of_authorities = authorities.map(|pem| ends(pem)).unwrap_or_default();
+    // An expired authority beside valid ones is left from a rotation.
+    let next = of_authorities.iter().filter(|end| **end > now().as_secs()).min();
+    CertificateStatus {
+        expires_s: verified_end.or_else(|| ends(own).into_iter().min()),
+        authority_expires_s: next.or(of_authorities.iter().max()).copied(),
+        refusal: None,
+    }
 }
 
 fn now() -> Duration {

@@ -69,6 +69,12 @@ pub trait Transport: Send + Sync {
     fn certificate_expiry(&self) -> Option<u64> {
         None
     }
+
+    /// Returns the state of the certificates, if this transport itself has any.
+    #[doc(hidden)]
+    fn certificate_status(&self) -> Option<crate::logic::integrity::CertificateStatus> {
+        None
+    }
 }
 
 impl std::fmt::Debug for dyn Transport {
@@ -205,7 +211,8 @@ impl Transport for TcpTransport {
             if let Some(path) = address.strip_prefix(unix::PREFIX) {
                 return unix::bind(path).await;
             }
-            let listener = TcpListener::bind(&*resolve(address).await?).await?;
+            let addresses: Vec<_> = resolve(address).await?.into_iter().map(supported).collect();
+            let listener = TcpListener::bind(&*addresses).await?;
             SockRef::from(&listener).listen(BACKLOG)?;
             let local = listener.local_addr()?.to_string();
             Ok(Box::new(TcpAcceptor { listener, local }) as Box<dyn Acceptor>)
@@ -215,12 +222,22 @@ impl Transport for TcpTransport {
     /// Avoids listening, which would let clients connect, and then reset them.
     fn check_bind<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<()>> {
         Box::pin(async move {
-            let Ok(local) = address.parse::<SocketAddr>() else { return self.bind(address).await.map(drop) };
+            let Ok(local) = address.parse().map(supported) else { return self.bind(address).await.map(drop) };
             let socket = if local.is_ipv4() { TcpSocket::new_v4() } else { TcpSocket::new_v6() }?;
             socket.set_reuseaddr(true)?;
             socket.bind(local)
         })
     }
+}
+
+/// Replaces `[::]` by `0.0.0.0` if the kernel lacks IPv6, so that one configuration suits all machines.
+fn supported(local: SocketAddr) -> SocketAddr {
+    let lacks_ipv6 =
+        || TcpSocket::new_v6().is_err_and(|error| error.raw_os_error() == Some(libc::EAFNOSUPPORT));
+    if local.is_ipv6() && local.ip().is_unspecified() && lacks_ipv6() {
+        return SocketAddr::from(([0; 4], local.port()));
+    }
+    local
 }
 
 /// Returns the current addresses of `host:port`. They are not cached, because a name may move. A name that does not

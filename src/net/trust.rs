@@ -125,6 +125,7 @@ impl Trust {
         let mut integrity = self.integrity();
         let heals = catalog.heals.get(&self.me.node);
         integrity.missing_replicas = catalog.vacancies.count as u64;
+        integrity.lost_nodes.clone_from(&catalog.vacancies.lost);
         integrity.heals = heals.map_or(0, |heals| heals.count);
         integrity.last_heal_unix_ms = heals.and_then(|heals| heals.replaced.last()).map(|(_, at_ms)| *at_ms);
         if catalog.alarms_cleared != before.alarms_cleared {

@@ -36,7 +36,7 @@ use super::machine::threads::Threads;
 use super::maintenance::check::{check_level, check_replicas};
 use super::mapreduce;
 use super::mapreduce::worker::WorkerOptions;
-use super::monitoring::http;
+use super::monitoring::{certificates, http};
 use super::process::listen;
 use super::security::{self, TokenFile};
 use crate::actors::cluster::admin::{
@@ -424,10 +424,23 @@ async fn assemble(
         // A failure of the HTTP server must not stop the store.
         root = root.child(http::supervisor(shared, address).unlimited_restarts());
     }
+    let has_etcd_port = config.etcd_ports(shared.node).next().is_some();
+    let tls = if has_etcd_port { etcd::open_tls(&config.etcd)? } else { None };
+    if let Some(recorder) =
+        certificates::recorder(shared.router.clone(), environment.transport(), tls.clone())
+    {
+        root = root.child(recorder);
+    }
     let mut etcd_ports = Vec::new();
     for port in config.etcd_ports(shared.node) {
-        let (etcd, open) =
-            etcd::supervisor(shared, environment.plain_transport(), port, &shards, environment.random())?;
+        let (etcd, open) = etcd::supervisor(
+            shared,
+            environment.plain_transport(),
+            tls.clone(),
+            port,
+            &shards,
+            environment.random(),
+        )?;
         root = root.child(etcd.unlimited_restarts());
         etcd_ports.push(open);
     }

@@ -173,6 +173,7 @@ impl OpenPort {
 pub(super) fn supervisor(
     shared: &Arc<Shared>,
     transport: Arc<dyn Transport>,
+    tls: Option<Arc<PortTls>>,
     port: EtcdPortConfig,
     shards: &BTreeMap<ShardId, Arc<Shard>>,
     seed: u64,
@@ -186,7 +187,6 @@ pub(super) fn supervisor(
     let trust_certificates = config.etcd.trust_certificates;
     let has_users = is_set(&config.security.certificates)
         || (is_set(&config.etcd.client_authority) && !trust_certificates);
-    let tls = open_tls(&config.etcd)?;
     let policy = settings::restart_policy(config);
     let net = settings::net(config);
     let (clerks, clerks_supervisor) = UserClerks::new(shared, seed);

@@ -348,3 +348,27 @@ async fn nodes_that_are_added_to_the_configuration_join_in_the_order_of_their_id
     };
     cluster.wait_for("five replicas", tolerates_two).await;
 }
+
+#[tokio::test]
+async fn the_status_shows_a_spare_beside_a_single_copy_and_a_removed_node_stays_out() {
+    let cluster = Cluster::start_without_launcher(1, "").await;
+    let added = Reserved::addresses(1);
+    let first = "[[cluster.nodes]]\nid = 1\n";
+    cluster.reconfigure(
+        first,
+        &format!("[[cluster.nodes]]\nid = 2\naddress = {:?}\n{first}", added.addresses[0]),
+    );
+    cluster.start_node(NodeId(2));
+    let advises = async || {
+        run(&mut quorate(&cluster.addresses, &["status", "--json"]))
+            .1
+            .contains("group add 1 --node n2")
+            .then_some(())
+    };
+    cluster.wait_for("the advice", advises).await;
+    assert_eq!(run(&mut quorate(&cluster.addresses, &["node", "remove", "2"])).0, Some(0));
+    assert_eq!(cluster.ended(NodeId(2)).await, Some(66));
+    empty(&cluster.data_dir(NodeId(2)));
+    cluster.start_node(NodeId(2));
+    cluster.wait_for_log("n2 was removed from the cluster, and cannot heal").await;
+}

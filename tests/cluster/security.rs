@@ -383,3 +383,41 @@ async fn a_user_who_is_added_at_once_does_not_replace_the_first_administrator() 
     assert!(users.keys().eq(["admin", "app"]), "{:?}", users.keys());
     assert!(cluster.data_dir(NodeId(1)).join("admin-token").exists());
 }
+
+#[tokio::test]
+async fn the_status_shows_certificates_that_expire_and_files_that_are_refused() {
+    let port = Certificates::create();
+    assert_eq!(common::run(common::quorate(&[], &["cert", "--days", "1"]).arg(port.authority())).0, Some(0));
+    let reserved = Reserved::addresses(1);
+    let [certificate, key] = ["tls.crt", "tls.key"].map(|name| port.node().join(name));
+    let etcd = format!(
+        "[etcd]\naddress = {:?}\ncertificate = {certificate:?}\nkey = {key:?}\n",
+        reserved.addresses[0]
+    );
+    let cluster = Cluster::start_secure(1, &etcd);
+    let own = cluster.certificates.as_ref().expect("it has TLS").node();
+    let original = tempfile::tempdir().expect("a directory");
+    let copy = |from: &Path, to: &Path| {
+        for file in ["ca.crt", "tls.crt", "tls.key"] {
+            std::fs::copy(from.join(file), to.join(file)).expect("copied");
+        }
+    };
+    copy(&own, original.path());
+    let shows = async |expected: i32, words: &str| {
+        let check = async || {
+            let mut status = common::quorate(&cluster.addresses, &["status", "--json"]);
+            let (code, text, _) = common::run(status.arg("--certificates").arg(original.path()));
+            (code == Some(expected) && text.contains(words)).then_some(())
+        };
+        cluster.wait_for(words, check).await;
+    };
+    shows(0, "the etcd certificate of n1 expires within").await;
+    let good_key = read(&key);
+    copy(&port.node(), &own);
+    std::fs::write(&key, "broken").expect("written");
+    shows(1, "n1 refuses its new node certificate files").await;
+    shows(1, "n1 refuses its new etcd certificate files").await;
+    copy(original.path(), &own);
+    std::fs::write(&key, good_key).expect("written");
+    shows(0, "expires within").await;
+}

@@ -1,8 +1,10 @@
 //! What a node knows about the integrity of its data: alarms, damage, healing and scrubs.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
+
+use crate::ids::NodeId;
 
 /// The integrity of the data of one node. All counters but `heals` start at zero with each process.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +30,22 @@ pub struct Integrity {
     pub last_scrub_unix_ms: Option<u64>,
     /// The number of replicas of each shard that the cluster has lost in a recovery, and not replaced yet.
     pub missing_replicas: u64,
+    /// The nodes that had those replicas.
+    pub lost_nodes: BTreeSet<NodeId>,
+    /// The certificates of the ports with TLS, by `node` and `etcd`.
+    pub certificates: BTreeMap<String, CertificateStatus>,
+}
+
+/// The certificates that a port uses. Times are in seconds since the Unix epoch.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct CertificateStatus {
+    /// When the certificate of the port or an intermediate one expires.
+    pub expires_s: Option<u64>,
+    /// When the next of the trusted authorities expires.
+    pub authority_expires_s: Option<u64>,
+    /// Why the present files are not in use.
+    pub refusal: Option<String>,
 }
 
 /// A condition that needs an operator.

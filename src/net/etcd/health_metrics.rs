@@ -35,7 +35,9 @@ pub(crate) fn health_metrics(router: &Router, health: &Health, labels: fn(ShardI
             page.sample(&labels(*id), tolerated.into());
         }
     }
-    add_integrity(&mut page, &router.integrity());
+    let integrity = router.integrity();
+    add_integrity(&mut page, &integrity);
+    add_certificates(&mut page, &integrity);
     page.text
 }
 
@@ -63,5 +65,20 @@ fn add_integrity(page: &mut Page, integrity: &Integrity) {
             "Unix time of the end of the last complete scrub.",
         )
         .one(unix_ms / 1000);
+    }
+}
+
+fn add_certificates(page: &mut Page, integrity: &Integrity) {
+    page.gauge("quorate_tls_expiry_timestamp_seconds", "Unix time at which a certificate in use expires.");
+    for (port, status) in &integrity.certificates {
+        for (kind, end) in [("own", status.expires_s), ("authority", status.authority_expires_s)] {
+            if let Some(end) = end {
+                page.sample(&format!("certificate=\"{kind}\",listener=\"{port}\""), end);
+            }
+        }
+    }
+    page.gauge("quorate_tls_reload_refused", "1 while the certificate files cannot replace those in use.");
+    for (port, status) in &integrity.certificates {
+        page.sample(&format!("listener=\"{port}\""), status.refusal.is_some().into());
     }
 }

@@ -107,10 +107,6 @@ impl Verifiers {
     /// Returns the last second in which a chain is valid, which may be in the past. An intermediate certificate can
     /// expire first. Fails if the chain is not valid at any time.
     pub fn expiry(&self, chain: &[CertificateDer<'_>]) -> Result<u64, String> {
-        let end = |certificate: &CertificateDer<'_>| {
-            let (_, parsed) = parse_x509_certificate(certificate).ok()?;
-            u64::try_from(parsed.validity().not_after.timestamp()).ok()
-        };
         // The file may have certificates that the chain does not need, so each end is tried, the latest first.
         let mut ends: Vec<u64> = chain.iter().filter_map(end).collect();
         ends.extend(self.client_chain.iter().flatten().filter_map(end));
@@ -124,6 +120,12 @@ impl Verifiers {
         }
         Err(problem)
     }
+}
+
+/// Returns when a certificate expires, in seconds since the Unix epoch.
+pub(super) fn end(certificate: &CertificateDer<'_>) -> Option<u64> {
+    let (_, parsed) = parse_x509_certificate(certificate).ok()?;
+    u64::try_from(parsed.validity().not_after.timestamp()).ok()
 }
 
 fn explain(error: Error) -> String {

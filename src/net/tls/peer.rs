@@ -14,7 +14,9 @@ use rustls::{DigitallySignedStruct, Error, SignatureScheme};
 use super::chain::Verifiers;
 use super::port::identity;
 use super::rules::{TlsRules, VERSIONS};
-use super::{Loaded, Nodes, Own, TlsError, certificates, read, roots, unusable, without_resumption};
+use super::{
+    Loaded, Nodes, Own, TlsError, certificates, read, roots, status_of, unusable, without_resumption,
+};
 
 /// What errors call the file with the trusted authorities.
 pub(super) const AUTHORITY: &str = "--peer-trusted-ca-file";
@@ -61,12 +63,14 @@ pub(super) fn load(peer: &PeerFiles) -> Result<Loaded, TlsError> {
     };
     let server = rules.server(VERSIONS, of_clients, identity(certificate, key)?);
     let client = client.with_client_cert_resolver(identity(client_certificate, client_key)?);
+    // A certificate that others would reject is only logged: the single member of a cluster works with it.
+    let expires_s = own.as_ref().and_then(|own| own.verifiers.expiry(&own.chain).ok());
     Ok(Loaded {
+        status: status_of(expires_s, &files[0], files.get(4)),
         files,
         client: without_resumption(client),
         server: Some(Arc::new(server)),
-        // A certificate that others would reject is only logged: the single member of a cluster works with it.
-        expires_s: own.as_ref().and_then(|own| own.verifiers.expiry(&own.chain).ok()),
+        expires_s,
         own,
         nodes,
     })

@@ -17,7 +17,10 @@ use tokio_rustls::TlsAcceptor;
 use super::admission::Admission;
 use super::problems::KEYS;
 use super::rules::{Filter, TlsRules, VERSIONS, common_name};
-use super::{TlsError, certificates, crypto, private_key, read, reload_if_due, roots, stream, unusable};
+use super::{
+    TlsError, certificates, crypto, private_key, read, reload_if_due, roots, status_of, stream, unusable,
+};
+use crate::logic::integrity::CertificateStatus;
 use crate::net::LogLimiter;
 use crate::net::transport::{Security, Stream};
 
@@ -38,6 +41,7 @@ struct Loaded {
     config: Arc<ServerConfig>,
     verifier: Arc<dyn ClientCertVerifier>,
     filter: Filter,
+    status: CertificateStatus,
 }
 
 /// The certificates of a port. They are reloaded while connections arrive.
@@ -46,6 +50,8 @@ pub(crate) struct PortTls {
     current: Mutex<Arc<Loaded>>,
     /// The time of the last reload. Locked during one, so that at most one thread is blocked.
     loaded: Arc<tokio::sync::Mutex<Instant>>,
+    /// Why the last reload has failed.
+    refusal: Mutex<Option<String>>,
     log: LogLimiter,
 }
 
@@ -53,7 +59,13 @@ impl PortTls {
     pub(crate) fn open(files: PortFiles) -> Result<Arc<PortTls>, TlsError> {
         let current = Mutex::new(load(&files)?);
         let loaded = Arc::new(tokio::sync::Mutex::new(Instant::now()));
-        Ok(Arc::new(PortTls { files, current, loaded, log: LogLimiter::default() }))
+        Ok(Arc::new(PortTls {
+            files,
+            current,
+            loaded,
+            refusal: Mutex::default(),
+            log: LogLimiter::default(),
+        }))
     }
 
     /// Performs the handshake. Also returns the common name of the client's certificate, if it has a certificate.
@@ -86,6 +98,12 @@ impl PortTls {
         }
     }
 
+    /// Reloads the files, and returns their state.
+    pub(crate) async fn status(self: &Arc<Self>) -> CertificateStatus {
+        let status = self.newest().await.status.clone();
+        CertificateStatus { refusal: self.refusal.lock().clone(), ..status }
+    }
+
     async fn newest(self: &Arc<Self>) -> Arc<Loaded> {
         let port = self.clone();
         reload_if_due(&self.loaded, move || port.reload()).await;
@@ -93,7 +111,9 @@ impl PortTls {
     }
 
     fn reload(&self) {
-        match load(&self.files) {
+        let loaded = load(&self.files);
+        *self.refusal.lock() = loaded.as_ref().err().map(TlsError::to_string);
+        match loaded {
             Ok(config) => *self.current.lock() = config,
             Err(error) => {
                 if let Some(repeats) = self.log.admit(&error.to_string()) {
@@ -146,5 +166,7 @@ fn load(
     };
     let mut config = rules.server(VERSIONS, verifier.clone(), identity);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-    Ok(Arc::new(Loaded { config: Arc::new(config), verifier, filter: rules.filter()? }))
+    let authorities = client_authority.as_deref().map(read).transpose()?;
+    let status = status_of(None, &read(certificate)?, authorities.as_ref());
+    Ok(Arc::new(Loaded { config: Arc::new(config), verifier, status, filter: rules.filter()? }))
 }

@@ -137,7 +137,7 @@ impl DataDir {
             data.delete_contents()?;
             let text = format!(
                 "{node} was removed from its cluster and its data was deleted; to join again as a new node, use \
-                 another data directory or delete {}",
+                 a new ID or --join, and another data directory or delete {}",
                 path.display()
             );
             return Err(Failure::new(REMOVED, text));

@@ -1,7 +1,11 @@
 //! The one thing that an operator should do about nodes that wait, or replicas that are missing.
 
+use std::collections::BTreeSet;
+
 use super::cluster_status::NodeResponse;
-use crate::logic::ids::NodeId;
+use crate::logic::cluster::ClusterMap;
+use crate::logic::ids::{GroupId, NodeId};
+use crate::messages::admin::NodeStatus;
 use crate::net::handshake::WAITS_TO_HEAL;
 
 /// Returns the advice if no node has answered, and one of them for this reason.
@@ -14,7 +18,7 @@ pub(crate) fn without_answers(reason: &str) -> &'static str {
     }
 }
 
-/// Returns the advice for the replicas of a shard without a leader, if some of them wait to be healed.
+/// Returns the advice for the replicas of a shard without a leader, if too few of them are up.
 pub(super) fn without_leader<T>(replicas: &[&NodeResponse<T>]) -> Option<String> {
     let mut up = Vec::new();
     let mut silent = Vec::new();
@@ -27,10 +31,15 @@ pub(super) fn without_leader<T>(replicas: &[&NodeResponse<T>]) -> Option<String>
     }
     let names = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
     let intact = [&up[..], &silent[..]].concat();
-    if intact.len() == replicas.len() || 2 * up.len() > replicas.len() {
+    if 2 * up.len() > replicas.len() {
         return None;
     }
-    Some(if 2 * intact.len() > replicas.len() {
+    Some(if intact.len() == replicas.len() {
+        format!(
+            "next step: start {}; only if that data is lost, see `quorate shard recover --help`",
+            names(&silent)
+        )
+    } else if 2 * intact.len() > replicas.len() {
         format!("next step: start {}; the waiting nodes then heal by themselves", names(&silent))
     } else if intact.is_empty() {
         "next step: no replica is intact, so put a backup into a new cluster with `quorate restore`"
@@ -44,12 +53,25 @@ pub(super) fn without_leader<T>(replicas: &[&NodeResponse<T>]) -> Option<String>
     })
 }
 
-pub(super) fn with_missing_replicas(count: u64) -> String {
+pub(super) fn with_missing_replicas(count: u64, lost: &BTreeSet<NodeId>) -> String {
+    let lost = lost.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
     format!(
         "copies missing since a recovery: {count}; unless this is a drill, move the data directories of the lost \
-         nodes aside and start them, or add nodes with `quorate node --join`. To do without a lost node, \
-         run `quorate node remove` with its ID"
+         nodes ({lost}) aside and start them at their old addresses, or add nodes with `quorate node --join`. To do \
+         without a lost node, run `quorate node remove` with its ID"
     )
+}
+
+/// Returns the advice if a group tolerates no failure, while a node has no replicas.
+pub(super) fn with_spare(asked: &[NodeResponse<NodeStatus>], map: &ClusterMap) -> Option<String> {
+    let shard = map.all_shards().find(|shard| map.replicas(*shard).count() < 3)?;
+    let group = map.group_of(shard).unwrap_or(GroupId::SYSTEM).0;
+    let is_empty =
+        |it: &&NodeResponse<NodeStatus>| it.answer.as_ref().is_ok_and(|status| status.shards.is_empty());
+    let node = asked.iter().filter(is_empty).map(|it| it.node).find(|node| map.is_unassigned(*node))?;
+    Some(format!(
+        "{node} is a spare without data; to give it a copy, run `quorate group add {group} --node {node}`"
+    ))
 }
 
 #[cfg(test)]
@@ -69,7 +91,7 @@ mod tests {
         let waits = Err(WAITS_TO_HEAL);
         let silent = Err("timed out");
         assert_eq!(advice([Ok(()), Ok(()), waits]), "");
-        assert_eq!(advice([Ok(()), silent, silent]), "");
+        assert!(advice([Ok(()), silent, silent]).contains("start n2, n3;"));
         assert!(advice([Ok(()), silent, waits]).contains("start n2;"));
         assert!(advice([waits, waits, Ok(())]).contains("recover --data DIR` on n3"));
         assert!(advice([waits; 3]).contains("quorate restore"));

@@ -2,7 +2,7 @@
 //! page.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use futures_util::future::join_all;
 use serde_json::{Value, json};
@@ -11,7 +11,7 @@ use tokio::time::{Instant, sleep};
 use super::cluster_status::{
     MOVE_COMPLETE, NodeResponse, ask_all, leaders, notes, replaced_by, shards, transaction_totals,
 };
-use super::next_step;
+use super::{certificates, next_step};
 use crate::client::Client;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::ClusterMap;
@@ -179,8 +179,9 @@ impl Survey {
             let replicas: Vec<_> = self.asked.iter().filter(|asked| nodes.contains(&asked.node)).collect();
             next_step::without_leader(&replicas)
         });
-        let missing = self.integrity.values().map(|integrity| integrity.missing_replicas).max();
-        for_waiting.or(missing.filter(|count| *count > 0).map(next_step::with_missing_replicas))
+        let missing = self.integrity.values().find(|integrity| integrity.missing_replicas > 0);
+        for_waiting
+            .or(missing.map(|it| next_step::with_missing_replicas(it.missing_replicas, &it.lost_nodes)))
     }
 
     /// Returns the problems of a node as a whole.
@@ -195,6 +196,7 @@ impl Survey {
         for (alarm, text) in &integrity.alarms {
             problems.push(format!("{node} has the alarm {}: {text}", alarm.name()));
         }
+        problems.extend(certificates::problems(*node, integrity, now_s()));
         if let Some(damage) = &integrity.damage {
             problems.push(format!("{node} has damage that is not repaired yet: {damage}"));
         }
@@ -211,7 +213,9 @@ impl Survey {
         let mended = self.integrity.iter().filter(|(_, integrity)| integrity.repairs > 0);
         let mended = mended
             .map(|(node, _)| format!("{node} has repaired damaged files since its start; check its disk"));
-        notes(&self.asked, self.map.as_ref()).into_iter().chain(mended).collect()
+        let expiring = self.integrity.iter().flat_map(|(node, it)| certificates::notes(*node, it, now_s()));
+        let spare = self.map.as_ref().and_then(|map| next_step::with_spare(&self.asked, map));
+        notes(&self.asked, self.map.as_ref()).into_iter().chain(mended).chain(expiring).chain(spare).collect()
     }
 
     /// Adds the health and the integrity of a node to an object. Unknown values are null.
@@ -243,6 +247,10 @@ impl Survey {
             "health": {"shards": shards.collect::<Value>(), "tolerated_failures": self.health.tolerated_failures()},
         })
     }
+}
+
+fn now_s() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
 }
 
 async fn ask_again(client: &Client, asked: &mut NodeResponse<NodeStatus>) {

@@ -33,13 +33,13 @@ pub(super) async fn run(cluster: &Cluster, random: &mut Rng) -> Result<u64, Brok
     let client = cluster.client_with_deadline("writer", RECOVERY).await;
     let key = |number: u64| format!("{number:04}");
     let mut count = 0;
-    loop {
+    let limit = loop {
         match client.put(key(count), vec![7; VALUE_BYTES]).await {
             Ok(_) => count += 1,
-            Err(ClerkError::Limit { .. }) if count > 0 => break,
+            Err(ClerkError::Limit { max, .. }) if count > 0 => break max,
             Err(error) => return Err((PROGRESS, format!("a put fails: {error}"))),
         }
-    }
+    };
 
     for _ in 0..random.u8(1..3) {
         let [damaged, other, _] = shuffled(random);
@@ -70,7 +70,15 @@ pub(super) async fn run(cluster: &Cluster, random: &mut Rng) -> Result<u64, Brok
         if client.delete(key.clone()).await != Ok(true) {
             return Err((KEPT, format!("key {key} cannot be deleted")));
         }
-        client.put(key, vec![8; VALUE_BYTES]).await.map_err(|error| (SAME_WRITES, error.to_string()))?;
+        // The replies that the session remembers count, too, so a value of the same size may just not fit.
+        client
+            .put(key, vec![8; VALUE_BYTES * 9 / 10])
+            .await
+            .map_err(|error| (SAME_WRITES, error.to_string()))?;
+        match client.put("large", vec![8; 10 * VALUE_BYTES]).await {
+            Err(ClerkError::Limit { max, .. }) if max == limit => {}
+            other => return Err((SAME_WRITES, format!("the limit was {limit}, but a put gives {other:?}"))),
+        }
     }
     Ok(count)
 }
