@@ -1,19 +1,21 @@
 # Saves and verifies a backup of the cluster in kubernetes.yml every six hours, and keeps the newest 28. To install it:
 #
-#   kubectl -n quorate create configmap quorate-backup --from-file=contrib/backup.sh
 #   kubectl apply -f contrib/kubernetes-backup.yml                 # after setting `image` below
 #   kubectl -n quorate create job first-backup --from=cronjob/quorate-backup
 #
 # Choose a storage class that does not fail with the volumes of the nodes, and that retains a volume without its claim.
+# manifests.sh generates the rest from the chart in contrib/helm.
+---
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: quorate-backups
   namespace: quorate
+  annotations:
+    helm.sh/resource-policy: keep
 spec:
   accessModes: [ReadWriteOnce]
   resources:
-    # For 29 backups of 1 GiB.
     requests: {storage: 32Gi}
 ---
 apiVersion: batch/v1
@@ -26,14 +28,15 @@ spec:
   concurrencyPolicy: Forbid
   jobTemplate:
     spec:
-      backoffLimit: 2
+      backoffLimit: 6
       # A run that hangs must not hold up the next one.
       activeDeadlineSeconds: 3600
       template:
         metadata:
           labels:
-            # With the label of the nodes, their service and their disruption budget would count this pod.
+            # With the name of the nodes, their service and their disruption budget would count this pod.
             app.kubernetes.io/name: quorate-backup
+            app.kubernetes.io/part-of: quorate
         spec:
           restartPolicy: Never
           automountServiceAccountToken: false
@@ -45,29 +48,37 @@ spec:
             fsGroup: 999
             fsGroupChangePolicy: OnRootMismatch
             seccompProfile: {type: RuntimeDefault}
-          containers:
-            - name: backup
-              image: registry.example.com/quorate:0.5.0
-              command: [sh, /etc/quorate/script/backup.sh]
-              args: [/backups, "28", --config, /etc/quorate/config/cluster.toml, --timeout, 1m]
-              resources:
-                requests: {cpu: 100m, memory: 256Mi}
-              securityContext:
-                allowPrivilegeEscalation: false
-                readOnlyRootFilesystem: true
-                capabilities: {drop: [ALL]}
-              volumeMounts:
-                - {name: backups, mountPath: /backups}
-                - {name: script, mountPath: /etc/quorate/script, readOnly: true}
-                - {name: config, mountPath: /etc/quorate/config, readOnly: true}
-                - {name: certificates, mountPath: /etc/quorate/certificates, readOnly: true}
           volumes:
-            - name: backups
-              persistentVolumeClaim: {claimName: quorate-backups}
-            - name: script
-              configMap: {name: quorate-backup}
             - name: config
               configMap: {name: quorate}
             - name: certificates
               # 288 is the mode 0440.
               secret: {secretName: quorate-certificates, defaultMode: 288}
+            - name: tmp
+              emptyDir: {}
+            - name: files
+              persistentVolumeClaim: {claimName: quorate-backups}
+          containers:
+            - name: backup
+              command:
+                - quorate-backup
+                - /backups
+                - "28"
+                - --config
+                - /etc/quorate/config/cluster.toml
+                - --timeout
+                - 1m
+              resources:
+                requests: {cpu: 100m, memory: 128Mi}
+                limits: {"memory":"3Gi"}
+              image: "registry.example.com/quorate:0.5.0"
+              terminationMessagePolicy: FallbackToLogsOnError
+              securityContext:
+                allowPrivilegeEscalation: false
+                readOnlyRootFilesystem: true
+                capabilities: {drop: [ALL]}
+              volumeMounts:
+                - {name: config, mountPath: /etc/quorate/config, readOnly: true}
+                - {name: certificates, mountPath: /etc/quorate/certificates, readOnly: true}
+                - {name: tmp, mountPath: /tmp}
+                - {name: files, mountPath: /backups}

@@ -15,43 +15,56 @@
 #
 #   kubectl -n quorate delete pvc/data-quorate-2 pod/quorate-2
 #
-# Do not change `replicas`. docs/membership.md says how to add nodes.
+# Do not change `replicas` alone: the chart in contrib/helm adds nodes. manifests.sh generates the rest from that chart.
+---
+# Draining machines never takes away the majority of three or more nodes.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: quorate
+  namespace: quorate
+spec:
+  maxUnavailable: 1
+  selector:
+    matchLabels:
+      app.kubernetes.io/name: quorate
+---
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: quorate
   namespace: quorate
+  # The chart compares the values of an upgrade with these.
+  annotations:
+    quorate/size: "3"
+    quorate/shards: "1"
+    quorate/clusterId: "kubernetes"
+    quorate/tls: "secret"
+    quorate/restore: ""
 data:
   cluster.toml: |
     [cluster]
     id = "kubernetes"
-
+    shards = 1
     [[cluster.nodes]]
     id = 1
     address = "quorate-1.quorate.quorate.svc:7101"
-
     [[cluster.nodes]]
     id = 2
     address = "quorate-2.quorate.quorate.svc:7101"
-
     [[cluster.nodes]]
     id = 3
     address = "quorate-3.quorate.quorate.svc:7101"
-
     # The name of a new pod resolves late, and may still have the address of the previous one.
     [listen]
-    address = "0.0.0.0:7101"
-
+    address = "[::]:7101"
     # A subdirectory, because Kubernetes makes the root of a volume accessible to a group.
     [node]
     data_dir = "/var/lib/quorate/data"
-
     [security]
     certificates = "/etc/quorate/certificates"
-
     [http]
-    address = "0.0.0.0:7201"
-
+    address = "[::]:7201"
     [log]
     format = "json"
 ---
@@ -71,6 +84,19 @@ spec:
     - {name: quorate, port: 7101}
     - {name: https, port: 7201}
 ---
+# Leads only to ready nodes, for browsers and for clients of etcd.
+apiVersion: v1
+kind: Service
+metadata:
+  name: quorate-client
+  namespace: quorate
+spec:
+  selector:
+    app.kubernetes.io/name: quorate
+  ports:
+    - {name: quorate, port: 7101}
+    - {name: https, port: 7201}
+---
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -81,7 +107,7 @@ spec:
   replicas: 3
   # The number of a pod is the ID of its node.
   ordinals: {start: 1}
-  # The cluster is created when all three nodes run. Updates still replace one pod at a time.
+  # The cluster is created when all nodes run. Updates still replace one pod at a time.
   podManagementPolicy: Parallel
   # Time for a restarted node to catch up before the next one stops.
   minReadySeconds: 10
@@ -92,19 +118,13 @@ spec:
     metadata:
       labels:
         app.kubernetes.io/name: quorate
+        app.kubernetes.io/part-of: quorate
+      annotations:
+        quorate/settings: "26618db9bf6e3b0676aaa031fb73d11835f527343f7b8b798b2c49fde4a3e74b"
     spec:
-      automountServiceAccountToken: false
-      enableServiceLinks: false
       # Time to hand over leadership.
       terminationGracePeriodSeconds: 30
-      securityContext:
-        runAsNonRoot: true
-        runAsUser: 999
-        runAsGroup: 999
-        fsGroup: 999
-        fsGroupChangePolicy: OnRootMismatch
-        seccompProfile: {type: RuntimeDefault}
-      # One node on each machine. Remove this to try the manifest on a single machine.
+      # Remove this to try the cluster on a single machine.
       affinity:
         podAntiAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
@@ -112,22 +132,43 @@ spec:
               labelSelector:
                 matchLabels:
                   app.kubernetes.io/name: quorate
+      automountServiceAccountToken: false
+      enableServiceLinks: false
+      securityContext:
+        runAsNonRoot: true
+        runAsUser: 999
+        runAsGroup: 999
+        fsGroup: 999
+        fsGroupChangePolicy: OnRootMismatch
+        seccompProfile: {type: RuntimeDefault}
+      volumes:
+        - name: config
+          configMap: {name: quorate}
+        - name: certificates
+          # 288 is the mode 0440.
+          secret: {secretName: quorate-certificates, defaultMode: 288}
+        - name: tmp
+          emptyDir: {}
       containers:
         - name: quorate
-          image: registry.example.com/quorate:0.5.0
           args: [node, --config, /etc/quorate/config/cluster.toml]
           env:
             - name: QUORATE_NODE
               valueFrom:
                 fieldRef:
                   fieldPath: metadata.labels['apps.kubernetes.io/pod-index']
+            # For commands in the pod.
+            - {name: QUORATE_ENDPOINTS, value: "quorate.quorate.svc:7101"}
+            - {name: QUORATE_CERTIFICATES, value: /etc/quorate/certificates}
           ports:
             - {name: quorate, containerPort: 7101}
             - {name: https, containerPort: 7201}
-          # The node derives the limit of its store from these. 3 GiB of memory are enough for 1 GiB of data.
+          # The node derives the limit of its store from these.
           resources:
-            requests: {cpu: 500m, memory: 3Gi}
-            limits: {memory: 3Gi}
+            limits:
+              memory: 3Gi
+            requests:
+              cpu: 500m
           # A node reads its log before it opens its ports.
           startupProbe:
             httpGet: {path: /health/live, port: https, scheme: HTTPS}
@@ -143,23 +184,17 @@ spec:
             httpGet: {path: /health/ready, port: https, scheme: HTTPS}
             periodSeconds: 5
             timeoutSeconds: 4
+          image: "registry.example.com/quorate:0.5.0"
+          terminationMessagePolicy: FallbackToLogsOnError
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           volumeMounts:
-            - {name: data, mountPath: /var/lib/quorate}
             - {name: config, mountPath: /etc/quorate/config, readOnly: true}
             - {name: certificates, mountPath: /etc/quorate/certificates, readOnly: true}
             - {name: tmp, mountPath: /tmp}
-      volumes:
-        - name: config
-          configMap: {name: quorate}
-        - name: certificates
-          # 288 is the mode 0440.
-          secret: {secretName: quorate-certificates, defaultMode: 288}
-        - name: tmp
-          emptyDir: {}
+            - {name: data, mountPath: /var/lib/quorate}
   volumeClaimTemplates:
     - metadata:
         name: data
@@ -167,15 +202,3 @@ spec:
         accessModes: [ReadWriteOnce]
         resources:
           requests: {storage: 10Gi}
----
-# Draining machines never takes away the majority.
-apiVersion: policy/v1
-kind: PodDisruptionBudget
-metadata:
-  name: quorate
-  namespace: quorate
-spec:
-  maxUnavailable: 1
-  selector:
-    matchLabels:
-      app.kubernetes.io/name: quorate

@@ -15,7 +15,7 @@ fn the_kubernetes_manifest_has_a_valid_configuration() {
     let config = Config::parse(text, "kubernetes.yml").unwrap_or_else(|problems| panic!("{problems}"));
     assert!(manifest.contains(&format!("replicas: {}\n", config.cluster.nodes.len())));
     for address in config.addresses(NodeId(1)) {
-        let port = address.strip_prefix("0.0.0.0:").expect("all interfaces");
+        let port = address.strip_prefix("[::]:").expect("all interfaces, with IPv4 and IPv6");
         assert!(manifest.contains(&format!("containerPort: {port}}}")), "{address}");
     }
 }
