@@ -30,6 +30,8 @@ jobs:
       image: rust:1.95-bookworm
       # Tests create namespaces, and expect that orphans are reaped.
       options: --privileged --init
+      # The layers of images cannot be on the overlay of this container.
+      volumes: [/var/lib/docker]
     env:
       CARGO_INCREMENTAL: "0"
       STEPS: ${{ inputs.steps || (github.event_name == 'schedule' && 'all') || 'default' }}
@@ -60,6 +62,18 @@ jobs:
             /usr/local/cargo/registry
             target/debug
             target/releases/*/quick
+      - name: Start a Docker engine, which sees the files and networks of this container
+        if: contains(env.STEPS, 'all') || contains(env.STEPS, 'containers')
+        run: |
+          apt-get update -qq && apt-get install -qq docker.io
+          # A control group with processes cannot pass its limits on.
+          mkdir /sys/fs/cgroup/job
+          xargs -rn1 </sys/fs/cgroup/cgroup.procs >/sys/fs/cgroup/job/cgroup.procs || true
+          echo '+cpu +memory +pids' >/sys/fs/cgroup/cgroup.subtree_control
+          export DOCKER_HOST=unix:///run/inner-docker.sock
+          echo "DOCKER_HOST=$DOCKER_HOST" >>"$GITHUB_ENV"
+          nohup dockerd --host "$DOCKER_HOST" >/var/log/dockerd.log 2>&1 &
+          timeout 60 sh -c 'until docker info; do sleep 1; done'
       - name: Run the checks
         run: xargs .ci/run <<<"$STEPS"
       - name: Keep the crates of the workspace out of the cache, because each run compiles them again

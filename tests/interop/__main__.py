@@ -16,7 +16,9 @@ from collections.abc import Callable
 from pathlib import Path
 
 import check_alerts
+import check_chart
 import check_clients
+import check_containers
 import check_coredns
 import check_costs
 import check_differential
@@ -61,6 +63,11 @@ PARTS: dict[str, Callable[[Context], str]] = {
     "recovery-kubernetes": check_recovery.run,
     "small-kubernetes": check_small.run,
     "patroni": check_patroni.run,
+    "compose": check_containers.run_compose,
+    "containers": check_containers.run_faults,
+    "small-containers": check_containers.run_limits,
+    "takeover-containers": check_containers.run_takeover,
+    "chart": check_chart.run,
 }
 
 

@@ -90,7 +90,9 @@ def start_controllers(context: Context, api: ApiServer) -> None:
         "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
     }
     (context.directory / "kubeconfig").write_text(json.dumps(config))
-    controllers = "deployment,replicaset,statefulset,namespace,serviceaccount,garbagecollector"
+    controllers = (
+        "deployment,replicaset,statefulset,namespace,serviceaccount,garbagecollector,job,pvc-protection,disruption"
+    )
     options = ["--kubeconfig=kubeconfig", "--secure-port=0", "--leader-elect=false", f"--controllers={controllers}"]
     context.start("controllers", [context.kubernetes_program("kube-controller-manager"), *options])
 
@@ -153,7 +155,7 @@ def manifest(api: ApiServer) -> None:
     """Creates the objects of the manifest. Unknown fields are errors, and its pods must meet the strictest standard."""
     labels = {"pod-security.kubernetes.io/enforce": "restricted"}
     api.call("POST", "/api/v1/namespaces", {"metadata": {"name": "quorate", "labels": labels}})
-    for document in MANIFEST.read_text().split("\n---\n"):
+    for document in MANIFEST.read_text().split("\n---\n")[1:]:
         fields = dict(line.split(": ") for line in document.splitlines() if line.startswith(("apiVersion:", "kind:")))
         root = "api" if fields["apiVersion"] == "v1" else "apis"
         path = f"/{root}/{fields['apiVersion']}/namespaces/quorate/{fields['kind'].lower()}s"
