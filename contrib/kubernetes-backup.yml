@@ -10,7 +10,7 @@ apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: quorate-backups
-  namespace: quorate
+  namespace: "quorate"
   annotations:
     helm.sh/resource-policy: keep
 spec:
@@ -22,7 +22,7 @@ apiVersion: batch/v1
 kind: CronJob
 metadata:
   name: quorate-backup
-  namespace: quorate
+  namespace: "quorate"
 spec:
   schedule: "17 */6 * * *"
   concurrencyPolicy: Forbid

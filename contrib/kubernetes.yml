@@ -22,7 +22,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: quorate
-  namespace: quorate
+  namespace: "quorate"
 spec:
   maxUnavailable: 1
   selector:
@@ -33,10 +33,13 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: quorate
-  namespace: quorate
-  # The chart compares the values of an upgrade with these.
+  namespace: "quorate"
+  # The chart compares the values of an upgrade, or of a new installation on these volumes, with these.
   annotations:
-    quorate/size: "3"
+    helm.sh/resource-policy: keep
+    quorate/storage: "{\"className\":\"\",\"size\":\"10Gi\"}"
+    quorate/secret: quorate-certificates
+    quorate/hosts: ""
     quorate/shards: "1"
     quorate/clusterId: "kubernetes"
     quorate/tls: "secret"
@@ -73,7 +76,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: quorate
-  namespace: quorate
+  namespace: "quorate"
 spec:
   clusterIP: None
   # No node is ready before it has found the others, and they must reach a node to heal it.
@@ -89,7 +92,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: quorate-client
-  namespace: quorate
+  namespace: "quorate"
 spec:
   selector:
     app.kubernetes.io/name: quorate
@@ -101,7 +104,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: quorate
-  namespace: quorate
+  namespace: "quorate"
 spec:
   serviceName: quorate
   replicas: 3

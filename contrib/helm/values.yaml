@@ -12,6 +12,7 @@ clusterId: ""
 resources:
   requests: {cpu: 500m}
   limits: {memory: 3Gi}
+# Kubernetes fixes these at the installation. To grow the volumes later, edit their claims.
 storage:
   size: 10Gi
   className: ""
@@ -26,17 +27,20 @@ podAnnotations: {}
 # The user and group of all pods. On OpenShift, set it to null.
 runAs: 999
 
-# Further tables of config/reference.toml as TOML text, such as "[limits]\nmax_value_bytes = 4194304".
-config: ""
+# Further settings of config/reference.toml: lines of TOML for each table. For example:
+#   log: level = "debug"
+#   http: api = "write"
+config: {}
 
 # By default, the chart creates certificates for ten years, and finds them again at each upgrade. Tools that use
 # `helm template`, such as Argo CD, cannot find them, and need one of the other two sources.
 tls:
-  # A secret with ca.crt, tls.crt and tls.key, such as those of `quorate cert`.
+  # A secret with ca.crt, tls.crt and tls.key, such as those of `quorate cert`. Browsers and clients of etcd also
+  # need the name that they use: `--host RELEASE-client.NAMESPACE.svc`.
   secret: ""
   certManager:
     enabled: false
-    # Without a name, the chart creates an authority. Every certificate of the issuer for node.quorate.internal has the
+    # If empty, the chart creates an authority. Every certificate of the issuer for node.quorate.internal has the
     # rights of a node, so do not share the issuer.
     issuerRef: {}
   # Further DNS names of the certificate.

@@ -41,7 +41,8 @@ class Release:
 
     def helm(self, action: str, *options: str, code: int = 0) -> str:
         context = self.pods.network.context
-        command: Command = [helm_program(context), action, self.name, CHART, f"--namespace={NAMESPACE}", *options]
+        chart = [] if action == "rollback" else [CHART]
+        command: Command = [helm_program(context), action, self.name, *chart, f"--namespace={NAMESPACE}", *options]
         return execute([*command, "--kubeconfig=kubeconfig", "--timeout=3m"], code=code, cwd=context.directory)
 
     def upgrade(self, values: str) -> None:
@@ -95,7 +96,7 @@ def run(context: Context) -> str:
         release = Release(pods, "db", "shards=2")
         release.run("quorate", "put", "app/key", "kept")
         # This restarts one pod after the other.
-        release.upgrade("etcd.enabled=true,backup.enabled=true")
+        release.upgrade("etcd.enabled=true,backup.enabled=true,config.etcd=keep_revisions = 1000")
         release.check(1)
         use_etcd_port(context, release)
         lose_two_volumes(release)
@@ -107,9 +108,12 @@ def run(context: Context) -> str:
         release.refuses("shards=3", "shards is fixed")
         release.refuses("tls.certManager.enabled=true", "a new authority")
         release.refuses("restore.claim=db-backups,restore.file=x", "needs a new cluster")
+        release.refuses("storage.size=20Gi", "edit their claims")
+        release.refuses("tls.hosts={other}", "fixed hosts")
         claim = pods.objects("persistentvolumeclaims")["db-backups"]
         backup = max(pods.directory(claim["metadata"]["uid"]).glob("*.backup"))
         copy = Release(pods, "copy", f"size=1,restore.claim=db-backups,restore.file={backup.name}")
         copy.upgrade("size=3")
+        expect("must-not-shrink" in copy.helm("rollback", "1", code=1), True, "whether a rollback is refused")
         copy.check(1)
     return "installed, upgraded, backed up, recovered, grown and restored"

@@ -119,7 +119,8 @@ def run_limits(context: Context) -> str:
             return "".join(f"put {prefix}/{number} {os.urandom(size // 2).hex()}\n" for number in range(count))
 
         docker(*batch, stdin=puts("small", 100_000, 20))
-        refusal = docker(*batch, stdin=puts("large", 2000, 64_000), code=1)
+        # This code says that a part of the batch was applied.
+        refusal = docker(*batch, stdin=puts("large", 2000, 64_000), code=4)
         expect("exceeds the limit set by the memory" in refusal, True, f"whether {refusal!r} names the memory")
         docker(*batch, stdin="".join(f"del large/{number}\n" for number in range(100, 150)))
         nodes.replace_volume(2)
@@ -132,7 +133,7 @@ def run_limits(context: Context) -> str:
             state = inspect(nodes.id(node))["State"]
             expect((state["Running"], state["OOMKilled"]), (True, False), f"whether node {node} runs, and was killed")
             expect(bool(docker("exec", nodes.id(node), "ls", "data/snapshots")), True, "whether it has a snapshot")
-    return refusal.splitlines()[-1]
+    return refusal.splitlines()[0]
 
 
 def run_takeover(context: Context) -> str:

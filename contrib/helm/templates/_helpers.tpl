@@ -1,6 +1,6 @@
 {{/* As a dependency, the chart must not take the names of its parent. */}}
 {{- define "quorate.name" -}}
-{{ .Release.Name }}{{ if not .Chart.IsRoot }}-{{ .Chart.Name }}{{ end }}
+{{ .Release.Name }}{{ if not .Chart.IsRoot }}-{{ .Chart.Name | lower }}{{ end }}
 {{- end }}
 
 {{- define "quorate.clusterId" -}}
@@ -14,12 +14,13 @@
 {{/* Who signs the certificates. */}}
 {{- define "quorate.authority" -}}
 {{- with .Values.tls }}
-{{- if .secret }}secret{{ else if .certManager.enabled }}cert-manager/{{ .certManager.issuerRef.name }}{{ else }}chart{{ end }}
+{{- if .secret }}secret{{ else if .certManager.enabled }}cert-manager/{{ .certManager.issuerRef.name | default "" }}{{ else }}chart{{ end }}
 {{- end }}
 {{- end }}
 
 {{/* The settings that a running node must be restarted for. */}}
 {{- define "quorate.settings" -}}
+{{- $config := .Values.config | default dict -}}
 # The name of a new pod resolves late, and may still have the address of the previous one.
 [listen]
 address = "[::]:7101"
@@ -27,21 +28,25 @@ address = "[::]:7101"
 # A subdirectory, because Kubernetes makes the root of a volume accessible to a group.
 [node]
 data_dir = "/var/lib/quorate/data"
+{{- with $config.node }}{{ nindent 0 . }}{{ end }}
 
 [security]
 certificates = "/etc/quorate/certificates"
 
 [http]
 address = "[::]:7201"
+{{- with $config.http }}{{ nindent 0 . }}{{ end }}
 
 [log]
 format = "json"
+{{- with $config.log }}{{ nindent 0 . }}{{ end }}
 {{- if .Values.etcd.enabled }}
 
 [etcd]
 address = "[::]:{{ .Values.etcd.port }}"
 certificate = "/etc/quorate/certificates/tls.crt"
 key = "/etc/quorate/certificates/tls.key"
+{{- with $config.etcd }}{{ nindent 0 . }}{{ end }}
 {{- if .Values.etcd.clientAuthoritySecret }}
 client_authority = "/etc/quorate/clients/ca.crt"
 {{- end }}
@@ -54,9 +59,10 @@ name = "etcd"
 [restore]
 start_closed = true
 {{- end }}
-{{- with .Values.config }}
+{{- range $table, $lines := omit $config "node" "http" "log" "etcd" }}
 
-{{ . }}
+[{{ $table }}]
+{{ $lines }}
 {{- end }}
 {{- end }}
 
@@ -102,9 +108,9 @@ volumeMounts:
   - {name: tmp, mountPath: /tmp}
 {{- end }}
 
-{{/* The spec of a job: `root`, `task`, `command`, and optionally a `claim` with its `path`. */}}
+{{/* The spec of a job: `root`, `task`, `command`, and optionally `isCheck`, or a `claim` with its `path`. */}}
 {{- define "quorate.job" -}}
-backoffLimit: 6
+backoffLimit: {{ if .isCheck }}0{{ else }}6{{ end }}
 # A run that hangs must not hold up the next one.
 activeDeadlineSeconds: 3600
 template:

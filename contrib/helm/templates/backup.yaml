@@ -1,17 +1,18 @@
 {{- $name := include "quorate.name" . }}
 {{- if .Values.backup.enabled }}
-{{- if not .Values.backup.claim }}
+{{- /* A bound claim cannot be replaced, so the chart lets go of it. */}}
+{{- if not (or .Values.backup.claim (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "%s-backups" $name))) }}
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
   name: {{ $name }}-backups
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   annotations:
     helm.sh/resource-policy: keep
 spec:
   accessModes: [ReadWriteOnce]
   {{- with .Values.backup.className }}
-  storageClassName: {{ . }}
+  storageClassName: {{ quote . }}
   {{- end }}
   resources:
     requests: {storage: {{ .Values.backup.size }}}
@@ -21,7 +22,7 @@ apiVersion: batch/v1
 kind: CronJob
 metadata:
   name: {{ $name }}-backup
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
 spec:
   schedule: {{ .Values.backup.schedule | quote }}
   concurrencyPolicy: Forbid

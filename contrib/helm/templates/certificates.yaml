@@ -1,5 +1,5 @@
 {{- $name := include "quorate.name" . }}
-{{- $hosts := concat (list "node.quorate.internal" "localhost") .Values.tls.hosts }}
+{{- $hosts := concat (list "node.quorate.internal" "localhost") (.Values.tls.hosts | default list) }}
 {{- range list $name (printf "%s-client" $name) (printf "*.%s" $name) }}
 {{- $host := printf "%s.%s" . $.Release.Namespace }}
 {{- $hosts = concat $hosts (list $host (printf "%s.svc" $host) (printf "%s.svc.%s" $host $.Values.tls.clusterDomain)) }}
@@ -10,7 +10,7 @@ apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
   name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
 spec:
   secretName: {{ include "quorate.secret" . }}
   commonName: node.quorate.internal
@@ -25,7 +25,7 @@ apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
   name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
 spec:
   ca: {secretName: {{ $name }}-authority}
 ---
@@ -33,7 +33,7 @@ apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata:
   name: {{ $name }}-authority
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
 spec:
   isCA: true
   secretName: {{ $name }}-authority
@@ -47,7 +47,7 @@ apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata:
   name: {{ $name }}-self-signed
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
 spec:
   selfSigned: {}
 {{- end }}
@@ -56,7 +56,7 @@ apiVersion: v1
 kind: Secret
 metadata:
   name: {{ $name }}-certificates
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   annotations:
     helm.sh/resource-policy: keep
 # A tool that cannot look up the secret must fail, instead of replacing the authority.

@@ -2,8 +2,11 @@
 {{- $name := include "quorate.name" . }}
 {{- $size := int .Values.size }}
 {{- $old := dig "metadata" "annotations" dict (lookup "v1" "ConfigMap" .Release.Namespace $name) }}
+{{- $hasData := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-1" $name) }}
+{{- if not (or $hasData .Release.IsUpgrade) }}{{ $old = dict }}{{ end }}
+{{- $replicas := dig "spec" "replicas" 0 (lookup "apps/v1" "StatefulSet" .Release.Namespace $name) }}
 {{- $next := printf "data-%s-%d" $name (add1 $size) }}
-{{- if or (lt $size (int (get $old "quorate/size"))) (lookup "v1" "PersistentVolumeClaim" .Release.Namespace $next) }}
+{{- if or (lt $size (int $replicas)) (lookup "v1" "PersistentVolumeClaim" .Release.Namespace $next) }}
 {{- fail (printf "size is %d, but the cluster has more voters; keep its size, or restore into a new release" $size) }}
 {{- end }}
 {{- range $key, $value := dict "shards" (toString .Values.shards) "clusterId" (include "quorate.clusterId" .) }}
@@ -13,7 +16,15 @@
 {{- end }}
 {{- end }}
 {{- $tls := get $old "quorate/tls" }}
-{{- if and $tls (not .Values.tls.secret) (ne $tls (include "quorate.authority" .)) }}
+{{- $isNew := and $tls (ne $tls (include "quorate.authority" .)) }}
+{{- if and $tls .Values.tls.secret }}
+{{- $before := dig "data" "ca.crt" "" (lookup "v1" "Secret" .Release.Namespace (get $old "quorate/secret")) | b64dec | nospace }}
+{{- $after := dig "data" "ca.crt" "" (lookup "v1" "Secret" .Release.Namespace .Values.tls.secret) | b64dec | nospace }}
+{{- $isNew = not (or (contains $before $after) (contains $after $before)) }}
+{{- else if and (eq $tls "chart") (ne (get $old "quorate/hosts") (join "," .Values.tls.hosts)) }}
+{{- fail "the chart's certificate has fixed hosts; for others, use a tls.secret that also has the present authority" }}
+{{- end }}
+{{- if and $isNew .Release.IsUpgrade }}
 {{- fail "a new authority would cut off each restarted node; keep `tls`, or use a tls.secret that has both authorities" }}
 {{- end }}
 {{- if and .Values.tls.secret .Values.tls.certManager.enabled }}
@@ -23,16 +34,20 @@
 {{- fail "set both restore.file and restore.claim" }}
 {{- end }}
 {{- if and .Values.restore.file (ne .Values.restore.file (get $old "quorate/restore")) }}
-{{- if or $old (lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-1" $name)) }}
+{{- if or $old $hasData }}
 {{- fail "a restore needs a new cluster; install it under a name that has no release and no data claims" }}
 {{- end }}
 {{- end }}
 {{- if gt (int .Values.recover.node) $size }}
 {{- fail "recover.node must be the number of a pod" }}
 {{- end }}
-{{- if gt (len $name) 45 }}
-{{- fail "the name of the release may have at most 45 characters" }}
+{{- if not (and (regexMatch "^[a-z][-a-z0-9]{0,44}$" $name) (kindIs "string" (fromYaml (print "it: " $name)).it)) }}
+{{- fail "the name must be up to 45 letters, digits and dashes, begin with a letter, and not be a word such as `no`" }}
 {{- end }}
-{{- if regexMatch `(?m)^\s*\[+\s*(cluster|listen|node|security|http|log|etcd|restore)\b` .Values.config }}
-{{- fail "config must not have the tables that the chart writes: cluster, listen, node, security, http, log, etcd, restore" }}
+{{- if pick (.Values.podLabels | default dict) "app.kubernetes.io/name" "app.kubernetes.io/part-of" }}
+{{- fail "podLabels must not set app.kubernetes.io/name or part-of, by which the chart selects its pods" }}
+{{- end }}
+{{- $storage := get $old "quorate/storage" }}
+{{- if and .Release.IsUpgrade $storage (ne $storage (toJson .Values.storage)) }}
+{{- fail (printf "Kubernetes has fixed storage at %s; to grow the volumes, edit their claims" $storage) }}
 {{- end }}

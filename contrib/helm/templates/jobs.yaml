@@ -5,7 +5,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $name }}-recover
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   annotations:
     helm.sh/hook: post-install,post-upgrade
 spec:
@@ -20,7 +20,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $name }}-voters
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
   annotations:
     helm.sh/hook: post-install,post-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -36,7 +36,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $name }}-restore
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
 spec:
   {{- $command := concat (list "quorate" "restore" (printf "/backups/%s" .Values.restore.file)) $options }}
   {{- $job := dict "root" . "task" "restore" "command" $command "claim" .Values.restore.claim "path" "/backups" }}
@@ -50,7 +50,20 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $name }}-backup-{{ include "quorate.backupJob" . | sha256sum | trunc 6 }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
 spec:
   {{- include "quorate.backupJob" . | nindent 2 }}
 {{- end }}
+---
+# A rollback renders no template, so it needs a job to notice that the cluster has grown since this revision.
+apiVersion: batch/v1
+kind: Job
+metadata:
+  name: {{ $name }}-must-not-shrink
+  namespace: {{ .Release.Namespace | quote }}
+  annotations:
+    helm.sh/hook: pre-rollback
+    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
+spec:
+  {{- $script := printf "! grep -x 'id = %d' /etc/quorate/config/cluster.toml" (add1 .Values.size) }}
+  {{- include "quorate.job" (dict "root" . "task" "check" "command" (list "sh" "-c" $script) "isCheck" true) | nindent 2 }}

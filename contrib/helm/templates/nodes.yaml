@@ -3,10 +3,13 @@ apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
-  # The chart compares the values of an upgrade with these.
+  namespace: {{ .Release.Namespace | quote }}
+  # The chart compares the values of an upgrade, or of a new installation on these volumes, with these.
   annotations:
-    quorate/size: {{ .Values.size | quote }}
+    helm.sh/resource-policy: keep
+    quorate/storage: {{ toJson .Values.storage | quote }}
+    quorate/secret: {{ include "quorate.secret" . }}
+    quorate/hosts: {{ join "," .Values.tls.hosts | quote }}
     quorate/shards: {{ .Values.shards | quote }}
     quorate/clusterId: {{ include "quorate.clusterId" . | quote }}
     quorate/tls: {{ include "quorate.authority" . | quote }}
@@ -29,7 +32,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
 spec:
   clusterIP: None
   # No node is ready before it has found the others, and they must reach a node to heal it.
@@ -48,7 +51,7 @@ apiVersion: v1
 kind: Service
 metadata:
   name: {{ $name }}-client
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
 spec:
   selector:
     app.kubernetes.io/name: {{ $name }}
@@ -63,7 +66,7 @@ apiVersion: apps/v1
 kind: StatefulSet
 metadata:
   name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
 spec:
   serviceName: {{ $name }}
   replicas: {{ if .Values.recover.node }}0{{ else }}{{ .Values.size }}{{ end }}
@@ -149,7 +152,7 @@ spec:
       spec:
         accessModes: [ReadWriteOnce]
         {{- with .Values.storage.className }}
-        storageClassName: {{ . }}
+        storageClassName: {{ quote . }}
         {{- end }}
         resources:
           requests: {storage: {{ .Values.storage.size }}}
@@ -159,7 +162,7 @@ apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:
   name: {{ $name }}
-  namespace: {{ .Release.Namespace }}
+  namespace: {{ .Release.Namespace | quote }}
 spec:
   maxUnavailable: 1
   selector:
