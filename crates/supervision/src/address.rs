@@ -2,11 +2,15 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::{Actor, Context, Handler, Message, Recipient};
 use tokio::sync::oneshot;
+use tokio::time::Instant;
+use tracing::Span;
 
 use super::event::Events;
+use super::letter::Scope;
 use super::mailbox::{Mailbox, MailboxMetrics};
 use super::port::Gone;
 
@@ -53,7 +57,7 @@ impl<A: Actor<Context = Context<A>>> Address<A> {
         A: Handler<M>,
         M: Message<Result: Send> + Send + 'static,
     {
-        self.mailbox.push(message, None).await.map_err(Closed)
+        self.mailbox.push(message, None, None).await.map_err(Closed)
     }
 
     /// Like [`send`](Self::send), and then waits for the answer. Dropping the future withdraws a message that is still
@@ -78,8 +82,30 @@ impl<A: Actor<Context = Context<A>>> Address<A> {
         M: Message<Result: Send> + Send + 'static,
     {
         let (reply, answer) = oneshot::channel();
-        self.mailbox.push(message, Some(reply)).await.map_err(Closed)?;
+        self.mailbox.push(message, Some(reply), None).await.map_err(Closed)?;
         Ok(answer)
+    }
+
+    /// Queues a message whose handler runs in a span, and is not started after `expires`.
+    #[doc(hidden)]
+    pub async fn send_in<M>(
+        &self,
+        span: Span,
+        expires: Option<Instant>,
+        message: M,
+        reply: Option<oneshot::Sender<M::Result>>,
+    ) -> Result<(), Closed<M>>
+    where
+        A: Handler<M>,
+        M: Message<Result: Send> + Send + 'static,
+    {
+        self.mailbox.push(message, reply, Some(Scope { span, expires })).await.map_err(Closed)
+    }
+
+    /// Returns the shutdown timeout of the child; zero until it is added to a tree.
+    #[doc(hidden)]
+    pub fn shutdown_timeout(&self) -> Duration {
+        self.mailbox.shutdown_timeout()
     }
 
     /// Waits until the actor is up. Sending does not need this.

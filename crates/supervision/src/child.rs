@@ -69,11 +69,18 @@ pub struct AnyChild {
     pub(crate) claim: Option<Arc<Claim>>,
     /// The static children of a supervisor.
     pub(crate) below: Arc<[AnyChild]>,
+    pub(crate) on_leave: Option<Arc<dyn Fn() + Send + Sync>>,
     /// Returns the future that runs an incarnation.
     pub(crate) run: Arc<dyn Fn(SupervisorLink) -> LocalBoxFuture<'static, ()> + Send + Sync>,
 }
 
 impl AnyChild {
+    /// Calls `notice` as soon as this child is certain to be stopped for good, which may be long before its turn.
+    #[doc(hidden)]
+    pub fn on_leave(self, notice: impl Fn() + Send + Sync + 'static) -> Self {
+        AnyChild { on_leave: Some(Arc::new(notice)), ..self }
+    }
+
     /// Lets the mailboxes of this child and of all below it accept messages.
     pub(crate) fn open_mailboxes(&self) {
         self.claim.iter().for_each(|claim| claim.open());
@@ -83,6 +90,7 @@ impl AnyChild {
     /// Notes that this child and all below it will be stopped for good.
     pub(crate) fn leave_mailboxes(&self) {
         self.claim.iter().for_each(|claim| claim.leave());
+        self.on_leave.iter().for_each(|notice| notice());
         self.below.iter().for_each(Self::leave_mailboxes);
     }
 
@@ -325,6 +333,7 @@ impl<A: Actor> fmt::Debug for Child<A> {
 impl<A: Actor<Context = Context<A>>> From<Child<A>> for AnyChild {
     fn from(child: Child<A>) -> Self {
         let Child { name, build, mut options, slot, mailbox, claim, drain } = child;
+        mailbox.set_shutdown_timeout(options.shutdown.unwrap_or(Duration::MAX));
         // No address can be taken from here on, so an actor without one need not look at its mailbox.
         let mailbox = mailbox.has_address().then_some(mailbox);
         let claim = mailbox.is_some().then(|| Arc::new(claim));
@@ -338,6 +347,6 @@ impl<A: Actor<Context = Context<A>>> From<Child<A>> for AnyChild {
             let starting = start_actor(build(link.actor.clone()), slot.clone(), pump);
             Incarnation::new(Box::pin(starting), delivery, link).boxed_local()
         };
-        AnyChild { name, options, claim, below: Arc::new([]), run: Arc::new(run) }
+        AnyChild { name, options, claim, below: Arc::new([]), on_leave: None, run: Arc::new(run) }
     }
 }

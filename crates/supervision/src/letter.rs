@@ -1,14 +1,20 @@
 //! A message in a mailbox.
 
-use std::any::TypeId;
+use std::any::{Any, TypeId};
+use std::future::pending;
 use std::mem;
+use std::pin::Pin;
+use std::task::{Context as TaskContext, Poll};
 
 use actix::dev::MessageResponse;
+use actix::fut::wrap_future;
 use actix::{
-    Actor, ActorResponse, AtomicResponse, Context, Handler, Message, Response, ResponseActFuture,
-    ResponseFuture,
+    Actor, ActorFuture, ActorResponse, AtomicResponse, Context, Handler, Message, Response,
+    ResponseActFuture, ResponseFuture,
 };
 use tokio::sync::oneshot;
+use tokio::time::Instant;
+use tracing::{Instrument, Span};
 
 use super::delivery::Delivery;
 
@@ -27,19 +33,83 @@ where
 {
     fn deliver(self: Box<Self>, actor: &mut A, context: &mut Context<A>, delivery: &Delivery) {
         let (message, reply) = *self;
-        if reply.as_ref().is_some_and(oneshot::Sender::is_closed) {
+        handle(message, reply, None, actor, context, delivery);
+    }
+}
+
+/// The surroundings of a message from another process.
+pub(crate) struct Scope {
+    pub span: Span,
+    /// The sender cannot withdraw the message while a handler blocks its thread, so the actor checks the time.
+    pub expires: Option<Instant>,
+}
+
+impl<A, M> Letter<A> for (M, ReplyTo<M>, Scope)
+where
+    A: Actor<Context = Context<A>> + Handler<M>,
+    M: Message<Result: Send> + Send + 'static,
+{
+    fn deliver(self: Box<Self>, actor: &mut A, context: &mut Context<A>, delivery: &Delivery) {
+        let (message, reply, Scope { span, expires }) = *self;
+        if expires.is_some_and(|expires| expires <= Instant::now()) {
             return delivery.mailbox.count_dropped();
         }
-        let on_panic = CountPanic(delivery);
-        let response = actor.handle(message, context);
-        mem::forget(on_panic);
-        if is_asynchronous::<A, M>() {
-            let (answer, answered) = oneshot::channel();
-            response.handle(context, Some(answer));
-            delivery.answers.forward(answered, reply, &delivery.mailbox);
-        } else {
-            response.handle(context, reply);
+        span.in_scope(|| handle(message, reply, Some(&span), actor, context, delivery));
+    }
+}
+
+#[inline]
+fn handle<A, M>(
+    message: M,
+    reply: ReplyTo<M>,
+    span: Option<&Span>,
+    actor: &mut A,
+    context: &mut Context<A>,
+    delivery: &Delivery,
+) where
+    A: Actor<Context = Context<A>> + Handler<M>,
+    M: Message<Result: Send> + Send + 'static,
+{
+    if reply.as_ref().is_some_and(oneshot::Sender::is_closed) {
+        return delivery.mailbox.count_dropped();
+    }
+    let on_panic = CountPanic(delivery);
+    let mut response = actor.handle(message, context);
+    mem::forget(on_panic);
+    if is_asynchronous::<A, M>() {
+        if let Some(span) = span.filter(|span| !span.is_disabled()) {
+            instrument::<A, M::Result>(&mut response, span.clone());
         }
+        let (answer, answered) = oneshot::channel();
+        response.handle(context, Some(answer));
+        delivery.answers.forward(answered, reply, &delivery.mailbox);
+    } else {
+        response.handle(context, reply);
+    }
+}
+
+/// Lets the future of a response run in a span. The other asynchronous responses of actix hide their futures.
+fn instrument<A: Actor, R: 'static>(response: &mut dyn Any, span: Span) {
+    if let Some(future) = response.downcast_mut::<ResponseFuture<R>>() {
+        *future = Box::pin(mem::replace(future, Box::pin(pending())).instrument(span));
+    } else if let Some(future) = response.downcast_mut::<ResponseActFuture<A, R>>() {
+        *future = Box::pin(InSpan(mem::replace(future, Box::pin(wrap_future(pending()))), span));
+    }
+}
+
+struct InSpan<A: Actor, R>(ResponseActFuture<A, R>, Span);
+
+impl<A: Actor, R> ActorFuture<A> for InSpan<A, R> {
+    type Output = R;
+
+    fn poll(
+        self: Pin<&mut Self>,
+        actor: &mut A,
+        context: &mut A::Context,
+        cx: &mut TaskContext<'_>,
+    ) -> Poll<R> {
+        let InSpan(future, span) = self.get_mut();
+        span.in_scope(|| future.as_mut().poll(actor, context, cx))
     }
 }
 

@@ -7,6 +7,7 @@ use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::task::{Poll, Waker};
+use std::time::Duration;
 
 use actix::{Actor, Context, Handler, Message, Recipient};
 use tokio::sync::Notify;
@@ -14,7 +15,7 @@ use tokio::sync::Notify;
 use super::address::TellError;
 use super::current;
 use super::event::{self, Events, Subscribers};
-use super::letter::{Letter, ReplyTo};
+use super::letter::{Letter, ReplyTo, Scope};
 use super::port::Gone;
 use super::queue::{Letters, Queue};
 use super::relay::Relay;
@@ -76,6 +77,7 @@ struct Inner<Q: ?Sized> {
     roles: Roles,
     /// An address was created for it.
     has_address: bool,
+    shutdown_timeout: Duration,
     closed: bool,
     /// The child has ended for good. During a drain, the mailbox is only closed.
     ended: bool,
@@ -179,6 +181,14 @@ fn wake_sender<Q: ?Sized>(mut inner: Locked<'_, Q>) {
 }
 
 impl<A: Actor<Context = Context<A>>> Mailbox<A> {
+    pub fn shutdown_timeout(&self) -> Duration {
+        self.inner().shutdown_timeout
+    }
+
+    pub fn set_shutdown_timeout(&self, timeout: Duration) {
+        self.inner().shutdown_timeout = timeout;
+    }
+
     pub fn try_push<M>(&self, message: M) -> Result<(), TellError<M>>
     where
         A: Handler<M>,
@@ -190,11 +200,11 @@ impl<A: Actor<Context = Context<A>>> Mailbox<A> {
             inner.metrics.refused += 1;
             return Err(TellError::Full(message));
         }
-        Self::enqueue(inner, message, None).map_err(TellError::Closed)
+        Self::enqueue(inner, message, None, None).map_err(TellError::Closed)
     }
 
     /// Waits for room. Returns the message if the mailbox is closed.
-    pub async fn push<M>(&self, message: M, reply: ReplyTo<M>) -> Result<(), M>
+    pub async fn push<M>(&self, message: M, reply: ReplyTo<M>, scope: Option<Scope>) -> Result<(), M>
     where
         A: Handler<M>,
         M: Message<Result: Send> + Send + 'static,
@@ -204,26 +214,31 @@ impl<A: Actor<Context = Context<A>>> Mailbox<A> {
             // What recipients have sent so far stays ahead of this message. What they send later cannot starve it.
             inner.admit(usize::MAX);
             if !inner.must_wait() {
-                return Self::enqueue(inner, message, reply);
+                return Self::enqueue(inner, message, reply, scope);
             }
             inner.metrics.waiting_senders += 1;
             InLine(self)
         };
         let _first = self.line.lock().await;
-        let mut unsent = Some((message, reply));
+        let mut unsent = Some((message, reply, scope));
         poll_fn(|cx| {
             let mut inner = self.inner();
             if inner.is_full() && !inner.closed {
                 inner.sender = Some(cx.waker().clone());
                 return Poll::Pending;
             }
-            let (message, reply) = unsent.take().expect("a future is not polled after its end");
-            Poll::Ready(Self::enqueue(inner, message, reply))
+            let (message, reply, scope) = unsent.take().expect("a future is not polled after its end");
+            Poll::Ready(Self::enqueue(inner, message, reply, scope))
         })
         .await
     }
 
-    fn enqueue<M>(mut inner: Locked<'_, Letters<A>>, message: M, reply: ReplyTo<M>) -> Result<(), M>
+    fn enqueue<M>(
+        mut inner: Locked<'_, Letters<A>>,
+        message: M,
+        reply: ReplyTo<M>,
+        scope: Option<Scope>,
+    ) -> Result<(), M>
     where
         A: Handler<M>,
         M: Message<Result: Send> + Send + 'static,
@@ -232,7 +247,10 @@ impl<A: Actor<Context = Context<A>>> Mailbox<A> {
             inner.metrics.refused += 1;
             return Err(message);
         }
-        inner.queue.waiting.push_back(Box::new((message, reply)));
+        inner.queue.waiting.push_back(match scope {
+            None => Box::new((message, reply)),
+            Some(scope) => Box::new((message, reply, scope)),
+        });
         inner.note_peak();
         wake_receivers(inner);
         Ok(())

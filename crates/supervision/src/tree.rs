@@ -3,7 +3,12 @@
 use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
+use std::thread;
 use std::time::Duration;
+
+use actix::System;
+use tokio::runtime::{Handle, RuntimeFlavor};
+use tokio::sync::oneshot;
 
 use super::app::{App, end_process};
 use super::child::{AnyChild, ChildOptions, Place};
@@ -44,6 +49,8 @@ pub(crate) struct TreeSpec {
     pub on_give_up: Option<GiveUpCallback>,
     /// The watchdog of a root, which ends with it.
     pub watchdog: Option<Watchdog>,
+    /// Dropping this ends the thread of a root that has its own.
+    thread: Option<oneshot::Sender<()>>,
 }
 
 /// Called when a supervisor fails.
@@ -51,6 +58,9 @@ pub(crate) type GiveUpCallback = Box<dyn Fn(&Exit) + Send + Sync>;
 
 /// How long a thread of a tree may be blocked, unless [`Tree::start_with_watchdog`] says otherwise.
 const BLOCKED_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The stack of a new thread equals the usual one of a main thread.
+const STACK_BYTES: usize = 8 << 20;
 
 impl Tree {
     /// Creates a tree without children, with [`Strategy::OneForOne`] and the default [`RestartPolicy`].
@@ -64,6 +74,7 @@ impl Tree {
             children: Vec::new(),
             on_give_up: None,
             watchdog: None,
+            thread: None,
         };
         Self { spec, options: ChildOptions::default(), names: HashSet::new() }
     }
@@ -151,23 +162,54 @@ impl Tree {
     /// The exit of the tree, if it gave up before it was up.
     ///
     /// # Panics
-    /// If there is no tokio runtime with a `LocalSet`. An actix `System` or arbiter has one.
+    /// In a single-threaded runtime without a `LocalSet`; use [`start_on_new_thread`](Self::start_on_new_thread) there.
+    /// An actix `System` or arbiter has one. In tokio's multi-threaded runtime, the tree gets a new thread by itself.
     pub async fn start(self) -> Result<App, Exit> {
         self.start_with_watchdog(BLOCKED_TIMEOUT).await
+    }
+
+    /// Like [`start`](Self::start), on a new thread with an actix `System`, which ends with the tree. This works in any
+    /// runtime, such as that of `#[tokio::test]`.
+    ///
+    /// # Errors
+    /// The exit of the tree, if it gave up before it was up.
+    pub async fn start_on_new_thread(self) -> Result<App, Exit> {
+        self.start_watched(BLOCKED_TIMEOUT, true).await
     }
 
     /// Like [`start`](Self::start), but ends the process when a thread is blocked for `limit`.
     ///
     /// # Errors
     /// The exit of the tree, if it gave up before it was up.
-    pub async fn start_with_watchdog(mut self, limit: Duration) -> Result<App, Exit> {
+    pub async fn start_with_watchdog(self, limit: Duration) -> Result<App, Exit> {
+        // tokio does not tell whether there is a `LocalSet`.
+        let has_many_threads =
+            Handle::try_current().is_ok_and(|it| it.runtime_flavor() != RuntimeFlavor::CurrentThread);
+        self.start_watched(limit, has_many_threads && !System::is_registered()).await
+    }
+
+    async fn start_watched(mut self, limit: Duration, needs_thread: bool) -> Result<App, Exit> {
         let registry = Registry::new(fastrand::u64(..));
         let on_hang = move |path: &str| end_process(format!("{path}: a thread is blocked for {limit:?}"));
         let watchdog = Watchdog::start(&registry, limit, on_hang);
         let watchdog =
             watchdog.map_err(|error| Exit::StartFailed(format!("no thread for the watchdog: {error}")))?;
         self.spec.watchdog = Some(watchdog);
-        App::start(self, registry).await
+        if !needs_thread {
+            return App::start(self, registry).await;
+        }
+        let (started, outcome) = oneshot::channel();
+        let (running, ended) = oneshot::channel();
+        self.spec.thread = Some(running);
+        let thread = thread::Builder::new().name("actors".to_owned()).stack_size(STACK_BYTES);
+        let run = async move {
+            let _ = started.send(App::start(self, registry).await);
+            // Waiting for the root itself would keep its failure from ending the process.
+            let _ = ended.await;
+        };
+        let spawned = thread.spawn(move || System::new().block_on(run));
+        spawned.map_err(|error| Exit::StartFailed(format!("no thread for the tree: {error}")))?;
+        outcome.await.unwrap_or(Err(Exit::Lost))
     }
 
     /// Starts this tree as a root in a registry, without waiting and without a [`Watchdog`]. This is for libraries and
@@ -201,6 +243,6 @@ impl From<Tree> for AnyChild {
         let spec = Arc::new(tree.spec);
         let name = spec.name.clone();
         let run = Arc::new(move |link| Runner::new(spec.clone(), link).run());
-        AnyChild { name, options: tree.options, claim: None, below, run }
+        AnyChild { name, options: tree.options, claim: None, below, on_leave: None, run }
     }
 }
