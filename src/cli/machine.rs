@@ -43,6 +43,16 @@ enum Action {
         /// The name of the machine
         name: String,
     },
+    /// Unblock the snapshots of a machine, and lose the fields that its running code does not know.
+    ///
+    /// Use it after a rollback to older code, if the data of the newer code is not needed. Otherwise, run the newer
+    /// code again. It applies only to the next snapshot.
+    #[command(after_help = "Examples:
+  quorate machine drop-unknown tickets")]
+    DropUnknown {
+        /// The name of the machine
+        name: String,
+    },
     /// Delete a machine with its state.
     ///
     /// Its running copies stop with an error. The next program that opens the name begins a new machine.
@@ -72,6 +82,16 @@ impl Args {
                     ));
                 }
                 print(cluster.json, details(&machine), &json!(machine))
+            }
+            Action::DropUnknown { name } => {
+                if !cluster.run(async |client| Ok(inspect::drop_unknown(client, &name).await?))? {
+                    let text =
+                        format!("no machine {name:?} has blocked snapshots; see `quorate machine list`");
+                    return Err(Failure::new(exit::REFUSED, text));
+                }
+                let text =
+                    format!("the next snapshot of {name:?} drops the fields that its writer does not know");
+                print(cluster.json, text, &json!({"name": name}))
             }
             Action::Delete { name } => {
                 let keys = cluster.run(async |client| Ok(inspect::delete(client, &name).await?))?;
@@ -103,6 +123,8 @@ async fn list(client: &Client, prefix: &str) -> Result<Vec<Summary>, Failure> {
 fn condition(machine: &Summary) -> &'static str {
     if machine.damage.is_some() {
         "damaged"
+    } else if machine.has_blocked_snapshots {
+        "snapshots blocked by unknown fields; run the newer code, or `quorate machine drop-unknown`"
     } else if machine.has_failed_snapshot {
         "last snapshot failed"
     } else if machine.is_writing_snapshot {

@@ -3,33 +3,68 @@
 //! Serde reports no ignored field within tagged, untagged and flattened types. So this encodes the value again, and
 //! compares the *leaves*: numbers, texts, and empty values. Keys do not count, so that a field may be renamed.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::marker::PhantomData;
+use std::sync::LazyLock;
 
 use serde::Serialize;
-use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
+use serde::de::{DeserializeOwned, DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::observed::Observer;
 use super::walk::{Group, Sink, Token, walk};
 use super::{Error, decode_with, exact, is_exact, plain};
 
-/// Whether a value has all the data of the bytes from which it was decoded.
-pub(crate) fn has_all_of<T: Serialize>(value: &T, bytes: &[u8]) -> Result<bool, Error> {
+/// What a value lacks of the bytes from which it was decoded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Loss {
+    Nothing,
+    /// Only `None`, zeros, `false`, and empty texts and lists.
+    Blanks,
+    Data,
+}
+
+pub(crate) fn loss<T: Serialize + DeserializeOwned>(value: &T, bytes: &[u8]) -> Result<Loss, Error> {
     let again = if is_exact(bytes) { exact::encode(value)? } else { plain(value)? };
     if again == bytes {
-        return Ok(true);
+        return Ok(Loss::Nothing);
     }
-    let mut tally = Tally::default();
+    let found = compare(value, bytes, &again, BTreeSet::new())?;
+    if found != Loss::Data {
+        return Ok(found);
+    }
+    // A variant that was read by an alias is written under another name.
+    let variants = RefCell::default();
+    decode_with(bytes, Observer { levels: u32::MAX, variants: Some(&variants) }.of(PhantomData::<T>))?;
+    compare(value, bytes, &again, variants.into_inner())
+}
+
+fn compare<T: Serialize>(
+    value: &T,
+    bytes: &[u8],
+    again: &[u8],
+    variants: BTreeSet<&'static str>,
+) -> Result<Loss, Error> {
+    let mut tally = Tally { variants, ..Tally::default() };
     walk(value, is_exact(bytes), &mut tally)?;
     decode_with(bytes, Count { tally: &mut tally, step: 1 })?;
-    decode_with(&again, Count { tally: &mut tally, step: -1 })?;
-    Ok(tally.leaves.values().all(|surplus| *surplus <= 0))
+    decode_with(again, Count { tally: &mut tally, step: -1 })?;
+    // Data sorts before blanks.
+    Ok(match tally.leaves.into_iter().find(|(_, surplus)| *surplus > 0) {
+        None => Loss::Nothing,
+        Some(((true, _), _)) => Loss::Blanks,
+        Some(((false, _), _)) => Loss::Data,
+    })
 }
 
 #[derive(Default)]
 struct Tally {
-    /// By a part of their hash, which bounds the memory.
-    leaves: BTreeMap<u16, i64>,
+    /// By whether they are blank, and by a part of their hash, which bounds the memory.
+    leaves: BTreeMap<(bool, u16), i64>,
+    /// Texts that all count as the same leaf.
+    variants: BTreeSet<&'static str>,
     /// The hashes of the fields that the type knows, but has left out somewhere.
     skipped: BTreeSet<u64>,
 }
@@ -58,7 +93,8 @@ impl Count<'_> {
     }
 
     fn add(&mut self, hash: u64, step: i64) {
-        *self.tally.leaves.entry(hash as u16).or_default() += step;
+        static BLANKS: LazyLock<[u64; 3]> = LazyLock::new(|| [&[][..], &[0], &[0; 8]].map(xxh3_64));
+        *self.tally.leaves.entry((BLANKS.contains(&hash), hash as u16)).or_default() += step;
     }
 
     fn leaf<E>(mut self, bytes: &[u8]) -> Result<Option<u64>, E> {
@@ -103,7 +139,8 @@ impl<'de> Visitor<'de> for Count<'_> {
     }
 
     fn visit_str<E>(self, text: &str) -> Result<Option<u64>, E> {
-        self.leaf(text.as_bytes())
+        let is_variant = self.step != 0 && self.tally.variants.contains(text);
+        self.leaf(if is_variant { b"\xffvariant" } else { text.as_bytes() })
     }
 
     fn visit_bytes<E>(self, bytes: &[u8]) -> Result<Option<u64>, E> {

@@ -12,11 +12,13 @@
 //! | `digest` | a hash of a value that does not depend on the order of its maps and sets |
 //! | `exact` | the exact encoding |
 //! | `leaves` | finds data that a type has ignored while it was decoded |
+//! | `observed` | limits the recursion of a type while it is decoded, and collects its variants |
 //! | `outline` | the names that a type expects |
 
 mod digest;
 mod exact;
 mod leaves;
+mod observed;
 mod outline;
 #[cfg(test)]
 mod tests;
@@ -28,11 +30,13 @@ use std::marker::PhantomData;
 use std::mem::discriminant;
 use std::thread::JoinHandle;
 
+use rmp_serde::config::BytesMode;
 use serde::de::{DeserializeOwned, DeserializeSeed, IgnoredAny};
 use serde::{Deserialize, Serialize};
 
 pub(crate) use self::digest::Digest;
-pub(crate) use self::leaves::has_all_of;
+pub(crate) use self::leaves::{Loss, loss};
+use self::observed::Observer;
 pub(crate) use self::outline::{Outline, variant_of};
 
 /// The deepest nesting for a stack of 2 MiB. Each struct, collection, variant and `Some` is one level.
@@ -93,6 +97,24 @@ pub(crate) fn spawn_deep_thread(
 
 /// Returns bytes that decode to an equal value, and the digest of the value.
 pub(crate) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<(Vec<u8>, Digest), Error> {
+    encode_by(plain, value)
+}
+
+/// Like [`encode`], but a list of bytes takes one byte for each, instead of up to two.
+pub(crate) fn encode_densely<T: Serialize + DeserializeOwned>(value: &T) -> Result<(Vec<u8>, Digest), Error> {
+    let dense = |value: &T| {
+        let mut bytes = Vec::new();
+        let serializer = rmp_serde::Serializer::new(&mut bytes).with_struct_map();
+        value.serialize(&mut serializer.with_bytes(BytesMode::ForceIterables)).map_err(Error::of)?;
+        Ok(bytes)
+    };
+    encode_by(dense, value)
+}
+
+fn encode_by<T: Serialize + DeserializeOwned>(
+    plain: fn(&T) -> Result<Vec<u8>, Error>,
+    value: &T,
+) -> Result<(Vec<u8>, Digest), Error> {
     // This comes first, because it checks the depth.
     let (digest, has_readable_form) = Digest::of_form(value, false)?;
     // The compact form of some types leaves something out, such as the scope of an IPv6 address.
@@ -135,7 +157,8 @@ pub(crate) fn decode_untrusted<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, E
             scanned => scanned.map_err(Error::of)?,
         };
     }
-    decode(bytes)
+    // Newtypes count here, too.
+    decode_with(bytes, Observer { levels: 4 * MAX_DEPTH.get(), variants: None }.of(PhantomData))
 }
 
 /// Decodes what [`encode`] has returned.

@@ -182,7 +182,7 @@ proptest! {
             let decoded: Any = decode(&bytes).unwrap();
             prop_assert_eq!(&decoded, &value);
             prop_assert_eq!(digest(&decoded), before);
-            prop_assert!(has_all_of(&decoded, &bytes).unwrap());
+            prop_assert_eq!(loss(&decoded, &bytes).unwrap(), Loss::Nothing);
         }
     }
 
@@ -260,7 +260,7 @@ fn ignored_data_is_found_but_added_and_renamed_fields_are_no_loss() {
     }
     let is_whole = |job: serde_json::Value| {
         let bytes = bytes_of(&json!([job]));
-        has_all_of(&decode::<Vec<Job>>(&bytes).unwrap(), &bytes).unwrap()
+        loss(&decode::<Vec<Job>>(&bytes).unwrap(), &bytes).unwrap() == Loss::Nothing
     };
     assert!(is_whole(json!({"type": "Open", "title": "a"})));
     assert!(is_whole(json!({"type": "Open", "name": "a", "weight": 3, "owner": null})));
@@ -294,4 +294,31 @@ fn a_type_reveals_its_outline_and_a_value_its_variant() {
     {
         assert_eq!(variant_of(&bytes_of(&value)).as_deref(), Some(name));
     }
+}
+
+#[test]
+fn an_alias_is_no_loss_and_blanks_differ_from_data() {
+    #[derive(Serialize, Deserialize)]
+    enum Phase {
+        #[serde(alias = "Open")]
+        Waiting,
+        #[serde(other)]
+        Unknown,
+    }
+    #[derive(Serialize, Deserialize)]
+    struct Job {
+        phase: Phase,
+    }
+    let loss_of = |job: serde_json::Value| {
+        let bytes = bytes_of(&job);
+        loss(&decode::<Job>(&bytes).unwrap(), &bytes).unwrap()
+    };
+    assert_eq!(loss_of(json!({"phase": "Open"})), Loss::Nothing);
+    assert_eq!(
+        loss_of(json!({"phase": "Open", "a": null, "b": 0, "c": false, "d": [], "e": ""})),
+        Loss::Blanks
+    );
+    assert_eq!(loss_of(json!({"phase": "Paused"})), Loss::Data);
+    assert_eq!(loss_of(json!({"phase": "Open", "before": "Waiting"})), Loss::Data);
+    assert_eq!(loss_of(json!({"phase": "Open", "a": null, "b": 1})), Loss::Data);
 }

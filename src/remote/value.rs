@@ -27,7 +27,13 @@ pub(super) enum Problem {
 }
 
 pub(super) fn encode<T: Serialize + DeserializeOwned>(value: &T) -> Result<Bytes, Problem> {
-    let (bytes, _) = guard(|| encoding::encode(value))?;
+    let (mut bytes, _) = guard(|| encoding::encode(value))?;
+    if (MAX_BODY_BYTES + 1..=2 * MAX_BODY_BYTES).contains(&bytes.len())
+        && let Ok((dense, _)) = guard(|| encoding::encode_densely(value))
+        && dense.len() < bytes.len()
+    {
+        bytes = dense;
+    }
     if bytes.len() > MAX_BODY_BYTES {
         return Err(Problem::TooLarge(bytes.len()));
     }

@@ -71,6 +71,12 @@ impl Keys {
         self.key("is-exact")
     }
 
+    /// Returns the write that sets a flag for the snapshot of this segment. The next snapshot outdates it, whichever
+    /// release writes that.
+    pub fn flag(&self, flag: Flag, segment: u64) -> Op {
+        Op::put(self.key(flag.suffix()), segment.to_string())
+    }
+
     /// Exists while a copy writes a snapshot.
     pub fn claim(&self) -> Bytes {
         self.key("writing")
@@ -121,6 +127,29 @@ impl Keys {
     pub fn segment_of_entry(&self, key: &[u8]) -> Option<u64> {
         let digits = self.suffix(key).strip_prefix(b"log/")?.get(..16)?;
         u64::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()
+    }
+}
+
+/// A fact about one snapshot.
+#[derive(Clone, Copy)]
+pub(super) enum Flag {
+    /// Its writer had a later `VERSION` than the machine.
+    Early,
+    /// A copy cannot replace it, because that would erase data.
+    Blocked,
+    /// An operator allows that.
+    MayDrop,
+}
+
+impl Flag {
+    const ALL: [Flag; 3] = [Flag::Early, Flag::Blocked, Flag::MayDrop];
+
+    fn suffix(self) -> &'static str {
+        match self {
+            Flag::Early => "is-early",
+            Flag::Blocked => "is-blocked",
+            Flag::MayDrop => "may-drop",
+        }
     }
 }
 
@@ -221,9 +250,19 @@ pub(super) struct Marks {
     pub is_claimed: bool,
     pub description: Option<Arc<Description>>,
     pub is_exact: bool,
+    /// The segment for which each flag was last set.
+    pub flags: [Option<u64>; Flag::ALL.len()],
 }
 
 impl Marks {
+    pub fn has(&self, flag: Flag) -> bool {
+        self.flags[flag as usize] == Some(self.manifest.segment)
+    }
+
+    pub fn is_early(&self) -> bool {
+        self.has(Flag::Early)
+    }
+
     /// Takes note of the key with this [suffix](Keys::suffix) as it is now. `None`: it was deleted.
     pub fn note(&mut self, suffix: &[u8], record: Option<&Record>) -> Result<(), Reason> {
         match suffix {
@@ -242,6 +281,9 @@ impl Marks {
                 let manifest = record.map(|record| decode("the manifest of the snapshot", &record.value));
                 self.manifest = manifest.transpose()?.unwrap_or_default();
                 self.manifest_revision = record.map_or(0, |record| record.modified);
+            }
+            _ if let Some(flag) = Flag::ALL.into_iter().find(|flag| flag.suffix().as_bytes() == suffix) => {
+                self.flags[flag as usize] = record.and(number(record).ok());
             }
             _ => {}
         }

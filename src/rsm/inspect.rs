@@ -3,7 +3,7 @@
 use serde::Serialize;
 
 use super::error::Reason;
-use super::format::{self, ENTRY_OVERHEAD_BYTES, Entry, Keys, Log};
+use super::format::{self, ENTRY_OVERHEAD_BYTES, Entry, Flag, Keys, Log};
 use super::store::{Failure, Store};
 use crate::client::Client;
 use crate::logic::clerk_error::ClerkError;
@@ -27,6 +27,8 @@ pub(crate) struct Summary {
     pub is_writing_snapshot: bool,
     /// Whether an attempt since the last snapshot has failed or was abandoned.
     pub has_failed_snapshot: bool,
+    /// Whether a copy has reported that its overdue snapshot would erase data.
+    pub has_blocked_snapshots: bool,
     pub allows_exact_encoding: bool,
     /// Why its keys cannot be read. The other fields are then empty.
     pub damage: Option<String>,
@@ -81,6 +83,7 @@ fn summarize(log: &Log) -> Result<Summary, Reason> {
         is_writing_snapshot: marks.is_claimed,
         has_failed_snapshot: marks.segment.saturating_sub(marks.manifest.segment)
             > u64::from(marks.is_claimed),
+        has_blocked_snapshots: marks.has(Flag::Blocked) && !marks.has(Flag::MayDrop),
         allows_exact_encoding: marks.is_exact,
         ..Summary::default()
     };
@@ -95,6 +98,16 @@ fn summarize(log: &Log) -> Result<Summary, Reason> {
         summary.log_bytes += stored.bytes.len() as u64 + ENTRY_OVERHEAD_BYTES;
     }
     Ok(summary)
+}
+
+/// Lets the next snapshot erase the data that its writer does not know. Returns false if no snapshot is blocked.
+pub(crate) async fn drop_unknown(client: &Client, name: &str) -> Result<bool, ClerkError> {
+    let store = Store::new(client, name)?;
+    match store.log().await {
+        Ok(log) if log.marks.has(Flag::Blocked) => store.set_flag(&log.marks, Flag::MayDrop).await,
+        Err(Failure::Store(error)) => Err(error),
+        Ok(_) | Err(Failure::Stop(_)) => Ok(false),
+    }
 }
 
 /// Deletes all keys of a machine at once, and returns their number.

@@ -11,15 +11,11 @@ use super::error::Reason;
 use super::format::{self, ENTRY_OVERHEAD_BYTES, Entry, EntryId, Progress};
 use super::identity::{Description, Identity};
 use super::{Meta, StateMachine};
-use crate::encoding::{self, Digest};
+use crate::encoding::{self, Digest, Loss};
 use crate::logic::clerk_error::ClerkError;
 
 /// The largest first state that is recorded with the first entry. A larger one gets a snapshot at once.
 const MAX_FIRST_STATE_BYTES: usize = 256 << 10;
-
-/// How often a snapshot is decoded to see whether the order of its lists is random. Two elements pass each trial with
-/// a chance of one half.
-const ORDER_TRIALS: usize = 32;
 
 /// The message of a panic in the user's code.
 #[derive(Debug, Error)]
@@ -40,7 +36,7 @@ pub(super) enum CodecError {
     NeedsExact,
     #[error(
         "this code has ignored some data at position {0}, which a snapshot would erase; run a copy with the code that \
-         has written it, or raise VERSION and call `upgrade()` to drop it"
+         has written it, or drop it: run `quorate machine drop-unknown`, or raise VERSION and call `upgrade()`"
     )]
     Ignored(u64),
 }
@@ -62,6 +58,8 @@ pub(super) enum Comparison {
     Agrees,
     /// They differ, but the writer has fewer fields. Only it can tell whether the common ones agree.
     LacksFields,
+    /// Only the order of lists differs. That is no divergence if reading the snapshot again gives another digest.
+    OtherOrder(Digest),
     Differs,
 }
 
@@ -72,24 +70,57 @@ pub(super) struct State<M> {
     pub bytes: u64,
     /// Where this code has ignored a part of a state or a command.
     ignored: Option<Progress>,
+    /// Whether it has ignored blank fields of a later `VERSION`, which mean nothing before the upgrade.
+    pub has_ignored_blanks: bool,
 }
 
 impl<M: StateMachine> State<M> {
     /// Returns the state of a snapshot, or the default if `progress` has no entries. `digest` is that of its writer.
-    pub fn restore(progress: Progress, snapshot: &[u8], digest: Option<Digest>) -> Result<State<M>, Reason> {
+    /// `is_early`: the writer has a later `VERSION` than the machine.
+    pub fn restore(
+        progress: Progress,
+        snapshot: &[u8],
+        digest: Option<Digest>,
+        is_early: bool,
+    ) -> Result<State<M>, Reason> {
         check_version::<M>(progress.version)?;
         let position = progress.position;
         if progress.entries == 0 && snapshot.is_empty() {
             let machine =
                 catch_panic(M::default).map_err(|Panic(message)| Reason::Panicked { position, message })?;
-            return Ok(State { machine, progress, bytes: 0, ignored: None });
+            return Ok(State { machine, progress, bytes: 0, ignored: None, has_ignored_blanks: false });
         }
         let machine = decode(snapshot)
             .map_err(|error| Reason::UnknownSnapshot { position, message: error.to_string() })?;
         let is_same =
             digest.is_some_and(|digest| digest_of(&machine).is_ok_and(|own| own.content == digest.content));
-        let ignored = (!is_same && ignores_part(&machine, snapshot)).then_some(progress);
-        Ok(State { machine, progress, bytes: snapshot.len() as u64, ignored })
+        let loss = if is_same { Loss::Nothing } else { loss(&machine, snapshot) };
+        let mut state = State {
+            machine,
+            progress,
+            bytes: snapshot.len() as u64,
+            ignored: None,
+            has_ignored_blanks: false,
+        };
+        state.note_loss(loss, is_early);
+        Ok(state)
+    }
+
+    fn note_loss(&mut self, loss: Loss, is_early: bool) {
+        match loss {
+            Loss::Nothing => {}
+            Loss::Blanks if is_early => self.has_ignored_blanks = true,
+            Loss::Blanks | Loss::Data => self.ignored = Some(self.progress),
+        }
+    }
+
+    /// Lets the next snapshot erase what this code has ignored.
+    pub fn give_up_ignored(&mut self) {
+        self.ignored = None;
+    }
+
+    pub fn digest_of_snapshot(snapshot: &[u8]) -> Option<Digest> {
+        decode::<M>(snapshot).and_then(|machine| digest_of(&machine)).ok()
     }
 
     /// Returns the description of a machine that begins with this state.
@@ -113,7 +144,7 @@ impl<M: StateMachine> State<M> {
             Some(bytes) if own == digest => self.bytes = bytes.len() as u64,
             Some(bytes) => {
                 let progress = Progress { version: description.identity.version, ..self.progress };
-                *self = State::restore(progress, bytes, Some(digest))?;
+                *self = State::restore(progress, bytes, Some(digest), false)?;
             }
             None if own.content == digest.content => {}
             None => return Err(Reason::OtherFirstState),
@@ -138,22 +169,21 @@ impl<M: StateMachine> State<M> {
         theirs: Digest,
         snapshot: &[u8],
         progress: Progress,
+        is_early: bool,
     ) -> Comparison {
-        let restored = State::<M>::restore(progress, snapshot, Some(theirs)).ok();
+        let restored = State::<M>::restore(progress, snapshot, Some(theirs), is_early).ok();
+        self.has_ignored_blanks |= restored.as_ref().is_some_and(|restored| restored.has_ignored_blanks);
         if self.ignored_at().is_none() {
             self.ignored = restored.as_ref().map_or(Some(progress), |restored| restored.ignored);
         }
         let Some((own, read)) = own.zip(restored.and_then(|restored| restored.digest().ok())) else {
             return Comparison::Agrees;
         };
-        let read_again = || decode::<M>(snapshot).and_then(|machine| digest_of(&machine)).ok();
-        let has_random_order = || {
-            (read.content == theirs.content && read.order != theirs.order)
-                || (0..ORDER_TRIALS).any(|_| read_again() != Some(read))
-        };
-        if read == own || (read.content == own.content && !mutant!(DigestsOrderOfSets) && has_random_order())
-        {
+        let has_random_order = read.content == theirs.content && read.order != theirs.order;
+        if read == own {
             Comparison::Agrees
+        } else if read.content == own.content && !mutant!(DigestsOrderOfSets) {
+            if has_random_order { Comparison::Agrees } else { Comparison::OtherOrder(read) }
         } else if read.fields > theirs.fields {
             Comparison::LacksFields
         } else {
@@ -225,8 +255,8 @@ impl<M: StateMachine> State<M> {
                 .map_err(|error| Reason::UnknownCommand { position, message: error.to_string() })?;
             // Code from before the last upgrade may still send a field that the upgrade has dropped.
             let may_know_more = !is_own && entry.version >= version;
-            if may_know_more && self.ignored_at().is_none() && ignores_part(&command, bytes) {
-                self.ignored = Some(self.progress);
+            if may_know_more && self.ignored_at().is_none() {
+                self.note_loss(loss(&command, bytes), entry.version > version);
             }
             self.bytes += bytes.len() as u64;
             return catch_panic(|| self.machine.apply(command, &meta)).map(Some).map_err(panicked);
@@ -269,8 +299,8 @@ fn digest_of<T: Serialize>(value: &T) -> Result<Digest, CodecError> {
 }
 
 /// A value that cannot be encoded again, such as a variant that is only read, is no sign of a loss.
-fn ignores_part<T: Serialize>(value: &T, bytes: &[u8]) -> bool {
-    matches!(catch_panic(|| encoding::has_all_of(value, bytes)), Ok(Ok(false)))
+fn loss<T: Serialize + DeserializeOwned>(value: &T, bytes: &[u8]) -> Loss {
+    catch_panic(|| encoding::loss(value, bytes)).ok().and_then(Result::ok).unwrap_or(Loss::Nothing)
 }
 
 pub(super) fn catch_panic<T>(run: impl FnOnce() -> T) -> Result<T, Panic> {

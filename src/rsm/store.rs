@@ -8,7 +8,7 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::error::Reason;
-use super::format::{self, EntryId, Keys, Log, MAX_NAME_BYTES, Manifest, Marks, Progress, Stored};
+use super::format::{self, EntryId, Flag, Keys, Log, MAX_NAME_BYTES, Manifest, Marks, Progress, Stored};
 use super::identity::Description;
 use crate::client::{Client, Consistency, Cursor, RequestError, Watch, WatchOptions, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
@@ -259,6 +259,7 @@ impl Store {
         progress: Progress,
         snapshot: Bytes,
         mut description: Description,
+        is_early: bool,
     ) -> Result<Option<Manifest>, ClerkError> {
         assert!(progress.entries >= claim.entries, "a snapshot must have the entries that it frees");
         let mut chunk_bytes = CHUNK_BYTES;
@@ -282,18 +283,26 @@ impl Store {
             progress,
         };
         loop {
-            let commit = vec![
+            let mut commit = vec![
                 put(self.keys.description(), format::encode(&description)),
                 put(self.keys.manifest(), format::encode(&manifest)),
                 Op::Delete { key: self.keys.claim() },
                 self.keys.delete_entries(0..claim.segment + u64::from(mutant!(FreesLogEarly))),
                 self.keys.delete_chunks(0..claim.segment),
             ];
+            commit.extend(is_early.then(|| self.keys.flag(Flag::Early, claim.segment)));
             match self.write_if_claimed(claim, commit).await {
                 Err(error) if is_too_large(&error) && description.shrink() => {}
                 outcome => return Ok(outcome?.then_some(manifest)),
             }
         }
+    }
+
+    /// Sets a flag for the snapshot of these marks. Returns false if that snapshot is being replaced or gone.
+    pub async fn set_flag(&self, marks: &Marks, flag: Flag) -> Result<bool, ClerkError> {
+        let compare = self.is_before_snapshot(marks.created, marks.segment, marks.manifest_revision);
+        let then = vec![self.keys.flag(flag, marks.manifest.segment)];
+        Ok(self.client.txn(Txn { compare, then, or_else: Vec::new() }).await?.0)
     }
 
     async fn write_if_claimed(&self, claim: Claim, then: Vec<Op>) -> Result<bool, ClerkError> {

@@ -33,7 +33,7 @@ fn entry(number: u64, after: u64, time_ms: u64, commands: &[u64]) -> Bytes {
 }
 
 fn empty() -> State<Sum> {
-    State::restore(Progress::default(), &[], None).unwrap()
+    State::restore(Progress::default(), &[], None, false).unwrap()
 }
 
 /// Stored data must open in every later release, so these bytes never change.

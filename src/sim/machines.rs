@@ -67,8 +67,9 @@ struct Process {
 
 pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
     let kinds = plan.faults.draw(&mut random);
+    let canary = Neighbor::Canary { has_data: plan.seed.is_multiple_of(2) };
     let neighbor =
-        [Neighbor::Queue, Neighbor::ShortLived, Neighbor::Diverging].get(random.usize(..4)).copied();
+        [Neighbor::Queue, Neighbor::ShortLived, Neighbor::Diverging, canary].get(random.usize(..5)).copied();
     let mut options = options(plan, &mut random);
     if neighbor == Some(Neighbor::Queue) {
         options.config.limits.max_store_bytes = SMALL_STORE_BYTES;

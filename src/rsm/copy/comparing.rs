@@ -12,11 +12,16 @@ use super::Copy;
 use crate::encoding::Digest;
 use crate::rsm::StateMachine;
 use crate::rsm::error::Reason;
-use crate::rsm::state::Comparison;
+use crate::rsm::format::Manifest;
+use crate::rsm::state::{Comparison, State};
 use crate::rsm::store::Failure;
 
 /// The digests that are kept. Only the last segments can still get a snapshot.
 const MAX_DIGESTS: usize = 4;
+
+/// How often a snapshot is decoded to see whether the order of its lists is random. Two elements pass each trial with
+/// a chance of one half.
+const ORDER_TRIALS: usize = 32;
 
 /// The delay after a snapshot could not be read.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -87,15 +92,16 @@ impl<M: StateMachine> Copy<M> {
         self.comparisons.is_in_progress = true;
         let store = self.store.clone();
         let marks = self.marks.clone();
+        let is_early = marks.is_early();
         let read = async move { store.read_snapshot(&marks).await };
         ctx.spawn(read.into_actor(self).map(move |snapshot, copy, ctx| {
             match (snapshot, &mut copy.state) {
                 (Ok(Some(snapshot)), Some(state)) => {
-                    match state.compare(own, theirs, &snapshot, manifest.progress) {
-                        Comparison::Differs if !mutant!(IgnoresDigests) => {
-                            copy.stop(Reason::Diverged { position: manifest.progress.position }, ctx);
+                    match state.compare(own, theirs, &snapshot, manifest.progress, is_early) {
+                        Comparison::OtherOrder(read) => {
+                            return copy.try_order(snapshot, read, theirs, manifest, ctx);
                         }
-                        comparison => copy.comparisons.lacks_data = comparison == Comparison::LacksFields,
+                        comparison => copy.conclude(comparison, manifest, ctx),
                     }
                 }
                 (Err(Failure::Store(_)), _) => {
@@ -105,6 +111,38 @@ impl<M: StateMachine> Copy<M> {
                 // The snapshot was replaced, or it is damaged and the next one will replace it.
                 _ => {}
             }
+            copy.comparisons.segment = copy.comparisons.segment.max(manifest.segment);
+            copy.end_comparison(ctx);
+        }));
+    }
+
+    fn conclude(&mut self, comparison: Comparison, manifest: Manifest, ctx: &mut Context<Self>) {
+        self.comparisons.lacks_data = comparison == Comparison::LacksFields;
+        if comparison == Comparison::Differs && !mutant!(IgnoresDigests) {
+            self.stop(Reason::Diverged { position: manifest.progress.position }, ctx);
+        }
+    }
+
+    /// Finds out whether the order of a snapshot is random. The other machines of the thread run between the trials.
+    fn try_order(
+        &mut self,
+        snapshot: Vec<u8>,
+        read: Digest,
+        theirs: Digest,
+        manifest: Manifest,
+        ctx: &mut Context<Self>,
+    ) {
+        let trials = async move {
+            for _ in 0..ORDER_TRIALS {
+                if State::<M>::digest_of_snapshot(&snapshot) != Some(read) {
+                    return Comparison::Agrees;
+                }
+                tokio::task::yield_now().await;
+            }
+            if read.fields > theirs.fields { Comparison::LacksFields } else { Comparison::Differs }
+        };
+        ctx.spawn(trials.into_actor(self).map(move |comparison, copy, ctx| {
+            copy.conclude(comparison, manifest, ctx);
             copy.comparisons.segment = copy.comparisons.segment.max(manifest.segment);
             copy.end_comparison(ctx);
         }));

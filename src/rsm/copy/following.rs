@@ -85,7 +85,7 @@ impl<M: StateMachine> Copy<M> {
             }
             // Two large states may not fit into the memory.
             self.state = None;
-            self.state = Some(State::restore(manifest.progress, &snapshot, digest)?);
+            self.state = Some(State::restore(manifest.progress, &snapshot, digest, log.marks.is_early())?);
             self.applied_segment = manifest.segment;
             self.comparisons.restart(manifest.segment);
         }

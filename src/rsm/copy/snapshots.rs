@@ -11,7 +11,7 @@ use crate::encoding::{Digest, is_exact};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::Revision;
 use crate::rsm::StateMachine;
-use crate::rsm::format::{Manifest, Marks};
+use crate::rsm::format::{Flag, Manifest, Marks};
 use crate::rsm::identity::Description;
 use crate::rsm::state::{CodecError, encode};
 use crate::rsm::store::{Claim, Failure, is_full};
@@ -39,6 +39,8 @@ pub(super) struct Snapshots {
     pub error: Option<String>,
     /// Whether the error is that the store was full.
     pub was_refused: bool,
+    /// Whether the copy has just tried to set [`Flag::Blocked`], or may not.
+    is_flagging: bool,
 }
 
 #[derive(Default)]
@@ -99,11 +101,18 @@ impl<M: StateMachine> Copy<M> {
         if is_claimed && !takes_over {
             return;
         }
-        let is_due = room.log >= due_bytes || room.is_tight() || self.writes.needs_snapshot;
+        let is_due = room.log >= due_bytes
+            || room.is_tight()
+            || self.writes.needs_snapshot
+            || self.marks.has(Flag::MayDrop);
         let is_unfinished = segment > manifest.segment;
         if let Some(position) = self.state().ignored_at() {
             // During a rolling upgrade, a newer copy writes the snapshot long before this.
-            if (room.log / 2 >= due_bytes || room.is_tight()) && self.snapshots.error.is_none() {
+            let is_overdue = room.log / 2 >= due_bytes || room.is_tight();
+            if is_overdue && !self.marks.has(Flag::Blocked) && !self.snapshots.is_flagging {
+                self.flag_blocked(ctx);
+            }
+            if is_overdue && self.snapshots.error.is_none() {
                 self.report(&CodecError::Ignored(position).of_state());
             }
         } else if is_due || is_unfinished || self.comparisons.lacks_data || self.lacks_description() {
@@ -159,7 +168,29 @@ impl<M: StateMachine> Copy<M> {
         });
     }
 
+    /// Tells operators that this copy cannot write the snapshot that is overdue.
+    fn flag_blocked(&mut self, ctx: &mut Context<Self>) {
+        self.snapshots.is_flagging = true;
+        let store = self.store.clone();
+        let marks = self.marks.clone();
+        let flag = async move {
+            // If the flag does not appear, this is repeated.
+            let outcome = store.set_flag(&marks, Flag::Blocked).await;
+            tokio::time::sleep(RETRY_DELAY).await;
+            outcome
+        };
+        ctx.spawn(flag.into_actor(self).map(|outcome, copy, ctx| {
+            copy.snapshots.is_flagging = matches!(outcome, Err(ClerkError::PermissionDenied(_)));
+            copy.advance(ctx);
+        }));
+    }
+
     fn write_if_reached(&mut self, ctx: &mut Context<Self>) {
+        if self.marks.has(Flag::MayDrop)
+            && let Some(state) = &mut self.state
+        {
+            state.give_up_ignored();
+        }
         let Step::Claimed(claim) = self.snapshots.step else { return };
         let progress = self.state().progress;
         if progress.entries < claim.entries {
@@ -181,7 +212,15 @@ impl<M: StateMachine> Copy<M> {
                         digest: Some(digest),
                         first_state: None,
                     };
-                    store.write_snapshot(claim, progress, snapshot.into(), description).await
+                    store
+                        .write_snapshot(
+                            claim,
+                            progress,
+                            snapshot.into(),
+                            description,
+                            M::VERSION > progress.version,
+                        )
+                        .await
                 }
                 Err(error) => Err(error.of_state()),
             };
@@ -208,6 +247,12 @@ impl<M: StateMachine> Copy<M> {
         // The entries since the claim may have had such data.
         if let Some(position) = self.state().ignored_at() {
             return Err(CodecError::Ignored(position));
+        }
+        if std::mem::take(&mut self.state_mut().has_ignored_blanks) {
+            tracing::info!(
+                machine = self.shared.name,
+                "the snapshot leaves out blank fields of a later VERSION"
+            );
         }
         let (_encoding, ended) = oneshot::channel();
         // Without the thread of the clerk, the snapshot fails anyway.

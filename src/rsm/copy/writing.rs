@@ -188,7 +188,10 @@ impl<M: StateMachine> Copy<M> {
         let Usage { limit, max_bytes, .. } = usage.expect("only a known limit refuses commands");
         let remedy = if self.state().ignored_at().is_some() {
             "this copy cannot write the snapshot that frees its log, because it has ignored data of newer code; run \
-             that code, or raise `VERSION` and call `upgrade()`"
+             that code or `quorate machine drop-unknown`, or raise `VERSION` and call `upgrade()`"
+        } else if self.room().fit(0, 0, 0) == Fit::Never {
+            // It would refuse a command that shrinks the state, too.
+            "delete other keys or raise the limit"
         } else {
             "shrink its state, delete other keys or raise the limit"
         };

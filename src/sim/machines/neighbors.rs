@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::{RETRY_DELAY, persist, stopped};
 use crate::client::Client;
 use crate::logic::clerk_error::ClerkError;
-use crate::rsm::{Error, Meta, Reason, Replicated, StateMachine};
+use crate::rsm::{Error, Meta, Reason, Replicated, StateMachine, inspect};
 use crate::sim::run::Broken;
 
 const NAME: &str = "neighbor";
@@ -34,6 +34,8 @@ pub(super) enum Neighbor {
     ShortLived,
     /// Two copies compute different states, and one must say so.
     Diverging,
+    /// A canary adds a field, and is rolled back. Only data in that field may need the operator.
+    Canary { has_data: bool },
 }
 
 impl Neighbor {
@@ -41,6 +43,7 @@ impl Neighbor {
         match self {
             Neighbor::Queue => fill_and_empty(client, is_healed).await.map_err(stopped),
             Neighbor::ShortLived => come_and_go(client, is_healed).await,
+            Neighbor::Canary { has_data } => roll_back(client, has_data, is_healed).await,
             Neighbor::Diverging => diverge(client, is_healed).await,
         }
     }
@@ -146,4 +149,76 @@ async fn diverge(client: &Client, is_healed: &Cell<bool>) -> Result<(), Broken> 
         sleep(PAUSE).await;
     }
     Err(("differences are reported", format!("two copies still differ silently after {COMMANDS} commands")))
+}
+
+#[derive(Default, Serialize, Deserialize)]
+struct Stable {
+    count: u64,
+}
+
+impl StateMachine for Stable {
+    type Command = bool;
+    type Reply = ();
+
+    const SNAPSHOT_AFTER_BYTES: u64 = 1000;
+
+    fn apply(&mut self, _: bool, _: &Meta) {
+        self.count += 1;
+    }
+}
+
+#[derive(Default, Serialize, Deserialize)]
+#[serde(default)]
+struct Canary {
+    count: u64,
+    marked: u64,
+    note: Option<String>,
+}
+
+impl StateMachine for Canary {
+    type Command = bool;
+    type Reply = ();
+
+    const VERSION: u32 = Stable::VERSION + 1;
+    const SNAPSHOT_AFTER_BYTES: u64 = Stable::SNAPSHOT_AFTER_BYTES;
+
+    fn apply(&mut self, is_marked: bool, _: &Meta) {
+        self.count += 1;
+        self.marked += u64::from(is_marked);
+    }
+}
+
+async fn roll_back(client: &Client, has_data: bool, is_healed: &Cell<bool>) -> Result<(), Broken> {
+    const RULE: &str = "after a rollback, snapshots are blocked exactly until the operator gives data up";
+    let stable = open::<Stable>(client).await.map_err(stopped)?;
+    persist(async || stable.submit(false).await).await.map_err(stopped)?;
+    drop(stable);
+    let canary = open::<Canary>(client).await.map_err(stopped)?;
+    persist(async || canary.submit(has_data).await).await.map_err(stopped)?;
+    let marked_at = canary.status().position;
+    while canary.status().snapshot.is_none_or(|snapshot| snapshot.position <= marked_at) {
+        let _ = canary.submit(has_data).await;
+        sleep(PAUSE).await;
+    }
+    drop(canary);
+
+    let stable = open::<Stable>(client).await.map_err(stopped)?;
+    persist(async || stable.submit(false).await).await.map_err(stopped)?;
+    let rolled_back_at = stable.status().position;
+    let mut was_blocked = false;
+    while !is_healed.get()
+        || stable.status().snapshot.is_none_or(|snapshot| snapshot.position <= rolled_back_at)
+    {
+        let _ = stable.submit(false).await;
+        if matches!(inspect::summary(client, NAME, false).await, Ok(Some(it)) if it.has_blocked_snapshots) {
+            was_blocked = true;
+            let _ = inspect::drop_unknown(client, NAME).await;
+        }
+        sleep(PAUSE).await;
+    }
+    if was_blocked == has_data {
+        Ok(())
+    } else {
+        Err((RULE, format!("data: {has_data}, blocked: {was_blocked}")))
+    }
 }
