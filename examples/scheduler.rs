@@ -10,19 +10,25 @@
 //!
 //! `QUORATE_ENDPOINTS` names another cluster than that of `quorate up`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::error::Error;
 use std::time::Duration;
 
 use actix::prelude::*;
 use actix_supervision::{Child, Tree};
 use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use quorate::client::Fence;
 use quorate::remote::{Bridge, BridgeOptions, RemoteMessage};
 use quorate::rsm::{Meta, Replicated, StateMachine};
 use quorate::{Client, ClientOptions};
 use serde::{Deserialize, Serialize};
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::sleep;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const MAX_RUNNING: usize = 16;
 
 /// The jobs by their names, with their results once they are finished.
 #[derive(Default, Serialize, Deserialize)]
@@ -89,10 +95,9 @@ impl Actor for Scheduler {
         // Futures in the context end with the actor, when this process loses the singleton.
         let schedule = async move {
             loop {
-                if let Err(error) = scheduler.run_open_jobs().await {
-                    eprintln!("{error}");
-                }
-                sleep(Duration::from_millis(200)).await;
+                let Err(error) = scheduler.run_jobs().await;
+                eprintln!("{error}");
+                sleep(POLL_INTERVAL).await;
             }
         };
         context.spawn(schedule.into_actor(self));
@@ -100,34 +105,42 @@ impl Actor for Scheduler {
 }
 
 impl Scheduler {
-    /// Spreads the open jobs over the workers. A job that fails stays open.
-    async fn run_open_jobs(&self) -> Result<(), Box<dyn Error>> {
+    /// Starts each open job that is not running. A job that fails stays open.
+    async fn run_jobs(&self) -> Result<Infallible, Box<dyn Error>> {
         let open = |jobs: &Jobs| {
             Vec::from_iter(
                 jobs.results.iter().filter(|(_, result)| result.is_none()).map(|(job, _)| job.clone()),
             )
         };
-        let open = self.jobs.query(open).await?;
-        if open.is_empty() {
-            return Ok(());
-        }
-        let workers = self.bridge.members("workers").await?.next().await?;
-        let runs = futures_util::stream::iter(open.into_iter().zip(workers.iter().cycle()));
-        runs.for_each_concurrent(workers.len(), async |(job, member)| {
-            let run = async {
-                let result = self.bridge.remote("workers").to(member).ask(Run(job.clone())).await?;
-                self.jobs
-                    .submit(Change::Finish { job: job.clone(), result, token: self.fence.token })
-                    .await?;
-                Ok::<_, Box<dyn Error>>(())
-            };
-            match run.await {
-                Ok(()) => println!("finished {job}"),
-                Err(error) => eprintln!("{job}: {error}"),
+        let mut started = BTreeSet::new();
+        let mut running = FuturesUnordered::new();
+        loop {
+            for job in self.jobs.query(open).await? {
+                if running.len() < MAX_RUNNING && started.insert(job.clone()) {
+                    running.push(async move { (self.run(&job).await, job) });
+                }
             }
-        })
-        .await;
-        Ok(())
+            tokio::select! {
+                () = sleep(POLL_INTERVAL) => {}
+                Some((outcome, job)) = running.next() => {
+                    started.remove(&job);
+                    match outcome {
+                        Ok(()) => println!("finished {job}"),
+                        Err(error) => {
+                            eprintln!("{job}: {error}");
+                            sleep(POLL_INTERVAL).await;
+                        }
+                    }
+                }
+            }
+        }
+    }
+
+    async fn run(&self, job: &str) -> Result<(), Box<dyn Error>> {
+        // A job may take any time. If its worker dies, the ask fails without a deadline, too.
+        let workers = self.bridge.remote("workers").balanced().with_deadline(None);
+        let result = workers.ask(Run(job.to_owned())).await?;
+        Ok(self.jobs.submit(Change::Finish { job: job.to_owned(), result, token: self.fence.token }).await?)
     }
 }
 
@@ -172,9 +185,10 @@ async fn main() -> Result<(), Box<dyn Error>> {
             tree.child(bridge.singleton("scheduler", scheduler).accept::<Add>())
         }
         ["worker"] => {
-            let worker = Child::new("worker", |_| Worker);
+            let worker = Child::new("worker", |_| Worker).shutdown_timeout(Duration::from_secs(60));
             let exposed = bridge.expose("workers", &worker.address()).accept::<Run>();
-            tree.child(worker).child(exposed)
+            // In a pool, a job may block its thread.
+            tree.child(worker.pool(1)).child(exposed)
         }
         ["add", job] => {
             let app = tree.start().await?;
@@ -188,5 +202,12 @@ async fn main() -> Result<(), Box<dyn Error>> {
         }
         _ => return Err("usage: scheduler (scheduler | worker | add JOB)".into()),
     };
-    Ok(tree.start().await?.run_until(tokio::signal::ctrl_c()).await?)
+    let mut terminate = signal(SignalKind::terminate())?;
+    let stop = async {
+        tokio::select! {
+            _ = tokio::signal::ctrl_c() => {}
+            _ = terminate.recv() => {}
+        }
+    };
+    Ok(tree.start().await?.run_until(stop).await?)
 }

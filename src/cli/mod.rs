@@ -27,6 +27,7 @@
 //! Commands keep no state between runs: each opens and closes its own session. Programs can do the same things with
 //! [`Client`](crate::Client), [`Node`](crate::node::assembly::Node) and [`Launcher`](crate::launcher::Launcher).
 
+mod actor;
 mod admin;
 mod alarm;
 mod backup;
@@ -172,6 +173,7 @@ enum Command {
     Lease(lease::Args),
     Lock(lock::Args),
     Machine(machine::Args),
+    Actor(actor::Args),
     Status(admin::StatusArgs),
     Tree(admin::TreeArgs),
     Leader(admin::LeaderArgs),
@@ -334,6 +336,7 @@ impl Command {
             Self::Lease(args) => args.run(),
             Self::Lock(args) => args.run(),
             Self::Machine(args) => args.run(),
+            Self::Actor(args) => args.run(),
             Self::Status(args) => args.run(),
             Self::Tree(args) => args.run(),
             Self::Leader(args) => args.run(),

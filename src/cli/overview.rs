@@ -7,7 +7,13 @@ use clap::Command;
 /// The everyday commands come first.
 pub const GROUPS: [(&str, &[&str]); 8] = [
     ("Everyday", &["up", "put", "get", "del", "range", "watch", "status"]),
-    ("Data", &["append", "cas", "incr", "expire", "batch", "settle", "lease", "lock", "machine", "compact"]),
+    (
+        "Data",
+        &[
+            "append", "cas", "incr", "expire", "batch", "settle", "lease", "lock", "machine", "actor",
+            "compact",
+        ],
+    ),
     ("MapReduce", &["mr", "hadoop"]),
     ("Cluster", &["node", "etcd", "config", "group", "shard", "leader", "tree", "alarm", "read-only"]),
     ("Security", &["cert", "user", "role"]),

@@ -104,6 +104,11 @@ impl Client {
         (epoch.elapsed().as_millis() as u64).saturating_add_signed(error_ms.load(Ordering::Relaxed))
     }
 
+    /// Whether this client may start threads. A local or simulated one stays on the thread of its caller.
+    pub(crate) fn uses_threads(&self) -> bool {
+        self.runtime.has_own_thread
+    }
+
     /// Runs a task that slow code of the user must not delay.
     pub(crate) fn run_timer(
         &self,

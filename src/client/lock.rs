@@ -197,7 +197,7 @@ impl Lock {
     }
 
     async fn claim(&self, wait: bool) -> Claimed {
-        let (keeper, acquired) = self.prepare(wait).await?;
+        let (keeper, acquired) = self.prepare(wait, Arc::default()).await?;
         self.client.runtime.run_keeper(keeper)?;
         acquired.await
     }
@@ -207,11 +207,12 @@ impl Lock {
     pub(crate) async fn prepare(
         &self,
         wait: bool,
+        last_lease: Arc<parking_lot::Mutex<Option<LeaseId>>>,
     ) -> Result<(impl Future<Output = ()> + use<>, impl Future<Output = Claimed> + use<>), ClerkError> {
         let prefix = self.prefix().await?;
         let state = Arc::new(SharedState::default());
         let (release, ended) = oneshot::channel();
-        let keeper = Keeper { lock: self.clone(), prefix, wait, state: state.clone() };
+        let keeper = Keeper { lock: self.clone(), prefix, wait, state: state.clone(), last_lease };
         let clock = self.clock;
         let acquired = async move {
             let fence = state.acquired().await?;

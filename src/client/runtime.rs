@@ -48,7 +48,7 @@ pub(super) struct ClerkRuntime {
     /// Runs the copies of replicated machines.
     pub(super) host: OnceCell<Host>,
     pub(super) simulated: OnceLock<Simulated>,
-    has_own_thread: bool,
+    pub(super) has_own_thread: bool,
     /// Starts tasks. Dropping it stops the clerk and its thread.
     tasks: mpsc::UnboundedSender<Task>,
 }

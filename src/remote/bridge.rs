@@ -1,11 +1,10 @@
-//! The listener of a process, and the supervised child that runs all its connections.
+//! The bridge of a process, and the state that all its parts share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
-use std::panic::resume_unwind;
-use std::pin::pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread::{self, ThreadId};
 use std::time::Duration;
 use std::{fmt, io};
 
@@ -13,19 +12,19 @@ use actix::{Actor, Context};
 use actix_supervision::{Address, AnyChild};
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::sync::{Notify, mpsc};
-use tokio::task::{JoinError, JoinSet};
-use tokio::time::sleep;
+use tokio::sync::Notify;
+use tokio::task::spawn_local;
+use tokio::time::{sleep, timeout};
 
 use super::frame::to_bytes;
-use super::link::Links;
 use super::members::Contact;
 use super::names::{MAX_TTL, Name, RETRY_DELAY};
 use super::outbox::{Destination, Outbox};
 use super::service::Service;
-use super::task::{Signal, Task};
+use super::status::{Counters, Readiness};
+use super::task::{Stop, Task};
 use super::tls::Identity;
-use super::{Exposed, Members, Reason, Remote, RemoteMessage, Singleton, inbound};
+use super::{Exposed, Members, Reason, Remote, RemoteMessage, Singleton, Status, threads};
 use crate::client::{Client, Consistency, Fence};
 use crate::net::listener::Listener;
 use crate::net::transport::Transport;
@@ -36,6 +35,7 @@ use crate::net::{LogLimiter, NetSettings};
 const MIN_TTL: Duration = Duration::from_millis(500);
 /// The deadline of each request to the store.
 const STORE_DEADLINE: Duration = Duration::from_secs(5);
+const SLOW_CLEAN_UP: Duration = Duration::from_secs(1);
 
 /// The options of a [`Bridge`]. Begin with the default, and set the fields that you need.
 #[derive(Clone, Debug)]
@@ -80,11 +80,19 @@ pub(super) struct Shared {
     pub services: Mutex<BTreeMap<u64, Arc<Service>>>,
     /// Counts the tasks of links, views and connections.
     pub tasks: Unfinished,
+    pub clean_ups: Unfinished,
+    /// Counts the bridge's own thread.
+    pub threads: Unfinished,
+    /// Present while the child runs.
+    pub running: Mutex<Option<Stop>>,
+    pub unregistered: Mutex<BTreeSet<(Name, u64)>>,
+    pub counters: Arc<Counters>,
+    bound_on: ThreadId,
     /// The address of the listener, and the listener until the first incarnation of the child takes it.
     local_address: String,
     listener: Mutex<Option<Listener>>,
     outboxes: Mutex<Outboxes>,
-    has_new_outbox: Notify,
+    pub has_new_outbox: Notify,
     last_number: AtomicU64,
     log: LogLimiter,
 }
@@ -124,6 +132,12 @@ impl Bridge {
             address: advertised(&local_address, advertise)?,
             services: Mutex::default(),
             tasks: Unfinished::default(),
+            clean_ups: Unfinished::default(),
+            threads: Unfinished::default(),
+            running: Mutex::default(),
+            unregistered: Mutex::default(),
+            counters: Arc::default(),
+            bound_on: thread::current().id(),
             local_address,
             listener: Mutex::new(Some(listener)),
             outboxes: Mutex::default(),
@@ -135,17 +149,19 @@ impl Bridge {
     }
 
     /// Returns the child `bridge`, which runs all connections. Add it to a tree before the children that use the
-    /// bridge, so that it stops after them. When it is stopped, it first delivers the queued messages, for up to 4 s.
+    /// bridge, so that it stops after them. When it is stopped, it first delivers the queued messages, for up to 4 s,
+    /// and waits up to 30 s for the replies that callers still want.
     pub fn child(&self) -> AnyChild {
         let shared = self.shared.clone();
-        Task::child("bridge", move |stop| shared.clone().run(stop)).into()
+        Task::forewarned("bridge", move |stop| threads::run(shared.clone(), stop))
     }
 
     /// Returns the child `expose-NAME`, which provides an actor under a name. Add it to a tree after that actor, and
     /// name the messages that it [accepts](Exposed::accept). Several processes may provide the same name.
     ///
     /// The child fails if the name is not valid or the user lacks the permission. While the cluster is unavailable,
-    /// it waits. When it is stopped, it first handles the messages that are under way, for up to 4 s.
+    /// it waits. When it is stopped, it first handles the messages that are under way, within the actor's
+    /// shutdown timeout.
     pub fn expose<A: Actor<Context = Context<A>>>(&self, name: &str, address: &Address<A>) -> Exposed<A> {
         Exposed::new(self.shared.clone(), Name(name.into()), address.clone())
     }
@@ -166,7 +182,10 @@ impl Bridge {
     /// Returns a handle to the actor with this name, which may be in any process, or not have started yet. If the name
     /// has several providers, all such handles of this bridge use the same one until it fails.
     pub fn remote<M: RemoteMessage>(&self, name: &str) -> Remote<M> {
-        Remote::new(self.shared.clone(), Destination { name: Name(name.into()), member: None })
+        Remote::new(
+            self.shared.clone(),
+            Destination { name: Name(name.into()), member: None, is_balanced: false },
+        )
     }
 
     /// Follows the providers of a name. [`Remote::to`] sends to one of them.
@@ -180,6 +199,28 @@ impl Bridge {
     /// Returns the address that callers dial.
     pub fn address(&self) -> &str {
         &self.shared.address
+    }
+
+    /// Returns the readiness and the counters of this bridge.
+    pub fn status(&self) -> Status {
+        let Shared { running, unregistered, counters, threads, outboxes, .. } = &*self.shared;
+        let mut unregistered: Vec<String> =
+            unregistered.lock().iter().map(|(name, _)| name.to_string()).collect();
+        unregistered.dedup();
+        let is_running =
+            running.lock().as_ref().is_some_and(|stop| !stop.soon.is_raised() && !stop.now.is_raised());
+        let mut status = Status {
+            is_ready: is_running && unregistered.is_empty(),
+            unregistered,
+            has_own_thread: threads.count() > 0,
+            sent: counters.sent.load(Ordering::Relaxed),
+            failed: counters.failed.load(Ordering::Relaxed),
+            received: counters.received.load(Ordering::Relaxed),
+            abandoned: counters.abandoned.load(Ordering::Relaxed),
+            ..Status::default()
+        };
+        outboxes.lock().all.values().for_each(|outbox| outbox.add_to(&mut status));
+        status
     }
 
     /// Returns the number of tasks of links, names and connections, so that tests can see that none is left.
@@ -212,6 +253,16 @@ fn advertised(local_address: &str, advertise: Option<String>) -> io::Result<Stri
             "other processes cannot dial {address}; set `advertise` to a name or address of this machine"
         )));
     }
+    let is_loopback = |address: &str| {
+        address.starts_with("localhost:")
+            || address.parse::<SocketAddr>().is_ok_and(|it| it.ip().is_loopback())
+    };
+    // This is no error, because a proxy on this machine may pass the connections on.
+    if is_loopback(local_address) && !is_loopback(&address) {
+        tracing::warn!(
+            "callers will dial {address}, but the bridge listens only on {local_address}; set `listen`"
+        );
+    }
     let port_of = |address: &str| address.rsplit_once(':')?.1.parse::<u16>().ok();
     match (address.strip_suffix(":0"), port_of(local_address)) {
         (Some(host), Some(port)) => Ok(format!("{host}:{port}")),
@@ -222,50 +273,43 @@ fn advertised(local_address: &str, advertise: Option<String>) -> io::Result<Stri
     }
 }
 
-/// Passes the panic of a task on to the supervised child.
-fn check(outcome: Result<(), JoinError>) {
-    if let Err(error) = outcome
-        && error.is_panic()
-    {
-        resume_unwind(error.into_panic());
-    }
-}
-
 impl Shared {
-    async fn run(self: Arc<Self>, stop: Signal) -> Result<(), String> {
+    /// Returns the listener that `bind` has opened, and later ones at the same address.
+    pub async fn take_listener(&self) -> Result<Listener, String> {
         let first = self.listener.lock().take();
-        let listener = match first {
-            Some(listener) => listener,
-            None => listen(&*self.transport, &self.local_address).await.map_err(|error| error.to_string())?,
-        };
-        let (arrive, mut arrivals) = mpsc::unbounded_channel();
-        let mut accepting = pin!(listener.accept_all(|accepted| drop(arrive.send(accepted))));
-        let mut connections = JoinSet::new();
-        let links = Links::new(self.clone(), stop.clone());
-        let mut running_links = JoinSet::new();
-        {
-            // The links of an earlier incarnation have ended with it.
-            let mut outboxes = self.outboxes.lock();
-            outboxes.new = outboxes.all.values().cloned().collect();
+        // A socket stays with the runtime that has opened it, which may be blocked or gone.
+        match first.filter(|_| self.bound_on == thread::current().id()) {
+            Some(listener) => Ok(listener),
+            None => listen(&*self.transport, &self.local_address).await.map_err(|error| error.to_string()),
         }
-        loop {
-            for outbox in std::mem::take(&mut self.outboxes.lock().new) {
-                running_links.spawn_local(links.clone().run(outbox));
-            }
-            if stop.is_raised() && running_links.is_empty() {
-                return Ok(());
-            }
-            tokio::select! {
-                biased;
-                () = stop.raised(), if !stop.is_raised() => {}
-                () = self.has_new_outbox.notified() => {}
-                Some(outcome) = running_links.join_next() => check(outcome),
-                Some(outcome) = connections.join_next() => check(outcome),
-                Some(accepted) = arrivals.recv() => {
-                    connections.spawn_local(inbound::accept(self.clone(), accepted));
-                }
-                never = &mut accepting => match never {},
-            }
+    }
+
+    /// Lets all outboxes get new links, because theirs have ended.
+    pub fn forget_links(&self) {
+        let mut outboxes = self.outboxes.lock();
+        outboxes.new = outboxes.all.values().cloned().collect();
+    }
+
+    pub fn request_link(&self, outbox: Arc<Outbox>) {
+        self.outboxes.lock().new.push(outbox);
+        self.has_new_outbox.notify_one();
+    }
+
+    pub fn take_unlinked(&self) -> Vec<Arc<Outbox>> {
+        std::mem::take(&mut self.outboxes.lock().new)
+    }
+
+    /// Removes keys from the store. If that is slow, it continues beside the stops of other names, and the child of the
+    /// bridge waits for all.
+    pub async fn clean_up(&self, work: impl Future<Output = ()> + 'static) {
+        let is_slow = self.clean_ups.count() > 0;
+        let counted = self.clean_ups.begin();
+        let task = spawn_local(async move {
+            work.await;
+            drop(counted);
+        });
+        if !is_slow {
+            let _ = timeout(SLOW_CLEAN_UP, task).await;
         }
     }
 
@@ -285,7 +329,7 @@ impl Shared {
         if let Some(outbox) = outboxes.all.get(&destination) {
             return outbox.clone();
         }
-        let outbox = Arc::new(Outbox::new(destination.clone(), self.next_number()));
+        let outbox = Arc::new(Outbox::new(destination.clone(), self.next_number(), self.counters.clone()));
         outboxes.all.insert(destination, outbox.clone());
         outboxes.new.push(outbox.clone());
         self.has_new_outbox.notify_one();
@@ -300,9 +344,16 @@ impl Shared {
     }
 
     /// Refreshes the key of a provider three times in each time to live, until that fails for good.
-    pub async fn repeat(&self, name: &Name, refresh: impl AsyncFn() -> Result<(), Reason>) -> Reason {
+    pub async fn repeat(
+        &self,
+        name: &Name,
+        readiness: &Readiness,
+        refresh: impl AsyncFn() -> Result<(), Reason>,
+    ) -> Reason {
         loop {
-            match refresh().await {
+            let outcome = refresh().await;
+            readiness.set(outcome.is_ok());
+            match outcome {
                 Ok(()) => sleep(self.ttl / 3).await,
                 Err(reason) if reason.is_permanent() => return reason,
                 Err(reason) => {

@@ -10,7 +10,8 @@ use super::bridge::Shared;
 use super::names::{Name, Registration};
 use super::routes::{Routes, Target};
 use super::service::provide;
-use super::task::{Signal, Task};
+use super::status::Readiness;
+use super::task::{Stop, Task};
 use super::{Reason, RemoteMessage};
 
 /// An actor under a name; see [`Bridge::expose`](super::Bridge::expose). Add it to a supervision tree.
@@ -43,8 +44,9 @@ impl<A: Actor<Context = Context<A>>> Exposed<A> {
 impl<A: Actor<Context = Context<A>>> From<Exposed<A>> for AnyChild {
     fn from(Exposed { shared, name, address, routes }: Exposed<A>) -> AnyChild {
         let target = routes.to(address);
-        Task::child(name.child("expose"), move |stop| run(shared.clone(), name.clone(), target.clone(), stop))
-            .into()
+        Task::forewarned(name.child("expose"), move |stop| {
+            run(shared.clone(), name.clone(), target.clone(), Readiness::new(&shared, &name), stop)
+        })
     }
 }
 
@@ -54,14 +56,21 @@ impl<A: Actor> fmt::Debug for Exposed<A> {
     }
 }
 
-async fn run(shared: Arc<Shared>, name: Name, target: Arc<dyn Target>, stop: Signal) -> Result<(), String> {
+async fn run(
+    shared: Arc<Shared>,
+    name: Name,
+    target: Arc<dyn Target>,
+    readiness: Readiness,
+    stop: Stop,
+) -> Result<(), String> {
     name.check().map_err(|reason| reason.to_string())?;
     let offer = shared.next_number();
     let registration =
         Registration::new(shared.client.clone(), name.providers(), shared.contact(offer), shared.ttl);
     // The lease is renewed on this thread. So if the thread is blocked, the name is no longer listed.
-    let advertise = shared.repeat(&name, async || registration.refresh().await.map(drop).map_err(Reason::of));
+    let advertise =
+        shared.repeat(&name, &readiness, async || registration.refresh().await.map(drop).map_err(Reason::of));
     let outcome = provide(&shared, &name, offer, target, &stop, advertise).await;
-    registration.withdraw().await;
+    shared.clean_up(async move { registration.withdraw().await }).await;
     outcome.map_err(|reason| format!("cannot provide {:?}: {reason}", name.0))
 }

@@ -16,6 +16,10 @@ pub const MAX_FRAME_BYTES: usize = FIXED_BYTES + MAX_LABEL_BYTES + MAX_BODY_BYTE
 pub(super) const MAX_HELLO_BYTES: usize = 1024;
 /// The most asks and sends of one connection that wait for their replies.
 pub(super) const MAX_OPEN_ASKS: usize = 1024;
+/// A caller writes no message while the provider holds this [cost](Envelope::cost) outside of the mailbox.
+pub(super) const WINDOW_BYTES: usize = 512 << 10;
+/// What a waiting message takes beside its body.
+pub(super) const OVERHEAD_BYTES: usize = 320;
 /// The longest text of a failure, in characters. It may quote a message.
 const MAX_TEXT_CHARS: usize = 512;
 
@@ -33,6 +37,9 @@ const REPLY: u8 = 7;
 const FAILURE: u8 = 8;
 const HEARTBEAT: u8 = 9;
 const CLOSING: u8 = 10;
+const DEADLINE: u8 = 11;
+const CREDIT: u8 = 12;
+const RECEIVED: u8 = 13;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Frame {
@@ -48,6 +55,12 @@ pub enum Frame {
     Heartbeat,
     /// The provider is stopping. It handles what the caller has written up to the end of the stream.
     Closing,
+    /// The caller waits this many milliseconds for the reply to its next message.
+    Deadline(u64),
+    /// Messages of this cost have left the backlog of the provider.
+    Credit(u64),
+    /// The provider has read the end of the stream, and all tells and sends are in the mailbox.
+    Received,
     /// A frame of a later release, which is ignored.
     Unknown,
 }
@@ -71,6 +84,20 @@ pub struct Envelope {
     /// The name of the type of the message.
     pub label: Bytes,
     pub body: Bytes,
+}
+
+impl Envelope {
+    pub(super) fn cost(&self) -> usize {
+        self.body.len() + OVERHEAD_BYTES
+    }
+}
+
+/// The version of the protocol on a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Version {
+    First,
+    /// It has the frames from `Deadline` on.
+    Second,
 }
 
 /// What the caller waits for.
@@ -142,6 +169,9 @@ impl Frame {
             Frame::Failure(id, failure) => put(FAILURE, *id, &[], &to_bytes(failure)),
             Frame::Heartbeat => put(HEARTBEAT, 0, &[], &[]),
             Frame::Closing => put(CLOSING, 0, &[], &[]),
+            Frame::Deadline(ms) => put(DEADLINE, *ms, &[], &[]),
+            Frame::Credit(bytes) => put(CREDIT, *bytes, &[], &[]),
+            Frame::Received => put(RECEIVED, 0, &[], &[]),
             Frame::Unknown => put(0, 0, &[], &[]),
         }
     }
@@ -180,6 +210,9 @@ impl Frame {
             FAILURE => Frame::Failure(id, from_bytes(&body).unwrap_or(Failure::Lost)),
             HEARTBEAT => Frame::Heartbeat,
             CLOSING => Frame::Closing,
+            DEADLINE => Frame::Deadline(id),
+            CREDIT => Frame::Credit(id),
+            RECEIVED => Frame::Received,
             _ => Frame::Unknown,
         }))
     }

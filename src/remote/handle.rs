@@ -75,8 +75,17 @@ impl<M: RemoteMessage> Remote<M> {
     /// Returns a handle that sends only to this provider of the name. When the member is gone, its messages fail at
     /// once with [`Reason::NoProvider`].
     pub fn to(&self, member: &Member) -> Remote<M> {
-        let destination =
-            Destination { name: self.outbox.destination.name.clone(), member: Some(member.clone()) };
+        self.redirected(Some(member.clone()), false)
+    }
+
+    /// Returns a handle that sends each message to the provider with the fewest open asks of this process, and uses new
+    /// providers as they come. Providers with equal numbers take turns. It promises no order.
+    pub fn balanced(&self) -> Remote<M> {
+        self.redirected(None, true)
+    }
+
+    fn redirected(&self, member: Option<Member>, is_balanced: bool) -> Remote<M> {
+        let destination = Destination { name: self.outbox.destination.name.clone(), member, is_balanced };
         Remote { deadline: self.deadline, ..Remote::new(self.shared.clone(), destination) }
     }
 

@@ -1,6 +1,6 @@
 //! One connection of a caller to a provider in this process.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::io;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
@@ -11,12 +11,16 @@ use bytes::Bytes;
 use futures_util::future::{AbortHandle, Abortable, OptionFuture, abortable};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 
 use super::bridge::Shared;
-use super::frame::{Envelope, Failure, Frame, MAX_FRAME_BYTES, MAX_HELLO_BYTES, MAX_OPEN_ASKS, Mode};
+use super::frame::{
+    Envelope, Failure, Frame, MAX_FRAME_BYTES, MAX_HELLO_BYTES, MAX_OPEN_ASKS, Mode, OVERHEAD_BYTES, Version,
+    WINDOW_BYTES,
+};
 use super::routes::{Answer, Delivery};
-use super::service::{Admission, Service};
+use super::service::Admission;
+use super::status::{Counters, count};
 use super::task::ticks;
 use super::wire::{self, Io, Reader, Writer};
 use crate::net::listener::NewConnection;
@@ -24,25 +28,49 @@ use crate::net::listener::NewConnection;
 /// The time limit for the steps before the first message.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+/// A caller that respects its window stays below this. Any other is no longer read, so that TCP slows it down.
+const MAX_BACKLOG_BYTES: usize = WINDOW_BYTES + MAX_FRAME_BYTES + OVERHEAD_BYTES;
+
+/// The other side of a connection.
+pub(super) struct Peer {
+    pub address: String,
+    pub public_key: Bytes,
+    pub version: Version,
+}
 
 /// Serves a connection from another process.
 pub(super) async fn accept(shared: Arc<Shared>, accepted: NewConnection) {
     let NewConnection { arrival, over_limit: None, permit: _permit } = accepted else { return };
     let handshake = async { shared.identity.accept(arrival.opening.await?.0).await };
     match timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
-        Ok((stream, public_key)) => serve(shared, stream, public_key).await,
+        Ok((stream, public_key, version)) => {
+            serve(shared, stream, Peer { address: arrival.remote, public_key, version }).await
+        }
         Err(error) => tracing::debug!(remote = arrival.remote, %error, "TLS handshake failed"),
     }
 }
 
-/// Serves a connection whose other side has this public key.
-pub(super) async fn serve(shared: Arc<Shared>, stream: Box<dyn Io>, public_key: Bytes) {
+pub(super) async fn serve(shared: Arc<Shared>, stream: Box<dyn Io>, peer: Peer) {
     let _counted = shared.tasks.begin();
     let (mut reader, mut writer) = wire::split(stream);
     let serve = async {
         let admission =
-            timeout(HANDSHAKE_TIMEOUT, greet(&shared, &mut reader, &mut writer, public_key)).await??;
-        let mut inbound = Inbound::new(&admission.service, writer);
+            timeout(HANDSHAKE_TIMEOUT, greet(&shared, &mut reader, &mut writer, peer.public_key.clone()))
+                .await??;
+        let mut inbound = Inbound {
+            admission: &admission,
+            peer: &peer,
+            counters: &shared.counters,
+            writer,
+            backlog: VecDeque::new(),
+            backlog_bytes: 0,
+            unasked: 0,
+            credit: 0,
+            expires: None,
+            blocked: None,
+            asks: FuturesUnordered::new(),
+            open: BTreeMap::new(),
+        };
         tokio::select! {
             biased;
             () = admission.evicted.raised() => Ok(()),
@@ -65,7 +93,7 @@ async fn greet(
     };
     let service = shared.services.lock().get(&hello.offer).cloned();
     let admission = match service {
-        Some(service) => service.admit(hello, key).await,
+        Some(service) => service.admit(hello, key == shared.identity.public_key, key).await,
         None => Err(Failure::Rejected("it no longer provides the name".to_owned())),
     };
     writer.push(
@@ -91,33 +119,52 @@ impl Future for OpenAsk {
 }
 
 struct Inbound<'a> {
-    service: &'a Service,
+    admission: &'a Admission,
+    peer: &'a Peer,
+    counters: &'a Counters,
     writer: Writer,
-    /// The message that waits for room in the mailbox. Nothing more is read meanwhile, so TCP slows the caller down.
+    /// The messages behind `blocked`, with their deadlines. Reading them lets the cancellations behind them arrive.
+    backlog: VecDeque<(Envelope, Option<Instant>)>,
+    backlog_bytes: usize,
+    /// The number of tells and sends that are not in the mailbox yet.
+    unasked: usize,
+    /// The cost that has left the backlog, and that the caller has not been told of.
+    credit: usize,
+    /// The deadline of the next message.
+    expires: Option<Instant>,
+    /// The message that waits for room in the mailbox.
     blocked: Option<(u64, Mode, Delivery)>,
     asks: FuturesUnordered<OpenAsk>,
-    cancels: BTreeMap<u64, AbortHandle>,
+    /// The asks that are neither answered nor cancelled. Those that have reached the mailbox have a handle.
+    open: BTreeMap<u64, Option<AbortHandle>>,
 }
 
 impl Inbound<'_> {
-    fn new(service: &Service, writer: Writer) -> Inbound<'_> {
-        Inbound { service, writer, blocked: None, asks: FuturesUnordered::new(), cancels: BTreeMap::new() }
-    }
-
     /// Delivers messages and writes their replies, until the caller ends the stream and all replies are written.
     async fn run(&mut self, mut reader: Reader) -> io::Result<()> {
-        let mut closing = pin!(self.service.closing.raised());
+        let mut closing = pin!(self.admission.closing.raised());
         let mut has_announced_stop = false;
+        let mut owes_receipt = self.peer.version == Version::Second;
         let mut heartbeats = ticks(HEARTBEAT_INTERVAL);
         let mut has_more = true;
-        while has_more || !self.asks.is_empty() {
-            while self.can_take()
+        loop {
+            self.deliver_backlog();
+            while self.backlog_bytes < MAX_BACKLOG_BYTES
                 && let Some(frame) = reader.buffered(MAX_FRAME_BYTES)?
             {
                 self.take(frame)?;
+                self.deliver_backlog();
+            }
+            if !has_more && self.unasked == 0 {
+                if self.open.is_empty() {
+                    break;
+                }
+                if std::mem::take(&mut owes_receipt) {
+                    self.writer.push(&Frame::Received);
+                }
             }
             // If this holds, no complete frame is buffered.
-            let wants_bytes = has_more && self.can_take();
+            let wants_bytes = has_more && self.backlog_bytes < MAX_BACKLOG_BYTES;
             let has_room = self.writer.has_room();
             let delivery = OptionFuture::from(self.blocked.as_mut().map(|(.., delivery)| delivery));
             // Reading comes last, so that a flood of messages holds back neither replies nor heartbeats.
@@ -134,7 +181,7 @@ impl Inbound<'_> {
                 }
                 Some(outcome) = delivery => {
                     let (id, mode, _) = self.blocked.take().expect("the delivery was blocked");
-                    self.finish_delivery(id, mode, outcome)?;
+                    self.finish_delivery(id, mode, outcome);
                 }
                 Some(answered) = self.asks.next(), if has_room => self.reply(answered),
                 flushed = self.writer.flush(), if !self.writer.is_flushed() => flushed?,
@@ -145,57 +192,88 @@ impl Inbound<'_> {
         self.writer.flush().await
     }
 
-    /// Whether another message may be taken. A caller that does not read its replies must wait, too.
-    fn can_take(&self) -> bool {
-        self.blocked.is_none() && self.writer.has_room()
-    }
-
     fn take(&mut self, frame: Frame) -> io::Result<()> {
         match frame {
+            Frame::Deadline(ms) => self.expires = Instant::now().checked_add(Duration::from_millis(ms)),
             Frame::Message(envelope) => {
-                let Envelope { id, mode, .. } = envelope;
-                let mut delivery = self.service.target.deliver(&envelope);
-                match (&mut delivery).now_or_never() {
-                    Some(outcome) => self.finish_delivery(id, mode, outcome)?,
-                    None => self.blocked = Some((id, mode, delivery)),
+                if envelope.mode != Mode::Ask {
+                    self.unasked += 1;
+                } else if self.open.insert(envelope.id, None).is_some() || self.open.len() > MAX_OPEN_ASKS {
+                    return Err(io::Error::other(
+                        "the caller exceeds the limit of open asks, or repeats an ID",
+                    ));
                 }
+                count(&self.counters.received, 1);
+                self.backlog_bytes += envelope.cost();
+                self.backlog.push_back((envelope, self.expires.take()));
             }
-            Frame::Cancel(id) => {
-                if let Some(cancel) = self.cancels.remove(&id) {
-                    cancel.abort();
-                }
+            Frame::Cancel(id) if let Some(handle) = self.open.remove(&id) => {
+                count(&self.counters.abandoned, 1);
+                handle.iter().for_each(AbortHandle::abort);
+                self.blocked.take_if(|(blocked, mode, _)| *blocked == id && *mode == Mode::Ask);
             }
             _ => {}
         }
         Ok(())
     }
 
-    fn finish_delivery(
-        &mut self,
-        id: u64,
-        mode: Mode,
-        outcome: Result<Option<Answer>, Failure>,
-    ) -> io::Result<()> {
+    /// Moves messages to the mailbox until it is full. A caller that does not read its replies must wait, too.
+    fn deliver_backlog(&mut self) {
+        while self.blocked.is_none()
+            && self.writer.has_room()
+            && let Some((envelope, expires)) = self.backlog.pop_front()
+        {
+            self.backlog_bytes -= envelope.cost();
+            self.give_credit(envelope.cost());
+            let Envelope { id, mode, .. } = envelope;
+            if mode == Mode::Ask && !self.open.contains_key(&id) {
+                continue;
+            }
+            let service = &self.admission.service;
+            let span = tracing::info_span!(
+                "remote",
+                name = &*service.name.0,
+                kind = &*String::from_utf8_lossy(&envelope.label),
+                caller = self.peer.address
+            );
+            let mut delivery = service.target.deliver(&envelope, span, expires);
+            match (&mut delivery).now_or_never() {
+                Some(outcome) => self.finish_delivery(id, mode, outcome),
+                None => self.blocked = Some((id, mode, delivery)),
+            }
+        }
+    }
+
+    fn give_credit(&mut self, cost: usize) {
+        if self.peer.version == Version::Second {
+            self.credit += cost;
+        }
+        if self.credit >= WINDOW_BYTES / 8 {
+            self.writer.push(&Frame::Credit(std::mem::take(&mut self.credit) as u64));
+        }
+    }
+
+    fn finish_delivery(&mut self, id: u64, mode: Mode, outcome: Result<Option<Answer>, Failure>) {
+        if mode != Mode::Ask {
+            self.unasked -= 1;
+        }
         match outcome {
             Ok(Some(answer)) => {
                 let (answer, cancel) = abortable(answer);
                 self.asks.push(OpenAsk { id, answer });
-                if self.cancels.insert(id, cancel).is_some() || self.cancels.len() > MAX_OPEN_ASKS {
-                    return Err(io::Error::other(
-                        "the caller exceeds the limit of open asks, or repeats an ID",
-                    ));
-                }
+                // A caller that uses an ID again must not get past the limit.
+                self.open.insert(id, Some(cancel)).flatten().iter().for_each(AbortHandle::abort);
             }
             Ok(None) if mode == Mode::Send => self.writer.push(&Frame::Reply(id, Bytes::new())),
             Ok(None) => {}
+            Err(failure) if mode == Mode::Ask => self.reply(Some((id, Err(failure)))),
             Err(failure) => self.writer.push(&Frame::Failure(id, failure)),
         }
-        Ok(())
     }
 
     fn reply(&mut self, answered: Option<(u64, Result<Bytes, Failure>)>) {
         let Some((id, outcome)) = answered else { return };
-        self.cancels.remove(&id);
+        self.open.remove(&id);
         self.writer.push(&match outcome {
             Ok(body) => Frame::Reply(id, body),
             Err(failure) => Frame::Failure(id, failure),

@@ -1,32 +1,39 @@
-//! Finds the provider of an outbox, dials it, and exchanges frames with it.
+//! Finds the providers of an outbox, and dials one of them, or all if the outbox is balanced.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
+use std::cell::{Cell, OnceCell, RefCell};
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::io;
 use std::pin::pin;
 use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::future::OptionFuture;
+use futures_util::stream::FuturesUnordered;
 use tokio::task::spawn_local;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::bridge::Shared;
-use super::frame::{Failure, Frame, Hello, MAX_FRAME_BYTES};
-use super::inbound::{self, HANDSHAKE_TIMEOUT, HEARTBEAT_INTERVAL};
+use super::frame::{Failure, Frame, Hello, MAX_FRAME_BYTES, Version};
+use super::inbound::{self, HANDSHAKE_TIMEOUT, HEARTBEAT_INTERVAL, Peer};
 use super::names::{Name, is_short_lived};
+use super::outbound::{Connection, End, departure};
 use super::outbox::Outbox;
-use super::task::{DRAIN_TIMEOUT, OnDrop, Signal, ticks};
+use super::task::{OnDrop, Signal, ticks};
 use super::view::{Known, View};
 use super::wire::{self, Io, Reader, Writer};
-use super::{Error, Member, Presence, Reason};
+use super::{Member, Presence, Reason};
 use crate::client::LeaseId;
 use crate::net::backoff;
-use crate::net::wait::wait_until;
 
-/// A provider is unreachable after this many heartbeats are missing. A handler that blocks its thread also holds back
-/// the heartbeats, so this is as long as the default deadline.
-const MISSED_HEARTBEATS: u32 = 10;
+/// How long a stopping bridge tries to deliver its queues, and how much longer it waits for replies.
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(4);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(26);
+/// How long balanced messages wait for their share of a new provider. Otherwise the first connection would get a whole
+/// burst.
+const NEWCOMER_TIMEOUT: Duration = Duration::from_millis(250);
 /// The longest pause after the first failed attempt to connect. It doubles with each further one, up to `MAX_PAUSE`.
 const FIRST_PAUSE: Duration = Duration::from_millis(30);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
@@ -37,34 +44,52 @@ const PIPE_BYTES: usize = 64 << 10;
 pub(super) struct Links {
     shared: Arc<Shared>,
     stop: Signal,
+    /// Raised when new connections belong on another thread.
+    moved: Signal,
     views: RefCell<BTreeMap<Name, Weak<View>>>,
 }
 
 impl Links {
-    pub fn new(shared: Arc<Shared>, stop: Signal) -> Rc<Links> {
-        Rc::new(Links { shared, stop, views: RefCell::default() })
+    pub fn new(shared: Arc<Shared>, stop: Signal, moved: Signal) -> Rc<Links> {
+        Rc::new(Links { shared, stop, moved, views: RefCell::default() })
     }
 
     /// Runs the link of an outbox, until the outbox is no longer used or the bridge stops.
     pub async fn run(self: Rc<Self>, outbox: Arc<Outbox>) {
         let _counted = self.shared.tasks.begin();
+        let has_moved = Cell::new(false);
         let _disconnects = OnDrop(|| {
-            outbox.disconnect(&Reason::BridgeStopped);
-            outbox.set_presence(Err(Reason::BridgeStopped));
+            if !has_moved.get() {
+                outbox.set_obstacle(Reason::BridgeStopped);
+                outbox.set_presence(Err(Reason::BridgeStopped));
+            }
         });
-        let random = fastrand::Rng::with_seed(self.shared.client.random());
-        let mut link = Link { links: &self, outbox: &outbox, view: None, random, failed: None, left: None };
+        let link = Link {
+            links: &self,
+            outbox: &outbox,
+            has_moved: &has_moved,
+            view: OnceCell::new(),
+            random: fastrand::Rng::with_seed(self.shared.client.random()).into(),
+            failed: RefCell::default(),
+            left: RefCell::default(),
+        };
         let is_late = async {
             self.stop.raised().await;
             sleep(DRAIN_TIMEOUT).await;
+            let end = Instant::now() + REPLY_TIMEOUT;
+            while outbox.has_open_asks() && Instant::now() < end {
+                sleep(HEARTBEAT_INTERVAL).await;
+            }
         };
         tokio::select! {
             biased;
-            () = link.run() => {}
+            () = link.balance(), if outbox.destination.is_balanced => {}
+            () = link.follow_one(), if !outbox.destination.is_balanced => {}
             () = is_late => {}
+            never = link.keep_house() => match never {},
         }
         // The last link to a name ends the registration.
-        if let Some(view) = link.view.and_then(Rc::into_inner) {
+        if let Some(view) = link.view.into_inner().and_then(Rc::into_inner) {
             self.views.borrow_mut().remove(&outbox.destination.name);
             view.close().await;
         }
@@ -78,112 +103,265 @@ impl Links {
             view
         })
     }
-
-    /// Looks after an outbox while it has no connection. Returns when its link should end.
-    async fn wait_until_unused(&self, outbox: &Arc<Outbox>) {
-        let mut ticks = ticks(HEARTBEAT_INTERVAL);
-        while !self.shared.remove_if_idle(outbox) && (!self.stop.is_raised() || outbox.has_waiting()) {
-            tokio::select! {
-                biased;
-                () = self.stop.raised(), if !self.stop.is_raised() => {}
-                _ = ticks.tick() => {
-                    outbox.expire();
-                    outbox.tick();
-                }
-            }
-        }
-    }
 }
 
 struct Link<'a> {
     links: &'a Links,
     outbox: &'a Arc<Outbox>,
-    /// `None` until the first use.
-    view: Option<Rc<View>>,
-    random: fastrand::Rng,
-    /// The provider that has failed last, which is tried only if there is no other.
-    failed: Option<Member>,
-    /// The provider that has announced its stop, although the store may still list it.
-    left: Option<Member>,
+    /// Whether a link on another thread has taken over.
+    has_moved: &'a Cell<bool>,
+    /// Empty until the first use.
+    view: OnceCell<Rc<View>>,
+    random: RefCell<fastrand::Rng>,
+    /// The listed providers that have failed, each with the time of that. They are tried last.
+    failed: RefCell<BTreeMap<Member, Instant>>,
+    /// The providers that have announced their stop, although the store still lists them.
+    left: RefCell<BTreeSet<Member>>,
 }
 
-struct Connection {
-    member: Member,
-    known: Rc<Known>,
-    reader: Reader,
-    writer: Writer,
-    /// The number of ticks since the provider has announced its stop, if it has.
-    closing_ticks: Option<u32>,
+/// Awaits a future, and runs the others meanwhile.
+async fn beside<T>(others: &mut FuturesUnordered<impl Future>, work: impl Future<Output = T>) -> T {
+    let mut work = pin!(work);
+    loop {
+        tokio::select! {
+            biased;
+            outcome = &mut work => return outcome,
+            Some(_) = others.next(), if !others.is_empty() => {}
+        }
+    }
 }
 
-impl Link<'_> {
-    async fn run(&mut self) {
-        let Link { links, outbox, .. } = *self;
+impl<'a> Link<'a> {
+    async fn keep_house(&self) -> Infallible {
+        let mut ticks = ticks(HEARTBEAT_INTERVAL);
         loop {
-            let mut connection = tokio::select! {
+            ticks.tick().await;
+            self.outbox.expire();
+            self.outbox.tick();
+        }
+    }
+
+    /// Whether no more messages are to be written.
+    fn is_done(&self) -> bool {
+        self.has_moved.get()
+            || (self.links.stop.is_raised() && !self.outbox.has_waiting())
+            || self.outbox.is_idle()
+    }
+
+    async fn done(&self) {
+        while !self.is_done() {
+            tokio::select! {
                 biased;
-                () = links.wait_until_unused(outbox) => return,
-                connection = self.connect() => connection,
-            };
-            // While there is a connection, only the deadline keeps a message from being written.
-            outbox.set_obstacle(Reason::Timeout);
-            outbox.set_presence(Ok(Presence::Connected(connection.member.clone())));
-            let outcome = connection.exchange(outbox, &links.stop).await;
-            let Connection { member, closing_ticks, .. } = connection;
-            let error = outcome.err().unwrap_or_else(|| io::Error::other("it has closed the connection"));
-            outbox.disconnect(&self.unreachable(&member, &error));
-            if closing_ticks.is_some() {
-                self.left = Some(member);
-            } else {
-                self.failed = Some(member);
+                () = self.links.stop.raised(), if !self.links.stop.is_raised() => {}
+                () = sleep(HEARTBEAT_INTERVAL) => {}
             }
-            // The next attempt finds out more. A monitor that starts before it must not see the old connection.
-            outbox.forget_presence();
+        }
+    }
+
+    /// Whether a link that is done may end. A new handle may have appeared since.
+    fn may_end(&self) -> bool {
+        self.links.shared.remove_if_idle(self.outbox) || self.links.stop.is_raised()
+    }
+
+    /// Passes the outbox to the bridge's own thread, as soon as there is one.
+    async fn pass_on(&self) {
+        self.links.moved.raised().await;
+        // That thread may have ended already.
+        if self.links.stop.is_raised() {
+            return std::future::pending().await;
+        }
+        self.has_moved.set(true);
+        self.links.shared.request_link(self.outbox.clone());
+    }
+
+    fn known(&self) -> &Rc<Known> {
+        &self.view.get_or_init(|| self.links.view(&self.outbox.destination.name)).known
+    }
+
+    /// Uses one provider after the other.
+    async fn follow_one(&self) {
+        let mut finishing = FuturesUnordered::new();
+        while let Some(mut connection) = beside(&mut finishing, self.next_connection()).await {
+            if beside(&mut finishing, self.exchange(&mut connection)).await == End::Received {
+                finishing.push(self.finish(connection));
+            }
+        }
+        finishing.count().await;
+    }
+
+    /// Returns `None` when the link should end.
+    async fn next_connection(&self) -> Option<Connection<'a>> {
+        loop {
+            tokio::select! {
+                biased;
+                () = self.done() => {
+                    if self.may_end() {
+                        return None;
+                    }
+                }
+                () = self.pass_on() => return None,
+                connection = self.connect_to_any() => return Some(connection),
+            }
         }
     }
 
     /// Waits until a connection is needed, and tries providers until one accepts it.
-    async fn connect(&mut self) -> Connection {
-        let outbox = self.outbox;
+    async fn connect_to_any(&self) -> Connection<'a> {
         let mut failures = 0;
         loop {
-            while !outbox.needs_connection() {
-                outbox.forget_presence();
-                outbox.has_work.notified().await;
-            }
-            let name = &outbox.destination.name;
-            let known = self.view.get_or_insert_with(|| self.links.view(name)).known.clone();
-            let changed = known.changed.notified();
-            let Some((member, caller)) = self.choose(&known) else {
+            self.wait_for_need().await;
+            let changed = self.known().changed.notified();
+            let mut candidates = self.candidates().unwrap_or_default();
+            // Callers spread over the providers, except that a provider in the same process comes first.
+            self.random.borrow_mut().shuffle(&mut candidates);
+            let rank =
+                |member: &&Member| (self.failed.borrow().get(*member).copied(), !self.is_local(member));
+            let Some(member) = candidates.iter().min_by_key(rank) else {
                 tokio::select! {
                     biased;
                     () = changed => {}
-                    () = outbox.has_work.notified() => {}
+                    () = self.outbox.has_work.notified() => {}
                 }
                 continue;
             };
-            outbox.set_obstacle(self.unreachable(&member, &io::Error::other("it has not answered yet")));
-            let attempt = tokio::select! {
-                biased;
-                attempt = timeout(HANDSHAKE_TIMEOUT, self.dial(&member, caller)) => attempt,
-                _ = departure(&known, &member) => continue,
-            };
-            match attempt.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into())) {
-                Ok((reader, writer)) => {
-                    return Connection { member, known: known.clone(), reader, writer, closing_ticks: None };
-                }
-                Err(error) => outbox.set_obstacle(self.unreachable(&member, &error)),
+            if let Some(connection) = self.connect(member).await {
+                return connection;
             }
-            outbox.set_presence(Ok(Presence::Unreachable(member.clone())));
-            self.failed = Some(member);
-            let _ =
-                timeout(backoff::pause(FIRST_PAUSE, MAX_PAUSE, failures, &mut self.random), changed).await;
+            let _ = timeout(self.pause(failures), changed).await;
             failures += 1;
         }
     }
 
-    /// Returns the provider to dial, and the registration of this process. Otherwise tells the outbox why not.
-    fn choose(&mut self, known: &Known) -> Option<(Member, LeaseId)> {
+    async fn wait_for_need(&self) {
+        while !self.outbox.needs_connection() {
+            self.outbox.forget_presence();
+            self.outbox.has_work.notified().await;
+        }
+    }
+
+    fn pause(&self, failures: u32) -> Duration {
+        backoff::pause(FIRST_PAUSE, MAX_PAUSE, failures, &mut self.random.borrow_mut())
+    }
+
+    /// Keeps a connection to each provider, from the first use on.
+    async fn balance(&self) {
+        let mut served = BTreeSet::new();
+        let mut serving = FuturesUnordered::new();
+        loop {
+            let is_used = self.outbox.needs_connection() || (self.view.get().is_some() && !self.is_done());
+            let changed = is_used.then(|| self.known().changed.notified());
+            if is_used && !self.is_done() {
+                let new =
+                    self.candidates().into_iter().flatten().filter(|member| served.insert(member.clone()));
+                serving.extend(new.map(|member| self.serve(member)));
+            }
+            tokio::select! {
+                biased;
+                () = self.done(), if serving.is_empty() => {
+                    if self.may_end() {
+                        return;
+                    }
+                }
+                () = self.pass_on() => break,
+                Some(member) = serving.next() => drop(served.remove(&member)),
+                Some(()) = OptionFuture::from(changed) => {}
+                () = self.outbox.has_work.notified() => {}
+            }
+        }
+        serving.count().await;
+    }
+
+    /// Connects to one provider again and again. Returns it when it has left, or the link is done.
+    async fn serve(&self, member: Member) -> Member {
+        let mut failures = 0;
+        while self.candidates().is_some_and(|candidates| candidates.contains(&member)) {
+            let attempt = async {
+                if failures > 0 {
+                    sleep(self.pause(failures - 1)).await;
+                }
+                self.connect(&member).await
+            };
+            let connected = tokio::select! {
+                biased;
+                () = self.done() => break,
+                connected = attempt => connected,
+            };
+            failures += 1;
+            if let Some(connection) = connected {
+                self.finish(connection).await;
+                failures = 1;
+            }
+        }
+        member
+    }
+
+    async fn connect(&self, member: &Member) -> Option<Connection<'a>> {
+        let outbox = self.outbox;
+        let known = self.known().clone();
+        let caller = known.caller.borrow().clone().ok()?;
+        let is_balanced = outbox.destination.is_balanced;
+        let lane = outbox.add_lane(self.links.shared.next_number());
+        outbox.set_obstacle(self.unreachable(member, &io::Error::other("it has not answered yet")));
+        let reserve_share = async {
+            lane.set_ready(is_balanced && !self.failed.borrow().contains_key(member));
+            sleep(NEWCOMER_TIMEOUT).await;
+            lane.set_ready(false);
+            sleep(HANDSHAKE_TIMEOUT - NEWCOMER_TIMEOUT).await;
+        };
+        let attempt = tokio::select! {
+            biased;
+            attempt = self.dial(member, caller, lane.number) => attempt,
+            () = reserve_share => Err(io::ErrorKind::TimedOut.into()),
+            _ = departure(&known, member) => return None,
+        };
+        match attempt {
+            Ok((reader, writer, version)) => {
+                lane.set_member(Some(member.clone()));
+                outbox.set_obstacle(Reason::Timeout);
+                let member = member.clone();
+                Some(Connection {
+                    member,
+                    known,
+                    lane,
+                    reader,
+                    writer,
+                    version,
+                    is_balanced,
+                    is_closing: false,
+                })
+            }
+            Err(error) => {
+                outbox.set_obstacle(self.unreachable(member, &error));
+                outbox.set_presence(Ok(Presence::Unreachable(member.clone())));
+                self.failed.borrow_mut().insert(member.clone(), Instant::now());
+                None
+            }
+        }
+    }
+
+    async fn exchange(&self, connection: &mut Connection<'_>) -> End {
+        let outcome = connection.exchange(&self.links.stop, || self.is_done()).await;
+        if connection.is_closing {
+            self.left.borrow_mut().insert(connection.member.clone());
+        } else {
+            self.failed.borrow_mut().insert(connection.member.clone(), Instant::now());
+        }
+        let error = match outcome {
+            Ok(End::Received) => return End::Received,
+            Ok(End::Closed) => io::Error::other("it has closed the connection"),
+            Err(error) => error,
+        };
+        connection.lane.failure = self.unreachable(&connection.member, &error);
+        End::Closed
+    }
+
+    async fn finish(&self, mut connection: Connection<'_>) {
+        while self.exchange(&mut connection).await != End::Closed {}
+    }
+
+    /// Returns the providers that may be dialled. If there is none, tells the outbox why.
+    fn candidates(&self) -> Option<Vec<Member>> {
+        let known = self.known();
         let outbox = self.outbox;
         if let Some(reason) = known.denial() {
             outbox.refuse(&reason);
@@ -192,18 +370,18 @@ impl Link<'_> {
         }
         let listing = known.listing.borrow();
         let listing = listing.as_ref().inspect_err(|reason| outbox.set_obstacle((*reason).clone())).ok()?;
-        let caller = known.caller.borrow().clone().map_err(|reason| outbox.set_obstacle(reason)).ok()?;
+        known.caller.borrow().clone().map_err(|reason| outbox.set_obstacle(reason)).ok()?;
 
         let wanted = outbox.destination.member.as_ref();
+        let is_listed = |member: &Member| listing.members.binary_search(member).is_ok();
+        self.failed.borrow_mut().retain(|member, _| is_listed(member));
+        self.left.borrow_mut().retain(is_listed);
         let is_candidate = |member: &&Member| {
-            wanted.is_none_or(|wanted| wanted == *member) && self.left.as_ref() != Some(*member)
+            wanted.is_none_or(|wanted| wanted == *member) && !self.left.borrow().contains(*member)
         };
-        let mut candidates: Vec<&Member> = listing.members.iter().filter(is_candidate).collect();
-        // Callers spread over the providers, except that a provider in the same process comes first.
-        self.random.shuffle(&mut candidates);
-        let rank = |member: &&Member| (self.failed.as_ref() == Some(*member), !self.is_local(member));
-        if let Some(member) = candidates.into_iter().min_by_key(rank) {
-            return Some((member.clone(), caller));
+        let candidates: Vec<Member> = listing.members.iter().filter(is_candidate).cloned().collect();
+        if !candidates.is_empty() {
+            return Some(candidates);
         }
 
         let reason = Reason::NoProvider(outbox.destination.name.to_string());
@@ -223,114 +401,47 @@ impl Link<'_> {
         member.contact.public_key == self.links.shared.identity.public_key
     }
 
-    async fn dial(&self, member: &Member, caller: LeaseId) -> io::Result<(Reader, Writer)> {
+    async fn dial(
+        &self,
+        member: &Member,
+        caller: LeaseId,
+        connection: u64,
+    ) -> io::Result<(Reader, Writer, Version)> {
         let shared = &self.links.shared;
         if !is_short_lived(&shared.client, member.lease).await.map_err(io::Error::other)? {
             return Err(io::Error::other("its lease has ended, or is too long"));
         }
-        let stream: Box<dyn Io> = if self.is_local(member) {
+        let (stream, version): (Box<dyn Io>, _) = if self.is_local(member) {
             let (near, far) = tokio::io::duplex(PIPE_BYTES);
+            let public_key = shared.identity.public_key.clone();
+            let peer = Peer { address: shared.address.clone(), public_key, version: Version::Second };
             // This task ends when the pipe is closed.
-            spawn_local(inbound::serve(shared.clone(), Box::new(far), shared.identity.public_key.clone()));
-            Box::new(near)
+            spawn_local(inbound::serve(shared.clone(), Box::new(far), peer));
+            (Box::new(near), Version::Second)
         } else {
             let stream = shared.transport.dial(member.address()).await?;
             shared.identity.connect(stream, &member.contact.public_key).await?
         };
         let (mut reader, mut writer) = wire::split(stream);
         let offer = member.contact.offer;
-        let hello = Hello { offer, caller, outbox: self.outbox.number, connection: shared.next_number() };
+        // Without an order, an earlier connection may finish beside this one.
+        let outbox = if self.outbox.destination.is_balanced { connection } else { self.outbox.number };
+        let hello = Hello { offer, caller, outbox, connection };
         writer.push(&Frame::Hello(hello));
         writer.flush().await?;
         match reader.next(MAX_FRAME_BYTES).await? {
-            Frame::Welcome => Ok((reader, writer)),
+            Frame::Welcome => Ok((reader, writer, version)),
             Frame::Failure(_, Failure::Rejected(text)) => Err(io::Error::other(text)),
             _ => Err(io::Error::other("it does not follow the protocol")),
         }
     }
 
     fn unreachable(&self, member: &Member, error: &io::Error) -> Reason {
-        if let Some(denial) = self.view.as_ref().and_then(|view| view.known.denial()) {
+        if let Some(denial) = self.view.get().and_then(|view| view.known.denial()) {
             return denial;
         }
         let name = &*self.outbox.destination.name.0;
         let address = member.address().escape_debug();
         Reason::Unreachable(format!("cannot reach the provider of {name:?} at {address}: {error}"))
-    }
-}
-
-/// Waits until the store no longer lists a provider, or no longer lets this process call it.
-async fn departure(known: &Known, member: &Member) -> io::Error {
-    let has_departed = || {
-        let is_unlisted =
-            known.listing.borrow().as_ref().is_ok_and(|it| it.members.binary_search(member).is_err());
-        (is_unlisted || known.denial().is_some()).then_some(())
-    };
-    wait_until(&known.changed, has_departed).await;
-    io::Error::other("its lease has ended")
-}
-
-impl Connection {
-    /// Writes messages and reads their replies, until the provider ends the stream or the connection fails.
-    async fn exchange(&mut self, outbox: &Arc<Outbox>, stop: &Signal) -> io::Result<()> {
-        let Connection { member, known, reader, writer, closing_ticks } = self;
-        let mut departed = pin!(departure(known, member));
-        let mut stopped = pin!(stop.raised());
-        let mut ticks = ticks(HEARTBEAT_INTERVAL);
-        let mut silent_ticks = 0;
-        loop {
-            while let Some(frame) = reader.buffered(MAX_FRAME_BYTES)? {
-                match frame {
-                    Frame::Reply(id, body) => outbox.settle(id, Ok(body)),
-                    Frame::Failure(id, failure) => outbox.settle(id, Err(error_of(failure))),
-                    Frame::Closing => {
-                        closing_ticks.get_or_insert(0);
-                        writer.close();
-                    }
-                    _ => {}
-                }
-            }
-            if writer.is_open() {
-                outbox.write_to(writer);
-                // The provider handles all messages before it answers the end of the stream with its own.
-                if (stop.is_raised() && !outbox.has_waiting()) || outbox.is_idle() {
-                    writer.close();
-                }
-            }
-            // Reading comes before writing. It cannot starve the writes, because each reply follows one.
-            tokio::select! {
-                biased;
-                // A stopping provider deletes its key after its last reply, but the deletion may arrive first.
-                error = &mut departed, if closing_ticks.is_none() => return Err(error),
-                has_more = reader.fill() => {
-                    if !has_more? {
-                        return Ok(());
-                    }
-                    silent_ticks = 0;
-                }
-                _ = ticks.tick() => {
-                    outbox.tick();
-                    silent_ticks += 1;
-                    *closing_ticks = closing_ticks.map(|ticks| ticks + 1);
-                    if silent_ticks.max(closing_ticks.unwrap_or(0)) > MISSED_HEARTBEATS {
-                        return Err(io::Error::other("it has stopped responding"));
-                    }
-                }
-                flushed = writer.flush(), if !writer.is_flushed() => flushed?,
-                () = outbox.has_work.notified(), if writer.is_open() && writer.has_room() => {}
-                () = &mut stopped, if !stop.is_raised() => {}
-            }
-        }
-    }
-}
-
-fn error_of(failure: Failure) -> Error {
-    match failure {
-        Failure::Rejected(text) => Error::NotDelivered(Reason::Unreachable(text)),
-        Failure::UnknownMessage(name) => Error::NotDelivered(Reason::UnknownMessage(name)),
-        Failure::BadMessage(text) => Error::NotDelivered(Reason::BadMessage(text)),
-        Failure::Closed => Error::NotDelivered(Reason::ActorEnded),
-        Failure::Lost => Error::Maybe(Reason::ActorEnded),
-        Failure::BadReply(text) => Error::Maybe(Reason::BadReply(text)),
     }
 }

@@ -42,7 +42,7 @@ impl Member {
         &self.contact.address
     }
 
-    fn of(folder: &Folder, record: &Record) -> Option<Member> {
+    pub(super) fn of(folder: &Folder, record: &Record) -> Option<Member> {
         let lease = folder.lease_of(record)?;
         Some(Member { created: record.created, lease, contact: messagepack::from_slice(&record.value).ok()? })
     }

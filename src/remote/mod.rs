@@ -52,10 +52,12 @@
 //!
 //! | file | contents |
 //! |---|---|
-//! | `bridge` | the listener, and the supervised child that runs all connections |
+//! | `bridge`, `status` | the shared state, and what it tells about itself |
+//! | `threads` | the supervised child that runs the listener and all connections |
+//! | `inspect` | the names, for operators |
 //! | `handle` | the typed handles of callers |
 //! | `outbox` | the messages that wait for one actor, and the asks that wait for its replies |
-//! | `link` | finds the provider of an outbox, dials it, and exchanges frames with it |
+//! | `link`, `outbound` | finds and dials the providers of an outbox, and one connection to a provider |
 //! | `view` | what a caller knows of a name |
 //! | `expose`, `singleton` | the supervised children that provide a name |
 //! | `routes` | turns bytes into the messages that an actor accepts |
@@ -72,16 +74,21 @@ mod expose;
 pub mod frame;
 mod handle;
 mod inbound;
+#[cfg(feature = "cli")]
+pub(crate) mod inspect;
 mod link;
 mod members;
 mod names;
+mod outbound;
 mod outbox;
 mod routes;
 mod service;
 mod singleton;
+mod status;
 mod task;
 #[cfg(all(test, feature = "simulation"))]
 mod tests;
+mod threads;
 #[doc(hidden)]
 pub mod tls;
 mod value;
@@ -101,6 +108,7 @@ pub use self::frame::fuzz;
 pub use self::handle::{Monitor, Presence, Remote};
 pub use self::members::{Member, Members};
 pub use self::singleton::Singleton;
+pub use self::status::Status;
 
 /// An actix message that can be sent to another process.
 pub trait RemoteMessage:

@@ -40,7 +40,7 @@ impl Name {
 
     /// The name comes first, so that a permission for a prefix of names covers it. The braces keep all keys of a name
     /// in one shard.
-    fn key(&self, rest: &str) -> String {
+    pub fn key(&self, rest: &str) -> String {
         format!("{self}/{{{self}}}/{rest}")
     }
 

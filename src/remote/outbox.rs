@@ -2,6 +2,9 @@
 //!
 //! Handles add messages from any thread, and the outbox's link takes them. A message is first *waiting*, and then
 //! *written*. Only a waiting message is certainly not delivered, and a written one is never written again.
+//!
+//! Each connection has a *lane*. The next message goes to the ready lane with the fewest open asks. Unless the outbox
+//! is balanced, at most one lane is ready.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,16 +16,15 @@ use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, timeout};
 
-use super::frame::{Envelope, Frame, MAX_OPEN_ASKS};
+use super::frame::{Envelope, Frame, MAX_OPEN_ASKS, Mode, Version, WINDOW_BYTES};
 use super::names::Name;
+use super::status::{Counters, Status, count};
 use super::wire::Writer;
 use super::{Error, Member, Presence, Reason};
 use crate::net::LogLimiter;
 
 /// The most bytes of waiting messages.
 const QUEUE_BYTES: usize = 8 << 20;
-/// What a waiting message takes beside its body.
-const OVERHEAD_BYTES: usize = 320;
 /// An outbox without handles stays for this many ticks of its link, so that a program may create a handle for each
 /// call.
 const LINGER_TICKS: u32 = 10;
@@ -34,6 +36,7 @@ const OWNERS: usize = 2;
 pub(super) struct Destination {
     pub name: Name,
     pub member: Option<Member>,
+    pub is_balanced: bool,
 }
 
 type Outcome = Result<Bytes, Error>;
@@ -43,12 +46,13 @@ pub(super) struct Outbox {
     pub destination: Destination,
     /// Identifies this outbox to providers.
     pub number: u64,
-    /// Notified when the link has something to do.
+    /// Notified when a connection may be needed.
     pub has_work: Notify,
     /// Notified when the presence changes.
     pub has_news: Notify,
     room: Arc<Semaphore>,
     state: Mutex<State>,
+    counters: Arc<Counters>,
     log: LogLimiter,
 }
 
@@ -56,29 +60,63 @@ pub(super) struct Outbox {
 struct State {
     last_id: u64,
     waiting: BTreeMap<u64, Waiting>,
-    written: BTreeMap<u64, oneshot::Sender<Outcome>>,
-    /// Written asks whose callers have given up, until the provider is told.
-    cancelled: Vec<u64>,
+    lanes: BTreeMap<u64, LaneState>,
     /// Why messages are waiting.
     obstacle: Reason,
-    /// `None` until the link has found out.
+    /// Why there is no connection; `None` until the link has found out.
     presence: Option<Result<Presence, Reason>>,
     monitors: usize,
     idle_ticks: u32,
 }
 
-#[derive(Debug)]
-struct Waiting {
-    envelope: Envelope,
-    waiter: Waiter,
-    _room: OwnedSemaphorePermit,
+#[derive(Debug, Default)]
+struct LaneState {
+    /// The provider, while the connection is open for messages.
+    member: Option<Member>,
+    /// Whether it takes the next message, or is about to.
+    is_ready: bool,
+    /// The ID of its last message, so that lanes with equal loads take turns.
+    last_id: u64,
+    written: BTreeMap<u64, oneshot::Sender<Outcome>>,
+    /// Written asks whose callers have given up, until the provider is told.
+    cancelled: Vec<u64>,
+    /// The cost of the written messages for which the provider has given no credit.
+    uncredited: usize,
+    has_work: Arc<Notify>,
+}
+
+impl State {
+    fn next_lane(&self) -> Option<u64> {
+        let ready = self.lanes.iter().filter(|(_, lane)| lane.is_ready);
+        let best = ready.min_by_key(|(_, lane)| (lane.written.len(), lane.member.is_none(), lane.last_id));
+        best.map(|(number, _)| *number)
+    }
+
+    /// Must follow each change that can make another lane the next one.
+    fn wake_next_lane(&self) {
+        if !self.waiting.is_empty()
+            && let Some(number) = self.next_lane()
+        {
+            self.lanes[&number].has_work.notify_one();
+        }
+    }
+
+    fn lane(&mut self, number: u64) -> &mut LaneState {
+        self.lanes.get_mut(&number).expect("a lane exists until it is dropped")
+    }
+
+    fn connected(&self) -> Option<&Member> {
+        self.lanes.values().find_map(|lane| lane.member.as_ref())
+    }
 }
 
 #[derive(Debug)]
-enum Waiter {
-    Caller(oneshot::Sender<Outcome>),
-    /// The message is a tell, with the time at which it expires, if any.
-    None(Option<Instant>),
+struct Waiting {
+    envelope: Envelope,
+    /// `None` for a tell.
+    reply: Option<oneshot::Sender<Outcome>>,
+    expires: Option<Instant>,
+    _room: OwnedSemaphorePermit,
 }
 
 /// Withdraws a message when its caller gives up.
@@ -97,12 +135,11 @@ impl Drop for Ticket<'_> {
 
 /// The side of the handles.
 impl Outbox {
-    pub fn new(destination: Destination, number: u64) -> Outbox {
+    pub fn new(destination: Destination, number: u64, counters: Arc<Counters>) -> Outbox {
         let state = State {
             last_id: 0,
             waiting: BTreeMap::new(),
-            written: BTreeMap::new(),
-            cancelled: Vec::new(),
+            lanes: BTreeMap::new(),
             obstacle: Reason::BridgeStopped,
             presence: None,
             monitors: 0,
@@ -115,62 +152,102 @@ impl Outbox {
             has_news: Notify::new(),
             room: Arc::new(Semaphore::new(QUEUE_BYTES)),
             state: Mutex::new(state),
+            counters,
             log: LogLimiter::default(),
         }
     }
 
     pub fn tell(&self, envelope: Envelope, deadline: Duration) -> Result<(), Error> {
-        let room = self.room.clone().try_acquire_many_owned(cost(&envelope));
+        let room = self.room.clone().try_acquire_many_owned(envelope.cost() as u32);
         let room = room.map_err(|_| Error::NotDelivered(Reason::Full))?;
-        self.push(envelope, Waiter::None(Instant::now().checked_add(deadline)), room);
+        self.push(Waiting {
+            envelope,
+            reply: None,
+            expires: Instant::now().checked_add(deadline),
+            _room: room,
+        });
         Ok(())
     }
 
     /// Queues a message when there is room, and waits for its reply.
     pub async fn call(&self, envelope: Envelope, deadline: Duration) -> Outcome {
         let mut ticket = Ticket { outbox: self, id: None };
+        let expires = Instant::now().checked_add(deadline);
         let call = async {
             // Otherwise a task that has used up its budget would yield here, and later messages could overtake.
-            let room = unconstrained(self.room.clone().acquire_many_owned(cost(&envelope))).await;
+            let room = unconstrained(self.room.clone().acquire_many_owned(envelope.cost() as u32)).await;
             let (reply, replied) = oneshot::channel();
-            ticket.id = Some(self.push(envelope, Waiter::Caller(reply), room.expect("it is never closed")));
+            ticket.id = Some(self.push(Waiting {
+                envelope,
+                reply: Some(reply),
+                expires,
+                _room: room.expect("it is never closed"),
+            }));
             replied.await.expect("the outbox answers each message that is not withdrawn")
         };
         let outcome = timeout(deadline, call).await;
         let id = ticket.id.take();
-        outcome.unwrap_or_else(|_| {
-            if id.is_none_or(|id| self.withdraw(id)) || mutant!(TimeoutsAreNotDelivered) {
-                Err(Error::NotDelivered(self.state.lock().obstacle.clone()))
-            } else {
-                Err(Error::Maybe(Reason::Timeout))
+        let error = match outcome {
+            Ok(Ok(reply)) => return Ok(reply),
+            // The provider drops an expired ask, and its notice may arrive before the timer fires.
+            Ok(Err(Error::Maybe(Reason::ActorEnded))) if expires.is_some_and(|at| at <= Instant::now()) => {
+                Error::Maybe(Reason::Timeout)
             }
-        })
+            Ok(Err(error)) => error,
+            Err(_) if id.is_none_or(|id| self.withdraw(id)) || mutant!(TimeoutsAreNotDelivered) => {
+                let state = self.state.lock();
+                // While there is a connection, only the deadline keeps a message from being written.
+                Error::NotDelivered(
+                    state.connected().map_or_else(|| state.obstacle.clone(), |_| Reason::Timeout),
+                )
+            }
+            Err(_) => Error::Maybe(Reason::Timeout),
+        };
+        count(&self.counters.failed, 1);
+        Err(error)
     }
 
-    fn push(&self, mut envelope: Envelope, waiter: Waiter, room: OwnedSemaphorePermit) -> u64 {
+    fn push(&self, mut message: Waiting) -> u64 {
         let mut state = self.state.lock();
         state.last_id += 1;
         state.idle_ticks = 0;
         let id = state.last_id;
-        envelope.id = id;
-        state.waiting.insert(id, Waiting { envelope, waiter, _room: room });
-        drop(state);
-        self.has_work.notify_one();
+        message.envelope.id = id;
+        state.waiting.insert(id, message);
+        state.wake_next_lane();
+        if state.connected().is_none() {
+            self.has_work.notify_one();
+        }
         id
     }
 
     /// Forgets a message. Returns whether it was still waiting.
     fn withdraw(&self, id: u64) -> bool {
         let mut state = self.state.lock();
-        if state.written.remove(&id).is_some() {
-            state.cancelled.push(id);
-            self.has_work.notify_one();
+        for lane in state.lanes.values_mut() {
+            if lane.written.remove(&id).is_some() {
+                lane.cancelled.push(id);
+                lane.has_work.notify_one();
+            }
         }
         state.waiting.remove(&id).is_some()
     }
 
     pub fn presence(&self) -> Option<Result<Presence, Reason>> {
-        self.state.lock().presence.clone()
+        let state = self.state.lock();
+        state
+            .connected()
+            .map(|member| Ok(Presence::Connected(member.clone())))
+            .or_else(|| state.presence.clone())
+    }
+
+    pub fn add_to(&self, status: &mut Status) {
+        let state = self.state.lock();
+        status.queued += state.waiting.len();
+        for lane in state.lanes.values() {
+            status.connections += usize::from(lane.member.is_some());
+            status.open_asks += lane.written.len();
+        }
     }
 
     pub fn add_monitor(&self) {
@@ -195,68 +272,43 @@ impl Outbox {
         !self.state.lock().waiting.is_empty()
     }
 
-    /// Moves as many frames to the connection as it takes.
-    pub fn write_to(&self, writer: &mut Writer) {
-        let mut state = self.state.lock();
-        // These come first, so that the provider never counts more open asks than this side.
-        for id in state.cancelled.drain(..) {
-            writer.push(&Frame::Cancel(id));
-        }
-        while writer.has_room()
-            && state.written.len() < MAX_OPEN_ASKS
-            && let Some((id, Waiting { envelope, waiter, .. })) = state.waiting.pop_first()
-        {
-            writer.push(&Frame::Message(envelope));
-            if let Waiter::Caller(reply) = waiter {
-                state.written.insert(id, reply);
-            }
-        }
+    pub fn has_open_asks(&self) -> bool {
+        self.state.lock().lanes.values().any(|lane| !lane.written.is_empty())
     }
 
-    /// Passes the outcome of a written message to its caller.
-    pub fn settle(&self, id: u64, outcome: Outcome) {
-        let reply = self.state.lock().written.remove(&id);
-        match (reply, outcome) {
-            // The caller may give up at any time.
-            (Some(reply), outcome) => drop(reply.send(outcome)),
-            (None, Err(Error::NotDelivered(reason))) => self.report_loss(1, &reason),
-            (None, _) => {}
-        }
-    }
-
-    /// Fails the written messages, because their connection has ended.
-    pub fn disconnect(&self, reason: &Reason) {
-        let mut state = self.state.lock();
-        state.cancelled.clear();
-        state.obstacle = reason.clone();
-        for reply in std::mem::take(&mut state.written).into_values() {
-            let _ = reply.send(Err(Error::Maybe(reason.clone())));
-        }
+    /// Adds a lane that is not ready. `number` must be new.
+    pub fn add_lane(&self, number: u64) -> Lane<'_> {
+        let has_work = self.state.lock().lanes.entry(number).or_default().has_work.clone();
+        Lane { outbox: self, number, has_work, failure: Reason::BridgeStopped }
     }
 
     /// Fails the waiting messages.
     pub fn refuse(&self, reason: &Reason) {
         let waiting = std::mem::take(&mut self.state.lock().waiting);
         let mut tells = 0;
-        for Waiting { waiter, .. } in waiting.into_values() {
-            match waiter {
-                Waiter::Caller(reply) => drop(reply.send(Err(Error::NotDelivered(reason.clone())))),
-                Waiter::None(_) => tells += 1,
+        for Waiting { reply, .. } in waiting.into_values() {
+            match reply {
+                Some(reply) => drop(reply.send(Err(Error::NotDelivered(reason.clone())))),
+                None => tells += 1,
             }
         }
         self.report_loss(tells, reason);
     }
 
-    /// Drops the tells whose deadline has passed.
+    /// Drops the tells whose deadline has passed, unless there is a connection.
     pub fn expire(&self) {
         let now = Instant::now();
         let mut state = self.state.lock();
+        if state.connected().is_some() {
+            return;
+        }
         let before = state.waiting.len();
-        state.waiting.retain(|_, it| !matches!(it.waiter, Waiter::None(Some(expiry)) if expiry <= now));
+        state.waiting.retain(|_, it| it.reply.is_some() || it.expires.is_none_or(|expires| expires > now));
         self.report_loss(before - state.waiting.len(), &state.obstacle);
     }
 
     fn report_loss(&self, messages: usize, reason: &Reason) {
+        count(&self.counters.failed, messages);
         if messages > 0
             && let Some(repeats) = self.log.admit("not delivered")
         {
@@ -297,6 +349,96 @@ impl Outbox {
     }
 }
 
-fn cost(envelope: &Envelope) -> u32 {
-    (envelope.body.len() + OVERHEAD_BYTES) as u32
+/// The part of an outbox that belongs to one connection.
+pub(super) struct Lane<'a> {
+    outbox: &'a Outbox,
+    pub number: u64,
+    /// Notified when the connection has something to write.
+    pub has_work: Arc<Notify>,
+    /// What the written messages fail with when this is dropped.
+    pub failure: Reason,
+}
+
+impl Lane<'_> {
+    pub fn set_ready(&self, is_ready: bool) {
+        let mut state = self.outbox.state.lock();
+        state.lane(self.number).is_ready = is_ready;
+        state.wake_next_lane();
+    }
+
+    /// Sets the provider for which the lane takes messages; `None` if it takes no more.
+    pub fn set_member(&self, member: Option<Member>) {
+        let mut state = self.outbox.state.lock();
+        if member.is_some() {
+            // A monitor that starts after this connection must not see what preceded it.
+            state.presence = None;
+        }
+        state.lane(self.number).is_ready = member.is_some();
+        state.lane(self.number).member = member;
+        state.wake_next_lane();
+        self.outbox.has_news.notify_waiters();
+    }
+
+    /// Writes the cancellations, and the messages for which it is this lane's turn, unless it `pauses`.
+    pub fn write_to(&self, writer: &mut Writer, version: Version, pauses: bool) {
+        let mut state = self.outbox.state.lock();
+        // These come first, so that the provider never counts more open asks than this side.
+        for id in state.lane(self.number).cancelled.drain(..) {
+            writer.push(&Frame::Cancel(id));
+        }
+        let mut now = None;
+        loop {
+            let lane = state.lane(self.number);
+            lane.is_ready = !pauses
+                && writer.has_room()
+                && lane.written.len() < MAX_OPEN_ASKS
+                && lane.uncredited < WINDOW_BYTES;
+            if state.next_lane() != Some(self.number) {
+                return state.wake_next_lane();
+            }
+            let Some((id, Waiting { envelope, reply, expires, .. })) = state.waiting.pop_first() else {
+                return;
+            };
+            let lane = state.lane(self.number);
+            if version == Version::Second {
+                lane.uncredited += envelope.cost();
+                if let (Mode::Ask, Some(expires)) = (envelope.mode, expires) {
+                    let left = expires.duration_since(*now.get_or_insert_with(Instant::now));
+                    // Rounded up, so that the caller gives up first.
+                    writer.push(&Frame::Deadline(u64::try_from(left.as_millis() + 1).unwrap_or(u64::MAX)));
+                }
+            }
+            writer.push(&Frame::Message(envelope));
+            lane.last_id = id;
+            lane.written.extend(reply.map(|reply| (id, reply)));
+            count(&self.outbox.counters.sent, 1);
+        }
+    }
+
+    pub fn credit(&self, bytes: u64) {
+        let mut state = self.outbox.state.lock();
+        let lane = state.lane(self.number);
+        lane.uncredited = lane.uncredited.saturating_sub(usize::try_from(bytes).unwrap_or(usize::MAX));
+    }
+
+    /// Passes the outcome of a written message to its caller.
+    pub fn settle(&self, id: u64, outcome: Outcome) {
+        let reply = self.outbox.state.lock().lane(self.number).written.remove(&id);
+        match (reply, outcome) {
+            // The caller may give up at any time.
+            (Some(reply), outcome) => drop(reply.send(outcome)),
+            (None, Err(Error::NotDelivered(reason))) => self.outbox.report_loss(1, &reason),
+            (None, _) => {}
+        }
+    }
+}
+
+impl Drop for Lane<'_> {
+    fn drop(&mut self) {
+        self.set_member(None);
+        let lane = self.outbox.state.lock().lanes.remove(&self.number);
+        for reply in lane.into_iter().flat_map(|lane| lane.written.into_values()) {
+            let _ = reply.send(Err(Error::Maybe(self.failure.clone())));
+        }
+    }
 }

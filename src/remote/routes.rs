@@ -3,11 +3,15 @@
 use std::collections::BTreeMap;
 use std::future::ready;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::{Actor, Context, Handler};
 use actix_supervision::{Address, Events};
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+use tracing::Span;
 
 use super::frame::{Envelope, Failure, Mode, brief};
 use super::{RemoteMessage, value};
@@ -19,12 +23,13 @@ pub(super) type Delivery = LocalBoxFuture<'static, Result<Option<Answer>, Failur
 
 /// An actor with its type erased.
 pub(super) trait Target: Send + Sync {
-    fn deliver(&self, envelope: &Envelope) -> Delivery;
+    fn deliver(&self, envelope: &Envelope, span: Span, expires: Option<Instant>) -> Delivery;
+    fn shutdown_timeout(&self) -> Duration;
     /// Returns a stream that ends when the actor has ended for good.
     fn monitor(&self) -> Events;
 }
 
-type Route<A> = fn(&Address<A>, &Envelope) -> Delivery;
+type Route<A> = fn(&Address<A>, &Envelope, Span, Option<Instant>) -> Delivery;
 
 /// The messages that an actor accepts, by their names. No other type is ever decoded.
 pub(super) struct Routes<A: Actor>(BTreeMap<&'static [u8], Route<A>>);
@@ -48,12 +53,16 @@ impl<A: Actor<Context = Context<A>>> Routes<A> {
 }
 
 impl<A: Actor<Context = Context<A>>> Target for (Routes<A>, Address<A>) {
-    fn deliver(&self, envelope: &Envelope) -> Delivery {
+    fn deliver(&self, envelope: &Envelope, span: Span, expires: Option<Instant>) -> Delivery {
         let (Routes(routes), address) = self;
         match routes.get(&*envelope.label) {
-            Some(route) => route(address, envelope),
+            Some(route) => route(address, envelope, span, expires),
             None => refuse(Failure::UnknownMessage(String::from_utf8_lossy(&envelope.label).into_owned())),
         }
+    }
+
+    fn shutdown_timeout(&self) -> Duration {
+        self.1.shutdown_timeout()
     }
 
     fn monitor(&self) -> Events {
@@ -65,7 +74,7 @@ fn refuse(failure: Failure) -> Delivery {
     Box::pin(ready(Err(failure)))
 }
 
-fn deliver<A, M>(address: &Address<A>, envelope: &Envelope) -> Delivery
+fn deliver<A, M>(address: &Address<A>, envelope: &Envelope, span: Span, expires: Option<Instant>) -> Delivery
 where
     A: Actor<Context = Context<A>> + Handler<M>,
     M: RemoteMessage,
@@ -81,9 +90,14 @@ where
     let mode = envelope.mode;
     Box::pin(async move {
         if mode != Mode::Ask {
-            return address.send(message).await.map(|()| None).map_err(|_| Failure::Closed);
+            return address
+                .send_in(span, None, message, None)
+                .await
+                .map(|()| None)
+                .map_err(|_| Failure::Closed);
         }
-        let result = address.begin_ask(message).await.map_err(|_| Failure::Closed)?;
+        let (reply, result) = oneshot::channel();
+        address.send_in(span, expires, message, Some(reply)).await.map_err(|_| Failure::Closed)?;
         let answer: Answer = Box::pin(async move {
             let result = result.await.map_err(|_| Failure::Lost)?;
             value::encode(&result).map_err(|problem| {

@@ -2,19 +2,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::convert::Infallible;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::Reason;
 use super::bridge::Shared;
 use super::frame::{Failure, Hello};
 use super::names::{Folder, Name, is_short_lived};
 use super::routes::Target;
-use super::task::{DRAIN_TIMEOUT, OnDrop, Signal};
+use super::task::{OnDrop, Signal, Stop};
 use crate::client::{Client, LeaseId, Range, Revision};
 use crate::logic::clerk_error::ClerkError;
 use crate::net::wait::{Piece, Unfinished};
@@ -24,8 +25,11 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 pub(super) struct Service {
     pub target: Arc<dyn Target>,
-    /// Raised when the provider begins to stop. It then admits no caller.
-    pub closing: Signal,
+    pub name: Name,
+    /// Raised when the provider begins to stop. It then admits no caller from another process.
+    closing: Signal,
+    /// The same for its own process, whose later children may need this actor until they have stopped.
+    closing_locally: Signal,
     client: Client,
     folder: Folder,
     /// By the public key of the caller and the number of its outbox.
@@ -47,6 +51,8 @@ pub(super) struct Admission {
     pub service: Arc<Service>,
     /// Raised when the connection must deliver nothing more.
     pub evicted: Signal,
+    /// Raised when the caller should end its stream.
+    pub closing: Signal,
     caller: (Bytes, u64),
     connection: u64,
     _open: Piece,
@@ -70,13 +76,15 @@ pub(super) async fn provide(
     name: &Name,
     offer: u64,
     target: Arc<dyn Target>,
-    stop: &Signal,
+    stop: &Stop,
     advertise: impl Future<Output = Reason>,
 ) -> Result<(), Reason> {
     let mut events = target.monitor();
     let service = Arc::new(Service {
         target,
+        name: name.clone(),
         closing: Signal::default(),
+        closing_locally: Signal::default(),
         client: shared.client.clone(),
         folder: name.callers(),
         callers: Mutex::default(),
@@ -86,25 +94,53 @@ pub(super) async fn provide(
     let _evicts = OnDrop(|| {
         shared.services.lock().remove(&offer);
         service.closing.raise();
+        service.closing_locally.raise();
         for caller in service.callers.lock().values() {
             caller.evicted.raise();
         }
     });
+    let drain = async {
+        let mut turn = pin!(async {
+            tokio::select! {
+                biased;
+                () = stop.now.raised() => {}
+                () = async { while events.recv().await.is_some() {} } => {}
+            }
+        });
+        let is_early = tokio::select! {
+            biased;
+            () = &mut turn => false,
+            () = stop.soon.raised() => true,
+        };
+        let began = Instant::now();
+        service.closing.raise();
+        if is_early {
+            turn.await;
+        }
+        service.closing_locally.raise();
+        let limit = service.target.shutdown_timeout();
+        let has_local_caller =
+            service.callers.lock().keys().any(|(key, _)| *key == shared.identity.public_key);
+        let left = if has_local_caller { limit } else { limit.saturating_sub(began.elapsed()) };
+        let _ = timeout(left, service.connections.ended()).await;
+    };
+    // The key stays during the drain, because callers leave a provider that is not listed.
     tokio::select! {
         biased;
-        () = stop.raised() => {}
-        () = async { while events.recv().await.is_some() {} } => {}
-        reason = advertise => return Err(reason),
-        Err(reason) = service.check_callers() => return Err(reason),
+        () = drain => Ok(()),
+        reason = advertise => Err(reason),
+        Err(reason) = service.check_callers() => Err(reason),
     }
-    service.closing.raise();
-    let _ = timeout(DRAIN_TIMEOUT, service.connections.ended()).await;
-    Ok(())
 }
 
 impl Service {
     /// Checks that the store lists the owner of this public key as a caller.
-    pub async fn admit(self: Arc<Self>, hello: Hello, public_key: Bytes) -> Result<Admission, Failure> {
+    pub async fn admit(
+        self: Arc<Self>,
+        hello: Hello,
+        is_local: bool,
+        public_key: Bytes,
+    ) -> Result<Admission, Failure> {
         let rejected = |text: &str| Failure::Rejected(text.to_owned());
         let registered = match self.look_up(hello, &public_key).await {
             Ok(registered) => {
@@ -113,8 +149,9 @@ impl Service {
             Err(_) => return Err(rejected("it cannot look up its callers in the store")),
         };
         let mut callers = self.callers.lock();
+        let closing = if is_local { &self.closing_locally } else { &self.closing }.clone();
         // This check is under the lock, so that the end of the service cannot miss this caller.
-        if self.closing.is_raised() {
+        if closing.is_raised() {
             return Err(rejected("it is stopping"));
         }
         let caller = (public_key, hello.outbox);
@@ -135,7 +172,7 @@ impl Service {
         );
         let open = self.connections.begin();
         drop(callers);
-        Ok(Admission { service: self, evicted, caller, connection, _open: open })
+        Ok(Admission { service: self, evicted, closing, caller, connection, _open: open })
     }
 
     /// Returns the revision that created the key of a caller, if that key is valid.

@@ -10,12 +10,14 @@
 //! is the lock released.
 
 use std::fmt;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Actor, Context, Handler};
 use actix_supervision::{AnyChild, Child, Exit, RestartPolicy, Tree, TreeRef};
-use futures_util::future::join;
+use futures_util::future::{Either, select};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
@@ -23,9 +25,10 @@ use super::bridge::Shared;
 use super::names::{Name, RETRY_DELAY};
 use super::routes::{Routes, Target};
 use super::service::provide;
-use super::task::{OnDrop, Signal, Task};
+use super::status::Readiness;
+use super::task::{OnDrop, Signal, Stop, Task};
 use super::{Reason, RemoteMessage};
-use crate::client::{Fence, LockGuard};
+use crate::client::{Fence, LeaseId, LockGuard};
 use crate::logic::clerk_error::ClerkError;
 
 const TENURE: &str = "tenure";
@@ -86,7 +89,10 @@ impl<A: Actor<Context = Context<A>>> From<Singleton<A>> for AnyChild {
         });
         let tree = Tree::new(name.child("singleton"));
         let candidate = Arc::new(Candidate { shared, name, build, supervisor: tree.handle() });
-        tree.child(Task::child("campaign", move |stop| candidate.clone().campaign(stop))).into()
+        tree.child(Task::forewarned("campaign", move |stop| {
+            candidate.clone().campaign(Readiness::new(&candidate.shared, &candidate.name), stop)
+        }))
+        .into()
     }
 }
 
@@ -113,20 +119,22 @@ enum End {
 }
 
 impl Candidate {
-    async fn campaign(self: Arc<Self>, stop: Signal) -> Result<(), String> {
+    async fn campaign(self: Arc<Self>, readiness: Readiness, stop: Stop) -> Result<(), String> {
         self.name.check().map_err(|reason| reason.to_string())?;
         let name = &*self.name.0;
         // The actor must not outlive the renewals of its lock.
         let _kills = OnDrop(|| drop(self.supervisor.kill_subtree(TENURE)));
-        while !stop.is_raised() {
-            match self.contend(&stop).await {
+        let last_lease = Arc::default();
+        while !stop.now.is_raised() && !stop.soon.is_raised() {
+            match self.contend(&last_lease, &readiness, &stop).await {
                 End::Ordinary => {}
                 End::Store(reason) if reason.is_permanent() => {
                     return Err(format!("cannot offer {name:?}: {reason}"));
                 }
                 End::Store(reason) => {
+                    readiness.set(false);
                     self.shared.report_delay(&self.name, &reason);
-                    let _ = timeout(RETRY_DELAY, stop.raised()).await;
+                    let _ = timeout(RETRY_DELAY, stop.now.raised()).await;
                 }
                 // The supervisor restarts the campaign, at the end of the queue. So it also limits such failures.
                 End::Resigned(reason) => return Err(format!("resigned from {name:?}: {reason}")),
@@ -136,18 +144,35 @@ impl Candidate {
     }
 
     /// Waits for the lock, holds it, and releases it.
-    async fn contend(self: &Arc<Self>, stop: &Signal) -> End {
+    async fn contend(
+        self: &Arc<Self>,
+        last_lease: &Arc<Mutex<Option<LeaseId>>>,
+        readiness: &Readiness,
+        stop: &Stop,
+    ) -> End {
         let Shared { client, ttl, address, .. } = &*self.shared;
         let lock = client.lock(self.name.lock()).with_ttl(*ttl).with_owner(&**address);
         // The keeper runs on this thread instead of the client's. So a process whose actors hang loses the lock.
-        let (keeper, acquired) = match lock.prepare(true).await {
+        let prepare = async {
+            // This shows that the store answers, and admits this user.
+            client.get(self.name.lock()).await?;
+            lock.prepare(true, last_lease.clone()).await
+        };
+        let prepared = tokio::select! {
+            biased;
+            () = stop.now.raised() => return End::Ordinary,
+            prepared = prepare => prepared,
+        };
+        let (keeper, acquired) = match prepared {
             Ok(claim) => claim,
             Err(error) => return End::Store(Reason::of(error)),
         };
+        readiness.set(true);
         let hold = async {
             let guard = tokio::select! {
                 biased;
-                () = stop.raised() => return End::Ordinary,
+                () = stop.now.raised() => return End::Ordinary,
+                () = stop.soon.raised() => return End::Ordinary,
                 guard = acquired => guard,
             };
             match guard {
@@ -155,21 +180,27 @@ impl Candidate {
                 Err(error) => End::Store(Reason::of(error)),
             }
         };
-        join(keeper, hold).await.1
+        match select(Box::pin(keeper), pin!(hold)).await {
+            Either::Left(((), hold)) => hold.await,
+            Either::Right((end, keeper)) => {
+                self.shared.clean_up(keeper).await;
+                end
+            }
+        }
     }
 
     /// Runs the actor until the lock is lost or should be released.
-    async fn hold(self: &Arc<Self>, guard: &LockGuard, stop: &Signal) -> End {
+    async fn hold(self: &Arc<Self>, guard: &LockGuard, stop: &Stop) -> End {
         let name = &*self.name.0;
         // The tenure of an earlier campaign may not have ended yet.
         let _ = self.supervisor.kill_subtree(TENURE).await;
         let (resign, mut resigned) = mpsc::unbounded_channel();
         // This fails only if the supervisor is stopping, which then stops this campaign, too.
-        drop(self.supervisor.start_child(self.tenure(guard.fence(), resign.clone())));
+        drop(self.supervisor.start_child(self.tenure(guard.fence(), stop.soon.clone(), resign.clone())));
         tracing::info!(name, token = guard.token(), "singleton started");
         let end = tokio::select! {
             biased;
-            () = stop.raised() => End::Ordinary,
+            () = stop.now.raised() => End::Ordinary,
             () = guard.lost() => {
                 tracing::warn!(name, token = guard.token(), "singleton lost its lock; killing the actor");
                 End::Ordinary
@@ -180,13 +211,14 @@ impl Candidate {
         end
     }
 
-    fn tenure(self: &Arc<Self>, fence: Fence, resign: mpsc::UnboundedSender<String>) -> Tree {
+    fn tenure(self: &Arc<Self>, fence: Fence, soon: Signal, resign: mpsc::UnboundedSender<String>) -> Tree {
         let (actor, target) = (self.build)(fence.clone());
         let offer = self.shared.next_number();
         let expose = {
             let candidate = self.clone();
             let resign = resign.clone();
-            Task::child("expose", move |stop| {
+            Task::child("expose", move |now| {
+                let stop = Stop { soon: soon.clone(), now };
                 let provided = candidate.clone().provide(fence.clone(), offer, target.clone(), stop);
                 let resign = resign.clone();
                 async move {
@@ -213,7 +245,7 @@ impl Candidate {
         fence: Fence,
         offer: u64,
         target: Arc<dyn Target>,
-        stop: Signal,
+        stop: Stop,
     ) -> Result<(), String> {
         let Candidate { shared, name, .. } = &*self;
         let lease = fence.lease().expect("the fence of a lock names its lease");
@@ -230,8 +262,10 @@ impl Candidate {
                 Err(error) => Err(Reason::of(error)),
             }
         };
-        let outcome = provide(shared, name, offer, target, &stop, shared.repeat(name, publish)).await;
+        let readiness = Readiness::new(shared, name);
+        let outcome =
+            provide(shared, name, offer, target, &stop, shared.repeat(name, &readiness, publish)).await;
         outcome.map_err(|reason| reason.to_string())?;
-        if stop.is_raised() { Ok(()) } else { Err("the actor has ended for good".to_owned()) }
+        if stop.now.is_raised() { Ok(()) } else { Err("the actor has ended for good".to_owned()) }
     }
 }

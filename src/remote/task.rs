@@ -5,17 +5,13 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use actix::{Actor, ActorContext, ActorFutureExt, AsyncContext, Context, Running, WrapFuture};
-use actix_supervision::{Child, Fail, Restart};
+use actix_supervision::{AnyChild, Child, Fail, Restart};
 use futures_util::future::LocalBoxFuture;
+use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at};
 
 use crate::net::wait::wait_until;
-
-/// How long a stopping task waits for the messages that are under way.
-pub(super) const DRAIN_TIMEOUT: Duration = Duration::from_secs(4);
-/// Leaves time for a drain, and for one request to the store.
-const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An event that happens at most once. Clones refer to the same event.
 #[derive(Clone, Debug, Default)]
@@ -35,6 +31,15 @@ impl Signal {
     pub async fn raised(&self) {
         wait_until(&self.0.1, || self.is_raised().then_some(())).await;
     }
+}
+
+/// The two steps of a stop. Children stop one by one, but all can let their callers finish at the same time.
+#[derive(Clone)]
+pub(super) struct Stop {
+    /// A supervisor above has begun to shut down.
+    pub soon: Signal,
+    /// It is the turn of this child.
+    pub now: Signal,
 }
 
 /// Calls a function when it is dropped, which includes the kill of an actor.
@@ -74,7 +79,26 @@ impl Task {
             let stop = Signal::default();
             Task { work: Some(Box::pin(work(stop.clone()))), stop, is_done: false }
         };
-        Child::new(name, build).restart(Restart::Transient).shutdown_timeout(SHUTDOWN_TIMEOUT)
+        // The work limits its own stop, by the timeouts of the actors and of the requests to the store.
+        Child::new(name, build).restart(Restart::Transient).shutdown_timeout(Duration::MAX)
+    }
+
+    /// Like [`child`](Self::child), for work that begins to stop before its turn.
+    pub fn forewarned<F>(
+        name: impl Into<Arc<str>>,
+        work: impl Fn(Stop) -> F + Send + Sync + 'static,
+    ) -> AnyChild
+    where
+        F: Future<Output = Result<(), String>> + 'static,
+    {
+        let current = Arc::new(Mutex::new(Signal::default()));
+        let warned = current.clone();
+        let child = Task::child(name, move |now| {
+            let soon = Signal::default();
+            *current.lock() = soon.clone();
+            work(Stop { soon, now })
+        });
+        AnyChild::from(child).on_leave(move || warned.lock().raise())
     }
 }
 

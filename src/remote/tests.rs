@@ -50,3 +50,24 @@ fn frames_have_their_documented_bytes() {
     buffer.unsplit(last);
     assert_eq!(Frame::decode(&mut buffer, length), Ok(Some(ask(2, &b"\xa4Leaf"[..]))));
 }
+
+#[test]
+fn a_type_that_recurses_without_reading_fails_alone() {
+    #[derive(Debug, PartialEq, Serialize, Deserialize)]
+    struct Chain(Option<Box<Chain>>);
+    assert!(value::decode::<Chain>(&[1]).is_err());
+    assert!(value::decode::<Vec<Chain>>(&[0x91, 1]).is_err());
+    let chain = Chain(Some(Box::new(Chain(None))));
+    assert_eq!(value::decode::<Chain>(&value::encode(&chain).unwrap()).unwrap(), chain);
+}
+
+#[test]
+fn a_vector_of_bytes_may_fill_a_message() {
+    let message = ("name".to_owned(), vec![200_u8; 1_000_000]);
+    let bytes = value::encode(&message).unwrap();
+    assert!(value::decode::<(String, Vec<u8>)>(&bytes).unwrap() == message);
+    assert!(
+        rmp_serde::from_slice::<(String, Vec<u8>)>(&bytes).unwrap() == message,
+        "as release 0.4.0 reads it"
+    );
+}

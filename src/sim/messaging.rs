@@ -20,6 +20,8 @@ use crate::remote::{Bridge, BridgeOptions, Error, Remote, RemoteMessage};
 pub const NAMES: [&str; 2] = ["worker", "app/planner"];
 /// The key to which the singleton keeps appending its fencing token.
 pub const PLANS: &str = "plans";
+/// Stands for the name in the messages of a balanced handle to the workers.
+const BALANCED: usize = NAMES.len();
 const PLAN_INTERVAL: Duration = Duration::from_millis(300);
 
 /// Identifies a message: the number of its process, the position of its name in [`NAMES`], and a number that grows.
@@ -80,6 +82,7 @@ impl Handler<Numbered> for Receiver {
         // A slow actor with a small mailbox lets messages wait in their connections.
         match fastrand::Rng::with_seed(message.0 ^ message.2).u8(..200) {
             0 => context.fail("injected failure"),
+            1 if message.2.is_multiple_of(8) => context.wait(sleep(Duration::from_secs(7)).into_actor(self)),
             1 => context.wait(sleep(Duration::from_millis(1500)).into_actor(self)),
             2..40 => context.wait(sleep(Duration::from_millis(30)).into_actor(self)),
             _ => {}
@@ -118,6 +121,7 @@ impl Program {
         for (name, text) in NAMES.into_iter().enumerate() {
             spawn_local(keep_sending(bridge.remote(text), Numbered(process, name, 0), record.clone()));
         }
+        spawn_local(keep_sending(bridge.remote(NAMES[0]).balanced(), Numbered(process, BALANCED, 0), record));
         Program { tree, registry }
     }
 
@@ -138,6 +142,14 @@ async fn keep_sending(remote: Remote<Numbered>, mut message: Numbered, record: R
                 remote.with_deadline(Duration::from_millis([20, 500, 10_000, 10_000][random.usize(..4)]));
             // Tasks first run in the order in which they were spawned, so the messages are queued in that order.
             spawn_local(send(remote, message, random.u8(..10), record.clone()));
+        }
+        if random.u8(..100) == 0 {
+            // An overload, of which the actor can handle a small part in time.
+            let hasty = remote.with_deadline(Duration::from_millis(300));
+            for _ in 0..300 {
+                message.2 += 1;
+                spawn_local(send(hasty.clone(), message, u8::MAX, record.clone()));
+            }
         }
         sleep(Duration::from_millis(random.u64(..800))).await;
     }
@@ -170,8 +182,9 @@ pub fn check(events: &[Event], plans: &[u8]) -> Result<(), (&'static str, String
         if !handled.insert(message) {
             return Err(("at most once", format!("{message:?} was handled twice")));
         }
-        if let Some(earlier) =
-            newest.insert((actor, process, name), number).filter(|earlier| *earlier > number)
+        if let Some(earlier) = newest
+            .insert((actor, process, name), number)
+            .filter(|earlier| *earlier > number && name != BALANCED)
         {
             return Err(("in order", format!("{actor:?} has handled {message:?} after number {earlier}")));
         }
@@ -199,7 +212,7 @@ pub fn check(events: &[Event], plans: &[u8]) -> Result<(), (&'static str, String
 
 /// Whether these events have an answer from each name to this process.
 pub fn has_answers(events: &[Event], process: u64) -> bool {
-    (0..NAMES.len()).all(|name| {
+    (0..=BALANCED).all(|name| {
         events.iter().any(|event| matches!(event, Event::Answered(it, _) if (it.0, it.1) == (process, name)))
     })
 }

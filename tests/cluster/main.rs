@@ -17,6 +17,7 @@ mod random_faults;
 mod raw_connection;
 mod reads;
 mod remote;
+mod remote_deploys;
 mod rsm;
 mod security;
 mod snapshots;

@@ -1,5 +1,6 @@
 //! Remote actors and singletons, in virtual time. So the durations here are exact, and take no time.
 
+mod deploys;
 mod intruders;
 
 use std::sync::Arc;

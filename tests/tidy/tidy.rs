@@ -31,6 +31,7 @@ const MODULES: &[(&str, &[&str])] = &[
             "sim",
             "launcher",
             "node",
+            "remote",
             "rsm",
             "client",
             "compat",

@@ -87,6 +87,8 @@ pub(super) struct Keeper {
     /// Whether to wait if another client holds the lock.
     pub wait: bool,
     pub state: Arc<SharedState>,
+    /// The lease of the last entry, which may be that of an earlier keeper whose holder has stopped.
+    pub last_lease: Arc<Mutex<Option<LeaseId>>>,
 }
 
 impl Drop for Keeper {
@@ -128,11 +130,29 @@ impl Keeper {
         }
     }
 
+    fn key(&self, lease: LeaseId) -> Bytes {
+        [&self.prefix, lease.to_string().as_bytes()].concat().into()
+    }
+
+    /// A lease does not expire while its shard has no leader. So after an outage, the next entry would wait behind the
+    /// one that was given up.
+    async fn revoke_last(&self) -> Result<(), ClerkError> {
+        let Some(lease) = *self.last_lease.lock() else { return Ok(()) };
+        let client = &self.lock.client;
+        // In a cluster that has replaced the old one, the ID may be that of another client's lease.
+        if client.get(self.key(lease)).await?.is_some_and(|entry| entry.value == self.lock.owner) {
+            let _ = client.revoke_lease(lease).await;
+        }
+        Ok(())
+    }
+
     async fn grant(&self) -> Result<Entry, ClerkError> {
+        self.revoke_last().await?;
         loop {
             let sent = self.lock.clock.now();
             match self.lock.client.grant_lease_for(&self.prefix, self.lock.ttl).await {
                 Ok(lease) => {
+                    *self.last_lease.lock() = Some(lease.id);
                     let ttl = lease.ttl.min(MAX_TTL);
                     return Ok(Entry { lease: lease.id, ttl, until: valid_until(sent, ttl), fence: None });
                 }
@@ -207,7 +227,7 @@ impl Keeper {
     /// Enters the queue and waits until the entry holds the lock. Returns `None` if the entry is gone, or if
     /// another client holds the lock and the caller does not want to wait.
     async fn acquire(&self, lease: LeaseId) -> Result<Option<Fence>, ClerkError> {
-        let key: Bytes = [&self.prefix, lease.to_string().as_bytes()].concat().into();
+        let key = self.key(lease);
         let put =
             Op::Put { key: key.clone(), value: self.lock.owner.clone(), lifetime: Lifetime::Lease(lease) };
         let is_free = Compare::new(self.prefix.clone(), Target::Version(0)).every();

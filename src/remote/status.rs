@@ -1,0 +1,74 @@
+//! What a bridge tells about itself.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use super::bridge::Shared;
+use super::names::Name;
+
+/// The state of a bridge; see [`Bridge::status`](super::Bridge::status). The totals count from its creation.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Status {
+    /// Whether the bridge runs, is not stopping, and has no `unregistered` name. Use it for a readiness probe.
+    pub is_ready: bool,
+    /// The names of running children whose last request to the store has not succeeded.
+    pub unregistered: Vec<String>,
+    /// Whether the bridge has moved to a thread of its own, because its first thread was blocked.
+    pub has_own_thread: bool,
+    /// The connections that this process has opened to providers.
+    pub connections: usize,
+    /// The messages that wait in this process.
+    pub queued: usize,
+    /// The asks and sends that are written, and wait for their replies.
+    pub open_asks: usize,
+    /// The total of messages that were written to providers.
+    pub sent: u64,
+    /// The total of asks and sends that have failed, and of tells that are known to be lost.
+    pub failed: u64,
+    /// The total of messages that callers have written to this process.
+    pub received: u64,
+    /// The total of received asks that their callers have cancelled. It grows under overload.
+    pub abandoned: u64,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Counters {
+    pub sent: AtomicU64,
+    pub failed: AtomicU64,
+    pub received: AtomicU64,
+    pub abandoned: AtomicU64,
+}
+
+pub(super) fn count(counter: &AtomicU64, more: usize) {
+    counter.fetch_add(more as u64, Ordering::Relaxed);
+}
+
+/// Lists a name as unregistered, from its creation until it is told otherwise or dropped.
+pub(super) struct Readiness {
+    shared: Arc<Shared>,
+    key: (Name, u64),
+}
+
+impl Readiness {
+    pub fn new(shared: &Arc<Shared>, name: &Name) -> Readiness {
+        let readiness = Readiness { shared: shared.clone(), key: (name.clone(), shared.next_number()) };
+        readiness.set(false);
+        readiness
+    }
+
+    pub fn set(&self, is_registered: bool) {
+        let mut unregistered = self.shared.unregistered.lock();
+        if is_registered {
+            unregistered.remove(&self.key);
+        } else {
+            unregistered.insert(self.key.clone());
+        }
+    }
+}
+
+impl Drop for Readiness {
+    fn drop(&mut self) {
+        self.set(true);
+    }
+}

@@ -1,0 +1,217 @@
+//! Overload, stops, outages and balancing.
+
+use std::collections::BTreeMap;
+use std::io::{Read, Seek};
+
+use tokio::task::spawn_local;
+
+use super::*;
+
+/// Takes this many milliseconds, during which the actor handles other messages. The reply is its host.
+#[derive(Message, Serialize, Deserialize)]
+#[rtype(result = "String")]
+struct Slow(u64);
+
+impl RemoteMessage for Slow {
+    const NAME: &str = "test.slow";
+}
+
+impl Handler<Slow> for Worker {
+    type Result = ResponseFuture<String>;
+
+    fn handle(&mut self, Slow(ms): Slow, _: &mut Context<Worker>) -> Self::Result {
+        let host = self.host.clone();
+        Box::pin(async move {
+            sleep(Duration::from_millis(ms)).await;
+            tracing::info!("handled");
+            host
+        })
+    }
+}
+
+/// Keeps the actor busy for 50 ms.
+#[derive(Message, Serialize, Deserialize)]
+#[rtype(result = "()")]
+struct Busy(u64);
+
+impl RemoteMessage for Busy {
+    const NAME: &str = "test.busy";
+}
+
+impl Handler<Busy> for Worker {
+    type Result = AtomicResponse<Worker, ()>;
+
+    fn handle(&mut self, Busy(number): Busy, _: &mut Context<Worker>) -> Self::Result {
+        self.notes.lock().push(number);
+        AtomicResponse::new(Box::pin(sleep(SECOND / 20).into_actor(self)))
+    }
+}
+
+impl World {
+    /// Starts a process that provides the names `0`, `1`, and so on.
+    async fn service(&self, host: &str, names: usize) -> Process {
+        let process = self.process(host).await;
+        for name in 0..names {
+            let factory = self.factory(&process);
+            let worker = Child::new(name.to_string(), move |_| factory(())).shutdown_timeout(30 * SECOND);
+            let exposed = process.bridge.expose(&name.to_string(), &worker.address());
+            process.tree.start_child(worker).await.unwrap();
+            process.tree.start_child(exposed.accept::<Slow>().accept::<Busy>()).await.unwrap();
+        }
+        sleep(SECOND).await;
+        assert!(process.bridge.status().is_ready);
+        process
+    }
+}
+
+#[test]
+fn an_actor_recovers_from_a_minute_of_tenfold_overload_within_one_deadline() {
+    in_world(1, async |world| {
+        let provider = world.service("a", 1).await;
+        let callers = [world.process("b").await, world.process("c").await];
+        for number in 0..12_000 {
+            let caller = &callers[number as usize % 2];
+            let remote = caller.bridge.remote("0");
+            spawn_local(async move { remote.ask(Busy(number)).await });
+            sleep(SECOND / 200).await;
+            let status = caller.bridge.status();
+            assert!(
+                status.queued + status.open_asks <= 1001,
+                "only the asks of one deadline remain: {status:?}"
+            );
+            let began = world.notes.lock().last().copied().unwrap_or(0);
+            assert!(number - began <= 2015, "ask {began} has begun after its deadline");
+        }
+        sleep(SECOND / 5).await;
+        callers[0].bridge.remote("0").ask(Busy(0)).await.unwrap();
+        callers[1].bridge.remote("0").with_deadline(SECOND / 10).ask(Busy(0)).await.unwrap();
+        assert!(provider.bridge.status().abandoned > 10_000);
+        assert!(callers[0].bridge.status().failed > 5000);
+    });
+}
+
+#[test]
+fn an_ask_expires_although_its_cancellation_cannot_arrive() {
+    in_world(1, async |world| {
+        let _provider = world.provider("a").await;
+        let caller = world.process("b").await;
+        let worker = caller.bridge.remote("worker").with_deadline(SECOND);
+        worker.ask(Request::Pause(3)).await.unwrap();
+        let cut = async {
+            sleep(SECOND / 2).await;
+            world.cut("a", "b", true);
+        };
+        worker.tell(Request::Note(0)).unwrap();
+        tokio::join!(join_all((1..20).map(|number| worker.ask(Request::Note(number)))), cut);
+        sleep(5 * SECOND).await;
+        assert_eq!(world.noted(), [0]);
+    });
+}
+
+#[test]
+fn twenty_names_stop_with_their_slowest_ask_and_new_asks_do_not_wait_for_it() {
+    in_world(1, async |world| {
+        let old = world.service("a", 20).await;
+        let caller = world.process("b").await;
+        let remote = |name: usize| caller.bridge.remote(&name.to_string()).with_deadline(20 * SECOND);
+        join_all((0..20).map(async |name| remote(name).ask(Slow(0)).await.unwrap())).await;
+        let _new = world.service("c", 20).await;
+        let asks = join_all((0..20 * 30).map(async |number| {
+            sleep(SECOND * (number as u32 / 20)).await;
+            remote(number % 20).ask(Slow(15_000)).await.unwrap()
+        }));
+        let stop = async {
+            sleep(SECOND / 2).await;
+            timeout(16 * SECOND, old.tree.shutdown()).await.unwrap();
+        };
+        let quick = async {
+            sleep(SECOND).await;
+            assert!(!old.bridge.status().is_ready);
+            assert_eq!(remote(0).with_deadline(SECOND / 10).ask(Slow(0)).await.unwrap(), "c");
+        };
+        let (hosts, ..) = tokio::join!(asks, stop, quick);
+        assert_eq!(hosts.iter().filter(|host| *host == "a").count(), 20);
+        let last = remote(0);
+        assert_eq!(tokio::join!(last.ask(Slow(7000)), caller.tree.shutdown()).0.unwrap(), "c");
+    });
+}
+
+#[test]
+fn names_and_singletons_stop_together_while_the_store_is_down() {
+    in_world(1, async |world| {
+        let process = world.service("a", 6).await;
+        for name in ["x", "y", "z"] {
+            process
+                .tree
+                .start_child(process.bridge.singleton(name, world.factory::<Fence>(&process)))
+                .await
+                .unwrap();
+        }
+        sleep(SECOND).await;
+        world.cut("a", "n1", true);
+        world.expose(&process, "late").await;
+        assert!(!process.bridge.status().is_ready);
+        timeout(7 * SECOND, process.tree.shutdown()).await.unwrap();
+    });
+}
+
+#[test]
+fn after_an_outage_a_singleton_does_not_wait_for_the_leases_that_were_given_up() {
+    in_world(1, async |world| {
+        let candidates = [world.candidate("a").await, world.candidate("b").await];
+        let node = world.cluster.nodes()[0];
+        world.cluster.crash(node);
+        sleep(3 * TTL).await;
+        assert_eq!(world.actors(), 0);
+        assert_eq!(candidates[0].bridge.status().unregistered, ["one"]);
+        world.cluster.start_node(node);
+        sleep(3 * SECOND).await;
+        assert_eq!(world.actors(), 1);
+    });
+}
+
+#[test]
+fn a_balanced_handle_uses_new_providers_and_avoids_busy_and_silent_ones() {
+    in_world(1, async |world| {
+        let _first = [world.service("a", 1).await, world.service("b", 1).await];
+        let caller = world.process("x").await;
+        world.cluster.network().set_delay("x", "b", SECOND / 50..=SECOND / 50);
+        let remote = caller.bridge.remote("0").balanced();
+        let mut burst = join_all((0..4).map(async |_| remote.ask(Slow(1000)).await.unwrap())).await;
+        burst.sort();
+        assert_eq!(burst, ["a", "a", "b", "b"]);
+        let shares = async || {
+            let mut shares = BTreeMap::<String, usize>::new();
+            for _ in 0..12 {
+                *shares.entry(remote.ask(Slow(0)).await.unwrap()).or_default() += 1;
+            }
+            Vec::from_iter(shares.into_values())
+        };
+        let _third = world.service("c", 1).await;
+        assert_eq!(shares().await, [4, 4, 4]);
+        assert_eq!(tokio::join!(remote.ask(Slow(5000)), shares()).1, [6, 6]);
+        world.cut("x", "a", true);
+        sleep(4 * SECOND).await;
+        assert_eq!(shares().await, [6, 6]);
+        drop(remote);
+        sleep(3 * TTL).await;
+        assert_eq!(caller.bridge.tasks(), 0);
+    });
+}
+
+#[test]
+fn a_handler_runs_in_a_span_with_the_name_the_message_and_the_caller() {
+    let mut file = Arc::new(tempfile::tempfile().unwrap());
+    // With a single subscriber, tracing would cache the lack of interest of another test's thread.
+    let _other = tracing::Dispatch::new(tracing_subscriber::registry());
+    let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(file.clone()).finish();
+    let _logs = tracing::subscriber::set_default(subscriber);
+    in_world(1, async |world| {
+        let _provider = world.service("a", 1).await;
+        world.process("b").await.bridge.remote("0").ask(Slow(10)).await.unwrap();
+    });
+    let mut log = String::new();
+    file.rewind().and_then(|()| file.read_to_string(&mut log)).unwrap();
+    let line = log.lines().find(|line| line.ends_with("handled")).unwrap();
+    assert!(line.contains(r#"remote{name="0" kind="test.slow" caller="b"#), "{line}");
+}
