@@ -1,6 +1,6 @@
 //! The bridge of a process, and the state that all its parts share.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,7 +14,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 use tokio::task::spawn_local;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::frame::to_bytes;
 use super::members::Contact;
@@ -85,7 +85,8 @@ pub(super) struct Shared {
     pub threads: Unfinished,
     /// Present while the child runs.
     pub running: Mutex<Option<Stop>>,
-    pub unregistered: Mutex<BTreeSet<(Name, u64)>>,
+    /// The names that are not registered, or will not be from some time on.
+    pub unregistered: Mutex<BTreeMap<(Name, u64), Option<Instant>>>,
     pub counters: Arc<Counters>,
     bound_on: ThreadId,
     /// The address of the listener, and the listener until the first incarnation of the child takes it.
@@ -204,8 +205,13 @@ impl Bridge {
     /// Returns the readiness and the counters of this bridge.
     pub fn status(&self) -> Status {
         let Shared { running, unregistered, counters, threads, outboxes, .. } = &*self.shared;
-        let mut unregistered: Vec<String> =
-            unregistered.lock().iter().map(|(name, _)| name.to_string()).collect();
+        let now = Some(Instant::now());
+        let mut unregistered: Vec<String> = unregistered
+            .lock()
+            .iter()
+            .filter(|(_, from)| **from <= now)
+            .map(|((name, _), _)| name.to_string())
+            .collect();
         unregistered.dedup();
         let is_running =
             running.lock().as_ref().is_some_and(|stop| !stop.soon.is_raised() && !stop.now.is_raised());
@@ -351,10 +357,11 @@ impl Shared {
         refresh: impl AsyncFn() -> Result<(), Reason>,
     ) -> Reason {
         loop {
-            let outcome = refresh().await;
-            readiness.set(outcome.is_ok());
-            match outcome {
-                Ok(()) => sleep(self.ttl / 3).await,
+            match refresh().await.inspect_err(|_| readiness.set(false)) {
+                Ok(()) => {
+                    readiness.set_until(Instant::now() + self.ttl);
+                    sleep(self.ttl / 3).await;
+                }
                 Err(reason) if reason.is_permanent() => return reason,
                 Err(reason) => {
                     self.report_delay(name, &reason);

@@ -135,8 +135,14 @@ struct Inbound<'a> {
     /// The message that waits for room in the mailbox.
     blocked: Option<(u64, Mode, Delivery)>,
     asks: FuturesUnordered<OpenAsk>,
-    /// The asks that are neither answered nor cancelled. Those that have reached the mailbox have a handle.
-    open: BTreeMap<u64, Option<AbortHandle>>,
+    /// The asks that are neither answered nor cancelled.
+    open: BTreeMap<u64, Ask>,
+}
+
+struct Ask {
+    expires: Option<Instant>,
+    /// Present once it has reached the mailbox.
+    cancel: Option<AbortHandle>,
 }
 
 impl Inbound<'_> {
@@ -198,7 +204,9 @@ impl Inbound<'_> {
             Frame::Message(envelope) => {
                 if envelope.mode != Mode::Ask {
                     self.unasked += 1;
-                } else if self.open.insert(envelope.id, None).is_some() || self.open.len() > MAX_OPEN_ASKS {
+                } else if self.open.insert(envelope.id, Ask { expires: self.expires, cancel: None }).is_some()
+                    || self.open.len() > MAX_OPEN_ASKS
+                {
                     return Err(io::Error::other(
                         "the caller exceeds the limit of open asks, or repeats an ID",
                     ));
@@ -207,9 +215,9 @@ impl Inbound<'_> {
                 self.backlog_bytes += envelope.cost();
                 self.backlog.push_back((envelope, self.expires.take()));
             }
-            Frame::Cancel(id) if let Some(handle) = self.open.remove(&id) => {
+            Frame::Cancel(id) if let Some(ask) = self.open.remove(&id) => {
                 count(&self.counters.abandoned, 1);
-                handle.iter().for_each(AbortHandle::abort);
+                ask.cancel.iter().for_each(AbortHandle::abort);
                 self.blocked.take_if(|(blocked, mode, _)| *blocked == id && *mode == Mode::Ask);
             }
             _ => {}
@@ -262,7 +270,8 @@ impl Inbound<'_> {
                 let (answer, cancel) = abortable(answer);
                 self.asks.push(OpenAsk { id, answer });
                 // A caller that uses an ID again must not get past the limit.
-                self.open.insert(id, Some(cancel)).flatten().iter().for_each(AbortHandle::abort);
+                let ask = self.open.entry(id).or_insert(Ask { expires: None, cancel: None });
+                ask.cancel.replace(cancel).iter().for_each(AbortHandle::abort);
             }
             Ok(None) if mode == Mode::Send => self.writer.push(&Frame::Reply(id, Bytes::new())),
             Ok(None) => {}
@@ -273,7 +282,10 @@ impl Inbound<'_> {
 
     fn reply(&mut self, answered: Option<(u64, Result<Bytes, Failure>)>) {
         let Some((id, outcome)) = answered else { return };
-        self.open.remove(&id);
+        let expires = self.open.remove(&id).and_then(|ask| ask.expires);
+        if outcome.is_err() && expires.is_some_and(|at| at <= Instant::now()) {
+            count(&self.counters.abandoned, 1);
+        }
         self.writer.push(&match outcome {
             Ok(body) => Frame::Reply(id, body),
             Err(failure) => Frame::Failure(id, failure),

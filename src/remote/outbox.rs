@@ -6,7 +6,7 @@
 //! Each connection has a *lane*. The next message goes to the ready lane with the fewest open asks. Unless the outbox
 //! is balanced, at most one lane is ready.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -28,6 +28,10 @@ const QUEUE_BYTES: usize = 8 << 20;
 /// An outbox without handles stays for this many ticks of its link, so that a program may create a handle for each
 /// call.
 const LINGER_TICKS: u32 = 10;
+/// An abandoned ask counts as open for this many ticks, or until a reply. An actor may hang while its bridge answers.
+const DOUBT_TICKS: u32 = 10;
+/// The most names of messages that a lane remembers as refused.
+const MAX_UNKNOWN: usize = 64;
 /// The references to an outbox other than handles: the table of the bridge, and the link.
 const OWNERS: usize = 2;
 
@@ -82,13 +86,22 @@ struct LaneState {
     cancelled: Vec<u64>,
     /// The cost of the written messages for which the provider has given no credit.
     uncredited: usize,
+    /// The names of the messages that the provider has refused as unknown.
+    unknown: BTreeSet<Bytes>,
+    doubt_ticks: u32,
     has_work: Arc<Notify>,
 }
 
 impl State {
     fn next_lane(&self) -> Option<u64> {
+        let next = self.waiting.values().next();
         let ready = self.lanes.iter().filter(|(_, lane)| lane.is_ready);
-        let best = ready.min_by_key(|(_, lane)| (lane.written.len(), lane.member.is_none(), lane.last_id));
+        let best = ready.min_by_key(|(_, lane)| {
+            // A provider that refuses messages has the fewest open asks.
+            let refuses = next.is_some_and(|it| lane.unknown.contains(&it.envelope.label));
+            let open = lane.written.len() + usize::from(lane.doubt_ticks > 0);
+            (refuses, open, lane.member.is_none(), lane.last_id)
+        });
         best.map(|(number, _)| *number)
     }
 
@@ -227,10 +240,13 @@ impl Outbox {
         for lane in state.lanes.values_mut() {
             if lane.written.remove(&id).is_some() {
                 lane.cancelled.push(id);
+                lane.doubt_ticks = DOUBT_TICKS;
                 lane.has_work.notify_one();
             }
         }
-        state.waiting.remove(&id).is_some()
+        let was_waiting = state.waiting.remove(&id).is_some();
+        state.wake_next_lane();
+        was_waiting
     }
 
     pub fn presence(&self) -> Option<Result<Presence, Reason>> {
@@ -341,6 +357,10 @@ impl Outbox {
         let mut state = self.state.lock();
         let is_unused = Arc::strong_count(self) == OWNERS && state.waiting.is_empty();
         state.idle_ticks = if is_unused { state.idle_ticks.saturating_add(1) } else { 0 };
+        for lane in state.lanes.values_mut() {
+            lane.doubt_ticks = lane.doubt_ticks.saturating_sub(1);
+        }
+        state.wake_next_lane();
     }
 
     /// Whether the outbox has had neither handles nor messages for some time.
@@ -423,7 +443,17 @@ impl Lane<'_> {
 
     /// Passes the outcome of a written message to its caller.
     pub fn settle(&self, id: u64, outcome: Outcome) {
-        let reply = self.outbox.state.lock().lane(self.number).written.remove(&id);
+        let mut state = self.outbox.state.lock();
+        let lane = state.lane(self.number);
+        match &outcome {
+            Ok(_) => lane.doubt_ticks = 0,
+            Err(Error::NotDelivered(Reason::UnknownMessage(name))) if lane.unknown.len() < MAX_UNKNOWN => {
+                lane.unknown.insert(name.clone().into());
+            }
+            Err(_) => {}
+        }
+        let reply = lane.written.remove(&id);
+        drop(state);
         match (reply, outcome) {
             // The caller may give up at any time.
             (Some(reply), outcome) => drop(reply.send(outcome)),

@@ -122,7 +122,13 @@ pub(super) async fn provide(
         let has_local_caller =
             service.callers.lock().keys().any(|(key, _)| *key == shared.identity.public_key);
         let left = if has_local_caller { limit } else { limit.saturating_sub(began.elapsed()) };
-        let _ = timeout(left, service.connections.ended()).await;
+        if timeout(left, service.connections.ended()).await.is_err() {
+            tracing::warn!(
+                name = &*name.0,
+                ?limit,
+                "callers have not finished within the actor's shutdown_timeout"
+            );
+        }
     };
     // The key stays during the drain, because callers leave a provider that is not listed.
     tokio::select! {

@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use tokio::time::Instant;
+
 use super::bridge::Shared;
 use super::names::Name;
 
@@ -12,7 +14,7 @@ use super::names::Name;
 pub struct Status {
     /// Whether the bridge runs, is not stopping, and has no `unregistered` name. Use it for a readiness probe.
     pub is_ready: bool,
-    /// The names of running children whose last request to the store has not succeeded.
+    /// The names of running children whose last request to the store has not succeeded, or is too long ago.
     pub unregistered: Vec<String>,
     /// Whether the bridge has moved to a thread of its own, because its first thread was blocked.
     pub has_own_thread: bool,
@@ -28,7 +30,7 @@ pub struct Status {
     pub failed: u64,
     /// The total of messages that callers have written to this process.
     pub received: u64,
-    /// The total of received asks that their callers have cancelled. It grows under overload.
+    /// The total of received asks that were cancelled or have expired. It grows under overload.
     pub abandoned: u64,
 }
 
@@ -62,8 +64,13 @@ impl Readiness {
         if is_registered {
             unregistered.remove(&self.key);
         } else {
-            unregistered.insert(self.key.clone());
+            unregistered.insert(self.key.clone(), None);
         }
+    }
+
+    /// A blocked thread could not report that its lease has ended.
+    pub fn set_until(&self, end: Instant) {
+        self.shared.unregistered.lock().insert(self.key.clone(), Some(end));
     }
 }
 

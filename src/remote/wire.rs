@@ -38,7 +38,14 @@ impl Reader {
     /// Reads more bytes. Returns false at the end of the stream.
     pub async fn fill(&mut self) -> io::Result<bool> {
         self.buffer.reserve(READ_BYTES);
-        Ok(self.stream.read_buf(&mut self.buffer).await? > 0)
+        match self.stream.read_buf(&mut self.buffer).await {
+            // The message of rustls speaks only of TLS.
+            Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Err(io::Error::new(
+                error.kind(),
+                "the connection was cut off, as by a crash or a shutdown timeout",
+            )),
+            outcome => Ok(outcome? > 0),
+        }
     }
 
     /// Waits for the next frame.

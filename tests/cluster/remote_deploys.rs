@@ -184,3 +184,15 @@ async fn an_operator_lists_names_providers_and_holders() {
         actor["name"] == "shop/one" && actor["holder"] == bridges[0] && actor["providers"][0] == bridges[0]
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_queue_of_blocking_handlers_keeps_the_lease_and_one_that_hangs_ends_the_readiness() {
+    let cluster = Cluster::start(1, "");
+    let (busy, _) = start(&cluster.addresses[0], Some("busy")).await;
+    let (caller, _) = start(&cluster.addresses[0], None).await;
+    let remote = caller.remote("busy").with_deadline(DEADLINE);
+    join_all((0..30).map(async |_| remote.ask(Work::Block(500)).await.unwrap())).await;
+    assert!(busy.status().is_ready);
+    remote.tell(Work::Block(3_600_000)).unwrap();
+    wait_until("the end of the readiness", async || !busy.status().is_ready).await;
+}

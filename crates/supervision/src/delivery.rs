@@ -4,7 +4,8 @@ use std::cell::{Cell, RefCell};
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
-use std::task::{Context as TaskContext, Poll};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::task::{Context as TaskContext, Poll, Wake, Waker};
 use std::time::Duration;
 
 use actix::{Actor, ActorContext, ActorFuture, AsyncContext, Context};
@@ -18,6 +19,22 @@ use super::signals::Signals;
 /// thread.
 const MESSAGES_PER_TURN: u32 = 128;
 const TIME_PER_TURN: Duration = Duration::from_millis(1);
+/// A turn of this length is followed by a [`Rest`].
+const LONG_TURN: Duration = Duration::from_millis(20);
+
+/// Lasts until the runtime has polled its timers and sockets. Yielding does not suffice for that: an actor that is
+/// woken for other reasons gets dozens of turns first.
+struct Rest {
+    is_over: AtomicBool,
+    actor: Waker,
+}
+
+impl Wake for Rest {
+    fn wake(self: Arc<Self>) {
+        self.is_over.store(true, Ordering::Relaxed);
+        self.actor.wake_by_ref();
+    }
+}
 
 /// A future in the actor's context that calls its handlers. It never ends before the actor does.
 pub(crate) struct Pump<A: Actor>(pub Arc<Mailbox<A>>, pub Rc<Delivery>);
@@ -38,6 +55,7 @@ pub(crate) struct Delivery {
     handled: Cell<u32>,
     /// When the turn first found more than one message.
     busy_since: Cell<Option<Instant>>,
+    rest: Cell<Option<Arc<Rest>>>,
 }
 
 impl Delivery {
@@ -52,12 +70,15 @@ impl Delivery {
             is_up: Cell::new(false),
             handled: Cell::new(0),
             busy_since: Cell::new(None),
+            rest: Cell::new(None),
         })
     }
 
     /// Called for each poll of the task. actix may poll the pump several times in it.
     pub fn begin_turn(&self) {
-        self.handled.set(0);
+        let rest = self.rest.take().filter(|rest| !rest.is_over.load(Ordering::Relaxed));
+        self.handled.set(if rest.is_some() { MESSAGES_PER_TURN } else { 0 });
+        self.rest.set(rest);
         self.busy_since.set(None);
     }
 
@@ -100,12 +121,22 @@ impl Delivery {
 
     /// Ends the turn if its time is over. Reading the clock after every message would make quick ones slower.
     #[inline]
-    fn check_time(&self) {
+    fn check_time(&self, actor: &Waker) {
         if self.handled.get().is_power_of_two()
-            && self.busy_since.get().is_some_and(|since| since.elapsed() >= TIME_PER_TURN)
+            && let Some(busy) = self.busy_since.get().map(|since| since.elapsed())
+            && busy >= TIME_PER_TURN
         {
             self.handled.set(MESSAGES_PER_TURN);
+            if busy >= LONG_TURN {
+                self.begin_rest(actor);
+            }
         }
+    }
+
+    fn begin_rest(&self, actor: &Waker) {
+        let rest = Arc::new(Rest { is_over: AtomicBool::new(false), actor: actor.clone() });
+        let _ = pin!(tokio::task::yield_now()).poll(&mut TaskContext::from_waker(&rest.clone().into()));
+        self.rest.set(Some(rest));
     }
 }
 
@@ -145,7 +176,7 @@ impl<A: Actor<Context = Context<A>>> ActorFuture<A> for Pump<A> {
             if !more && delivery.drain_ends.borrow().is_none() {
                 break;
             }
-            delivery.check_time();
+            delivery.check_time(cx.waker());
         }
         Poll::Pending
     }

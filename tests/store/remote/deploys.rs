@@ -93,7 +93,7 @@ fn an_actor_recovers_from_a_minute_of_tenfold_overload_within_one_deadline() {
 #[test]
 fn an_ask_expires_although_its_cancellation_cannot_arrive() {
     in_world(1, async |world| {
-        let _provider = world.provider("a").await;
+        let provider = world.provider("a").await;
         let caller = world.process("b").await;
         let worker = caller.bridge.remote("worker").with_deadline(SECOND);
         worker.ask(Request::Pause(3)).await.unwrap();
@@ -105,6 +105,7 @@ fn an_ask_expires_although_its_cancellation_cannot_arrive() {
         tokio::join!(join_all((1..20).map(|number| worker.ask(Request::Note(number)))), cut);
         sleep(5 * SECOND).await;
         assert_eq!(world.noted(), [0]);
+        assert_eq!(provider.bridge.status().abandoned, 19);
     });
 }
 
@@ -214,4 +215,28 @@ fn a_handler_runs_in_a_span_with_the_name_the_message_and_the_caller() {
     file.rewind().and_then(|()| file.read_to_string(&mut log)).unwrap();
     let line = log.lines().find(|line| line.ends_with("handled")).unwrap();
     assert!(line.contains(r#"remote{name="0" kind="test.slow" caller="b"#), "{line}");
+}
+
+#[test]
+fn a_balanced_handle_avoids_a_provider_that_refuses_its_messages_or_hangs() {
+    in_world(1, async |world| {
+        let old = world.process("a").await;
+        world.expose(&old, "0").await;
+        let new = [world.service("b", 1).await, world.service("c", 1).await];
+        let caller = world.process("x").await;
+        let remote = caller.bridge.remote("0").balanced().with_deadline(SECOND);
+        let failures = async || {
+            let mut failures = 0;
+            for _ in 0..30 {
+                failures += usize::from(remote.ask(Slow(10)).await.is_err());
+            }
+            failures
+        };
+        assert_eq!(failures().await, 1);
+        // A process prefers its own provider.
+        let busy = new[0].bridge.remote("0");
+        (0..400).for_each(|number| busy.tell(Busy(number)).unwrap());
+        sleep(SECOND).await;
+        assert_eq!(failures().await, 1);
+    });
 }
