@@ -64,8 +64,9 @@ def wait_for(what, check, seconds=60):
 class Cluster:
     """Three node processes. A killed node stays down until `start`."""
 
-    def __init__(self, binary, directory):
+    def __init__(self, binary, directory, shards=1, api="off"):
         self.binary, self.directory = binary, pathlib.Path(directory)
+        self.shards, self.api = shards, api
         *ports, self.web_port = free_ports(4)
         self.addresses = [f"127.0.0.1:{port}" for port in ports]
         self.web = [f"127.0.0.{node}:{self.web_port}" for node in (1, 2, 3)]
@@ -76,8 +77,8 @@ class Cluster:
         wait_for("all nodes answer", lambda: all(get(f"http://{web}/health/ready") for web in self.web))
 
     def start(self, node):
-        text = '[cluster]\nid = "demo"\n[chaos]\nenabled = true\n[mapreduce]\nenabled = true\n'
-        text += f'[http]\naddress = "127.0.0.{{id}}:{self.web_port}"\n'
+        text = f'[cluster]\nid = "demo"\nshards = {self.shards}\n[chaos]\nenabled = true\n[mapreduce]\nenabled = true\n'
+        text += f'[http]\naddress = "127.0.0.{{id}}:{self.web_port}"\napi = "{self.api}"\n'
         for number, address in enumerate(self.addresses, 1):
             text += f'[[cluster.nodes]]\nid = {number}\naddress = "{address}"\n'
         config = self.directory / f"n{node}.toml"
@@ -364,4 +365,5 @@ def main():
             cluster.stop()
 
 
-main()
+if __name__ == "__main__":
+    main()

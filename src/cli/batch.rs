@@ -12,7 +12,7 @@ use tokio::sync::mpsc;
 
 use super::entries::Entries;
 use super::input;
-use super::kv::{ChangeCommand, KeyArgs, OnCluster, execute, execute_batch};
+use super::kv::{ChangeCommand, Conditions, KeyArgs, OnCluster, execute, execute_batch};
 use super::output::{Output, warn};
 use super::text::parse_revision;
 use crate::client::{Client, key_at, without_position};
@@ -20,7 +20,7 @@ use crate::compat::commands::Fields;
 use crate::compat::commands::batch::{Batch, translate};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
-use crate::logic::kv::op::{Compare, Lifetime, Op, OpResult, Record, Revision, Txn, Version};
+use crate::logic::kv::op::{Lifetime, Op, OpResult, Record, Revision, Txn, Version};
 use crate::node::exit::{self, Failure, no_thread};
 use crate::node::text_input::TextError;
 
@@ -60,6 +60,7 @@ struct Step {
   get counter
   get counter --at 42
   check owner 7             apply the batch only if the key has version 7
+  check owner --value ann   or this value; --modified REV checks the revision of its last change
 
 Version 0 means that the key must not exist. Empty lines and lines that start with # are ignored. A line can also be
 an object printed by `quorate range --json`, to put the key with its value and lifetime, or an operation as JSON:
@@ -79,8 +80,19 @@ pub(super) struct Args {
     /// Apply each line separately, and stop at the first error; only lines with a common key keep their order
     #[arg(long)]
     no_atomic: bool,
+    /// How lines are quoted; scripts should choose `shell`
+    #[arg(long, value_enum, default_value = "auto")]
+    syntax: Syntax,
     #[command(flatten)]
     common: OnCluster,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+enum Syntax {
+    /// As in a shell, unless a line is valid only in the syntax of the first release
+    Auto,
+    /// As in a shell; any other line is an error
+    Shell,
 }
 
 /// A command in the input.
@@ -98,7 +110,10 @@ enum Line {
     Check {
         #[command(flatten)]
         key: KeyArgs,
-        version: Version,
+        #[arg(required_unless_present_any = ["expected", "modified"])]
+        version: Option<Version>,
+        #[command(flatten)]
+        only_if: Conditions,
     },
 }
 
@@ -108,11 +123,13 @@ impl Args {
             let (_, input) = input::open(self.file.as_deref())?;
             let (sender, lines) = mpsc::channel(WINDOW_LINES);
             // The client must keep its session alive while the input blocks.
-            std::thread::Builder::new().spawn(move || read_lines(input, &sender)).map_err(no_thread)?;
+            std::thread::Builder::new()
+                .spawn(move || read_lines(input, self.syntax, &sender))
+                .map_err(no_thread)?;
             let out = Output::new(self.common.cluster.json);
             return self.common.run(async |client| apply_lines(client, lines, out).await);
         }
-        let parsed = parse_all(&input::read(self.file.as_deref())?);
+        let parsed = parse_all(&input::read(self.file.as_deref())?, self.syntax);
         let (Batch { txn, checks }, note) = parsed.map_err(|problems| Failure::usage(problems.join("\n")))?;
         note.iter().for_each(warn);
         if txn.is_empty() && checks.is_empty() {
@@ -122,6 +139,12 @@ impl Args {
         }
         let results = self.common.run(async |client| Ok(apply(client, txn).await?))?;
         let mut out = Output::new(self.common.cluster.json);
+        if results
+            .iter()
+            .any(|it| matches!(it, OpResult::Txn { succeeded: false, results } if results.is_empty()))
+        {
+            warn("the condition of a `txn` does not hold; to get exit code 1 for that, use `check` lines");
+        }
         let mut results: Vec<Option<OpResult>> = results.into_iter().map(Some).collect();
         checks.into_iter().for_each(|position| results.insert(position, None));
         if out.json {
@@ -139,6 +162,14 @@ impl Args {
 }
 
 async fn apply(client: &Client, txn: Txn) -> Result<Vec<OpResult>, ClerkError> {
+    // As a nested one, a transaction could not span shards.
+    if let ([], [Op::Txn(inner)]) = (&txn.compare[..], &txn.then[..])
+        && inner.or_else.iter().all(Op::is_read)
+        && !client.sharding().await?.is_single()
+    {
+        let (succeeded, results) = client.txn(Txn::clone(inner)).await?;
+        return Ok(vec![OpResult::Txn { succeeded, results }]);
+    }
     let gets: Vec<bool> = txn.then.iter().map(is_get_at).collect();
     let results = execute_batch(client, txn.compare, txn.then).await?;
     let as_get = |(result, is_get): (OpResult, bool)| match result {
@@ -154,14 +185,15 @@ fn is_get_at(op: &Op) -> bool {
 }
 
 /// Parses each line as a transaction of its own, until the input ends or the receiver is dropped.
-fn read_lines(input: impl Read, lines: &mpsc::Sender<Parsed>) {
+fn read_lines(input: impl Read, syntax: Syntax, lines: &mpsc::Sender<Parsed>) {
     let mut command = Line::command();
     let mut last = 0;
     let send_all = || {
         for entry in Entries::new(input)? {
             let (number, line) = entry?;
             last = number;
-            let parsed = match parse_line(&mut command, &line).or_else(|problem| earlier_form(&line, problem))
+            let parsed = match parse_line(&mut command, &line, syntax)
+                .or_else(|problem| earlier_form(&line, syntax, problem))
             {
                 Ok(step) if step.txn.is_empty() => continue,
                 Ok(step) if step.txn.then.is_empty() => {
@@ -303,17 +335,17 @@ fn at_line(number: usize, last: usize, Failure { code, message }: Failure) -> Fa
 /// # Errors
 /// A message for each invalid line, with its number.
 pub fn parse(text: &str) -> Result<Txn, Vec<String>> {
-    parse_all(text.as_bytes()).map(|(batch, _)| batch.txn)
+    parse_all(text.as_bytes(), Syntax::Auto).map(|(batch, _)| batch.txn)
 }
 
 /// Like [`parse`]. Also returns a warning if a line has two meanings.
-fn parse_all(input: &[u8]) -> Result<(Batch, Option<String>), Vec<String>> {
+fn parse_all(input: &[u8], syntax: Syntax) -> Result<(Batch, Option<String>), Vec<String>> {
     let mut command = Line::command();
     let mut lines = Vec::new();
     let mut problems = Vec::new();
     for entry in Entries::new(input).map_err(|error| vec![error.to_string()])? {
         match entry {
-            Ok((number, line)) => lines.push((number, parse_line(&mut command, &line), line)),
+            Ok((number, line)) => lines.push((number, parse_line(&mut command, &line, syntax), line)),
             Err(error) => problems.push(error.to_string()),
         }
     }
@@ -321,20 +353,24 @@ fn parse_all(input: &[u8]) -> Result<(Batch, Option<String>), Vec<String>> {
         return Err(problems);
     }
     // A batch for an earlier release is translated as a whole, because its lines depend on each other.
-    if let Some((invalid, ..)) = lines.iter().find(|(_, parsed, _)| parsed.is_err())
+    if syntax == Syntax::Auto
+        && let Some((invalid, ..)) = lines.iter().find(|(_, parsed, _)| parsed.is_err())
         && let Some(batch) = translate(lines.iter().map(|(.., line)| line.as_str()))
     {
         let differs = |line: &str, step: &Step| translate([line]).is_some_and(|old| old.txn != step.txn);
         let ambiguous =
             lines.iter().find(|(_, parsed, line)| parsed.as_ref().is_ok_and(|step| differs(line, step)));
         let note = ambiguous.map(|(number, ..)| {
-            format!("line {invalid} has the syntax of an earlier release, so line {number} is not quoted as in a shell")
+            format!(
+                "line {invalid} has the syntax of an earlier release, so line {number} is not quoted as in a shell, \
+                 and is stored with its quotes; quote line {invalid} as in a shell, and add `--syntax shell`"
+            )
         });
         return Ok((batch, note));
     }
     let mut batch = Batch::default();
     for (number, parsed, line) in lines {
-        match parsed.or_else(|problem| earlier_form(&line, problem)) {
+        match parsed.or_else(|problem| earlier_form(&line, syntax, problem)) {
             Ok(Step { txn, .. }) => {
                 batch.txn.compare.extend(txn.compare);
                 batch.txn.then.extend(txn.then);
@@ -346,16 +382,27 @@ fn parse_all(input: &[u8]) -> Result<(Batch, Option<String>), Vec<String>> {
 }
 
 /// Parses a line that has a problem today in the syntax of earlier releases.
-fn earlier_form(line: &str, problem: Failure) -> Result<Step, Failure> {
-    translate([line]).map(|batch| Step { txn: batch.txn, ..Step::default() }).ok_or(problem)
+fn earlier_form(line: &str, syntax: Syntax, problem: Failure) -> Result<Step, Failure> {
+    translate([line])
+        .filter(|_| syntax == Syntax::Auto)
+        .map(|batch| Step { txn: batch.txn, ..Step::default() })
+        .ok_or(problem)
 }
 
 /// Parses a command or a JSON object.
-fn parse_line(command: &mut clap::Command, line: &str) -> Result<Step, Failure> {
+fn parse_line(command: &mut clap::Command, line: &str, syntax: Syntax) -> Result<Step, Failure> {
     if line.starts_with('{') {
         return parse_json(line);
     }
+    if syntax == Syntax::Shell && has_dollar_quotes(line) {
+        return Err(Failure::usage("$'...' is not supported; write this operation in JSON, or use --hex"));
+    }
     parse_command(command, line.trim_end())
+}
+
+/// Whether a line has the quotes that bash's `printf %q` uses for control characters. shlex would keep their escapes.
+fn has_dollar_quotes(line: &str) -> bool {
+    line.match_indices("$'").any(|(at, _)| shlex::split(&line[..at]).is_some())
 }
 
 /// Parses an operation, or a record as `quorate range --json` prints it, which becomes a put.
@@ -406,13 +453,13 @@ fn parse_command(command: &mut clap::Command, line: &str) -> Result<Step, Failur
     match Line::from_arg_matches(&matches).map_err(first_paragraph)? {
         Line::Change(command) => {
             is_atomic = command.is_atomic();
-            let (op, version, ()) = command.read()?;
-            txn.compare.extend(version.map(|version| Compare::version(op.key().clone(), version)));
+            let (op, compare, ()) = command.read()?;
+            txn.compare = compare;
             txn.then.push(op);
         }
         Line::Get { key, at: None } => txn.then.push(Op::Get { key: key.read()? }),
         Line::Get { key, at: Some(at) } => txn.then.push(Op::Select(Box::new(key_at(key.read()?, at)))),
-        Line::Check { key, version } => txn.compare.push(Compare::version(key.read()?, version)),
+        Line::Check { key, version, only_if } => txn.compare = only_if.on(&key.read()?, version, key.hex)?,
     }
     Ok(Step { txn, is_exported: false, is_atomic })
 }
@@ -423,7 +470,7 @@ mod tests {
 
     use super::*;
     use crate::logic::ids::ShardId;
-    use crate::logic::kv::op::{LeaseId, Lifetime};
+    use crate::logic::kv::op::{Compare, LeaseId, Lifetime};
 
     fn put(key: &'static str, value: &'static str, lifetime: Lifetime) -> Op {
         Op::Put { key: key.into(), value: value.into(), lifetime }

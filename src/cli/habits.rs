@@ -16,7 +16,7 @@ pub const OTHER_NAMES: [(&str, &str); 11] = [
     ("set", "put"),
     ("delete", "del"),
     ("rm", "del"),
-    ("ls", "range"),
+    ("dir", "ls"),
     ("list", "range"),
     ("scan", "range"),
     ("txn", "batch"),

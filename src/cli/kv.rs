@@ -1,5 +1,6 @@
 //! put, append, cas, del, expire, incr, get: commands for a single key, and `del --prefix`.
 
+use std::mem::take;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -7,12 +8,12 @@ use bytes::Bytes;
 
 use super::cluster::ClusterArgs;
 use super::input;
-use super::output::Output;
+use super::output::{Output, warn};
 use super::text::{self, Keep, escape};
-use crate::client::{Client, Fence, only, queue_of_lock};
+use crate::client::{Client, Fence, UNMET_CONDITION, only, queue_of_lock};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::NodeId;
-use crate::logic::kv::op::{Compare, LeaseId, Lifetime, Op, OpResult, Range, Revision, Version};
+use crate::logic::kv::op::{Compare, LeaseId, Lifetime, Op, OpResult, Range, Revision, Target, Version};
 use crate::logic::kv::quoted;
 use crate::messages::client::Consistency;
 use crate::node::exit::Failure;
@@ -41,6 +42,8 @@ pub(super) enum ChangeCommand<T: clap::Args> {
         #[command(flatten)]
         lifetime: LifetimeArgs,
         #[command(flatten)]
+        only_if: Conditions,
+        #[command(flatten)]
         common: T,
     },
     /// Append to the value of a key.
@@ -58,6 +61,8 @@ pub(super) enum ChangeCommand<T: clap::Args> {
         /// Append only if the key has this version; 0: only if it does not exist
         #[arg(long, value_name = "N")]
         version: Option<Version>,
+        #[command(flatten)]
+        only_if: Conditions,
         #[command(flatten)]
         common: T,
     },
@@ -99,7 +104,7 @@ pub(super) enum ChangeCommand<T: clap::Args> {
         #[arg(required_unless_present = "prefix")]
         key: Option<String>,
         /// Delete all keys that start with this prefix
-        #[arg(long, conflicts_with_all = ["key", "version"])]
+        #[arg(long, conflicts_with_all = ["key", "version", "expected", "modified"])]
         prefix: Option<String>,
         /// Allow an empty prefix, which deletes all keys
         #[arg(long, requires = "prefix", conflicts_with = "key")]
@@ -113,6 +118,8 @@ pub(super) enum ChangeCommand<T: clap::Args> {
         /// Delete only if the key has this version
         #[arg(long, value_name = "N")]
         version: Option<Version>,
+        #[command(flatten)]
+        only_if: Conditions,
         #[command(flatten)]
         common: T,
     },
@@ -130,6 +137,8 @@ pub(super) enum ChangeCommand<T: clap::Args> {
         #[command(flatten)]
         expiry: ExpiryArgs,
         #[command(flatten)]
+        only_if: Conditions,
+        #[command(flatten)]
         common: T,
     },
     /// Add a number to the value of a key.
@@ -145,8 +154,35 @@ pub(super) enum ChangeCommand<T: clap::Args> {
         #[arg(default_value = "1", allow_negative_numbers = true)]
         by: i64,
         #[command(flatten)]
+        only_if: Conditions,
+        #[command(flatten)]
         common: T,
     },
+}
+
+/// Conditions on a key. Unlike a version, a revision is not repeated after the key is deleted and created again.
+#[derive(Debug, Default, clap::Args)]
+pub(super) struct Conditions {
+    /// Only if the key has this value now
+    #[arg(long = "value", value_name = "OLD", allow_negative_numbers = true)]
+    expected: Option<String>,
+    /// Only if the key was last changed at this revision, as `get --json` shows it; 0: only if it does not exist
+    #[arg(long, value_name = "REV")]
+    modified: Option<Revision>,
+}
+
+impl Conditions {
+    pub(super) fn on(
+        self,
+        key: &Bytes,
+        version: Option<Version>,
+        hex: bool,
+    ) -> Result<Vec<Compare>, Failure> {
+        let value = self.expected.map(|value| text::parse_bytes(&value, hex)).transpose()?;
+        let targets =
+            [version.map(Target::Version), self.modified.map(Target::Modified), value.map(Target::Value)];
+        Ok(targets.into_iter().flatten().map(|target| Compare::new(key.clone(), target)).collect())
+    }
 }
 
 /// The common arguments of changes on the command line.
@@ -221,7 +257,7 @@ pub(super) struct KeyArgs {
     key: String,
     /// Read the key as hexadecimal
     #[arg(long)]
-    hex: bool,
+    pub(super) hex: bool,
 }
 
 impl KeyArgs {
@@ -354,14 +390,29 @@ impl<T: clap::Args> ChangeCommand<T> {
         matches!(self, Self::Del { atomic: true, .. })
     }
 
+    /// Returns the operation, its conditions, and the common arguments.
+    pub(super) fn read(mut self) -> Result<(Op, Vec<Compare>, T), Failure> {
+        let (conditions, hex) = match &mut self {
+            Self::Put { only_if, value, .. } | Self::Append { only_if, value, .. } => {
+                (take(only_if), value.hex)
+            }
+            Self::Expire { only_if, key, .. } | Self::Incr { only_if, key, .. } => (take(only_if), key.hex),
+            Self::Del { only_if, hex, .. } => (take(only_if), *hex),
+            Self::Cas { .. } => Default::default(),
+        };
+        let (op, version, common) = self.operation()?;
+        let compare = conditions.on(op.key(), version, hex)?;
+        Ok((op, compare, common))
+    }
+
     /// Returns the operation, the version that its key must have, if any, and the common arguments.
-    pub(super) fn read(self) -> Result<(Op, Option<Version>, T), Failure> {
+    fn operation(self) -> Result<(Op, Option<Version>, T), Failure> {
         Ok(match self {
-            Self::Put { key, value, lifetime, common } => {
+            Self::Put { key, value, lifetime, common, .. } => {
                 let (key, value) = value.read(&key)?;
                 (lifetime.put(key, value), None, common)
             }
-            Self::Append { key, value, version, common } => {
+            Self::Append { key, value, version, common, .. } => {
                 let (key, value) = value.read(&key)?;
                 (Op::Append { key, value }, version, common)
             }
@@ -379,10 +430,10 @@ impl<T: clap::Args> ChangeCommand<T> {
                 let key = key.expect("the parser requires a key or a prefix");
                 (Op::Delete { key: text::parse_bytes(&key, hex)? }, version, common)
             }
-            Self::Expire { key, expiry: ExpiryArgs { ttl, lease, .. }, common } => {
+            Self::Expire { key, expiry: ExpiryArgs { ttl, lease, .. }, common, .. } => {
                 (Op::SetLifetime { key: key.read()?, lifetime: lifetime_of(ttl, lease) }, None, common)
             }
-            Self::Incr { key, by, common } => (Op::Incr { key: key.read()?, by }, None, common),
+            Self::Incr { key, by, common, .. } => (Op::Incr { key: key.read()?, by }, None, common),
         })
     }
 }
@@ -391,12 +442,19 @@ impl ChangeCommand<OnCluster> {
     /// Makes the change and prints its result.
     pub(super) fn run(self) -> Result<u8, Failure> {
         let is_atomic = self.is_atomic();
-        let (op, version, args) = self.read()?;
+        if let Self::Put { value, .. } | Self::Append { value, .. } | Self::Cas { value, .. } = &self
+            && value.source.value.as_deref() == Some("-")
+        {
+            warn("the value is the text `-`; to read the value from standard input, use --stdin");
+        }
+        let (op, compare, args) = self.read()?;
         let result = args.run(async |client| {
-            Ok(match version {
-                Some(version) => client.execute_if(version, op).await?,
-                None if is_atomic => execute(&client.atomic(), op).await?,
-                None => execute(client, op).await?,
+            Ok(if !compare.is_empty() {
+                only(execute_batch(client, compare, vec![op]).await)?
+            } else if is_atomic {
+                execute(&client.atomic(), op).await?
+            } else {
+                execute(client, op).await?
             })
         })?;
         let mut out = Output::new(args.cluster.json);
@@ -425,7 +483,13 @@ pub(super) async fn execute_batch(
 ) -> Result<Vec<OpResult>, ClerkError> {
     let counters: Vec<Option<Bytes>> =
         ops.iter().map(|op| matches!(op, Op::Incr { .. }).then(|| op.key().clone())).collect();
-    let mut result = client.batch_if(compare, ops).await;
+    let mut result = client.batch_if(compare.clone(), ops).await;
+    if let Err(ClerkError::Invalid(text)) = &mut result
+        && let [Compare { key, .. }] = &compare[..]
+        && text == UNMET_CONDITION
+    {
+        *text = format!("the condition on {} does not hold; read the key and retry", quoted(key));
+    }
     // An increment is invalid only because of the value. Problems of the whole request have no position.
     if let Err(ClerkError::Operation { position, error }) = &mut result
         && let ClerkError::Invalid(text) = &mut **error

@@ -17,7 +17,7 @@ use super::progress::Progress;
 use super::relay::{CaughtStops, Relay, STOPS};
 use super::text::{Keep, escape, fence_text, parse_duration, parse_ttl};
 use crate::client::environment::{CERTIFICATES_VARIABLE, ENDPOINTS_VARIABLE};
-use crate::client::{Client, Lock, LockGuard, LockStatus};
+use crate::client::{Client, Lifetime, Lock, LockGuard, LockStatus, Range};
 use crate::launcher::end_with_parent;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::quoted;
@@ -96,6 +96,11 @@ impl Args {
 
     async fn show(&self, client: &Client) -> Result<u8, Failure> {
         let status = client.lock_status(self.name.clone()).await?;
+        if has_etcd_holder(client, &self.name).await {
+            output::warn(
+                "a client of etcd holds a lock of this name; the two locks do not exclude each other",
+            );
+        }
         output::print(self.cluster.json, status_text(&status), &status_json(&status))
     }
 
@@ -318,6 +323,23 @@ async fn until_ended(processes: &mut ProcessTree, signal: Option<i32>) {
 /// Returns the host name and process ID, to identify the holder of a lock.
 fn this_process() -> String {
     format!("{}:{}", rustix::system::uname().nodename().to_string_lossy(), std::process::id())
+}
+
+/// Whether there is a key such as etcd's locks have: the name, a slash and a lease in hexadecimal, under a lease.
+async fn has_etcd_holder(client: &Client, name: &str) -> bool {
+    let range = Range {
+        start: format!("{name}/0").into(),
+        end: format!("{name}/g").into(),
+        max_keys: 100,
+        keys_only: true,
+        ..Range::default()
+    };
+    // The user may have the right to read only the keys of the native lock.
+    let records = client.range(range).await.unwrap_or_default().records;
+    records.iter().any(|record| {
+        matches!(record.lifetime, Lifetime::Lease(_))
+            && record.key[name.len() + 1..].iter().all(u8::is_ascii_hexdigit)
+    })
 }
 
 fn status_text(status: &LockStatus) -> String {

@@ -49,6 +49,7 @@ mod input;
 mod kv;
 mod lease;
 mod lock;
+mod ls;
 mod machine;
 mod migrate;
 mod mr;
@@ -164,6 +165,7 @@ enum Command {
     Get(kv::GetArgs),
     #[command(flatten)]
     Change(kv::ChangeCommand<kv::OnCluster>),
+    Ls(ls::Args),
     Range(range::Args),
     Watch(watch::Args),
     Batch(batch::Args),
@@ -327,6 +329,7 @@ impl Command {
             Self::Shard(args) => args.run(),
             Self::Get(args) => args.run(),
             Self::Change(args) => args.run(),
+            Self::Ls(args) => args.run(),
             Self::Range(args) => args.run(),
             Self::Watch(args) => args.run(),
             Self::Batch(args) => args.run(),

@@ -35,15 +35,7 @@ pub(super) fn parse_revision(text: &str) -> Result<u64, Failure> {
 
 /// Parses a fence: the holder's key in the queue of a lock, a colon and the fencing token.
 pub(super) fn parse_fence(text: &str) -> Result<Fence, Failure> {
-    let parts = text.rsplit_once(':').and_then(|(place, token)| Some((place, token.parse().ok()?)));
-    match parts {
-        Some((place, token)) if token > 0 => {
-            Ok(Fence { place: Bytes::copy_from_slice(place.as_bytes()), token })
-        }
-        _ => Err(Failure::usage(format!(
-            "{text:?} is not a valid fence; use the value of QUORATE_FENCE, which `quorate lock` sets for its command"
-        ))),
-    }
+    Fence::parse(text).map_err(Failure::usage)
 }
 
 /// Formats a fence for [`parse_fence`]. The name of the lock comes from a command line, so it is UTF-8.

@@ -124,6 +124,11 @@ impl Args {
         command.arg("node").arg("--id").arg(node.0.to_string());
         if self.config.is_some() {
             command.args(["--config", "/dev/stdin"]).env(WARNED_VARIABLE, "1");
+        } else if std::io::IsTerminal::is_terminal(&std::io::stderr())
+            && std::env::var_os("QUORATE_LOG").is_none()
+        {
+            // Otherwise the lines of three starting nodes bury the banner.
+            command.env("QUORATE_LOG", "warn");
         }
         if let Some(path) = &self.data {
             command.arg("--data").arg(path);

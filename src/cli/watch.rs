@@ -12,7 +12,7 @@ use super::cluster::ClusterArgs;
 use super::output::{Output, printable_json};
 use super::process_tree::exit_code;
 use super::text::{self, Keep, escape, parse_ttl};
-use crate::client::{Batch, Client, Cursor, ListAndWatch, RequestError, Update, Watch, WatchOptions};
+use crate::client::{Batch, Client, Cursor, RequestError, Source, Update, WatchOptions};
 use crate::launcher::end_with_parent;
 use crate::launcher::tether::Tether;
 use crate::logic::kv::op::{Event, Record};
@@ -75,30 +75,6 @@ pub(super) struct Args {
     pub(super) cluster: ClusterArgs,
 }
 
-/// A watch with or without a listing.
-enum Source {
-    Changes(Watch),
-    Listed(ListAndWatch),
-}
-
-impl Source {
-    async fn next(&mut self) -> Result<Update, RequestError> {
-        let next = match self {
-            Source::Changes(watch) => watch.next().await.map(|batch| batch.map(Update::Changed)),
-            Source::Listed(updates) => updates.next().await,
-        };
-        next.expect("a watch ends only after an error")
-    }
-
-    /// Returns the cursor; `None` during a listing.
-    fn cursor(&self) -> Option<&Cursor> {
-        match self {
-            Source::Changes(watch) => Some(watch.cursor()),
-            Source::Listed(updates) => updates.cursor(),
-        }
-    }
-}
-
 impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let options = self.options()?;
@@ -123,7 +99,7 @@ impl Args {
         let mut source = if self.initial {
             Source::Listed(client.list_and_watch(options).await.map_err(failure)?)
         } else {
-            Source::Changes(client.watch(options).await.map_err(failure)?)
+            Source::Changes(Box::new(client.watch(options).await.map_err(failure)?))
         };
         let mut out = Output::new(self.cluster.json);
         let mut lines =

@@ -182,7 +182,7 @@ impl Client {
         }
         for (Compare { key, target, .. }, found) in compare.into_iter().zip(results) {
             let (Target::Version(expected), OpResult::Records { records, .. }) = (target, found) else {
-                return Err(ClerkError::Invalid("a condition of the batch does not hold".to_owned()));
+                return Err(ClerkError::Invalid(super::UNMET_CONDITION.to_owned()));
             };
             match records.first().map(|record| record.version) {
                 None if expected > 0 => return Err(ClerkError::NotFound { key }),

@@ -49,6 +49,21 @@ pub struct Fence {
 }
 
 impl Fence {
+    /// Parses the holder's key in the queue of a lock, a colon and the fencing token.
+    #[cfg(feature = "server")]
+    pub(crate) fn parse(text: &str) -> Result<Fence, String> {
+        let parts = text.rsplit_once(':').and_then(|(place, token)| Some((place, token.parse().ok()?)));
+        match parts {
+            Some((place, token)) if token > 0 => {
+                Ok(Fence { place: Bytes::copy_from_slice(place.as_bytes()), token })
+            }
+            _ => Err(format!(
+                "{text:?} is not a valid fence; use the value of QUORATE_FENCE, which `quorate lock` sets for its \
+                 command"
+            )),
+        }
+    }
+
     /// Returns the fence as conditions of a transaction: the key exists, and there is no older one.
     pub fn conditions(&self) -> [Compare; 2] {
         // A missing key has revision 0.

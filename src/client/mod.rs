@@ -112,6 +112,8 @@ mod errors;
 mod host;
 mod into_bytes;
 mod kv;
+#[cfg(feature = "server")]
+pub(crate) mod level;
 mod lifetimes;
 mod load;
 mod lock;
@@ -148,22 +150,25 @@ pub use self::lock::{
 pub(crate) use self::lock::{SEPARATOR, queue_of_lock};
 pub use self::pages::{Page, Pages};
 pub use self::receipt::{Receipt, ReceiptError, Settlement};
+pub(crate) use self::runtime::Relay;
 use self::runtime::{ClerkRuntime, close_sessions};
 pub use self::select::Selection;
 pub(crate) use self::select::key_at;
 pub use self::transaction::Transaction;
+#[cfg(feature = "server")]
+pub(crate) use self::watch::Source;
 pub use self::watch::{Batch, Cursor, CursorError, ListAndWatch, Update, Watch, WatchOptions};
 use crate::actors::clerk::ClerkSettings;
 use crate::actors::clerk::core::ClerkOptions;
+use crate::logic::access::Principal;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::Stamp;
 use crate::logic::kv::scans;
 use crate::logic::notation::parse_endpoint;
 use crate::messages::call::Action;
-use crate::messages::clerk::{Invoke, InvokeStamped, InvokeWithReceipt, Unsettled};
+use crate::messages::clerk::{Invoke, InvokeAs, InvokeStamped, InvokeWithReceipt, Unsettled};
 use crate::messages::client::Answer;
 use crate::net::NetSettings;
-use crate::net::router::Router;
 use crate::net::transport::{TcpTransport, Transport};
 
 #[doc(inline)]
@@ -264,6 +269,8 @@ pub struct Client {
     node: Option<NodeId>,
     /// Set if the client keeps receipts.
     unsettled: Option<Unsettled>,
+    /// For whom a relaying client asks.
+    principal: Option<Principal>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) token: Token,
 }
@@ -293,7 +300,7 @@ impl Client {
     }
 
     /// Like [`local`](Self::local), for a node that passes the answers on to its own clients.
-    pub(crate) async fn relaying(options: ClientOptions, node: Arc<Router>) -> Result<Client, ClerkError> {
+    pub(crate) async fn relaying(options: ClientOptions, node: Relay) -> Result<Client, ClerkError> {
         Ok(Client::new(ClerkRuntime::start(options, false, Some(node)).await?))
     }
 
@@ -301,6 +308,12 @@ impl Client {
     pub(crate) async fn with_token(&self, token: Token) -> Result<Client, ClerkError> {
         let runtime = Arc::new(self.runtime.start_another(token.clone()).await?);
         Ok(Client { runtime, token, ..self.clone() })
+    }
+
+    /// Returns a clone of a relaying client whose requests are decided with the rights of this principal.
+    #[cfg(feature = "server")]
+    pub(crate) fn on_behalf_of(&self, principal: Principal) -> Client {
+        Client { principal: Some(principal), ..self.clone() }
     }
 
     fn new(runtime: ClerkRuntime) -> Client {
@@ -314,6 +327,7 @@ impl Client {
             key_prefix: None,
             node: None,
             unsettled: None,
+            principal: None,
             transport: runtime.options.transport.clone(),
             token: runtime.options.token.clone(),
             runtime: Arc::new(runtime),
@@ -411,6 +425,9 @@ impl Client {
         let Client { shard, deadline, fail_fast, .. } = *self;
         let invoke = Invoke { shard, action, deadline, fail_fast, reply };
         let is_sent = match (stamp, &self.unsettled) {
+            _ if let Some(principal) = &self.principal => {
+                self.runtime.clerk.port().tell(InvokeAs(invoke, principal.clone())).is_ok()
+            }
             (Some(stamp), _) => self.runtime.clerk.port().tell(InvokeStamped(invoke, stamp)).is_ok(),
             (None, Some(unsettled)) if effect => {
                 self.runtime.calls_with_receipts.tell(InvokeWithReceipt(invoke, unsettled.clone())).is_ok()
@@ -432,6 +449,9 @@ impl Client {
         }
     }
 }
+
+/// The error for a condition on anything but a version.
+pub(crate) const UNMET_CONDITION: &str = "a condition of the batch does not hold";
 
 /// The error for a response of the wrong type.
 pub(crate) fn unexpected_response() -> ClerkError {

@@ -29,6 +29,14 @@ const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
 /// A task that runs on the thread of the clerk.
 type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
+/// The node that passes the answers of a client on.
+#[derive(Clone, Debug)]
+pub(crate) struct Relay {
+    pub router: Arc<Router>,
+    /// Whether the client reaches this node without the network.
+    pub is_direct: bool,
+}
+
 /// A running clerk. Dropping it stops the clerk.
 #[derive(Debug)]
 pub(super) struct ClerkRuntime {
@@ -49,6 +57,7 @@ pub(super) struct ClerkRuntime {
     pub(super) host: OnceCell<Host>,
     pub(super) simulated: OnceLock<Simulated>,
     pub(super) has_own_thread: bool,
+    relay: Option<Relay>,
     /// Starts tasks. Dropping it stops the clerk and its thread.
     tasks: mpsc::UnboundedSender<Task>,
 }
@@ -98,19 +107,23 @@ impl ClerkRuntime {
     pub(super) async fn start(
         options: ClientOptions,
         own_thread: bool,
-        relay: Option<Arc<Router>>,
+        relay: Option<Relay>,
     ) -> Result<ClerkRuntime, ClerkError> {
         let settings = options.settings()?;
         let seed = settings.clerk.seed;
         let max_in_flight = settings.clerk.max_in_flight;
         let slot = ActorSlot::<ClerkActor>::new("clerk");
+        let node = relay.clone();
         let child = Child::new("clerk", move |context| {
             let mut settings = settings.clone();
             // Each incarnation uses other delays.
             settings.clerk.seed = seed.wrapping_add(context.generation);
             let clerk = ClerkActor::new(settings);
-            match &relay {
-                Some(router) => clerk.relaying(router.clone()),
+            match &node {
+                Some(Relay { router, is_direct: true }) => {
+                    clerk.within_node(router.clone()).relaying(router.clone())
+                }
+                Some(Relay { router, .. }) => clerk.relaying(router.clone()),
                 None => clerk,
             }
         });
@@ -148,6 +161,7 @@ impl ClerkRuntime {
             host: OnceCell::new(),
             simulated: OnceLock::new(),
             has_own_thread: own_thread,
+            relay,
             tasks,
         })
     }
@@ -159,7 +173,8 @@ impl ClerkRuntime {
         let known = self.clerk.port().ask(KnownAddresses, QUERY_TIMEOUT).await;
         options.endpoints.extend(known.unwrap_or_default());
         let (reply, started) = oneshot::channel();
-        let start = async move { drop(reply.send(ClerkRuntime::start(options, false, None).await)) };
+        let relay = self.relay.clone();
+        let start = async move { drop(reply.send(ClerkRuntime::start(options, false, relay).await)) };
         // If the thread has ended, the reply is dropped.
         let _ = self.tasks.send(Box::pin(start));
         started.await.map_err(|_| unavailable("the client's thread has ended"))?

@@ -288,3 +288,29 @@ impl fmt::Debug for Watch {
         f.debug_struct("Watch").field("options", options).field("cursor", cursor).finish_non_exhaustive()
     }
 }
+
+/// A watch with or without a listing.
+#[cfg(feature = "server")]
+pub(crate) enum Source {
+    Changes(Box<Watch>),
+    Listed(ListAndWatch),
+}
+
+#[cfg(feature = "server")]
+impl Source {
+    pub(crate) async fn next(&mut self) -> Result<Update, RequestError> {
+        let next = match self {
+            Source::Changes(watch) => watch.next().await.map(|batch| batch.map(Update::Changed)),
+            Source::Listed(updates) => updates.next().await,
+        };
+        next.expect("a watch ends only after an error")
+    }
+
+    /// Returns the cursor; `None` during a listing.
+    pub(crate) fn cursor(&self) -> Option<&Cursor> {
+        match self {
+            Source::Changes(watch) => Some(watch.cursor()),
+            Source::Listed(updates) => updates.cursor(),
+        }
+    }
+}

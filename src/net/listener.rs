@@ -46,6 +46,13 @@ impl Slots {
         Slots { open: self.open.clone(), limit: self.limit - RESERVED_SLOTS.min(self.limit / 8) }
     }
 
+    /// Takes one of these slots and one of the shared ones, if both have room.
+    #[cfg(feature = "server")]
+    pub(crate) fn try_take(&self, shared: &Slots) -> Option<Permit> {
+        let permit = Permit([self.open.clone(), shared.open.clone()]);
+        self.take().or(shared.take()).is_none().then_some(permit)
+    }
+
     /// Counts a connection. Returns the limit and the number of earlier connections beyond it, if it is reached.
     fn take(&self) -> Option<(usize, usize)> {
         Some((self.limit, self.open.fetch_add(1, Ordering::Relaxed).checked_sub(self.limit)?))

@@ -62,6 +62,8 @@ pub struct Config {
     pub raft: RaftConfig,
     pub security: SecurityConfig,
     pub http: HttpConfig,
+    #[serde(skip)]
+    pub http_api: HttpApiConfig,
     pub etcd: EtcdConfig,
     pub storage: StorageConfig,
     pub scrub: ScrubConfig,
@@ -166,9 +168,26 @@ pub struct SecurityConfig {
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
-#[serde(deny_unknown_fields)]
 pub struct HttpConfig {
     pub address: String,
+}
+
+/// The further keys of the table `http`. [`HttpConfig`] cannot gain fields.
+#[derive(Clone, Debug, Default, PartialEq, Deserialize)]
+#[non_exhaustive]
+pub struct HttpApiConfig {
+    pub api: HttpApi,
+    pub hosts: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(rename_all = "snake_case")]
+#[non_exhaustive]
+pub enum HttpApi {
+    #[default]
+    Off,
+    Read,
+    Write,
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]

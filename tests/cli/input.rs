@@ -156,6 +156,46 @@ fn an_exported_key_is_skipped_whichever_shard_its_lease_has() {
     }
 }
 
+#[test]
+fn values_and_revisions_guard_writes_across_shards() {
+    let shell = Shell(Cluster::launch(4, &[1], SMALL, |_| {}));
+    let modified = || {
+        let record: Value =
+            serde_json::from_str(&succeeds(shell.run(&["get", "ann", "--json"]))).expect("JSON");
+        record["modified"].to_string()
+    };
+    succeeds(shell.run(&["put", "ann", "70", "--modified", "0"]));
+    let stale = modified();
+    succeeds(shell.run(&["del", "ann", "--value", "70"]));
+    succeeds(shell.run(&["put", "ann", "70"]));
+    says(shell.run(&["del", "ann", "--modified", &stale]), 1, "the condition on \"ann\" does not hold");
+    let transfer =
+        |check: &str| shell.batch(&[], format!("check ann {check}\nincr ann\nincr bob\nincr cid").as_bytes());
+    says(transfer("--value 99"), 1, "does not hold");
+    assert_eq!(succeeds(transfer("--value 70")), "71\n1\n1\n");
+    assert_eq!(succeeds(transfer(&format!("--modified {}", modified()))), "72\n2\n2\n");
+    let txn = br#"{"txn": {"compare": [{"key": "ann", "target": {"value": "72"}}],
+        "then": [{"delete": {"key": "ann"}}, {"delete": {"key": "bob"}}, {"delete": {"key": "cid"}}]}}"#;
+    succeeds(shell.batch(&[], txn));
+    assert_eq!(succeeds(shell.run(&["ls"])), "");
+    says(shell.batch(&[], txn), 0, "use `check` lines");
+}
+
+#[test]
+fn commands_warn_of_what_a_script_would_not_expect() {
+    let shell = Shell(Cluster::start(1, SMALL));
+    let mixed = b"put password 'tulip'\nput name O'Brien\n";
+    says(shell.batch(&["--syntax", "shell"], mixed), 2, "line 2");
+    says(shell.batch(&["--syntax", "shell"], b"put a '5$'\nput b $'\\n'"), 2, "line 2");
+    assert_eq!(succeeds(shell.run(&["ls"])), "");
+    says(shell.batch(&[], mixed), 0, "line 1 is not quoted as in a shell, and is stored with its quotes");
+    says(shell.run(&["put", "k", "-"]), 0, "use --stdin");
+    // A lock of etcd is such a key.
+    let lease = succeeds(shell.run(&["lease", "grant", "1h"]));
+    succeeds(shell.run(&["put", "door/694d7f", "", "--lease", lease.trim()]));
+    says(shell.run(&["lock", "door", "--status"]), 0, "a client of etcd holds");
+}
+
 /// Starts a cluster with TLS.
 fn secure_cluster(shards: u32) -> (Cluster, Certificates) {
     let certificates = Certificates::create();

@@ -11,6 +11,7 @@ mod groups;
 mod healing;
 mod hostile_clients;
 mod http;
+mod http_api;
 mod key_access;
 mod members;
 mod random_faults;

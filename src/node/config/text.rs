@@ -18,10 +18,11 @@ use crate::compat::settings::{self, Setting};
 use crate::logic::notation::{parse_endpoint, parse_ms, parse_size};
 
 /// The keys whose values are lists of strings.
-const LISTS: [(&str, &str); 5] = [
+const LISTS: [(&str, &str); 6] = [
     ("cluster", "join"),
     ("member", "client_urls"),
     ("listen", "further_addresses"),
+    ("http", "hosts"),
     ("etcd", "listen_urls"),
     ("etcd", "metrics_urls"),
 ];
@@ -66,7 +67,7 @@ pub(super) fn parse(text: &str, source: &str) -> Result<Config, ConfigProblems> 
             values.extend(section);
         }
     }
-    let mut config: Config = values.clone().try_into().expect("every value was checked alone");
+    let mut config: Config = convert(values.clone().into()).expect("every value was checked alone");
     config.warnings.extend(translation.warning);
     home::expand(&mut config, &mut walk);
     rules::check(&config, values, &mut walk);
@@ -250,6 +251,10 @@ fn describe(found: &DeValue<'_>) -> String {
     kind.to_string()
 }
 
+fn convert(values: Value) -> Result<Config, toml::de::Error> {
+    Ok(Config { http_api: values["http"].clone().try_into()?, ..values.try_into()? })
+}
+
 /// Checks one value by deserializing the schema with this value in it. Arrays of the schema have one element.
 fn check_alone(path: &str, value: Value) -> Result<Value, String> {
     let mut schema = Value::Table(SCHEMA.clone());
@@ -262,7 +267,7 @@ fn check_alone(path: &str, value: Value) -> Result<Value, String> {
         }
     }
     *slot = value.clone();
-    match schema.try_into::<Config>() {
+    match convert(schema) {
         Ok(_) => Ok(value),
         Err(error) => Err(error.message().to_string()),
     }

@@ -1,8 +1,9 @@
-//! The HTTP port of a node: metrics, health checks, status and the web page.
+//! The HTTP port of a node: metrics, health checks, status, the web pages, and the API for keys.
 //!
 //! Its connections are supervised like those of the main port. Handlers query this node and the others through a
 //! client. Only the samples for the charts are kept between requests.
 
+mod api;
 mod connection;
 mod keys;
 mod metrics;
@@ -38,7 +39,7 @@ use tokio::time::{interval, timeout};
 
 use self::connection::Activity;
 use crate::actors::common::listener::{ServeConnection, bind, server_on};
-use crate::client::{Client, ClientOptions};
+use crate::client::{Client, ClientOptions, Relay};
 use crate::logic::access::{Need, Principal, Token};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::Range;
@@ -50,14 +51,15 @@ use crate::net::transport::{Arrival, Opening, Security, Stream};
 use crate::net::{LogLimiter, NetSettings};
 use crate::node::assembly::server::probe;
 use crate::node::assembly::shared::Shared;
-use crate::node::config::settings;
+use crate::node::config::{HttpApi, settings};
 use crate::node::exit::Failure;
 
 /// The log target, which users filter by.
 const LOG: &str = "quorate::node::http";
 
-/// The web page, with its style and script.
-const PAGE: &str = include_str!("http/page.html");
+/// The web pages, with their styles and scripts.
+const PAGE: &str = concat!(include_str!("http/head.html"), include_str!("http/page.html"));
+const BROWSER: &str = concat!(include_str!("http/head.html"), include_str!("http/browser.html"));
 /// The content security policy: the page may only run its own script and connect to this node.
 const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 'unsafe-inline'; connect-src 'self'; \
                       img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'";
@@ -79,7 +81,9 @@ struct Remote(Arc<str>);
 /// The shared state of the handlers.
 struct AppState {
     shared: Arc<Shared>,
+    /// It has the rights of the node, so it must not read keys for others.
     client: Client,
+    api: api::Api,
     overview: overview::Cache,
     traffic: Mutex<traffic::Traffic>,
     /// Limits the listings of keys that run at a time.
@@ -134,13 +138,17 @@ async fn open(
         token: Token::default().within_node(shared.router.me().store),
         ..ClientOptions::new([&*shared.address])
     };
-    let client = Client::relaying(options, shared.router.clone()).await.map_err(|error| error.to_string())?;
+    let api = api::Api::new(&shared, options.clone());
+    let client = Client::relaying(options, Relay { router: shared.router.clone(), is_direct: false })
+        .await
+        .map_err(|error| error.to_string())?;
     let settings = NetSettings { max_connections: MAX_CONNECTIONS, ..settings::net(&shared.config) };
     let handshake_timeout = settings.handshake_timeout;
     let listener = bind(&*shared.transport, &address, &settings).await?;
     let state = Arc::new(AppState {
         shared,
         client,
+        api,
         overview: Default::default(),
         traffic: Mutex::default(),
         listings: Semaphore::new(keys::MAX_LISTINGS),
@@ -185,8 +193,7 @@ async fn serve(accepted: NewConnection, routes: axum::Router, state: &AppState, 
         Err(_) => return refuse("TLS handshake timed out"),
     };
     let routes = routes.layer(Extension(Remote(remote.as_str().into())));
-    connection::serve(stream, routes, over_limit.is_some(), &state.shared.address).await;
-    drop(permit);
+    connection::serve(stream, routes, over_limit.is_some(), &state.shared.address, Some(permit)).await;
 }
 
 /// Completes a connection. No node uses this port, so the rules for the certificates of clients always hold.
@@ -205,7 +212,8 @@ async fn open_for_client(opening: Opening, shared: &Shared) -> std::io::Result<S
 
 fn routes(state: Arc<AppState>) -> axum::Router {
     let known = axum::Router::new()
-        .route("/", get(page))
+        .route("/", get(|state| page(state, PAGE)))
+        .route("/browse", get(|state| page(state, BROWSER)))
         .route("/metrics", get(metrics))
         .route("/status", get(status))
         .route("/events", get(events))
@@ -213,7 +221,7 @@ fn routes(state: Arc<AppState>) -> axum::Router {
         .route("/traffic", get(traffic::samples))
         .route("/keys", get(keys::list))
         .layer(from_fn_with_state(state.clone(), authenticate));
-    known.merge(health()).with_state(state)
+    known.merge(health()).merge(api::routes()).with_state(state)
 }
 
 /// The routes for load balancers, which have no token. A response reveals only whether the node is healthy.
@@ -223,13 +231,14 @@ fn health() -> axum::Router<Arc<AppState>> {
 
 /// Returns whether a request is for a host that no web site can make its own. A site can point its name at this
 /// machine, and then read the responses through the browser of a visitor (DNS rebinding).
-fn has_local_host(request: &Request) -> bool {
+fn has_local_host(state: &AppState, request: &Request) -> bool {
     let header = request.headers().get(HOST).map(|host| Authority::try_from(host.as_bytes()));
     // Browsers always name a host.
     let Some(authority) = request.uri().authority().cloned().map(Ok).or(header) else { return true };
     authority.is_ok_and(|authority| {
         let host = authority.host().trim_end_matches('.').to_ascii_lowercase();
         host.rsplit('.').next() == Some("localhost")
+            || state.shared.config.http_api.hosts.iter().any(|known| known.eq_ignore_ascii_case(&host))
             || host.trim_matches(['[', ']']).parse::<IpAddr>().is_ok()
     })
 }
@@ -273,7 +282,10 @@ async fn authenticate(
     next: Next,
 ) -> Response {
     // With certificates, the token protects the data. With `insecure`, the node may have any name.
-    if security == Security::Plain && !state.shared.config.security.insecure && !has_local_host(&request) {
+    if security == Security::Plain
+        && !state.shared.config.security.insecure
+        && !has_local_host(&state, &request)
+    {
         let text = "Without certificates, this node answers only to localhost and IP addresses. To use another name, \
                     set security.certificates, or security.insecure = true.\n";
         return (StatusCode::MISDIRECTED_REQUEST, text).into_response();
@@ -308,10 +320,15 @@ fn name_and_password(headers: &HeaderMap) -> Option<(String, String)> {
     if scheme.eq_ignore_ascii_case("basic") { Some((name.to_owned(), password.to_owned())) } else { None }
 }
 
-async fn page() -> impl IntoResponse {
+async fn page(State(state): State<Arc<AppState>>, html: &'static str) -> impl IntoResponse {
+    let api = match state.shared.config.http_api.api {
+        HttpApi::Off => "off",
+        HttpApi::Read => "read",
+        HttpApi::Write => "write",
+    };
     let headers =
         [(CONTENT_SECURITY_POLICY, POLICY), (X_CONTENT_TYPE_OPTIONS, "nosniff"), (CACHE_CONTROL, "no-cache")];
-    (headers, Html(PAGE))
+    (headers, Html(html.replacen("API_SETTING", api, 1)))
 }
 
 /// Succeeds if the process runs.

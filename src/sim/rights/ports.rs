@@ -10,7 +10,8 @@ use std::time::Duration;
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::time::sleep;
 
 use super::Shared;
@@ -66,7 +67,14 @@ impl Port {
         match (self, request) {
             (Port::Native, _) => request != Request::LogIn,
             (Port::Http, _) => {
-                shared.has_http && matches!(request, Request::Read(_, Consistency::Linearizable))
+                shared.has_http
+                    && matches!(
+                        request,
+                        Request::Read(_, Consistency::Linearizable)
+                            | Request::Watch(_, Consistency::Linearizable)
+                            | Request::Put(_)
+                            | Request::Txn { .. }
+                    )
             }
             (Port::Etcd, Request::LogIn | Request::AddUser) => true,
             (
@@ -182,10 +190,7 @@ impl Caller {
                 served(None);
             }
             Request::Txn { read, write } => {
-                let gets = read.into_iter().flat_map(|it| news(shared, it)).map(|key| Op::Get { key });
-                let put = |directory, number| Op::put(shared.key(directory, &format!("{name}.{number}")), "");
-                let puts = write.into_iter().flat_map(|it| (0..TXN_KEYS).map(move |number| put(it, number)));
-                let txn = Txn { compare: Vec::new(), then: gets.chain(puts).collect(), or_else: Vec::new() };
+                let txn = transaction(shared, read, write, &name);
                 let shards: BTreeSet<_> =
                     txn.then.iter().map(|op| shared.sharding.shard_of(op.key())).collect();
                 let (_, results) = client.txn(txn).await?;
@@ -243,8 +248,27 @@ impl Caller {
         }
     }
 
-    async fn send_http(&self, Call { request, served, .. }: Call<'_>) -> Result<(), CallError> {
-        let Request::Read(directory, _) = request else { unreachable!("the HTTP port only lists keys") };
+    async fn send_http(&self, Call { request, name, served }: Call<'_>) -> Result<(), CallError> {
+        let shared = &self.shared;
+        let key =
+            |directory, name| percent_encode(&shared.key(directory, name), NON_ALPHANUMERIC).to_string();
+        let mut body = String::new();
+        let target = match request {
+            Request::Read(directory, _) if shared.chance(0.3) => {
+                format!("GET /keys?prefix={}", hex::write(&shared.key(directory, NEWS)))
+            }
+            Request::Read(directory, _) if shared.chance(0.3) => {
+                format!("GET /v1/kv/{}0", key(directory, NEWS))
+            }
+            Request::Read(directory, _) => format!("GET /v1/kv?separator=/&prefix={}", key(directory, NEWS)),
+            Request::Watch(directory, _) => format!("GET /v1/watch?prefix={}", key(directory, NEWS)),
+            Request::Put(directory) => format!("PUT /v1/kv/{}", key(directory, &name)),
+            Request::Txn { read, write } => {
+                body = serde_json::to_string(&transaction(shared, read, write, &name))?;
+                "POST /v1/txn".to_owned()
+            }
+            _ => unreachable!("the HTTP port has no logins, leases or users"),
+        };
         let authorization = match self.token.password() {
             Some((name, password)) => {
                 let pair = [name.as_bytes(), b":", &password].concat();
@@ -253,24 +277,52 @@ impl Caller {
             None if self.token.is_empty() => String::new(),
             None => format!("Authorization: Bearer {}\r\n", self.token.expose()),
         };
-        let prefix = hex::write(&self.shared.key(directory, NEWS));
+        let length = body.len();
         let head = format!(
-            "GET /keys?prefix={prefix} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n{authorization}\r\n"
-        );
+            "{target} HTTP/1.0\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n{authorization}\r\n"
+        ) + &body;
         let transport = self.shared.cluster.network().host(&self.host());
         let mut stream = redial(async || transport.dial(&format!("{}:{HTTP_PORT}", self.node)).await).await;
         stream.writer.write_all(head.as_bytes()).await?;
-        let mut response = String::new();
-        stream.reader.read_to_string(&mut response).await?;
-        let body = match response.split_once("\r\n\r\n") {
-            Some((_, body)) if response.starts_with("HTTP/1.1 200") => body,
-            _ => return Err(response.lines().next().unwrap_or("no response").into()),
-        };
-        let listing: serde_json::Value = serde_json::from_str(body)?;
-        let keys = listing["keys"].as_array().ok_or("the response has no keys")?;
-        served(newest(keys.iter().filter_map(|key| key["value"].as_str())));
-        Ok(())
+        let mut lines = BufReader::new(stream.reader).lines();
+        let status = lines.next_line().await?.ok_or("no response")?;
+        if !matches!(status.split(' ').nth(1), Some("200" | "404")) {
+            return Err(status.into());
+        }
+        while !lines.next_line().await?.ok_or("no body")?.is_empty() {}
+        let is_watch = matches!(request, Request::Watch(..));
+        if !is_watch {
+            served(newest_in(&serde_json::from_str(&lines.next_line().await?.ok_or("no body")?)?));
+            return Ok(());
+        }
+        served(None);
+        while let Some(line) = lines.next_line().await? {
+            // A heartbeat comes from the node, not from the store.
+            if let Some(epoch) =
+                line.strip_prefix("data: ").and_then(|it| newest_in(&serde_json::from_str(it).ok()?))
+            {
+                served(Some(epoch));
+            }
+        }
+        Err("the watch has ended".into())
     }
+}
+
+/// Returns the newest epoch in a value, a listing, an event, or the results of a transaction.
+fn newest_in(body: &serde_json::Value) -> Option<Epoch> {
+    if body.is_number() {
+        return newest([body.to_string()]);
+    }
+    let items = |name| body[name].as_array().into_iter().flatten();
+    let records = items("keys").chain(items("results").map(|result| &result["record"])).chain([body]);
+    newest(records.filter_map(|record| record["value"].as_str()))
+}
+
+fn transaction(shared: &Shared, read: Option<Directory>, write: Option<Directory>, name: &str) -> Txn {
+    let gets = read.into_iter().flat_map(|it| news(shared, it)).map(|key| Op::Get { key });
+    let put = |directory, number| Op::put(shared.key(directory, &format!("{name}.{number}")), "");
+    let puts = write.into_iter().flat_map(|it| (0..TXN_KEYS).map(move |number| put(it, number)));
+    Txn { compare: Vec::new(), then: gets.chain(puts).collect(), or_else: Vec::new() }
 }
 
 fn value_of(result: OpResult) -> Option<Bytes> {

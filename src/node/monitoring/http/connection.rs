@@ -12,11 +12,13 @@ use futures_util::stream::FuturesUnordered;
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
+use parking_lot::Mutex;
 use tokio::io::{AsyncBufReadExt, BufReader};
 use tokio::sync::Notify;
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
+use crate::net::listener::Permit;
 use crate::net::transport::Stream;
 use crate::net::wrong_port;
 
@@ -29,15 +31,22 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection above the limit may stay open before it is closed, and how long that may take.
 const BRIEF_TIMEOUT: Duration = Duration::from_secs(2);
+/// Limits the head of a request, and what a connection holds for a client that does not read.
+const BUFFER_BYTES: usize = 64 << 10;
 
 /// Reports that a connection is in use. Handlers of long responses get it as an extension.
 #[derive(Clone, Debug)]
-pub(super) struct Activity(Arc<Notify>);
+pub(super) struct Activity(Arc<Notify>, Arc<Mutex<Option<Arc<Permit>>>>);
 
 impl Activity {
     /// Keeps the connection open for another [`IDLE_TIMEOUT`].
     pub(super) fn record(&self) {
         self.0.notify_one();
+    }
+
+    /// Counts the connection with another permit from now on.
+    pub(super) fn count_as(&self, permit: Arc<Permit>) {
+        *self.1.lock() = Some(permit);
     }
 
     async fn wait_until_idle(&self) {
@@ -58,7 +67,13 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Streams
 
 /// Serves a connection until it ends. One that `is_brief` is closed after a moment, even if it is in use.
 /// A native client is sent to `native_address`.
-pub(super) async fn serve(mut stream: Stream, routes: Router, is_brief: bool, native_address: &str) {
+pub(super) async fn serve(
+    mut stream: Stream,
+    routes: Router,
+    is_brief: bool,
+    native_address: &str,
+    permit: Option<Permit>,
+) {
     let mut reader = BufReader::new(stream.reader);
     match timeout(if is_brief { BRIEF_TIMEOUT } else { IDLE_TIMEOUT }, reader.fill_buf()).await {
         Ok(Ok(first)) if wrong_port::is_native(first) => {
@@ -68,7 +83,7 @@ pub(super) async fn serve(mut stream: Stream, routes: Router, is_brief: bool, na
         Ok(Ok(_)) => {}
         Ok(Err(_)) | Err(_) => return,
     }
-    let activity = Activity(Arc::default());
+    let activity = Activity(Arc::default(), Arc::new(Mutex::new(permit.map(Arc::new))));
     let record = map_request(async |Extension(activity): Extension<Activity>, request: Request| {
         activity.record();
         request
@@ -77,7 +92,9 @@ pub(super) async fn serve(mut stream: Stream, routes: Router, is_brief: bool, na
     let (sender, mut new_streams) = unbounded_channel();
     let mut builder = Builder::new(Streams(sender));
     builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).keep_alive(!is_brief);
-    builder.http2().timer(TokioTimer::new()).max_concurrent_streams(16);
+    // A body counts against a budget until it is dropped, so it must not be copied to a buffer.
+    builder.http1().writev(true).max_buf_size(BUFFER_BYTES);
+    builder.http2().max_send_buf_size(BUFFER_BYTES).timer(TokioTimer::new()).max_concurrent_streams(16);
     let io = TokioIo::new(tokio::io::join(reader, stream.writer));
     let mut connection = std::pin::pin!(builder.serve_connection(io, TowerToHyperService::new(routes)));
     let mut streams = FuturesUnordered::new();
@@ -129,7 +146,7 @@ mod tests {
         let (reader, writer) = (Box::new(reader), Box::new(writer));
         let stream = Stream { reader, writer, remote: String::new(), security: Security::Plain };
         client.write_all(first).await.expect("open");
-        (client, tokio::spawn(serve(stream, routes, is_brief, "n1:1")))
+        (client, tokio::spawn(serve(stream, routes, is_brief, "n1:1", None)))
     }
 
     #[tokio::test(start_paused = true)]

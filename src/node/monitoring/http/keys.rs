@@ -1,5 +1,4 @@
-//! The first keys with a prefix, for the web page. The page asks again and again: unlike a watch, that costs the same
-//! however often the keys change, and checks the permissions of the user each time.
+//! The first keys with a prefix, which the web page shows while `http.api` is off.
 
 use std::sync::Arc;
 
@@ -10,19 +9,16 @@ use axum::response::IntoResponse;
 use axum::{Extension, Json};
 use serde_json::{Value, json};
 
-use super::{AppState, Refusal, has_local_host, unavailable};
+use super::{AppState, NODE_TIMEOUT, Refusal, has_local_host, unavailable};
 use crate::client::Client;
-use crate::logic::access::{Denial, Need, Principal};
+use crate::logic::access::Principal;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::hex;
-use crate::logic::kv::op::{Op, Range, Record};
+use crate::logic::kv::op::{Range, Record};
 use crate::net::transport::Security;
 
-/// The log target, which users filter by.
-const LOG: &str = "quorate::node::http::keys";
-
 /// Maximum number of listings at a time, so that open pages leave room for health checks.
-pub(super) const MAX_LISTINGS: usize = 4;
+pub(super) const MAX_LISTINGS: usize = 16;
 /// Maximum number of keys in a response.
 const MAX_KEYS: usize = 100;
 /// Maximum bytes that are shown of a key or a value.
@@ -38,7 +34,7 @@ pub(super) async fn list(
     request: Request,
 ) -> Result<impl IntoResponse, Refusal> {
     // Even with `security.insecure`: a web site cannot reach the main port, so it must not get the keys here.
-    if security == Security::Plain && !has_local_host(&request) {
+    if security == Security::Plain && !has_local_host(&state, &request) {
         let text = "Without certificates, keys are shown only at localhost and IP addresses.\n";
         return Err((StatusCode::MISDIRECTED_REQUEST, text.to_owned()));
     }
@@ -49,44 +45,34 @@ pub(super) async fn list(
             "Use /keys?prefix=HEX, with two digits per byte.\n".to_owned(),
         ));
     };
-    let range = Range::prefix(prefix);
-    let op = Op::Range(range.clone());
-    let authorize = || check_access(&state, &principal, &op).map_err(|text| (StatusCode::FORBIDDEN, text));
-    authorize()?;
     let _permit = state.listings.acquire().await;
-    let keys = read(&state.client, range).await;
-    // By now this node has the changes of rights that precede the read.
-    authorize()?;
-    let keys = keys.map_err(|error| match error {
-        ClerkError::Limit { .. } => (StatusCode::BAD_REQUEST, format!("{error}\n")),
-        _ => unavailable(error),
-    })?;
+    let client = state.api.client_of(&state.shared, &principal).await.map_err(unavailable)?;
+    let keys =
+        read(&client.with_deadline(NODE_TIMEOUT), Range::prefix(prefix)).await.map_err(
+            |error| match error {
+                ClerkError::PermissionDenied(text) => {
+                    (StatusCode::FORBIDDEN, readable_keys(&state, &principal).unwrap_or(text) + "\n")
+                }
+                ClerkError::Limit { .. } => (StatusCode::BAD_REQUEST, format!("{error}\n")),
+                _ => unavailable(error),
+            },
+        )?;
     Ok(([(CACHE_CONTROL, "no-store"), (X_CONTENT_TYPE_OPTIONS, "nosniff")], Json(keys)))
 }
 
-/// Checks what the main port checks for a read of the range. The client of the handlers may read everything.
-fn check_access(state: &AppState, principal: &Principal, op: &Op) -> Result<(), String> {
-    let router = &state.shared.router;
-    let (login, what) = match (router.rights().decide(principal, Need::Op(op)), principal.login()) {
-        (Ok(()), _) => return Ok(()),
-        (Err(Denial::Lacks(what)), Some(login)) => (login, what),
-        (Err(_), Some(_)) => return Err("The user was removed.\n".to_owned()),
-        (Err(_), None) => return Err("Logins were turned on.\n".to_owned()),
-    };
+/// Says what a user may read, if prefixes describe that. It only explains a refusal.
+pub(super) fn readable_keys(state: &AppState, principal: &Principal) -> Option<String> {
+    let login = principal.login()?;
     let name = login.name.escape_debug();
-    if let Some(repeats) = state.log.admit("keys") {
-        tracing::warn!(target: LOG, user = %name, repeats, "rejected HTTP request: the user {name} may not {what}");
-    }
-    let access =
-        router.users().borrow().get(&*login.name).map(|user| user.access.clone()).unwrap_or_default();
+    let access = state.shared.router.users().borrow().get(&*login.name)?.access.clone();
     let allowed: Vec<String> = access.read.union(&access.write).map(|prefix| format!("{prefix:?}")).collect();
-    Err(if !access.readable.is_empty() {
-        format!("The user {name} may not {what}.\n")
+    if !access.readable.is_empty() || access.admin {
+        None
     } else if allowed.is_empty() {
-        format!("The user {name} may not read keys.\n")
+        Some(format!("The user {name} may not read keys."))
     } else {
-        format!("The user {name} may read only keys that start with {}.\n", allowed.join(" or "))
-    })
+        Some(format!("The user {name} may read only keys that start with {}.", allowed.join(" or ")))
+    }
 }
 
 async fn read(client: &Client, range: Range) -> Result<Value, ClerkError> {

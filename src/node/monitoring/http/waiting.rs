@@ -20,7 +20,7 @@ pub(crate) async fn serve(connections: impl Stream<Item = Incoming>, config: &Co
         .fallback(async || unavailable("the node has lost data, and waits to be healed"));
     let answer = async |incoming: Incoming| {
         if let Ok(Ok(stream)) = timeout(settings::net(config).handshake_timeout, incoming.stream).await {
-            connection::serve(stream, routes.clone(), true, native_address).await;
+            connection::serve(stream, routes.clone(), true, native_address, None).await;
         }
     };
     connections.for_each_concurrent(MAX_CONNECTIONS, &answer).await;

@@ -1,0 +1,126 @@
+"""Measures the HTTP API: python3 benches/http QUORATE ETCD
+
+Gets and puts of 256 bytes go to each of three members in turn, and are compared with etcd's JSON gateway. Then ten
+folders are listed, with 100,000 keys and with a million. Quorate has four shards. The CPU time is that of all members.
+Needs wrk, and takes about two minutes.
+"""
+
+import base64
+import contextlib
+import json
+import os
+import re
+import socket
+import statistics
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.request
+from pathlib import Path
+from typing import NamedTuple
+
+MEMBERS = range(3)
+VALUE = "v" * 256
+SECONDS = 2
+
+
+class Request(NamedTuple):
+    method: str
+    path: str
+    body: str = ""
+
+
+def addresses() -> list[str]:
+    with contextlib.ExitStack() as stack:
+        servers = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(4 * len(MEMBERS))]
+        return [f"127.0.0.1:{server.getsockname()[1]}" for server in servers]
+
+
+class Cluster:
+    def __init__(self, stack: contextlib.ExitStack, commands: list[list[str]], ports: list[str], probe: str) -> None:
+        self.urls = [f"http://{port}" for port in ports]
+        self.processes = []
+        for command in commands:
+            process = stack.enter_context(subprocess.Popen(command, stderr=subprocess.DEVNULL))
+            stack.callback(process.kill)
+            self.processes.append(process)
+        for _ in range(300):
+            with contextlib.suppress(OSError):
+                for url in self.urls:
+                    urllib.request.urlopen(url + probe, timeout=5).close()
+                return
+            time.sleep(0.1)
+        sys.exit(f"{commands[0]} has not become ready")
+
+    def cpu_seconds(self) -> float:
+        stats = [Path(f"/proc/{it.pid}/stat").read_text().rsplit(")", 1)[1].split() for it in self.processes]
+        return sum(int(stat[11]) + int(stat[12]) for stat in stats) / os.sysconf("SC_CLK_TCK")
+
+    def measure(self, member: int, request: Request, connections: int) -> tuple[float, float]:
+        """Returns the requests per second, and the microseconds of CPU time for one."""
+        Path("request.lua").write_text(f"wrk.method = '{request.method}'\nwrk.body = '{request.body}'\n")
+        before = self.cpu_seconds()
+        command = ["wrk", "-t1", f"-c{connections}", f"-d{SECONDS}", "-srequest.lua", self.urls[member] + request.path]
+        report = subprocess.check_output(command, text=True)
+        assert "Non-2xx" not in report and "Socket errors" not in report, report
+        count, seconds = map(float, re.findall(r"(\d+) requests in ([\d.]+)s", report)[0])
+        return count / seconds, 1e6 * (self.cpu_seconds() - before) / count
+
+
+def cells(rounds: list[tuple[float, float]]) -> str:
+    return " | ".join(f"{statistics.mean(column):,.0f}" for column in zip(*rounds, strict=True))
+
+
+def compare(ours: Cluster, theirs: Cluster) -> None:
+    key, value = (base64.b64encode(text.encode()).decode() for text in ("key", VALUE))
+    put = Request("PUT", "/v1/kv/key", VALUE), Request("POST", "/v3/kv/put", json.dumps({"key": key, "value": value}))
+    get = Request("GET", "/v1/kv/key"), Request("POST", "/v3/kv/range", json.dumps({"key": key}))
+    print("| request | connections | Quorate, 1/s | CPU, µs | etcd, 1/s | CPU, µs |")
+    for name, (our_request, their_request) in {"put": put, "get": get}.items():
+        for connections in (1, 64):
+            our_rounds, their_rounds = [], []
+            for member in MEMBERS:
+                our_rounds.append(ours.measure(member, our_request, connections))
+                their_rounds.append(theirs.measure(member, their_request, connections))
+            print(f"| {name} | {connections} | {cells(our_rounds)} | {cells(their_rounds)} |", flush=True)
+
+
+def list_folders(cluster: Cluster, program: str) -> None:
+    request = Request("GET", "/v1/kv?prefix=d/&separator=/")
+    print("| keys | lists/s | CPU, µs |")
+    for keys in (range(100_000), range(100_000, 1_000_000)):
+        lines = "".join(f'{{"key":"d/{n % 10}/{n}","value":"v"}}\n' for n in keys)
+        subprocess.check_output([program, "batch", "--no-atomic", "--config", "0.toml"], input=lines.encode())
+        with urllib.request.urlopen(cluster.urls[0] + request.path) as response:
+            assert len(json.load(response)["folders"]) == 10
+        # The members finish their snapshots.
+        time.sleep(3)
+        print(f"| {keys.stop:,} | {cells([cluster.measure(member, request, 1) for member in MEMBERS])} |")
+
+
+def main() -> None:
+    if len(sys.argv) != 3:
+        sys.exit(__doc__)
+    program, etcd = map(os.path.abspath, sys.argv[1:])
+    free = addresses()
+    nodes, web, peers, clients = (free[n::4] for n in range(4))
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(contextlib.chdir(stack.enter_context(tempfile.TemporaryDirectory())))
+        config = '[cluster]\nid = "bench"\nshards = 4\n'
+        config += "".join(f'[[cluster.nodes]]\nid = {n + 1}\naddress = "{nodes[n]}"\n' for n in MEMBERS)
+        initial = ",".join(f"m{n}=http://{peers[n]}" for n in MEMBERS)
+        our_commands, their_commands = [], []
+        for n in MEMBERS:
+            Path(f"{n}.toml").write_text(f'{config}[http]\naddress = "{web[n]}"\napi = "write"\n')
+            our_commands.append([program, "node", "--config", f"{n}.toml", "--id", str(n + 1)])
+            flags = [f"--{kind}-client-urls=http://{clients[n]}" for kind in ("listen", "advertise")]
+            flags += [f"--{kind}-peer-urls=http://{peers[n]}" for kind in ("listen", "initial-advertise")]
+            their_commands.append([etcd, f"--name=m{n}", f"--initial-cluster={initial}", *flags])
+        ours = Cluster(stack, our_commands, web, "/health/ready")
+        compare(ours, Cluster(stack, their_commands, clients, "/health"))
+        list_folders(ours, program)
+
+
+if __name__ == "__main__":
+    main()

@@ -1,0 +1,112 @@
+//! Lists one level of keys, as a file system lists a directory.
+//!
+//! After the first key of a folder, the next read begins behind that folder. So a listing costs what it returns,
+//! however many keys the folders have.
+
+use bytes::Bytes;
+use memchr::memmem::find;
+use serde_json::{Value, json};
+
+use super::pages::key_after;
+use super::{Client, Page, Range, Record};
+use crate::logic::clerk_error::ClerkError;
+use crate::logic::cluster::RESERVED_KEYS;
+use crate::logic::hex;
+
+/// The keys that are read at first. Later reads take twice as many as the previous one has contributed.
+const FIRST_READ: usize = 8;
+/// A page ends when it has this many bytes.
+const PAGE_BYTES: usize = 1 << 20;
+
+/// What to list.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Level {
+    pub prefix: Bytes,
+    /// Ends the name of a folder. If it is empty, there are no folders.
+    pub separator: Bytes,
+    /// The last key or folder of the previous page.
+    pub after: Option<Bytes>,
+    pub limit: usize,
+    pub keys_only: bool,
+}
+
+pub(crate) enum Entry {
+    Key(Record),
+    /// The prefix of its keys, with the separator.
+    Folder(Bytes),
+}
+
+impl Entry {
+    pub(crate) fn name(&self) -> &Bytes {
+        let (Entry::Key(Record { key: name, .. }) | Entry::Folder(name)) = self;
+        name
+    }
+}
+
+impl Level {
+    fn folder_of(&self, key: &Bytes) -> Option<Bytes> {
+        let rest = key.strip_prefix(&*self.prefix).filter(|_| !self.separator.is_empty())?;
+        Some(key.slice(..self.prefix.len() + find(rest, &self.separator)? + self.separator.len()))
+    }
+
+    /// Returns the first possible key behind the entry of this one, if there is any.
+    fn behind(&self, key: &Bytes) -> Option<Bytes> {
+        let Some(folder) = self.folder_of(key) else { return Some(key_after(key)) };
+        Some(Range::prefix(folder).end).filter(|end| !end.is_empty())
+    }
+
+    /// Returns a page in byte order, without the keys of the cluster, and the `after` of the next page, if any.
+    pub(crate) async fn read(&self, client: &Client) -> Result<(Vec<Entry>, Option<Bytes>), ClerkError> {
+        assert!(self.limit > 0, "a page must have room for an entry");
+        let all = Range {
+            keys_only: self.keys_only,
+            max_bytes: PAGE_BYTES as u32,
+            ..Range::prefix(self.prefix.clone())
+        };
+        let mut position = self.after.as_ref().map_or(Some(Bytes::new()), |after| self.behind(after));
+        let mut entries: Vec<Entry> = Vec::new();
+        let mut bytes = 0;
+        let mut wanted = if self.separator.is_empty() { usize::MAX } else { FIRST_READ };
+        while let Some(start) = position.clone().filter(|start| all.end.is_empty() || *start < all.end) {
+            // One more tells whether there is another page.
+            let max_keys = wanted.min(self.limit + 1 - entries.len()) as u32;
+            let Page { records, next } =
+                client.range(Range { start: start.max(all.start.clone()), max_keys, ..all.clone() }).await?;
+            let before = entries.len();
+            for record in records {
+                if position.as_ref().is_none_or(|position| record.key < position) {
+                    continue;
+                }
+                if record.key.starts_with(RESERVED_KEYS.as_bytes()) {
+                    position = Some(Range::prefix(RESERVED_KEYS).end);
+                    continue;
+                }
+                if entries.len() == self.limit || bytes >= PAGE_BYTES {
+                    let last = entries.last().map(Entry::name).cloned();
+                    return Ok((entries, last));
+                }
+                position = self.behind(&record.key);
+                let folder = self.folder_of(&record.key);
+                bytes += folder.as_ref().map_or(record.payload(), Bytes::len);
+                entries.push(folder.map_or(Entry::Key(record), Entry::Folder));
+            }
+            wanted = (2 * (entries.len() - before)).max(2);
+            position = position.zip(next).map(|(position, next)| position.max(next));
+        }
+        Ok((entries, None))
+    }
+
+    /// Returns the JSON of a listed key. An empty value would be misleading if none was read.
+    pub(crate) fn json_of(&self, record: &Record) -> Value {
+        let mut object = json!(record);
+        if self.keys_only {
+            object.as_object_mut().expect("a record is an object").remove("value");
+        }
+        object
+    }
+}
+
+/// Returns a name as the JSON of a record has its key.
+pub(crate) fn json_of_name(name: &[u8]) -> Value {
+    std::str::from_utf8(name).map_or_else(|_| json!({"hex": hex::write(name)}), Value::from)
+}

@@ -1,0 +1,237 @@
+//! The API for keys, below `/v1`. It translates onto a client, and each request carries its principal to the node that
+//! decides on it.
+//!
+//! This file admits requests. `parameters` parses their URLs, `reads`, `writes` and `watch` serve them, and `error`
+//! refuses them. `openapi.json` describes all routes.
+
+mod error;
+mod parameters;
+mod reads;
+mod watch;
+mod writes;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Extension;
+use axum::extract::{Request, State};
+use axum::http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HOST, ORIGIN, X_CONTENT_TYPE_OPTIONS};
+use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use axum::routing::any;
+use bytes::Bytes;
+use tokio::sync::OnceCell;
+
+use self::error::Error;
+use self::parameters::Parameters;
+use self::watch::Watchers;
+use super::connection::Activity;
+use super::{AppState, Remote, has_local_host, identify};
+use crate::client::{Client, ClientOptions, Relay, Revision, ShardId, Sharding};
+use crate::logic::access::{Need, Principal};
+use crate::logic::clerk_error::ClerkError;
+use crate::logic::features::VISITORS;
+use crate::net::transport::Security;
+use crate::node::assembly::shared::Shared;
+use crate::node::config::HttpApi;
+
+/// The time that a request to the store may take. A change of the leader takes much less.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
+/// A body up to this size needs no share of a budget, so that slow clients never keep it waiting.
+const SMALL_BYTES: usize = 16 << 10;
+const JSON: &str = "application/json";
+
+pub(super) struct Api {
+    options: ClientOptions,
+    /// Starts with the first request.
+    client: OnceCell<Client>,
+    watchers: Watchers,
+}
+
+impl Api {
+    pub(super) fn new(shared: &Shared, options: ClientOptions) -> Api {
+        let options = ClientOptions { stateless: false, deadline: Some(REQUEST_TIMEOUT), ..options };
+        Api { options, client: OnceCell::new(), watchers: Watchers::new(shared) }
+    }
+
+    /// Returns a client with the rights of this principal.
+    pub(super) async fn client_of(
+        &self,
+        shared: &Shared,
+        principal: &Principal,
+    ) -> Result<Client, ClerkError> {
+        let router = &shared.router;
+        let start = |options| Client::relaying(options, Relay { router: router.clone(), is_direct: true });
+        let client = match principal {
+            // Older nodes learn the user only from the handshake.
+            Principal::User(login) if router.level() < VISITORS => {
+                let token = login.on_behalf().within_node(router.me().store);
+                &start(ClientOptions { token, stateless: true, ..self.options.clone() }).await?
+            }
+            _ => self.client.get_or_try_init(|| start(self.options.clone())).await?,
+        };
+        Ok(client.on_behalf_of(principal.clone()))
+    }
+}
+
+/// A request that was admitted.
+struct Call {
+    state: Arc<AppState>,
+    principal: Principal,
+    client: Client,
+    parameters: Parameters,
+    headers: HeaderMap,
+}
+
+pub(super) fn routes() -> axum::Router<Arc<AppState>> {
+    axum::Router::new().route("/v1/{*rest}", any(respond))
+}
+
+async fn respond(
+    State(state): State<Arc<AppState>>,
+    Extension(security): Extension<Security>,
+    Extension(Remote(remote)): Extension<Remote>,
+    Extension(activity): Extension<Activity>,
+    request: Request,
+) -> Response {
+    let mut response = serve(state, security, &remote, activity, request).await.into_response();
+    let headers = response.headers_mut();
+    headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+    headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    headers.insert("cross-origin-resource-policy", HeaderValue::from_static("same-origin"));
+    response
+}
+
+async fn serve(
+    state: Arc<AppState>,
+    security: Security,
+    remote: &str,
+    activity: Activity,
+    request: Request,
+) -> Result<Response, Error> {
+    check_site(&state, security, &request)?;
+    let (head, body) = request.into_parts();
+    let principal = identify(&state, security, remote, &head.headers).await;
+    let Some(principal) = principal.filter(|principal| is_known(&state, principal)) else {
+        return Err(Error::refused(
+            StatusCode::UNAUTHORIZED,
+            "give a bearer token, or the name and password of a user",
+        ));
+    };
+    let mut parameters = Parameters::of(head.uri.query().unwrap_or_default())?;
+    let mut route = head.uri.path();
+    if let Some(key) = route.strip_prefix("/v1/kv/") {
+        parameters.add_key(key)?;
+        route = "/v1/kv";
+    }
+    let client = state.api.client_of(&state.shared, &principal).await?;
+    let call = Call { state, principal, client, parameters, headers: head.headers };
+    let only = |methods: &'static str| {
+        let error =
+            Error::usage(format!("this route takes only {methods}")).with(StatusCode::METHOD_NOT_ALLOWED);
+        Ok(([(ALLOW, methods)], error).into_response())
+    };
+    match (route, if head.method == Method::HEAD { Method::GET } else { head.method }) {
+        ("/v1/kv", Method::GET) if call.parameters.has("key") => call.get().await,
+        ("/v1/kv", Method::GET) => call.list().await,
+        ("/v1/kv", Method::PUT) => call.put(body).await,
+        ("/v1/kv", Method::DELETE) => call.delete().await,
+        ("/v1/kv", _) => only("GET, HEAD, PUT, DELETE"),
+        ("/v1/txn", Method::POST) => call.txn(body).await,
+        ("/v1/txn", _) => only("POST"),
+        ("/v1/watch", Method::GET) => call.watch(activity).await,
+        ("/v1/openapi.json", Method::GET) => {
+            Ok(([(CONTENT_TYPE, JSON)], include_str!("api/openapi.json")).into_response())
+        }
+        ("/v1/watch" | "/v1/openapi.json", _) => only("GET, HEAD"),
+        _ => Err(Error::usage("there is no such route; see /v1/openapi.json").with(StatusCode::NOT_FOUND)),
+    }
+}
+
+fn is_known(state: &AppState, principal: &Principal) -> bool {
+    state.shared.router.rights().decide(principal, Need::Status).is_ok()
+}
+
+/// Refuses what another web site makes a browser send. The browser would add the password of its user.
+fn check_site(state: &AppState, security: Security, request: &Request) -> Result<(), Error> {
+    if state.shared.config.http_api.api == HttpApi::Off {
+        // Not 404, which says that a key does not exist.
+        return Err(Error::refused(
+            StatusCode::FORBIDDEN,
+            "the API is off; set http.api to \"read\" or \"write\"",
+        ));
+    }
+    if security == Security::Plain && !has_local_host(state, request) {
+        let text = "without certificates, keys are served only at localhost and IP addresses; add this name to \
+                    http.hosts";
+        return Err(Error::refused(StatusCode::MISDIRECTED_REQUEST, text));
+    }
+    let header = |name: &str| request.headers().get(name).map(|value| value.to_str().unwrap_or_default());
+    let host = request.uri().authority().map(|it| it.as_str()).or(header(HOST.as_str()));
+    let is_own = match (header("sec-fetch-site"), header(ORIGIN.as_str())) {
+        // This also holds behind a proxy that changes the host. `none` is a URL that the user has entered.
+        (Some(site), _) => ["same-origin", "none"].contains(&site),
+        (None, Some(origin)) => {
+            origin.split_once("://").is_some_and(|(_, authority)| Some(authority) == host)
+        }
+        (None, None) => true,
+    };
+    if is_own {
+        Ok(())
+    } else {
+        Err(Error::refused(StatusCode::FORBIDDEN, "pages of other origins may not use the API"))
+    }
+}
+
+impl Call {
+    fn header(&self, name: &str) -> Result<Option<&str>, Error> {
+        let mut values = self.headers.get_all(name).iter();
+        match (values.next().map(|value| std::str::from_utf8(value.as_bytes())).transpose(), values.next()) {
+            (Ok(value), None) => Ok(value),
+            _ => Err(Error::usage(format!("give the header {name} once, in UTF-8"))),
+        }
+    }
+
+    /// Versions repeat after a deletion, and revisions in another shard.
+    fn etag(&self, key: &[u8], modified: Revision) -> String {
+        format!("\"{}:{modified}\"", self.shard_of(key).0)
+    }
+
+    fn shard_of(&self, key: &[u8]) -> ShardId {
+        Sharding::new(self.state.shared.config.cluster.shards).shard_of(key)
+    }
+
+    /// Counts a body against the memory for responses until it is sent.
+    fn counted(&self, body: Bytes) -> Result<Bytes, Error> {
+        if body.len() <= SMALL_BYTES {
+            return Ok(body);
+        }
+        self.check_memory()?;
+        Ok(self.overdrawn(body))
+    }
+
+    fn check_memory(&self) -> Result<(), Error> {
+        if self.state.shared.memory.responses.is_overdrawn() {
+            Err(Error::busy("memory for responses"))
+        } else {
+            Ok(())
+        }
+    }
+
+    fn overdrawn(&self, body: Bytes) -> Bytes {
+        let share = self.state.shared.memory.responses.overdraw(body.len());
+        Bytes::from_owner(Held { body, _share: share })
+    }
+}
+
+/// A body with its share of a budget.
+struct Held<S> {
+    body: Bytes,
+    _share: S,
+}
+
+impl<S> AsRef<[u8]> for Held<S> {
+    fn as_ref(&self) -> &[u8] {
+        &self.body
+    }
+}

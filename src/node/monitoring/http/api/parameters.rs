@@ -1,0 +1,68 @@
+//! The parameters of a URL. They are bytes, because keys are.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use percent_encoding::percent_decode_str;
+
+use super::error::Error;
+
+pub(super) struct Parameters(BTreeMap<String, Bytes>);
+
+impl Parameters {
+    pub(super) fn of(query: &str) -> Result<Parameters, Error> {
+        let mut parameters = Parameters(BTreeMap::new());
+        for pair in query.replace('+', " ").split('&').filter(|pair| !pair.is_empty()) {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            parameters.add(name, value)?;
+        }
+        Ok(parameters)
+    }
+
+    /// Adds the rest of a path. An empty one is no list, because a script may have forgotten to set a variable.
+    pub(super) fn add_key(&mut self, path: &str) -> Result<(), Error> {
+        self.add("key", path)
+    }
+
+    fn add(&mut self, name: &str, encoded: &str) -> Result<(), Error> {
+        let earlier = self.0.insert(name.to_owned(), percent_decode_str(encoded).collect());
+        earlier.map_or(Ok(()), |_| Err(Error::usage(format!("{name:?} is given twice"))))
+    }
+
+    /// Refuses other parameters. One that is ignored, such as Consul's `cas`, could overwrite data.
+    pub(super) fn allow(&self, known: &[&str]) -> Result<(), Error> {
+        let Some(unknown) = self.0.keys().find(|name| !known.contains(&name.as_str())) else { return Ok(()) };
+        let advice = match unknown.as_str() {
+            "cas" => "use the header If-Match with the ETag of the key, or `If-None-Match: *`".to_owned(),
+            "recurse" | "keys" => "list or delete a folder with /v1/kv?prefix=FOLDER/".to_owned(),
+            "index" | "wait" => "follow changes with GET /v1/watch".to_owned(),
+            _ => format!("this request takes {known:?}"),
+        };
+        Err(Error::usage(format!("unknown parameter {unknown:?}; {advice}")))
+    }
+
+    pub(super) fn has(&self, name: &str) -> bool {
+        self.0.contains_key(name)
+    }
+
+    pub(super) fn bytes(&self, name: &str) -> Option<Bytes> {
+        self.0.get(name).cloned()
+    }
+
+    pub(super) fn text(&self, name: &str) -> Option<String> {
+        self.0.get(name).map(|value| String::from_utf8_lossy(value).into_owned())
+    }
+
+    pub(super) fn key(&self) -> Result<Bytes, Error> {
+        let key = self.bytes("key").filter(|key| !key.is_empty());
+        key.ok_or_else(|| Error::usage("name a key with /v1/kv/KEY or /v1/kv?key=KEY; GET /v1/kv lists keys"))
+    }
+
+    pub(super) fn flag(&self, name: &str) -> Result<bool, Error> {
+        match self.text(name).map(|text| text.to_ascii_lowercase()).as_deref() {
+            None | Some("false") => Ok(false),
+            Some("" | "true") => Ok(true),
+            Some(_) => Err(Error::usage(format!("{name} must be true or false"))),
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Puts, deletions and transactions.
+
+use axum::Json;
+use axum::body::{Body, HttpBody};
+use axum::http::StatusCode;
+use axum::http::header::{CONTENT_TYPE, ETAG};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use futures_util::StreamExt;
+use serde_json::json;
+
+use super::error::Error;
+use super::{Call, JSON, SMALL_BYTES};
+use crate::client::{
+    Client, Command, Compare, Fence, Lifetime, Op, OpResult, Range, Relation, Revision, Target, Txn,
+    unexpected_response, without_position,
+};
+use crate::logic::kv::quoted;
+use crate::logic::notation::parse_ms;
+use crate::net::budget::Share;
+use crate::node::config::{HttpApi, settings};
+
+const FENCE: &str = "Quorate-Fence";
+
+impl Call {
+    pub(super) async fn put(self, body: Body) -> Result<Response, Error> {
+        self.check_writable()?;
+        self.parameters.allow(&["key", "ttl", "keep_lifetime"])?;
+        let key = self.parameters.key()?;
+        let ttl =
+            self.parameters.text("ttl").map(|text| parse_ms(&text)).transpose().map_err(Error::usage)?;
+        let limit = settings::limits_of_shard(&self.state.shared.config, self.shard_of(&key)).max_value_bytes;
+        let (value, _memory) = self.receive(body, limit, "limits.max_value_bytes").await?;
+        let op = match (ttl, self.parameters.flag("keep_lifetime")?) {
+            (Some(0), _) => return Err(Error::usage("ttl must be at least 1ms")),
+            (Some(_), true) => return Err(Error::usage("give either ttl or keep_lifetime")),
+            (None, true) => Op::SetValue { key: key.clone(), value },
+            (_, false) => {
+                Op::Put { key: key.clone(), value, lifetime: ttl.map_or(Lifetime::Forever, Lifetime::Ttl) }
+            }
+        };
+        let (result, modified) = self.change(op).await?;
+        Ok(([(ETAG, self.etag(&key, modified))], Json(result)).into_response())
+    }
+
+    pub(super) async fn delete(self) -> Result<Response, Error> {
+        self.check_writable()?;
+        if let Some(prefix) = self.parameters.bytes("prefix") {
+            return self.delete_prefix(prefix).await;
+        }
+        self.parameters.allow(&["key"])?;
+        let (result, _) = self.change(Op::Delete { key: self.parameters.key()? }).await?;
+        Ok(Json(result).into_response())
+    }
+
+    async fn delete_prefix(self, prefix: Bytes) -> Result<Response, Error> {
+        self.parameters.allow(&["prefix"])?;
+        if prefix.is_empty() || !self.conditions(&prefix)?.is_empty() {
+            return Err(Error::usage("the prefix must not be empty, and conditions on it need /v1/txn"));
+        }
+        let count = self.fenced()?.delete_prefix(prefix).await?;
+        Ok(Json(OpResult::DeletedRange(count)).into_response())
+    }
+
+    pub(super) async fn txn(self, body: Body) -> Result<Response, Error> {
+        self.parameters.allow(&[])?;
+        // A form of another site cannot have this type.
+        let media_type = self.header("Content-Type")?.and_then(|value| value.split(';').next());
+        if !media_type.is_some_and(|media_type| media_type.trim().eq_ignore_ascii_case(JSON)) {
+            let text = "a transaction needs `Content-Type: application/json`, as `curl --json` sends it";
+            return Err(Error::usage(text).with(StatusCode::UNSUPPORTED_MEDIA_TYPE));
+        }
+        if self.header("If-Match")?.or(self.header("If-None-Match")?).is_some() {
+            return Err(Error::usage("a transaction has its conditions in `compare`, not in headers"));
+        }
+        let limit = 4 * self.state.shared.config.limits.max_txn_bytes;
+        let (body, _memory) = self.receive(body, limit, "four times limits.max_txn_bytes").await?;
+        let text = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body);
+        if !text.trim_ascii_start().starts_with(b"{") {
+            return Err(Error::usage("a transaction is a JSON object with `compare`, `then` and `else`"));
+        }
+        let invalid = |error| Error::usage(format!("not a transaction: {error}; see /v1/openapi.json"));
+        let txn: Txn = serde_json::from_slice(text).map_err(invalid)?;
+        check_ranges(&txn)?;
+        if !txn.only_reads() {
+            self.check_writable()?;
+        }
+        if txn.ops().any(Op::is_read) {
+            // Once it is executed, it is too late for a refusal.
+            self.check_memory()?;
+        }
+        let has_else = !txn.or_else.is_empty();
+        let (succeeded, results) = self.fenced()?.txn(txn).await?;
+        if !succeeded && !has_else {
+            return Err(Error::refused(
+                StatusCode::PRECONDITION_FAILED,
+                "a condition does not hold; nothing was changed",
+            ));
+        }
+        let reply = json!({"succeeded": succeeded, "results": results}).to_string();
+        Ok(([(CONTENT_TYPE, JSON)], self.overdrawn(reply.into())).into_response())
+    }
+
+    fn check_writable(&self) -> Result<(), Error> {
+        if self.state.shared.config.http_api.api == HttpApi::Write {
+            return Ok(());
+        }
+        Err(Error::refused(StatusCode::FORBIDDEN, "the API only reads; set http.api to \"write\""))
+    }
+
+    /// Reads a body. It takes memory as it arrives, so that a client which only announces one holds none.
+    async fn receive(&self, body: Body, limit: u64, setting: &str) -> Result<(Bytes, Share), Error> {
+        if self.header("Content-Encoding")?.is_some_and(|it| it != "identity")
+            || self.headers.contains_key("Content-Range")
+        {
+            return Err(Error::usage("send the whole body, without compression")
+                .with(StatusCode::UNSUPPORTED_MEDIA_TYPE));
+        }
+        let too_large = || {
+            Error::refused(
+                StatusCode::PAYLOAD_TOO_LARGE,
+                format!("the body exceeds {limit} bytes, which is {setting}"),
+            )
+        };
+        if body.size_hint().lower() > limit {
+            return Err(too_large());
+        }
+        let mut share = self.state.shared.memory.requests.share();
+        let mut bytes = Vec::new();
+        let mut chunks = body.into_data_stream();
+        while let Some(chunk) = chunks.next().await {
+            bytes.extend_from_slice(
+                &chunk.map_err(|error| Error::usage(format!("the body is incomplete: {error}")))?,
+            );
+            if bytes.len() as u64 > limit {
+                return Err(too_large());
+            }
+            if bytes.len() > SMALL_BYTES {
+                share.resize(bytes.len()).map_err(|_| Error::busy("memory for requests"))?;
+            }
+        }
+        Ok((bytes.into(), share))
+    }
+
+    fn fenced(&self) -> Result<Client, Error> {
+        let fence = self.header(FENCE)?.map(Fence::parse).transpose().map_err(Error::usage)?;
+        Ok(fence.map_or_else(|| self.client.clone(), |fence| self.client.fenced(fence)))
+    }
+
+    /// Changes one key under the conditions of the headers. Also returns the revision of a put.
+    async fn change(&self, op: Op) -> Result<(OpResult, Revision), Error> {
+        let key = op.key().clone();
+        let compare = self.conditions(&key)?;
+        if compare.is_empty() && self.header(FENCE)?.is_none() {
+            let reply = self.client.write(Command::Do(op)).await?;
+            return Ok((reply.result, reply.revision));
+        }
+        // With a fence in another shard, the revision of the reply may be that shard's.
+        let txn = Txn { compare, then: vec![op, Op::Range(Range::version_of(&key))], or_else: Vec::new() };
+        let (succeeded, results) = self.fenced()?.txn(txn).await.map_err(without_position)?;
+        if !succeeded {
+            let text = format!("the condition on {} does not hold; read the key and retry", quoted(&key));
+            return Err(Error::refused(StatusCode::PRECONDITION_FAILED, text));
+        }
+        let Ok([result, OpResult::Records { records, .. }]) = <[OpResult; 2]>::try_from(results) else {
+            return Err(unexpected_response().into());
+        };
+        Ok((result, records.first().map_or(0, |record| record.modified)))
+    }
+
+    fn conditions(&self, key: &Bytes) -> Result<Vec<Compare>, Error> {
+        let mut compare = Vec::new();
+        match self.header("If-None-Match")? {
+            None => {}
+            Some("*") => compare.push(Compare::version(key.clone(), 0)),
+            Some(_) => return Err(Error::usage("a write takes only `If-None-Match: *`")),
+        }
+        match self.header("If-Match")? {
+            None => {}
+            Some("*") => {
+                compare.push(Compare { result: Relation::Greater, ..Compare::version(key.clone(), 0) })
+            }
+            Some(etag) => {
+                // A shell removes the quotes, and a proxy that compresses adds the `W/`.
+                let parts = etag.trim_start_matches("W/").trim_matches('"').split_once(':');
+                let Some((Ok(shard), Ok(modified))) =
+                    parts.map(|(shard, at)| (shard.parse::<u32>(), at.parse()))
+                else {
+                    return Err(Error::usage(
+                        "If-Match must be `*` or one ETag of the key, such as \"3:17\"",
+                    ));
+                };
+                let is_possible = shard == self.shard_of(key).0 && modified > 0;
+                compare.push(Compare::new(
+                    key.clone(),
+                    Target::Modified(if is_possible { modified } else { Revision::MAX }),
+                ));
+            }
+        }
+        Ok(compare)
+    }
+}
+
+/// Refuses the ends that mean something else in etcd: there, an empty one is a single key, and `\0` is no end.
+fn check_ranges(txn: &Txn) -> Result<(), Error> {
+    let mut ranges =
+        txn.ops().filter_map(Op::bounds).chain(txn.conditions().map(|it| (&it.key, &it.range_end)));
+    let is_inverted = ranges.any(|(start, end)| !end.is_empty() && end <= start);
+    let deletes_the_rest = txn.ops().any(|op| matches!(op, Op::DeleteRange { end, .. } if end.is_empty()));
+    if is_inverted || deletes_the_rest {
+        return Err(Error::usage("a range must end after its start; the keys below \"a/\" end at \"a0\""));
+    }
+    Ok(())
+}

@@ -1,0 +1,247 @@
+"""Tests the HTTP API with real clients: python3 tests/http-api BINARY [SCREENSHOT_DIRECTORY]
+
+Needs curl, schemathesis, and the Debian packages chromium and chromium-driver.
+"""
+
+import contextlib
+import json
+import os
+import re
+import resource
+import socket
+import subprocess
+import sys
+import tempfile
+import urllib.error
+import urllib.parse
+import urllib.request
+from pathlib import Path
+from typing import Any
+
+sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
+
+from web import ROOT, SIZES, Browser, Cluster, get, wait_for
+
+# WebDriver's codes for keys.
+ENTER, TAB, CONTROL = "\ue007", "\ue004", "\ue009"
+
+
+class Stage:
+    """A cluster with four shards, and a browser."""
+
+    def __init__(self, cluster: Any, browser: Any, screenshots: Path) -> None:
+        self.cluster = cluster
+        self.browser = browser
+        self.screenshots = screenshots
+        self.url = f"http://{cluster.web[0]}"
+
+    def put(self, key: str, value: bytes, **parameters: str) -> None:
+        url = f"{self.url}/v1/kv?" + urllib.parse.urlencode({"key": key, **parameters})
+        urllib.request.urlopen(urllib.request.Request(url, value, method="PUT"), timeout=60).close()
+
+    def value(self, key: str) -> bytes | None:
+        try:
+            with urllib.request.urlopen(f"{self.url}/v1/kv/{urllib.parse.quote(key)}", timeout=60) as response:
+                return bytes(response.read())
+        except urllib.error.HTTPError as error:
+            assert error.code == 404, error
+            return None
+
+    def open(self, fragment: str, size: str = "desktop") -> None:
+        self.browser.open("about:blank", SIZES[size])
+        self.browser.open(f"{self.url}/browse#{fragment}", SIZES[size])
+
+    def press(self, selector: str, keys: str) -> None:
+        """Types into an element, once it is shown. The checks use no mouse."""
+
+        def attempt() -> bool:
+            (element,) = self.browser.request("POST", "/element", {"using": "css selector", "value": selector}).values()
+            self.browser.request("POST", f"/element/{element}/value", {"text": keys})
+            return True
+
+        wait_for(selector, attempt)
+
+    def expect(self, expression: str, expected: object) -> None:
+        wait_for(f"{expression} == {expected!r}", lambda: self.browser.run(expression) == expected)
+
+    def expect_names(self, names: list[str]) -> None:
+        self.expect("[...document.querySelectorAll('#entries a')].map(a => a.textContent)", names)
+
+    def save(self, more: str) -> None:
+        self.press("#value", more + CONTROL + ENTER)
+        self.expect("$('message').textContent", "Saved.")
+
+    def picture(self, name: str) -> None:
+        assert self.browser.run("document.documentElement.scrollWidth - innerWidth") <= 0, f"{name} is too wide"
+        self.browser.save_screenshot(self.screenshots / f"{name}.png")
+
+
+def check_manual(stage: Stage) -> None:
+    """In the output of a command, `...` stands for any text."""
+    page = (ROOT / "docs/http.md").read_text()
+    environment = {**os.environ, "N": stage.url, "QUORATE_ENDPOINTS": ",".join(stage.cluster.addresses)}
+
+    def shell(command: str) -> str:
+        script = f'quorate() {{ "{stage.cluster.binary}" "$@"; }}\n{command}'
+        return subprocess.check_output(["sh", "-c", script], env=environment, stderr=subprocess.DEVNULL, text=True)
+
+    steps = "".join(re.findall(r"```console(.*?)\n```", page, re.DOTALL)).replace("\n>", "").split("\n$ ")[1:]
+    assert len(steps) > 5
+    for step in steps:
+        command, shown = step.split("\n", 1)
+        real = shell(command).strip()
+        assert re.fullmatch(".*".join(map(re.escape, shown.split("..."))), real), f"{command}\n{real}"
+    (command,) = re.findall(r"^curl .*", (ROOT / "README.md").read_text(), re.MULTILINE)
+    shell(command.replace("http://127.0.0.1:7201", stage.url))
+    assert stage.value("motd") == b"Back at noon"
+    (function,) = re.findall(r"```js\n(.*?)```", page, re.DOTALL)
+    stage.open("")
+    calls = f"(N => {{ {function} return Promise.all([1, 2, 3, 4].map(() => increment('a b/..'))); }})(origin)"
+    assert sorted(stage.browser.run(calls)) == [1, 2, 3, 4]
+
+
+def check_many_keys(stage: Stage) -> None:
+    lines = "".join(json.dumps({"key": f"app/{n:06}", "value": "v"}) + "\n" for n in range(100_000))
+    stage.cluster.run("batch", "--no-atomic", input=lines.encode())
+    stage.open("")
+    stage.press("#entries a[href='#prefix=config/']", ENTER)
+    stage.expect_names(["color"])
+    for key in ["config/db/host", "config/features/search", "config/replicas"]:
+        stage.put(key, b"3")
+    stage.put("config/motd", b"Back at noon", ttl="1h")
+    stage.expect_names(["db/", "features/", "color", "motd", "replicas"])
+    stage.browser.open(f"{stage.url}/browse#prefix=config/", (860, 380))
+    stage.picture("browse")
+    stage.open("prefix=app/")
+    stage.press("#next", ENTER)
+    stage.expect_names([f"{n:06}" for n in range(100, 200)])
+    stage.press("#prefix", "087654" + ENTER)
+    stage.expect_names(["087654"])
+    stage.press("#entries a", ENTER)
+    stage.save(" edited")
+    assert stage.value("app/087654") == b"v edited"
+    stage.press("#delete", ENTER)
+    stage.browser.request("POST", "/alert/accept", {})
+    wait_for("the deletion", lambda: stage.value("app/087654") is None)
+    stage.press("#new", ENTER)
+    stage.press("#name", r"\\srv\share" + TAB + "é" + CONTROL + ENTER)
+    wait_for("the new key", lambda: stage.value(r"app/\\srv\share") == "é".encode())
+
+
+def check_saving(stage: Stage) -> None:
+    """Saving changes only what the user has changed."""
+    for value in [b"a\r\nb\r\n", b"a\r\nb\nc\r", b"\xef\xbb\xbf\n a\\x41\n", bytes(range(256)), b"long " * 2000]:
+        stage.put("file", value, ttl="1h")
+        stage.open("key=file", "phone")
+        stage.save("!")
+        assert stage.value("file") == value + b"!", value
+        assert "ttl_ms" in json.loads(stage.cluster.run("get", "file", "--json").stdout)["lifetime"]
+
+
+def check_conflict(stage: Stage) -> None:
+    browser = stage.browser
+    stage.put("config/plan", b"base")
+    stage.open("key=config/plan", "phone")
+    stage.press("#value", " mine")
+    first = browser.request("GET", "/window")
+    browser.request("POST", "/window", browser.request("POST", "/window/new", {}))
+    stage.open("key=config/plan")
+    stage.save(" theirs")
+    browser.request("DELETE", "/window")
+    browser.request("POST", "/window", {"handle": first})
+    stage.press("#save", ENTER)
+    stage.expect("$('message').className", "warn")
+    stage.expect("[$('value').value, $('theirs').innerText, $('conflict').hidden]", ["base mine", "base theirs", False])
+    assert stage.value("config/plan") == b"base theirs"
+    stage.picture("conflict")
+    stage.press("#overwrite", ENTER)
+    stage.expect("$('message').textContent", "Saved.")
+    assert stage.value("config/plan") == b"base mine"
+
+
+def check_markup(stage: Stage) -> None:
+    markup = "<img src=x onerror=alert(1)>"
+    for name in [f"{markup}/k", markup, "a b", "a b ", "a  b", r"a b\x20"]:
+        stage.put(f"odd/{name}", f"</textarea>{markup}".encode())
+    stage.open("prefix=odd/", "phone")
+    stage.expect_names([f"{markup}/", markup, r"a\x20\x20b", "a b", r"a b\x20", r"a b\x5cx20"])
+    stage.picture("markup")
+    stage.press("#entries a", ENTER)
+    stage.expect_names(["k"])
+    stage.press("#entries a", ENTER)
+    stage.expect("[$('value').value, document.images.length]", [f"</textarea>{markup}", 0])
+
+
+def check_other_origin(stage: Stage) -> None:
+    """The probe of another node is a page of another origin, without a policy that would stop its requests."""
+    stage.put("private", b"window.leak = 1")
+    stage.browser.open(f"http://{stage.cluster.web[1]}/health/live", SIZES["desktop"])
+    body = json.dumps({"then": [{"delete": {"key": "private"}}]})
+
+    def fetch(path: str, **options: object) -> Any:
+        return stage.browser.run(f"fetch('{stage.url}{path}', {json.dumps(options)}).then(it => it.type, () => null)")
+
+    assert fetch("/health/live", mode="no-cors") == "opaque"
+    for method in ["GET", "PUT", "DELETE"]:
+        assert fetch("/v1/kv/private", method=method) is None
+    assert fetch("/v1/txn", method="POST", body=body, mode="no-cors") is None
+    assert fetch("/v1/txn", method="POST", body=body, headers={"Content-Type": "application/json"}) is None
+    attributes = f"{{src: '{stage.url}/v1/kv/private', onload: done, onerror: done}}"
+    load = f"new Promise(done => document.body.append(Object.assign(document.createElement('script'), {attributes})))"
+    assert stage.browser.run(f"{load}.then(() => 'leak' in window)") is False
+    assert stage.value("private") == b"window.leak = 1"
+
+
+def check_stalled_watches(stage: Stage) -> None:
+    """A thousand watches would get 6 GB, and read nothing."""
+
+    def memory_mib() -> int:
+        status = Path(f"/proc/{stage.cluster.nodes[1].pid}/status").read_text()
+        return int(status.split("VmHWM:")[1].split()[0]) // 1024
+
+    resource.setrlimit(resource.RLIMIT_NOFILE, (4096, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
+    before = memory_mib()
+    with contextlib.ExitStack() as stack:
+        for _ in range(1000):
+            watch = stack.enter_context(socket.socket())
+            watch.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4096)
+            # The node's kernel sizes its buffer by the segments, which are huge on loopback.
+            watch.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1400)
+            watch.connect(("127.0.0.1", stage.cluster.web_port))
+            watch.sendall(b"GET /v1/watch?prefix=big/ HTTP/1.1\r\nHost: localhost\r\n\r\n")
+            assert watch.recv(12) == b"HTTP/1.1 200"
+        for n in range(30):
+            stage.put(f"big/{n}", b"x" * (10_000 if n < 24 else 1_000_000))
+            assert get(f"{stage.url}/health/live")
+        wait_for("readiness", lambda: get(f"{stage.url}/health/ready"))
+        growth = memory_mib() - before
+    print(f"1,000 stalled watches took {growth} MiB")
+    assert growth < 300
+
+
+def check_description(stage: Stage) -> None:
+    """A watch never ends, so the tests in tests/cluster check it."""
+    parts = ["status_code", "content_type", "response_headers", "response_schema"]
+    checks = ",".join(["not_a_server_error", *(f"{part}_conformance" for part in parts)])
+    command = ["schemathesis", "run", f"{stage.url}/v1/openapi.json", "--url", stage.url, "--checks", checks]
+    command += ["--exclude-path", "/v1/watch", "--phases", "examples,coverage,fuzzing", "--request-timeout", "60"]
+    command += ["--max-examples", os.environ.get("QUORATE_EXAMPLES", "40")]
+    subprocess.run(command, cwd=stage.cluster.directory, check=True)
+
+
+def main() -> None:
+    with contextlib.ExitStack() as stack:
+        directory = stack.enter_context(tempfile.TemporaryDirectory())
+        cluster = Cluster(Path(sys.argv[1]).resolve(), directory, shards=4, api="write")
+        stack.callback(cluster.stop)
+        browser = Browser()
+        stack.callback(browser.stop)
+        stage = Stage(cluster, browser, Path(sys.argv[2] if len(sys.argv) > 2 else directory))
+        in_browser = [check_many_keys, check_saving, check_conflict, check_markup, check_other_origin]
+        for check in [check_manual, *in_browser, check_description, check_stalled_watches]:
+            check(stage)
+            print(check.__name__, "passed", flush=True)
+
+
+if __name__ == "__main__":
+    main()
