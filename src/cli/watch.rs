@@ -97,7 +97,7 @@ impl Args {
 
     async fn follow(&self, client: &Client, options: WatchOptions) -> Result<u8, Failure> {
         let mut source = if self.initial {
-            Source::Listed(client.list_and_watch(options).await.map_err(failure)?)
+            Source::Listed(Box::new(client.list_and_watch(options).await.map_err(failure)?))
         } else {
             Source::Changes(Box::new(client.watch(options).await.map_err(failure)?))
         };

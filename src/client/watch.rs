@@ -293,7 +293,7 @@ impl fmt::Debug for Watch {
 #[cfg(feature = "server")]
 pub(crate) enum Source {
     Changes(Box<Watch>),
-    Listed(ListAndWatch),
+    Listed(Box<ListAndWatch>),
 }
 
 #[cfg(feature = "server")]

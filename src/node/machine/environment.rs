@@ -194,7 +194,7 @@ pub trait NodeFiles: Send + Sync {
         self.directory().map_or(Ok(()), |dir| super::identity::delete_damaged(dir.path()))
     }
 
-    /// Fails if the path of the data directory leads elsewhere now. What was opened by path may belong to other data then.
+    /// Fails if the path of the data directory leads elsewhere now. What was opened by path may then be other data.
     #[doc(hidden)]
     fn check_in_place(&self) -> Result<(), Failure> {
         match self.directory() {

@@ -299,7 +299,7 @@ impl Caller {
         while let Some(line) = lines.next_line().await? {
             // A heartbeat comes from the node, not from the store.
             if let Some(epoch) =
-                line.strip_prefix("data: ").and_then(|it| newest_in(&serde_json::from_str(it).ok()?))
+                line.strip_prefix("data:").and_then(|it| newest_in(&serde_json::from_str(it).ok()?))
             {
                 served(Some(epoch));
             }

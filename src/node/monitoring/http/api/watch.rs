@@ -130,7 +130,7 @@ impl Call {
             options = options.after(position.cursor.clone());
         }
         let source = if parameters.flag("initial")? {
-            Source::Listed(self.client.list_and_watch(options).await?)
+            Source::Listed(Box::new(self.client.list_and_watch(options).await?))
         } else {
             let watch = self.client.watch(options).await?;
             // A status tells of a cursor that is too old. After an error event, a browser would try again forever.
