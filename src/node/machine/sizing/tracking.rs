@@ -51,6 +51,8 @@ struct Tracker {
 struct Measured {
     plan: CapacityPlan,
     demand: Demand,
+    /// The space for the node as it was read, before [`confirmed`].
+    reading: u64,
     at: Duration,
     memory_at: Duration,
     /// [`WalHandle::used_bytes`] at that time.
@@ -67,8 +69,15 @@ impl Sizing {
         let demand = Demand { bytes_per_second, stored: 0, disk_bytes, free_bytes };
         sources.wal.resize(plan.segment_bytes(demand));
         let at = clock.now();
-        let last =
-            Mutex::new(Measured { plan, demand, at, memory_at: at, used_bytes: 0, is_outdated: false });
+        let last = Mutex::new(Measured {
+            plan,
+            demand,
+            reading: disk_bytes,
+            at,
+            memory_at: at,
+            used_bytes: 0,
+            is_outdated: false,
+        });
         let tracker = Arc::new(Tracker { sources, sizing: self.clone(), last });
         let of_total = tracker.clone();
         let total_limit = Arc::new(move || of_total.total_limit());
@@ -108,11 +117,14 @@ impl Tracker {
     /// Measures again, and resizes the files of the log. May block.
     fn check(&self, now: Duration) {
         let Sources { wal, faults, memory, resident } = &self.sources;
-        let Measured { mut plan, mut demand, at, mut memory_at, used_bytes: used_before, .. } =
-            *self.last.lock();
+        let Measured {
+            mut plan, mut demand, mut reading, at, mut memory_at, used_bytes: used_before, ..
+        } = *self.last.lock();
         // If the check fails, the last result stays valid.
         if let Ok(space) = (self.sizing.resources.disk)() {
-            demand.disk_bytes = node_share(space, faults.space()).min(self.sizing.most_disk);
+            let earlier = reading;
+            reading = node_share(space, faults.space()).min(self.sizing.most_disk);
+            demand.disk_bytes = confirmed(demand.disk_bytes, earlier, reading);
             demand.free_bytes = space.free.min(faults.space());
         }
         if let Some(memory) = &memory
@@ -127,12 +139,21 @@ impl Tracker {
         demand.bytes_per_second = rate(demand.bytes_per_second, used_bytes - used_before, now - at);
         demand.stored = resident.load(Ordering::Relaxed);
         let file_bytes = plan.segment_bytes(demand);
-        let measured = Measured { plan, demand, at: now, memory_at, used_bytes, is_outdated: false };
+        let measured = Measured { plan, demand, reading, at: now, memory_at, used_bytes, is_outdated: false };
         if file_bytes != wal.file_bytes() || measured.lacks_space() != wal.lacks_space() {
             wal.resize(file_bytes);
         }
         *self.last.lock() = measured;
     }
+}
+
+/// Returns the space for the node, given two readings. A file that is written or deleted during a reading counts twice
+/// or not at all. So a change that one file can explain must show in both.
+fn confirmed(current: u64, earlier: u64, reading: u64) -> u64 {
+    if reading.abs_diff(current) > current / 2 {
+        return reading;
+    }
+    current.clamp(earlier.min(reading), earlier.max(reading))
 }
 
 /// Returns the rate of writes after `bytes` were written in `time`. It rises at once, and falls slowly.
@@ -172,6 +193,14 @@ mod tests {
         let limit = || (tracked.allowance)(Stored::default()).store;
         let before = limit();
         assert!(before.by == Bound::Disk && before.bytes > 150 * MIB, "{before:?}");
+        for (mib, has_fallen) in
+            [(1400, false), (1600, false), (1400, false), (1400, true), (1500, true), (1500, false)]
+        {
+            free.store(mib * MIB, Ordering::Relaxed);
+            tokio::time::advance(CHECK_INTERVAL).await;
+            limit();
+            assert_eq!(limit() != before, has_fallen, "a single reading changes nothing");
+        }
         free.store(300 * MIB, Ordering::Relaxed);
         assert_eq!(limit(), before, "it was checked just now");
         tokio::time::advance(CHECK_INTERVAL).await;
