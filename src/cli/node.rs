@@ -12,7 +12,7 @@ use crate::client::environment::CERTIFICATES_VARIABLE;
 use crate::logic::cluster::ClusterChange;
 use crate::logic::features::{Level, NEWEST};
 use crate::logic::ids::NodeId;
-use crate::node::config::{Config, check_address, check_listening};
+use crate::node::config::{Config, HttpApi, check_address, check_listening};
 use crate::node::exit::{self, Failure};
 use crate::node::machine::identity::DataDir;
 use crate::node::monitoring::cluster_status::{NodeResponse, is_learner, is_leaving};
@@ -212,7 +212,12 @@ pub(super) fn load(file: Option<&Path>, data: Option<&Path>) -> Result<(Config, 
             let text = Config::read(path)?;
             (Config::parse(&text, &path.display().to_string())?, Some(text))
         }
-        None => (Config::local(), None),
+        None => {
+            // Not in local.toml, on which existing files and programs are based.
+            let mut config = Config::local();
+            config.http_api.api = HttpApi::Write;
+            (config, None)
+        }
     };
     if let Some(root) = data {
         config.set_data_root(root);
@@ -246,6 +251,11 @@ fn choose_node(config: &Config, id: Option<NodeId>) -> Result<NodeId, Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_http_api_is_on_without_a_configuration_file() {
+        assert_eq!(load(None, None).expect("it is built in").0.http_api.api, HttpApi::Write);
+    }
 
     #[test]
     fn the_id_can_be_omitted_if_there_is_a_single_node() {
