@@ -193,6 +193,8 @@ async fn a_queue_of_blocking_handlers_keeps_the_lease_and_one_that_hangs_ends_th
     let remote = caller.remote("busy").with_deadline(DEADLINE);
     join_all((0..30).map(async |_| remote.ask(Work::Block(500)).await.unwrap())).await;
     assert!(busy.status().is_ready);
-    remote.tell(Work::Block(3_600_000)).unwrap();
+    // After a minute, the watchdog would end the process with all its tests.
+    remote.tell(Work::Block(20_000)).unwrap();
     wait_until("the end of the readiness", async || !busy.status().is_ready).await;
+    wait_until("a new lease", async || busy.status().is_ready).await;
 }
