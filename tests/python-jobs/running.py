@@ -36,7 +36,7 @@ def run(job: str, data: object, *options: str, name: str = "input", stdin: str =
 def output(job: str, data: object, *options: str, name: str = "input") -> str:
     """Returns the output of a job that must succeed without a warning."""
     code, stdout, stderr = run(job, data, *options, name=name)
-    assert (code, stderr) == (0, "")
+    assert (code, stderr) == (0, ""), stderr
     return stdout
 
 

@@ -275,7 +275,7 @@ def test_pandas_and_arrow_keep_their_data() -> None:
     job = """
         import pandas, pyarrow.parquet
         def map_file(path, file):
-            for row in pyarrow.parquet.read_table(file).to_pylist():
+            for row in pyarrow.parquet.ParquetFile(file, pre_buffer=False).read(use_threads=False).to_pylist():
                 yield "dicts", row
                 yield "tuples", tuple(row.values())
         def reduce(key, values):
