@@ -13,8 +13,12 @@ use std::time::{Duration, Instant};
 use common::writers::Writers;
 use common::{Cluster, Reserved, quorate, run};
 use quorate::Client;
+use quorate::logic::clerk::Action;
 use quorate::logic::ids::NodeId;
+use quorate::logic::ids::ShardId;
 use quorate::messages::admin::ShardStatus;
+use quorate::messages::admin::{AdminReply, AdminRequest};
+use quorate::messages::client::Answer;
 
 const WAITS: &str = "waits for a working majority";
 
@@ -303,6 +307,16 @@ async fn status_leads_from_two_lost_disks_back_to_three_copies_with_the_same_com
         cluster.wait_for(words, says).await;
     };
     let [survivor, lost @ ..] = [1, 2, 3].map(NodeId);
+    // In a cluster this young, only the other two nodes may have stored a shard.
+    let has_all_shards = async || {
+        let request = AdminRequest::Replicas { shards: [0, 1, 2].map(ShardId).into() };
+        let answer = client.call(Action::Admin { request, node: Some(survivor) }).await;
+        let Ok(Answer::Admin(reply)) = answer else { return None };
+        let AdminReply::Replicas(replicas) = *reply else { return None };
+        let stored = replicas.iter().filter(|it| it.commit > 0 && it.last == it.commit);
+        (stored.count() == 3).then_some(())
+    };
+    cluster.wait_for("the survivor to store all shards", has_all_shards).await;
     lost.into_iter().for_each(|node| cluster.kill_node(node));
     for node in lost {
         empty(&cluster.data_dir(node));
