@@ -287,6 +287,8 @@ async fn through_ten_kills_no_update_is_lost_and_a_watch_sees_each_once() {
     let (mut cluster, api) = Api::start(4, 3, WRITE).await;
     let client = cluster.client().await.with_deadline(TIMEOUT);
     client.batch((0..KEYS).map(|key| Op::put(key.to_string(), "0")).collect()).await.expect("stored");
+    // A shard may apply its part of a transaction after the acknowledgement. A list waits for that, unlike a watch.
+    api.expect(200, "GET /v1/kv", &[], b"").await;
     let mut cursor = api.get("/v1/watch").await.event().await.expect("a first ID")["cursor"].clone();
     let is_over = Cell::new(false);
     let acknowledged = Cell::new(0);
