@@ -1,8 +1,8 @@
-//! The KV server of a shard: receives client requests and answers them. `reading` handles reads, `following` those at
-//! a follower, `waiting` those that wait for a key to be deleted, `redirect` requests that arrive at the wrong node,
-//! `quota` the size limit of the store, and `history` that of its history. `coordinating` and `participating` handle
-//! transactions over several shards. `stopped` refuses requests to a store that is read-only or replaced. `joint` lets
-//! several shards propose their batches together.
+//! The KV server of a shard: receives client requests and answers them. `writing` handles writes, `reading` reads,
+//! `following` those at a follower, `waiting` those that wait for a key to be deleted, `redirect` requests that arrive
+//! at the wrong node, `quota` the size limit of the store, and `history` that of its history. `coordinating` and
+//! `participating` handle transactions over several shards. `stopped` refuses requests to a store that is read-only or
+//! replaced. `joint` lets several shards propose their batches together.
 
 mod coordinating;
 mod following;
@@ -14,6 +14,7 @@ mod reading;
 mod redirect;
 mod stopped;
 mod waiting;
+mod writing;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +22,6 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use actix_supervision::Port;
-use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::mpsc::UnboundedSender;
 
@@ -30,32 +30,27 @@ use super::store_size::TotalLimit;
 use super::watching::WatchMessage;
 use crate::actors::common::caller::{Caller, Incoming, Kind};
 use crate::actors::common::clock::WallClock;
-use crate::actors::common::store::{is_essential, is_of_journal};
 use crate::actors::common::timings::Timings;
 pub use crate::compat::kv_server::KvServerSpec;
-use crate::logic::features::{OWNERS, RESTRICTIONS, RIGHTS};
 use crate::logic::ids::{LogPosition, ShardId, Term};
-use crate::logic::kv::op::{
-    Command, KvError, LogCommand, OpResult, Outcome, Renewal, Reply, Restrictions, Stamp,
-};
-use crate::logic::kv::two_phase::{Queue, Step, Transactions};
+use crate::logic::kv::op::{Command, KvError, Outcome};
+use crate::logic::kv::two_phase::{Queue, Transactions};
 use crate::logic::kv::{Limits, Sharding, Stats, TxnStatus};
-use crate::logic::requests::batching::should_send_batch;
 use crate::logic::requests::clock::{IdleTime, LogClock};
 use crate::logic::requests::expiry::Expiry;
 use crate::logic::requests::gathering::Gathering;
-use crate::logic::requests::pacing::{Pace, Pacer, Room};
-use crate::logic::requests::pending::{Fate, Pending};
+use crate::logic::requests::pacing::Pacer;
+use crate::logic::requests::pending::Pending;
 use crate::logic::requests::retention::Retention;
 use crate::logic::requests::waits::Waits;
 use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Request, RequestBody, ServerError};
 use crate::messages::reads::{LeaderCommitted, Scans};
 use crate::messages::shard::{
-    Applied, ApplierMessage, Leadership, PeerMessage, Proposal, ProposalError, ProposalResults, ServerMessage,
+    Applied, ApplierMessage, Leadership, Proposal, ProposalError, ProposalResults, ServerMessage,
 };
 use crate::net::LogLimiter;
-use crate::net::admission::{self, Refusal};
+use crate::net::admission;
 use crate::net::router::Ask;
 use coordinating::Coordinating;
 use following::Following;
@@ -73,9 +68,6 @@ const EXPIRY_TICK: Duration = Duration::from_millis(50);
 
 /// The limit with which the Raft core and the pacer refuse commands while the log is full.
 const LOG_LIMIT: &str = "raft.max_log_bytes";
-
-/// A decision with larger results takes its turn with the other commands.
-const URGENT_STEP_BYTES: usize = 4 << 10;
 
 /// The settings of a KV server, and its ports to the rest of its node.
 #[derive(Clone)]
@@ -256,93 +248,6 @@ impl KvServer {
         }
     }
 
-    fn handle_write(&mut self, caller: Caller, stamp: Option<Stamp>, mut command: Command) {
-        if !self.leadership.leads {
-            return self.redirect(caller);
-        }
-        if matches!(command, Command::Advance) {
-            return caller.answer(Err(Refusal::Advance.into()));
-        }
-        if let Err(error) = self.check_writable(&command) {
-            return caller.answer(Err(error));
-        }
-        self.follow_other_stores();
-        if let Err(error) = self.check_shard(|sharding| sharding.only_shard_of(&command)) {
-            return self.handle_spanning(caller, stamp, command, error);
-        }
-        let started = self.check_started(|| command.passes_load());
-        let used = match started.and_then(|()| self.check_level(command.level())) {
-            Ok(used) => used,
-            Err(error) => return caller.answer(Err(error)),
-        };
-        if let Command::Step(step) = command {
-            return self.handle_step(caller, *step);
-        }
-        if matches!(command, Command::RequireRights { .. }) {
-            return self.require_rights(caller, command);
-        }
-        // The actors of this node have no leases, and no change of rights concerns them.
-        let has_user = used >= OWNERS && (caller.grounds().is_some() || self.stats.level < RIGHTS);
-        let user = has_user.then(|| caller.user().unwrap_or_default().to_owned());
-        // An entry of that level would start a history in the system shard.
-        let can_restrict = used >= RESTRICTIONS && self.replica.shard != ShardId::SYSTEM;
-        match self.check_limits(&mut command, caller.user(), can_restrict) {
-            Ok(restrictions) => self.propose(caller, user, stamp, command.restricted(restrictions)),
-            // The coordinator of jobs must know that nothing was written, and why.
-            Err(error) if is_of_journal(&command) => caller.answer(Err(ServerError::Refused(error))),
-            Err(error) => self.reject(caller, error),
-        }
-    }
-
-    /// Proposes a change of rights ahead of the commands that wait, so that no load delays it.
-    fn require_rights(&mut self, caller: Caller, command: Command) {
-        // The entry that sets the level may also close the store, so it must be the first.
-        if self.stats.level < RIGHTS {
-            return self
-                .refuse_caller(caller, ProposalError::Busy("requests before the shard has their level"));
-        }
-        self.propose_encoded(caller, self.encode(None, None, command), true);
-    }
-
-    /// Checks the command of a user against the limits. Returns the rules that only the store can check.
-    fn check_limits(
-        &self,
-        command: &mut Command,
-        user: Option<&str>,
-        can_restrict: bool,
-    ) -> Result<Restrictions, KvError> {
-        let no_growth = match self.spec.limits.check(command, &self.expected_stats()) {
-            Ok(()) => false,
-            Err(error) if quota::is_full(&error) && (is_essential(command) || self.may_load(command)) => {
-                false
-            }
-            Err(error) if can_restrict && self.may_still_fit(command, &error) => true,
-            Err(error) => return Err(error),
-        };
-        let restrictions = match user {
-            Some(name)
-                if can_restrict
-                    && (self.checks_sessions || command.uses_leases() || command.grants_lease()) =>
-            {
-                self.lease_restrictions(name, command)
-            }
-            _ => Restrictions::default(),
-        };
-        Ok(Restrictions { no_growth, ..restrictions })
-    }
-
-    /// Returns the rules for a user's leases. A user that was just removed may write no key.
-    fn lease_restrictions(&self, user: &str, command: &Command) -> Restrictions {
-        let access = self.replica.router.users().borrow().get(user).map(|user| user.access.clone());
-        let access = access.unwrap_or_default();
-        let shared = Restrictions { shares_leases: access.etcd_rules, ..Restrictions::default() };
-        if command.grants_lease() && !self.checks_sessions {
-            shared
-        } else {
-            Restrictions { writable: Some(access.write), writable_ranges: access.writable, ..shared }
-        }
-    }
-
     /// Checks that a request belongs to this shard. `home` returns the shard of its keys. The system shard accepts all
     /// keys, because only nodes write to it.
     fn check_shard(
@@ -355,64 +260,6 @@ impl KvServer {
         }
         let home = home(self.spec.sharding).map_err(ServerError::Refused)?;
         Ok(admission::check_shard(home, here)?)
-    }
-
-    fn propose(&mut self, caller: Caller, user: Option<String>, stamp: Option<Stamp>, command: Command) {
-        self.propose_or_park(caller, user, stamp, command);
-    }
-
-    /// Returns the ID of the proposal, unless the command waits for reserved keys or is refused.
-    fn propose_or_park(
-        &mut self,
-        caller: Caller,
-        user: Option<String>,
-        stamp: Option<Stamp>,
-        command: Command,
-    ) -> Option<u64> {
-        let is_ending = command.step().is_some_and(Step::is_ending) && command.payload() <= URGENT_STEP_BYTES;
-        // Nothing may pass the entry that starts the history, because that entry may also close the store.
-        let is_urgent = (command.is_renewal() || is_ending) && self.stats.oldest_revision > 0;
-        // If the log has a change of rights that this server has not seen yet, the store sends the command back.
-        let command = match caller.grounds() {
-            Some(grounds) if user.is_some() && self.stats.rights > 0 => command.judged_by(grounds.map),
-            _ => command,
-        };
-        let borrows_session =
-            stamp.is_some() && caller.grounds().is_some_and(|grounds| grounds.is_visiting_user);
-        let command = if borrows_session { command.in_borrowed_session() } else { command };
-        if !is_urgent && let Some((want, claims)) = self.wait_of_write(stamp, &command) {
-            self.park(caller, Parked::Write(self.encode(user, stamp, command)), want, claims);
-            return None;
-        }
-        self.propose_encoded(caller, self.encode(user, stamp, command), is_urgent)
-    }
-
-    fn encode(&self, user: Option<String>, stamp: Option<Stamp>, command: Command) -> Bytes {
-        let time_ms = self.log_clock.read(self.replica.clock.now());
-        let max_value_bytes = command.appends().then_some(self.spec.limits.max_value_bytes);
-        LogCommand { time_ms, stamp, max_value_bytes, command, user }.encode()
-    }
-
-    /// Returns the ID of the proposal, unless it is refused.
-    fn propose_encoded(&mut self, caller: Caller, encoded: Bytes, is_urgent: bool) -> Option<u64> {
-        let admit = if is_urgent { Pending::admit_urgent } else { Pending::admit };
-        let id = match admit(&mut self.pending, caller, encoded.len()) {
-            Ok(id) => id,
-            Err((caller, limit)) => {
-                self.refuse_caller(caller, ProposalError::Busy(limit));
-                return None;
-            }
-        };
-        if is_urgent {
-            self.writes.urgent.push(Proposal { id, command: encoded });
-            return Some(id);
-        }
-        if let Some(gathering) = &mut self.writes.gathering {
-            gathering.arrive(self.replica.clock.now(), self.pending.len());
-        }
-        self.writes.waiting_bytes += encoded.len();
-        self.writes.proposals.push(Proposal { id, command: encoded });
-        Some(id)
     }
 
     /// Answers a caller whose command was not accepted.
@@ -468,90 +315,6 @@ impl KvServer {
         self.send_to_applier(stale, 0);
     }
 
-    fn flush_writes(&mut self, ctx: &mut Context<Self>) {
-        self.propose_urgent();
-        // A follower has no batches, and what it has proposed as the leader soon stops counting.
-        if self.spec.neighbors.is_some() && self.leadership.leads {
-            return self.flush_jointly(ctx);
-        }
-        if !self.is_batch_ready() {
-            return;
-        }
-        let waiting = self.writes.proposals.len();
-        let clock = &self.replica.clock;
-        let Writes { gathering, waiting_bytes, .. } = &mut self.writes;
-        let Some(delay) = gathering.as_mut().and_then(|it| it.delay(clock.now(), waiting, *waiting_bytes))
-        else {
-            return self.propose_some();
-        };
-        if !std::mem::replace(&mut self.writes.has_batch_timer, true) {
-            ctx.run_later(delay, |server, ctx| {
-                server.writes.has_batch_timer = false;
-                server.flush_writes(ctx);
-            });
-        }
-    }
-
-    fn writes_in_flight(&self) -> usize {
-        self.pending.len() - self.writes.proposals.len()
-    }
-
-    fn is_batch_ready(&self) -> bool {
-        let waiting = self.writes.proposals.len();
-        waiting > 0 && should_send_batch(waiting, self.writes.waiting_bytes, self.writes_in_flight())
-    }
-
-    /// Proposes as many commands as the log and the followers can accept now. The rest waits.
-    fn propose_some(&mut self) {
-        if self.writes.proposals.is_empty() {
-            return;
-        }
-        let in_flight = self.pending.bytes() - self.writes.waiting_bytes;
-        if self.has_log_run_out(in_flight) {
-            self.writes.waiting_bytes = 0;
-            let hopeless = std::mem::take(&mut self.writes.proposals);
-            return self
-                .refuse(hopeless.iter().map(|proposal| (proposal.id, ProposalError::Busy(LOG_LIMIT))));
-        }
-        let now = self.replica.clock.now();
-        let log_space = &self.replica.log_space;
-        let uncommitted_bytes = self.spec.max_uncommitted_bytes.saturating_sub(in_flight);
-        let room = Room { log_bytes: log_space.free(), snapshot: log_space.snapshot(), uncommitted_bytes };
-        let sizes = self.writes.proposals.iter().map(|proposal| proposal.command.len());
-        let Pace { count, is_slowed, refusal } = self.writes.pacer.pace(now, room, sizes);
-        let rest = self.writes.proposals.split_off(count);
-        if is_slowed && self.replica.log_space.slow_writers(now) {
-            tracing::info!(target: LOG, shard = %self.replica.shard, free_bytes = self.replica.log_space.free(),
-                "slowing down writes: the log approaches raft.max_log_bytes");
-        }
-        if let Some(limit) = refusal {
-            self.writes.waiting_bytes = 0;
-            return self.refuse(rest.iter().map(|proposal| (proposal.id, ProposalError::Busy(limit))));
-        }
-        self.propose_all();
-        self.writes.waiting_bytes = rest.iter().map(|proposal| proposal.command.len()).sum();
-        self.writes.proposals = rest;
-    }
-
-    fn propose_all(&mut self) {
-        self.propose_urgent();
-        self.writes.waiting_bytes = 0;
-        let proposals = std::mem::take(&mut self.writes.proposals);
-        self.send_to_peer(proposals);
-    }
-
-    fn propose_urgent(&mut self) {
-        let urgent = std::mem::take(&mut self.writes.urgent);
-        self.send_to_peer(urgent);
-    }
-
-    fn send_to_peer(&mut self, proposals: Vec<Proposal>) {
-        let ids: Vec<u64> = proposals.iter().map(|proposal| proposal.id).collect();
-        if !ids.is_empty() && self.replica.peer.tell(PeerMessage::Propose(proposals)).is_err() {
-            self.refuse(ids.into_iter().map(|id| (id, ProposalError::NotLeader)));
-        }
-    }
-
     fn refuse(&mut self, refused: impl Iterator<Item = (u64, ProposalError)>) {
         for (id, refusal) in refused {
             if let Some(batch) = self.reads.at_barrier.remove(&id) {
@@ -578,60 +341,6 @@ impl KvServer {
             }
         }
         self.flush_reads();
-    }
-
-    /// Returns the caller of an applied entry, so that nothing else answers it. A caller whose entry was overwritten is
-    /// redirected instead.
-    fn take_caller(&mut self, position: LogPosition) -> Option<Caller> {
-        match self.pending.apply(position)? {
-            Fate::Applied(caller) => return Some(caller),
-            Fate::Overwritten(caller) => self.redirect(caller),
-        }
-        None
-    }
-
-    fn answer_write(&mut self, caller: Caller, mut outcome: Outcome) {
-        if let Ok(Reply { result: OpResult::Vote(vote), .. }) = &mut outcome {
-            self.complete_vote(vote);
-        }
-        match &outcome {
-            // A closed store reports no events for the parts that it refuses.
-            Err(KvError::Loading) => self.forget_proposed_parts(),
-            Err(KvError::UncheckedSession) => self.checks_sessions = true,
-            Err(error @ (KvError::NotOwner { .. } | KvError::NotWriter { .. })) => {
-                let text = error.to_string();
-                self.log_denial(&caller, &text);
-                return caller.answer(Err(ServerError::PermissionDenied(text)));
-            }
-            Err(error @ KvError::Limit { max, asked, .. }) if quota::is_full(error) => {
-                // The store refuses to grow without knowing the limit.
-                let error = self.error_of_growth(asked.saturating_sub(*max));
-                return caller.answer(Err(ServerError::Refused(error)));
-            }
-            Ok(Reply { result: OpResult::Renewed(renewals), .. }) => {
-                if let Some(Renewal::Denied(text)) =
-                    renewals.iter().find(|it| matches!(it, Renewal::Denied(_)))
-                {
-                    self.log_denial(&caller, text);
-                }
-            }
-            _ => {}
-        }
-        caller.answer_outcome(outcome);
-    }
-
-    fn log_denial(&self, caller: &Caller, text: &str) {
-        if let Some(repeats) = self.rejections.admit(text) {
-            let user = caller.user().unwrap_or_default();
-            tracing::warn!(target: LOG, %user, repeats, "rejected request: {text}");
-        }
-    }
-
-    /// Answers callers whose entries can never be committed. Their commands were not executed.
-    fn overtake(&mut self, committed: LogPosition) {
-        for caller in self.pending.overtake(committed) {
-            self.redirect(caller);
-        }
     }
 
     fn change_role(&mut self, now: Leadership) {
@@ -813,8 +522,9 @@ mod tests {
     use super::*;
     use crate::actors::common::clock::NodeClock;
     use crate::logic::ids::{Index, NodeId};
-    use crate::logic::kv::op::{LeaseId, Op};
+    use crate::logic::kv::op::{LeaseId, Op, OpResult, Reply};
     use crate::messages::client::{Answer, Response};
+    use crate::messages::shard::PeerMessage;
     use crate::net::router::Responder;
     use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
