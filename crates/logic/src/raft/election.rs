@@ -20,6 +20,17 @@ impl Raft {
     /// twice as long after each undecided election, and a replica starts none while a vote is being written, because
     /// this vote may decide the current one.
     pub(super) fn on_election_timeout(&mut self) {
+        if let Some(leader) = self.leader.filter(|_| self.can_campaign()) {
+            // The timer was set by the tick before the leader's message, and the contact counts from the next one.
+            if self.now < self.contact_end() {
+                self.election_at = self.contact_end();
+            } else {
+                self.begin_succession(leader, self.contact_end());
+            }
+            if self.now < self.election_at {
+                return;
+            }
+        }
         if let State::Candidate { pre, undecided, .. } = &mut self.state {
             // A pre-vote writes nothing. If it is undecided, a majority is not reachable.
             *undecided = if *pre { 0 } else { *undecided + 1 };
@@ -170,11 +181,14 @@ impl Raft {
         if self.succession.is_some() {
             return self.now < self.promise_end();
         }
+        self.now < self.contact_end()
+    }
+
+    /// Returns the time from which the last leader counts as silent.
+    fn contact_end(&self) -> Duration {
         let timeouts = &self.config.timeouts;
         let idle_grace = if self.leader_is_idle { timeouts.idle_grace() } else { Duration::ZERO };
-        let timeout = timeouts.leader_contact + idle_grace;
-        let recently = |heard_at| self.now.saturating_sub(heard_at) < timeout;
-        self.heard.at.is_some_and(recently)
+        self.heard.at.map_or(Duration::ZERO, |at| at.saturating_add(timeouts.leader_contact + idle_grace))
     }
 
     pub(super) fn on_request_vote(

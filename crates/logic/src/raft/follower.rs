@@ -19,7 +19,8 @@ impl Raft {
         self.heard.note(self.now);
         self.leader_is_idle = false;
         self.succession = None;
-        self.reset_election_timer();
+        // The order of succession prevents a split vote, so this timeout need not be random.
+        self.election_at = self.now.saturating_add(self.config.timeouts.election.start);
         true
     }
 

@@ -19,7 +19,7 @@
 //! * `replica`: the state of a replica, `step`, `ready`, and the term check for messages. `start`: restoring a
 //!   replica from disk. `durability`: what waits for the disk.
 //! * `election`, `follower`, `leader`, `transfer`, `snapshot`: the behaviour of each role. `succession`: the
-//!   election after the process of the leader has ended.
+//!   election after the leader has gone silent, or its process has ended.
 //! * `commit`: how followers learn the commit index before the next heartbeat.
 //! * `placement`: moving the replicas of a shard to other nodes, and removed replicas.
 //! * `log`, `progress`, `quorum`, `read`, `membership_change`: small components with unit tests of their own.

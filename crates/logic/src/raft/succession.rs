@@ -1,10 +1,10 @@
-//! The election that follows at once when the process of the leader seems to have ended.
+//! The election after an alarm: the leader has been silent for an election timeout, or its process seems to have ended.
 //!
 //! The alarm may be false, so it only ends this replica's own loyalty to the leader. The election is an ordinary one
 //! with a pre-vote: it needs a majority of replicas that have all had the alarm, and none of them takes part before its
 //! [promise](Raft::promise_end) has ended.
 //!
-//! Random timeouts cannot prevent a split vote here, so the replicas agree on an order instead: the most up-to-date log
+//! Random timeouts would delay it, so the replicas prevent a split vote with an agreed order: the most up-to-date log
 //! first, and among equal logs a priority that differs from shard to shard. They do not know each other's logs, so they
 //! take turns by priority, and correct the order when they are asked for a pre-vote.
 
@@ -41,16 +41,20 @@ impl Raft {
         if !mutant!(HandsOverToDeadNode) {
             self.suspect_follower(node);
         }
-        if self.has_stopped || self.leader != Some(node) || !matches!(self.state, State::Follower) {
-            return;
+        if !self.has_stopped && self.leader == Some(node) && matches!(self.state, State::Follower) {
+            self.begin_succession(node, self.now);
         }
+    }
+
+    /// Stops following the leader, and sets the election timer to the turn of this replica.
+    pub(super) fn begin_succession(&mut self, leader: NodeId, alarm_at: Duration) {
         let term = self.hard_state.term;
         let own = self.priority(self.config.id);
         self.become_follower(term, None);
-        let start = self.promise_end().max(self.now);
+        let start = self.promise_end().max(alarm_at);
         let until = start.saturating_add(self.config.timeouts.election.start);
         self.succession = Some(Succession { term, until, yielded_to: None });
-        let is_ahead = |other: &&NodeId| **other != node && self.priority(**other) > own;
+        let is_ahead = |other: &&NodeId| **other != leader && self.priority(**other) > own;
         let ahead = self.other_voters().iter().filter(is_ahead).count();
         self.election_at = start.saturating_add(TURN * ahead as u32);
     }

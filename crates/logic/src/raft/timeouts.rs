@@ -19,9 +19,9 @@ pub struct Timeouts {
     /// The interval between heartbeats while the shard is idle; see [`for_shards`](Self::for_shards). A follower that
     /// knows of no uncommitted entry extends its election timeout by the difference.
     pub idle_heartbeat: Duration,
-    /// `t` to `2t`: a follower that does not hear from a leader starts an election after a random time in this range.
-    /// Equal timeouts would split the vote again and again. A candidate whose election was not decided in time, because
-    /// disks are slow, waits longer in the next one.
+    /// `t` to `2t`: followers whose leader has been silent for `t` campaign in an agreed order. A replica without a
+    /// leader starts an election after a random time in this range, because equal timeouts would split the vote again
+    /// and again. A candidate whose election was not decided in time, because disks are slow, waits longer in the next.
     pub election: Range<Duration>,
     /// `t`: a replica that has heard from a leader within this time ignores other candidates (dissertation, section
     /// 4.2.3).

@@ -5,6 +5,7 @@ mod golden;
 mod labs;
 mod random;
 mod show;
+mod silence;
 
 // Makes the tests allocate with mimalloc, as the program does.
 use counting as _;
