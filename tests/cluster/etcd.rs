@@ -232,6 +232,25 @@ async fn progress_follows_the_events_and_a_slow_watcher_misses_none() {
 }
 
 #[tokio::test]
+async fn calls_that_wait_for_a_silent_leader_follow_its_successor() {
+    let port = Port::reserve();
+    let cluster = Cluster::start_without_launcher(3, &port.config("")).await;
+    // No timeout of an attempt helps this client.
+    let mut options = cluster.options();
+    options.attempt_timeout = Duration::from_secs(3600);
+    let native = quorate::Client::connect(options).await.expect("connected");
+    let leader = cluster.leader(&native).await;
+    let follower = cluster.nodes().find(|node| *node != leader).expect("a follower");
+    let etcd = Etcd::connect(&port.of(follower.0)).await;
+    let write = async || tokio::join!(native.put("native", ""), etcd.call("kv/put", put("port", ""))).0;
+    assert_eq!(write().await, Ok(1));
+    assert!(cluster.signal(leader, libc::SIGSTOP));
+    assert_eq!(write().await, Ok(2));
+    assert_eq!(etcd.call("kv/range", range("port", "")).await["kvs"][0]["version"], "2");
+    assert!(cluster.signal(leader, libc::SIGCONT));
+}
+
+#[tokio::test]
 async fn clients_of_another_node_do_not_notice_the_death_of_the_leader() {
     const WRITERS: usize = 8;
     const PUTS: usize = 30;

@@ -19,6 +19,9 @@ impl Clerk {
     pub(super) fn on_response(&mut self, from: EndpointId, response: Response, out: &mut Output) {
         self.endpoints.heard(from, self.now);
         let (serial, attempt) = parse_request_id(response.id);
+        if serial == 0 && attempt > 0 {
+            return self.on_inquiry(attempt, from, response.result, out);
+        }
         let Some(pending) = self.pending.get_mut(&serial) else { return };
         if response.result.as_ref().is_err_and(is_declined) {
             pending.note_declined();

@@ -7,6 +7,7 @@ use super::backoff;
 use super::call::{Call, Destination, Stamping};
 use super::endpoints::EndpointId;
 use super::pending::{Owner, Pending, State, request_id};
+use super::silence::SILENCE;
 use super::state::{Clerk, Output, Shard};
 use crate::logic::access::Principal;
 use crate::logic::ids::ShardId;
@@ -313,8 +314,9 @@ impl Clerk {
         };
         let id = request_id(serial, pending.attempts);
         out.send.push((to, Request { id, shard: pending.shard, body }));
+        let silent_since = self.endpoints.silent_since(to, self.now + pending.server_wait);
         if let Some(due) = pending.due(self.options.attempt_timeout) {
-            self.wake_by(due);
+            self.wake_by(due.min(silent_since + SILENCE));
         }
         true
     }

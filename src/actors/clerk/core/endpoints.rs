@@ -147,6 +147,12 @@ impl Endpoints {
         Some(*endpoint.silent_since.get_or_insert(sent))
     }
 
+    /// Returns since when the endpoint is silent, if it owes a response from the time `due` on.
+    pub(super) fn silent_since(&self, id: EndpointId, due: Duration) -> Duration {
+        let Some(endpoint) = self.table.get(&id) else { return due };
+        endpoint.silent_since.unwrap_or(due.max(endpoint.heard_at.unwrap_or_default()))
+    }
+
     /// Whether the endpoint has responded to any request at this time or later.
     pub(super) fn heard_since(&self, id: EndpointId, since: Duration) -> bool {
         self.table.get(&id).is_some_and(|e| e.heard_at >= Some(since))

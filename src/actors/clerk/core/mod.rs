@@ -18,6 +18,7 @@
 //! | `dispatch` | from a call to a request |
 //! | `reads` | reads at any replica; turns and cancellation of long reads |
 //! | `answers` | from a response to the result, or to a retry |
+//! | `silence` | finding the successor of a silent leader |
 //! | `renewals` | joining the renewals of many callers, before they become calls |
 //!
 //! The clerk opens no connections, reads no clock, and does not know its callers: `actors::clerk` does that. It does
@@ -34,6 +35,7 @@ pub(crate) mod renewals;
 mod route;
 mod rules;
 mod session;
+mod silence;
 mod state;
 #[cfg(test)]
 mod tests;

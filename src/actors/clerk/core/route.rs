@@ -99,6 +99,13 @@ impl Route {
         }
     }
 
+    /// Records that `successor` leads instead of `former`, unless a third node is known to lead by now.
+    pub(super) fn replace_leader(&mut self, former: EndpointId, successor: EndpointId, now: Duration) {
+        self.leader.take_if(|leader| *leader == former);
+        self.probe = None;
+        self.confirm_leader(successor, now);
+    }
+
     /// Records that `from` is not the leader, and its hint. `serial`: the request that it answered.
     pub(super) fn not_leader(
         &mut self,

@@ -9,6 +9,7 @@ use super::endpoints::{EndpointId, Endpoints};
 use super::pending::{Owner, Pending, State, parse_request_id};
 use super::route::Route;
 use super::session::Session;
+use super::silence::Inquiry;
 use crate::logic::access::Principal;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
@@ -112,6 +113,7 @@ pub struct Output {
 #[derive(Debug, Default)]
 pub(super) struct Shard {
     pub(super) route: Route,
+    pub(super) inquiry: Option<Inquiry>,
     pub(super) session: Option<Session>,
     /// Whether a session is being opened.
     pub(super) opening: bool,
@@ -244,7 +246,7 @@ impl Clerk {
     /// Returns the principal of a request in [`Output::send`]; `None` if its call has ended since.
     pub(crate) fn principal_of(&self, request: &Request) -> Option<&Principal> {
         match parse_request_id(request.id) {
-            // It only asks for a sign of life.
+            // It only asks for a sign of life, or for the leader.
             (0, _) => Some(&Principal::Node),
             (serial, _) => self.pending.get(&serial).map(|pending| &pending.principal),
         }
@@ -389,6 +391,7 @@ impl Clerk {
         }
         self.wake = None;
         self.dial(out);
+        self.inquire(out);
         let mut due = Vec::new();
         for (&serial, pending) in &self.pending {
             match pending.due(self.options.attempt_timeout) {
@@ -458,7 +461,7 @@ impl Clerk {
         }
     }
 
-    fn no_response(&mut self, serial: u64, node: EndpointId, out: &mut Output) {
+    pub(super) fn no_response(&mut self, serial: u64, node: EndpointId, out: &mut Output) {
         let error = format!("{} did not answer", self.endpoints.name(node));
         self.attempt_lost(serial, error, out);
     }

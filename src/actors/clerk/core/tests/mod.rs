@@ -7,4 +7,5 @@ mod model;
 mod reads;
 mod rig;
 mod sessions;
+mod silence;
 mod stateless;

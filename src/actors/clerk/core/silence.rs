@@ -1,0 +1,125 @@
+//! Finds the successor of a silent leader, without waiting until the attempts time out.
+//!
+//! While a node owes answers and sends none, the clerk asks other nodes for the usage of the shard. That request is
+//! cheap, every user may send it, and only a leader answers it. A follower names its leader instead, and during an
+//! election it waits for the result.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use super::call::Destination;
+use super::endpoints::EndpointId;
+use super::pending::{Owner, Pending, State, request_id};
+use super::state::{Clerk, Output};
+use crate::logic::features::HEALING;
+use crate::logic::ids::ShardId;
+use crate::messages::admin::AdminRequest;
+use crate::messages::call::Action;
+use crate::messages::client::{Answer, Request, RequestBody, ServerError};
+
+/// The silence after which the other nodes are asked. A busy node answers sooner, and an election takes longer.
+pub(super) const SILENCE: Duration = Duration::from_millis(200);
+
+/// The time between two inquiries about a shard. It grows if more than this many shards wait.
+const INTERVAL: Duration = Duration::from_millis(40);
+const SHARDS_PER_INTERVAL: usize = 8;
+
+/// The last inquiry about the leader of a shard.
+#[derive(Debug)]
+pub(super) struct Inquiry {
+    silent: EndpointId,
+    next_at: Duration,
+    /// Nodes may name each other, so an inquiry follows only one hint.
+    has_followed_hint: bool,
+}
+
+/// Asks a node whether it leads. No call has the serial number 0, so the number of the attempt can name the shard.
+fn ask(shard: ShardId, to: EndpointId, out: &mut Output) {
+    if let Ok(number) = u16::try_from(shard.0 + 1) {
+        let body = RequestBody::Admin(AdminRequest::Usage);
+        out.send.push((to, Request { id: request_id(0, number), shard, body }));
+    }
+}
+
+impl Clerk {
+    /// Asks for the leaders of the shards whose calls wait for a silent node.
+    pub(super) fn inquire(&mut self, out: &mut Output) {
+        let mut owing = BTreeMap::new();
+        for pending in self.pending.values() {
+            if let State::Sent { to, at } = pending.state
+                && is_for_store_of_leader(&pending.action)
+                && self.endpoints.supports(to, HEALING)
+            {
+                let since = self.endpoints.silent_since(to, at + pending.server_wait);
+                let first = owing.entry(pending.shard).or_insert((since, to));
+                *first = (since, to).min(*first);
+            }
+        }
+        let waiting = owing.values().filter(|(since, _)| *since + SILENCE <= self.now).count();
+        let next_at = self.now + INTERVAL * waiting.div_ceil(SHARDS_PER_INTERVAL) as u32;
+        for (shard, (since, silent)) in owing {
+            let inquiry = &mut self.shards.entry(shard).or_default().inquiry;
+            let due = inquiry.as_ref().map_or(Duration::ZERO, |last| last.next_at).max(since + SILENCE);
+            if self.now < due {
+                self.wake_by(due);
+                continue;
+            }
+            *inquiry = Some(Inquiry { silent, next_at, has_followed_hint: false });
+            let is_able = |to: &EndpointId| *to != silent && self.endpoints.supports(*to, HEALING);
+            if let Some(to) = self.rng.choice(Vec::from_iter(self.endpoints.up().filter(is_able))) {
+                ask(shard, to, out);
+            }
+            self.wake_by(next_at);
+        }
+    }
+
+    /// Handles the response to [`ask`] with this number.
+    pub(super) fn on_inquiry(
+        &mut self,
+        number: u16,
+        from: EndpointId,
+        result: Result<Answer, ServerError>,
+        out: &mut Output,
+    ) {
+        let id = ShardId(u32::from(number) - 1);
+        let Some(shard) = self.shards.get_mut(&id) else { return };
+        let Some(inquiry) = shard.inquiry.as_mut().filter(|inquiry| inquiry.silent != from) else { return };
+        let silent = inquiry.silent;
+        match result {
+            Err(ServerError::NotLeader { leader: Some(node) }) => {
+                if let Some(named) = self.endpoints.of_node(node)
+                    && named != silent
+                    && self.endpoints.supports(named, HEALING)
+                    && !std::mem::replace(&mut inquiry.has_followed_hint, true)
+                {
+                    ask(id, named, out);
+                }
+            }
+            Err(_) => {}
+            Ok(_) => {
+                shard.route.replace_leader(silent, from, self.now);
+                let is_stuck = |pending: &Pending| {
+                    pending.shard == id
+                        && matches!(pending.state, State::Sent { to, .. } if to == silent)
+                        && can_move(pending)
+                };
+                for serial in self.serials(is_stuck) {
+                    self.no_response(serial, silent, out);
+                }
+                self.flush(id, out);
+            }
+        }
+    }
+}
+
+/// Other requests to a leader, such as the polls of workers, take long even if it is well.
+fn is_for_store_of_leader(action: &Action) -> bool {
+    matches!(action, Action::Read { .. } | Action::Write(_)) && action.destination() == Destination::Leader
+}
+
+/// Whether another leader can give a call a definite result. A write without a session waits for its own answer.
+fn can_move(pending: &Pending) -> bool {
+    let action = &pending.action;
+    is_for_store_of_leader(action)
+        && (pending.has_stamp() || pending.owner == Owner::Open || action.is_urgent() || !action.has_effect())
+}

@@ -1,0 +1,83 @@
+//! A leader that stays connected, but does not answer.
+
+use super::super::*;
+use super::rig::*;
+use crate::logic::features::HEALING;
+use crate::messages::admin::AdminRequest;
+use crate::messages::client::RequestBody;
+use crate::messages::wire::Welcome;
+
+/// The nodes of the rig name no feature level, and so would not be asked.
+fn upgraded(mut rig: Rig) -> Rig {
+    for node in 1..=3 {
+        let welcome = Welcome { level: HEALING, ..welcome(node, &[1, 2, 3]) };
+        rig.step(Input::LinkUp { endpoint: rig.endpoint(node), welcome });
+    }
+    rig
+}
+
+fn next_inquiry(rig: &mut Rig) -> Sent {
+    let inquiry = rig.next_sent();
+    assert_eq!(inquiry.1.body, RequestBody::Admin(AdminRequest::Usage));
+    assert_ne!(inquiry.0, 1);
+    inquiry
+}
+
+#[test]
+fn a_write_moves_as_soon_as_another_node_leads_and_keeps_its_stamp() {
+    let mut rig = upgraded(Rig::session(8));
+    rig.call(1, put(None), None);
+    let first = rig.sent1();
+    let inquiry = next_inquiry(&mut rig);
+    rig.answer(&inquiry, not_leader(Some(1)));
+    assert_eq!(rig.sent(), [], "the leader may only be slow");
+
+    let inquiry = next_inquiry(&mut rig);
+    let successor = 5 - inquiry.0;
+    rig.answer(&inquiry, not_leader(Some(successor)));
+    let inquiry = rig.sent1();
+    rig.answer(&inquiry, done());
+    let second = rig.sent1();
+    assert_eq!((second.0, stamp(&second.1)), (successor, stamp(&first.1)));
+    rig.answer(&second, version(2));
+    assert!(rig.result().is_ok());
+    rig.wait(ms(500));
+    assert_eq!(rig.sent(), []);
+}
+
+#[test]
+fn a_write_without_a_session_waits_for_its_answer_while_reads_move() {
+    let mut rig = upgraded(Rig::stateless());
+    rig.call(1, put(None), None);
+    let write = rig.sent1();
+    rig.call(2, get(), None);
+    let read = rig.sent1();
+    let inquiry = next_inquiry(&mut rig);
+    rig.answer(&inquiry, done());
+    let moved = rig.sent1();
+    assert_eq!((moved.0, moved.1.body), (inquiry.0, read.1.body));
+    rig.answer(&write, version(1));
+    assert!(rig.result().is_ok());
+}
+
+#[test]
+fn nodes_that_name_each_other_cause_no_storm() {
+    let mut rig = upgraded(Rig::stateless());
+    rig.call(1, get(), None);
+    rig.sent1();
+    let first = next_inquiry(&mut rig);
+    rig.answer(&first, not_leader(Some(5 - first.0)));
+    let second = rig.sent1();
+    rig.answer(&second, not_leader(Some(first.0)));
+    assert_eq!(rig.sent(), []);
+}
+
+#[test]
+fn the_silence_adds_up_over_callers_that_give_up() {
+    let mut rig = upgraded(Rig::stateless());
+    for call in 0..5 {
+        rig.call(call, get(), Some(ms(50)));
+        rig.wait(ms(50));
+    }
+    assert!(rig.sent().iter().any(|(node, _)| *node != 1));
+}
