@@ -15,9 +15,9 @@ use std::time::Duration;
 use super::check::NodeData;
 use super::revisions::{LEAST_LONG_REVISION, clock, now_us};
 use crate::logic::cluster::{CATALOG_KEY, Catalog, ClusterMap, ReplicaGroup, Vacancies, address_of};
-use crate::logic::features::{HEALING, REVISIONS};
+use crate::logic::features::{HEALING, HISTORY, REVISIONS};
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
-use crate::logic::kv::op::{Command, LogCommand, Op, OpResult, Revision};
+use crate::logic::kv::op::{Command, Compare, LogCommand, Op, OpResult, Revision, Txn};
 use crate::logic::messagepack;
 use crate::logic::raft::entry::{Entry, HardState, Payload};
 use crate::logic::raft::membership::Membership;
@@ -210,6 +210,9 @@ impl Recovery {
             let command = LogCommand::new(0, None, command);
             payloads.push(Payload::Command(command.encode()));
         }
+        if self.map.level >= HISTORY && id != ShardId::SYSTEM {
+            payloads.push(Payload::Command(LogCommand::new(0, None, empty_revision()).encode()));
+        }
         let entries = (shard.last().index + 1..).zip(payloads);
         Batch {
             hard_state: Some(HardState { term, vote: Some(self.node()) }),
@@ -217,6 +220,15 @@ impl Recovery {
             ..Batch::new(id)
         }
     }
+}
+
+/// Returns a command that takes a revision, and causes no event. The history begins after a raised revision, but
+/// clients such as Patroni watch from the very revision of their list.
+fn empty_revision() -> Command {
+    // Any absent key would do.
+    const KEY: &str = "\0recovery";
+    let then = vec![Op::put(KEY, ""), Op::Delete { key: KEY.into() }];
+    Command::Txn(Txn { compare: vec![Compare::version(KEY, 0)], then, or_else: Vec::new() })
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use serde_json::json;
 
-use super::client::{Etcd, number, put, range};
+use super::client::{Etcd, number, put, range, with};
 use super::members::{Member, add, list};
 
 const FORCE: &str = "--force-new-cluster";
@@ -49,7 +49,10 @@ async fn a_forced_member_goes_on_alone_and_keeps_new_members_if_the_flag_stays()
     one.start(&[&two, &three], "new");
     let etcd = one.etcd().await;
     assert_eq!(etcd.keys(range("kept", "")).await, ["kept"]);
+    let listed = &etcd.call("kv/range", range("kept", "")).await["header"]["revision"];
+    let mut watch = etcd.watch(with(range("\0", "\0"), json!({"start_revision": listed}))).await;
     let after = number(&etcd.call("kv/put", put("new", "")).await["header"]["revision"]);
+    assert_eq!(number(&watch.events(1).await[0]["kv"]["mod_revision"]), after);
     assert!(after > before + 1_000_000_000 && after < 100_000_000_000_000, "{after}");
     assert_eq!(list(&etcd).await.len(), 1);
 

@@ -14,7 +14,7 @@ use prost::encoding::encode_varint;
 use serde_json::json;
 use tempfile::TempDir;
 
-use super::client::{Etcd, b64, number, put, range};
+use super::client::{Etcd, b64, number, put, range, text, with};
 
 /// See `import`. It has revision 50, and the leases 7 and -5.
 const SNAPSHOT: &[u8] = include_bytes!("snapshot.db");
@@ -161,6 +161,24 @@ impl Member {
     fn is_refused(&self, expected_code: i32, words: &str) {
         let (code, _, stderr) = common::run(&mut self.command());
         assert!(code == Some(expected_code) && stderr.contains(words), "{words}: {code:?} {stderr}");
+    }
+}
+
+#[tokio::test]
+async fn a_watch_from_the_last_revision_of_etcd_gets_its_events() {
+    let put_op = nested(2, &nested(2, &[nested(1, b"~put"), nested(2, b"new")].concat()));
+    let delete_op = nested(2, &nested(3, &nested(1, b"~deleted")));
+    let txn = nested(6, &[put_op, delete_op].concat());
+    let member = Member::new(&[put_request("~deleted", 0), put_request("~put", 0), txn]);
+    for _start in 0..2 {
+        let (_running, etcd) = member.start().await;
+        let listed = etcd.call("kv/range", range("~", "~~")).await;
+        assert_eq!(listed["header"]["revision"], "53");
+        let from = |revision| with(range("~", "~~"), json!({"start_revision": revision, "prev_kv": true}));
+        let deletion = json!({"type": "DELETE", "kv": {"key": b64("~deleted"), "mod_revision": "53"}});
+        assert_eq!(text(&listed["kvs"][0]["value"]), "new");
+        assert_eq!(etcd.watch(from(53)).await.events(2).await, [json!({"kv": listed["kvs"][0]}), deletion]);
+        assert_eq!(etcd.watch(from(52)).await.next().await.expect("a response")["compact_revision"], "53");
     }
 }
 

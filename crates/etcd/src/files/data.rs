@@ -184,5 +184,9 @@ fn machine_of(mut store: Store, applied: u64, warnings: &mut Vec<String>) -> Res
             "etcd has keys whose lease does not exist, such as the lease {lease:x}; they still do not expire"
         )
     }));
+    // Clients such as Patroni watch from the revision of a list, and not from the next one.
+    let (revision, mut changed) = store.last_changes;
+    changed.retain(|key| revision == store.revision && (1..=caps::KEY_BYTES).contains(&(key.len() as u64)));
+    seed.add_last_changes(&changed);
     Ok(seed.finish())
 }

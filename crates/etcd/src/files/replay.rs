@@ -53,6 +53,8 @@ pub struct Store {
     /// The times to live in seconds.
     pub leases: BTreeMap<i64, i64>,
     pub accounts: Stored,
+    /// The revision of the last change, and the keys that have changed in it, in their order.
+    pub(super) last_changes: (i64, Vec<Bytes>),
     /// The keys that have a lease, after its ID.
     leased: BTreeSet<(i64, Bytes)>,
     /// Their kinds and members.
@@ -75,6 +77,11 @@ fn passes_when_full(txn: &TxnRequest) -> Passes {
 impl Store {
     /// Stores a key, or with version 0 deletes it.
     pub fn set(&mut self, kv: KeyValue) {
+        let (revision, changed) = &mut self.last_changes;
+        if std::mem::replace(revision, kv.mod_revision) != kv.mod_revision {
+            changed.clear();
+        }
+        changed.push(kv.key.clone());
         // The old key is part of the buffer with the old value, so it must go, too.
         if let Some(old) = self.keys.remove(&kv.key) {
             let was_leased = self.leased.remove(&(old.lease, old.key));
@@ -364,7 +371,7 @@ impl Store {
 
     fn delete(&mut self, keys: Vec<Bytes>, revision: i64) {
         for key in keys {
-            self.set(KeyValue { key, ..KeyValue::default() });
+            self.set(KeyValue { key, mod_revision: revision, ..KeyValue::default() });
             self.revision = revision;
         }
     }

@@ -1,5 +1,12 @@
 //! Builds a store from records and leases that no log of this shard has written.
 
+use std::collections::BTreeSet;
+
+use bytes::Bytes;
+
+use super::history::History;
+use super::journal::{Change, State};
+use super::key::is_reserved;
 use super::lease::Lease;
 use super::machine::{Machine, Scalars};
 use super::op::{LeaseId, Outcome, Record, Revision};
@@ -61,6 +68,31 @@ impl Seed {
         }
         self.0.rows.replace(&record.key, Some(Row::of_record(record, self.0.state.time_ms)));
         true
+    }
+
+    /// Lets a watch start at the revision of the store, which has changed these keys. Call it after adding the records.
+    /// As after a compaction at that revision, no read shows what the changes have replaced.
+    pub fn add_last_changes(&mut self, keys: &[Bytes]) {
+        let revision = self.0.state.revision;
+        let before = revision.saturating_sub(1);
+        let change = |key: &Bytes| match self.0.rows.get(key) {
+            Some(row) => Change::new(revision, State::Absent, State::of(row)),
+            None => {
+                // A deletion has its key only in the old record.
+                let old = Record {
+                    key: key.clone(),
+                    version: 1,
+                    created: before,
+                    modified: before,
+                    ..Record::default()
+                };
+                Change::new(revision, State::Whole(Row::of_record(&old, 0)), State::Absent)
+            }
+        };
+        let mut seen = BTreeSet::new();
+        let mut history = History::new(before, revision, revision);
+        history.extend(keys.iter().filter(|key| !is_reserved(key) && seen.insert(*key)).map(change));
+        self.0.history = history;
     }
 
     /// Returns the store.
