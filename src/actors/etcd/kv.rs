@@ -1,5 +1,7 @@
-//! Reads and changes of keys. `lists` sends the ranges that may have many records.
+//! Reads and changes of keys. `lists` sends the ranges that may have many records, and `estimate` finds the memory for
+//! those in a transaction.
 
+mod estimate;
 mod lists;
 
 use std::sync::atomic::Ordering;
@@ -65,17 +67,21 @@ impl<'a> Pages<'a> {
 
     /// Returns the next page, with the current revision.
     pub(super) async fn next(&mut self) -> Result<Option<(Page, Revision)>, Status> {
+        self.next_within(range::one_page).await
+    }
+
+    async fn next_within(&mut self, limit: fn(&Op) -> Op) -> Result<Option<(Page, Revision)>, Status> {
         let Some(op) = self.next.take() else { return Ok(None) };
         let local = match self.local_from {
-            Some(least) => Box::pin(self.client.read_locally(range::one_page(&op), least)).await,
+            Some(least) => Box::pin(self.client.read_locally(limit(&op), least)).await,
             None => None,
         };
         self.is_remote |= self.local_from.is_some() && local.is_none();
         let Reply { revision, result } = match local {
             Some(reply) => reply,
-            None if self.is_own => Box::pin(self.client.read_stale(range::one_page(&op))).await?,
-            None if self.is_local => Box::pin(self.client.read_newest(range::one_page(&op))).await?,
-            None => self.client.read(range::one_page(&op)).await?,
+            None if self.is_own => Box::pin(self.client.read_stale(limit(&op))).await?,
+            None if self.is_local => Box::pin(self.client.read_newest(limit(&op))).await?,
+            None => self.client.read(limit(&op)).await?,
         };
         let page = Page::try_from(result)?;
         self.next = range::next_page(&op, &page.records, page.more, revision);

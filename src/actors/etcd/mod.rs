@@ -80,9 +80,6 @@ use crate::net::wait::Unfinished;
 /// The time that a request to the store may take, as in etcd. A change of the leader takes much less.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// The memory for the records of one reply of the store, if they are short.
-const RANGES_BYTES: usize = 16 << 20;
-
 /// How long a call waits for a clerk before it has it started again. Its supervisor may have restarted meanwhile.
 const CLERK_TIMEOUT: Duration = Duration::from_millis(250);
 
@@ -370,13 +367,14 @@ impl<'a> CallContext<'a> {
     fn unary_with_ranges<Q: Message + Default + 'a, A: Message + 'a>(
         self,
         Channel { mut requests, responses }: Channel,
-        has_ranges: fn(&Q) -> bool,
+        lists_of: fn(&Keyspace, &Q) -> Vec<Op>,
         handle: impl AsyncFnOnce(Q) -> Result<A, Status> + 'a,
     ) -> LocalBoxFuture<'a, Result<(), Status>> {
         Box::pin(async move {
             let request = requests.only().await?;
-            if has_ranges(&request) {
-                let bytes = RANGES_BYTES.min(self.gateway.spec.memory.pages.limit() / 2);
+            let lists = lists_of(self.keys, &request);
+            if !lists.is_empty() {
+                let bytes = Box::pin(self.memory_for(lists, &responses)).await?;
                 return Box::pin(responses.send_ranges(bytes, handle(request))).await;
             }
             responses.send(&handle(request).await?).await
@@ -390,11 +388,9 @@ impl<'a> CallContext<'a> {
             Method::RangeStream => Box::pin(self.range_stream(channel)),
             Method::Put => unary(channel, move |request| self.put(request)),
             Method::DeleteRange => {
-                self.unary_with_ranges(channel, txn::returns_range, move |request| self.delete(request))
+                self.unary_with_ranges(channel, txn::lists_of_delete, move |request| self.delete(request))
             }
-            Method::Txn => {
-                self.unary_with_ranges(channel, txn::returns_ranges, move |request| self.txn(request))
-            }
+            Method::Txn => self.unary_with_ranges(channel, txn::lists, move |request| self.txn(request)),
             Method::Compact => unary(channel, move |request| self.compact(request)),
             Method::Watch => Box::pin(self.watch(channel)),
             Method::LeaseGrant => unary(channel, move |request| self.grant(request)),

@@ -5,6 +5,7 @@ use base64::prelude::BASE64_STANDARD;
 use common::wait::wait_until;
 use common::{Cluster, quorate, run};
 use futures_util::future::join_all;
+use quorate::logic::kv::op::Op;
 use serde_json::json;
 
 use super::client::{Etcd, number, put, range, text, with};
@@ -111,4 +112,28 @@ async fn many_listers_are_all_served() {
     };
     let (pages, _) = tokio::join!(join_all((0..30).map(list)), etcd.call("kv/put", put("small", "")));
     assert!(pages.iter().flatten().all(|page| number(&page["count"]) == KEYS as i64));
+}
+
+#[tokio::test]
+async fn lists_around_the_size_of_the_first_read_are_complete_beside_compactions() {
+    let (cluster, etcd, _port) = single_node("").await;
+    let puts = (0..200).map(|key| Op::put(format!("k{key:03}"), ""));
+    cluster.client().await.batch(puts.collect()).await.expect("written");
+    let compact = async {
+        loop {
+            let revision = &etcd.call("kv/put", put("other", "")).await["header"]["revision"];
+            etcd.call("kv/compaction", json!({"revision": revision})).await;
+        }
+    };
+    let lists = [127, 128, 129, 199, 200].map(async |limit| {
+        for _ in 0..20 {
+            let list = etcd.call("kv/range", with(range("k", "l"), json!({"limit": limit}))).await;
+            let found = (list["kvs"].as_array().map(Vec::len), list["more"] == true, number(&list["count"]));
+            assert_eq!(found, (Some(limit), limit < 200, 200));
+        }
+    });
+    tokio::select! {
+        _ = join_all(lists) => {}
+        () = compact => {}
+    }
 }

@@ -11,12 +11,24 @@ use super::status::Status;
 const PAGE_RECORDS: u32 = 4096;
 const RECORD_BYTES: usize = 384;
 
+/// The limits of a short range, and the memory in which it can be read and encoded.
+const SHORT_RECORDS: u32 = 128;
+const SHORT_BYTES: u32 = 64 << 10;
+pub const SHORT_MEMORY: usize = SHORT_RECORDS as usize * RECORD_BYTES + SHORT_BYTES as usize;
+
 /// The result of one selection.
 #[derive(Debug)]
 pub struct Page {
     pub records: Vec<Record>,
     pub more: bool,
     pub count: u64,
+}
+
+impl Page {
+    /// Returns the memory in which these records can be read and encoded.
+    pub fn memory(&self) -> usize {
+        self.records.iter().map(|record| record.payload() + RECORD_BYTES).sum()
+    }
 }
 
 impl TryFrom<OpResult> for Page {
@@ -103,6 +115,16 @@ pub fn one_page(op: &Op) -> Op {
     let mut op = op.clone();
     if let Op::Select(select) = &mut op {
         select.range.max_keys = page_records(select);
+    }
+    op
+}
+
+/// Returns the read for a page that has all records of a short range. Its first record may have any size.
+pub fn short_page(op: &Op) -> Op {
+    let mut op = op.clone();
+    if let Op::Select(select) = &mut op {
+        select.range.max_keys = page_records(select).min(SHORT_RECORDS);
+        select.range.max_bytes = SHORT_BYTES;
     }
     op
 }

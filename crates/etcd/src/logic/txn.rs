@@ -79,19 +79,25 @@ pub fn check_conditions(
     nested.try_for_each(|nested| check_conditions(keys, nested, check))
 }
 
-/// Whether the result of a transaction may have many records.
-pub fn returns_ranges(request: &TxnRequest) -> bool {
-    request.success.iter().chain(&request.failure).any(|op| match operation(op) {
-        Ok(Operation::Range(range)) => !range.range_end.is_empty() && !range.count_only && range.limit != 1,
-        Ok(Operation::DeleteRange(delete)) => returns_range(delete),
-        Ok(Operation::Txn(nested)) => returns_ranges(nested),
-        Ok(Operation::Put(_)) | Err(_) => false,
-    })
+/// Returns the reads in both branches of a transaction that may have many records.
+pub fn lists(keys: &Keyspace, request: &TxnRequest) -> Vec<Op> {
+    let of_op = |op| match operation(op) {
+        Ok(Operation::Range(range))
+            if !range.range_end.is_empty() && !range.count_only && range.limit != 1 =>
+        {
+            Vec::from_iter(range::translate(keys, range).ok())
+        }
+        Ok(Operation::DeleteRange(delete)) => lists_of_delete(keys, delete),
+        Ok(Operation::Txn(nested)) => lists(keys, nested),
+        _ => Vec::new(),
+    };
+    request.success.iter().chain(&request.failure).flat_map(of_op).collect()
 }
 
-/// Whether the result of a deletion may have many records.
-pub fn returns_range(delete: &DeleteRangeRequest) -> bool {
-    delete.prev_kv && !delete.range_end.is_empty()
+/// Like [`lists`], for a deletion.
+pub fn lists_of_delete(keys: &Keyspace, delete: &DeleteRangeRequest) -> Vec<Op> {
+    let list = || Op::Select(Box::new(keys.range(&delete.key, &delete.range_end).into()));
+    Vec::from_iter((delete.prev_kv && !delete.range_end.is_empty()).then(list))
 }
 
 fn operation(op: &RequestOp) -> Result<&Operation, Status> {

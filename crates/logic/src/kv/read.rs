@@ -30,12 +30,18 @@ impl Machine {
     /// [`KvError::Malformed`] if the operation is not a read. [`KvError::Compacted`] or [`KvError::FutureRevision`] if
     /// the history does not have its revision.
     pub fn read(&self, op: &Op) -> Outcome {
-        self.read_within(op, u64::MAX).expect("no read takes that long")
+        self.read_within(op, u64::MAX).expect("no read takes that long").0
     }
 
     /// Like [`read`](Self::read), but returns `None` for a selection that would block the thread for long. Execute that
     /// on a [frozen copy](super::Frozen::select), on another thread.
     pub fn read_quickly(&self, op: &Op) -> Option<Outcome> {
+        Some(self.read_with_steps(op)?.0)
+    }
+
+    /// Like [`read_quickly`](Self::read_quickly). Also returns how many keys and changes a selection has looked at.
+    #[doc(hidden)]
+    pub fn read_with_steps(&self, op: &Op) -> Option<(Outcome, u64)> {
         self.read_within(op, QUICK_STEPS)
     }
 
@@ -49,7 +55,8 @@ impl Machine {
         self.rows.map().prefetch(keys);
     }
 
-    fn read_within(&self, op: &Op, steps: u64) -> Option<Outcome> {
+    fn read_within(&self, op: &Op, steps: u64) -> Option<(Outcome, u64)> {
+        let mut used = 0;
         let result = match op {
             _ if self.state.last_load.is_closed() && !op.passes_load() => Err(KvError::Loading),
             _ if let Some(successor) = self.successor.as_ref().filter(|_| !op.passes_load()) => {
@@ -61,7 +68,10 @@ impl Machine {
                 return None;
             }
             Op::Select(select) => match self.source().select(select, steps) {
-                Ok((result, _)) => Ok(result),
+                Ok((result, steps)) => {
+                    used = steps;
+                    Ok(result)
+                }
                 Err(Stop::Rejected(error)) => Err(error),
                 Err(Stop::TooLong) => return None,
             },
@@ -72,7 +82,7 @@ impl Machine {
             Op::Moment { .. } => Err(KvError::Malformed("a moment must be part of a transaction".to_owned())),
             _ => Err(KvError::Malformed("the operation is not a read".to_owned())),
         };
-        Some(result.map(|result| Reply { revision: self.state.revision, result }))
+        Some((result.map(|result| Reply { revision: self.state.revision, result }), used))
     }
 
     pub(super) fn source(&self) -> Source<'_> {

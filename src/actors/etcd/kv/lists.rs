@@ -11,7 +11,7 @@ use super::Pages;
 use crate::actors::etcd::Channel;
 use crate::logic::etcd::framing;
 use crate::logic::etcd::proto::RangeResponse;
-use crate::logic::etcd::range::Page;
+use crate::logic::etcd::range::{self, Page, SHORT_MEMORY};
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::kv::op::{Op, Order, Revision};
 use crate::net::budget::Share;
@@ -54,18 +54,15 @@ impl<'a> Encoded<'a> {
         memory.set(bytes.len());
         Encoded { bytes, memory, more: page.more, again, rest }
     }
-
-    /// Reads the first page, and returns it with the fields that describe the whole range.
-    async fn first(mut pages: Pages<'a>, memory: Share) -> Result<(Self, RangeResponse), Status> {
-        let again = pages.clone();
-        let (page, revision) = pages.next().await?.expect("there is a first page");
-        let header = pages.client.header(revision);
-        let response = RangeResponse { header, kvs: Vec::new(), more: page.more, count: page.count as i64 };
-        Ok((Encoded::new(page, memory, again.at(revision), pages), response))
-    }
 }
 
 impl Pages<'_> {
+    /// Returns the fields that describe the whole range, given its first page.
+    fn describe(&self, page: &Page, revision: Revision) -> RangeResponse {
+        let header = self.client.header(revision);
+        RangeResponse { header, kvs: Vec::new(), more: page.more, count: page.count as i64 }
+    }
+
     /// Makes the read of a first page repeatable, given the revision of its reply.
     fn at(mut self, revision: Revision) -> Self {
         if let Some(Op::Select(select)) = &mut self.next {
@@ -93,13 +90,50 @@ impl<'a> List<'a> {
         List { channel, reading_bytes, kept: VecDeque::new() }
     }
 
-    /// Sends each page as a response. Only the last has the fields that describe the whole range.
-    pub(super) async fn stream(mut self, mut pages: Pages<'a>) -> Result<(), Status> {
-        let memory = self.channel.responses.reserve_for_pages(self.reading_bytes).await?;
-        if memory.budget().is_short() {
+    /// Reads the first page. Also returns the fields that describe the whole range, and the memory for further pages.
+    ///
+    /// The first read waits for the leader, so it takes little memory. If the range proves to be longer, the replica of
+    /// this node reads a full page at the same revision.
+    async fn first(
+        &self,
+        mut pages: Pages<'a>,
+        is_stream: bool,
+    ) -> Result<(Encoded<'a>, RangeResponse, Share), Status> {
+        let responses = &self.channel.responses;
+        let memory = responses.reserve_for_pages(SHORT_MEMORY).await?;
+        let mut rest = pages.clone();
+        let (page, revision) = rest.next_within(range::short_page).await?.expect("there is a first page");
+        let mut response = pages.describe(&page, revision);
+        if rest.next.is_none() && page.memory() <= SHORT_MEMORY {
+            let reading = memory.another();
+            return Ok((Encoded::new(page, memory, pages.at(revision), rest), response, reading));
+        }
+        drop((page, memory));
+
+        let reading = responses.reserve_for_pages(self.reading_bytes).await?;
+        if is_stream && reading.budget().is_short() {
             pages.resize(|_| LEAST_PAGE_BYTES);
         }
-        let (first, mut response) = Encoded::first(pages, memory).await?;
+        let mut again = pages.clone().at(revision);
+        rest = again.clone();
+        let page = match rest.next().await {
+            // No compaction may fail a range that fits one page.
+            Err(status) if status == Status::COMPACTED => {
+                rest = pages.clone();
+                let (page, revision) = rest.next().await?.expect("there is a first page");
+                response = pages.describe(&page, revision);
+                again = pages.at(revision);
+                page
+            }
+            read => read?.expect("there is a first page").0,
+        };
+        response.more = page.more;
+        Ok((Encoded::new(page, reading.another(), again, rest), response, reading))
+    }
+
+    /// Sends each page as a response. Only the last has the fields that describe the whole range.
+    pub(super) async fn stream(mut self, pages: Pages<'a>) -> Result<(), Status> {
+        let (first, mut response, _) = self.first(pages, true).await?;
         let mut next = Some(first);
         while let Some(page) = next {
             response.more = page.more;
@@ -116,8 +150,7 @@ impl<'a> List<'a> {
 
     /// Sends all pages as one response.
     pub(super) async fn whole(self, pages: Pages<'a>) -> Result<(), Status> {
-        let reading = self.channel.responses.reserve_for_pages(self.reading_bytes).await?;
-        let (first, response) = Encoded::first(pages, reading.another()).await?;
+        let (first, response, reading) = self.first(pages, false).await?;
         let sent = self.send_whole(first, response, reading).await;
         sent.map_err(|status| if status == Status::COMPACTED { OVERTAKEN } else { status })
     }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use actix::prelude::*;
 use parking_lot::Mutex;
 
-use super::{ANSWER_SLICE, Applier, SEARCH_OVERHEAD, answer_bytes};
+use super::{ANSWER_SLICE, Applier, answer_bytes};
 use crate::actors::common::caller::Caller;
 use crate::logic::ids::Index;
 use crate::logic::kv::Sortings;
@@ -18,6 +18,10 @@ use crate::messages::reads::{Scan, Scans};
 
 /// The maximum number of scans in each queue: 16 connections with 1024 unanswered requests each.
 const MAX_QUEUED: usize = 16 * 1024;
+
+/// What a scan, and each key or change that it looks at, count for in a slice of answers, in bytes.
+const SCAN_OVERHEAD: usize = ANSWER_SLICE / 64;
+const STEP_OVERHEAD: usize = 64;
 
 /// The scans of a replica.
 #[derive(Default)]
@@ -108,18 +112,18 @@ impl Applier {
         }
         let ScanQueues { short, long, slow, .. } = &mut self.scans;
         let machine = &self.state.machine;
-        // A scan may have looked at far more than it returns.
-        for (queue, overhead) in [(short, SEARCH_OVERHEAD), (long, 4 * SEARCH_OVERHEAD)] {
+        for queue in [short, long] {
             let mut bytes = 0;
             while bytes < ANSWER_SLICE
                 && let Some(scan) = queue.pop()
             {
                 let Some(scan) = self.reporter.unless_blocked(scan, machine) else { continue };
-                let Some(outcome) = machine.read_quickly(&scan.op) else {
+                let Some((outcome, steps)) = machine.read_with_steps(&scan.op) else {
                     slow.push(scan);
                     break;
                 };
-                bytes += overhead + outcome.as_ref().map_or(0, answer_bytes);
+                bytes +=
+                    SCAN_OVERHEAD + steps as usize * STEP_OVERHEAD + outcome.as_ref().map_or(0, answer_bytes);
                 answer(scan, outcome, machine.stats().time_ms);
             }
         }
