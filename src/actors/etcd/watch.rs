@@ -34,6 +34,9 @@ const REQUEST_BYTES_PER_TURN: usize = 32 << 10;
 /// The number of deliveries that a stream takes before it looks for anything else.
 const DELIVERIES_PER_TURN: usize = 32;
 
+/// The size of a page of events for a client that keeps a whole message in memory while it does not read.
+const JOINED_PAGE_BYTES: u32 = 128 << 10;
+
 struct Stream<'a> {
     client: CallContext<'a>,
     subscriber: Subscriber,
@@ -233,7 +236,10 @@ impl Stream<'_> {
     }
 
     fn create(&mut self, request: &WatchCreateRequest, current: Revision) -> Result<i64, String> {
-        let changes = watch::cursor(self.client.keys, request, current);
+        let mut changes = watch::cursor(self.client.keys, request, current);
+        if self.responses.joins_messages() {
+            changes.max_bytes = JOINED_PAGE_BYTES;
+        }
         self.check(&changes)?;
         let needed = self.watchers.bytes() + watch::footprint(&changes);
         self.memory.resize(needed).map_err(|refusal| Status::from(refusal).message.into_owned())?;

@@ -344,7 +344,7 @@ impl Connection {
             ));
         }
         health::respond(&spec.service, &head).unwrap_or_else(|| match start(true) {
-            Ok((method, running)) => json::respond(method, running).boxed_local(),
+            Ok((method, running)) => json::respond(method, head.version, running).boxed_local(),
             Err(status) => ready(json::refuse(&status)),
         })
     }

@@ -4,6 +4,7 @@
 //! back its memory, or end.
 
 use std::cell::{Cell, RefCell};
+use std::collections::VecDeque;
 use std::pin::Pin;
 use std::rc::Rc;
 use std::task::{Context, Poll, Waker};
@@ -37,6 +38,10 @@ pub(super) struct Flow {
     /// What the call sends in its next turn. It is a copy, because a slice would keep a whole page in memory.
     outbox: RefCell<Vec<u8>>,
     room: Cell<usize>,
+    /// Whether each message must be one chunk of HTTP/1.
+    pub(super) joins_messages: Cell<bool>,
+    /// The lengths of the next chunks. Any other chunk is collected in memory.
+    pub(super) announced: RefCell<VecDeque<usize>>,
     /// The sender, while it waits for room.
     sender: Cell<Option<Waker>>,
 }
@@ -120,6 +125,8 @@ impl Running {
             result: Cell::default(),
             outbox: RefCell::default(),
             room: Cell::new(ASSUMED_BYTES),
+            joins_messages: Cell::new(false),
+            announced: RefCell::default(),
             sender: Cell::default(),
         });
         flow.work.replace(Some(work(flow.clone())));

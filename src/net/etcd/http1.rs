@@ -7,14 +7,17 @@ use std::pin::pin;
 use std::rc::{Rc, Weak};
 use std::task::{Poll, ready};
 
+use bytes::Bytes;
 use futures_util::{FutureExt, StreamExt, stream};
 use hyper::Request;
+use hyper::body::Frame;
 use hyper::server::conn::http1::Builder;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
 
 use super::backlog::Backlog;
 use super::body::Body;
+use super::chunks::ChunkWriter;
 use super::connection::{Fault, IDLE_TIMEOUT, Io, Respond};
 use super::flow::{Flow, TURN_BYTES};
 use super::incoming::Incoming;
@@ -30,12 +33,14 @@ pub(super) async fn serve(
     backlog: &Rc<Backlog>,
     stop: &Stop,
 ) -> Result<(), Fault> {
+    let (reader, writer) = io.into_inner();
+    let writer = &ChunkWriter::new(writer);
     let current = &RefCell::new(Weak::<Flow>::new());
     let service = service_fn(|request: Request<hyper::body::Incoming>| {
         let (head, body) = request.into_parts();
         respond(head, Incoming::Http1(body)).map(move |response| {
             current.replace(response.body().flow().map(Rc::downgrade).unwrap_or_default());
-            Ok::<_, Infallible>(response.map(|body| paced(body, backlog.clone())))
+            Ok::<_, Infallible>(response.map(|body| paced(body, backlog.clone(), writer.clone())))
         })
     });
     let mut connection = pin!(
@@ -45,7 +50,7 @@ pub(super) async fn serve(
             // Otherwise hyper copies a response into a buffer that counts for no budget, and keeps that.
             .writev(true)
             .max_buf_size(BUFFER_BYTES)
-            .serve_connection(TokioIo::new(io), service)
+            .serve_connection(TokioIo::new(tokio::io::join(reader, writer.clone())), service)
     );
     let mut stopping = pin!(stop.begun().fuse());
     let ended = poll_fn(|cx| {
@@ -69,22 +74,32 @@ pub(super) async fn serve(
 }
 
 /// Returns a body whose call has room only while hyper asks for a frame, and whose frames count until they are sent.
-fn paced(body: Body, backlog: Rc<Backlog>) -> Body {
+fn paced(body: Body, backlog: Rc<Backlog>, writer: ChunkWriter) -> Body {
     let (mut frames, flow) = match body {
         Body::Whole(bytes) => return Body::Whole(backlog.charge(bytes)),
         Body::Frames(frames, flow) => (frames, flow),
     };
-    let set_room = move |bytes| {
-        if let Some(flow) = &flow {
-            flow.set_room(bytes);
-        }
-    };
-    set_room(0);
+    let charge = move |frame: Frame<Bytes>| frame.map_data(|data| backlog.charge(data));
+    let Some(flow) = flow else { return Body::of(frames.map(charge), None) };
+    flow.set_room(0);
     let frames = stream::poll_fn(move |cx| {
-        set_room(TURN_BYTES);
-        let frame = ready!(frames.poll_next_unpin(cx));
-        set_room(0);
-        Poll::Ready(frame.map(|frame| frame.map_data(|data| backlog.charge(data))))
+        if !writer.is_ready() {
+            return Poll::Pending;
+        }
+        flow.set_room(TURN_BYTES);
+        let frame = ready!(frames.poll_next_unpin(cx)).map(&charge);
+        flow.set_room(0);
+        let mut announced = flow.announced.borrow_mut();
+        let (Some(length), Some(piece)) = (announced.front(), frame.as_ref().and_then(Frame::data_ref))
+        else {
+            return Poll::Ready(frame);
+        };
+        if writer.push(*length, piece.clone()) {
+            announced.pop_front();
+        }
+        // hyper flushes in its next turn.
+        cx.waker().wake_by_ref();
+        Poll::Pending
     });
     Body::of(frames, None)
 }

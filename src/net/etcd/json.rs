@@ -2,8 +2,8 @@
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use hyper::Response;
 use hyper::body::Frame;
+use hyper::{Response, Version};
 use serde_json::{Value, json};
 
 use super::body::Body;
@@ -25,12 +25,23 @@ struct Messages {
 }
 
 impl Messages {
-    /// Returns the next piece of text.
+    /// Returns the text of the next frame.
     async fn next(&mut self) -> Result<Option<Bytes>, Status> {
+        let Some(mut text) = self.next_piece().await? else { return Ok(None) };
+        let flow = &self.running.flow;
+        let collects = flow.joins_messages.get() && flow.announced.borrow().is_empty();
+        while collects && self.transcoder.is_within_message() {
+            let Some(piece) = self.next_piece().await? else { return Ok(None) };
+            text += &piece;
+        }
+        Ok(Some(text.into()))
+    }
+
+    async fn next_piece(&mut self) -> Result<Option<String>, Status> {
         loop {
             if let Some(text) = self.transcoder.pop()? {
                 self.share.set(self.transcoder.buffered());
-                return Ok(Some(text.into()));
+                return Ok(Some(text));
             }
             match self.transcoder.buffered() {
                 // It is there as bytes, decoded, and as text.
@@ -43,8 +54,10 @@ impl Messages {
     }
 }
 
-pub(super) async fn respond(method: Method, running: Running) -> Response<Body> {
+pub(super) async fn respond(method: Method, version: Version, running: Running) -> Response<Body> {
     let flow = running.flow.clone();
+    // etcd sends each message of a stream as one chunk, and clients such as etcd3gw parse each chunk by itself.
+    flow.joins_messages.set(version == Version::HTTP_11 && method.is_stream() && !method.is_download());
     let share = flow.backlog.memory.responses.share();
     let mut messages = Messages { running, transcoder: Transcoder::new(method), share };
     let first = match messages.next().await {
@@ -61,7 +74,10 @@ pub(super) async fn respond(method: Method, running: Running) -> Response<Body> 
             Ok(line) => (line?, Some(messages)),
             // No client can take the rest for a whole object.
             Err(_) if messages.transcoder.is_within_message() => return None,
-            Err(status) => (last_line(&status), None),
+            Err(status) => {
+                messages.running.flow.announced.take();
+                (last_line(&status), None)
+            }
         })
     });
     Body::of(stream::iter([first]).chain(rest).map(Frame::data), Some(flow)).respond(200, MEDIA_TYPE)

@@ -6,12 +6,13 @@
 //!   `corked`: joins its writes. `http1`, `http2`: the two versions of HTTP. `stop`: ends connections in order.
 //! * `incoming`: the body of a request. `health`: the probes. `exposition`: the page `/metrics`.
 //! * `grpc`, `json`: the two protocols. `body`: the body of a response. `metrics`: counts the calls.
-//! * `rules`: the hosts and protocols that the operator allows.
+//! * `chunks`: long chunks of HTTP/1. `rules`: the hosts and protocols that the operator allows.
 //! * `client`: the other direction, for the import from a real etcd.
 
 mod backlog;
 mod body;
 mod call;
+mod chunks;
 mod client;
 mod connection;
 mod corked;

@@ -59,6 +59,16 @@ impl Responses {
         &self.0.backlog.memory
     }
 
+    /// Whether each message is one chunk of JSON. It is collected in memory, unless it is [announced](Self::announce).
+    pub(crate) fn joins_messages(&self) -> bool {
+        self.0.joins_messages.get()
+    }
+
+    /// Tells the lengths of the next messages in JSON. The call must have been [ready](Self::ready) since its last one.
+    pub(crate) fn announce(&self, lengths: impl Iterator<Item = usize>) {
+        self.0.announced.borrow_mut().extend(lengths);
+    }
+
     pub(crate) async fn send(&self, response: &impl Message) -> Result<(), Status> {
         let encode = |out: &mut Vec<u8>| response.encode(out).expect("the buffer grows");
         self.send_with(response.encoded_len(), &encode).await

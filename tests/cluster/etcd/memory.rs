@@ -1,5 +1,6 @@
 //! A node stays within `node.max_memory_bytes`, whatever its clients do.
 
+mod chunks;
 mod slow_readers;
 
 use std::cell::Cell;
@@ -8,11 +9,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use common::Cluster;
 use common::wait::wait_until;
-use futures_util::future::join_all;
+use futures_util::future::{join_all, select_all};
 use http_body_util::BodyExt;
 use prost::Message;
 use quorate::logic::ids::NodeId;
 use quorate::logic::kv::op::Op;
+use quorate::messages::admin::Chaos;
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
@@ -200,4 +202,28 @@ async fn watchers_beyond_the_memory_are_refused_and_other_calls_and_watchers_go_
     }
     etcd.call("kv/put", put("k", "")).await;
     stream.events(1).await;
+}
+
+#[tokio::test]
+async fn short_ranges_do_not_wait_for_each_others_rounds_of_raft() {
+    const CALLS: u64 = 64;
+    let settings = format!("{LIMIT}\n[chaos]\nenabled = true");
+    let (cluster, etcd, _port) = single_node(&settings).await;
+    let native = cluster.client().await;
+    etcd.call("kv/put", put("key", "")).await;
+    let last_index = async || native.status(NodeId(1)).await.expect("it answers").shards[0].last;
+    let before = last_index().await;
+    native.chaos(NodeId(1), Chaos::DiskHang { ms: 60_000 }).await.expect("injected");
+    let calls = (0..CALLS).map(|number| match number % 2 {
+        0 => etcd.try_call("kv/txn", json!({"success": [{"request_range": range("k", "l")}]})),
+        _ => etcd.try_call("kv/deleterange", with(range("k", "l"), json!({"prev_kv": true}))),
+    });
+    let meanwhile = async {
+        wait_until("all calls are in the log", async || last_index().await >= before + CALLS).await;
+        etcd.keys(range("k", "l")).await
+    };
+    tokio::select! {
+        (ended, ..) = select_all(calls.map(Box::pin)) => panic!("a call has ended before all have begun: {ended:?}"),
+        listed = meanwhile => assert_eq!(listed, ["key"]),
+    }
 }

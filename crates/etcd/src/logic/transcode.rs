@@ -4,7 +4,7 @@
 //! Any run of whole fields of a message is a message, too. The elements of its list continue the list so far, and its
 //! other fields are kept until their place in the text is reached.
 
-use bytes::{Buf, BytesMut};
+use bytes::{Buf, Bytes, BytesMut};
 
 use super::framing::{PREFIX, next_field};
 use super::json::{Field, Fields, object};
@@ -16,6 +16,10 @@ const PIECE_BYTES: usize = 128 << 10;
 
 /// The size limit of one field, such as the result of an operation in a transaction.
 const MAX_FIELD_BYTES: usize = 32 << 20;
+
+/// What encloses each message of a stream.
+const BEFORE_RESULT: &str = "{\"result\":";
+const AFTER_RESULT: &str = "}\n";
 
 /// Turns responses in the framing of gRPC into one object, or into a line for each.
 pub struct Transcoder {
@@ -70,7 +74,7 @@ impl Transcoder {
             // An idle stream must not keep the memory of its largest message.
             self.buffer = BytesMut::new();
         }
-        let (before, after) = if self.method.is_stream() { ("{\"result\":", "}\n") } else { ("", "") };
+        let (before, after) = if self.method.is_stream() { (BEFORE_RESULT, AFTER_RESULT) } else { ("", "") };
         if self.open.is_none() && length == left {
             return Ok(Some([before, &object(fields), after].concat()));
         }
@@ -118,6 +122,19 @@ impl Open {
         }
         *text += &format!("\"{}\":[", list.1);
     }
+}
+
+/// Returns the length in JSON of these events of a `WatchResponse`, with one comma for each.
+pub fn events_length(encoded: &[Bytes]) -> usize {
+    let fields = Method::Watch.response_to_json(encoded.concat().into());
+    // The list has two brackets, and one comma less.
+    fields.values().map(|list| list.len() - 1).sum()
+}
+
+/// Returns the length of the line for a `WatchResponse`, given its framed other fields and its [`events_length`].
+pub fn line_length(beginning: &Bytes, events: usize) -> usize {
+    let others = object(Method::Watch.response_to_json(beginning.slice(PREFIX..)));
+    BEFORE_RESULT.len() + others.len() + "\"events\":[]".len() + events + AFTER_RESULT.len()
 }
 
 /// Returns the length of the whole fields at the beginning of an incomplete message; 0 if it is worth waiting for more.

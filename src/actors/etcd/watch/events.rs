@@ -14,6 +14,7 @@ use crate::actors::shard::watching::{Page, Span, Subscribe};
 use crate::logic::etcd::framing;
 use crate::logic::etcd::proto::ResponseHeader;
 use crate::logic::etcd::status::{Code, Status};
+use crate::logic::etcd::transcode;
 use crate::logic::etcd::watch::{EncodedEvents, Parts, Watcher};
 use crate::logic::kv::op::{Changes, Event, KvError, OpResult, Reply, Revision};
 use crate::net::budget::Share;
@@ -128,6 +129,11 @@ impl Stream<'_> {
         let mut pages = Vec::new();
         let mut lengths = Vec::new();
         let mut open = Parts::default();
+        // The same in JSON, if the connection needs them.
+        let joins = self.responses.joins_messages();
+        let in_json = |events: &Parts| if joins { transcode::events_length(&events.parts) } else { 0 };
+        let mut json_lengths = Vec::new();
+        let mut open_json = 0;
         while cursor.after < revision {
             let from = cursor.clone();
             let events = match self.next_page(number, &mut cursor).await? {
@@ -140,10 +146,13 @@ impl Stream<'_> {
             let watcher = self.watcher(number);
             let length = watcher.measure(&spec.keys, &events, revision);
             pages.push((from, length));
-            if watcher.accepts_fragments {
+            if watcher.accepts_fragments || joins {
                 let events = EncodedEvents::new(&spec.keys, &events);
-                let full = watcher.collect(&events, revision, &mut open, spec.max_request_bytes);
-                lengths.extend(full.iter().map(|fragment| fragment.length));
+                for full in watcher.collect(&events, revision, &mut open, spec.max_request_bytes) {
+                    lengths.push(full.length);
+                    json_lengths.push(std::mem::take(&mut open_json) + in_json(&full));
+                }
+                open_json += in_json(&open);
                 open.parts.clear();
             } else {
                 open.length += length;
@@ -152,6 +161,12 @@ impl Stream<'_> {
         drop(memory);
         lengths.push(open.length);
         let beginnings = self.beginnings(number, &self.client.gateway.header(revision), &lengths)?;
+        if joins && open.length > 0 {
+            json_lengths.push(open_json);
+            let fragments = beginnings.values().zip(json_lengths);
+            self.responses
+                .announce(fragments.map(|(beginning, events)| transcode::line_length(beginning, events)));
+        }
         let mut offset = 0;
         for (from, length) in pages.into_iter().filter(|(_, length)| *length > 0) {
             let mut taken = Taken::default();

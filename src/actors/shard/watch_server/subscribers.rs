@@ -24,7 +24,8 @@ impl WatchServer {
             // It has subscribed to an earlier incarnation, and is about to notice.
             _ if !self.inboxes.contains_key(&id) => {}
             Subscribe::Start { number, changes, origin } => {
-                let changes = Changes { max_bytes: PAGE_BYTES, ..changes };
+                let max_bytes = if changes.max_bytes == 0 { PAGE_BYTES } else { changes.max_bytes };
+                let changes = Changes { max_bytes, ..changes };
                 // A scan would get past a compaction with the help of a copy, and a mirror knows of no compaction.
                 let is_compacted = polls.journal().is_some_and(|journal| changes.after < journal.floor());
                 let must_read = origin == Origin::Client && (is_compacted || self.spec.is_mirror);
