@@ -2,6 +2,7 @@
 //!
 //! A renewal is sent at once if no other one of its user and shard is in flight. Otherwise it waits for that round, and
 //! shares the next one with all that have arrived in the meantime. So a sync of the disk renews any number of leases.
+//! A slow round delays the next one only briefly, so that rounds overlap if the replicas are far apart.
 //!
 //! All state belongs to callers that wait. When the renewer crashes, their reply channels close.
 
@@ -24,6 +25,8 @@ use crate::messages::clerk::{Invoke, InvokeAs, Renew};
 
 /// The longest time for which a round delays the next one. A caller learns of its timeout at most this much too late.
 const PATIENCE: Duration = Duration::from_millis(100);
+/// That delay for each round in flight, which keeps their number small while the shard has no leader.
+const DELAY_PER_ROUND: Duration = Duration::from_millis(2);
 /// How long renewals are sent singly after the cluster has refused a joint one.
 const SINGLY_FOR: Duration = Duration::from_secs(1);
 /// The number of commands of a round that are in flight together.
@@ -56,6 +59,7 @@ pub(crate) struct Renewer {
     /// A queue exists while a round delays it.
     queues: BTreeMap<QueueId, Queue>,
     rounds: u64,
+    in_flight: u32,
     singly_until: Option<Instant>,
     fair: Fair,
 }
@@ -65,6 +69,7 @@ impl Renewer {
         Renewer {
             queues: BTreeMap::new(),
             rounds: 0,
+            in_flight: 0,
             singly_until: None,
             fair: Fair::every(MESSAGES_PER_TURN),
         }
@@ -87,9 +92,12 @@ impl Renewer {
         let is_joint = self.singly_until.is_none_or(|until| until <= Instant::now());
         let (round, waiters) = Round::take(&mut queue.waiting, is_joint);
         let delayed = id.clone();
-        let timer = ctx.run_later(PATIENCE, move |renewer, ctx| renewer.start_round(delayed, number, ctx));
+        self.in_flight += 1;
+        let delay = PATIENCE.min(DELAY_PER_ROUND * self.in_flight);
+        let timer = ctx.run_later(delay, move |renewer, ctx| renewer.start_round(delayed, number, ctx));
         ctx.spawn(run(round, waiters).into_actor(self).map(move |failed, renewer, ctx| {
             ctx.cancel_future(timer);
+            renewer.in_flight -= 1;
             if let Some((waiters, error)) = failed {
                 renewer.retry_or_fail(&id, waiters, &error, is_joint);
             }
@@ -281,7 +289,7 @@ mod tests {
         with_rig(async |mut rig| {
             let (_stuck, hasty, patient) = (rig.renew("", 1, 60), rig.renew("", 2, 1), rig.renew("", 3, 60));
             let (_unanswered, both) = (rig.joint(&[1]).await, rig.joint(&[2, 3]).await);
-            assert_eq!(both.deadline, Some(Duration::from_secs(1) - PATIENCE));
+            assert_eq!(both.deadline, Some(Duration::from_secs(1) - DELAY_PER_ROUND));
             sleep(Duration::from_secs(1)).await;
             let timeout = ClerkError::Timeout { maybe: true, cause: "no leader".to_owned() };
             both.reply.send(Err(timeout.clone())).expect("the renewer waits");

@@ -16,6 +16,7 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::{Gateway, REQUEST_TIMEOUT};
+use crate::logic::requests::batching::should_send_batch;
 use crate::messages::monitor::{AskRevision, Current, Detach};
 use crate::messages::shard::FollowLeader;
 use crate::messages::shard::Leadership;
@@ -79,9 +80,10 @@ pub(crate) struct Monitor {
     /// The timer that was started when the leader was lost.
     grace: Option<SpawnHandle>,
     detached: FuturesUnordered<BoxFuture<'static, ()>>,
-    /// Those that wait for the next read of the revision. The running one may have begun too early for them.
+    /// Those that wait for the next read of the revision. A running one may have begun too early for them.
     asking: Vec<oneshot::Sender<Current>>,
-    is_reading: bool,
+    /// The number of those that wait for a running read.
+    reading: usize,
     /// Whether a timer will stop the outdated clerks.
     is_retiring: bool,
 }
@@ -110,25 +112,25 @@ impl Monitor {
             grace: None,
             detached: FuturesUnordered::new(),
             asking: Vec::new(),
-            is_reading: false,
+            reading: 0,
             is_retiring: false,
         }
     }
 
     fn read_revision(&mut self, ctx: &mut Context<Self>) {
-        if self.is_reading || self.asking.is_empty() {
+        if self.asking.is_empty() || !should_send_batch(self.asking.len(), 0, self.reading) {
             return;
         }
-        self.is_reading = true;
+        self.reading += self.asking.len();
         let asking = std::mem::take(&mut self.asking);
         let current = self.gateway.clone().current().into_actor(self);
         ctx.spawn(current.map(move |current, monitor, ctx| {
+            monitor.reading -= asking.len();
             if let Some(current) = current {
                 for reply in asking {
                     let _ = reply.send(current);
                 }
             }
-            monitor.is_reading = false;
             monitor.read_revision(ctx);
         }));
     }
