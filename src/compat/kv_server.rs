@@ -1,7 +1,7 @@
 //! The released settings of a KV server, which lack its ports to the rest of a node.
 
 use crate::actors::common::timings::Timings;
-use crate::actors::shard::kv_server::{KvServer, KvSpec};
+use crate::actors::shard::kv_server::{KvServer, KvSpec, Neighbors};
 use crate::actors::shard::replica::Replica;
 use crate::logic::kv::{Limits, Sharding};
 
@@ -38,8 +38,7 @@ impl KvServer {
             txn_status: None,
             max_reply_bytes: 0,
             starts_closed: false,
-            gathers: false,
-            neighbors: None,
+            neighbors: Neighbors::default(),
             wall_clock: None,
             total_limit: None,
         };

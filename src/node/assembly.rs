@@ -328,7 +328,7 @@ async fn assemble(
     let config = &shared.config;
     let policy = settings::restart_policy(config);
     let threads: Vec<_> =
-        shared.threads.shards.iter().map(|place| (place.clone(), Neighbors::default())).collect();
+        shared.threads.shards.iter().map(|place| (place.clone(), Neighbors::of_thread())).collect();
     let shards: BTreeMap<ShardId, Arc<Shard>> = all_shards(config.cluster.shards)
         .map(|shard| {
             let (place, neighbors) = threads[shard.0 as usize % threads.len()].clone();

@@ -2,12 +2,12 @@
 //! `following` those at a follower, `waiting` those that wait for a key to be deleted, `redirect` requests that arrive
 //! at the wrong node, `quota` the size limit of the store, and `history` that of its history. `coordinating` and
 //! `participating` handle transactions over several shards. `stopped` refuses requests to a store that is read-only or
-//! replaced. `joint` lets several shards propose their batches together.
+//! replaced. `batches` decides when writes are proposed.
 
+mod batches;
 mod coordinating;
 mod following;
 mod history;
-mod joint;
 mod participating;
 mod quota;
 mod reading;
@@ -38,7 +38,6 @@ use crate::logic::kv::two_phase::{Queue, Transactions};
 use crate::logic::kv::{Limits, Sharding, Stats, TxnStatus};
 use crate::logic::requests::clock::{IdleTime, LogClock};
 use crate::logic::requests::expiry::Expiry;
-use crate::logic::requests::gathering::Gathering;
 use crate::logic::requests::pacing::Pacer;
 use crate::logic::requests::pending::Pending;
 use crate::logic::requests::retention::Retention;
@@ -52,9 +51,9 @@ use crate::messages::shard::{
 use crate::net::LogLimiter;
 use crate::net::admission;
 use crate::net::router::Ask;
+pub(crate) use batches::Neighbors;
 use coordinating::Coordinating;
 use following::Following;
-pub(crate) use joint::Neighbors;
 use participating::Parked;
 use quota::Quota;
 use reading::ReadBatch;
@@ -96,11 +95,8 @@ pub(crate) struct KvSpec {
     pub(crate) max_reply_bytes: u64,
     /// Whether a new store waits for a restore or an import, instead of serving clients.
     pub(crate) starts_closed: bool,
-    /// Lets the commands of a busy shard gather to larger batches. That suits the shard of an etcd port. Native clients
-    /// spread their commands over the shards, each of which might then wait for those that the others hold back.
-    pub(crate) gathers: bool,
-    /// The servers with which this one proposes its batches; `None` if it decides alone.
-    pub(crate) neighbors: Option<Neighbors>,
+    /// The servers with which this one proposes its batches.
+    pub(crate) neighbors: Neighbors,
     /// The clock that the leader reports with the usage of its store.
     pub(crate) wall_clock: Option<WallClock>,
     /// The limit of all stores of the node together.
@@ -154,10 +150,6 @@ struct Writes {
     /// steps that end transactions, because other commands wait for them; and changes of rights.
     urgent: Vec<Proposal>,
     pacer: Pacer,
-    /// `None` if commands do not wait for more of them.
-    gathering: Option<Gathering>,
-    /// Whether a timer ends that wait.
-    has_batch_timer: bool,
 }
 
 /// The reads on their way through a barrier and the applier.
@@ -180,7 +172,6 @@ impl KvServer {
     /// Creates a server without requests.
     pub(crate) fn from_spec(replica: Replica, spec: KvSpec) -> Self {
         let pending = Pending::new(spec.max_pending_requests, spec.max_pending_bytes);
-        let writes = Writes { gathering: spec.gathers.then(Gathering::default), ..Writes::default() };
         let server = KvServer {
             parked: Queue::new(replica.shard),
             replica,
@@ -194,7 +185,7 @@ impl KvServer {
             quota: Quota::default(),
             retention: Retention::default(),
             pending,
-            writes,
+            writes: Writes::default(),
             reads: Reads::default(),
             following: Following::default(),
             waits: Waits::default(),
@@ -794,13 +785,13 @@ mod tests {
     fn a_shard_proposes_together_with_its_neighbors_or_after_a_short_wait() {
         run(async {
             let others = Others::default().start();
-            let (neighbors, clock) = (Neighbors::default(), NodeClock::start());
+            let (neighbors, clock) = (Neighbors::of_thread(), NodeClock::start());
             let servers = [1, 2, 3].map(|shard| {
                 let mut server = server(&others);
                 server.replica.shard = ShardId(shard);
                 server.replica.clock = clock.clone();
                 server.spec.sharding = Sharding::new(3);
-                server.spec.neighbors = Some(neighbors.clone());
+                server.spec.neighbors = neighbors.clone();
                 let server = server.start();
                 let slot = ActorSlot::new("kv");
                 slot.set(server.clone());

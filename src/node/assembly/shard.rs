@@ -196,9 +196,8 @@ impl Shard {
         let config = &self.shared.config;
         let memory =
             self.shared.memory.requests.limit() / u64::from(config.cluster.shards).min(BUSY_SHARDS) as usize;
-        let gathers = crate::node::etcd::has_port(config, replica.shard);
         // Changes of the cluster must not wait for the writes of clients.
-        let has_neighbors = config.cluster.shards > 1 && replica.shard != ShardId::SYSTEM && !gathers;
+        let has_neighbors = config.cluster.shards > 1 && replica.shard != ShardId::SYSTEM;
         let spec = KvSpec {
             sharding: Sharding::new(config.cluster.shards),
             limits: settings::limits_of_shard(config, self.config.shard),
@@ -213,8 +212,7 @@ impl Shard {
             txn_status: Some(self.shared.host_state.transactions(replica.shard)),
             max_reply_bytes: config.net.queue_bytes / 2,
             starts_closed: config.restore.start_closed && replica.shard != ShardId::SYSTEM,
-            gathers,
-            neighbors: has_neighbors.then(|| self.neighbors.clone()),
+            neighbors: if has_neighbors { self.neighbors.clone() } else { Neighbors::default() },
             wall_clock: Some(self.shared.wall_clock.clone()),
             total_limit: Some(self.shared.total_limit.clone()),
         };

@@ -8,7 +8,7 @@
 use std::time::Duration;
 
 /// A batch of this size is sent regardless of the requests in flight.
-pub(super) const FULL_BATCH_BYTES: usize = 64 << 10;
+const FULL_BATCH_BYTES: usize = 64 << 10;
 
 /// Whether to send the `waiting` requests (`bytes` in total) now, while `in_flight` earlier ones are unanswered.
 pub fn should_send_batch(waiting: usize, bytes: usize, in_flight: usize) -> bool {

@@ -2,7 +2,7 @@
 //!
 //! * [`pending`]: the bounded table of commands in flight, from proposal to result.
 //! * [`batching`]: when waiting requests are sent on, and the throttling of writes. `pacing`: how many of them.
-//!   `gathering`: when they wait for more. `joint`: when they wait for those of other shards.
+//!   `batcher`: how long writes wait for others.
 //! * [`clock`]: the log clock. `expiry`: when the leader writes its time into the log.
 //! * [`retention`]: when the history of the store is started and shortened.
 //! * [`waits`]: clients that wait until a key is deleted.
@@ -15,14 +15,12 @@
 //! Callers are an opaque type, so connections are unknown here. Deduplication is the task of the session table in the
 //! store, and timeouts are the task of the client, except for waiters with a deadline of their own.
 
+#[doc(hidden)]
+pub mod batcher;
 pub mod batching;
 pub mod clock;
 #[doc(hidden)]
 pub mod expiry;
-#[doc(hidden)]
-pub mod gathering;
-#[doc(hidden)]
-pub mod joint;
 #[doc(hidden)]
 pub mod pacing;
 pub mod pending;

@@ -1,10 +1,9 @@
 //! Writes: they are checked, wait for their batch, are proposed, and are answered when their entries are applied.
 
-use actix::prelude::*;
 use bytes::Bytes;
 
 use super::participating::Parked;
-use super::{Caller, KvServer, LOG, LOG_LIMIT, Writes, quota};
+use super::{Caller, KvServer, LOG, LOG_LIMIT, quota};
 use crate::actors::common::store::{is_essential, is_of_journal};
 use crate::logic::features::{OWNERS, RESTRICTIONS, RIGHTS};
 use crate::logic::ids::{LogPosition, ShardId};
@@ -12,7 +11,6 @@ use crate::logic::kv::op::{
     Command, KvError, LogCommand, OpResult, Outcome, Renewal, Reply, Restrictions, Stamp,
 };
 use crate::logic::kv::two_phase::Step;
-use crate::logic::requests::batching::should_send_batch;
 use crate::logic::requests::pacing::{Pace, Room};
 use crate::logic::requests::pending::{Fate, Pending};
 use crate::messages::client::ServerError;
@@ -166,45 +164,9 @@ impl KvServer {
             self.writes.urgent.push(Proposal { id, command: encoded });
             return Some(id);
         }
-        if let Some(gathering) = &mut self.writes.gathering {
-            gathering.arrive(self.replica.clock.now(), self.pending.len());
-        }
         self.writes.waiting_bytes += encoded.len();
         self.writes.proposals.push(Proposal { id, command: encoded });
         Some(id)
-    }
-
-    pub(super) fn flush_writes(&mut self, ctx: &mut Context<Self>) {
-        self.propose_urgent();
-        // A follower has no batches, and what it has proposed as the leader soon stops counting.
-        if self.spec.neighbors.is_some() && self.leadership.leads {
-            return self.flush_jointly(ctx);
-        }
-        if !self.is_batch_ready() {
-            return;
-        }
-        let waiting = self.writes.proposals.len();
-        let clock = &self.replica.clock;
-        let Writes { gathering, waiting_bytes, .. } = &mut self.writes;
-        let Some(delay) = gathering.as_mut().and_then(|it| it.delay(clock.now(), waiting, *waiting_bytes))
-        else {
-            return self.propose_some();
-        };
-        if !std::mem::replace(&mut self.writes.has_batch_timer, true) {
-            ctx.run_later(delay, |server, ctx| {
-                server.writes.has_batch_timer = false;
-                server.flush_writes(ctx);
-            });
-        }
-    }
-
-    pub(super) fn writes_in_flight(&self) -> usize {
-        self.pending.len() - self.writes.proposals.len()
-    }
-
-    pub(super) fn is_batch_ready(&self) -> bool {
-        let waiting = self.writes.proposals.len();
-        waiting > 0 && should_send_batch(waiting, self.writes.waiting_bytes, self.writes_in_flight())
     }
 
     /// Proposes as many commands as the log and the followers can accept now. The rest waits.

@@ -1,11 +1,12 @@
-//! Lets the shards of a thread propose their batches at the same time, so that these share system calls and syncs.
+//! Decides when writes are proposed.
 //!
-//! With many shards, each has so few commands in flight that [`batching`](super::batching) sends nearly every command
-//! alone. So a batch that is ready by that rule must pass the same rule again, for the sum of all shards. A shard that
-//! is slow or stuck delays the others only briefly, because its commands soon stop counting.
+//! The writes of a shard wait by the rule of [`batching`](super::batching), but those in flight count only for a few
+//! milliseconds. So no write waits a whole round trip for distant replicas, or for another shard that is stuck.
 //!
-//! Clients that have their answers move on to other nodes, and return one by one. So a batch also waits until the
-//! usual commands are there, but at most twice as long as the last batch has taken. A single client never waits.
+//! With many shards, each has so few commands in flight that this rule sends nearly every command alone. So the shards
+//! of a thread share a batcher, and pass the same rule again for their sum. Their batches then share system calls and
+//! syncs. Their clients move on to other nodes, and return one by one. So a shared batch also waits until the usual
+//! commands are there, but at most twice as long as the last batch has taken. A single client never waits.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -14,7 +15,10 @@ use super::batching::should_send_batch;
 use crate::ids::ShardId;
 
 /// The longest time from one batch to the next, if commands wait. Commands in flight count only for this time.
-const MAX_DELAY: Duration = Duration::from_millis(10);
+const MAX_DELAY: Duration = Duration::from_millis(2);
+
+/// The same for several shards, which need more commands to fill a round of Raft in each.
+const MAX_SHARED_DELAY: Duration = Duration::from_millis(10);
 
 /// The resolution of timers. After a batch that has taken less, the next one does not wait for more commands.
 const MIN_DELAY: Duration = Duration::from_millis(1);
@@ -40,26 +44,33 @@ const REMAINING_PART: f64 = 0.25;
 /// The commands of a shard.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Load {
-    /// The number of commands in a batch that the shard would propose now.
-    pub ready: usize,
+    /// The number of commands that wait to be proposed.
+    pub waiting: usize,
     /// Their size in bytes.
     pub bytes: usize,
     /// The number of commands that are proposed, and not yet applied.
     pub in_flight: usize,
 }
 
+impl Load {
+    fn is_ready(&self) -> bool {
+        self.waiting > 0 && should_send_batch(self.waiting, self.bytes, self.in_flight)
+    }
+}
+
 /// What the shards should do with their batches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// These shards propose theirs. The list is empty if no batch is ready.
+    /// These shards propose theirs. The list is empty if no command waits.
     Propose(Vec<ShardId>),
     /// All wait for the next decision, which is due at this time at the latest.
     WaitUntil(Duration),
 }
 
-/// Follows the commands of the shards that share a thread.
+/// Follows the commands of one shard, or of the shards that [share](Self::shared) a thread.
 #[derive(Debug, Default)]
-pub struct JointBatch {
+pub struct Batcher {
+    is_shared: bool,
     /// The shards with commands that count, each with the time of its last batch.
     shards: BTreeMap<ShardId, (Load, Duration)>,
     proposed_at: Duration,
@@ -69,29 +80,40 @@ pub struct JointBatch {
     usual: f64,
 }
 
-impl JointBatch {
+impl Batcher {
+    /// Creates a batcher for a cluster with several shards.
+    pub fn shared() -> Batcher {
+        Batcher { is_shared: true, ..Batcher::default() }
+    }
+
+    fn max_delay(&self) -> Duration {
+        if self.is_shared { MAX_SHARED_DELAY } else { MAX_DELAY }
+    }
+
     /// Notes the present load of a shard. Commands that it has proposed without a decision do not count.
     pub fn report(&mut self, shard: ShardId, load: Load) {
         if let Some((known, _)) = self.shards.get_mut(&shard) {
             *known = Load { in_flight: known.in_flight.min(load.in_flight), ..load };
-        } else if load.ready > 0 {
+        } else if load.waiting > 0 {
             self.shards.insert(shard, (Load { in_flight: 0, ..load }, Duration::ZERO));
         }
     }
 
-    /// Returns the number of commands that are ready or in flight.
+    /// Returns the number of commands that wait or are in flight.
     pub fn commands(&self) -> usize {
-        self.shards.values().map(|(load, _)| load.ready + load.in_flight).sum()
+        self.shards.values().map(|(load, _)| load.waiting + load.in_flight).sum()
     }
 
     /// Decides about all batches that are ready.
     pub fn decide(&mut self, now: Duration) -> Decision {
-        let Load { ready, bytes, in_flight } = self.total(now);
+        let Load { waiting: ready, bytes, in_flight } = self.total(now);
         if in_flight == 0 {
             self.drained_at.get_or_insert(now);
         }
         if ready == 0 {
-            return Decision::Propose(Vec::new());
+            let held = self.shards.values().filter(|(load, _)| load.waiting > 0);
+            let due = held.map(|(_, proposed_at)| *proposed_at + self.max_delay()).min();
+            return due.map_or(Decision::Propose(Vec::new()), Decision::WaitUntil);
         }
         let commands = (ready + in_flight) as f64;
         let weight = if should_send_batch(ready, bytes, in_flight.max(self.awaited())) {
@@ -107,38 +129,44 @@ impl JointBatch {
         self.proposed_at = now;
         self.drained_at = None;
         let mut proposing = Vec::new();
-        for (shard, (load, proposed_at)) in self.shards.iter_mut().filter(|(_, (load, _))| load.ready > 0) {
-            *load = Load { in_flight: load.in_flight + load.ready, ..Load::default() };
+        for (shard, (load, proposed_at)) in self.shards.iter_mut().filter(|(_, (load, _))| load.is_ready()) {
+            *load = Load { in_flight: load.in_flight + load.waiting, ..Load::default() };
             *proposed_at = now;
             proposing.push(*shard);
         }
         Decision::Propose(proposing)
     }
 
-    /// Returns the sum of the loads, and forgets the commands that no longer count.
+    /// Returns the sum of the commands that are ready or in flight, and forgets those that no longer count.
     fn total(&mut self, now: Duration) -> Load {
+        let max_delay = self.max_delay();
         let mut total = Load::default();
         self.shards.retain(|_, (load, proposed_at)| {
-            if now >= *proposed_at + MAX_DELAY {
+            if now >= *proposed_at + max_delay {
                 load.in_flight = 0;
             }
-            total.ready += load.ready;
-            total.bytes += load.bytes;
+            if load.is_ready() {
+                total.waiting += load.waiting;
+                total.bytes += load.bytes;
+            }
             total.in_flight += load.in_flight;
-            load.ready + load.in_flight > 0
+            load.waiting + load.in_flight > 0
         });
         total
     }
 
     /// Returns the number of commands for which a batch waits, even if none is in flight.
     fn awaited(&self) -> usize {
-        let shards = self.shards.values().filter(|(load, _)| load.ready > 0).count();
+        if !self.is_shared {
+            return 0;
+        }
+        let shards = self.shards.values().filter(|(load, _)| load.is_ready()).count();
         (self.usual as usize).min(AMPLE_COMMANDS * shards)
     }
 
     /// Returns the time at which the next batch is proposed, however small it is.
     fn deadline(&self) -> Duration {
-        let latest = self.proposed_at + MAX_DELAY;
+        let latest = self.proposed_at + self.max_delay();
         let Some(drained_at) = self.drained_at else { return latest };
         let took = drained_at.saturating_sub(self.proposed_at);
         if took < MIN_DELAY { drained_at } else { latest.min(drained_at + took * PATIENCE) }
@@ -150,8 +178,8 @@ mod tests {
     use super::*;
 
     /// Reports the commands of a shard at this time in microseconds, and returns the decision.
-    fn step(batch: &mut JointBatch, us: u64, shard: u32, ready: usize, in_flight: usize) -> Decision {
-        batch.report(ShardId(shard), Load { ready, bytes: 100 * ready, in_flight });
+    fn step(batch: &mut Batcher, us: u64, shard: u32, ready: usize, in_flight: usize) -> Decision {
+        batch.report(ShardId(shard), Load { waiting: ready, bytes: 100 * ready, in_flight });
         batch.decide(Duration::from_micros(us))
     }
 
@@ -165,7 +193,7 @@ mod tests {
 
     #[test]
     fn a_single_client_never_waits() {
-        let mut batch = JointBatch::default();
+        let mut batch = Batcher::shared();
         for number in 0..100 {
             let (us, shard) = (3000 * u64::from(number), number % 7);
             assert_eq!(step(&mut batch, us, shard, 1, 0), propose([shard]));
@@ -174,21 +202,33 @@ mod tests {
     }
 
     #[test]
+    fn a_single_shard_waits_only_for_commands_in_flight_and_not_for_a_long_round_trip() {
+        let mut batch = Batcher::default();
+        assert_eq!(step(&mut batch, 0, 1, 20, 0), propose([1]));
+        assert_eq!(step(&mut batch, 100, 1, 19, 20), wait_until(2000));
+        assert_eq!(step(&mut batch, 200, 1, 20, 20), propose([1]));
+        assert_eq!(step(&mut batch, 300, 1, 9, 40), wait_until(2200));
+        assert_eq!(batch.decide(Duration::from_micros(2200)), propose([1]));
+        assert_eq!(step(&mut batch, 3500, 1, 0, 0), propose([]));
+        assert_eq!(step(&mut batch, 3600, 1, 1, 0), propose([1]), "it expects no further commands");
+    }
+
+    #[test]
     fn shards_wait_for_as_many_commands_as_are_in_flight() {
-        let mut batch = JointBatch::default();
+        let mut batch = Batcher::shared();
         assert_eq!(step(&mut batch, 0, 1, 3, 0), propose([1]));
         assert_eq!(step(&mut batch, 100, 2, 1, 0), wait_until(10_000));
         assert_eq!(step(&mut batch, 200, 3, 1, 0), wait_until(10_000));
         assert_eq!(step(&mut batch, 300, 4, 1, 0), propose([2, 3, 4]));
         assert_eq!(step(&mut batch, 400, 5, 3, 0), wait_until(10_300));
         assert_eq!(step(&mut batch, 500, 1, 0, 0), propose([5]), "the first three are applied");
-        batch.report(ShardId(6), Load { ready: 1, bytes: 1 << 20, in_flight: 0 });
+        batch.report(ShardId(6), Load { waiting: 1, bytes: 1 << 20, in_flight: 0 });
         assert_eq!(batch.decide(Duration::from_micros(600)), propose([6]), "a large command is a batch");
     }
 
     #[test]
     fn a_stuck_shard_delays_the_others_once() {
-        let mut batch = JointBatch::default();
+        let mut batch = Batcher::shared();
         assert_eq!(step(&mut batch, 0, 1, 500, 0), propose([1]));
         assert_eq!(step(&mut batch, 100, 2, 1, 0), wait_until(10_000));
         assert_eq!(batch.decide(Duration::from_millis(10)), propose([2]));
@@ -197,8 +237,8 @@ mod tests {
     }
 
     /// Returns the state after many batches of 20 commands that took this long. The last was proposed at 0.1 s.
-    fn busy(took_us: u64) -> JointBatch {
-        let mut batch = JointBatch::default();
+    fn busy(took_us: u64) -> Batcher {
+        let mut batch = Batcher::shared();
         for us in (0..=100_000).step_by(5000) {
             assert_eq!(step(&mut batch, us, 1, 20, 0), propose([1]));
             assert_eq!(step(&mut batch, us + took_us, 1, 0, 0), propose([]));

@@ -1,4 +1,4 @@
-//! Proposes batches together with the other shards of the thread; see [`JointBatch`].
+//! Proposes the waiting writes when the [`Batcher`] says so.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,22 +10,27 @@ use parking_lot::Mutex;
 
 use super::KvServer;
 use crate::logic::ids::ShardId;
-use crate::logic::requests::joint::{Decision, JointBatch, Load};
+use crate::logic::requests::batcher::{Batcher, Decision, Load};
 use crate::messages::shard::ProposeBatch;
 
-/// The KV servers that run on one thread. Clones share them.
+/// The KV servers that share a batcher. The default is for a server that decides alone.
 #[derive(Clone, Default)]
 pub(crate) struct Neighbors(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    batch: JointBatch,
+    batch: Batcher,
     servers: BTreeMap<ShardId, Port<ProposeBatch>>,
     /// When one of the servers decides again. If that server ends first, the others propose at their periodic check.
     timer: Option<Duration>,
 }
 
 impl Neighbors {
+    /// Creates the batcher for the shards of a thread.
+    pub(crate) fn of_thread() -> Neighbors {
+        Neighbors(Arc::new(Mutex::new(State { batch: Batcher::shared(), ..State::default() })))
+    }
+
     pub(crate) fn add(&self, shard: ShardId, server: Port<ProposeBatch>) {
         self.0.lock().servers.insert(shard, server);
     }
@@ -34,27 +39,26 @@ impl Neighbors {
 impl KvServer {
     /// Lets the next decision count the commands of this shard. Returns the number of commands of all shards.
     pub(super) fn report_load(&self) -> usize {
-        let Some(neighbors) = &self.spec.neighbors else { return 0 };
-        let batch = &mut neighbors.0.lock().batch;
+        let batch = &mut self.spec.neighbors.0.lock().batch;
         batch.report(self.replica.shard, self.load());
         batch.commands()
     }
 
     fn load(&self) -> Load {
-        let in_flight = self.writes_in_flight();
-        if self.is_batch_ready() {
-            Load { ready: self.writes.proposals.len(), bytes: self.writes.waiting_bytes, in_flight }
-        } else {
-            Load { in_flight, ..Load::default() }
-        }
+        let waiting = self.writes.proposals.len();
+        Load { waiting, bytes: self.writes.waiting_bytes, in_flight: self.pending.len() - waiting }
     }
 
     /// Lets all shards propose their batches, unless these should wait.
-    pub(super) fn flush_jointly(&mut self, ctx: &mut Context<Self>) {
-        let Some(neighbors) = self.spec.neighbors.clone() else { return };
+    pub(super) fn flush_writes(&mut self, ctx: &mut Context<Self>) {
+        self.propose_urgent();
+        // A follower has no batches, and what it has proposed as the leader soon stops counting.
+        if !self.leadership.leads {
+            return self.propose_some();
+        }
         let own = self.replica.shard;
         let now = self.replica.clock.now();
-        let mut state = neighbors.0.lock();
+        let mut state = self.spec.neighbors.0.lock();
         state.batch.report(own, self.load());
         match state.batch.decide(now) {
             Decision::Propose(shards) => {
@@ -72,8 +76,8 @@ impl KvServer {
                 state.timer = Some(at);
                 drop(state);
                 ctx.run_later(at - now, move |server, ctx| {
-                    neighbors.0.lock().timer.take_if(|set| *set == at);
-                    server.flush_jointly(ctx);
+                    server.spec.neighbors.0.lock().timer.take_if(|set| *set == at);
+                    server.flush_writes(ctx);
                 });
             }
         }
