@@ -150,8 +150,13 @@ impl Etcd {
     }
 
     async fn list(&mut self, limit: u64, keys_only: bool) -> anyhow::Result<&[u8]> {
-        let request =
-            RangeRequest { key: KEYS.0.to_vec(), range_end: KEYS.1.to_vec(), limit, revision: 0, keys_only };
+        let request = RangeRequest {
+            key: KEYS.0.to_vec(),
+            range_end: KEYS.1.to_vec(),
+            limit,
+            keys_only,
+            ..RangeRequest::default()
+        };
         self.connection.push(&request).call(&self.range).await
     }
 }

@@ -12,7 +12,7 @@ use http::{HeaderMap, HeaderName, HeaderValue, Request, Uri};
 use prost::Message;
 use tokio::io::{self, BufReader};
 
-use crate::load;
+use crate::tls;
 
 /// Large enough that flow control never delays a response.
 const STREAM_WINDOW: u32 = 16 << 20;
@@ -23,7 +23,7 @@ const WRITE_BYTES: usize = 32 << 10;
 const PREFIX: usize = 5;
 
 /// The token of a login, from the environment variable `ETCD_TOKEN`.
-static TOKEN: LazyLock<Option<HeaderValue>> =
+pub static TOKEN: LazyLock<Option<HeaderValue>> =
     LazyLock::new(|| std::env::var("ETCD_TOKEN").ok().filter(|token| !token.is_empty())?.try_into().ok());
 
 pub fn uri(endpoint: &str, path: &str) -> anyhow::Result<Uri> {
@@ -44,7 +44,7 @@ pub struct Connection {
 
 impl Connection {
     pub async fn open(endpoint: &str) -> anyhow::Result<Connection> {
-        let (reader, mut socket) = load::connect(endpoint).await?.into_split();
+        let (reader, mut socket) = io::split(tls::connect(endpoint, "h2").await?);
         // h2 would send each request in a packet of its own. Go's client sends all that are ready together.
         let (unsent, writer) = io::duplex(WRITE_BYTES);
         tokio::task::spawn_local(async move {
@@ -68,11 +68,7 @@ impl Connection {
 
     /// Adds a request to the next call.
     pub fn push(&mut self, request: &impl Message) -> &mut Self {
-        let length = request.encoded_len();
-        self.out.reserve(PREFIX + length);
-        self.out.put_u8(0);
-        self.out.put_u32(length.try_into().expect("values are limited"));
-        request.encode(&mut self.out).expect("the buffer grows");
+        frame(request, &mut self.out);
         self
     }
 
@@ -119,8 +115,8 @@ impl Connection {
 
     /// Sends the requests of a call that stays open.
     pub async fn stream(&mut self, uri: &Uri) -> anyhow::Result<Stream> {
-        let (response, _requests) = self.send(uri, false).await?;
-        Ok(Stream { body: response.await?.into_body(), input: BytesMut::new(), _requests })
+        let (response, requests) = self.send(uri, false).await?;
+        Ok(Stream { body: response.await?.into_body(), input: BytesMut::new(), requests })
     }
 }
 
@@ -128,10 +124,16 @@ impl Connection {
 pub struct Stream {
     body: RecvStream,
     input: BytesMut,
-    _requests: SendStream<Bytes>,
+    requests: SendStream<Bytes>,
 }
 
 impl Stream {
+    pub fn send(&mut self, request: &impl Message) -> anyhow::Result<()> {
+        let mut out = BytesMut::new();
+        frame(request, &mut out);
+        Ok(self.requests.send_data(out.freeze(), false)?)
+    }
+
     pub async fn next<M: Message + Default>(&mut self) -> anyhow::Result<M> {
         loop {
             if let Some(&[_, length @ ..]) = self.input.first_chunk::<PREFIX>()
@@ -144,6 +146,14 @@ impl Stream {
             anyhow::ensure!(receive(&mut self.body, &mut self.input).await?, "the stream has ended");
         }
     }
+}
+
+fn frame(request: &impl Message, out: &mut BytesMut) {
+    let length = request.encoded_len();
+    out.reserve(PREFIX + length);
+    out.put_u8(0);
+    out.put_u32(length.try_into().expect("values are limited"));
+    request.encode(out).expect("the buffer grows");
 }
 
 /// Appends the next bytes of a body. Returns false at its end.

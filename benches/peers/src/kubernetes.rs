@@ -211,8 +211,13 @@ impl Cluster {
         let resource = &self.resources[kind];
         let (mut key, mut at, mut revisions) = (resource.key(0), 0, vec![0; resource.count()]);
         loop {
-            let request =
-                RangeRequest { key, range_end: resource.end(), limit: PAGE, revision: at, keys_only: false };
+            let request = RangeRequest {
+                key,
+                range_end: resource.end(),
+                limit: PAGE,
+                revision: at,
+                ..RangeRequest::default()
+            };
             let page: RangeResponse = self.call(client, |link| &link.range, &request).await;
             at = if at == 0 { page.header.revision } else { at };
             for pair in &page.kvs {

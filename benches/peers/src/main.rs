@@ -5,12 +5,14 @@
 //! - `load.rs`: the load generator, for any client that can put and get.
 //! - `etcd.rs`, `grpc.rs`, `protobuf.rs`: the client of etcd's API. `watch.rs`: the latency of its watches.
 //! - `kubernetes.rs`: the load of a Kubernetes cluster. `light.rs`: those of a small cluster.
+//! - `sweep.rs`, `delay.rs`, `tls.rs`: the calls, the distance and the encryption for `benches/sweep`.
 //! - `redis.rs`: the Redis client.
 //! - `report.rs`, `figures.rs`, `table.rs`: summarize the measurements in tables.
 //! - `ports.rs`: finds free ports for the systems.
 //!
 //! Like `quorate bench` by default, it uses one thread and measures latencies in the same way.
 
+mod delay;
 mod etcd;
 mod figures;
 mod grpc;
@@ -21,10 +23,13 @@ mod ports;
 mod protobuf;
 mod redis;
 mod report;
+mod sweep;
 mod table;
+mod tls;
 mod watch;
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Parser;
 
@@ -98,6 +103,15 @@ enum Command {
         #[arg(long, value_name = "N")]
         keys: u64,
     },
+    /// Measure many kinds of calls at one member, and print the figures
+    Sweep(sweep::Args),
+    /// Pass connections on with a delay
+    Delay {
+        listen: String,
+        target: String,
+        /// The delay in each direction, in milliseconds
+        ms: u64,
+    },
     /// Wait for a leader that answers reads, and print its position among the endpoints, counted from 1
     Leader(Cluster),
     /// Make a linearizable read at one member, which it answers only when it has caught up
@@ -154,6 +168,10 @@ fn main() -> anyhow::Result<()> {
             load::block_on(watch::run(cluster.endpoints, watchers, seconds, value_size))
         }
         Command::List { cluster, keys } => load::block_on(etcd::list(cluster.endpoints, keys)),
+        Command::Sweep(args) => load::block_on(sweep::run(args)),
+        Command::Delay { listen, target, ms } => {
+            load::block_on(delay::run(listen, target, Duration::from_millis(ms)))
+        }
         Command::Leader(cluster) => load::block_on(async {
             println!("{}", etcd::leader(&cluster.endpoints).await? + 1);
             Ok(())

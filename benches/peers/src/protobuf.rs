@@ -47,9 +47,19 @@ pub struct RangeRequest {
     pub revision: i64,
     #[prost(bool, tag = 8)]
     pub keys_only: bool,
+    #[prost(bool, tag = 9)]
+    pub count_only: bool,
 }
 
 impl RangeRequest {
+    /// Returns a linearizable read of the keys that begin with `prefix`, which is ASCII.
+    pub fn prefix(prefix: &str) -> RangeRequest {
+        RangeRequest {
+            range_end: [prefix.as_bytes(), &[0xff]].concat(),
+            ..RangeRequest::get(prefix.as_bytes())
+        }
+    }
+
     /// Returns a linearizable read of one key.
     pub fn get(key: &[u8]) -> RangeRequest {
         RangeRequest { key: key.to_vec(), ..RangeRequest::default() }
@@ -64,6 +74,8 @@ pub struct RangeResponse {
     pub kvs: Vec<KeyValue>,
     #[prost(bool, tag = 3)]
     pub more: bool,
+    #[prost(uint64, tag = 4)]
+    pub count: u64,
 }
 
 #[derive(Message)]
@@ -133,6 +145,16 @@ impl TxnRequest {
         }
     }
 
+    /// Returns a transaction that reads a range if a key is absent, after an optional put.
+    pub fn list(absent: &[u8], put: Option<PutRequest>, range: RangeRequest) -> TxnRequest {
+        let mut txn =
+            TxnRequest::conditional(absent, 0, RequestOp { range: Some(range), ..RequestOp::default() });
+        if put.is_some() {
+            txn.success.insert(0, RequestOp { put, ..RequestOp::default() });
+        }
+        txn
+    }
+
     /// Returns a transaction that gives all these keys the same value.
     pub fn puts(keys: &[Vec<u8>], value: &[u8]) -> TxnRequest {
         let success = keys.iter().map(|key| RequestOp::put(key, value)).collect();
@@ -146,7 +168,7 @@ struct ResponseOp {
     range: RangeResponse,
 }
 
-/// The response to [`TxnRequest::update`].
+/// The response to a transaction with at most one range.
 #[derive(Message)]
 pub struct TxnResponse {
     #[prost(message, required, tag = 1)]
@@ -158,6 +180,10 @@ pub struct TxnResponse {
 }
 
 impl TxnResponse {
+    pub fn records(&self) -> usize {
+        self.response.range.kvs.len()
+    }
+
     /// Returns the revision of the last change of the key; 0 if the condition has failed and there is no such key.
     pub fn revision(&self) -> i64 {
         if self.succeeded {
@@ -216,6 +242,70 @@ pub struct StatusResponse {
     /// The member ID of the leader; 0 if unknown.
     #[prost(uint64, tag = 4)]
     pub leader: u64,
+}
+
+#[derive(Message)]
+pub struct DeleteRangeRequest {
+    #[prost(bytes, tag = 1)]
+    pub key: Vec<u8>,
+    #[prost(bytes, tag = 2)]
+    pub range_end: Vec<u8>,
+    #[prost(bool, tag = 3)]
+    pub prev_kv: bool,
+}
+
+#[derive(Message)]
+pub struct DeleteRangeResponse {
+    #[prost(message, repeated, tag = 3)]
+    pub prev_kvs: Vec<KeyValue>,
+}
+
+#[derive(Message)]
+pub struct LeaseGrantRequest {
+    #[prost(int64, tag = 1)]
+    pub ttl: i64,
+}
+
+#[derive(Message)]
+pub struct LeaseKeepAliveRequest {
+    #[prost(int64, tag = 1)]
+    pub id: i64,
+}
+
+#[derive(Message)]
+pub struct LeaseResponse {
+    #[prost(int64, tag = 2)]
+    pub id: i64,
+    #[prost(int64, tag = 3)]
+    pub ttl: i64,
+}
+
+#[derive(Message)]
+pub struct LockRequest {
+    #[prost(bytes, tag = 1)]
+    pub name: Vec<u8>,
+    #[prost(int64, tag = 2)]
+    pub lease: i64,
+}
+
+#[derive(Message)]
+pub struct LockResponse {
+    #[prost(bytes, tag = 2)]
+    pub key: Vec<u8>,
+}
+
+#[derive(Message)]
+pub struct UnlockRequest {
+    #[prost(bytes, tag = 1)]
+    pub key: Vec<u8>,
+}
+
+#[derive(Message)]
+pub struct AuthenticateRequest {
+    #[prost(string, tag = 1)]
+    pub name: String,
+    #[prost(string, tag = 2)]
+    pub password: String,
 }
 
 #[cfg(test)]
