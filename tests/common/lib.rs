@@ -293,7 +293,7 @@ impl Cluster {
             let words: Vec<_> = line.split(|byte| *byte == 0).map(String::from_utf8_lossy).collect();
             let is_node = words.get(1).is_some_and(|word| word == "node");
             let is_this = words.windows(2).any(|pair| pair[0] == "--id" && pair[1] == id);
-            if is_node && is_this && words.contains(&data.as_str().into()) {
+            if is_node && is_this && words.contains(&data.as_str().into()) && is_original(pid, &line) {
                 return Some(pid);
             }
         }
@@ -452,6 +452,14 @@ pub fn signal(pid: u32, signal: i32) -> bool {
         wait::block_until(format!("process {pid} to stop"), || !has_running_thread(pid));
     }
     is_sent
+}
+
+/// Whether a process has not inherited this command line. The process of a task has that of its node until it calls
+/// `exec`, and comes first in `/proc` after the process IDs have wrapped around.
+fn is_original(pid: i32, command_line: &[u8]) -> bool {
+    let Ok(status) = std::fs::read_to_string(format!("/proc/{pid}/status")) else { return false };
+    let parent = status.lines().find_map(|line| line.strip_prefix("PPid:")).unwrap_or_default().trim();
+    !std::fs::read(format!("/proc/{parent}/cmdline")).is_ok_and(|line| line == command_line)
 }
 
 /// Whether a process has a thread that has neither stopped nor exited.
