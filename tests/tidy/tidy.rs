@@ -409,9 +409,11 @@ fn log_targets_do_not_contain_the_groups_of_modules() {
             let path = source.name.replacen(&format!("src/{layer}/{group}/"), "", 1);
             let target = format!("\"quorate::{layer}::{}\"", path.trim_end_matches(".rs").replace('/', "::"));
             let code = source.code.join("\n");
+            // Code that has moved into a submodule keeps the target of its parent.
+            let inherits = code.lines().any(|line| line.starts_with("use super::") && mentions(line, "LOG"));
             let lines = code.split("tracing::").skip(1).filter_map(|call| call.split_once("!("));
             for (_, arguments) in lines.filter(|(name, _)| name.chars().all(char::is_alphabetic)) {
-                if !arguments.trim_start().starts_with("target: ") || !code.contains(&target) {
+                if !arguments.trim_start().starts_with("target: ") || !(inherits || code.contains(&target)) {
                     problems.push(format!("{}: a log line lacks the target {target}", source.name));
                 }
             }
