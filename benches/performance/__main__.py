@@ -30,7 +30,7 @@ def run(parts: list[str], binary: Path | None) -> None:
 def main() -> None:
     parser = argparse.ArgumentParser(prog="python3 benches/performance", description=__doc__)
     commands = parser.add_subparsers(dest="command", required=True)
-    measuring = commands.add_parser("measure", help="record new results, which takes half an hour, and draw them")
+    measuring = commands.add_parser("measure", help="record new results, which takes 40 minutes, and draw them")
     measuring.add_argument("parts", nargs="*", metavar="PART", help=f"only some of: {', '.join(measure.PARTS)}")
     measuring.add_argument("--binary", type=Path, help="measure this program instead of building one")
     commands.add_parser("draw", help="write the tables and charts from the recorded results")

@@ -47,6 +47,19 @@ def compare(options: str, binary: str) -> Part:
     return part
 
 
+def sweep(binary: str) -> Part:
+    figures = json.loads(output(sys.executable, "benches/sweep", "--json", binary, shutil.which("etcd") or "etcd"))
+    models = [line for line in Path("/proc/cpuinfo").read_text().splitlines() if line.startswith("model name")]
+    part = Part()
+    part.facts["command"] = "python3 benches/sweep QUORATE ETCD"
+    part.facts["etcd"] = output("etcd", "--version").splitlines()[0]
+    part.facts["processor"] = f"{models[0].split(': ')[1] if models else 'unknown'}, {os.cpu_count()} logical"
+    for name, systems in figures.items():
+        for system, rounds in systems.items():
+            part.add(name, system, *rounds)
+    return part
+
+
 def script(name: str, seconds: int, binary: str) -> Part:
     """Records the table that a script prints. Its ratios follow from the other columns."""
     part = Part(facts={"command": f"{name} BINARY {seconds}"})
@@ -98,6 +111,7 @@ PARTS: dict[str, Callable[[str], Part]] = {
         compare,
         "--only quorate-etcd,etcd --rows 'memory restart rates' --keys 200000 --value-size 5000 --cases put:64:4",
     ),
+    "sweep": sweep,
     "transactions": partial(script, "benches/transactions.sh", 5),
     "memory": partial(script, "benches/memory.sh", 10),
     "jobs": jobs,

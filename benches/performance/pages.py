@@ -14,6 +14,8 @@ DELAY = "median delay of an event, ms"
 MEMORY = "memory of a member, MiB"
 WATCHERS = "put to the events of 1000 watchers, ms"
 PAUSE = "pause after kill -9 of the leader, ms"
+SILENCE = "pause after SIGSTOP of the leader, ms"
+SETUPS = {"plain": "plain", "secure": "TLS, a user, 256 MiB", "distant": "the same, 10 ms apart"}
 
 
 def kubernetes(nodes: int, *names: str) -> list[Row]:
@@ -77,12 +79,42 @@ def jobs() -> str:
     return table(["", "`quorate mr run`, s", "the other program, s"], rows)
 
 
+def lead(name: str) -> float:
+    """Returns how many times as fast as etcd Quorate is in a row of the sweep."""
+    ours, theirs = medians("sweep", name, "quorate-etcd", "etcd")
+    return theirs / ours if name.endswith("ms") else ours / theirs
+
+
+def sweep() -> str:
+    figures = load("sweep").figures
+
+    def cell(name: str) -> str:
+        return f"{number(median(figures[name]['quorate-etcd']))} (**{lead(name):.1f}**)" if name in figures else ""
+
+    calls = [name.removeprefix("secure: ") for name in figures if name.startswith("secure: ")]
+    return table(["", *SETUPS.values()], ([call, *(cell(f"{setup}: {call}") for setup in SETUPS)] for call in calls))
+
+
+def silence() -> Row:
+    return SILENCE, load("sweep").figures[f"silent: {SILENCE}"]
+
+
+def worst() -> Row:
+    name = min(load("sweep").figures, key=lead)
+    setup, call = name.split(": ")
+    where = " with members 10 ms apart" if setup == "distant" else ""
+    unit = "" if name.endswith("ms") else ", calls/s"
+    return f"Quorate's [worst row](docs/performance.md#other-calls): {call}{where}{unit}", load("sweep").figures[name]
+
+
 def headline() -> str:
     rows = [
         *rates("put:1:1 put:64:4 get:64:4"),
         *((f"the load of 100,000 Kubernetes nodes: {name}", figure) for name, figure in kubernetes(100_000)),
         (WATCHERS, load("small-values").figures[WATCHERS]),
         (PAUSE, load("small-values").figures[PAUSE]),
+        silence(),
+        worst(),
     ]
     body = ([title, *(number(median(figure[it])) for it in ("quorate-etcd", "etcd"))] for title, figure in rows)
     return table(["", "Quorate", f"etcd {etcd_version()}"], body)
@@ -115,6 +147,8 @@ def render() -> dict[Path, str]:
         "rates": comparison(rates(CASES)),
         "others": comparison(others("small-values")),
         "large-values": comparison(rates("put:64:4", "large-values") + others("large-values")),
+        "sweep": sweep(),
+        "silence": comparison([silence()]),
         "transactions": transactions(),
         "memory": memory(),
         "jobs": jobs(),
