@@ -1,11 +1,14 @@
 //! Over HTTP/1, each message of a watch is one chunk, because clients such as etcd3gw parse each chunk by itself.
 
+use std::time::Duration;
+
 use futures_util::future::join_all;
 use quorate::logic::ids::NodeId;
 use quorate::logic::kv::op::Op;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
+use tokio::time::timeout;
 
 use super::super::client::{range, with};
 use super::super::single_node;
@@ -98,4 +101,27 @@ async fn watchers_that_stall_within_a_long_chunk_block_no_other_and_complete_whe
     for mut watch in stalled {
         assert_eq!([watch.events().await, watch.events().await], [600, 1]);
     }
+}
+
+#[tokio::test]
+async fn a_stream_that_ends_within_a_long_chunk_closes_its_connection() {
+    let (cluster, etcd, port) = single_node("").await;
+    let native = cluster.client().await;
+    // Far more than the buffers of a socket hold.
+    for first in (0..1500).step_by(50) {
+        native.batch(puts(first..first + 50)).await.expect("written");
+    }
+    etcd.call("auth/user/add", json!({"name": "root", "password": "secret"})).await;
+    etcd.call("auth/user/grant", json!({"user": "root", "role": "root"})).await;
+    let mut watch = Watch::open(&port.of(1), json!({"prev_kv": true})).await;
+    etcd.call("kv/deleterange", range("k", "l")).await;
+    let length = usize::from_str_radix(&watch.line().await, 16).expect("the length of a chunk");
+
+    // This ends the streams that have no login.
+    etcd.call("auth/enable", json!({})).await;
+    let mut rest = Vec::new();
+    let closed = timeout(Duration::from_secs(120), watch.0.read_to_end(&mut rest));
+    closed.await.expect("the client does not wait for the rest").expect("the connection ends");
+    assert!(rest.len() < length);
+    assert!(!rest.contains(&b'\n'), "nothing else is written into the chunk");
 }
