@@ -113,6 +113,7 @@ pub(crate) fn admit(request: &mut Request, principal: &Principal, rights: &Right
     match &mut request.body {
         RequestBody::Write { command: Command::Txn(txn), .. } => spare_catalog(txn),
         RequestBody::Write { command: Command::Do(Op::Txn(txn)), .. } => spare_catalog(txn),
+        RequestBody::Read { op: Op::Txn(txn), .. } => spare_catalog(txn),
         _ => Ok(()),
     }
 }
@@ -202,6 +203,21 @@ mod tests {
         assert_eq!(admit_ann(put(ShardId(1), "a/1"), &access), Ok(()));
         let denied = admit_ann(put(ShardId(1), "b/1"), &access).expect_err("it is not its key");
         assert_eq!(denied.to_string(), "the user ann may not write \"b/1\"");
+    }
+
+    #[test]
+    fn a_transaction_in_a_read_compares_neither_the_catalog_nor_foreign_keys() {
+        let compare = |key: &str, access: &Access| {
+            let txn =
+                Txn { compare: vec![Compare::new(key, Target::Value("guess".into()))], ..Txn::default() };
+            let body =
+                RequestBody::Read { op: Op::Txn(Box::new(txn)), consistency: Default::default(), wait_ms: 0 };
+            admit_ann(Request { id: 1, shard: ShardId(1), body }, access)
+        };
+        let reader = Access { read: ["a/".to_owned()].into(), ..Access::default() };
+        assert_eq!(compare("a/1", &reader), Ok(()));
+        assert!(matches!(compare("b/1", &reader), Err(Refusal::Denied { .. })));
+        assert_eq!(compare(CATALOG_KEY, &Access { admin: true, ..reader }), Err(Refusal::ReservedKeys));
     }
 
     #[test]

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use quorate::client::{Consistency, Lifetime, Op, OpResult, Range, Record, WatchOptions};
 use quorate::logic::clerk::Action;
 use quorate::logic::ids::NodeId;
-use quorate::logic::kv::op::Command;
+use quorate::logic::kv::op::{Command, Txn};
 use quorate::messages::client::Answer;
 use quorate::sim::{Cluster, ClusterOptions, simulate};
 use quorate::{Client, Error};
@@ -190,5 +190,24 @@ fn a_watcher_stays_at_one_replica_so_that_no_compaction_overtakes_it_between_two
                 }
             }
         }
+    });
+}
+
+#[test]
+fn a_read_takes_a_transaction_unless_it_writes() {
+    simulate(async || {
+        let scene = Scene::start().await;
+        let txn = |op| Op::Txn(Box::new(Txn { then: vec![op], ..Txn::default() }));
+        let put = Op::Put { key: "key".into(), value: "second".into(), lifetime: Lifetime::Ttl(60_000) };
+        let refused = scene.reader.read(txn(put.clone())).await;
+        assert!(matches!(refused, Err(Error::Invalid(_))), "{refused:?}");
+
+        scene.writer.write(Command::Do(put)).await.expect("the write succeeds");
+        scene.cluster.run_for(3 * SECOND).await;
+        let reply = scene.reader.read(txn(Op::Get { key: "key".into() })).await.expect("it is a read");
+        let OpResult::Txn { results, .. } = reply.result else { panic!("{reply:?}") };
+        let [OpResult::Record(Some(record))] = &results[..] else { panic!("{results:?}") };
+        assert_eq!(record.version, 2);
+        assert!(matches!(record.lifetime, Lifetime::Ttl(..=57_000)), "{record:?}");
     });
 }

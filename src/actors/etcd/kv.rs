@@ -1,8 +1,9 @@
-//! Reads and changes of keys. `lists` sends the ranges that may have many records, and `estimate` finds the memory for
-//! those in a transaction.
+//! Reads and changes of keys. `lists` sends the ranges that may have many records. `transactions` executes
+//! transactions, and `estimate` finds the memory for their ranges.
 
 mod estimate;
 mod lists;
+mod transactions;
 
 use std::sync::atomic::Ordering;
 
@@ -14,11 +15,8 @@ use crate::logic::etcd::proto::{
 };
 use crate::logic::etcd::range::{self, Page};
 use crate::logic::etcd::status::Status;
-use crate::logic::etcd::txn::{self, Incomplete};
+use crate::logic::etcd::txn;
 use crate::logic::kv::op::{Command, Op, OpResult, Range, Reply, Revision, Select};
-
-/// The most that the ranges of a transaction may have beyond their first pages.
-const MAX_TXN_RESULT_BYTES: usize = 64 << 20;
 
 /// Reads a range page by page, at one revision.
 #[derive(Clone)]
@@ -112,48 +110,6 @@ impl CallContext<'_> {
         channel.responses.send(&RangeStreamResponse { range_response: Some(pages.only().await?) }).await
     }
 
-    pub(super) async fn txn(self, request: TxnRequest) -> Result<TxnResponse, Status> {
-        let translate = || txn::translate(self.keys, &request, self.gateway.spec.max_operations);
-        let mut txn = translate()?;
-        // As in etcd, a condition needs the permission to read, even if a write would tell as much.
-        if self.principal.login().is_some() {
-            txn::check_conditions(self.keys, &request, &|op| self.check(op))?;
-        }
-        let is_single = txn.compare.is_empty() && txn.then.len() == 1 && txn.or_else.is_empty();
-        let command = if is_single { Command::Do(txn.then.remove(0)) } else { Command::Txn(txn) };
-        let Reply { revision, mut result } = self.write(command).await?;
-        if is_single {
-            result = OpResult::Txn { succeeded: true, results: vec![result] };
-        }
-        if txn::has_more(&result) {
-            Box::pin(self.complete(txn::incomplete(&translate()?, &mut result, revision)?)).await?;
-        }
-        txn::respond(self.keys, &request, result, self.gateway.header(revision))
-    }
-
-    /// Reads the rest of the ranges of a transaction that was executed.
-    async fn complete(self, ranges: Vec<Incomplete<'_>>) -> Result<(), Status> {
-        // Lists can wait for memory, but the transaction has been executed.
-        let mut bytes = 0;
-        let mut memory = self.gateway.spec.memory.pages.urgent_share();
-        for Incomplete { next, records, more } in ranges {
-            let mut pages = Pages::new(self, next, false);
-            while let Some((page, _)) =
-                pages.next().await.map_err(|error| txn::executed_but(&error.message))?
-            {
-                bytes +=
-                    page.records.iter().map(|record| record.payload() + size_of_val(record)).sum::<usize>();
-                if bytes > MAX_TXN_RESULT_BYTES {
-                    return Err(txn::executed_but("it exceeds 64 MiB"));
-                }
-                memory.resize(bytes).map_err(|_| txn::executed_but("the node has no memory for it"))?;
-                records.extend(page.records);
-                *more = page.more;
-            }
-        }
-        Ok(())
-    }
-
     async fn single(self, op: RequestOp) -> Result<(ResponseOp, TxnResponse), Status> {
         let mut response = self.txn(TxnRequest { success: vec![op], ..Default::default() }).await?;
         Ok((response.responses.pop().ok_or(Status::UNEXPECTED)?, response))
@@ -167,6 +123,12 @@ impl CallContext<'_> {
         let (op, txn) = Box::pin(self.single(RequestOp::from(Operation::Put(request)))).await?;
         let Some(Outcome::Put(response)) = op.response else { return Err(Status::UNEXPECTED) };
         Ok(PutResponse { header: txn.header, ..response })
+    }
+
+    pub(super) async fn serve_delete(self, mut channel: Channel) -> Result<(), Status> {
+        let request = channel.requests.only().await?;
+        let lists = txn::lists_of_delete(self.keys, &request);
+        self.send_with_lists(lists, &channel.responses, || self.delete(request)).await
     }
 
     pub(super) async fn delete(self, request: DeleteRangeRequest) -> Result<DeleteRangeResponse, Status> {

@@ -60,7 +60,6 @@ use crate::logic::etcd::proto::{
     Done, Empty, NameRequest, ResponseHeader, RevokeRoleRequest, RoleRequest, UserRoleRequest,
 };
 use crate::logic::etcd::status::{Code, Status};
-use crate::logic::etcd::txn;
 use crate::logic::features::HISTORY;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Command, Op, Range, Reply, Revision};
@@ -362,35 +361,14 @@ fn unary<'a, Q: Message + Default + 'a, A: Message + 'a>(
 }
 
 impl<'a> CallContext<'a> {
-    /// Like [`unary`], but first waits for memory if the response may have many records. Once a change is executed, it
-    /// is too late for that.
-    fn unary_with_ranges<Q: Message + Default + 'a, A: Message + 'a>(
-        self,
-        Channel { mut requests, responses }: Channel,
-        lists_of: fn(&Keyspace, &Q) -> Vec<Op>,
-        handle: impl AsyncFnOnce(Q) -> Result<A, Status> + 'a,
-    ) -> LocalBoxFuture<'a, Result<(), Status>> {
-        Box::pin(async move {
-            let request = requests.only().await?;
-            let lists = lists_of(self.keys, &request);
-            if !lists.is_empty() {
-                let bytes = Box::pin(self.memory_for(lists, &responses)).await?;
-                return Box::pin(responses.send_ranges(bytes, handle(request))).await;
-            }
-            responses.send(&handle(request).await?).await
-        })
-    }
-
     /// Each call has a future of its own size.
     fn serve(self, method: Method, channel: Channel) -> LocalBoxFuture<'a, Result<(), Status>> {
         match method {
             Method::Range => Box::pin(self.range(channel)),
             Method::RangeStream => Box::pin(self.range_stream(channel)),
             Method::Put => unary(channel, move |request| self.put(request)),
-            Method::DeleteRange => {
-                self.unary_with_ranges(channel, txn::lists_of_delete, move |request| self.delete(request))
-            }
-            Method::Txn => self.unary_with_ranges(channel, txn::lists, move |request| self.txn(request)),
+            Method::DeleteRange => Box::pin(self.serve_delete(channel)),
+            Method::Txn => Box::pin(self.serve_txn(channel)),
             Method::Compact => unary(channel, move |request| self.compact(request)),
             Method::Watch => Box::pin(self.watch(channel)),
             Method::LeaseGrant => unary(channel, move |request| self.grant(request)),

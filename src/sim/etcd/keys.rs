@@ -7,8 +7,8 @@ use super::caller::Caller;
 use super::{end_of, revision_of};
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::proto::{
-    DeleteRangeRequest, DeleteRangeResponse, KeyValue, Operation, PutRequest, RangeRequest, RangeResponse,
-    RequestOp, TxnRequest, TxnResponse,
+    DeleteRangeRequest, DeleteRangeResponse, KeyValue, Operation, Outcome, PutRequest, RangeRequest,
+    RangeResponse, RequestOp, TxnRequest, TxnResponse,
 };
 use crate::logic::etcd::status::Status;
 
@@ -40,7 +40,11 @@ async fn read(caller: &mut Caller) -> Result<(), Status> {
     let request =
         RangeRequest { key: KEYS.into(), range_end: end_of(KEYS), serializable, ..Default::default() };
     let before = caller.shared.revision();
-    let RangeResponse { header, kvs, .. } = caller.call(Method::Range, &request).await?;
+    let RangeResponse { header, kvs, .. } = if caller.random.bool() {
+        caller.call(Method::Range, &request).await?
+    } else {
+        read_in_txn(caller, request).await?
+    };
     let at = revision_of(&header);
     if !serializable {
         if at < before {
@@ -60,6 +64,20 @@ async fn read(caller: &mut Caller) -> Result<(), Status> {
     };
     caller.shared.violation(RULE, what);
     Ok(())
+}
+
+/// Reads a range in two halves, which must show the same moment.
+async fn read_in_txn(caller: &mut Caller, whole: RangeRequest) -> Result<RangeResponse, Status> {
+    let first = RangeRequest { range_end: format!("{KEYS}2").into(), ..whole.clone() };
+    let second = RangeRequest { key: first.range_end.clone(), ..whole };
+    let success = [first, second].map(|half| RequestOp::from(Operation::Range(half))).into();
+    let request = TxnRequest { success, ..Default::default() };
+    let TxnResponse { header, responses, .. } = caller.call(Method::Txn, &request).await?;
+    let kvs = responses.into_iter().flat_map(|op| match op.response {
+        Some(Outcome::Range(half)) => half.kvs,
+        other => panic!("a range returns {other:?}"),
+    });
+    Ok(RangeResponse { header, kvs: kvs.collect(), ..Default::default() })
 }
 
 /// Writes up to three keys in one revision.

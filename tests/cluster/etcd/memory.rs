@@ -214,8 +214,10 @@ async fn short_ranges_do_not_wait_for_each_others_rounds_of_raft() {
     let last_index = async || native.status(NodeId(1)).await.expect("it answers").shards[0].last;
     let before = last_index().await;
     native.chaos(NodeId(1), Chaos::DiskHang { ms: 60_000 }).await.expect("injected");
+    let put_and_list =
+        json!({"success": [{"request_put": put("other", "")}, {"request_range": range("k", "l")}]});
     let calls = (0..CALLS).map(|number| match number % 2 {
-        0 => etcd.try_call("kv/txn", json!({"success": [{"request_range": range("k", "l")}]})),
+        0 => etcd.try_call("kv/txn", put_and_list.clone()),
         _ => etcd.try_call("kv/deleterange", with(range("k", "l"), json!({"prev_kv": true}))),
     });
     let meanwhile = async {

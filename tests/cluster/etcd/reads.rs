@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use quorate::logic::kv::op::Op;
 use serde_json::json;
 
-use super::client::{Etcd, number, put, range, text, with};
+use super::client::{Etcd, b64, number, put, range, text, with};
 use super::{Port, single_node};
 
 /// Returns the bytes of a snapshot, after checking what each response says about the rest.
@@ -52,13 +52,15 @@ async fn the_last_node_serves_what_its_replica_has() {
         cluster.kill_node(node);
     }
 
-    let (read, hash, leases, saved) = tokio::join!(
+    let (read, txn, hash, leases, saved) = tokio::join!(
         etcd.call("kv/range", serializable()),
+        etcd.call("kv/txn", json!({"success": [{"request_range": serializable()}]})),
         etcd.call("maintenance/hashkv", json!({})),
         etcd.call("lease/leases", json!({})),
         snapshot(&etcd),
     );
     assert_eq!(text(&read["kvs"][0]["value"]), "value 19");
+    assert_eq!(txn["responses"][0]["response_range"]["kvs"], read["kvs"]);
     assert_eq!(hash["hash_revision"], hash["header"]["revision"]);
     assert_eq!(leases["leases"], json!([{"ID": "7"}]));
     assert!(contains(&saved, "value 19"));
@@ -136,4 +138,34 @@ async fn lists_around_the_size_of_the_first_read_are_complete_beside_compactions
         _ = join_all(lists) => {}
         () = compact => {}
     }
+}
+
+#[tokio::test]
+async fn a_follower_answers_transactions_that_only_read_without_the_log() {
+    const ROUNDS: u64 = 20;
+    let port = Port::reserve();
+    let cluster = Cluster::start_without_launcher(3, &port.config("")).await;
+    let native = cluster.client().await;
+    let leader = cluster.leader(&native).await;
+    let follower = cluster.nodes().find(|node| *node != leader).expect("a follower");
+    let etcd = Etcd::connect(&port.of(follower.0)).await;
+    native.batch((0..200).map(|key| Op::put(format!("k{key:03}"), "")).collect()).await.expect("written");
+    let last_index = async || native.status(leader).await.expect("it answers").shards[0].last;
+    let before = last_index().await;
+    for round in 0..ROUNDS {
+        native.put("round", round.to_string()).await.expect("written");
+        // A short page has 128 records.
+        for limit in [1, 128, 129, 200] {
+            let list = json!({"request_range": with(range("k", "l"), json!({"limit": limit}))});
+            let is_old =
+                json!({"key": b64("round"), "target": "VERSION", "result": "LESS", "version": round + 1});
+            let request = json!({"compare": [is_old], "failure": [{"request_txn": {"success": [list]}}]});
+            let response = etcd.call("kv/txn", request).await;
+            let list = &response["responses"][0]["response_txn"]["responses"][0]["response_range"];
+            let found = (list["kvs"].as_array().map(Vec::len), list["more"] == true, number(&list["count"]));
+            assert_eq!(found, (Some(limit), limit < 200, 200));
+        }
+    }
+    // Sessions and elections add a few entries to those of the puts.
+    assert!(last_index().await < before + 2 * ROUNDS);
 }

@@ -143,6 +143,9 @@ class EtcdLoad:
         if answer.get("succeeded"):
             self.acknowledged += [(revision(answer), key, value) for key in keys]
             self._progress["transactions"] += 1
+        both = call(address, "kv/txn", {"success": [{"request_range": {"key": encode(key)}} for key in keys]})
+        first, second = (it["response_range"]["kvs"][0]["value"] for it in both["responses"])
+        expect(first, second, "the two keys in a transaction that only reads")
 
     def _renew(self, address: str) -> None:
         expect(call(address, "lease/keepalive", {"ID": LEASE}).get("TTL"), str(LEASE_TTL_S), "TTL after a renewal")

@@ -100,6 +100,35 @@ pub fn lists_of_delete(keys: &Keyspace, delete: &DeleteRangeRequest) -> Vec<Op> 
     Vec::from_iter((delete.prev_kv && !delete.range_end.is_empty()).then(list))
 }
 
+/// Whether a transaction consists of ranges that all accept old data. etcd also takes one without operations for that.
+pub fn is_serializable(request: &TxnRequest) -> bool {
+    let mut ops = request.success.iter().chain(&request.failure).peekable();
+    ops.peek().is_some()
+        && ops.all(|op| matches!(operation(op), Ok(Operation::Range(range)) if range.serializable))
+}
+
+/// Returns a transaction that reads only a [short page](range::short_page) of each range.
+pub fn with_short_pages(txn: &Txn) -> Txn {
+    let shorten = |op: &Op| match op {
+        Op::Txn(nested) => Op::Txn(Box::new(with_short_pages(nested))),
+        op => range::short_page(op),
+    };
+    Txn {
+        compare: txn.compare.clone(),
+        then: txn.then.iter().map(shorten).collect(),
+        or_else: txn.or_else.iter().map(shorten).collect(),
+    }
+}
+
+/// Whether neither branch of a transaction writes.
+pub fn only_reads(request: &TxnRequest) -> bool {
+    request.success.iter().chain(&request.failure).all(|op| match operation(op) {
+        Ok(Operation::Range(_)) => true,
+        Ok(Operation::Txn(nested)) => only_reads(nested),
+        _ => false,
+    })
+}
+
 fn operation(op: &RequestOp) -> Result<&Operation, Status> {
     // This is etcd's error for an operation without a request.
     op.request.as_ref().ok_or(Status::KEY_NOT_FOUND)

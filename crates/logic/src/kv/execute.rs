@@ -6,7 +6,8 @@ use super::journal::{Change, State};
 use super::key::{Key, is_reserved};
 use super::limits::{Limit, at_most, at_position, caps, check_depth};
 use super::machine::Machine;
-use super::op::{Compare, KvError, Lifetime, Op, OpResult, Revision, Select, Target, Txn};
+use super::op::{Compare, KvError, Lifetime, Op, OpResult, Outcome, Reply, Revision, Select, Target, Txn};
+use super::read::not_a_read;
 use super::row::{BLOCK, Expiry, Meta, RECORD_OVERHEAD, Row};
 use super::select::Stop;
 use crate::features;
@@ -71,6 +72,26 @@ impl Machine {
         self.merge_changes();
         self.commit();
         result
+    }
+
+    /// Executes a transaction that only reads, between two entries. It has the same result and limits as in the log.
+    /// Also returns its effort, as a number of keys that it has looked at.
+    #[doc(hidden)]
+    pub fn read_txn(&mut self, txn: &Txn) -> (Outcome, u64) {
+        let effort_of_entry = std::mem::take(&mut self.effort);
+        let result = self.carry_out_reads(txn);
+        let effort = std::mem::replace(&mut self.effort, effort_of_entry);
+        (result.map(|result| Reply { revision: self.state.revision, result }), effort / RECORD_OVERHEAD)
+    }
+
+    fn carry_out_reads(&mut self, txn: &Txn) -> Result<OpResult, KvError> {
+        self.check_open()?;
+        check_size(txn)?;
+        if !txn.ops().all(|op| matches!(op, Op::Get { .. } | Op::Range(_) | Op::Select(_))) {
+            return Err(not_a_read());
+        }
+        let plan = self.plan(txn)?;
+        self.carry_out(plan)
     }
 
     /// Returns what the operations of a branch would return, and changes nothing.

@@ -58,9 +58,10 @@ impl Machine {
     fn read_within(&self, op: &Op, steps: u64) -> Option<(Outcome, u64)> {
         let mut used = 0;
         let result = match op {
-            _ if self.state.last_load.is_closed() && !op.passes_load() => Err(KvError::Loading),
-            _ if let Some(successor) = self.successor.as_ref().filter(|_| !op.passes_load()) => {
-                Err(successor.refusal())
+            _ if let Err(refusal) = self.check_open()
+                && !op.passes_load() =>
+            {
+                Err(refusal)
             }
             Op::Get { key } => Ok(self.get(key)),
             Op::Range(range) => Ok(read_range(self.rows.map(), self.state.time_ms, range)),
@@ -80,9 +81,17 @@ impl Machine {
             Op::Leases { after } => Ok(list_leases(self.leases.table(), self.state.time_ms, *after)),
             Op::LoadStatus => Ok(OpResult::LoadStatus(Box::new(self.load_status()))),
             Op::Moment { .. } => Err(KvError::Malformed("a moment must be part of a transaction".to_owned())),
-            _ => Err(KvError::Malformed("the operation is not a read".to_owned())),
+            _ => Err(not_a_read()),
         };
         Some((result.map(|result| Reply { revision: self.state.revision, result }), used))
+    }
+
+    /// Checks that the store is neither being loaded nor replaced.
+    pub(super) fn check_open(&self) -> Result<(), KvError> {
+        if self.state.last_load.is_closed() {
+            return Err(KvError::Loading);
+        }
+        self.successor.as_ref().map_or(Ok(()), |successor| Err(successor.refusal()))
     }
 
     pub(super) fn source(&self) -> Source<'_> {
@@ -109,6 +118,10 @@ impl Machine {
         let found = self.rows.get(key).map(|row| row.record(self.state.time_ms, false));
         OpResult::Record(found.or_else(|| mutant!(HidesMissingKeys).then(Record::default)))
     }
+}
+
+pub(super) fn not_a_read() -> KvError {
+    KvError::Malformed("the operation is not a read".to_owned())
 }
 
 fn lease_status(id: LeaseId, lease: &Lease, time_ms: u64) -> LeaseStatus {

@@ -257,6 +257,7 @@ impl OpResult {
             }
             OpResult::LeaseStatus { status, .. } => status.iter_mut().for_each(age_lease),
             OpResult::Leases { leases, .. } => leases.iter_mut().for_each(age_lease),
+            OpResult::Txn { results, .. } => results.iter_mut().for_each(|result| result.age_by(elapsed_ms)),
             _ => {}
         }
     }

@@ -2,9 +2,9 @@
 
 use super::op::{Op, Range};
 
-/// Whether a read looks at a range of keys, so that its duration depends on the store.
+/// Whether a read may look at many keys, so that its duration depends on the store.
 pub fn is_scan(op: &Op) -> bool {
-    matches!(op, Op::Range(_) | Op::Select(_))
+    matches!(op, Op::Range(_) | Op::Select(_) | Op::Txn(_))
 }
 
 /// Whether a read may return or count many keys. Locks and elections look for only one.
@@ -12,6 +12,9 @@ pub fn is_long(op: &Op) -> bool {
     let Range { start, end, max_keys, .. } = match op {
         Op::Range(range) => range,
         Op::Select(select) => &select.range,
+        Op::Txn(txn) => {
+            return txn.ops().any(is_long) || txn.conditions().any(|compare| !compare.range_end.is_empty());
+        }
         _ => return false,
     };
     let has_few_keys = !end.is_empty() && (end <= start || end.strip_suffix(b"\0") == Some(&start[..]));

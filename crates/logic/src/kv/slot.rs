@@ -108,7 +108,8 @@ impl Sharding {
     }
 
     /// Like [`only_shard_of`](Self::only_shard_of), without a check of leases.
-    pub(super) fn only_shard_of_txn(self, txn: &Txn) -> Result<Option<ShardId>, KvError> {
+    #[doc(hidden)]
+    pub fn only_shard_of_txn(self, txn: &Txn) -> Result<Option<ShardId>, KvError> {
         self.only_shard_among(txn.conditions(), txn.ops())
     }
 

@@ -173,6 +173,7 @@ impl Action {
 
     /// Returns why the request is not allowed, if it is not.
     pub(super) fn invalid_reason(&self) -> Option<&'static str> {
+        const TOO_DEEP: &str = "transactions can be nested at most 12 deep; flatten this one";
         match self {
             Action::MapReduce(request) if request.is_for_worker() => {
                 Some("send this request directly to a worker")
@@ -181,8 +182,9 @@ impl Action {
             Action::Write(Command::Restricted { .. }) => Some("only the leader may restrict a command"),
             // A node closes the connection when a frame is nested too deeply.
             Action::Write(command) if command.txn().is_some_and(|txn| check_depth(txn).is_err()) => {
-                Some("transactions can be nested at most 12 deep; flatten this one")
+                Some(TOO_DEEP)
             }
+            Action::Read { op: Op::Txn(txn), .. } if check_depth(txn).is_err() => Some(TOO_DEEP),
             _ => None,
         }
     }

@@ -1,5 +1,5 @@
-//! Reads of ranges. Connections take turns with each other and with the rest of the work of the thread. A read is
-//! dropped when its client has gone, and runs on another thread if it proves to be slow.
+//! Reads of ranges, and transactions that only read. Connections take turns with each other and with the rest of the
+//! work of the thread. A read is dropped when its client has gone. A selection runs on another thread if it is slow.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -111,14 +111,18 @@ impl Applier {
             return;
         }
         let ScanQueues { short, long, slow, .. } = &mut self.scans;
-        let machine = &self.state.machine;
+        let machine = &mut self.state.machine;
         for queue in [short, long] {
             let mut bytes = 0;
             while bytes < ANSWER_SLICE
                 && let Some(scan) = queue.pop()
             {
                 let Some(scan) = self.reporter.unless_blocked(scan, machine) else { continue };
-                let Some((outcome, steps)) = machine.read_with_steps(&scan.op) else {
+                let read = match &scan.op {
+                    Op::Txn(txn) => Some(machine.read_txn(txn)),
+                    op => machine.read_with_steps(op),
+                };
+                let Some((outcome, steps)) = read else {
                     slow.push(scan);
                     break;
                 };

@@ -120,7 +120,7 @@ impl KvServer {
 
     /// Keeps a read that has met a reservation. Only the leader can hold back the next one.
     pub(super) fn park_read(&mut self, caller: Caller, op: Op) {
-        let claims = Vec::from_iter(Claim::of_op(&op));
+        let claims = Claim::of_read(&op);
         match self.transactions.blocker(&claims) {
             Some(Blocker { attempt, .. }) => {
                 self.park(caller, Parked::Read(op), Want::Use { behind: attempt, session: None }, claims);

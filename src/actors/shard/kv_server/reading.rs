@@ -73,7 +73,10 @@ impl KvServer {
 
     /// Checks a read, and returns it with the limits of this server.
     fn admit_read(&self, op: Op) -> Result<Op, ServerError> {
-        self.check_shard(|sharding| Ok(sharding.shard_of_read(&op)))?;
+        self.check_shard(|sharding| match &op {
+            Op::Txn(txn) => sharding.only_shard_of_txn(txn),
+            op => Ok(sharding.shard_of_read(op)),
+        })?;
         self.check_history(&op)?;
         self.check_watchable(&op)?;
         self.spec.limits.admit_read(op).map_err(ServerError::Refused)

@@ -98,7 +98,7 @@ fn any_op(depth: u32) -> BoxedStrategy<Op> {
     }
 }
 
-fn any_txn(depth: u32) -> impl Strategy<Value = Txn> {
+pub(super) fn any_txn(depth: u32) -> impl Strategy<Value = Txn> {
     let target = prop_oneof![
         proptest::option::of(lease()).prop_map(Target::Lease),
         any::<bool>().prop_map(Target::Empty)

@@ -2,13 +2,46 @@
 
 use proptest::prelude::*;
 
-use super::arbitrary::{log, log_command, log_with_loads, select};
+use super::arbitrary::{any_txn, log, log_command, log_with_loads, select};
 use super::*;
 use crate::kv::Stats;
 use crate::verify::store::StoreModel;
 
+fn remove_writes(txn: &mut Txn) {
+    for ops in [&mut txn.then, &mut txn.or_else] {
+        ops.retain_mut(|op| {
+            let Op::Txn(nested) = op else { return op.is_read() };
+            remove_writes(nested);
+            true
+        });
+    }
+}
+
 proptest! {
     #![proptest_config(ProptestConfig { cases: 600, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn a_transaction_outside_the_log_reads_like_the_model_and_never_writes(
+        log in log_with_loads(60),
+        txns in proptest::collection::vec(any_txn(2), 4),
+    ) {
+        let mut machine = Machine::new(SHARD);
+        let mut model = StoreModel::new(SHARD);
+        let start = LogCommand::new(0, None, Command::LimitHistory { bytes: u64::MAX });
+        for (index, command) in (1..).zip(log.into_iter().chain([start])) {
+            prop_assert_eq!(machine.apply(index, command.clone()), model.apply(&command));
+            model.compact(machine.stats().oldest_revision);
+        }
+        let before = (machine.freeze().hash(), machine.effort());
+        for mut txn in txns {
+            prop_assert!(txn.only_reads() || machine.read_txn(&txn).0.is_err());
+            remove_writes(&mut txn);
+            let open = model.execute(&Command::Do(Op::Range(Range::default())));
+            let expected = open.and_then(|_| model.execute(&Command::Txn(txn.clone())));
+            prop_assert_eq!(machine.read_txn(&txn).0, expected, "{:?}", txn);
+        }
+        prop_assert_eq!((machine.freeze().hash(), machine.effort()), before);
+    }
 
     #[test]
     fn the_machine_and_the_model_give_the_same_results(log in log_with_loads(90)) {

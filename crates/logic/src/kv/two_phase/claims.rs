@@ -38,6 +38,11 @@ impl Claim {
         }
     }
 
+    /// Returns what a read needs.
+    pub fn of_read(op: &Op) -> Vec<Claim> {
+        if let Op::Txn(txn) = op { Claim::of_txn(txn) } else { Vec::from_iter(Claim::of_op(op)) }
+    }
+
     fn of_compare(Compare { key, range_end, .. }: &Compare) -> Option<Claim> {
         if range_end.is_empty() {
             return Some(Claim::of_key(key.clone(), false));

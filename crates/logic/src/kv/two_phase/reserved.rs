@@ -60,7 +60,7 @@ impl Machine {
         }
         match op {
             Op::Lease { lease, keys: Some(_) } => self.blocker_of_lease(*lease, false),
-            op => self.transactions.blocker(Claim::of_op(op).as_slice()),
+            op => self.transactions.blocker(&Claim::of_read(op)),
         }
     }
 

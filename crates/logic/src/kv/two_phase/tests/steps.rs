@@ -73,6 +73,7 @@ fn writers_wait_for_all_reservations_and_readers_for_those_that_write() {
         [("r", false, true), ("w", true, true), ("x/1", true, true), ("x", false, false)]
     {
         assert_eq!(blocks_read(&rig, Op::Get { key: bytes(key) }), is_written, "{key}");
+        assert_eq!(blocks_read(&rig, Op::Txn(Box::new(guard(key)))), is_written, "{key}");
         assert_eq!(is_reserved(rig.txn(guard(key).compare, Vec::new())), is_written, "{key}");
         assert_eq!(is_reserved(rig.op(put(key, ""))), is_taken, "{key}");
     }

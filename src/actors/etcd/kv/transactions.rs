@@ -1,0 +1,143 @@
+//! Transactions. One that may write goes through the log. A replica answers the others like any read.
+
+use std::sync::atomic::Ordering;
+
+use prost::Message;
+
+use super::Pages;
+use crate::actors::etcd::{CallContext, Channel};
+use crate::logic::etcd::proto::{TxnRequest, TxnResponse};
+use crate::logic::etcd::range::SHORT_MEMORY;
+use crate::logic::etcd::status::{Code, Status};
+use crate::logic::etcd::txn::{self, Incomplete};
+use crate::logic::kv::op::{Command, Op, OpResult, Reply, Txn};
+use crate::net::etcd::Responses;
+
+/// The most that the ranges of a transaction may have beyond their first pages.
+const MAX_TXN_RESULT_BYTES: usize = 64 << 20;
+
+/// The most lists for which a transaction reserves memory without an estimate.
+const MAX_SHORT_LISTS: usize = 8;
+
+/// Ends an attempt with short pages. No client sees it.
+const NOT_SHORT: Status = Status::fixed(Code::Unknown, "a range exceeds a short page");
+
+impl CallContext<'_> {
+    pub(in crate::actors::etcd) async fn serve_txn(self, channel: Channel) -> Result<(), Status> {
+        let Channel { mut requests, responses } = channel;
+        let request = requests.only().await?;
+        let lists = txn::lists(self.keys, &request);
+        // A read can be repeated, so it begins with little memory, as a list does.
+        if (1..=MAX_SHORT_LISTS).contains(&lists.len()) && txn::only_reads(&request) {
+            let bytes = lists.len() * SHORT_MEMORY;
+            let sent = Box::pin(responses.send_ranges(bytes, self.short_txn(&request))).await;
+            if sent != Err(NOT_SHORT) {
+                return sent;
+            }
+        }
+        self.send_with_lists(lists, &responses, || self.txn(request)).await
+    }
+
+    /// Executes a call and sends its response. It first waits for the memory of its lists, because that is too late
+    /// once a change is executed.
+    pub(super) async fn send_with_lists<A: Message>(
+        self,
+        lists: Vec<Op>,
+        responses: &Responses,
+        execute: impl AsyncFnOnce() -> Result<A, Status>,
+    ) -> Result<(), Status> {
+        if lists.is_empty() {
+            let response = execute().await?;
+            return responses.send(&response).await;
+        }
+        let bytes = Box::pin(self.memory_for(lists, responses)).await?;
+        Box::pin(responses.send_ranges(bytes, execute())).await
+    }
+
+    pub(super) async fn txn(self, request: TxnRequest) -> Result<TxnResponse, Status> {
+        let txn = self.admit_txn(&request)?;
+        let is_local = txn::is_serializable(&request);
+        let Reply { revision, mut result } = if txn::only_reads(&request) {
+            Box::pin(self.read_txn(txn, is_local)).await?
+        } else {
+            self.write_txn(txn).await?
+        };
+        if txn::has_more(&result) {
+            let ranges = txn::incomplete(&self.translate_txn(&request)?, &mut result, revision)?;
+            Box::pin(self.complete(ranges, is_local)).await?;
+        }
+        txn::respond(self.keys, &request, result, self.gateway.header(revision))
+    }
+
+    /// Executes a transaction that only reads, or fails with [`NOT_SHORT`].
+    async fn short_txn(self, request: &TxnRequest) -> Result<TxnResponse, Status> {
+        let txn = self.admit_txn(request)?;
+        let Reply { revision, mut result } =
+            self.read_txn(txn::with_short_pages(&txn), txn::is_serializable(request)).await?;
+        if txn::has_more(&result) && !txn::incomplete(&txn, &mut result, revision)?.is_empty() {
+            return Err(NOT_SHORT);
+        }
+        txn::respond(self.keys, request, result, self.gateway.header(revision))
+    }
+
+    fn translate_txn(self, request: &TxnRequest) -> Result<Txn, Status> {
+        txn::translate(self.keys, request, self.gateway.spec.max_operations)
+    }
+
+    fn admit_txn(self, request: &TxnRequest) -> Result<Txn, Status> {
+        let txn = self.translate_txn(request)?;
+        // As in etcd, a condition needs the permission to read, even if a write would tell as much.
+        if self.principal.login().is_some() {
+            txn::check_conditions(self.keys, request, &|op| self.check(op))?;
+        }
+        Ok(txn)
+    }
+
+    async fn write_txn(self, mut txn: Txn) -> Result<Reply, Status> {
+        let is_single = txn.compare.is_empty() && txn.then.len() == 1 && txn.or_else.is_empty();
+        let command = if is_single { Command::Do(txn.then.remove(0)) } else { Command::Txn(txn) };
+        let mut reply = self.write(command).await?;
+        if is_single {
+            reply.result = OpResult::Txn { succeeded: true, results: vec![reply.result] };
+        }
+        Ok(reply)
+    }
+
+    /// With `is_local`, the reply may be as old as that to a serializable range.
+    async fn read_txn(self, txn: Txn, is_local: bool) -> Result<Reply, Status> {
+        let op = || Op::Txn(Box::new(txn.clone()));
+        let shown = self.gateway.revision.load(Ordering::Relaxed);
+        if is_local && let Some(reply) = self.read_locally(op(), shown).await {
+            return Ok(reply);
+        }
+        let outcome = if is_local { Box::pin(self.read_newest(op())).await } else { self.read(op()).await };
+        match outcome {
+            // A leader of version 0.4.0 or earlier executes transactions only in the log.
+            Err(status) if status.code == Code::InvalidArgument => Box::pin(self.write_txn(txn)).await,
+            outcome => outcome,
+        }
+    }
+
+    /// Reads the rest of the ranges of a transaction that was executed.
+    async fn complete(self, ranges: Vec<Incomplete<'_>>, is_local: bool) -> Result<(), Status> {
+        // Lists can wait for memory, but the transaction has been executed.
+        let mut bytes = 0;
+        let mut memory = self.gateway.spec.memory.pages.urgent_share();
+        for Incomplete { next, records, more } in ranges {
+            let mut pages = Pages::new(self, next, is_local);
+            while let Some((page, _)) =
+                pages.next().await.map_err(|error| txn::executed_but(&error.message))?
+            {
+                bytes +=
+                    page.records.iter().map(|record| record.payload() + size_of_val(record)).sum::<usize>();
+                if bytes > MAX_TXN_RESULT_BYTES {
+                    return Err(txn::executed_but("it exceeds 64 MiB"));
+                }
+                memory.resize(bytes).map_err(|_| txn::executed_but("the node has no memory for it"))?;
+                records.extend(page.records);
+                *more = page.more;
+            }
+        }
+        Ok(())
+    }
+}
