@@ -113,8 +113,14 @@ impl Budget {
     pub(crate) fn is_overdrawn(&self) -> bool {
         let limit = self.limit();
         let mut state = self.state.lock();
-        state.is_overdrawn |= state.used > limit;
-        state.used > limit
+        let is_overdrawn = state.used > limit;
+        let has_changed = std::mem::replace(&mut state.is_overdrawn, is_overdrawn) != is_overdrawn;
+        drop(state);
+        // The limit has moved. If all holders wait for their clients, no change of a share will report that.
+        if has_changed {
+            self.changed.notify_waiters();
+        }
+        is_overdrawn
     }
 
     pub(crate) fn is_short(&self) -> bool {
@@ -295,6 +301,25 @@ mod tests {
         assert!(slow.resize_modestly(8 << 20) && !slow.resize_modestly(9 << 20));
         assert!(budget.share().resize_modestly(4 << 20) && wanted.as_mut().now_or_never().is_none());
         assert!(!budget.share().resize_modestly(5 << 20) && wanted.now_or_never().is_some());
+    }
+
+    #[test]
+    fn a_call_that_finds_a_changed_limit_wakes_the_others() {
+        let work = Arc::new(Mutex::new(400));
+        let current = work.clone();
+        let budget = &Memory::new(Arc::new(move || *current.lock()), 0).responses;
+        let _unread = budget.overdraw(100);
+        let mut holder = pin!(budget.wait_until_wanted());
+        assert!(holder.as_mut().now_or_never().is_none());
+
+        *work.lock() = 396;
+        let mut watcher = pin!(budget.wait_while_overdrawn());
+        assert!(watcher.as_mut().now_or_never().is_none());
+        assert!(holder.now_or_never().is_some(), "a store has grown");
+
+        *work.lock() = 400;
+        assert!(budget.wait_until_wanted().now_or_never().is_none());
+        assert!(watcher.now_or_never().is_some(), "it has shrunk before the holder gave way");
     }
 
     #[test]
