@@ -188,17 +188,21 @@ fn unreachable_workers_keep_the_output_and_the_error_names_them() {
 fn a_reducer_survives_the_loss_of_a_node_with_map_output() {
     run_system(async {
         // The coordinator learns of the loss from the reducer.
-        let cluster = Embedded::start_with(3, |config| config.mapreduce.worker_timeout_ms = 60_000).await;
+        let cluster = Embedded::start_without_failovers(3).await;
         let input = text::files(cluster.path(), 6, 2_000);
         let client = cluster.client().await;
-        let (resume, end) = (cluster.path().join("resume"), cluster.path().join("end"));
+        let [begin, resume, end] = ["begin", "resume", "end"].map(|name| cluster.path().join(name));
         let wait = |marker: &Path| format!("until [ -e {} ]; do sleep 0.05; done", marker.display());
         let mapper = format!(
-            "case $mapreduce_map_input_file in *text-0.txt) {};; esac; tr -cs A-Za-z '\\n' | grep .",
-            wait(&resume)
+            "case $mapreduce_map_input_file in *text-0.txt) {};; *) {};; esac; tr -cs A-Za-z '\\n' | grep .",
+            wait(&resume),
+            wait(&begin)
         );
         let job = cluster.stream(&mapper, "uniq -c | awk '{print $2 \"\\t\" $1}'", &input, 1);
         let job = cluster.submit(&client, job).await;
+        // Otherwise two quick workers could run all tasks, and the third would have no output to lose.
+        cluster.wait_for_map_attempts(&client, job, 6).await;
+        std::fs::write(&begin, "").expect("written");
         let are_done = async || client.job(job).await.expect("the job exists").status.map.done >= 5;
         wait_until("five finished map tasks", are_done).await;
         // Another job takes all other slots, so the reducer will run where the last map task runs now.
@@ -317,7 +321,7 @@ fn damage_many_map_outputs(damage: fn(&mut Vec<u8>)) {
 #[test]
 fn damaged_parts_of_the_output_are_produced_again() {
     run_system(async {
-        let cluster = Embedded::start(1).await;
+        let cluster = Embedded::start_without_failovers(1).await;
         let input = text::files(cluster.path(), 1, 20_000);
         let client = cluster.client().await;
         let job = cluster.submit(&client, cluster.job("wc", &input, 3)).await;
