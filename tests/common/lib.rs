@@ -373,6 +373,12 @@ impl Cluster {
 
 impl Drop for Cluster {
     fn drop(&mut self) {
+        // The log is deleted with the directory, and a rare failure may not come again.
+        if std::thread::panicking() {
+            let log = self.log();
+            let lines: Vec<&str> = log.lines().collect();
+            eprintln!("the end of the nodes' log:\n{}", lines[lines.len().saturating_sub(80)..].join("\n"));
+        }
         for node in self.nodes() {
             self.signal(node, libc::SIGCONT);
         }
