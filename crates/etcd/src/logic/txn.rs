@@ -100,7 +100,7 @@ pub fn lists_of_delete(keys: &Keyspace, delete: &DeleteRangeRequest) -> Vec<Op> 
     Vec::from_iter((delete.prev_kv && !delete.range_end.is_empty()).then(list))
 }
 
-/// Whether a transaction consists of ranges that all accept old data. etcd also takes one without operations for that.
+/// Whether all operations are serializable ranges. Unlike in etcd, a transaction without operations is linearizable.
 pub fn is_serializable(request: &TxnRequest) -> bool {
     let mut ops = request.success.iter().chain(&request.failure).peekable();
     ops.peek().is_some()
