@@ -19,7 +19,10 @@ pub(crate) fn without_answers(reason: &str) -> &'static str {
 }
 
 /// Returns the advice for the replicas of a shard without a leader, if too few of them are up.
-pub(super) fn without_leader<T>(replicas: &[&NodeResponse<T>]) -> Option<String> {
+pub(super) fn without_leader<T>(
+    replicas: &[&NodeResponse<T>],
+    has_all_shards: impl Fn(NodeId) -> bool,
+) -> Option<String> {
     let mut up = Vec::new();
     let mut silent = Vec::new();
     for replica in replicas {
@@ -34,9 +37,12 @@ pub(super) fn without_leader<T>(replicas: &[&NodeResponse<T>]) -> Option<String>
     if 2 * up.len() > replicas.len() {
         return None;
     }
+    // A recovery keeps only one node, so it refuses one that lacks a shard.
+    let complete: Vec<NodeId> = intact.iter().copied().filter(|node| has_all_shards(*node)).collect();
     Some(if intact.len() == replicas.len() {
+        let command = if complete.is_empty() { "salvage" } else { "shard recover" };
         format!(
-            "next step: start {}; only if that data is lost, see `quorate shard recover --help`",
+            "next step: start {}; only if that data is lost, see `quorate {command} --help`",
             names(&silent)
         )
     } else if 2 * intact.len() > replicas.len() {
@@ -44,11 +50,15 @@ pub(super) fn without_leader<T>(replicas: &[&NodeResponse<T>]) -> Option<String>
     } else if intact.is_empty() {
         "next step: no replica is intact, so put a backup into a new cluster with `quorate restore`"
             .to_owned()
+    } else if complete.is_empty() {
+        "next step: too few replicas are intact to heal the others, and no intact node has all shards, so stop all \
+         nodes, run `quorate salvage` on their data directories, and restore the result into a new cluster"
+            .to_owned()
     } else {
         format!(
             "next step: too few replicas are intact to heal the others, so stop all nodes, and run `quorate shard \
              recover --data DIR` on {} (with `quorate etcd`, use --force-new-cluster)",
-            names(&intact)
+            names(&complete)
         )
     })
 }
@@ -78,16 +88,30 @@ pub(super) fn with_spare(asked: &[NodeResponse<NodeStatus>], map: &ClusterMap) -
 mod tests {
     use super::*;
 
+    /// Only the nodes from `first_complete` on have all shards.
+    fn advice_with(first_complete: u64, answers: [Result<(), &str>; 3]) -> String {
+        let response = |at: usize| NodeResponse {
+            node: NodeId(at as u64 + 1),
+            address: String::new(),
+            answer: answers[at].map_err(str::to_owned),
+        };
+        without_leader(&[&response(0), &response(1), &response(2)], |node| node.0 >= first_complete)
+            .unwrap_or_default()
+    }
+
+    #[test]
+    fn a_recovery_is_advised_only_on_a_node_with_all_shards() {
+        let waits = Err(WAITS_TO_HEAL);
+        let silent = Err("timed out");
+        assert!(advice_with(3, [waits, waits, Ok(())]).contains("recover --data DIR` on n3"));
+        assert!(advice_with(3, [Ok(()), waits, waits]).contains("`quorate salvage`"));
+        assert!(advice_with(1, [Ok(()), silent, silent]).contains("`quorate shard recover --help`"));
+        assert!(advice_with(4, [Ok(()), silent, silent]).contains("`quorate salvage --help`"));
+    }
+
     #[test]
     fn a_recovery_is_advised_only_if_no_majority_can_return() {
-        let advice = |answers: [Result<(), &str>; 3]| {
-            let response = |at: usize| NodeResponse {
-                node: NodeId(at as u64 + 1),
-                address: String::new(),
-                answer: answers[at].map_err(str::to_owned),
-            };
-            without_leader(&[&response(0), &response(1), &response(2)]).unwrap_or_default()
-        };
+        let advice = |answers| advice_with(1, answers);
         let waits = Err(WAITS_TO_HEAL);
         let silent = Err("timed out");
         assert_eq!(advice([Ok(()), Ok(()), waits]), "");

@@ -175,9 +175,12 @@ impl Survey {
     fn next_step(&self) -> Option<String> {
         let mut leaderless = self.health.shards.iter().filter(|(_, shard)| shard.leader.is_none());
         let for_waiting = leaderless.find_map(|(id, _)| {
-            let nodes = self.map.as_ref()?.placement(*id).nodes;
+            let map = self.map.as_ref()?;
+            let nodes = map.placement(*id).nodes;
             let replicas: Vec<_> = self.asked.iter().filter(|asked| nodes.contains(&asked.node)).collect();
-            next_step::without_leader(&replicas)
+            let has_all_shards =
+                |node| map.all_shards().all(|shard| map.replicas(shard).any(|it| it == node));
+            next_step::without_leader(&replicas, has_all_shards)
         });
         let missing = self.integrity.values().find(|integrity| integrity.missing_replicas > 0);
         for_waiting
