@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use common::{Certificates, Cluster};
 use futures_util::future::join_all;
-use quorate::client::{Compare, Lifetime, NodeId, Op, Range, ShardId, Sharding, Txn};
+use quorate::client::{Compare, Lifetime, NodeId, Op, OpResult, Range, ShardId, Sharding, Txn};
 use quorate::logic::features::{NEWEST, REPLICAS};
 use quorate::messages::admin::ShardStatus;
 use quorate::{Client, ClientOptions, Error};
@@ -383,4 +383,28 @@ async fn exit_code_4_names_a_receipt_that_settles_the_change() {
     cluster.signal(participant, libc::SIGCONT);
     wait_until_idle(&cluster, &client).await;
     assert_eq!(numbers(&client, &[here, there]).await, [0, 0]);
+}
+
+#[tokio::test]
+async fn a_read_takes_only_a_transaction_that_stays_in_one_shard_and_writes_nothing() {
+    let (_cluster, client) = start(2, &[1], "").await;
+    let keys = keys_of::<2>("k");
+    client.batch(incr_all(&keys)).await.expect("written");
+    let get = |key: &String| Op::Get { key: key.clone().into() };
+    let txn = |then: Vec<Op>| Op::Txn(Box::new(Txn { then, ..Txn::default() }));
+    for key in &keys {
+        let results = vec![client.read(get(key)).await.expect("it is read").result];
+        let reply = client.read(txn(vec![get(key)])).await.expect("it is read");
+        assert_eq!(reply.result, OpResult::Txn { succeeded: true, results });
+    }
+    let refused = [
+        (txn(keys.iter().map(get).collect()), "shard"),
+        (txn(vec![get(&keys[0]), incr(&keys[0], 1)]), "not a read"),
+        ((0..100).fold(get(&keys[0]), |op, _| txn(vec![op])), "at most 12 deep"),
+    ];
+    for (op, reason) in refused {
+        let error = client.read(op).await.expect_err(reason).to_string();
+        assert!(error.contains(reason), "{error}");
+    }
+    assert_eq!(numbers(&client, &keys).await, [1, 1]);
 }
