@@ -32,6 +32,9 @@ def check(old: Program, new: Program) -> None:
             print(f"ok: clients of {clients.name} with nodes of {nodes.name}, shards: {shards}", flush=True)
         writes = upgrade_under_load(old, new, shards)
         print(f"ok: rolling upgrade from {old.name} during {writes}, shards: {shards}", flush=True)
+    if old.has_level_6:
+        use_port_without_replica(old, new)
+        print(f"ok: an etcd port whose only replica has another version, with {old.name}", flush=True)
     if old.has_logins:
         beside_logins.check(old, new)
 
@@ -208,3 +211,19 @@ def upgrade_under_load(old: Program, new: Program, shards: int) -> str:
         expect_no_alarm(cluster, new)
         through_etcd = f" and {len(etcd.acknowledged)} through etcd's API" if etcd else ""
         return f"{len(load.acknowledged)} writes{through_etcd}"
+
+
+def use_port_without_replica(old: Program, new: Program) -> None:
+    """A node without a replica forwards its reads, too, and an old leader takes transactions only as writes."""
+    # The shard of the port is on one of the two nodes.
+    for upgraded in (1, 2):
+        with Cluster(groups=(1, 2), shards=2) as cluster:
+            addresses = cluster.add_etcd_port("main")
+            cluster.start(old)
+            cluster.wait_until_healthy(old)
+            cluster.stop(upgraded)
+            cluster.start(new, upgraded)
+            cluster.wait_until_healthy(old)
+            with EtcdLoad(addresses) as etcd:
+                etcd.wait_for_progress()
+            etcd.expect_nothing_lost()
