@@ -447,7 +447,7 @@ mod tests {
         asked[0].answer.as_mut().expect("it answered").level = 1;
         let all =
             "3 shards: 2 have a leader, 0 moving; the number of keys is unknown. `--shards` shows each.";
-        let step = "next step: start n2; only if that data is lost, see `quorate shard recover --help`";
+        let step = "next step: start n2; only if that data is lost, see `quorate salvage --help`";
         assert_eq!(shown(&asked), [all, health, "", step, "n2 does not answer: refused", "s2 has no leader"]);
     }
 }

@@ -52,7 +52,7 @@ pub(super) fn without_leader<T>(
             .to_owned()
     } else if complete.is_empty() {
         "next step: too few replicas are intact to heal the others, and no intact node has all shards, so stop all \
-         nodes, run `quorate salvage` on their data directories, and restore the result into a new cluster"
+         nodes, run `quorate salvage FILE DIR...` with their directories, and restore FILE into a new cluster"
             .to_owned()
     } else {
         format!(
@@ -104,7 +104,7 @@ mod tests {
         let waits = Err(WAITS_TO_HEAL);
         let silent = Err("timed out");
         assert!(advice_with(3, [waits, waits, Ok(())]).contains("recover --data DIR` on n3"));
-        assert!(advice_with(3, [Ok(()), waits, waits]).contains("`quorate salvage`"));
+        assert!(advice_with(3, [Ok(()), waits, waits]).contains("`quorate salvage FILE DIR...`"));
         assert!(advice_with(1, [Ok(()), silent, silent]).contains("`quorate shard recover --help`"));
         assert!(advice_with(4, [Ok(()), silent, silent]).contains("`quorate salvage --help`"));
     }
