@@ -71,7 +71,7 @@ spec:
               resources:
                 requests: {cpu: 100m, memory: 128Mi}
                 limits: {"memory":"3Gi"}
-              image: "registry.example.com/quorate:0.5.0"
+              image: "registry.example.com/quorate:0.6.0"
               terminationMessagePolicy: FallbackToLogsOnError
               securityContext:
                 allowPrivilegeEscalation: false
