@@ -29,6 +29,7 @@ use self::shared::Shared;
 use super::config::{ClusterNode, Config, settings};
 use super::etcd::{self, OpenPort};
 use super::exit::{DAMAGED, Failure, INTERNAL, REMOVED, UNAVAILABLE, USAGE, no_thread};
+use super::http;
 use super::machine::disk::Storage;
 use super::machine::environment::{CloseLog, Environment, NodeFiles, NodeIdentity, OperatingSystem};
 use super::machine::sizing::{Sizing, Sources};
@@ -36,7 +37,7 @@ use super::machine::threads::Threads;
 use super::maintenance::check::{check_level, check_replicas};
 use super::mapreduce;
 use super::mapreduce::worker::WorkerOptions;
-use super::monitoring::{certificates, http};
+use super::monitoring::certificates;
 use super::process::listen;
 use super::security::{self, TokenFile};
 use crate::actors::cluster::admin::{

@@ -7,7 +7,8 @@
 //! * `machine`: the [`environment`] of a node, with its data directory, its resources and its threads.
 //! * [`assembly`]: builds the supervision tree of a node, and stops it.
 //! * `process`: [`run`] runs one node as a process, [`join`] adds it to a running cluster, [`logging`] writes its log.
-//! * `monitoring`: metrics, the web page, and the [`cluster_status`] of all nodes.
+//! * `monitoring`: the [`cluster_status`] of all nodes, and the problems that follow from it.
+//! * `http`: the HTTP port, with metrics, health checks, the web pages and the API for keys.
 //! * `mapreduce`: the coordinator and the worker of a node, a [`worker`] in its own process, and [`collect`], which
 //!   fetches the output of a job.
 //! * `etcd`: the port for clients of etcd.
@@ -22,6 +23,7 @@ pub mod assembly;
 pub mod config;
 pub(crate) mod etcd;
 pub mod exit;
+mod http;
 pub(crate) mod machine;
 pub(crate) mod maintenance;
 pub(crate) mod mapreduce;

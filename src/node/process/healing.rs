@@ -14,10 +14,10 @@ use crate::logic::ids::NodeId;
 use crate::net::transport::{TcpTransport, Transport};
 use crate::node::config::{Config, ID_PLACEHOLDER};
 use crate::node::exit::{DAMAGED, Failure};
+use crate::node::http::waiting;
 use crate::node::machine::environment::NodeFiles;
 use crate::node::machine::identity::{DistrustedDir, RealFiles, check_unused, random_store};
 use crate::node::machine::volume::check_mounted;
-use crate::node::monitoring::http::waiting;
 use crate::node::security::{check_exposure, peer_transport};
 
 /// The log target, which users filter by.

@@ -74,7 +74,7 @@ static CALLS: LazyLock<Vec<(String, String, Option<String>)>> = LazyLock::new(||
 });
 
 fn routes_of_http() -> BTreeSet<String> {
-    let source = std::fs::read_to_string(project_file("src/node/monitoring/http.rs")).expect("the source");
+    let source = std::fs::read_to_string(project_file("src/node/http.rs")).expect("the source");
     let route = regex::Regex::new(r#"\.route\("(/[\w/]*?)(?:/\{\w+\})?""#).expect("a pattern");
     route.captures_iter(&source).map(|found| found[1].to_owned()).collect()
 }

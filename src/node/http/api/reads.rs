@@ -10,7 +10,7 @@ use super::{Call, JSON};
 use crate::client::Lifetime;
 use crate::client::level::{Entry, Level, json_of_name};
 use crate::logic::clerk_error::ClerkError;
-use crate::node::monitoring::http::keys::readable_keys;
+use crate::node::http::keys::readable_keys;
 
 const DEFAULT_LIMIT: usize = 100;
 const MAX_LIMIT: usize = 1000;

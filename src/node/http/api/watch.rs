@@ -20,7 +20,7 @@ use super::{Call, Held, SMALL_BYTES, is_known};
 use crate::client::{Batch, Changes, Cursor, Event, Op, Range, ShardId, Source, Update, WatchOptions};
 use crate::net::listener::{Permit, Slots};
 use crate::node::assembly::shared::Shared;
-use crate::node::monitoring::http::connection::Activity;
+use crate::node::http::connection::Activity;
 
 const MAX_WATCHES: usize = 2048;
 /// The memory for large events that clients have not read yet.
