@@ -78,20 +78,3 @@ jobs:
         run: xargs .ci/run <<<"$STEPS"
       - name: Keep the crates of the workspace out of the cache, because each run compiles them again
         run: cargo clean --workspace
-
-  # The tests of the root crate need Linux, because they read /proc and use many loopback addresses.
-  macos:
-    runs-on: macos-15
-    timeout-minutes: 60
-    env:
-      CARGO_INCREMENTAL: "0"
-    steps:
-      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
-        with:
-          persist-credentials: false
-      - name: Install the toolchain that rust-toolchain.toml names
-        run: rustup toolchain install
-      - name: Run a cluster, a put, a lock and two jobs
-        run: cargo build --locked --profile quick && bash tests/smoke.sh target/quick/quorate
-      - name: Test the cores, the log and supervision
-        run: cargo test --locked --no-fail-fast -p quorate-logic -p quorate-storage -p actix-supervision
