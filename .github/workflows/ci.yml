@@ -10,9 +10,13 @@ on:
   workflow_dispatch:
     inputs:
       steps:
-        description: The steps to run; `.ci/run --help` lists them
+        description: The steps to run, each in its own job; `.ci/run --help` lists them
         default: all
   workflow_call:
+    inputs:
+      steps:
+        type: string
+        required: true
 
 permissions:
   contents: read
@@ -22,7 +26,32 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
+  # All steps together would exceed the time limit of a job. The names come from .ci/run, so a new step gets a job.
+  plan:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    outputs:
+      steps: ${{ steps.list.outputs.steps }}
+    steps:
+      - uses: actions/checkout@08c6903cd8c0fde910a37f88322edcfb5dd907a8 # v5.0.0
+        with:
+          persist-credentials: false
+      - name: List the steps
+        id: list
+        shell: bash
+        env:
+          STEPS: ${{ inputs.steps || (github.event_name == 'schedule' && 'all') || 'default' }}
+        run: |
+          if [[ " $STEPS " == *" all "* ]]; then STEPS="default $(.ci/run --requested)"; fi
+          list=$(jq --null-input --compact-output '[env.STEPS | scan("[^[:space:]]+")]')
+          echo "steps=$list" >>"$GITHUB_OUTPUT"
+
   check:
+    needs: plan
+    strategy:
+      fail-fast: false
+      matrix:
+        step: ${{ fromJSON(needs.plan.outputs.steps) }}
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     container:
@@ -34,7 +63,11 @@ jobs:
       volumes: [/var/lib/docker]
     env:
       CARGO_INCREMENTAL: "0"
-      STEPS: ${{ inputs.steps || (github.event_name == 'schedule' && 'all') || 'default' }}
+      STEP: ${{ matrix.step }}
+      CACHED: |
+        /usr/local/cargo/registry
+        target/debug
+        target/releases/*/quick
     defaults:
       run:
         shell: bash
@@ -53,17 +86,14 @@ jobs:
         with:
           init-shell: none
           generate-run-shell: false
-      - name: Cache the dependencies and the programs of the releases
-        uses: actions/cache@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
+      - name: Restore the dependencies and the program of the last release
+        id: cache
+        uses: actions/cache/restore@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
         with:
-          # A run of a few steps must not leave a partial cache for the others.
-          key: ${{ env.STEPS }}-${{ hashFiles('rust-toolchain.toml', 'Cargo.*', 'crates/*/Cargo.toml', 'tests/releases/*/release.json') }}
-          path: |
-            /usr/local/cargo/registry
-            target/debug
-            target/releases/*/quick
+          key: default-${{ hashFiles('rust-toolchain.toml', 'Cargo.*', 'crates/*/Cargo.toml', 'tests/releases/*/release.json') }}
+          path: ${{ env.CACHED }}
       - name: Start a Docker engine, which sees the files and networks of this container
-        if: contains(env.STEPS, 'all') || contains(env.STEPS, 'containers')
+        if: matrix.step == 'containers'
         run: |
           apt-get update -qq && apt-get install -qq docker.io
           # A control group with processes cannot pass its limits on.
@@ -75,6 +105,15 @@ jobs:
           nohup dockerd --host "$DOCKER_HOST" >/var/log/dockerd.log 2>&1 &
           timeout 60 sh -c 'until docker info; do sleep 1; done'
       - name: Run the checks
-        run: xargs .ci/run <<<"$STEPS"
+        run: .ci/run "$STEP"
       - name: Keep the crates of the workspace out of the cache, because each run compiles them again
+        id: clean
+        # A single step would leave a partial cache for the others.
+        if: matrix.step == 'default' && steps.cache.outputs.cache-hit != 'true'
         run: cargo clean --workspace
+      - name: Save the cache
+        if: steps.clean.outcome == 'success'
+        uses: actions/cache/save@27d5ce7f107fe9357f9df03efb73ab90386fccae # v5.0.5
+        with:
+          key: ${{ steps.cache.outputs.cache-primary-key }}
+          path: ${{ env.CACHED }}

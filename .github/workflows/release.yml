@@ -32,6 +32,8 @@ jobs:
   checks:
     needs: version
     uses: ./.github/workflows/ci.yml
+    with:
+      steps: default older-releases containers seeds
 
   # Without a cache, so that a release is made only from its sources.
   build:
