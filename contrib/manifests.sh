@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
-# Generates kubernetes.yml and kubernetes-backup.yml from the chart, and copies the alerts into the chart. The comment
-# at the top of each manifest stays. Needs helm.
+# Generates kubernetes.yml and kubernetes-backup.yml from the chart. The comment at the top of each manifest stays.
+# Needs helm.
 set -euo pipefail
 cd "$(dirname "$0")"
 
@@ -14,6 +14,5 @@ generate() {
     printf '%s\n%s\n' "$comment" "$objects" >"$1"
 }
 
-cp alerts.yml helm/alerts.yml
 generate kubernetes.yml nodes.yaml
 generate kubernetes-backup.yml backup.yaml

@@ -25,7 +25,7 @@ cd "$dir/$name"
 
 for file in README.md config/local.toml contrib/quorate.service share/man/man1/quorate.1 \
     share/bash-completion/completions/quorate licenses/{README,LICENSE-APACHE,LICENSE-MIT,glibc/LGPL-2.1} \
-    licenses/crates/ring-*/LICENSE; do
+    licenses/crates/ring-*/LICENSE contrib/{,helm/}alerts.yml; do
     [[ -s $file ]] || fail "$file is missing"
 done
 
