@@ -2,6 +2,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 import pytest
+
 from quorate.testing import Cluster
 
 pytest.register_assert_rewrite("running")
