@@ -13,7 +13,7 @@ use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};
-use crate::net::handshake::WAITS_TO_HEAL;
+use crate::net::absence::Absence;
 use crate::node::exit::{self, Failure};
 use crate::node::monitoring::cluster_status::{
     NodeResponse, TransactionTotals, addresses, ask_all, leaders, shards, step, transaction_totals,
@@ -95,7 +95,7 @@ fn ask_nodes<T, R, F: Future<Output = Result<T, ClerkError>>>(
         let client = client.failing_fast();
         let no_answer = |addresses: Vec<&str>, reason: &str| {
             let addresses = addresses.join(", ");
-            let remedy = next_step::without_answers(reason);
+            let remedy = next_step::without_answers(Absence::parse(reason));
             Failure::unavailable(format!("no node answers at {addresses} ({reason}). {remedy}"))
         };
         let found = match &target.nodes[..] {
@@ -122,8 +122,9 @@ fn ask_nodes<T, R, F: Future<Output = Result<T, ClerkError>>>(
         if asked.iter().any(|asked| asked.answer.is_ok()) {
             return Ok(finish(&client, found, asked).await);
         }
-        let reasons = asked.iter().filter_map(|asked| asked.answer.as_ref().err());
-        let reason = reasons.min_by_key(|reason| !reason.contains(WAITS_TO_HEAL)).map_or("", String::as_str);
+        let waiting = asked.iter().find(|asked| asked.absence() == Some(Absence::WaitsToHeal));
+        let quoted = waiting.or(asked.first());
+        let reason = quoted.and_then(|asked| asked.answer.as_ref().err()).map_or("", String::as_str);
         Err(no_answer(nodes.iter().map(|(_, address)| address.as_str()).collect(), reason))
     })
 }

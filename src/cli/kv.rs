@@ -10,7 +10,7 @@ use super::cluster::ClusterArgs;
 use super::input;
 use super::output::{Output, warn};
 use super::text::{self, Keep, escape};
-use crate::client::{Client, Fence, UNMET_CONDITION, only, queue_of_lock};
+use crate::client::{Client, Fence, only, queue_of_lock};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Compare, LeaseId, Lifetime, Op, OpResult, Range, Revision, Target, Version};
@@ -483,13 +483,13 @@ pub(super) async fn execute_batch(
 ) -> Result<Vec<OpResult>, ClerkError> {
     let counters: Vec<Option<Bytes>> =
         ops.iter().map(|op| matches!(op, Op::Incr { .. }).then(|| op.key().clone())).collect();
-    let mut result = client.batch_if(compare.clone(), ops).await;
-    if let Err(ClerkError::Invalid(text)) = &mut result
-        && let [Compare { key, .. }] = &compare[..]
-        && text == UNMET_CONDITION
-    {
-        *text = format!("the condition on {} does not hold; read the key and retry", quoted(key));
-    }
+    let unmet = match &compare[..] {
+        [Compare { key, .. }] => {
+            Some(format!("the condition on {} does not hold; read the key and retry", quoted(key)))
+        }
+        _ => None,
+    };
+    let mut result = client.batch_or_explain(compare, ops, unmet.as_deref()).await;
     // An increment is invalid only because of the value. Problems of the whole request have no position.
     if let Err(ClerkError::Operation { position, error }) = &mut result
         && let ClerkError::Invalid(text) = &mut **error

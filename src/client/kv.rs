@@ -174,6 +174,16 @@ impl Client {
     /// # Errors
     /// As for [`txn`](Self::txn), and as for [`put_if`](Self::put_if) for the first key with another version.
     pub async fn batch_if(&self, compare: Vec<Compare>, ops: Vec<Op>) -> Result<Vec<OpResult>, ClerkError> {
+        self.batch_or_explain(compare, ops, None).await
+    }
+
+    /// Like [`batch_if`](Self::batch_if). `unmet` replaces the message for a condition on anything but a version.
+    pub(crate) async fn batch_or_explain(
+        &self,
+        compare: Vec<Compare>,
+        ops: Vec<Op>,
+        unmet: Option<&str>,
+    ) -> Result<Vec<OpResult>, ClerkError> {
         // If a condition does not hold, these reads tell which one.
         let or_else = compare.iter().map(|compare| Op::Range(Range::version_of(&compare.key))).collect();
         let (succeeded, results) = self.txn(Txn { compare: compare.clone(), then: ops, or_else }).await?;
@@ -182,7 +192,8 @@ impl Client {
         }
         for (Compare { key, target, .. }, found) in compare.into_iter().zip(results) {
             let (Target::Version(expected), OpResult::Records { records, .. }) = (target, found) else {
-                return Err(ClerkError::Invalid(super::UNMET_CONDITION.to_owned()));
+                let text = unmet.unwrap_or("a condition of the batch does not hold");
+                return Err(ClerkError::Invalid(text.to_owned()));
             };
             match records.first().map(|record| record.version) {
                 None if expected > 0 => return Err(ClerkError::NotFound { key }),

@@ -450,9 +450,6 @@ impl Client {
     }
 }
 
-/// The error for a condition on anything but a version.
-pub(crate) const UNMET_CONDITION: &str = "a condition of the batch does not hold";
-
 /// The error for a response of the wrong type.
 pub(crate) fn unexpected_response() -> ClerkError {
     ClerkError::Invalid("the server sent an unexpected response".to_owned())

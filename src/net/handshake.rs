@@ -24,10 +24,6 @@ use crate::messages::wire::{Hello, OLDEST_PROTOCOL_VERSION, PROTOCOL_VERSION, We
 /// The largest first frame that an acceptor reads, in bytes. Small, because the dialler is not authenticated yet.
 pub const MAX_HELLO: usize = 4 << 10;
 
-/// Why a damaged node refuses clients. Other programs recognize this text, so it must not change.
-pub(crate) const WAITS_TO_HEAL: &str =
-    "the node has lost data, and waits for a majority of the others to heal it";
-
 /// The largest first frame that a dialler reads, in bytes. The welcome lists the addresses of all nodes.
 pub const MAX_WELCOME: usize = 64 << 10;
 

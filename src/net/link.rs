@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
+use super::absence::Absence;
 use super::connection::{Connection, Disconnect, is_hang_up};
 use super::faults::LinkFaults;
-use super::handshake::{HandshakeError, Peer, WAITS_TO_HEAL, client_hello};
+use super::handshake::{HandshakeError, Peer, client_hello};
 use super::healing;
 use super::log_limiter::LogLimiter;
 use super::opening::{OpenError, dial};
@@ -232,10 +233,12 @@ impl Link {
         let hello = Hello { store: me.store, ..client_hello(&me.cluster) };
         let welcome = match dial(&*self.transport, address, &hello, None, &self.settings).await {
             Ok((_, welcome)) => welcome,
-            Err(OpenError::Goodbye { reason, .. }) if reason == WAITS_TO_HEAL => return Ok(()),
-            // The refusal of a client says nothing about the data of this node.
             Err(OpenError::Goodbye { reason, .. }) => {
-                return Err(OpenError::Goodbye { reason, fatal: false });
+                return match Absence::parse(&reason) {
+                    Absence::WaitsToHeal => Ok(()),
+                    // The refusal of a client says nothing about the data of this node.
+                    Absence::Unexplained => Err(OpenError::Goodbye { reason, fatal: false }),
+                };
             }
             Err(error) => return Err(error),
         };

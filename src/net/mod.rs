@@ -5,6 +5,7 @@
 //!
 //! In reading order:
 //!
+//! * `absence`: why a node has given no answer.
 //! * `settings`: limits and timeouts. `log_limiter`: limits repeated log messages. `wait`: waits for a change.
 //!   `budget`: limits the memory that calls and watchers hold. `backoff`: the pauses between attempts.
 //! * [`codec`]: encodes and decodes frames.
@@ -36,6 +37,7 @@
 //!
 //! Out of scope: retries other than redialling, deduplication, request timeouts.
 
+pub(crate) mod absence;
 pub(crate) mod admission;
 mod authentication;
 pub(crate) mod backoff;

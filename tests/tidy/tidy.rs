@@ -171,6 +171,9 @@ const FOREIGN_WORDS: &[&str] = &[
     "import ",
 ];
 
+/// Parses the goodbyes of released nodes, which contain only a text.
+const RELEASED_GOODBYES: &str = "src/net/absence.rs";
+
 const MAX_WIDTH: usize = 120;
 
 /// Limits of the store that no configuration key changes.
@@ -441,15 +444,34 @@ fn cores_are_pure() {
     report(problems);
 }
 
+/// Returns the name and the value of each constant that is a string literal.
+fn text_constants(code: &str) -> impl Iterator<Item = (&str, &str)> {
+    code.split("const ").filter_map(|item| {
+        let (name, rest) = item.split_once(':')?;
+        let literal = rest.strip_prefix(" &str =")?.trim_start().strip_prefix('"')?;
+        Some((name, literal.split_once('"')?.0))
+    })
+}
+
 /// Messages may be reworded, so a caller that tells errors apart needs a variant or a field.
 #[test]
 fn nothing_is_compared_with_the_words_of_a_message() {
     let is_words = |text: &str| {
         text.contains(' ') && text.as_bytes().windows(2).any(|pair| pair.iter().all(u8::is_ascii_lowercase))
     };
+    let files = library_files();
+    let constants = files.iter().flat_map(|source| text_constants(&source.text));
+    let sentences: Vec<&str> =
+        constants.filter(|(_, text)| text.split(' ').count() >= 5).map(|(name, _)| name).collect();
+    assert!(sentences.contains(&"WAITS_TO_HEAL"), "the constants with messages were not found");
     let mut problems = Vec::new();
-    for source in library_files().iter().filter(|s| !is_test_file(s)) {
+    for source in files.iter().filter(|s| !is_test_file(s) && s.name != RELEASED_GOODBYES) {
         for (number, line) in source.code.iter().enumerate() {
+            for comparison in COMPARISONS.iter().filter(|comparison| line.contains(**comparison)) {
+                for name in sentences.iter().filter(|name| mentions(line, &format!("{comparison}{name}"))) {
+                    problems.push(format!("{}:{}: decides by the words of {name}", source.name, number + 1));
+                }
+            }
             let parts: Vec<&str> = line.split('"').collect();
             for [code, literal] in parts.as_chunks().0 {
                 let is_compared = COMPARISONS.iter().any(|comparison| code.ends_with(comparison));

@@ -13,6 +13,7 @@ use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::{Index, NodeId, ShardId};
 use crate::messages::admin::{NodeStatus, ShardStatus};
+use crate::net::absence::Absence;
 
 /// The response of one node.
 #[derive(Clone)]
@@ -23,6 +24,13 @@ pub struct NodeResponse<T> {
     pub address: String,
     /// The response, or the reason why there is none.
     pub answer: Result<T, String>,
+}
+
+impl<T> NodeResponse<T> {
+    /// Returns why the node has not answered, or `None` if it has.
+    pub(crate) fn absence(&self) -> Option<Absence> {
+        self.answer.as_ref().err().map(|reason| Absence::parse(reason))
+    }
 }
 
 /// Sends the same request to all nodes concurrently. The client's deadline applies to each of them.

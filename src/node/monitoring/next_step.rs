@@ -6,11 +6,11 @@ use super::cluster_status::NodeResponse;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::{GroupId, NodeId};
 use crate::messages::admin::NodeStatus;
-use crate::net::handshake::WAITS_TO_HEAL;
+use crate::net::absence::Absence;
 
 /// Returns the advice if no node has answered, and one of them for this reason.
-pub(crate) fn without_answers(reason: &str) -> &'static str {
-    if reason.contains(WAITS_TO_HEAL) {
+pub(crate) fn without_answers(absence: Absence) -> &'static str {
+    if absence == Absence::WaitsToHeal {
         "Start the nodes that have their data, and run `quorate status` with their addresses. If there is none, use \
          `quorate restore` or `quorate salvage`"
     } else {
@@ -26,10 +26,10 @@ pub(super) fn without_leader<T>(
     let mut up = Vec::new();
     let mut silent = Vec::new();
     for replica in replicas {
-        match &replica.answer {
-            Ok(_) => up.push(replica.node),
-            Err(reason) if reason.contains(WAITS_TO_HEAL) => {}
-            Err(_) => silent.push(replica.node),
+        match replica.absence() {
+            None => up.push(replica.node),
+            Some(Absence::WaitsToHeal) => {}
+            Some(Absence::Unexplained) => silent.push(replica.node),
         }
     }
     let names = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
@@ -87,6 +87,7 @@ pub(super) fn with_spare(asked: &[NodeResponse<NodeStatus>], map: &ClusterMap) -
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::net::absence::WAITS_TO_HEAL;
 
     /// Only the nodes from `first_complete` on have all shards.
     fn advice_with(first_complete: u64, answers: [Result<(), &str>; 3]) -> String {
@@ -119,6 +120,6 @@ mod tests {
         assert!(advice([Ok(()), silent, waits]).contains("start n2;"));
         assert!(advice([waits, waits, Ok(())]).contains("recover --data DIR` on n3"));
         assert!(advice([waits; 3]).contains("quorate restore"));
-        assert!(!without_answers(WAITS_TO_HEAL).contains("quorate up"));
+        assert!(!without_answers(Absence::WaitsToHeal).contains("quorate up"));
     }
 }
