@@ -113,9 +113,9 @@ impl Raft {
     /// durable.
     fn become_candidate(&mut self, transfer: bool) {
         assert!(!matches!(self.state, State::Leader(_)), "a leader must step down before it campaigns");
-        self.reset_election_timer();
         let term = (self.hard_state.term + 1).max(self.least_term);
         self.set_hard_state(HardState { term, vote: Some(self.config.id) });
+        self.reset_election_timer();
         self.leader = None;
         self.confirmed_round = 0;
         let undecided = self.undecided_elections();

@@ -357,7 +357,9 @@ impl Raft {
 
     /// Chooses a random time for the next election. It doubles after each undecided election of a candidate.
     pub(super) fn reset_election_timer(&mut self) {
-        let range = &self.config.timeouts.election;
+        let timeouts = &self.config.timeouts;
+        let range =
+            if self.hard_state.term == 0 { timeouts.first_election() } else { timeouts.election.clone() };
         let spread = u64::try_from((range.end - range.start).as_nanos()).unwrap_or(u64::MAX);
         let timeout = range.start + Duration::from_nanos(self.rng.u64(0..spread));
         let doublings = self.undecided_elections().min(MAX_ELECTION_DOUBLINGS);

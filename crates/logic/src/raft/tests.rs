@@ -915,3 +915,21 @@ fn entries_that_were_compacted_while_they_were_read_are_replaced_by_the_snapshot
     raft.step(Input::EntriesRead { to: NodeId(2), entries: all[2..5].to_vec() });
     assert!(raft.ready().snapshot_wanted.iter().any(|wanted| wanted.to == NodeId(2)));
 }
+
+#[test]
+fn only_the_first_pre_vote_of_a_shard_comes_before_a_long_election_timeout() {
+    let timeout = Duration::from_secs(10);
+    let after_a_second = |term| {
+        let config = Config { timeouts: Timeouts::new(timeout), ..Config::new(SHARD, NodeId(1), 1) };
+        let mut raft = Raft::new(config, restored(term, None, Vec::new())).expect("a valid state");
+        drive(&mut raft, Input::Tick { elapsed: Duration::from_secs(1) });
+        raft
+    };
+    assert_eq!(after_a_second(1).role(), Role::Follower);
+
+    let mut new = after_a_second(0);
+    assert_eq!(new.role(), Role::PreCandidate);
+    drive(&mut new, from(2, 1, Message::VoteReply { pre: true, granted: true }));
+    assert_eq!(new.role(), Role::Candidate);
+    assert!(new.until_timer() >= timeout, "the votes may need the whole timeout to reach slow disks");
+}

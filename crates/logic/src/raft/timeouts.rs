@@ -7,6 +7,9 @@ use std::time::Duration;
 /// The maximum heartbeat interval of an idle shard, unless the normal interval is longer.
 const MAX_IDLE_HEARTBEAT: Duration = Duration::from_secs(1);
 
+/// The time before the first election of a new shard, unless the election timeout is shorter.
+const FIRST_ELECTION: Range<Duration> = Duration::from_millis(300)..Duration::from_millis(600);
+
 /// A healthy disk can take this long for one write.
 const MIN_DISK_STALL: Duration = Duration::from_secs(5);
 
@@ -78,6 +81,12 @@ impl Timeouts {
     pub fn for_shards(self, shards: u32) -> Self {
         let idle = (self.heartbeat * shards.clamp(1, 16)).min(MAX_IDLE_HEARTBEAT);
         Timeouts { idle_heartbeat: idle.max(self.heartbeat), ..self }
+    }
+
+    /// Replaces `election` until a replica has entered its first term. A long timeout spares a slow leader, and a new
+    /// shard has none. If the other replicas already have a leader, they refuse the pre-vote.
+    pub(super) fn first_election(&self) -> Range<Duration> {
+        if self.election.start > FIRST_ELECTION.start { FIRST_ELECTION } else { self.election.clone() }
     }
 
     /// How much longer followers and leader tolerate silence while the shard is idle.
