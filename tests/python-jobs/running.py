@@ -1,4 +1,3 @@
-import os
 import subprocess
 import sys
 import textwrap
@@ -7,7 +6,6 @@ from pathlib import Path
 from quorate.testing import find_program
 
 PROGRAM = find_program()
-FACTOR = int(os.environ.get("QUORATE_SEED_FACTOR", "1"))
 SUM = "\ndef reduce(key, values): yield key, sum(values)\n"
 ECHO = "def map(path, record): yield record"
 

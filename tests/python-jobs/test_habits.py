@@ -10,7 +10,7 @@ from pathlib import Path
 import pyarrow.parquet
 import pytest
 
-from running import ECHO, FACTOR, PROGRAM, SUM, command, error, output, run, warning
+from running import ECHO, PROGRAM, SUM, command, error, output, run, warning
 
 NUMBERS = "1\n2\n3\n"
 
@@ -163,9 +163,16 @@ REDUCERS = [
 ]
 
 
-@pytest.mark.parametrize(
-    "seed", [int(os.environ["QUORATE_SEED"])] if "QUORATE_SEED" in os.environ else range(10 * FACTOR)
-)
+def seeds(count: int) -> list[int]:
+    """Selects seeds as tests/seeds/lib.rs does."""
+    if "QUORATE_SEED" in os.environ:
+        return [int(os.environ["QUORATE_SEED"])]
+    first = int(os.environ.get("QUORATE_FIRST_SEED", "0"))
+    factor = int(os.environ.get("QUORATE_SEED_FACTOR", "1"))
+    return list(range(first, first + count * factor))
+
+
+@pytest.mark.parametrize("seed", seeds(10))
 def test_a_random_job_equals_the_plain_loop_or_names_the_difference(seed: int) -> None:
     draw = random.Random(seed)
     tuples = [f"{draw.choice(['', '', '', 'Point'])}({number}, {text})" for number in NUMERIC[:9] for text in TEXT[:2]]

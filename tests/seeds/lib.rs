@@ -1,6 +1,7 @@
 //! Selects the seeds of all randomized tests.
 //!
-//! `QUORATE_SEED_FACTOR=N` draws N times as many seeds. `QUORATE_SEED=N` runs only that seed.
+//! `QUORATE_SEED_FACTOR=N` draws N times as many seeds. `QUORATE_FIRST_SEED=N` starts them at N instead of 0.
+//! `QUORATE_SEED=N` runs only that seed.
 
 use std::ops::Range;
 use std::time::{Duration, Instant};
@@ -12,10 +13,18 @@ pub fn draw(count: u64) -> Range<u64> {
 
 /// Like [`draw`] with `count / divisor`, rounded up after the multiplication. It is for tests whose runs are costly.
 pub fn draw_fraction(count: u64, divisor: u64) -> Range<u64> {
-    match chosen() {
-        Some(seed) => seed..seed + 1,
-        None => 0..(count * factor()).div_ceil(divisor),
+    if let Some(seed) = chosen() {
+        return seed..seed + 1;
     }
+    let first = number("QUORATE_FIRST_SEED").unwrap_or(0);
+    let factor = factor();
+    // The test harness names the thread after the test, and shows this line if the test fails for whatever reason.
+    let thread = std::thread::current();
+    let test = thread.name().unwrap_or_default();
+    println!(
+        "REPEAT WITH: QUORATE_FIRST_SEED={first} QUORATE_SEED_FACTOR={factor} cargo test --tests {test}"
+    );
+    first..first + (count * factor).div_ceil(divisor)
 }
 
 /// Returns the only seed to run, if one was chosen. A single run need not reach the totals that a test expects of many.
@@ -24,7 +33,7 @@ pub fn chosen() -> Option<u64> {
 }
 
 /// Returns the number by which tests multiply their number of seeds.
-pub fn factor() -> u64 {
+fn factor() -> u64 {
     let factor = number("QUORATE_SEED_FACTOR").unwrap_or(1);
     assert!(factor > 0, "QUORATE_SEED_FACTOR must be at least 1");
     factor

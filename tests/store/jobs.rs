@@ -43,7 +43,8 @@ fn jobs_survive_random_faults() {
         "{failed_attempts} failed attempts, {reopened} lost outputs, {coordinator_elections} coordinators"
     );
     // Without enough faults the test would prove nothing.
-    let (single, count) = (seeds::chosen().is_some(), seeds(1).end);
+    let single = seeds::chosen().is_some();
+    let count = seeds(1).count() as u64;
     assert!(
         single || (failed_attempts > count && reopened > 0 && coordinator_elections > count),
         "{failed_attempts}, {reopened}, {coordinator_elections}"

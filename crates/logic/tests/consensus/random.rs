@@ -509,8 +509,9 @@ fn random_histories_preserve_all_invariants() {
         play_and_report(seed);
         return;
     }
-    let schedules = SCHEDULES * seeds::factor();
-    let committed: u64 = REGRESSIONS.iter().copied().chain(0..schedules).map(play_and_report).sum();
+    let seeds = seeds::draw(SCHEDULES);
+    let schedules = seeds.end - seeds.start;
+    let committed: u64 = REGRESSIONS.iter().copied().chain(seeds).map(play_and_report).sum();
     assert!(committed > schedules * 10, "only {committed} entries were committed in {schedules} schedules");
 }
 

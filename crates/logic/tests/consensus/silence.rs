@@ -104,7 +104,7 @@ impl World {
 
 #[test]
 fn no_timeout_deposes_a_leader_that_a_majority_has_heard_within_it() {
-    for seed in 0..SEEDS * seeds::factor() {
+    for seed in seeds::draw(SEEDS) {
         let mut world = World::new(seed);
         world.run(HEARTBEAT);
         for (position, node) in world.shuffled_followers().into_iter().enumerate() {
@@ -120,7 +120,7 @@ fn no_timeout_deposes_a_leader_that_a_majority_has_heard_within_it() {
 
 #[test]
 fn a_silent_leader_is_replaced_after_one_timeout() {
-    for seed in 0..SEEDS * seeds::factor() {
+    for seed in seeds::draw(SEEDS) {
         let mut world = World::new(seed);
         world.run(HEARTBEAT);
         // The followers lose it together, or one by one, and then have different logs.

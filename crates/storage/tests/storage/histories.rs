@@ -16,9 +16,10 @@ fn acknowledged_writes_survive_every_history() {
         println!("{totals:?}");
         return;
     }
-    let histories = 250 * seeds::factor();
+    let seeds = seeds::draw(250);
+    let histories = seeds.end - seeds.start;
     let workers = std::thread::available_parallelism().map_or(1, |n| n.get() as u64);
-    let next = AtomicU64::new(0);
+    let next = AtomicU64::new(seeds.start);
     let totals = std::thread::scope(|scope| {
         let threads: Vec<_> = (0..workers)
             .map(|_| {
@@ -26,7 +27,7 @@ fn acknowledged_writes_survive_every_history() {
                     let mut totals = Totals::default();
                     loop {
                         let seed = next.fetch_add(1, Ordering::Relaxed);
-                        if seed >= histories {
+                        if seed >= seeds.end {
                             return totals;
                         }
                         match run(seed, |_| {}) {
