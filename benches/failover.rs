@@ -32,6 +32,8 @@ const KEYS: usize = 400;
 
 /// Delays no restart for longer than the first one, although every round causes another failure.
 const CONFIG: &str = r#"
+[raft]
+election_timeout_ms = 300
 [chaos]
 enabled = true
 [supervision]

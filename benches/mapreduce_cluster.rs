@@ -38,7 +38,8 @@ fn row(name: &str, mut times: Vec<u64>) -> u64 {
 }
 
 fn small(rounds: usize) {
-    let cluster = Cluster::start(3, "[storage]\nsegment_bytes = \"64MiB\"\n[mapreduce]\nenabled = true\n");
+    let config = "[storage]\nsegment_bytes = \"64MiB\"\n[mapreduce]\nenabled = true\n";
+    let cluster = Cluster::start(3, &[config, common::QUICK_FAILOVER].concat());
     wait_for_workers(&cluster, 3);
     let dir = tempfile::tempdir().expect("a directory");
     let file = text::files(dir.path(), 1, 1000).remove(0);

@@ -60,7 +60,8 @@ async fn main() {
         parts = ["rates", "history", "large", "many"].map(str::to_owned).to_vec();
     }
     for part in parts {
-        let cluster = Cluster::start(3, "[log]\nlevel = \"warn\"\n");
+        let config = "[log]\nlevel = \"warn\"\n";
+        let cluster = Cluster::start(3, &[config, common::QUICK_FAILOVER].concat());
         let client = cluster.client().await.with_deadline(Duration::from_secs(60));
         match &*part {
             "rates" => rates(&client).await,

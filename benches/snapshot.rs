@@ -36,7 +36,7 @@ const AFTERMATH: Duration = Duration::from_secs(1);
 async fn main() {
     let argument = std::env::args().skip(1).find(|word| word != "--bench");
     let keys: usize = argument.map_or(1_000_000, |word| word.parse().expect("KEYS is a number"));
-    let mut cluster = Cluster::start_without_launcher(3, CONFIG).await;
+    let mut cluster = Cluster::start_without_launcher(3, &[CONFIG, common::QUICK_FAILOVER].concat()).await;
     let admin = cluster.client().await.with_deadline(Duration::from_secs(60));
 
     let began = Instant::now();

@@ -30,7 +30,8 @@ async fn main() {
     let seconds = std::env::args().skip(1).find(|word| word != "--bench");
     let time =
         Duration::from_secs_f64(seconds.map_or(SECONDS, |word| word.parse().expect("SECONDS is a number")));
-    let cluster = Cluster::start(3, "[storage]\nsegment_bytes = \"64MiB\"\n[log]\nlevel = \"warn\"\n");
+    let config = "[storage]\nsegment_bytes = \"64MiB\"\n[log]\nlevel = \"warn\"\n";
+    let cluster = Cluster::start(3, &[config, common::QUICK_FAILOVER].concat());
     let measure = async {
         let client = Client::local(cluster.options()).await.expect("the client starts");
         latency(&client).await;

@@ -13,9 +13,6 @@ use quorate::logic::ids::NodeId;
 use quorate::{Client, ClientOptions};
 use serde_json::{Value, json};
 
-/// Long election timeouts, so that the leader only changes when a test transfers the leadership.
-const CONFIG: &str = "[raft]\nelection_timeout_ms = 1000\n";
-
 /// The exit code and output of a command.
 #[derive(Debug, PartialEq)]
 struct Run {
@@ -94,7 +91,7 @@ macro_rules! on_a_cluster {
         mod the_commands_of_a_live_cluster {
             $(#[test]
             fn $check() {
-                super::$check(&super::Shell { cluster: &super::Cluster::start(3, super::CONFIG) });
+                super::$check(&super::Shell { cluster: &super::Cluster::start(3, "") });
             })*
         }
     };
@@ -121,8 +118,8 @@ on_a_cluster!(
 /// The commands work as in a cluster with a single shard.
 #[test]
 fn the_commands_of_a_sharded_cluster() {
-    let config = format!("{CONFIG}[mapreduce]\nenabled = true\n");
-    let cluster = Cluster::launch(4, &[1, 1, 1, 2, 2, 2], &config, |_| {});
+    let config = "[mapreduce]\nenabled = true\n";
+    let cluster = Cluster::launch(4, &[1, 1, 1, 2, 2, 2], config, |_| {});
     let shell = Shell { cluster: &cluster };
     conditions(&shell);
     bytes_of_any_kind(&shell);

@@ -23,8 +23,7 @@ use quorate::node::exit;
 /// way.
 const TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Long election timeouts, so that the leader stays the same as in the tutorial on a busy machine.
-const CONFIG: &str = "[chaos]\nenabled = true\n[raft]\nelection_timeout_ms = 1000\n";
+const CONFIG: &str = "[chaos]\nenabled = true\n";
 
 fn text_of(name: &str) -> String {
     std::fs::read_to_string(project_file(name)).unwrap_or_else(|error| panic!("{name}: {error}"))

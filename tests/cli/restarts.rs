@@ -143,7 +143,7 @@ fn a_repaired_node_is_started_while_the_others_run() {
 
 #[test]
 fn ctrl_c_logs_no_warnings() {
-    let mut cluster = Cluster::start(3, "[raft]\nelection_timeout_ms = 1000\n");
+    let mut cluster = Cluster::start(3, "");
     block_until("all links", || cluster.log().matches("link up").count() >= 6);
     assert_eq!(cluster.interrupt(), Some(0));
     let log = log_after(&cluster, "stopping all nodes");

@@ -40,6 +40,7 @@ impl Site {
 
     fn configure(&self, addresses: &[impl AsRef<str>], extra: &str) {
         let mut text = format!("{extra}\n{}[storage]\nsegment_bytes = 1048576\n", self.certificates.config());
+        text += common::STEADY_LEADER;
         for (id, address) in (1..).zip(addresses) {
             text += &format!("[[cluster.nodes]]\nid = {id}\naddress = {:?}\n", address.as_ref());
         }

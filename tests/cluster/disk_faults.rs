@@ -64,7 +64,8 @@ impl DiskTest {
 #[tokio::test]
 async fn writes_continue_while_the_leaders_disk_hangs() {
     // The writers time out long before the hang ends or the supervisor restarts anything.
-    let test = DiskTest::start("[supervision]\nhang_timeout_ms = 600000\n").await;
+    let test =
+        DiskTest::start(&["[supervision]\nhang_timeout_ms = 600000", common::QUICK_FAILOVER].concat()).await;
     let pid = test.cluster.pid(test.leader);
     test.inject(test.leader, Chaos::DiskHang { ms: 600_000 }).await;
     // The hang begins with the next write to the disk.
@@ -80,7 +81,7 @@ async fn writes_continue_while_the_leaders_disk_hangs() {
 
 #[tokio::test]
 async fn a_leader_catches_up_after_its_disk_hangs() {
-    let test = DiskTest::start("").await;
+    let test = DiskTest::start(common::QUICK_FAILOVER).await;
     let term = test.admin.status(test.leader).await.expect("the leader answers").shards[0].term;
     test.inject(test.leader, Chaos::DiskHang { ms: 3000 }).await;
     tokio::time::sleep(Duration::from_millis(3500)).await;
@@ -139,7 +140,7 @@ async fn received_snapshots_do_not_pile_up_while_the_log_hangs() {
 
 #[tokio::test]
 async fn slow_disks_lose_no_write() {
-    let test = DiskTest::start("").await;
+    let test = DiskTest::start(common::QUICK_FAILOVER).await;
     for node in [test.follower(), test.leader] {
         let since = Instant::now();
         test.inject(node, Chaos::DiskDelay { ms: 100 }).await;

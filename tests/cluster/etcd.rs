@@ -234,7 +234,7 @@ async fn progress_follows_the_events_and_a_slow_watcher_misses_none() {
 #[tokio::test]
 async fn calls_that_wait_for_a_silent_leader_follow_its_successor() {
     let port = Port::reserve();
-    let cluster = Cluster::start_without_launcher(3, &port.config("")).await;
+    let cluster = Cluster::start_without_launcher(3, &port.config(common::QUICK_FAILOVER)).await;
     // No timeout of an attempt helps this client.
     let mut options = cluster.options();
     options.attempt_timeout = Duration::from_secs(3600);
@@ -255,7 +255,7 @@ async fn clients_of_another_node_do_not_notice_the_death_of_the_leader() {
     const WRITERS: usize = 8;
     const PUTS: usize = 30;
     let port = Port::reserve();
-    let mut cluster = Cluster::start_without_launcher(3, &port.config("")).await;
+    let mut cluster = Cluster::start_without_launcher(3, &port.config(common::QUICK_FAILOVER)).await;
     let native = cluster.client().await;
     let leader = cluster.leader(&native).await;
     let [own, other] = [1, 2].map(|step| NodeId((leader.0 + step - 1) % 3 + 1));

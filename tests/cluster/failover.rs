@@ -42,7 +42,7 @@ async fn leaf_actors(admin: &Client, leader: NodeId) -> Vec<String> {
 
 #[tokio::test]
 async fn writes_survive_a_panic_of_each_actor_on_the_leader() {
-    let cluster = Cluster::start(3, CONFIG);
+    let cluster = Cluster::start(3, &[CONFIG, common::QUICK_FAILOVER].concat());
     let admin = cluster.client().await.with_deadline(Duration::from_secs(20));
     let writers = Writers::start(&cluster, 4, Duration::ZERO).await;
     let leader = cluster.leader(&admin).await;
@@ -72,7 +72,7 @@ async fn writes_survive_a_panic_of_each_actor_on_the_leader() {
 
 #[tokio::test]
 async fn writes_survive_kills_of_the_leaders_process() {
-    let cluster = Cluster::start(3, CONFIG);
+    let cluster = Cluster::start(3, &[CONFIG, common::QUICK_FAILOVER].concat());
     let admin = cluster.client().await.with_deadline(Duration::from_secs(20));
     let writers = Writers::start(&cluster, 4, Duration::ZERO).await;
     for _ in 0..3 {

@@ -32,10 +32,7 @@ const NODES: usize = 3;
 const MAX_CONNECTIONS: usize = 300;
 /// `net.handshake_timeout_ms` below.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
-/// Long election timeouts keep the leader stable on a busy machine, because some attacks need it.
 const CONFIG: &str = r#"
-[raft]
-election_timeout_ms = 1000
 [limits]
 max_connections = 300
 [net]

@@ -21,8 +21,11 @@ use quorate::logic::verify::{self, Answer, Operation, Report};
 use quorate::messages::client::Consistency;
 use quorate::{Client, ClientOptions};
 
-/// Allows any number of restarts. Small segments and logs make full disks noticeable and snapshots frequent.
+/// Allows any number of restarts. Small segments and logs make full disks noticeable and snapshots frequent. The
+/// election timeout is short, so that short faults cause elections.
 pub const CONFIG: &str = r#"
+[raft]
+election_timeout_ms = 300
 [chaos]
 enabled = true
 [supervision]

@@ -365,7 +365,7 @@ async fn a_panic_of_the_watch_server_leaves_raft_alone_and_no_panic_loses_an_eve
 async fn a_large_deletion_causes_no_election_and_a_watcher_receives_all_of_it() {
     let keys = std::env::var("QUORATE_DELETED_KEYS").map(|text| text.parse().expect("a number of keys"));
     // Only a run for this purpose has the default timeout: other tests may keep the machine busy for longer.
-    let config = if keys.is_ok() { "" } else { "[raft]\nelection_timeout_ms = 2000\n" };
+    let config = if keys.is_ok() { common::QUICK_FAILOVER } else { "" };
     let keys: usize = keys.unwrap_or(40_000);
     let cluster = Cluster::start_without_launcher(3, config).await;
     let client = client(&cluster).await;
@@ -436,7 +436,8 @@ async fn write_randomly(client: &Client, seed: u64, stop: &Cell<bool>) {
 async fn a_copy_equals_the_store_after_kills_pauses_and_moves() {
     let run = Run::from_environment(6);
     let mut rng = fastrand::Rng::with_seed(run.seed);
-    let mut cluster = Cluster::start_sharded(3, &[1, 1, 1, 2, 2, 2], SHORT).await;
+    let mut cluster =
+        Cluster::start_sharded(3, &[1, 1, 1, 2, 2, 2], &[SHORT, common::QUICK_FAILOVER].concat()).await;
     let (client, watcher) = (client(&cluster).await, client(&cluster).await);
     let (stop, events, listings) = (Cell::new(false), Cell::new(0), Cell::new(0));
     let copies = [RefCell::new(BTreeMap::new()), RefCell::new(BTreeMap::new())];

@@ -32,6 +32,14 @@ pub use self::programs::{binary, example};
 /// Added to a configuration without a section `[storage]`.
 const SMALL_SEGMENTS: &str = "\n[storage]\nsegment_bytes = 4194304\n";
 
+/// The election timeout of a configuration that sets none. With the default of the program, a busy machine causes
+/// elections.
+pub const STEADY_LEADER: &str = "\n[raft]\nelection_timeout_ms = 2000\n";
+
+/// The default election timeout of the program. It is for benchmarks, and for tests whose short faults must cause
+/// elections.
+pub const QUICK_FAILOVER: &str = "\n[raft]\nelection_timeout_ms = 300\n";
+
 /// A running cluster. Dropping it kills the processes and deletes their data.
 pub struct Cluster {
     pub addresses: Vec<String>,
@@ -495,9 +503,18 @@ fn config_text(addresses: &[String], shards: u32, groups: &[u32], extra: &str) -
     for (id, (address, group)) in (1..).zip(addresses.iter().zip(groups)) {
         text.push_str(&format!("[[cluster.nodes]]\nid = {id}\naddress = \"{address}\"\ngroup = {group}\n"));
     }
+    text.push_str(extra);
     // A node fills three segments with zeros at its first start, which slows down all tests that share the disk.
-    let sets_sizes = extra.contains("[storage]") || extra.contains("max_disk_bytes");
-    text + extra + if sets_sizes { "" } else { SMALL_SEGMENTS }
+    if !extra.contains("[storage]") && !extra.contains("max_disk_bytes") {
+        text.push_str(SMALL_SEGMENTS);
+    }
+    if extra.contains("election_timeout_ms") {
+        text
+    } else if extra.contains("[raft]\n") {
+        text.replace("[raft]\n", STEADY_LEADER)
+    } else {
+        text + STEADY_LEADER
+    }
 }
 
 /// Free addresses that stay reserved until this is dropped.

@@ -45,8 +45,8 @@ fn lose_the_leader(signal: i32) {
     let mut lines: Vec<String> = (1..=600).map(|number| format!("{number}\n")).collect();
     lines.sort();
     for _ in 0..env_number("QUORATE_MR_ROUNDS", 1) {
-        let cluster =
-            block_on(Cluster::start_without_launcher(3, "[mapreduce]\nenabled = true\nslots = 2\n"));
+        let config = ["[mapreduce]\nenabled = true\nslots = 2", common::QUICK_FAILOVER].concat();
+        let cluster = block_on(Cluster::start_without_launcher(3, &config));
         wait_for_workers(&cluster, 3);
         let dir = tempfile::tempdir().expect("a directory");
         let (input, outs) = (input(dir.path(), &lines.concat()), ["1", "2"].map(|job| dir.path().join(job)));

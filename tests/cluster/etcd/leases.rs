@@ -117,7 +117,7 @@ async fn a_burst_of_renewals_takes_few_entries() {
 #[tokio::test]
 async fn a_stream_of_renewals_survives_the_death_of_the_leader() {
     let port = Port::reserve();
-    let mut cluster = Cluster::start_without_launcher(3, &port.config("")).await;
+    let mut cluster = Cluster::start_without_launcher(3, &port.config(common::QUICK_FAILOVER)).await;
     let client = cluster.client().await;
     let leases = grant_many(&client, 100).await;
     let leader = cluster.leader(&client).await;

@@ -56,9 +56,7 @@ async fn is_served(etcd: &Etcd, path: &str, request: impl Into<Bytes>) -> bool {
 #[tokio::test]
 async fn lists_watches_and_large_writes_are_served_or_refused_within_the_limit() {
     let port = Port::reserve();
-    // On a busy machine, this load pauses the nodes for more than the default, and elections may outlast all writes.
-    let settings = format!("{LIMIT}\n[raft]\nelection_timeout_ms = 2000");
-    let cluster = Cluster::start_without_launcher(3, &port.config(&settings)).await;
+    let cluster = Cluster::start_without_launcher(3, &port.config(LIMIT)).await;
     let native = cluster.client().await;
     for first in (0..2500).step_by(500) {
         let puts = (first..first + 500).map(|number| Op::put(format!("list/{number}"), vec![b'v'; 2000]));
