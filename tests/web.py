@@ -12,11 +12,8 @@ import json
 import os
 import pathlib
 import re
-import signal
-import socket
 import subprocess
 import sys
-import tempfile
 import time
 import urllib.error
 import urllib.parse
@@ -24,19 +21,12 @@ import urllib.request
 from collections.abc import Callable
 from typing import Any
 
+sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent / "common"))
+
+from launcher import Launcher, Nodes, temporary_launcher
+
 ROOT = pathlib.Path(__file__).resolve().parent.parent
 SIZES = {"desktop": (1280, 900), "phone": (390, 844)}
-RESERVED = []
-
-
-def free_ports(count):
-    """Other tests do not get these ports, but a server with SO_REUSEADDR can listen on them."""
-    sockets = [socket.socket() for _ in range(count)]
-    for s in sockets:
-        s.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        s.bind(("127.0.0.1", 0))
-    RESERVED.extend(sockets)
-    return [s.getsockname()[1] for s in sockets]
 
 
 def get(url):
@@ -61,51 +51,28 @@ def wait_for(what, check, seconds=60):
         time.sleep(0.02)
 
 
-class Cluster:
-    """Three node processes. A killed node stays down until `start`."""
+class Cluster(Nodes):
+    """Three nodes. Node N serves HTTP at 127.0.0.N."""
 
-    def __init__(self, binary, directory, shards=1, api="off"):
-        self.binary, self.directory = binary, pathlib.Path(directory)
-        self.shards, self.api = shards, api
-        *ports, self.web_port = free_ports(4)
-        self.addresses = [f"127.0.0.1:{port}" for port in ports]
-        self.web = [f"127.0.0.{node}:{self.web_port}" for node in (1, 2, 3)]
-        self.nodes = {}
-        for node in (1, 2, 3):
-            self.start(node)
+    def __init__(self, launcher: Launcher, binary: pathlib.Path, shards: int = 1, api: str = "off") -> None:
+        self.web_port = launcher.port()
+        self.web = [f"127.0.0.{node}:{self.web_port}" for node in self.NODES]
+        settings = "[chaos]\nenabled = true\n[mapreduce]\nenabled = true\n"
+        settings += f'[http]\naddress = "127.0.0.{{id}}:{self.web_port}"\napi = "{api}"\n'
+        super().__init__(launcher, binary, "demo", settings, shards=shards)
         self.run("put", "ready", "yes")
         wait_for("all nodes answer", lambda: all(get(f"http://{web}/health/ready") for web in self.web))
 
-    def start(self, node):
-        text = f'[cluster]\nid = "demo"\nshards = {self.shards}\n[chaos]\nenabled = true\n[mapreduce]\nenabled = true\n'
-        text += f'[http]\naddress = "127.0.0.{{id}}:{self.web_port}"\napi = "{self.api}"\n'
-        for number, address in enumerate(self.addresses, 1):
-            text += f'[[cluster.nodes]]\nid = {number}\naddress = "{address}"\n'
-        config = self.directory / f"n{node}.toml"
-        config.write_text(text)
-        command = [self.binary, "node", "--id", str(node), "--config", config, "--data", self.directory / "data"]
-        log = open(self.directory / f"n{node}.log", "a")
-        self.nodes[node] = subprocess.Popen(command, stderr=log)
-
-    def kill(self, node):
-        self.nodes[node].kill()
-        self.nodes[node].wait()
-
     def run(self, *args, **options):
-        environment = {**os.environ, "QUORATE_ENDPOINTS": ",".join(self.addresses)}
+        environment = {**os.environ, "QUORATE_ENDPOINTS": self.endpoints}
         command = [self.binary, *args, "--timeout", "20s"]
         return subprocess.run(command, env=environment, check=True, capture_output=True, **options)
-
-    def stop(self):
-        for node in self.nodes.values():
-            node.send_signal(signal.SIGKILL)
 
 
 class Browser:
     """Chromium, controlled through the WebDriver protocol."""
 
-    def __init__(self):
-        port = free_ports(1)[0]
+    def __init__(self, port: int) -> None:
         self.driver = subprocess.Popen(["chromedriver", f"--port={port}"], stdout=subprocess.DEVNULL)
         self.url = f"http://127.0.0.1:{port}"
         wait_for("chromedriver starts", lambda: get(self.url + "/status"))
@@ -202,12 +169,12 @@ def check_outage(cluster: Cluster, browser: Browser, screenshots: pathlib.Path) 
         cluster.kill(node)
     wait_for("the page shows the outage", lambda: shows("not ready", "number of keys unknown", "tolerated failures: 0"))
     assert not shows("Moves in progress")
-    put = [cluster.binary, "put", "k", "v", "--timeout", "3s", "--endpoints", cluster.addresses[0]]
+    put = [cluster.binary, "put", "k", "v", "--timeout", "3s", "--endpoints", cluster.native[1]]
     assert subprocess.run(put, capture_output=True, check=False).returncode != 0
     wait_for("a line of failures", lambda: browser.run("document.querySelector('path.failures').getBBox().height"))
     browser.save_screenshot(screenshots / "outage.png")
     for node in (2, 3):
-        cluster.start(node)
+        cluster.restart(node)
     wait_for("the cluster is healthy again", lambda: shows("healthy", "tolerated failures: 1"))
     node_json = json.loads(get(f"http://{cluster.web[0]}/status"))["nodes"][0]
     node_json["integrity"].update(alarms={"corrupt": "a"}, healing="b", damage="c", last_scrub_unix_ms=1)
@@ -261,10 +228,10 @@ def check_dashboard(cluster: Cluster, query: Callable[[str], list[Any]], names: 
 
 
 def check_page(cluster, screenshots):
-    browser = Browser()
+    browser = Browser(cluster.launcher.port())
     holder = subprocess.Popen(
         [cluster.binary, "lock", "nightly-report", "--", "sleep", "600"],
-        env={**os.environ, "QUORATE_ENDPOINTS": ",".join(cluster.addresses)},
+        env={**os.environ, "QUORATE_ENDPOINTS": cluster.endpoints},
     )
     try:
         for key in range(20):
@@ -293,7 +260,7 @@ def check_page(cluster, screenshots):
         down = "document.querySelector('.node.down')?.dataset.node == 2"
         _, took = wait_for("the page shows that n2 is down", lambda: browser.run(down))
         browser.save_screenshot(screenshots / "down.png")
-        cluster.start(2)
+        cluster.restart(2)
         wait_for("n2 is back", lambda: browser.run("document.querySelectorAll('.node.up').length") == 3)
         holder.terminate()
         holder.wait()
@@ -319,7 +286,7 @@ def check_metrics(cluster, directory):
         f"rule_files: [{ROOT / 'contrib/alerts.yml'}]\n"
         f"scrape_configs: [{{job_name: quorate, static_configs: [{{targets: {targets}}}]}}]\n"
     )
-    port = free_ports(1)[0]
+    port = cluster.launcher.port()
     command = ["prometheus", f"--config.file={config}", f"--storage.tsdb.path={directory / 'tsdb'}"]
     with open(directory / "prometheus.log", "w") as log:
         prometheus = subprocess.Popen([*command, f"--web.listen-address=127.0.0.1:{port}"], stderr=log)
@@ -354,15 +321,11 @@ def check_metrics(cluster, directory):
 
 def main():
     binary = pathlib.Path(sys.argv[1] if len(sys.argv) > 1 else ROOT / "target/release/quorate").resolve()
-    with tempfile.TemporaryDirectory() as directory:
-        directory = pathlib.Path(directory)
-        screenshots = pathlib.Path(sys.argv[2]) if len(sys.argv) > 2 else directory
-        cluster = Cluster(binary, directory)
-        try:
-            print("page: showed a killed node after %.2f s" % check_page(cluster, screenshots))
-            print("metrics: %d names, %d alerts, %d queries of the dashboard" % check_metrics(cluster, directory))
-        finally:
-            cluster.stop()
+    with temporary_launcher() as launcher:
+        screenshots = pathlib.Path(sys.argv[2]) if len(sys.argv) > 2 else launcher.directory
+        cluster = Cluster(launcher, binary)
+        print("page: showed a killed node after %.2f s" % check_page(cluster, screenshots))
+        print("metrics: %d names, %d alerts, %d queries of the dashboard" % check_metrics(cluster, launcher.directory))
 
 
 if __name__ == "__main__":

@@ -11,7 +11,6 @@ import resource
 import socket
 import subprocess
 import sys
-import tempfile
 import urllib.error
 import urllib.parse
 import urllib.request
@@ -19,8 +18,11 @@ from pathlib import Path
 from typing import Any
 
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/common"))
 
 from web import ROOT, SIZES, Browser, Cluster, get, wait_for
+
+from launcher import temporary_launcher
 
 # WebDriver's codes for keys.
 ENTER, TAB, CONTROL = "\ue007", "\ue004", "\ue009"
@@ -79,7 +81,7 @@ class Stage:
 def check_manual(stage: Stage) -> None:
     """In the output of a command, `...` stands for any text."""
     page = (ROOT / "docs/http.md").read_text()
-    environment = {**os.environ, "N": stage.url, "QUORATE_ENDPOINTS": ",".join(stage.cluster.addresses)}
+    environment = {**os.environ, "N": stage.url, "QUORATE_ENDPOINTS": stage.cluster.endpoints}
 
     def shell(command: str) -> str:
         script = f'quorate() {{ "{stage.cluster.binary}" "$@"; }}\n{command}'
@@ -196,7 +198,7 @@ def check_stalled_watches(stage: Stage) -> None:
     """A thousand watches would get 6 GB, and read nothing."""
 
     def memory_mib() -> int:
-        status = Path(f"/proc/{stage.cluster.nodes[1].pid}/status").read_text()
+        status = Path(f"/proc/{stage.cluster.processes[1].pid}/status").read_text()
         return int(status.split("VmHWM:")[1].split()[0]) // 1024
 
     resource.setrlimit(resource.RLIMIT_NOFILE, (4096, resource.getrlimit(resource.RLIMIT_NOFILE)[1]))
@@ -226,17 +228,16 @@ def check_description(stage: Stage) -> None:
     command = ["schemathesis", "run", f"{stage.url}/v1/openapi.json", "--url", stage.url, "--checks", checks]
     command += ["--exclude-path", "/v1/watch", "--phases", "examples,coverage,fuzzing", "--request-timeout", "60"]
     command += ["--max-examples", os.environ.get("QUORATE_EXAMPLES", "40")]
-    subprocess.run(command, cwd=stage.cluster.directory, check=True)
+    subprocess.run(command, cwd=stage.cluster.launcher.directory, check=True)
 
 
 def main() -> None:
     with contextlib.ExitStack() as stack:
-        directory = stack.enter_context(tempfile.TemporaryDirectory())
-        cluster = Cluster(Path(sys.argv[1]).resolve(), directory, shards=4, api="write")
-        stack.callback(cluster.stop)
-        browser = Browser()
+        launcher = stack.enter_context(temporary_launcher())
+        cluster = Cluster(launcher, Path(sys.argv[1]).resolve(), shards=4, api="write")
+        browser = Browser(launcher.port())
         stack.callback(browser.stop)
-        stage = Stage(cluster, browser, Path(sys.argv[2] if len(sys.argv) > 2 else directory))
+        stage = Stage(cluster, browser, Path(sys.argv[2] if len(sys.argv) > 2 else launcher.directory))
         in_browser = [check_many_keys, check_saving, check_conflict, check_markup, check_other_origin]
         for check in [check_manual, *in_browser, check_description, check_stalled_watches]:
             check(stage)

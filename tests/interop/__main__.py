@@ -15,6 +15,8 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/common"))
+
 import check_alerts
 import check_chart
 import check_clients
@@ -34,7 +36,8 @@ import check_replay
 import check_restart
 import check_small
 import check_takeover
-from support import Context, Failure
+from launcher import Failure
+from support import Context
 
 ROOT = Path(__file__).resolve().parents[2]
 

@@ -12,7 +12,8 @@ import urllib.parse
 from typing import Any
 
 from check_import import Writer, etcdctl
-from support import OPENER, Cluster, Context, Failure, execute, expect, get_json, wait_for
+from launcher import OPENER, Failure, wait_for
+from support import Cluster, Context, execute, expect, get_json
 
 FAULTS = "Unknown|FailedPrecondition|ResourceExhausted|Internal|Unavailable|DataLoss|DeadlineExceeded"
 ALERTS = {
@@ -78,7 +79,7 @@ def cancel_streams(context: Context, url: str, lease: int) -> None:
 
 
 def run(context: Context) -> str:
-    cluster = Cluster(context, etcd="[raft]\nelection_timeout_ms = 1000\n")
+    cluster = Cluster(context)
     urls = [f"http://{address}" for address in cluster.etcd.values()]
     writers = [Writer(url, context.seed, (0, 0)) for url in urls]
     prometheus = Prometheus(context, list(cluster.etcd.values()))

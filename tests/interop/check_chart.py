@@ -8,8 +8,9 @@ from pathlib import Path
 
 from check_kubernetes import ApiServer, create_certificates, start_controllers
 from containers import IMAGE, ROOT, build_image, docker, own_network
+from launcher import Command, wait_for
 from pods import Pods
-from support import Cluster, Command, Context, execute, expect, wait_for
+from support import Cluster, Context, execute, expect
 
 CHART = ROOT / "contrib/helm"
 NAMESPACE = "shop"

@@ -6,7 +6,8 @@ import shutil
 import time
 
 from containers import BASE, IMAGE, ROOT, Network, attempt, build, build_image, docker, inspect, own_network
-from support import OPENER, Context, execute, expect, wait_for
+from launcher import OPENER, wait_for
+from support import Context, execute, expect
 
 NODES = (1, 2, 3)
 REDUNDANT = "tolerated failures: 1"

@@ -5,7 +5,8 @@ import socket
 import struct
 from base64 import b64encode
 
-from support import Cluster, Context, get_json, wait_for
+from launcher import SHORT_ELECTION_TIMEOUT_MS, wait_for
+from support import Cluster, Context, get_json
 
 VERSION = "1.8.4"
 
@@ -25,7 +26,7 @@ def resolve(port: int, name: str) -> str | None:
 def run(context: Context) -> str:
     program, cluster, port = (
         context.conda("coredns", f"coredns={VERSION}") / "coredns",
-        Cluster(context),
+        Cluster(context, election_timeout_ms=SHORT_ELECTION_TIMEOUT_MS),
         context.port(),
     )
     endpoints = " ".join(f"http://{address}" for address in cluster.etcd.values())

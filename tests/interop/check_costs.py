@@ -18,7 +18,8 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-from support import DEADLINE_S, Cluster, Context, Failure, execute, expect, wait_for
+from launcher import DEADLINE_S, Failure, wait_for
+from support import Cluster, Context, execute, expect
 
 FEW = 1000
 PAGE = 500

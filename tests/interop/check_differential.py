@@ -49,7 +49,8 @@ from collections import Counter
 from collections.abc import Iterator
 from typing import Any
 
-from support import Cluster, Context, Failure, execute, get_json, wait_for
+from launcher import Failure, etcd_identity, etcd_listeners, wait_for
+from support import Cluster, Context, execute, get_json
 
 Json = dict[str, Any]
 
@@ -541,9 +542,8 @@ class LoginComparison(Comparison):
 def run(context: Context) -> str:
     program, address = context.etcd_program("etcd"), f"127.0.0.1:{context.port()}"
     url, peer = f"http://{address}", f"http://127.0.0.1:{context.port()}"
-    options = [f"--data-dir={context.directory}/data/etcd", "--unsafe-no-fsync", f"--initial-cluster=default={peer}"]
-    options += [f"--listen-client-urls={url}", f"--advertise-client-urls={url}"]
-    options += [f"--listen-peer-urls={peer}", f"--initial-advertise-peer-urls={peer}"]
+    options = [f"--data-dir={context.directory}/data/etcd", "--unsafe-no-fsync"]
+    options += etcd_identity("default", {"default": peer}) + etcd_listeners(url, peer)
     context.start("etcd", [program, *options, "--bcrypt-cost=4"])
     # Nodes with names announce them when they start.
     cluster = Cluster(context, etcd='password_cost = 4\n[member]\nname = "member-{id}"\n')

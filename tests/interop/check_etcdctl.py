@@ -5,7 +5,8 @@ import signal
 import subprocess
 from pathlib import Path
 
-from support import Cluster, Context, Failure, execute, expect, wait_for
+from launcher import Failure, wait_for
+from support import Cluster, Context, execute, expect
 
 
 class Etcdctl:

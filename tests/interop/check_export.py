@@ -4,7 +4,8 @@ import json
 from typing import Any
 
 from check_import import ALL, Writer, b64, contents, etcdctl, expect_same, header, stop
-from support import OPENER, Cluster, Command, Context, Failure, execute, expect, get_json, wait_for
+from launcher import OPENER, Command, Failure, etcd_identity, etcd_listeners, wait_for
+from support import Cluster, Context, execute, expect, get_json
 
 ROOT = "--user=root:secret"
 
@@ -15,11 +16,9 @@ class Restored:
     def __init__(self, context: Context, name: str, file: str, program: Command) -> None:
         self.context, self.address = context, f"127.0.0.1:{context.port()}"
         self.url, peer = f"http://{self.address}", f"http://127.0.0.1:{context.port()}"
-        member = [f"--data-dir={context.directory}/data/{name}", f"--initial-cluster=default={peer}"]
-        member.append(f"--initial-advertise-peer-urls={peer}")
+        member = [f"--data-dir={context.directory}/data/{name}", *etcd_identity("default", {"default": peer})]
         execute([context.etcdutl(), "snapshot", "restore", file, *member])
-        urls = [f"--listen-client-urls={self.url}", f"--advertise-client-urls={self.url}", f"--listen-peer-urls={peer}"]
-        self.process = context.start(name, [*program, *member, *urls])
+        self.process = context.start(name, [*program, *member, *etcd_listeners(self.url, peer)])
 
         def is_ready() -> bool:
             if self.process.poll() is not None:

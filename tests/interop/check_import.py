@@ -14,7 +14,8 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from check_kubernetes import MAPS, ApiServer, create_certificates, named
-from support import DEADLINE_S, Cluster, Command, Context, Failure, execute, expect, get_json, wait_for
+from launcher import DEADLINE_S, Command, Failure, etcd_identity, etcd_listeners, wait_for
+from support import Cluster, Context, execute, expect, get_json
 
 ALL = {"key": "AA==", "range_end": "AA=="}
 GAP = 10**9
@@ -30,15 +31,13 @@ class Etcd:
     def __init__(self, context: Context, tls: bool = False) -> None:
         self.context, self.address = context, f"127.0.0.1:{context.port()}"
         self.url, peer = f"http{'s' if tls else ''}://{self.address}", f"http://127.0.0.1:{context.port()}"
-        options = f"""
-            --data-dir=data/etcd --unsafe-no-fsync --initial-cluster=default={peer}
-            --listen-client-urls={self.url} --advertise-client-urls={self.url}
-            --listen-peer-urls={peer} --initial-advertise-peer-urls={peer}"""
+        options = ["--data-dir=data/etcd", "--unsafe-no-fsync"]
+        options += etcd_identity("default", {"default": peer}) + etcd_listeners(self.url, peer)
         if tls:
-            options += " --cert-file=tls.crt --key-file=tls.key --trusted-ca-file=ca.crt --client-cert-auth"
+            options += ["--cert-file=tls.crt", "--key-file=tls.key", "--trusted-ca-file=ca.crt", "--client-cert-auth"]
         files = {"cacert": "ca.crt", "cert": "tls.crt", "key": "tls.key"} if tls else {}
         self.flags = [f"{flag}={context.directory / file}" for flag, file in files.items()]
-        self.process = context.start("etcd", [context.etcd_program("etcd"), *options.split()])
+        self.process = context.start("etcd", [context.etcd_program("etcd"), *options])
         health = self.command("endpoint", "health")
         wait_for("etcd", lambda: subprocess.run(health, capture_output=True, check=False).returncode == 0)
 

@@ -18,7 +18,8 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from check_kubernetes import MAPS, ApiServer, Traffic
-from support import DEADLINE_S, OPENER, Command, Context, Failure, execute, expect, wait_for
+from launcher import DEADLINE_S, OPENER, Command, Failure, wait_for
+from support import Context, execute, expect
 
 CLONE_NEWNET = 0x40000000
 API = "kubeadm.k8s.io/v1beta4"

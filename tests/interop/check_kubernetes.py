@@ -15,7 +15,8 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from support import DEADLINE_S, Cluster, Context, Failure, execute, expect, wait_for
+from launcher import DEADLINE_S, ELECTION_TIMEOUT_MS, SHORT_ELECTION_TIMEOUT_MS, Failure, wait_for
+from support import Cluster, Context, execute, expect
 
 TOKEN = "token-of-the-test"
 KILLS = 10
@@ -225,10 +226,10 @@ def kill_leaders(cluster: Cluster, own: int, spared: Traffic, exposed: Traffic) 
         exposed.wait_for_writes(before)
 
 
-def start_cluster(context: Context) -> Cluster:
+def start_cluster(context: Context, election_timeout_ms: int = ELECTION_TIMEOUT_MS) -> Cluster:
     create_certificates(context)
     files = 'certificate = "tls.crt"\nkey = "tls.key"\nclient_authority = "ca.crt"\n'
-    return Cluster(context, etcd=f"{files}trust_certificates = true\n")
+    return Cluster(context, etcd=f"{files}trust_certificates = true\n", election_timeout_ms=election_timeout_ms)
 
 
 def run_kubeadm(context: Context) -> str:
@@ -257,7 +258,7 @@ def run_kubeadm(context: Context) -> str:
 
 
 def run(context: Context) -> str:
-    cluster = start_cluster(context)
+    cluster = start_cluster(context, SHORT_ELECTION_TIMEOUT_MS)
     # Only requests at a node that is killed may fail, so the first server has none there.
     api = ApiServer(context, "apiserver-1", [cluster.etcd[1]])
     second = ApiServer(context, "apiserver-2", list(cluster.etcd.values()))

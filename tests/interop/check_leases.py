@@ -5,7 +5,8 @@ import subprocess
 import time
 
 from check_clients import build_go
-from support import Cluster, Context, Failure, wait_for
+from launcher import SHORT_ELECTION_TIMEOUT_MS, Failure, wait_for
+from support import Cluster, Context
 
 TTL_S = 20
 PAUSE_S = 3
@@ -39,7 +40,7 @@ def replicas_agree(cluster: Cluster) -> bool:
 
 def run(context: Context) -> str:
     program = build_go(context, "leases")
-    cluster = Cluster(context, etcd="[chaos]\nenabled = true\n")
+    cluster = Cluster(context, etcd="[chaos]\nenabled = true\n", election_timeout_ms=SHORT_ELECTION_TIMEOUT_MS)
     for node in cluster.NODES:
         slow_down_disk(cluster, node)
     command = [str(program), "-count", str(context.leases), "-ttl", str(TTL_S), *cluster.etcd.values()]

@@ -7,7 +7,8 @@ import signal
 import time
 from typing import Any
 
-from support import Cluster, Context, execute, expect, get_json, wait_for
+from launcher import SHORT_ELECTION_TIMEOUT_MS, wait_for
+from support import Cluster, Context, execute, expect, get_json
 
 TTL_S = 20
 
@@ -62,7 +63,7 @@ class Member:
 def run(context: Context) -> str:
     # A node would create it for its own user alone.
     (context.directory / "data").mkdir()
-    cluster = Cluster(context)
+    cluster = Cluster(context, election_timeout_ms=SHORT_ELECTION_TIMEOUT_MS)
     members = [first := Member(context, cluster, "first")]
     try:
         wait_for("a primary", lambda: first.state().get("role") == "primary")

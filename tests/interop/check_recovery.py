@@ -11,7 +11,8 @@ from typing import Any
 from check_import import etcdctl, expect_same, versions
 from check_kubernetes import MAPS, ApiServer, create_certificates, named
 from check_takeover import MEMBERS, Members
-from support import Context, execute, expect, wait_for
+from launcher import wait_for
+from support import Context, execute, expect
 
 OBJECTS = 100
 

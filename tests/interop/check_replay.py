@@ -13,7 +13,8 @@ from typing import Any
 
 from check_import import b64, etcdctl, expect_same
 from check_takeover import BROKEN, LAZY, MEMBERS, Api, Members, change_at_random
-from support import OPENER, Context, execute, expect, get_json, wait_for
+from launcher import OPENER, wait_for
+from support import Context, execute, expect, get_json
 
 
 def minor(version: str) -> int:

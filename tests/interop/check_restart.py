@@ -3,11 +3,12 @@
 import subprocess
 
 from check_clients import build_go
-from support import DEADLINE_S, Cluster, Context, Failure, expect, wait_for
+from launcher import DEADLINE_S, SHORT_ELECTION_TIMEOUT_MS, Failure, wait_for
+from support import Cluster, Context, expect
 
 
 def run(context: Context) -> str:
-    program, cluster = build_go(context, "restart"), Cluster(context)
+    program, cluster = build_go(context, "restart"), Cluster(context, election_timeout_ms=SHORT_ELECTION_TIMEOUT_MS)
     with (context.directory / "client.log").open("wb") as log:
         client = subprocess.Popen(
             [program, *cluster.etcd.values()],

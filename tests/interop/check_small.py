@@ -12,7 +12,8 @@ from pathlib import Path
 from check_kubernetes import MAPS, ApiServer, create_certificates, named
 from check_recovery import wait_until_ready
 from check_takeover import MEMBERS, Members
-from support import Command, Context, Failure, expect, wait_for
+from launcher import Command, Failure, wait_for
+from support import Context, expect
 
 MIB = 1 << 20
 MEMORY, DISK = 128 * MIB, 256 * MIB

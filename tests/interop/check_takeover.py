@@ -20,7 +20,8 @@ from typing import Any
 
 from check_import import ALL, b64, etcdctl, expect_same, versions
 from check_kubernetes import MAPS, ApiServer, create_certificates, named
-from support import DEADLINE_S, OPENER, Command, Context, Failure, execute, expect, wait_for
+from launcher import DEADLINE_S, ELECTION_TIMEOUT_MS, OPENER, Command, Failure, etcd_identity, etcd_listeners, wait_for
+from support import Context, execute, expect
 
 MEMBERS = (1, 2, 3)
 # With these, nearly all changes are only in the log when etcd is killed.
@@ -43,21 +44,16 @@ class Members:
 
     def identity(self, member: int) -> list[str]:
         """Returns the flags that a restore has, too."""
-        cluster = ",".join(f"m{other}={url}" for other, url in self.peers.items())
-        flags = [f"--name=m{member}", f"--data-dir={self.directory(member)}", f"--initial-cluster={cluster}"]
+        flags = [f"--data-dir={self.directory(member)}"]
         flags += [f"--wal-dir={self.directory(member)}/elsewhere"] if member == 2 else []
-        return [*flags, f"--initial-advertise-peer-urls={self.peers[member]}"]
+        return flags + etcd_identity(f"m{member}", {f"m{other}": url for other, url in self.peers.items()})
 
     def flags(self, member: int) -> list[str]:
-        client = self.clients[member]
-        flags = (
-            f"--listen-client-urls={client} --advertise-client-urls={client} --listen-peer-urls={self.peers[member]}"
-        )
-        flags += " --bcrypt-cost=4 --heartbeat-interval=50 --election-timeout=500"
+        flags = f"--bcrypt-cost=4 --heartbeat-interval=50 --election-timeout={ELECTION_TIMEOUT_MS}"
         for side in ("", "peer-") if self.tls else ():
             flags += f" --{side}cert-file=tls.crt --{side}key-file=tls.key --{side}trusted-ca-file=ca.crt"
             flags += f" --{side}client-cert-auth"
-        return self.identity(member) + flags.split()
+        return self.identity(member) + etcd_listeners(self.clients[member], self.peers[member]) + flags.split()
 
     def start_etcd(self, *flags: str, members: Iterable[int] = MEMBERS) -> None:
         for member in members:

@@ -11,7 +11,8 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from support import Context, Failure, execute, wait_for
+from launcher import Failure, wait_for
+from support import Context, execute
 
 ROOT = Path(__file__).resolve().parents[2]
 BASE = "quorate-test-base"

@@ -15,7 +15,7 @@ from typing import Any
 
 from check_kubernetes import ApiServer
 from containers import Network, docker, inspect
-from support import Failure
+from launcher import Failure
 
 
 class Pods:

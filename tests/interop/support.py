@@ -1,49 +1,22 @@
-"""Installs programs, starts and stops processes, and runs a cluster."""
+"""Installs and runs programs, and runs a cluster that serves etcd's API."""
 
 import contextlib
 import json
 import os
 import shutil
-import signal
 import socket
 import subprocess
 import sys
-import time
-import urllib.request
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
-T = TypeVar("T")
-Command = Sequence[str | Path]
-
-# Generous, because nothing here measures times.
-DEADLINE_S = 180
-
-# A proxy must not get the requests to servers on this machine.
-OPENER = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-
-
-class Failure(Exception):
-    """A check has failed, or a program cannot be installed."""
+from launcher import ELECTION_TIMEOUT_MS, OPENER, Command, Failure, Launcher, Nodes, wait_for
 
 
 def expect(found: object, wanted: object, what: str) -> None:
     if found != wanted:
         raise Failure(f"{what}: expected {wanted!r}, found {found!r}")
-
-
-def wait_for(what: str, check: Callable[[], T | None], deadline_s: float = DEADLINE_S) -> T:
-    """Repeats `check` until its result is true. Errors of connections count as false."""
-    end, problem = time.monotonic() + deadline_s, ""
-    while time.monotonic() < end:
-        try:
-            if result := check():
-                return result
-        except OSError as error:
-            problem = f": {error}"
-        time.sleep(0.1)
-    raise Failure(f"timed out waiting for {what}{problem}")
 
 
 def get_json(url: str, body: object = None) -> Any:
@@ -78,55 +51,16 @@ def execute(
     return done.stderr if code else done.stdout
 
 
-class Context:
+class Context(Launcher):
     """The options, and the files and processes of one part."""
 
     def __init__(self, binary: Path, tools: Path, directory: Path, requests: int, seed: int) -> None:
-        self.binary, self.tools, self.directory, self.requests, self.seed = binary, tools, directory, requests, seed
+        super().__init__(directory, detaches=True)
+        self.binary, self.tools, self.requests, self.seed = binary, tools, requests, seed
         self.is_full = False
         self.etcd: Path | None = None
         self.objects = 0
         self.leases = 0
-        self.processes: list[subprocess.Popen[bytes]] = []
-        self.reserved: list[socket.socket] = []
-
-    def port(self) -> int:
-        """Returns a free port. Other programs do not get it, but a server with SO_REUSEADDR can listen on it."""
-        reserved = socket.socket()
-        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        reserved.bind(("127.0.0.1", 0))
-        self.reserved.append(reserved)
-        return int(reserved.getsockname()[1])
-
-    def start(self, name: str, command: Command, user: str | None = None) -> subprocess.Popen[bytes]:
-        """Starts a process in a group of its own. Its output is appended to its log."""
-        with (self.directory / f"{name}.log").open("ab") as log:
-            process = subprocess.Popen(
-                command,
-                stdin=subprocess.DEVNULL,
-                stdout=log,
-                stderr=log,
-                cwd=self.directory,
-                start_new_session=True,
-                user=user,
-            )
-        self.processes.append(process)
-        return process
-
-    def log(self, name: str) -> str:
-        return (self.directory / f"{name}.log").read_text(errors="replace")
-
-    def kill(self, process: subprocess.Popen[bytes]) -> None:
-        if process.poll() is None:
-            with contextlib.suppress(ProcessLookupError):
-                os.killpg(process.pid, signal.SIGKILL)
-        process.wait()
-
-    def stop_all(self) -> None:
-        for process in reversed(self.processes):
-            self.kill(process)
-        for reserved in self.reserved:
-            reserved.close()
 
     def debian(self, name: str, packages: list[str], needing: str | None = None) -> Path:
         """Unpacks packages, and those of their missing dependencies that begin with `needing`. Returns the directory.
@@ -184,35 +118,28 @@ class Context:
         return python
 
 
-class Cluster:
+class Cluster(Nodes):
     """Three nodes. Node N serves etcd's API at 127.0.0.N. `etcd` is added to that section of the configuration."""
 
-    NODES = (1, 2, 3)
-
-    def __init__(self, context: Context, name: str = "quorate", etcd: str = "") -> None:
-        self.context, self.name, port = context, name, context.port()
+    def __init__(
+        self, context: Context, name: str = "quorate", etcd: str = "", election_timeout_ms: int = ELECTION_TIMEOUT_MS
+    ) -> None:
+        self.context = context
+        port = context.port()
         self.etcd = {node: f"127.0.0.{node}:{port}" for node in self.NODES}
-        self.native = {node: f"127.0.0.1:{context.port()}" for node in self.NODES}
-        text = f'[cluster]\nid = "{name}-{os.getpid()}"\n'
-        for node, address in self.native.items():
-            text += f'[[cluster.nodes]]\nid = {node}\naddress = "{address}"\n'
-        text += f'[storage]\nsegment_bytes = "4MiB"\n[etcd]\naddress = "127.0.0.{{id}}:{port}"\n{etcd}'
-        self.config = context.directory / f"{name}.toml"
-        self.config.write_text(text)
-        self.processes = {node: self.start(node) for node in self.NODES}
+        settings = f'[storage]\nsegment_bytes = "4MiB"\n[etcd]\naddress = "127.0.0.{{id}}:{port}"\n{etcd}'
+        unique = f"{name}-{os.getpid()}"
+        super().__init__(
+            context, context.binary, name, settings, cluster_id=unique, election_timeout_ms=election_timeout_ms
+        )
         self.wait_until_ready()
 
-    def start(self, node: int) -> subprocess.Popen[bytes]:
-        data = self.context.directory / "data" / self.name
-        command: Command = [self.context.binary, "node", "--config", self.config, "--id", str(node), "--data", data]
-        return self.context.start(f"{self.name}-{node}", command)
-
     def quorate(self, *arguments: str) -> str:
-        return execute([self.context.binary, *arguments, "--endpoints", ",".join(self.native.values())])
+        return execute([self.binary, *arguments, "--endpoints", self.endpoints])
 
     def shards(self) -> dict[int, Any]:
         """Returns the status of the replica on each node that answers."""
-        command: Command = [self.context.binary, "status", "--json", "--endpoints", ",".join(self.native.values())]
+        command: Command = [self.binary, "status", "--json", "--endpoints", self.endpoints]
         output = subprocess.run(command, capture_output=True, check=False).stdout
         nodes = json.loads(output).get("nodes", []) if output else []
         return {node["node"]: node["status"]["shards"][0] for node in nodes if (node.get("status") or {}).get("shards")}
@@ -241,9 +168,3 @@ class Cluster:
         local = f"{int.from_bytes(socket.inet_aton(host), sys.byteorder):08X}:{int(port):04X}"
         rows = [line.split() for line in Path("/proc/self/net/tcp").read_text().splitlines()]
         return any(row[1] == local and row[3] == "01" for row in rows)
-
-    def kill(self, node: int) -> None:
-        self.context.kill(self.processes[node])
-
-    def restart(self, node: int) -> None:
-        self.processes[node] = self.start(node)

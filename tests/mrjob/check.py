@@ -6,20 +6,19 @@ Needs Python 3.11 with mrjob 0.7.4 from PyPI, and a binary:
     cargo test --no-run && python3 tests/mrjob/check.py [BINARY]
 """
 
-import contextlib
 import gzip
 import json
 import os
 import random
 import re
-import socket
 import subprocess
 import sys
-import tempfile
-import time
-from collections.abc import Iterator
 from dataclasses import dataclass
 from pathlib import Path
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/common"))
+
+from launcher import Launcher, Nodes, temporary_launcher, wait_for
 
 HERE = Path(__file__).resolve().parent
 # Each job with its number of steps.
@@ -74,30 +73,8 @@ def ask(binary: Path, endpoints: str, command: str) -> list[dict[str, object]]:
     return list(json.loads(done.stdout)) if done.returncode == 0 else []
 
 
-@contextlib.contextmanager
-def cluster(binary: Path, directory: Path, environment: dict[str, str]) -> Iterator[str]:
-    """Runs three nodes with workers, and yields their addresses."""
-    with contextlib.ExitStack() as stack:
-        sockets = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(3)]
-        addresses = [f"127.0.0.1:{server.getsockname()[1]}" for server in sockets]
-    text = '[cluster]\nid = "mrjob"\n[mapreduce]\nenabled = true\n'
-    text += "".join(f'[[cluster.nodes]]\nid = {n}\naddress = "{address}"\n' for n, address in enumerate(addresses, 1))
-    (directory / "cluster.toml").write_text(text)
-    log = directory / "cluster.log"
-    with contextlib.ExitStack() as stack:
-        errors = stack.enter_context(log.open("w"))
-        for number in "123":
-            command = [str(binary), "node", "--id", number, "--config", "cluster.toml"]
-            node = stack.enter_context(subprocess.Popen(command, cwd=directory, env=environment, stderr=errors))
-            stack.callback(node.kill)
-        endpoints, deadline = ",".join(addresses), time.monotonic() + TIMEOUT_S
-        while len(ask(binary, endpoints, "workers")) < 3:
-            assert time.monotonic() < deadline, f"the workers did not start:\n{log.read_text()}"
-            time.sleep(0.1)
-        yield endpoints
-
-
-def check(binary: Path, directory: Path) -> None:
+def check(binary: Path, launcher: Launcher) -> None:
+    directory = launcher.directory
     # The steps of docs/hadoop.md.
     home, root = directory / "hadoop", directory / "hadoop/hdfs"
     environment = {name: value for name, value in os.environ.items() if not name.startswith(("QUORATE_", "HADOOP_"))}
@@ -106,16 +83,18 @@ def check(binary: Path, directory: Path) -> None:
     environment["PATH"] = f"{Path(sys.executable).parent}:{environment['PATH']}"
 
     inputs = write_inputs(directory)
-    with cluster(binary, directory, environment) as endpoints:
-        for job in JOBS:
-            expected = run(job, "local", inputs, environment)
-            assert expected.lines and expected.counters, f"{job} has nothing to compare: {expected}"
-            for place, more in (("this machine", {}), ("a cluster", {"QUORATE_HADOOP_CLUSTER": endpoints})):
-                found = run(job, "hadoop", inputs, environment | more)
-                assert found == expected, f"{job} on {place}:\n{found}\ninstead of\n{expected}"
-                print(f"{job} on {place}: {len(found.lines)} lines and {len(found.counters)} counters are equal")
-        states = [job["state"] for job in ask(binary, endpoints, "list")]
-        assert states == ["collected"] * sum(JOBS.values()), f"the cluster has not run each step once: {states}"
+    launcher.environment = environment
+    endpoints = Nodes(launcher, binary, "mrjob", "[mapreduce]\nenabled = true\n").endpoints
+    wait_for("the workers", lambda: len(ask(binary, endpoints, "workers")) >= 3, TIMEOUT_S)
+    for job in JOBS:
+        expected = run(job, "local", inputs, environment)
+        assert expected.lines and expected.counters, f"{job} has nothing to compare: {expected}"
+        for place, more in (("this machine", {}), ("a cluster", {"QUORATE_HADOOP_CLUSTER": endpoints})):
+            found = run(job, "hadoop", inputs, environment | more)
+            assert found == expected, f"{job} on {place}:\n{found}\ninstead of\n{expected}"
+            print(f"{job} on {place}: {len(found.lines)} lines and {len(found.counters)} counters are equal")
+    states = [job["state"] for job in ask(binary, endpoints, "list")]
+    assert states == ["collected"] * sum(JOBS.values()), f"the cluster has not run each step once: {states}"
     # The records and logs of jobs are not part of HDFS.
     left = [path for path in root.rglob("*") if path.is_file() and ".quorate-hadoop" not in path.parts]
     assert not left, f"mrjob could not remove its files: {left}"
@@ -123,8 +102,8 @@ def check(binary: Path, directory: Path) -> None:
 
 def main() -> None:
     binary = Path(sys.argv[1] if len(sys.argv) > 1 else HERE / "../../target/debug/quorate").resolve()
-    with tempfile.TemporaryDirectory() as directory:
-        check(binary, Path(directory))
+    with temporary_launcher() as launcher:
+        check(binary, launcher)
 
 
 if __name__ == "__main__":
