@@ -10,15 +10,18 @@ import contextlib
 import json
 import os
 import re
-import socket
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
 import urllib.request
+from collections.abc import Iterable
 from pathlib import Path
 from typing import NamedTuple
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/common"))
+
+from launcher import EtcdMembers, Nodes, Process, temporary_launcher, wait_for_url
 
 MEMBERS = range(3)
 VALUE = "v" * 256
@@ -31,27 +34,12 @@ class Request(NamedTuple):
     body: str = ""
 
 
-def addresses() -> list[str]:
-    with contextlib.ExitStack() as stack:
-        servers = [stack.enter_context(socket.create_server(("127.0.0.1", 0))) for _ in range(4 * len(MEMBERS))]
-        return [f"127.0.0.1:{server.getsockname()[1]}" for server in servers]
-
-
 class Cluster:
-    def __init__(self, stack: contextlib.ExitStack, commands: list[list[str]], ports: list[str], probe: str) -> None:
-        self.urls = [f"http://{port}" for port in ports]
-        self.processes = []
-        for command in commands:
-            process = stack.enter_context(subprocess.Popen(command, stderr=subprocess.DEVNULL))
-            stack.callback(process.kill)
-            self.processes.append(process)
-        for _ in range(300):
-            with contextlib.suppress(OSError):
-                for url in self.urls:
-                    urllib.request.urlopen(url + probe, timeout=5).close()
-                return
-            time.sleep(0.1)
-        sys.exit(f"{commands[0]} has not become ready")
+    def __init__(self, processes: Iterable[Process], urls: list[str], probe: str) -> None:
+        self.processes = list(processes)
+        self.urls = urls
+        for url in urls:
+            wait_for_url(url + probe)
 
     def cpu_seconds(self) -> float:
         stats = [Path(f"/proc/{it.pid}/stat").read_text().rsplit(")", 1)[1].split() for it in self.processes]
@@ -86,12 +74,12 @@ def compare(ours: Cluster, theirs: Cluster) -> None:
             print(f"| {name} | {connections} | {cells(our_rounds)} | {cells(their_rounds)} |", flush=True)
 
 
-def list_folders(cluster: Cluster, program: str) -> None:
+def list_folders(cluster: Cluster, nodes: Nodes) -> None:
     request = Request("GET", "/v1/kv?prefix=d/&separator=/")
     print("| keys | lists/s | CPU, µs |")
     for keys in (range(100_000), range(100_000, 1_000_000)):
         lines = "".join(f'{{"key":"d/{n % 10}/{n}","value":"v"}}\n' for n in keys)
-        subprocess.check_output([program, "batch", "--no-atomic", "--config", "0.toml"], input=lines.encode())
+        subprocess.check_output([nodes.binary, "batch", "--no-atomic", "--config", nodes.config], input=lines.encode())
         with urllib.request.urlopen(cluster.urls[0] + request.path) as response:
             assert len(json.load(response)["folders"]) == 10
         # The members finish their snapshots.
@@ -103,23 +91,15 @@ def main() -> None:
     if len(sys.argv) != 3:
         sys.exit(__doc__)
     program, etcd = map(os.path.abspath, sys.argv[1:])
-    free = addresses()
-    nodes, web, peers, clients = (free[n::4] for n in range(4))
-    with contextlib.ExitStack() as stack:
-        stack.enter_context(contextlib.chdir(stack.enter_context(tempfile.TemporaryDirectory())))
-        config = '[cluster]\nid = "bench"\nshards = 4\n'
-        config += "".join(f'[[cluster.nodes]]\nid = {n + 1}\naddress = "{nodes[n]}"\n' for n in MEMBERS)
-        initial = ",".join(f"m{n}=http://{peers[n]}" for n in MEMBERS)
-        our_commands, their_commands = [], []
-        for n in MEMBERS:
-            Path(f"{n}.toml").write_text(f'{config}[http]\naddress = "{web[n]}"\napi = "write"\n')
-            our_commands.append([program, "node", "--config", f"{n}.toml", "--id", str(n + 1)])
-            flags = [f"--{kind}-client-urls=http://{clients[n]}" for kind in ("listen", "advertise")]
-            flags += [f"--{kind}-peer-urls=http://{peers[n]}" for kind in ("listen", "initial-advertise")]
-            their_commands.append([etcd, f"--name=m{n}", f"--initial-cluster={initial}", *flags])
-        ours = Cluster(stack, our_commands, web, "/health/ready")
-        compare(ours, Cluster(stack, their_commands, clients, "/health"))
-        list_folders(ours, program)
+    with temporary_launcher() as launcher, contextlib.chdir(launcher.directory):
+        port = launcher.port()
+        settings = f'[http]\naddress = "127.0.0.{{id}}:{port}"\napi = "write"\n'
+        nodes = Nodes(launcher, Path(program), "bench", settings, shards=4, election_timeout_ms=None)
+        urls = [f"http://127.0.0.{node}:{port}" for node in nodes.NODES]
+        ours = Cluster(nodes.processes.values(), urls, "/health/ready")
+        members = EtcdMembers(launcher, [etcd])
+        compare(ours, Cluster(members.processes, members.urls, "/health"))
+        list_folders(ours, nodes)
 
 
 if __name__ == "__main__":

@@ -10,17 +10,20 @@ import asyncio
 import contextlib
 import itertools
 import statistics
-import subprocess
 import sys
-import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 
 import aetcd
 import redis
 import redis.asyncio
-from quorate.testing import Cluster, reserve_addresses
+
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/common"))
+
+from launcher import EtcdMembers, Launcher, temporary_launcher
+from quorate.testing import Cluster
 
 KEYS = [b"key/%d" % number for number in range(64)]
 VALUE = b"x" * 100
@@ -64,44 +67,31 @@ async def measure(
     return watch.figures()
 
 
-def start(words: list[str], cleanup: contextlib.ExitStack) -> None:
-    directory = cleanup.enter_context(tempfile.TemporaryDirectory())
-    process = subprocess.Popen(words, cwd=directory, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
-    cleanup.enter_context(process)
-    cleanup.callback(process.kill)
-
-
 def port_of(address: str) -> int:
     return int(address.rpartition(":")[2])
 
 
-async def start_etcd(cleanup: contextlib.ExitStack) -> int:
+async def start_etcd(launcher: Launcher) -> int:
     """Returns the port of the leader, where aetcd is fastest."""
-    clients = reserve_addresses(3, cleanup)
-    peers = reserve_addresses(3, cleanup)
-    members = ",".join(f"{number}=http://{peer}" for number, peer in enumerate(peers))
-    for number, (client, peer) in enumerate(zip(clients, peers, strict=True)):
-        words = ["etcd", f"--name={number}", f"--initial-cluster={members}"]
-        words += [f"--{flag}-client-urls=http://{client}" for flag in ("listen", "advertise")]
-        words += [f"--{flag}-peer-urls=http://{peer}" for flag in ("listen", "initial-advertise")]
-        start(words, cleanup)
+    members = EtcdMembers(launcher, ["etcd"])
     for _ in range(START_TIMEOUT):
         await asyncio.sleep(1)
         with contextlib.suppress(aetcd.ClientError):
-            async with aetcd.Client("127.0.0.1", port_of(clients[0]), timeout=1) as etcd:
+            async with aetcd.Client("127.0.0.1", members.client_ports[0], timeout=1) as etcd:
                 if leader := (await etcd.status()).leader:
                     return port_of(leader.client_urls[0])
     raise TimeoutError("etcd has no leader")
 
 
 async def compare(rounds: int, seconds: float, cleanup: contextlib.ExitStack) -> None:
-    port = port_of(reserve_addresses(1, cleanup)[0])
+    launcher = cleanup.enter_context(temporary_launcher())
+    port = launcher.port()
     durable = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""]
-    start(["valkey-server", "--bind", "127.0.0.1", "--port", str(port), *durable], cleanup)
+    launcher.start("valkey", ["valkey-server", "--bind", "127.0.0.1", "--port", str(port), *durable])
     cluster = cleanup.enter_context(Cluster())
     ours = cluster.async_client()
     ours_blocking = cluster.client()
-    etcd = aetcd.Client("127.0.0.1", await start_etcd(cleanup))
+    etcd = aetcd.Client("127.0.0.1", await start_etcd(launcher))
     valkey = redis.asyncio.Redis(host="127.0.0.1", port=port)
     valkey_blocking = redis.Redis(host="127.0.0.1", port=port)
     operations = [

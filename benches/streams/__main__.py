@@ -8,17 +8,16 @@ does not complete, or the member exceeds its memory.
 import argparse
 import contextlib
 import os
-import socket
 import statistics
-import subprocess
 import sys
-import tempfile
 import time
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/common"))
+
 from http2 import Call, Connection, message
+from launcher import EtcdMembers, temporary_launcher, wait_for_url
 
 MEMORY_MIB = 256
 KEYS = 2500
@@ -28,48 +27,6 @@ METHODS = {"RangeStream": "KV/RangeStream", "Range": "KV/Range", "Watch": "Watch
 
 # The value of the last key, by which a complete stream is recognized.
 LAST = b"the last value"
-
-
-def free_ports(count: int) -> list[int]:
-    with contextlib.ExitStack() as stack:
-        return [stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1] for _ in range(count)]
-
-
-def wait_until_ready(port: int) -> None:
-    direct = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-    deadline = time.monotonic() + 60
-    while time.monotonic() < deadline:
-        with contextlib.suppress(OSError), direct.open(f"http://127.0.0.1:{port}/readyz", timeout=5):
-            return
-        time.sleep(0.1)
-    sys.exit("the cluster is not ready after a minute")
-
-
-@contextlib.contextmanager
-def cluster(binary: str) -> Iterator[tuple[int, int]]:
-    """Runs the members, and yields the client port and the process ID of the first."""
-    ports = free_ports(6)
-    urls = [f"http://127.0.0.1:{port}" for port in ports]
-    with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
-        settings = Path(directory, "settings.toml")
-        settings.write_text(f"[node]\nmax_memory_bytes = {MEMORY_MIB << 20}\n")
-        environment = {**os.environ, "QUORATE_ETCD_SETTINGS": str(settings)}
-        members = []
-        for number in range(3):
-            flags = [
-                f"--name=m{number}",
-                f"--data-dir={directory}/{number}",
-                f"--listen-client-urls={urls[number]}",
-                f"--advertise-client-urls={urls[number]}",
-                f"--listen-peer-urls={urls[3 + number]}",
-                f"--initial-advertise-peer-urls={urls[3 + number]}",
-                "--initial-cluster=" + ",".join(f"m{other}={urls[3 + other]}" for other in range(3)),
-                "--log-level=error",
-            ]
-            members.append(stack.enter_context(subprocess.Popen([binary, "etcd", *flags], env=environment)))
-            stack.callback(members[-1].kill)
-        wait_until_ready(ports[0])
-        yield ports[0], members[0].pid
 
 
 def finish(call: Call) -> None:
@@ -125,7 +82,11 @@ def resume(stalled: list[tuple[Connection, Call]]) -> int:
 
 def measure(binary: str, kind: str, streams: int, pause: float) -> bool:
     """Prints a row, and returns whether it meets the aims."""
-    with cluster(binary) as (port, pid):
+    with temporary_launcher(keeps_logs=False) as launcher:
+        members = EtcdMembers(launcher, [binary, "etcd", "--log-level=error"], memory_mib=MEMORY_MIB)
+        wait_for_url(f"{members.urls[0]}/readyz")
+        port = members.client_ports[0]
+        pid = members.processes[0].pid
         client = Connection(port)
         fill(client)
         alone = statistics.median(time_lists(client, 3))
@@ -140,7 +101,7 @@ def measure(binary: str, kind: str, streams: int, pause: float) -> bool:
 
 def main() -> int:
     parser = argparse.ArgumentParser(prog="python3 benches/streams", description=__doc__)
-    parser.add_argument("binary", help="the quorate program")
+    parser.add_argument("binary", type=os.path.abspath, help="the path of quorate")
     parser.add_argument("--streams", type=int, default=200, help="the number of stalled streams")
     parser.add_argument("--pause", type=float, default=30, help="how many seconds they stall")
     parser.add_argument("--calls", nargs="+", choices=METHODS, default=list(METHODS), help="what they call")

@@ -12,13 +12,15 @@ import random
 import signal
 import subprocess
 import sys
-import tempfile
 import time
 from collections import defaultdict
 from collections.abc import Iterator
 from pathlib import Path
 from statistics import median
 
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/common"))
+
+from launcher import temporary_launcher
 from members import PACKAGE, PEERS, USER, Members, Setup
 
 SETUPS = {
@@ -34,7 +36,7 @@ PATIENCE = 0.05
 
 def calls(members: Members, setup: Setup, options: list[str]) -> Iterator[tuple[str, float]]:
     follower = (members.leader() + 1) % 3
-    command = [PEERS, "sweep", members.clients[follower], *options]
+    command = [PEERS, "sweep", f"127.0.0.1:{members.client_ports[follower]}", *options]
     environment = dict(os.environ)
     if setup.is_secure:
         environment |= {"ETCD_CA": members.authority, "ETCD_TOKEN": members.add_user(follower)}
@@ -82,8 +84,8 @@ def main() -> None:
         for setup in args.setups:
             for system, program in programs:
                 print(f"round {number + 1} of {args.rounds}: {setup}, {system}", file=sys.stderr)
-                with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as stack:
-                    members = Members(program, SETUPS[setup], Path(directory), stack)
+                with temporary_launcher() as launcher:
+                    members = Members(launcher, program, SETUPS[setup])
                     rows = pauses(members) if setup == "silent" else calls(members, SETUPS[setup], options)
                     for name, figure in rows:
                         figures[f"{setup}: {name}"][system].append(figure)

@@ -3,15 +3,15 @@
 import base64
 import contextlib
 import json
-import os
 import ssl
 import subprocess
-import sys
 import time
 import urllib.request
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
+
+from launcher import EtcdMembers, Failure, Launcher
 
 PACKAGE = Path(__file__).resolve().parents[1] / "peers"
 PEERS = str(PACKAGE / "target/release/peers")
@@ -30,48 +30,27 @@ def b64(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
 
 
-class Members:
-    """The processes end with `stack`."""
+class Members(EtcdMembers):
+    def __init__(self, launcher: Launcher, program: list[str], setup: Setup) -> None:
+        def delay(target: int) -> int:
+            port = launcher.port()
+            one_way_ms = setup.round_trip_ms // 2
+            launcher.start("delay", [PEERS, "delay", f"127.0.0.1:{port}", f"127.0.0.1:{target}", str(one_way_ms)])
+            return port
 
-    def __init__(self, program: list[str], setup: Setup, directory: Path, stack: contextlib.ExitStack) -> None:
-        self.directory = directory
-        self.stack = stack
-        self.authority = str(directory / "ca.crt")
-        ports = subprocess.check_output([PEERS, "ports", "9"], text=True).split()
-        addresses = [f"127.0.0.1:{port}" for port in ports]
-        self.clients = addresses[:3]
-        listening = addresses[3:6]
-        advertised = addresses[6:] if setup.round_trip_ms else listening
-        self.scheme = "https" if setup.is_secure else "http"
-        shared = self.make_certificates() if setup.is_secure else []
-        shared.append("--initial-cluster=" + ",".join(f"m{n}=http://{it}" for n, it in enumerate(advertised)))
+        self.directory = launcher.directory
+        self.authority = str(self.directory / "ca.crt")
+        tls = self.make_certificates() if setup.is_secure else []
         context = ssl.create_default_context(cafile=self.authority) if setup.is_secure else None
         handlers = urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=context)
         self.opener = urllib.request.build_opener(*handlers)
-        limit = f"[node]\nmax_memory_bytes = {setup.memory_mib << 20}\n"
-        (directory / "settings.toml").write_text(limit if setup.memory_mib else "")
-        self.processes = []
-        for number in range(3):
-            if setup.round_trip_ms:
-                self.start(PEERS, "delay", advertised[number], listening[number], str(setup.round_trip_ms // 2))
-            flags = [
-                f"--name=m{number}",
-                f"--listen-client-urls={self.scheme}://{self.clients[number]}",
-                f"--advertise-client-urls={self.scheme}://{self.clients[number]}",
-                f"--listen-peer-urls=http://{listening[number]}",
-                f"--initial-advertise-peer-urls=http://{advertised[number]}",
-                "--election-timeout=1000",
-                "--log-level=error",
-            ]
-            self.processes.append(self.start(*program, *shared, *flags))
-
-    def start(self, *command: str) -> subprocess.Popen[bytes]:
-        environment = os.environ | {"QUORATE_ETCD_SETTINGS": str(self.directory / "settings.toml")}
-        with (self.directory / "log").open("a") as log:
-            process = subprocess.Popen(command, cwd=self.directory, env=environment, stderr=log)
-        self.stack.enter_context(process)
-        self.stack.callback(process.kill)
-        return process
+        super().__init__(
+            launcher,
+            [*program, *tls, "--election-timeout=1000", "--log-level=error"],
+            memory_mib=setup.memory_mib,
+            scheme="https" if setup.is_secure else "http",
+            proxy=delay if setup.round_trip_ms else None,
+        )
 
     def make_certificates(self) -> list[str]:
         """Returns the flags that use them."""
@@ -86,7 +65,7 @@ class Members:
         return ["--cert-file=member.crt", "--key-file=member.key"]
 
     def call(self, member: int, path: str, request: object, timeout: float = 10) -> Any:
-        url = f"{self.scheme}://{self.clients[member]}/v3/{path}"
+        url = f"{self.urls[member]}/v3/{path}"
         with self.opener.open(url, json.dumps(request).encode(), timeout) as response:
             return json.load(response)
 
@@ -105,7 +84,7 @@ class Members:
                     if all(it.get("leader") == status["header"]["member_id"] for it in statuses):
                         return member
             time.sleep(0.05)
-        sys.exit(f"the members have no leader after a minute:\n{(self.directory / 'log').read_text()}")
+        raise Failure("the members have no leader after a minute")
 
     def add_user(self, member: int) -> str:
         """Enables authentication, and returns the token of a user that may use only the keys of the sweep."""

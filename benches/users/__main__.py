@@ -14,9 +14,7 @@ import json
 import os
 import socket
 import struct
-import subprocess
 import sys
-import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -25,8 +23,11 @@ from typing import Any, NamedTuple
 
 import msgpack
 
+sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/common"))
+
+from launcher import EtcdMembers, Failure, temporary_launcher, wait_for_url
+
 HOST = "127.0.0.1"
-MEMBERS = 3
 CLIENTS = 12
 PASSWORD = "secret"
 TIMEOUT_S = 30
@@ -79,35 +80,13 @@ def encode(text: str) -> str:
 
 
 @contextlib.contextmanager
-def cluster(program: str, first_port: int) -> Iterator[list[Member]]:
-    with tempfile.TemporaryDirectory() as directory, contextlib.ExitStack() as processes:
-        settings = Path(directory, "settings.toml")
-        settings.write_text('[node]\nmax_memory_bytes = "256MiB"\n')
-        ports = {f"m{number}": (first_port + number, first_port + MEMBERS + number) for number in range(MEMBERS)}
-        peers = ",".join(f"{name}=http://{HOST}:{peer}" for name, (_, peer) in ports.items())
-        members = []
-        for name, (client, peer) in ports.items():
-            command = [program, "etcd", f"--name={name}", f"--data-dir={directory}/{name}"]
-            command += [f"--initial-cluster={peers}", "--bcrypt-cost=4", "--log-level=error"]
-            command += [f"--{flag}-client-urls=http://{HOST}:{client}" for flag in ("listen", "advertise")]
-            command += [f"--{flag}-peer-urls=http://{HOST}:{peer}" for flag in ("listen", "initial-advertise")]
-            environment = os.environ | {"QUORATE_ETCD_SETTINGS": str(settings)}
-            process = processes.enter_context(subprocess.Popen(command, env=environment))
-            processes.callback(process.kill)
-            members.append(Member(process.pid, client, peer))
-        for member in members:
-            wait_until_ready(member)
-        yield members
-
-
-def wait_until_ready(member: Member) -> None:
-    deadline = time.monotonic() + TIMEOUT_S
-    while time.monotonic() < deadline:
-        with contextlib.suppress(OSError, CallError), contextlib.closing(Client(member)) as client:
-            client.call("kv/range", key=encode("ready"))
-            return
-        time.sleep(0.1)
-    raise CallError(f"the member at port {member.client_port} does not serve")
+def cluster(program: str) -> Iterator[list[Member]]:
+    with temporary_launcher(keeps_logs=False) as launcher:
+        members = EtcdMembers(launcher, [program, "etcd", "--bcrypt-cost=4", "--log-level=error"], memory_mib=256)
+        for url in members.urls:
+            wait_for_url(f"{url}/v3/kv/range", json.dumps({"key": encode("ready")}).encode())
+        pids = [process.pid for process in members.processes]
+        yield list(map(Member, pids, members.client_ports, members.peer_ports))
 
 
 def ask(member: Member, request: object) -> Any:
@@ -183,7 +162,7 @@ def measure(members: Sequence[Member], label: str) -> Usage:
     usage = Usage(len(files), sum(map(Path.is_file, files)), cpu_ms_per_s, pages * os.sysconf("SC_PAGE_SIZE") / 2**20)
     print(
         f"{label}: {usage.files} open files ({usage.on_disk} on disk), idle CPU time {usage.cpu_ms_per_s:.1f} ms/s, "
-        f"{usage.memory_mib:.0f} MiB resident, in {MEMBERS} members together",
+        f"{usage.memory_mib:.0f} MiB resident, in {len(members)} members together",
         flush=True,
     )
     return usage
@@ -191,12 +170,11 @@ def measure(members: Sequence[Member], label: str) -> Usage:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("program", help="the path of quorate")
+    parser.add_argument("program", type=os.path.abspath, help="the path of quorate")
     parser.add_argument("--users", type=int, default=10_000)
-    parser.add_argument("--port", type=int, default=17161, help="the first of six ports")
     arguments = parser.parse_args()
     names = [f"host{number}" for number in range(arguments.users)]
-    with cluster(arguments.program, arguments.port) as members:
+    with cluster(arguments.program) as members:
         add_users(members, names)
         before = measure(members, "before")
         began = time.monotonic()
@@ -213,5 +191,5 @@ def main() -> None:
 if __name__ == "__main__":
     try:
         main()
-    except (CallError, OSError) as error:
+    except (CallError, Failure, OSError) as error:
         sys.exit(f"error: {error}")
