@@ -16,7 +16,8 @@ def blocks(text: str) -> str:
     return "\n".join(found)
 
 
-@pytest.mark.quorate(shards=4)
+# With the default timeout, a busy machine causes elections.
+@pytest.mark.quorate(shards=4, config="[raft]\nelection_timeout_ms = 2000")
 def test_the_page(quorate_cluster: Cluster) -> None:
     names = {}
     exec(blocks((ROOT / "docs/python.md").read_text()), names)
