@@ -11,7 +11,7 @@ use crate::diary::{self, Diary, Event};
 use crate::each_release::test_each_release;
 use crate::messagepack::to_json;
 use crate::recorded::releases_from_level;
-use crate::replay::{replay_and_inspect, replay_from_level};
+use crate::replay::{replay_after, replay_and_inspect, replay_from_level};
 use crate::sample::{self, Sample};
 
 test_each_release!(a_killed_cluster_with_one_shard_opens_whole, "one-shard");
@@ -119,6 +119,11 @@ async fn healed_nodes_open_whole_and_heal_another() {
 #[tokio::test]
 async fn a_cluster_that_a_reshard_has_replaced_names_its_successor() {
     replay_from_level(11, "replaced").await;
+}
+
+#[tokio::test]
+async fn a_recovered_cluster_remembers_its_lost_nodes_and_takes_them_back() {
+    replay_after("2bb2aa3", "recovered").await;
 }
 
 #[tokio::test]

@@ -10,6 +10,11 @@ macro_rules! test_each_release {
             }
 
             #[tokio::test]
+            async fn release_32633a6() {
+                crate::replay::replay_release("32633a6", $recording).await;
+            }
+
+            #[tokio::test]
             async fn release_5d6c033() {
                 crate::replay::replay_release("5d6c033", $recording).await;
             }

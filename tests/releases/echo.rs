@@ -7,11 +7,14 @@ use actix_supervision::{Child, Tree};
 use quorate::Client;
 use quorate::remote::{Bridge, BridgeOptions, Error, Reason, Remote, RemoteMessage};
 use serde::{Deserialize, Serialize};
+use tokio::sync::Notify;
 
 /// The time limit for everything that must happen. It is only reached by a failure.
 pub const DEADLINE: Duration = Duration::from_secs(120);
 /// The longest lease that a bridge accepts.
 pub const TTL: Duration = Duration::from_secs(60);
+/// Lets the actor answer the ask that `call_across_stop` leaves open.
+pub static MAY_REPLY: Notify = Notify::const_new();
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 enum Value {
@@ -32,6 +35,7 @@ enum Request {
     NeverReply,
     ExceedReplyLimit,
     Panic,
+    ReplyLater,
 }
 
 impl RemoteMessage for Request {
@@ -73,6 +77,10 @@ impl Handler<Request> for Echo {
             Request::ExceedReplyLimit => Box::pin(async { vec![Value::Text("x".repeat(2 << 20))] }),
             // Unlike `panic!`, this prints nothing.
             Request::Panic => std::panic::resume_unwind(Box::new("injected panic")),
+            Request::ReplyLater => Box::pin(async {
+                MAY_REPLY.notified().await;
+                Vec::new()
+            }),
         }
     }
 }
@@ -121,4 +129,23 @@ pub async fn call(bridge: &Bridge, name: &str) {
     let reply = echo.ask(Request::ExceedReplyLimit).await;
     assert!(matches!(reply, Err(Error::Maybe(Reason::BadReply(_)))), "{reply:?}");
     assert_eq!(echo.ask(Request::Panic).await, Err(Error::Maybe(Reason::ActorEnded)));
+}
+
+/// Causes the frames that version 2 of the protocol has added: deadlines, a credit, and the receipt of a provider that
+/// stops while an ask is open.
+pub async fn call_across_stop(bridge: &Bridge, name: &str, stop: impl Future<Output = ()>) {
+    /// A provider gives credit for 64 KiB at once, and a message costs at least 320 bytes.
+    const TELLS: usize = 205;
+    let echo = remote(bridge, name);
+    let push = || Request::Push(Value::Nested(None));
+    for _ in 0..TELLS {
+        assert_eq!(echo.tell(push()), Ok(()));
+    }
+    let stop = async {
+        // This reply shows that the open ask has arrived.
+        assert_eq!(echo.ask(push()).await.map(|values| values.len()), Ok(TELLS + 1));
+        stop.await;
+    };
+    let (reply, ()) = tokio::join!(biased; echo.ask(Request::ReplyLater), stop);
+    assert_eq!(reply, Ok(Vec::new()));
 }

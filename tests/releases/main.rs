@@ -2,6 +2,7 @@
 //! docs/internals/testing.md.
 
 mod archive;
+mod chart;
 mod commands;
 mod compare;
 mod config;

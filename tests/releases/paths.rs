@@ -5,6 +5,10 @@
 mod release_2bb2aa3;
 
 #[rustfmt::skip]
+#[path = "32633a6/paths.rs"]
+mod release_32633a6;
+
+#[rustfmt::skip]
 #[path = "5d6c033/paths.rs"]
 mod release_5d6c033;
 

@@ -5,8 +5,9 @@ use std::path::{Path, PathBuf};
 use common::project_file;
 use serde::de::DeserializeOwned;
 
-/// The releases that lack some recordings, with their feature levels.
-const EARLY_RELEASES: [(&str, u32); 4] = [("d425237", 5), ("5d6c033", 6), ("64dbc58", 8), ("b8324ef", 10)];
+/// The releases that lack some recordings, from the first to the last, with their feature levels.
+const EARLY_RELEASES: [(&str, u32); 5] =
+    [("d425237", 5), ("5d6c033", 6), ("64dbc58", 8), ("b8324ef", 10), ("2bb2aa3", 11)];
 
 /// Returns the directory of each recorded release.
 pub fn releases() -> Vec<PathBuf> {
@@ -23,6 +24,15 @@ pub fn releases_from_level(level: u32) -> Vec<PathBuf> {
     let mut later = releases();
     later.retain(|release| !EARLY_RELEASES.iter().any(|&(name, own)| release.ends_with(name) && own < level));
     assert!(!later.is_empty(), "no release has feature level {level}");
+    later
+}
+
+/// Returns the directory of each release that is later than this one.
+pub fn releases_after(commit: &str) -> Vec<PathBuf> {
+    let last = EARLY_RELEASES.iter().position(|&(name, _)| name == commit).expect("the release is listed");
+    let mut later = releases();
+    later.retain(|release| !EARLY_RELEASES[..=last].iter().any(|(name, _)| release.ends_with(name)));
+    assert!(!later.is_empty(), "no release is later than {commit}");
     later
 }
 

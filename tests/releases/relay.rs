@@ -21,6 +21,7 @@ use crate::relay_tls::Identity;
 pub const HEADER_BYTES: usize = 10;
 const HELLO: [u8; HEADER_BYTES] = [1, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 const HEARTBEAT: [u8; HEADER_BYTES] = [9, 0, 0, 0, 0, 0, 0, 0, 0, 0];
+const RECEIVED: [u8; HEADER_BYTES] = [13, 0, 0, 0, 0, 0, 0, 0, 0, 0];
 
 #[derive(Serialize, Deserialize)]
 struct Contact {
@@ -37,10 +38,11 @@ struct Hello {
     connection: u64,
 }
 
-/// Makes the calls, and stops the provider. The functions get each frame of their side, except for the hello and the
-/// heartbeats, and return the frame that the other side receives.
+/// Makes the calls for a version of the protocol, and stops the provider. The functions get each frame of their side,
+/// except for the hello and the heartbeats, and return the frame that the other side receives.
 pub async fn run(
     client: &Client,
+    version: u8,
     from_caller: impl FnMut(Vec<u8>) -> Vec<u8>,
     from_provider: impl FnMut(Vec<u8>) -> Vec<u8>,
 ) {
@@ -48,20 +50,26 @@ pub async fn run(
         let provider = echo::provider(&echo::bind(client).await, "echo").start().await.expect("it starts");
         let bridge = echo::bind(client).await;
         let caller = Tree::new("caller").child(bridge.child()).start().await.expect("it starts");
-        echo::call(&bridge, "relay").await;
-        provider.shutdown().await.expect("the provider stops");
+        let stop = async { provider.shutdown().await.expect("the provider stops") };
+        if version == 1 {
+            echo::call(&bridge, "relay").await;
+            stop.await;
+        } else {
+            echo::call_across_stop(&bridge, "relay", stop).await;
+        }
         caller.shutdown().await.expect("the caller stops");
     };
-    let both = async { tokio::join!(calls, relay(client, from_caller, from_provider)) };
+    let both = async { tokio::join!(calls, relay(client, version, from_caller, from_provider)) };
     timeout(DEADLINE, both).await.expect("the calls end in time");
 }
 
 async fn relay(
     client: &Client,
+    version: u8,
     from_caller: impl FnMut(Vec<u8>) -> Vec<u8>,
     from_provider: impl FnMut(Vec<u8>) -> Vec<u8>,
 ) {
-    let Identity { public_key, connector, acceptor } = Identity::generate();
+    let Identity { public_key, connector, acceptor } = Identity::generate(version);
     let contact = find_provider(client).await;
     let lease = register(client, "echo/{echo}/callers/", public_key.clone()).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
@@ -115,6 +123,9 @@ async fn forward(
     mut replace: impl FnMut(Vec<u8>) -> Vec<u8>,
 ) {
     while let Some(frame) = read(&mut reader).await {
+        if frame == RECEIVED {
+            echo::MAY_REPLY.notify_one();
+        }
         write(&mut writer, &if frame == HEARTBEAT { frame } else { replace(frame) }).await;
     }
     // The other side may have closed its connection first.

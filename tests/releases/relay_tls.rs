@@ -16,8 +16,6 @@ use rustls::sign::CertifiedKey;
 use rustls::{ClientConfig, DigitallySignedStruct, DistinguishedName, Error, ServerConfig, SignatureScheme};
 use tokio_rustls::{TlsAcceptor, TlsConnector};
 
-const PROTOCOL: &[u8] = b"quorate-remote/1";
-
 pub struct Identity {
     pub public_key: Bytes,
     pub connector: TlsConnector,
@@ -25,7 +23,8 @@ pub struct Identity {
 }
 
 impl Identity {
-    pub fn generate() -> Identity {
+    pub fn generate(version: u8) -> Identity {
+        let protocol = format!("quorate-remote/{version}").into_bytes();
         let private_key = Ed25519KeyPair::generate_pkcs8(&SystemRandom::new()).expect("a key is generated");
         let signer = any_eddsa_type(&private_key.as_ref().into()).expect("the key is valid");
         let public_key = signer.public_key().expect("an Ed25519 key has a public key").to_vec();
@@ -34,11 +33,11 @@ impl Identity {
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(Unchecked))
             .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(key.clone())));
-        client.alpn_protocols = vec![PROTOCOL.to_vec()];
+        client.alpn_protocols = vec![protocol.clone()];
         let mut server = ServerConfig::builder()
             .with_client_cert_verifier(Arc::new(Unchecked))
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(key)));
-        server.alpn_protocols = vec![PROTOCOL.to_vec()];
+        server.alpn_protocols = vec![protocol];
         Identity {
             public_key: public_key.into(),
             connector: Arc::new(client).into(),

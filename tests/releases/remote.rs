@@ -1,16 +1,18 @@
 //! Gives a caller and a provider of remote actors the frames of each release, and compares the frames that they send.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use common::Cluster;
 use serde::Deserialize;
 use serde_json::Value;
 
+use crate::echo;
 use crate::messagepack::{from_hex, to_json};
-use crate::recorded::{read_json, releases_from_level};
+use crate::recorded::{read_json, releases_after, releases_from_level};
 use crate::relay::{self, HEADER_BYTES};
 
 const FAILURE: u8 = 8;
+const DEADLINE: u8 = 11;
 
 /// The contents of `remote-frames.json`: what each side has sent, in hexadecimal.
 #[derive(Deserialize)]
@@ -19,13 +21,18 @@ struct Frames {
     provider: Vec<String>,
 }
 
-/// Describes all of a frame except the text of a failure, which may change.
+/// Describes all of a frame except the text of a failure and the exact time of a deadline, which may change.
 fn describe(frame: &[u8]) -> String {
     let (header, body) = frame.split_at(HEADER_BYTES);
     if header[0] == FAILURE
         && let Value::Object(failure) = to_json(body)
     {
         return format!("{} {:?}", header.escape_ascii(), failure.keys().collect::<Vec<_>>());
+    }
+    if header[0] == DEADLINE {
+        let left_ms = u64::from_be_bytes(header[1..9].try_into().expect("an ID has eight bytes"));
+        let share = left_ms as f64 / echo::DEADLINE.as_millis() as f64;
+        return format!("{share:.0} times the deadline, {}", frame[9..].escape_ascii());
     }
     frame.escape_ascii().to_string()
 }
@@ -40,12 +47,22 @@ fn replace(frame: &[u8], recorded: &mut Vec<String>, path: &Path) -> Vec<u8> {
 
 #[actix::test]
 async fn remote_actors_understand_and_send_the_same_frames() {
-    for release in releases_from_level(11) {
-        let path = release.join("remote-frames.json");
+    replay(1, "remote-frames.json", releases_from_level(11)).await;
+}
+
+#[actix::test]
+async fn deadlines_credits_and_receipts_have_the_same_frames() {
+    replay(2, "remote-frames-2.json", releases_after("2bb2aa3")).await;
+}
+
+async fn replay(version: u8, file: &str, releases: Vec<PathBuf>) {
+    for release in releases {
+        let path = release.join(file);
         let Frames { mut caller, mut provider } = read_json(&path);
         let cluster = Cluster::start(1, "");
         relay::run(
             &cluster.client().await,
+            version,
             |frame| replace(&frame, &mut caller, &path),
             |frame| replace(&frame, &mut provider, &path),
         )

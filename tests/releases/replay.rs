@@ -14,14 +14,14 @@ use quorate::net::transport::{Stream, TcpTransport};
 use quorate::node::launcher::end_with_parent;
 use quorate::node::security::client_transport;
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader, Lines};
 use tokio::time::{sleep, timeout};
 
 use crate::archive::unpack;
 use crate::compare::Compare;
 use crate::messagepack::{from_hex, to_json};
-use crate::recorded::{read_json, releases_from_level};
+use crate::recorded::{read_json, releases_after, releases_from_level};
 
 /// The time limit of a step, with its repetitions.
 const DEADLINE: Duration = Duration::from_secs(120);
@@ -103,6 +103,12 @@ enum Action {
         /// The request for `Authenticate` whose token the call has.
         login: Option<String>,
     },
+    /// Sends the text of an HTTP request. The output has the headers as JSON, and then the body or its first events.
+    Http {
+        address: String,
+        request: String,
+        events: usize,
+    },
     /// Sends frames, which are hexadecimal. Without a request, the output is the answer to the hello.
     Send {
         hello: String,
@@ -121,6 +127,8 @@ struct Outcome {
 /// An HTTP response whose body has not been read yet.
 struct Response {
     code: i32,
+    /// The names are in lower case.
+    headers: BTreeMap<String, String>,
     lines: Lines<BufReader<Box<dyn AsyncRead + Send + Unpin>>>,
     /// A server may end a stream when the client closes its half of the connection.
     _writer: Box<dyn AsyncWrite + Send + Unpin>,
@@ -136,6 +144,11 @@ pub async fn replay_from_level(level: u32, name: &str) {
     replay_and_inspect(name, releases_from_level(level), async |_| {}).await;
 }
 
+/// Repeats a recording that the releases after this one have.
+pub async fn replay_after(commit: &str, name: &str) {
+    replay_and_inspect(name, releases_after(commit), async |_| {}).await;
+}
+
 /// Repeats a recording of these releases. Then calls `inspect` with the addresses of the nodes, which still run.
 pub async fn replay_and_inspect(name: &str, releases: Vec<PathBuf>, inspect: impl AsyncFn(&[String])) {
     for release in releases {
@@ -145,7 +158,8 @@ pub async fn replay_and_inspect(name: &str, releases: Vec<PathBuf>, inspect: imp
             CORRECTIONS.iter().for_each(|(wrong, right)| *line = line.replace(wrong, right));
         }
         // Releases answered `FailedPrecondition` with a status that etcd 3.6 does not use.
-        recording.steps.iter_mut().filter(|step| step.code == 412).for_each(|step| step.code = 400);
+        let etcd_calls = recording.steps.iter_mut().filter(|step| matches!(step.action, Action::Post { .. }));
+        etcd_calls.filter(|step| step.code == 412).for_each(|step| step.code = 400);
         if release.ends_with("5d6c033") && name == "etcd" {
             claim_repeated_locks(&mut recording.steps);
         }
@@ -284,6 +298,7 @@ impl<'a> Replay<'a> {
             Action::Post { address, path, body, lines, login: Some(login) } => {
                 self.post_as(login, address, path, body, *lines).await
             }
+            Action::Http { address, request, events } => self.http(address, request, *events).await,
             Action::Send { hello, request } => self.send(&from_hex(hello), &from_hex(request)).await,
         }
     }
@@ -351,8 +366,33 @@ impl<'a> Replay<'a> {
         let status = lines.next_line().await?.unwrap_or_default();
         let code = status.split(' ').nth(1).and_then(|code| code.parse().ok());
         let code = code.ok_or_else(|| io::Error::other(format!("{status:?} is not a status line")))?;
-        while lines.next_line().await?.is_some_and(|header| !header.is_empty()) {}
-        Ok(Response { code, lines, _writer: writer })
+        let mut headers = BTreeMap::new();
+        while let Some((name, value)) = lines.next_line().await?.unwrap_or_default().split_once(':') {
+            headers.insert(name.to_lowercase(), value.trim().to_owned());
+        }
+        Ok(Response { code, headers, lines, _writer: writer })
+    }
+
+    /// Reads a response as `http` in `script/recording.py` does.
+    async fn http(&self, address: &str, request: &str, events: usize) -> io::Result<Outcome> {
+        let mut response = self.request(address, request).await?;
+        let mut output = vec![json!(response.headers).to_string()];
+        let mut id = None;
+        while (events == 0 || output.len() <= events)
+            && let Some(line) = response.lines.next_line().await?
+        {
+            if let Some(text) = line.strip_prefix("id: ") {
+                id = Some(text.to_owned());
+            } else if let Some(data) = line.strip_prefix("data: ") {
+                let event = json!({"id": id.take(), "data": serde_json::from_str::<Value>(data)?});
+                if events == 1 || event["data"]["type"] != "progress" {
+                    output.push(event.to_string());
+                }
+            } else if !line.is_empty() {
+                output.push(line);
+            }
+        }
+        Ok(Outcome { code: response.code, output: output.join("\n"), ..Outcome::default() })
     }
 
     /// Returns the status and the body of an HTTP response. The body of an event stream is its first event.

@@ -18,14 +18,16 @@ import commands
 import etcd
 import fixtures
 import healing
+import http_api
 import jobs
 import logins
 import machine
 import paths
+import python_api
 import remote
 import takeover
 import tour
-from cluster import Failure
+from cluster import Failure, Program
 from recording import write_json
 
 RELEASES = build.ROOT / "tests/releases"
@@ -66,16 +68,23 @@ def record(commit: str, binary: Path | None) -> None:
     with tempfile.TemporaryDirectory() as temporary:
         directory = Path(temporary) / program.name
         shutil.copytree(program.source / "config", directory / "config")
+        (directory / "helm").mkdir()
+        for name in ("values.yaml", "values.schema.json"):
+            shutil.copy(program.source / "contrib/helm" / name, directory / "helm")
+        python_api.record(program.source, directory)
         with_json = commands.record(program, directory)
         fixtures.record_all(program, directory)
         healing.record_healed(program, directory)
+        healing.record_recovered(program, directory)
+        http_api.record_routes(program, directory)
         etcd.record_ports(program, directory)
         jobs.record_waiting_jobs(program, directory)
         jobs.record_hadoop_jobs(program, directory)
         jobs.record_python_jobs(program, directory)
         machine.record_machine(program, directory, libraries)
         machine.record_digests(program, directory, libraries)
-        remote.record_frames(program, directory, libraries)
+        remote.record_frames(program, directory / "remote-frames.json", libraries, version=1)
+        remote.record_frames(program, directory / "remote-frames-2.json", libraries, version=2)
         logins.record_logins(program, directory)
         takeover.record_takeover(program, directory)
         tour.record_tour(program, directory, with_json)
@@ -91,18 +100,26 @@ def record(commit: str, binary: Path | None) -> None:
     print(f"recorded {program.name}; run `cargo test --test releases`, and commit tests/releases")
 
 
-def check(commits: list[str], binaries: dict[str, Path]) -> None:
+def build_all(commits: list[str], binaries: dict[str, Path]) -> tuple[list[Program], Program]:
+    """Compiles what is missing or outdated. Returns the programs of the releases, and the present one."""
     known = recorded()
     if unknown := {*commits, *binaries} - {*known, "present"}:
         raise Failure(f"{', '.join(sorted(unknown))} is not a release; the releases are {', '.join(known)}")
     if not known:
         raise Failure(f"{RELEASES} has no release")
     new = build.present(binaries.get("present"))
-    for commit in commits or known:
+    releases = [build.release(commit, binaries.get(commit)) for commit in commits or known]
+    for old in releases:
+        machine.link(old)
+        remote.link(old)
+    return releases, new
+
+
+def check(releases: list[Program], new: Program) -> None:
+    for old in releases:
         # A release that cannot share a cluster with the present program has scenarios of its own.
-        own = RELEASES / commit / "check.py"
+        own = RELEASES / old.name / "check.py"
         scenarios = runpy.run_path(str(own))["check"] if own.exists() else beside.check
-        old = build.release(commit, binaries.get(commit))
         scenarios(old, new)
         machine.check(old, new)
         remote.check(old, new)
@@ -119,26 +136,32 @@ def main() -> None:
     mode = modes.add_parser("record", help="write the data and the interfaces of a release to tests/releases/COMMIT")
     mode.add_argument("commit", metavar="COMMIT")
     mode.add_argument("--binary", type=Path, metavar="FILE", help="use this binary instead of building the commit")
-    mode = modes.add_parser("check", help="run releases beside the present program")
-    which = mode.add_mutually_exclusive_group()
-    which.add_argument("commits", nargs="*", default=[], metavar="COMMIT", help="default: all releases")
-    which.add_argument("--last", action="store_true", help="only the last release")
-    which.add_argument("--older", action="store_true", help="all releases except the last")
-    mode.add_argument(
-        "--binary",
-        action="append",
-        default=[],
-        type=named_binary,
-        metavar="COMMIT=FILE",
-        help="use this binary instead of building the commit, or with `present` the working tree",
-    )
+    for name, purpose in [
+        ("build", "compile all that `check` needs, and run nothing"),
+        ("check", "run releases beside the present program"),
+    ]:
+        mode = modes.add_parser(name, help=purpose)
+        which = mode.add_mutually_exclusive_group()
+        which.add_argument("commits", nargs="*", default=[], metavar="COMMIT", help="default: all releases")
+        which.add_argument("--last", action="store_true", help="only the last release")
+        which.add_argument("--older", action="store_true", help="all releases except the last")
+        mode.add_argument(
+            "--binary",
+            action="append",
+            default=[],
+            type=named_binary,
+            metavar="COMMIT=FILE",
+            help="use this binary instead of building the commit, or with `present` the working tree",
+        )
     options = parser.parse_args()
     try:
         if options.mode == "record":
             record(options.commit, options.binary)
         else:
             commits = recorded()[-1:] if options.last else recorded()[:-1] if options.older else options.commits
-            check(commits, dict(options.binary))
+            releases, new = build_all(commits, dict(options.binary))
+            if options.mode == "check":
+                check(releases, new)
     except Failure as failure:
         sys.exit(f"error: {failure}")
 

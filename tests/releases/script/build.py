@@ -17,6 +17,7 @@ from typing import Any
 from cluster import Failure, Program
 
 ROOT = Path(__file__).resolve().parents[3]
+SCRIPT = Path(__file__).resolve().parent
 CARGO = os.environ.get("CARGO", "cargo")
 CODE_OPTIONS = ("-Cdebug-assertions=off", "-Cembed-bitcode=no", "-Cstrip=debuginfo")
 
@@ -74,7 +75,7 @@ def export(commit: str) -> Path:
 @functools.cache
 def present_artifacts() -> list[dict[str, Any]]:
     """Builds the present tree with the features and the profile of `cargo test`, so usually there is nothing to do."""
-    build = [CARGO, "test", "--locked", "--workspace", "--no-run", "--test=supervision"]
+    build = [CARGO, "test", "--locked", "--no-run", "--test=supervision"]
     build.append("--message-format=json-render-diagnostics")
     messages = map(json.loads, output(build).splitlines())
     return [message for message in messages if message["reason"] == "compiler-artifact"]
@@ -186,6 +187,12 @@ def compiled(name: str, version: str, features: set[str]) -> str | None:
     return f"{candidates[0]['target']['name']}={candidates[0]['filenames'][0]}" if candidates else None
 
 
+def is_current(binary: Path, library: Path) -> bool:
+    """Returns whether a program is newer than its library, and than each source file that it may include."""
+    inputs = [library, *SCRIPT.glob("*.rs"), *SCRIPT.parent.glob("*.rs")]
+    return binary.exists() and all(file.stat().st_mtime_ns < binary.stat().st_mtime_ns for file in inputs)
+
+
 class Libraries:
     """The crates of a release's workspace, compiled without optimization against the dependencies of the present tree.
 
@@ -212,7 +219,8 @@ class Libraries:
         """Builds a program that uses the library `quorate`, by default the release's own."""
         crate = self.crates["quorate"]
         target = crate.target("bin") | ({"name": main.stem, "src_path": main} if main else {})
-        self._run("rustc", crate, target, *CODE_OPTIONS, f"--extern={self.externs['quorate']}", "-o", binary)
+        if not main or not is_current(binary, Path(self.externs["quorate"].partition("=")[2])):
+            self._run("rustc", crate, target, *CODE_OPTIONS, f"--extern={self.externs['quorate']}", "-o", binary)
         return binary
 
     def describe(self) -> list[Path]:
@@ -262,8 +270,18 @@ def link_with_present(binary: Path, main: Path, packages: Sequence[str]) -> Path
     command = ["rustc", "--edition=2024", "--cap-lints=allow", *CODE_OPTIONS]
     command += [f"-Ldependency={directory}" for directory in {file.parent for file in externs.values()}]
     command += [f"--extern={name}={file}" for name, file in externs.items()]
-    output([*command, "-o", binary, main])
+    if not is_current(binary, externs["quorate"]):
+        output([*command, "-o", binary, main])
     return binary
+
+
+def link_with_both(old: Program, name: str, packages: Sequence[str]) -> tuple[Path, Path]:
+    """Builds `NAME.rs` with the library of a release, and with the present one."""
+    main = SCRIPT / f"{name}.rs"
+    libraries = Libraries(old.source)
+    released = libraries.link(libraries.directory / f"released-{name}", main)
+    # All releases share this program.
+    return released, link_with_present(cache() / f"present-{name}", main, packages)
 
 
 def build_with_rustc(source: Path) -> Path | None:

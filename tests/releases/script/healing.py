@@ -1,10 +1,10 @@
-"""Makes nodes of a release heal, and records what the cluster knows about that after a restart."""
+"""Makes nodes of a release heal or recover, and records what the cluster knows about that after a restart."""
 
 import shutil
 from pathlib import Path
 
 from cluster import Program, expect
-from fixtures import list_keys, take_snapshots
+from fixtures import expect_greater_token, list_keys, take_snapshots
 from recording import TIMEOUT, Recording, list_all, record
 
 SHARDS = 2
@@ -62,5 +62,40 @@ def record_healed(program: Program, directory: Path) -> None:
         r.shell("rm -r data/node-1/log")
         r.start()
         wait_for_heals(r, "1 1 1")
+        write(r, "later")
+        read_each_node(r)
+
+
+def record_recovered(program: Program, directory: Path) -> None:
+    """The cluster is recovered from n1, and remembers the places of n2 and n3."""
+    with record(program, directory / "recovered", 24, groups=[1, 1, 1], shards=SHARDS) as r:
+        node = "exec quorate node --config cluster.toml --data data --id"
+
+        def start_survivor() -> None:
+            r.start_member(1, f"{node} 1")
+            for field in ('"missing_replicas":2', '"lost_nodes":[2,3]'):
+                r.shell(f"quorate status --json | grep -qF '{field}'", wait=True)
+            r.shell("quorate status", "nothing", code=1, wait=True)
+
+        r.start()
+        write(r, "before")
+        r.cluster.expect_equal_replicas(program)
+        r.kill()
+        for lost in (2, 3):
+            shutil.rmtree(r.cluster.data_dir(lost))
+        r.shell("quorate shard recover --data data/node-1 --yes")
+        start_survivor()
+        write(r, "{after}")
+        records = list_keys(r)
+        r.kill()
+
+        r.begin_with(r.cluster.directory, "data")
+        r.shell("quorate check data/node-1 --json", "types")
+        start_survivor()
+        expect(list_keys(r), records, "the keys after the restart")
+        expect_greater_token(r, "{after}", records)
+        for lost in (2, 3):
+            r.start_member(lost, f"{node} {lost}")
+        r.shell("quorate status", "nothing", wait=True)
         write(r, "later")
         read_each_node(r)

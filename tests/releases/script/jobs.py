@@ -60,9 +60,36 @@ def reduce(key, values):
     yield key, [type(key).__name__, {value["length"] for value in values}]
     yield key, None
 """,
+    "rows.py": """\
+def map(path, row):
+    yield row
+""",
+    "sums.py": """\
+def map(path, row):
+    yield row["user"], int(row["amount"])
+
+def reduce(user, amounts):
+    yield {"user": user, "total": sum(amounts)}
+""",
+    "sizes.py": """\
+def map_file(path, file):
+    yield "bytes", len(file.read())
+""",
 }
 TOTALS = "totals.py --file parsing.py --env FACTOR=2"
 PYTHON_JOBS = [f"{TOTALS} --reducers 2", f"{TOTALS} --reducers 0", "kinds.py --reducers 1"]
+TABLES = {
+    "report.csv": 'Payments\r\nuser;amount\r\n"a;\n""b""";5\r\n=1+1;30\r\nzoë;7\r\nzoë;4\r\n'.encode("utf-8-sig"),
+    "rows.jsonl": b'{"user":"ann","amount":5}\n\n{"user":"ann","amount":100}\n',
+}
+REPORT = f"-i {INPUT}/report.csv --format csv"
+TABLE_JOBS = [
+    f"sums.py {REPORT} --output-format csv --reducers 2",
+    f"rows.py {REPORT} --delimiter ';' --header-line 2 --output-format csv --keep-formulas --reducers 0",
+    f"rows.py -i {INPUT}/payments.csv --format csv --header-line 0 --output-format jsonl --reducers 0",
+    f"sums.py -i {INPUT}/rows.jsonl --format jsonl --reducers 1",
+    f"sizes.py -i {INPUT}/report.csv --reducers 0",
+]
 
 
 def show(r: Recording, directory: str) -> None:
@@ -88,6 +115,8 @@ def record_waiting_jobs(program: Program, directory: Path) -> None:
         for number, options in enumerate(JOBS):
             last = r.quorate(f"mr run {options} -o output-{number} --cluster --detach")["job"]
         r.cluster.environment["QUORATE_HADOOP_CLUSTER"] = r.cluster.addresses[0]
+        # Otherwise the stored job contains a path in the home directory.
+        r.cluster.environment["XDG_STATE_HOME"] = str(r.cluster.directory / "state")
         r.cluster.spawn(program, "hadoop", *HADOOP.split(), "-output", "hadoop")
         r.quorate(f"mr status {last + 1}", wait=True)
         r.kill()
@@ -110,12 +139,14 @@ def record_python_jobs(program: Program, directory: Path) -> None:
     """A stored job contains the runner of its release. A local job gets the runner of the present program."""
     with record(program, directory / "python-jobs", 20, groups=[1], extra=CONFIG) as r:
         (r.cluster.directory / "input").mkdir()
-        (r.cluster.directory / "input/payments.csv").write_bytes(PAYMENTS)
+        for name, content in (TABLES | {"payments.csv": PAYMENTS}).items():
+            (r.cluster.directory / "input" / name).write_bytes(content)
         for name, text in PYTHON_FILES.items():
             (r.cluster.directory / name).write_text(text, encoding="utf-8")
         r.start()
         first = occupy_slot(r)
         runs = [f"mr run {options} -i {INPUT}/payments.csv" for options in PYTHON_JOBS]
+        runs += [f"mr run {options}" for options in TABLE_JOBS]
         jobs = [r.quorate(f"{run} -o output-{number} --cluster --detach")["job"] for number, run in enumerate(runs)]
         expect({r.quorate(f"mr status {job}")["state"] for job in jobs}, {"running"}, "the states of the jobs")
         r.kill()

@@ -2,7 +2,7 @@
 
 from pathlib import Path
 
-from build import Libraries, link_with_present
+from build import Libraries, link_with_both
 from cluster import Cluster, Program, expect, wait_for
 from recording import Recording, list_all, record
 
@@ -62,14 +62,18 @@ def share(cluster: Cluster, server: Program, creator: Path, other: Path) -> None
     hand_over(other, creator)
 
 
+def link(old: Program) -> tuple[Path, Path] | None:
+    """Builds the programs of `check`, if the release has `quorate::rsm`."""
+    if not (old.source / "src/rsm").exists():
+        return None
+    return link_with_both(old, "share_diary", ["crc32fast", "serde", "tokio"])
+
+
 def check(old: Program, new: Program) -> None:
     """Runs copies with the library of a release beside copies with the present one, on the nodes of both."""
-    if not (old.source / "src/rsm").exists():
+    if not (programs := link(old)):
         return
-    main = Path(__file__).resolve().with_name("share_diary.rs")
-    libraries = Libraries(old.source)
-    released = libraries.link(libraries.directory / "released", main)
-    present = link_with_present(libraries.directory / "present", main, ["crc32fast", "serde", "tokio"])
+    released, present = programs
     for server in (old, new):
         with Cluster(groups=[1]) as cluster:
             cluster.start(server)

@@ -35,6 +35,8 @@ SERVER_NAME = "node.quorate.internal"
 # Linux picks free ones, and each recording has its own loopback address.
 GUARD_PORT, NODE_PORTS, HTTP_PORTS = 22100, 22100, 22200
 RETRIED = ("NotLeader", "Busy", "Unknown", "NoSuchShard")
+# The beginnings of the names of the HTTP headers that are recorded.
+HEADERS = ("content-type", "etag", "quorate-", "www-authenticate")
 
 
 class Login(NamedTuple):
@@ -70,6 +72,24 @@ def readable(value: Any) -> Any:
     if isinstance(value, dict):
         return {str(key): readable(item) for key, item in value.items()}
     return [readable(item) for item in value] if isinstance(value, list) else value
+
+
+def omit(value: Any, names: Sequence[str]) -> Any:
+    """Removes the fields with these names from JSON, at any depth."""
+    if isinstance(value, dict):
+        return {name: omit(item, names) for name, item in value.items() if name not in names}
+    return [omit(item, names) for item in value] if isinstance(value, list) else value
+
+
+def read_events(response: http.client.HTTPResponse, count: int) -> list[Any]:
+    """Returns the first server-sent events. `progress` may come at any time, so it counts only as the sole event."""
+    events: list[Any] = []
+    while len(events) < count:
+        fields = dict(line.decode().strip().split(": ", 1) for line in iter(response.readline, b"\n"))
+        data = json.loads(fields["data"])
+        if count == 1 or data["type"] != "progress":
+            events.append({"id": fields.get("id"), "data": data})
+    return events
 
 
 class Recording:
@@ -164,6 +184,38 @@ class Recording:
         if login:
             action["get"]["basic"] = login.basic
         self._add({"action": action}, compare, code, "\n".join(lines), wait=True)
+
+    def http(
+        self,
+        line: str,
+        *headers: str,
+        body: str = "",
+        events: int = 0,
+        compare: Compare = "values",
+        code: int = 200,
+        wait: bool = False,
+        without: Sequence[str] = (),
+    ) -> list[Any]:
+        """Sends a request such as `GET /v1/kv` to n1. Returns the headers, followed by the body or its first events.
+
+        With "values", the message of an error may change, and so may the headers and fields in `without`.
+        """
+        address = f"{self.host}:{HTTP_PORTS + 1}"
+        head = [f"{line} HTTP/1.0", f"Host: {address}", f"Content-Length: {len(body.encode())}", *headers]
+        request = "\r\n".join([*head, "", body])
+        with self._connect(address) as stream:
+            stream.sendall(request.encode())
+            response = http.client.HTTPResponse(stream)
+            response.begin()
+            parts = read_events(response, events) if events else response.read().decode().splitlines()
+        expect(response.status, code, f"status of {line} {body} ({parts})")
+        found = {name.lower(): value for name, value in response.getheaders() if name.lower().startswith(HEADERS)}
+        parts = [found, json.loads("".join(parts))] if "json" in found.get("content-type", "") else [found, *parts]
+        kept = omit(parts, ["message", *without]) if compare == "values" else parts
+        lines = [part if isinstance(part, str) else json.dumps(part, separators=(",", ":")) for part in kept]
+        action = {"http": {"address": address, "request": request, "events": events}}
+        self._add({"action": action}, compare, code, "\n".join(lines), wait)
+        return parts
 
     def post(
         self,

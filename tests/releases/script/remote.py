@@ -3,28 +3,31 @@
 from contextlib import ExitStack
 from pathlib import Path
 
-from build import Libraries, link_with_present
+from build import Libraries, link_with_both
 from cluster import Cluster, Program, expect, wait_for
 from recording import write_json
 
-# The relay handles the hello (1) and the heartbeats (9) itself.
-RECORDED_KINDS = {"caller": {3, 4, 5, 6}, "provider": {2, 7, 8, 10}}
+# For each version of the protocol. The relay handles the hello (1) and the heartbeats (9) itself.
+RECORDED_KINDS = {
+    1: {"caller": {3, 4, 5, 6}, "provider": {2, 7, 8, 10}},
+    2: {"caller": {3, 5, 11}, "provider": {2, 7, 10, 12, 13}},
+}
 
 
-def record_frames(program: Program, directory: Path, libraries: Libraries) -> None:
+def record_frames(program: Program, file: Path, libraries: Libraries, version: int) -> None:
     main = Path(__file__).resolve().with_name("print_frames.rs")
     printer = libraries.link(libraries.directory / main.stem, main)
     with Cluster(groups=[1]) as cluster:
         cluster.start(program)
         cluster.wait_until_healthy(program)
-        done = cluster.execute([str(printer), *cluster.addresses])
+        done = cluster.execute([str(printer), str(version), *cluster.addresses])
         expect(done.returncode, 0, f"exit code of {main.stem} ({done.stderr})")
-    frames: dict[str, list[str]] = {side: [] for side in RECORDED_KINDS}
+    frames: dict[str, list[str]] = {side: [] for side in RECORDED_KINDS[version]}
     for side, frame in map(str.split, done.stdout.splitlines()):
         frames[side].append(frame)
-    for side, kinds in RECORDED_KINDS.items():
+    for side, kinds in RECORDED_KINDS[version].items():
         expect({bytes.fromhex(frame)[0] for frame in frames[side]}, kinds, f"the kinds of frames of the {side}")
-    write_json(directory / "remote-frames.json", frames)
+    write_json(file, frames)
 
 
 def share(cluster: Cluster, server: Program, holder: Path, successor: Path) -> None:
@@ -48,15 +51,18 @@ def share(cluster: Cluster, server: Program, holder: Path, successor: Path) -> N
             expect(int(token) > int(tenure.split()[1]), True, f"the token {token} is greater than in {tenure!r}")
 
 
+def link(old: Program) -> tuple[Path, Path] | None:
+    """Builds the programs of `check`, if the release has `quorate::remote`."""
+    if not (old.source / "src/remote").exists():
+        return None
+    return link_with_both(old, "share_actors", ["actix", "actix_supervision", "serde", "tokio"])
+
+
 def check(old: Program, new: Program) -> None:
     """Runs actors with the library of a release beside actors with the present one, on the nodes of both."""
-    if not (old.source / "src/remote").exists():
+    if not (programs := link(old)):
         return
-    main = Path(__file__).resolve().with_name("share_actors.rs")
-    libraries = Libraries(old.source)
-    released = libraries.link(libraries.directory / "released-actors", main)
-    packages = ["actix", "actix_supervision", "serde", "tokio"]
-    present = link_with_present(libraries.directory / "present-actors", main, packages)
+    released, present = programs
     for server in (old, new):
         with Cluster(groups=[1]) as cluster:
             cluster.start(server)

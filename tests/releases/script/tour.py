@@ -84,10 +84,25 @@ def etcdctl_forms(r: Recording) -> None:
     r.quorate("del {e} --prefix")
 
 
+def folders_and_conditions(r: Recording) -> None:
+    for words in ["put {f}/a one", "put {f}/b/c two", "put {f}/a three --value one"]:
+        r.quorate(words)
+    r.quorate("del {f}/a --modified 999999", "types", code=1)
+    r.quorate("ls {f}/", "types")
+    r.shell(f"quorate ls {{f}}/ {TIMEOUT}")
+    r.quorate("del --prefix {f}/")
+
+
+def actors(r: Recording) -> None:
+    """A singleton is listed while its lock is held."""
+    r.quorate(f"lock s/{{s}}/singleton --ttl 1h --owner ann -- quorate actor list s --json {TIMEOUT}")
+
+
 def machines(r: Recording) -> None:
     """`machine.py` records what these commands say about real machines."""
     r.quorate("machine list")
     r.quorate("machine show m", "types", code=1)
+    r.quorate("machine drop-unknown m", "types", code=1)
     r.quorate("put m/{m}/head 0")
     r.quorate("machine delete m")
 
@@ -251,6 +266,8 @@ def record_tour(program: Program, directory: Path, commands: list[str]) -> None:
             leases_and_locks,
             revisions,
             etcdctl_forms,
+            folders_and_conditions,
+            actors,
             machines,
             jobs,
             errors,
