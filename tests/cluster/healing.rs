@@ -386,3 +386,23 @@ async fn the_status_shows_a_spare_beside_a_single_copy_and_a_removed_node_stays_
     cluster.start_node(NodeId(2));
     cluster.wait_for_log("n2 was removed from the cluster, and cannot heal").await;
 }
+
+/// Adds a node to the configuration, and waits until it has joined as a spare.
+async fn add_spare(cluster: &Cluster, node: NodeId, address: &str) {
+    let first = "[[cluster.nodes]]\nid = 1\n";
+    cluster
+        .reconfigure(first, &format!("[[cluster.nodes]]\nid = {}\naddress = {address:?}\n{first}", node.0));
+    cluster.start_node(node);
+    let client = cluster.client().await.with_deadline(Duration::from_secs(2));
+    let has_joined = async || client.cluster_at(u64::MAX).await.ok().filter(|map| map.is_member(node));
+    cluster.wait_for("the spare to join", has_joined).await;
+    let has_map = async || cluster.data_dir(node).join("cluster-map").exists().then_some(());
+    cluster.wait_for("the spare to store the map", has_map).await;
+}
+
+#[tokio::test]
+async fn an_added_node_joins_a_cluster_that_a_majority_has_founded() {
+    let cluster = Cluster::start_without_launcher(3, "[member]\nfound_with_majority = true\n").await;
+    let added = Reserved::addresses(1);
+    add_spare(&cluster, NodeId(4), &added.addresses[0]).await;
+}

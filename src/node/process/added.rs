@@ -38,7 +38,8 @@ pub(crate) async fn join_if_added(
     loop {
         sleep(ATTEMPT_INTERVAL).await;
         // Members of etcd are added with `etcdctl member add`.
-        if router.map().is_some() || config.member.found_with_majority {
+        let has_flags_of_etcd = !config.member.founders.is_empty();
+        if router.map().is_some() || has_flags_of_etcd {
             return Ok(());
         }
         let Ok(client) = Client::local(options.clone()).await else { continue };
