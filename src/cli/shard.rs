@@ -114,7 +114,8 @@ fn recover(data: &Path, yes: bool, json: bool) -> Result<u8, Failure> {
     let me = recovery.node();
     let others: Vec<NodeId> =
         recovery.map().members().map(|(node, _)| node).filter(|node| *node != me).collect();
-    let names = others.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
+    let list = |nodes: &[NodeId]| nodes.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
+    let names = list(&others);
     let mut lines = Vec::new();
     let mut shards = Vec::new();
     for (shard, last, committed) in recovery.shards() {
@@ -130,12 +131,27 @@ fn recover(data: &Path, yes: bool, json: bool) -> Result<u8, Failure> {
     }
     lines.push("Writes that were acknowledged after these entries are lost.".to_owned());
     if yes {
+        let lost = recovery.vacancies().lost;
+        let (returning, removed): (Vec<NodeId>, Vec<NodeId>) =
+            others.iter().copied().partition(|node| lost.contains(node));
         recovery.execute()?;
         lines.push(format!("{me} is now the only node of its cluster. Start it, and let new nodes join."));
         if !others.is_empty() {
             lines.push(format!(
-                "Do not start {names} on their data: they would serve other data until they reach {me}. With empty \
-                 data directories, they take their places again."
+                "Do not start {names} on their data: they would serve other data until they reach {me}."
+            ));
+        }
+        if !returning.is_empty() {
+            lines.push(format!(
+                "With empty data directories, these nodes take their places again: {}.",
+                list(&returning)
+            ));
+        }
+        if !removed.is_empty() {
+            lines.push(format!(
+                "No place is kept for {}. To add such a node again, start it last, with an empty data directory and \
+                 `quorate node --join`.",
+                list(&removed)
             ));
         }
     } else if others.is_empty() {

@@ -406,3 +406,34 @@ async fn an_added_node_joins_a_cluster_that_a_majority_has_founded() {
     let added = Reserved::addresses(1);
     add_spare(&cluster, NodeId(4), &added.addresses[0]).await;
 }
+
+#[tokio::test]
+async fn after_a_recovery_a_spare_returns_as_the_command_advises() {
+    let mut cluster = Cluster::start_without_launcher(1, "").await;
+    let added = Reserved::addresses(1);
+    let address = &added.addresses[0];
+    add_spare(&cluster, NodeId(2), address).await;
+    let dir = cluster.data_dir(NodeId(1));
+    let is_saved =
+        async || fs::read_to_string(dir.join("cluster-map")).ok().filter(|map| map.contains(address));
+    cluster.wait_for("the founder to store the map", is_saved).await;
+    cluster.kill_node(NodeId(1));
+    cluster.kill_node(NodeId(2));
+
+    let recover = ["shard", "recover", "--yes", "--data", dir.to_str().expect("UTF-8")];
+    let (code, advice, error) = run(&mut quorate(&cluster.addresses, &recover));
+    assert_eq!(code, Some(0), "{error}");
+    assert!(advice.contains("No place is kept for n2"), "{advice}");
+    assert!(!advice.contains("places again"), "{advice}");
+
+    cluster.reconfigure(&format!("[[cluster.nodes]]\nid = 2\naddress = {address:?}\n"), "");
+    cluster.start_node(NodeId(1));
+    let client = cluster.client().await.with_deadline(Duration::from_secs(30));
+    client.put("key", "value").await.expect("the recovered node serves");
+    let spare_dir = cluster.data_dir(NodeId(2));
+    empty(&spare_dir);
+    let mut join = quorate(&[], &["node", "--join", &cluster.addresses[0], "--address", address, "--data"]);
+    join.arg(spare_dir);
+    let _spare = tokio::process::Command::from(join).kill_on_drop(true).spawn().expect("it starts");
+    cluster.wait_for("the spare to answer", async || client.status(NodeId(3)).await.ok()).await;
+}

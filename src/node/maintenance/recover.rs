@@ -85,6 +85,16 @@ impl Recovery {
         &self.map
     }
 
+    /// Returns the places that this recovery keeps open, beside those of earlier recoveries.
+    #[cfg(feature = "cli")]
+    pub(crate) fn vacancies(&self) -> Vacancies {
+        let mut vacancies = Vacancies::default();
+        if self.keeps_places && self.map.level >= HEALING {
+            vacancies.add_recovery(&self.map, self.node());
+        }
+        vacancies
+    }
+
     /// Returns for each shard the last entry of its log, and the index up to which entries are known to be committed.
     pub fn shards(&self) -> impl Iterator<Item = (ShardId, LogPosition, u64)> {
         let known = |shard: &RecoveredShard| {
