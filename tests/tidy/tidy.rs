@@ -466,9 +466,12 @@ fn nothing_is_compared_with_the_words_of_a_message() {
     assert!(sentences.contains(&"WAITS_TO_HEAL"), "the constants with messages were not found");
     let mut problems = Vec::new();
     for source in files.iter().filter(|s| !is_test_file(s) && s.name != RELEASED_GOODBYES) {
+        // A file's own constant describes a format that the file reads, or only has the same name as a message.
+        let is_imported = |name: &&str| !source.text.contains(&format!("const {name}:"));
+        let imported: Vec<&str> = sentences.iter().copied().filter(is_imported).collect();
         for (number, line) in source.code.iter().enumerate() {
             for comparison in COMPARISONS.iter().filter(|comparison| line.contains(**comparison)) {
-                for name in sentences.iter().filter(|name| mentions(line, &format!("{comparison}{name}"))) {
+                for name in imported.iter().filter(|name| mentions(line, &format!("{comparison}{name}"))) {
                     problems.push(format!("{}:{}: decides by the words of {name}", source.name, number + 1));
                 }
             }
