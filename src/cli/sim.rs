@@ -35,6 +35,7 @@ const MAX_LISTED: usize = 20;
   quorate sim --seeds 0..200 --scenario rights    change users, roles and logins
   quorate sim --seeds 0..200 --scenario members   change members, lose disks, and recover
   quorate sim --seeds 0..200 --scenario limits    shrink memory and disk, and fill the store
+  quorate sim --seeds 0..200 --scenario mixed     let the faults of several scenarios meet
 
 Faults: all (each seed chooses some of them), none, or a list of crash, power, torn, panic, hang, freeze, partition,
 one-way, slow-link, loss, duplicate, reorder, reset, slow-disk, full-disk, disk-error, bit-flip, clock-leap,
@@ -55,7 +56,7 @@ pub(super) struct Args {
     #[arg(default_value_ifs([("scenario", "rights", "3"), ("scenario", "members", "3"), ("scenario", "limits", "3")]))]
     #[arg(default_value_ifs([("scenario", "machines", "3"), ("scenario", "reshard", "3")]))]
     #[arg(default_value_ifs([("scenario", "remote", "3"), ("scenario", "restores", "3")]))]
-    #[arg(default_value_if("scenario", "returns", "3"))]
+    #[arg(default_value_ifs([("scenario", "returns", "3"), ("scenario", "mixed", "3")]))]
     nodes: u64,
     /// Number of shards; several belong to two replica groups [default: 1 to 4, chosen by the seed]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64))]
@@ -66,9 +67,9 @@ pub(super) struct Args {
     /// Faults to inject: all, none, or a comma-separated list
     #[arg(long, value_name = "KINDS", default_value = "all")]
     faults: Faults,
-    /// How long to inject faults, in virtual time. The scenario rights uses 4s by default
+    /// How long to inject faults, in virtual time. The scenario rights uses 4s by default, and mixed 10s
     #[arg(long, value_name = "TIME", default_value = "20s", value_parser = parse_duration)]
-    #[arg(default_value_if("scenario", "rights", "4s"))]
+    #[arg(default_value_ifs([("scenario", "rights", "4s"), ("scenario", "mixed", "10s")]))]
     duration: Duration,
     /// Number of runs at a time [default: the number of processors]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..=256))]
@@ -109,6 +110,8 @@ struct Totals {
     transactions: u64,
     faults: u64,
     kinds: BTreeMap<String, u64>,
+    /// For each fault or step, the number of runs in which it has overlapped with each other one.
+    meetings: BTreeMap<String, BTreeMap<String, u64>>,
     /// The failure of each seed that failed.
     failed: BTreeMap<u64, String>,
 }
@@ -125,9 +128,31 @@ impl Totals {
         for kind in &outcome.kinds {
             *self.kinds.entry(kind.name()).or_default() += 1;
         }
+        for (one, other) in &outcome.meetings {
+            let met = self.meetings.entry(one.clone()).or_default();
+            if one != other {
+                *met.entry(other.clone()).or_default() += 1;
+                *self.meetings.entry(other.clone()).or_default().entry(one.clone()).or_default() += 1;
+            }
+        }
         if let Some(failure) = failure {
             self.failed.insert(outcome.seed, failure);
         }
+    }
+
+    /// Says which faults and steps have met, in one line for each.
+    fn describe_meetings(&self) -> String {
+        let count = self.meetings.len();
+        let met = self.meetings.values().map(BTreeMap::len).sum::<usize>() / 2;
+        let mut text = format!("{met} of {} pairs of faults and steps have met:", count * (count - 1) / 2);
+        for (name, met) in &self.meetings {
+            let others = self.meetings.keys().filter(|other| *other != name);
+            let missed: Vec<&str> = others.filter(|it| !met.contains_key(*it)).map(String::as_str).collect();
+            let exceptions =
+                if missed.is_empty() { String::new() } else { format!(" but {}", missed.join(", ")) };
+            text += &format!("\n  {name}: all{exceptions}");
+        }
+        text
     }
 }
 
@@ -191,12 +216,15 @@ impl Args {
         }
         let Totals { runs, faults, acknowledged, calls, transactions, steps, kinds, failed, .. } = &totals;
         let kinds: Vec<String> = kinds.iter().map(|(kind, count)| format!("{kind} {count}")).collect();
-        let summary = format!(
+        let mut summary = format!(
             "{runs} runs, {} failed\n{faults} faults, {acknowledged} of {calls} calls succeeded, {steps} steps \
              checked\n{transactions} transactions over several shards committed\nruns with each kind of fault: {}",
             failed.len(),
             kinds.join(", ")
         );
+        if !totals.meetings.is_empty() {
+            summary += &format!("\n{}", totals.describe_meetings());
+        }
         Ok((totals, summary))
     }
 
@@ -264,6 +292,7 @@ impl Args {
             "virtual_s": totals.time.as_secs_f64(),
             "wall_s": wall_s,
             "kinds": totals.kinds,
+            "meetings": totals.meetings,
             "hash": totals.hash.map(|hash| format!("{hash:016x}")),
         })
     }

@@ -50,7 +50,7 @@ const OF_LINKS: [Fault; 7] = [
     Fault::Reset,
 ];
 
-struct Run {
+pub(super) struct Damage {
     cluster: Cluster,
     kinds: Vec<Fault>,
     random: RefCell<fastrand::Rng>,
@@ -78,7 +78,7 @@ pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
     // A snapshot of the leader would replace a diverged replica before any comparison.
     config.storage.snapshot_after_log_bytes = if is_beyond || random.bool() { 1 << 20 } else { 2 << 10 };
     let cluster = if is_beyond { Cluster::start_unobserved(options) } else { Cluster::start(options) };
-    let run = Run { cluster, kinds, random: RefCell::new(random), damaged: RefCell::default() };
+    let run = Damage::new(&cluster, kinds, random);
     let result = if is_beyond { run.damage_beyond_repair().await } else { run.damage_minorities(plan).await };
     if !run.cluster.watch().is_violated() {
         run.cluster.watch().check(result);
@@ -86,7 +86,11 @@ pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
     Outcome::finish(&run.cluster, if is_beyond { Vec::new() } else { run.kinds })
 }
 
-impl Run {
+impl Damage {
+    pub(super) fn new(cluster: &Cluster, kinds: Vec<Fault>, random: fastrand::Rng) -> Self {
+        Damage { cluster: cluster.clone(), kinds, random: RefCell::new(random), damaged: RefCell::default() }
+    }
+
     fn draw(&self, below: u64) -> u64 {
         self.random.borrow_mut().u64(..below)
     }
@@ -127,13 +131,13 @@ impl Run {
     }
 
     /// The alarms of all running nodes.
-    fn alarms(&self) -> BTreeSet<Alarm> {
+    pub(super) fn alarms(&self) -> BTreeSet<Alarm> {
         let routers = self.cluster.nodes().into_iter().filter_map(|node| self.cluster.router(node));
         routers.flat_map(|router| router.integrity().alarms.into_keys()).collect()
     }
 
     /// Whether the node runs on the directory that the cluster expects, and votes in all its shards.
-    fn is_whole(&self, node: NodeId) -> bool {
+    pub(super) fn is_whole(&self, node: NodeId) -> bool {
         let cluster = &self.cluster;
         let Some((router, map)) = cluster.router(node).zip(cluster.map()) else { return false };
         let since = self.catalog().healed_since(node);
@@ -251,7 +255,7 @@ impl Run {
         }
     }
 
-    async fn damage(&self, node: NodeId) {
+    pub(super) async fn damage(&self, node: NodeId) {
         let harm = self.choose(Harm::ALL).expect("there are kinds of harm");
         if harm != Harm::Empty && self.draw(2) == 0 {
             self.harm(node, harm, false);

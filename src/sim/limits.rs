@@ -16,6 +16,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use self::room::Room;
+pub(super) use self::room::draw_memory;
 use self::writes::{NOTICING, Writes};
 use super::cluster::{Cluster, ClusterOptions};
 use super::etcd::open_port;

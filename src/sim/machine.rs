@@ -51,6 +51,8 @@ pub struct Machine {
     started_at_ms: Arc<AtomicI64>,
     store: Cell<u64>,
     is_rolled_back: Cell<bool>,
+    /// The files that heals have kept for good.
+    set_aside: RefCell<Vec<Volume>>,
     memory_bytes: Arc<AtomicU64>,
     volume_bytes: Cell<u64>,
     /// Its files besides the log and the snapshots.
@@ -96,6 +98,7 @@ impl Machine {
             started_at_ms: Arc::default(),
             store: Cell::new(random.u64(1..)),
             is_rolled_back: Cell::new(false),
+            set_aside: RefCell::default(),
             memory_bytes: Arc::new(AtomicU64::new(u64::MAX)),
             volume_bytes: Cell::new(u64::MAX),
             files: Arc::default(),

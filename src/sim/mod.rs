@@ -44,6 +44,8 @@
 //!   copied to another number of shards. `health`: one in which probes and the status are compared with what works.
 //! * `restores`: a run in which a cluster of any size is restored, copied, and reopened.
 //! * `returns`: a run in which nodes return from snapshots of their machines, or behind shared and wrong names.
+//! * `rollbacks`: a run in which the snapshots are older than the steps of an operator. `mixed`: one in which the
+//!   faults of several scenarios meet.
 //! * `remote`: a run in which processes with the program of `messaging` call remote actors.
 //! * [`TestCluster`]: a cluster for the tests of a program, also in real time.
 //!
@@ -72,6 +74,7 @@ mod machines;
 mod members;
 #[doc(hidden)]
 pub mod messaging;
+mod mixed;
 mod nemesis;
 mod oracle;
 pub mod panics;
@@ -82,6 +85,7 @@ mod reshard;
 mod restores;
 mod returns;
 mod rights;
+mod rollbacks;
 mod run;
 mod scenario;
 pub mod shard_view;

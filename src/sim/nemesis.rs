@@ -1,8 +1,9 @@
 //! Injects faults at random times, also several at once, and heals them. `inject` implements each kind of fault,
-//! and `operator` the commands of an operator.
+//! and `operator` the commands of an operator. `sharing` lets a scenario add faults of its own.
 
 mod inject;
 mod operator;
+mod sharing;
 
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,7 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use tokio::task::spawn_local;
+use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::sleep;
 
 use super::cluster::Cluster;
@@ -19,7 +20,7 @@ use super::invariants::FASTEST_CLOCK;
 use super::trace::{Kind, Who};
 use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::NodeId;
-use crate::node::exit::{DAMAGED, REMOVED};
+use crate::node::exit::{DAMAGED, OUTDATED, REMOVED};
 
 /// The probability that a crash or power failure hits all nodes instead of one.
 const ALL_NODES_CHANCE: f64 = 0.15;
@@ -49,6 +50,10 @@ struct Inner {
     commands: Cell<u32>,
     stopped: Cell<bool>,
     is_retired: Cell<bool>,
+    /// The tasks that restart and switch off nodes.
+    keepers: RefCell<Vec<JoinHandle<()>>>,
+    /// Whether volumes were rolled back, so that any node may find its data outdated.
+    follows_rollback: Cell<bool>,
     injected: Cell<u64>,
 }
 
@@ -69,19 +74,22 @@ impl Nemesis {
             commands: Cell::new(0),
             stopped: Cell::new(false),
             is_retired: Cell::new(false),
+            keepers: RefCell::default(),
+            follows_rollback: Cell::new(false),
             injected: Cell::new(0),
         }))
     }
 
     /// Injects faults for this time, and then heals all of them.
     pub async fn run(&self, time: Duration) {
-        spawn_local(self.clone().restart_exited());
+        self.0.keepers.borrow_mut().push(spawn_local(self.clone().restart_exited()));
         if self.injects(Fault::Replace) {
-            spawn_local(self.clone().watch_nodes());
+            self.0.keepers.borrow_mut().push(spawn_local(self.clone().watch_nodes()));
         }
-        let end = self.cluster().watch().now() + time;
+        let end = self.cluster().watch().now().saturating_add(time);
         if self.injects(Fault::ClockRate) {
             self.spread_clock_rates();
+            self.cluster().watch().happened(&Fault::ClockRate.name(), Duration::ZERO..Duration::MAX);
         }
         loop {
             let pause = self.random_time(self.0.pause);
@@ -164,6 +172,8 @@ impl Nemesis {
         } else if failure.code == REMOVED {
             cluster.watch().note(Who::Node(node), Kind::End, "has left the cluster".to_owned());
             self.0.lost.borrow_mut().insert(node);
+        } else if self.0.follows_rollback.get() && [DAMAGED, OUTDATED].contains(&failure.code) {
+            self.0.lost.borrow_mut().insert(node);
         } else if failure.code == DAMAGED {
             cluster
                 .watch()
@@ -191,7 +201,11 @@ impl Nemesis {
         }
     }
 
-    fn cluster(&self) -> &Cluster {
+    pub(super) fn kinds(&self) -> &[Fault] {
+        &self.0.kinds
+    }
+
+    pub(super) fn cluster(&self) -> &Cluster {
         &self.0.cluster
     }
 

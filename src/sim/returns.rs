@@ -12,6 +12,8 @@ use std::time::Duration;
 use fastrand::Rng;
 use tokio::time::sleep;
 
+pub(super) use self::names::mislead;
+pub(super) use self::recoveries::recover;
 use super::cluster::Cluster;
 use super::run::{Outcome, RunPlan};
 use crate::logic::ids::NodeId;

@@ -122,6 +122,9 @@ pub struct Outcome {
     /// What the run has simulated.
     #[doc(hidden)]
     pub scenario: Scenario,
+    /// The pairs of faults and steps that have overlapped, in the scenario `mixed`. Each is also paired with itself.
+    #[doc(hidden)]
+    pub meetings: BTreeSet<(String, String)>,
 }
 
 impl Outcome {
@@ -172,13 +175,14 @@ pub(super) async fn run_store(plan: &RunPlan, mut random: fastrand::Rng) -> Outc
     let workload = workload(&kinds, &mut random);
     let cluster = Cluster::start(options(plan, &workload, &mut random));
     cluster.watch().start_oracle();
-    execute(plan, &cluster, &kinds, workload).await;
+    let nemesis = Nemesis::new(&cluster, kinds.clone());
+    execute(plan, &nemesis, workload, nemesis.run(plan.duration)).await;
     let transactions = cluster.watch().oracle(|oracle| oracle.ledger.committed);
     Outcome { transactions, ..Outcome::finish(&cluster, kinds) }
 }
 
 /// Leases rely on the monotonic clocks of the nodes, so clients use none if these jump.
-fn workload(kinds: &[Fault], random: &mut fastrand::Rng) -> WorkloadOptions {
+pub(super) fn workload(kinds: &[Fault], random: &mut fastrand::Rng) -> WorkloadOptions {
     let has_steady_clocks = !kinds.contains(&Fault::ClockLeap);
     WorkloadOptions {
         think: Duration::from_millis([20, 200, 1000][random.usize(0..3)]),
@@ -188,7 +192,11 @@ fn workload(kinds: &[Fault], random: &mut fastrand::Rng) -> WorkloadOptions {
     }
 }
 
-fn options(plan: &RunPlan, workload: &WorkloadOptions, random: &mut fastrand::Rng) -> ClusterOptions {
+pub(super) fn options(
+    plan: &RunPlan,
+    workload: &WorkloadOptions,
+    random: &mut fastrand::Rng,
+) -> ClusterOptions {
     let mut options = plan.cluster_options(random.u64(..), plan.nodes);
     let shards = plan.shards.unwrap_or_else(|| [1, 1, 2, 4][random.usize(0..4)]);
     options.config.cluster.shards = shards;
@@ -213,11 +221,17 @@ fn options(plan: &RunPlan, workload: &WorkloadOptions, random: &mut fastrand::Rn
     options
 }
 
-async fn execute(plan: &RunPlan, cluster: &Cluster, kinds: &[Fault], workload: WorkloadOptions) {
-    let nemesis = &Nemesis::new(cluster, kinds.to_vec());
+/// Runs the clients until the `faults` have ended, and checks the cluster and the calls.
+pub(super) async fn execute(
+    plan: &RunPlan,
+    nemesis: &Nemesis,
+    workload: WorkloadOptions,
+    faults: impl Future<Output = ()>,
+) {
+    let cluster = nemesis.cluster();
     let watch = cluster.watch();
     let stopped = Rc::new(Cell::new(false));
-    let etcd = EtcdClients::new(cluster, kinds, stopped.clone());
+    let etcd = EtcdClients::new(cluster, nemesis.kinds(), stopped.clone());
     let mut clients = Vec::new();
     let native = plan.clients - plan.etcd_clients();
     for number in 1..=native {
@@ -238,7 +252,7 @@ async fn execute(plan: &RunPlan, cluster: &Cluster, kinds: &[Fault], workload: W
     for number in 1..=WATCHERS {
         watchers.push(Watcher::start(cluster, number, stopped.clone()).await);
     }
-    nemesis.run(plan.duration).await;
+    faults.await;
     let healed = Instant::now();
     stopped.set(true);
     if watch.is_violated() {

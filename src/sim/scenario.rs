@@ -11,7 +11,8 @@ use super::panics::PanicCollector;
 use super::run::{Outcome, RunPlan, run_store};
 use super::watch::Violation;
 use super::{
-    damage, health, limits, machines, members, remote, reshard, restores, returns, rights, shards, simulate,
+    damage, health, limits, machines, members, mixed, remote, reshard, restores, returns, rights, rollbacks,
+    shards, simulate,
 };
 
 /// What a run simulates.
@@ -43,6 +44,10 @@ pub enum Scenario {
     Restores,
     /// Three nodes return from snapshots of different times, or behind shared, stale and swapped names
     Returns,
+    /// An operator changes the cluster, and then machines go back to snapshots from before that
+    Rollbacks,
+    /// Each seed draws some of the faults and steps of the other scenarios; the report shows which of them have met
+    Mixed,
 }
 
 impl Scenario {
@@ -71,6 +76,8 @@ impl Scenario {
             Scenario::Remote => remote::run(plan, random).boxed_local(),
             Scenario::Restores => restores::run(plan, random).boxed_local(),
             Scenario::Returns => returns::run(plan, random).boxed_local(),
+            Scenario::Rollbacks => rollbacks::run(plan, random).boxed_local(),
+            Scenario::Mixed => mixed::run(plan, random).boxed_local(),
             Scenario::Reshard => reshard::run(plan, random).boxed_local(),
         })
     }

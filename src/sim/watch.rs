@@ -1,7 +1,8 @@
 //! The monitor of a simulation: it hashes all events, checks the invariants and records the timeline.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +17,9 @@ use super::trace::{Kind, Line, Who, describe, mix};
 use super::workload::Call;
 use crate::actors::shard::observer::{Observation, ObserverHandle};
 use crate::logic::ids::{NodeId, ShardId};
+
+/// How long a cluster is taken to be busy with a fault or a step that has ended.
+const AFTERMATH: Duration = Duration::from_secs(1);
 
 /// A violated rule.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -60,6 +64,9 @@ struct State {
     invariants: Vec<Rule>,
     /// `None` unless a run has asked for it: the model has no limits, which other scenarios reach.
     oracle: Option<Oracle>,
+    checks_replicas: bool,
+    /// The faults and the steps of the operator, each with its time.
+    incidents: Vec<(String, Range<Duration>)>,
     violations: Vec<Violation>,
     /// `None`: the timeline is not recorded.
     timeline: Option<Vec<Line>>,
@@ -78,6 +85,8 @@ impl Watch {
             calls: Vec::new(),
             invariants: invariants::all(),
             oracle: None,
+            checks_replicas: true,
+            incidents: Vec::new(),
             violations: Vec::new(),
             timeline: timeline.then(Vec::new),
         })))
@@ -93,6 +102,30 @@ impl Watch {
     #[doc(hidden)]
     pub fn start_oracle(&self) {
         self.state().oracle = Some(Oracle::default());
+    }
+
+    /// Only records the replicas from now on, because they are about to forget committed entries.
+    pub(super) fn stop_checking_replicas(&self) {
+        self.state().checks_replicas = false;
+    }
+
+    /// Records the time of a fault, or of a step of the operator.
+    pub(super) fn happened(&self, name: &str, time: Range<Duration>) {
+        self.state().incidents.push((name.to_owned(), time.start..time.end.saturating_add(AFTERMATH)));
+    }
+
+    /// Returns the pairs of those that have overlapped, each in alphabetical order.
+    pub(super) fn meetings(&self) -> BTreeSet<(String, String)> {
+        let state = self.state();
+        let mut meetings = BTreeSet::new();
+        for (one, first) in &state.incidents {
+            for (other, second) in &state.incidents {
+                if one <= other && first.start < second.end && second.start < first.end {
+                    meetings.insert((one.clone(), other.clone()));
+                }
+            }
+        }
+        meetings
     }
 
     /// Reads the models.
@@ -248,12 +281,17 @@ impl State {
         let new = || (ShardView::default(), invariants::all());
         let (shard_view, rules) = self.shards.entry(shard).or_insert_with(new);
         shard_view.note(node, seen);
+        if !self.checks_replicas {
+            rules.clear();
+        }
         let broken = check_all(rules, |rule| rule.replica(&Step { node, seen, shard_view }));
         if let Observation::Output { output, .. } = seen {
             shard_view.note_committed(&output.committed);
         }
         self.report(broken.into_iter().map(|(rule, what)| (rule, format!("{shard}: {what}"))).collect());
-        if let Some(Err(broken)) = self.oracle.as_mut().map(|oracle| oracle.observe(shard, node, seen)) {
+        if self.checks_replicas
+            && let Some(Err(broken)) = self.oracle.as_mut().map(|oracle| oracle.observe(shard, node, seen))
+        {
             self.report(vec![broken]);
         }
         if self.timeline.is_some()

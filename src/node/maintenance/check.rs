@@ -10,7 +10,7 @@ use super::takeover::{self, Places};
 use crate::actors::shard::restore::{RestoreError, restore};
 use crate::logic::cluster::ClusterMap;
 use crate::logic::features::{Level, NEWEST};
-use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::ids::{Index, NodeId, ShardId};
 use crate::logic::kv::Machine;
 use crate::logic::kv::op::LogCommand;
 use crate::logic::raft::entry::{Entry, Payload};
@@ -56,7 +56,7 @@ pub(crate) struct NodeData {
     pub(in crate::node) node: NodeId,
     /// `None` if the node has not joined its cluster yet. Then it has no replica.
     pub(in crate::node) map: Option<ClusterMap>,
-    pub(in crate::node) recovered: Recovered,
+    pub(crate) recovered: Recovered,
     pub(in crate::node) log: Log,
     pub(in crate::node) files: Arc<dyn NodeFiles>,
     snapshots: Arc<dyn Disk>,
@@ -110,6 +110,11 @@ impl NodeData {
     /// # Errors
     /// If the node has no such replica, or its snapshot or an entry cannot be read.
     pub(in crate::node) fn replay(&self, shard: ShardId) -> Result<Machine, Failure> {
+        self.replay_to(shard, Index::MAX)
+    }
+
+    /// Like [`replay`](Self::replay), but leaves out the entries after `last`.
+    pub(crate) fn replay_to(&self, shard: ShardId, last: Index) -> Result<Machine, Failure> {
         let found = self.recovered.shards.get(&shard);
         let Some(found) = found.filter(|it| !it.incarnation.removed && it.last().index > 0) else {
             return Err(Failure::new(REFUSED, format!("{} has no replica; choose another node", self.node)));
@@ -118,7 +123,9 @@ impl NodeData {
         let state = restore(shard, &store, found.snapshot.as_ref(), Membership::default())
             .map_err(|error| Failure::damaged(with_remedy(&error)))?;
         let mut machine = state.machine;
-        for entry in found.entries.iter().filter(|entry| entry.index > state.last.index) {
+        for entry in
+            found.entries.iter().filter(|entry| state.last.index < entry.index && entry.index <= last)
+        {
             match command_of(entry)? {
                 // A command that fails is a part of the history like any other.
                 Some(command) => drop(machine.apply(entry.index, command)),

@@ -3,8 +3,13 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use tokio::sync::mpsc::unbounded_channel;
+use tokio::time::timeout;
+
 use super::Cluster;
-use crate::logic::ids::NodeId;
+use crate::logic::ids::{NodeId, ShardId};
+use crate::messages::admin::AdminRequest;
+use crate::messages::client::RequestBody;
 
 impl Cluster {
     /// Separates the nodes of two sides in both directions, or reconnects them.
@@ -45,6 +50,14 @@ impl Cluster {
     /// Delays all traffic from one node to another.
     pub fn delay(&self, from: NodeId, to: NodeId, delay: RangeInclusive<Duration>) {
         self.shared.network.set_delay(&from.to_string(), &to.to_string(), delay);
+    }
+
+    /// Whether a request over the link from one node to another is answered soon.
+    pub(in crate::sim) async fn gets_answer(&self, from: NodeId, to: NodeId) -> bool {
+        let (reply, mut responses) = unbounded_channel();
+        let body = RequestBody::Admin(AdminRequest::Integrity);
+        let sent = self.router(from).and_then(|router| router.ask(to, None, ShardId::SYSTEM, body, &reply));
+        sent.is_some() && timeout(Duration::from_millis(200), responses.recv()).await.is_ok()
     }
 
     /// Removes all partitions, delays and message faults between nodes.

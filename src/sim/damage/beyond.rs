@@ -3,7 +3,7 @@
 use tokio::time::sleep;
 
 use super::harm::Harm;
-use super::{NOTICED, Run, SECOND};
+use super::{Damage, NOTICED, SECOND};
 use crate::logic::ids::NodeId;
 use crate::logic::integrity::Alarm;
 use crate::sim::run::Broken;
@@ -11,7 +11,7 @@ use crate::sim::trace::Who;
 
 const KEEPS: &str = "no file is given up without a majority";
 
-impl Run {
+impl Damage {
     pub(super) async fn damage_beyond_repair(&self) -> Result<(), Broken> {
         let mut nodes = [1, 2, 3].map(NodeId);
         self.random.borrow_mut().shuffle(&mut nodes);

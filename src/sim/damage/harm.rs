@@ -1,6 +1,6 @@
 //! What can happen to the files of a node.
 
-use super::Run;
+use super::Damage;
 use crate::logic::ids::NodeId;
 use crate::sim::trace::Who;
 use crate::storage::Disk;
@@ -20,7 +20,7 @@ impl Harm {
         [Harm::FlipBit, Harm::FlipBit, Harm::CutFile, Harm::DeleteFile, Harm::DeleteMap, Harm::Empty];
 }
 
-impl Run {
+impl Damage {
     /// Unless the log `is_sealed`, no bit flips in its last file: that might look like a torn write.
     pub(super) fn harm(&self, node: NodeId, harm: Harm, is_sealed: bool) {
         let machine = self.cluster.machine(node);

@@ -33,6 +33,11 @@ pub(super) enum Change {
     Quota(u64),
 }
 
+/// Returns a limit of the memory with which a small store fits.
+pub(in crate::sim) fn draw_memory(random: &mut fastrand::Rng) -> u64 {
+    MEMORY[random.usize(2..4)]
+}
+
 impl Room {
     pub(super) const AMPLE: Room = Room { memory: u64::MAX, free: u64::MAX, quota: 0 };
 

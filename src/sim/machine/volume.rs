@@ -70,6 +70,11 @@ impl Machine {
         self.is_rolled_back.set(true);
     }
 
+    /// Returns the files that heals have kept for good.
+    pub(in crate::sim) fn set_aside(&self) -> Vec<Volume> {
+        self.set_aside.borrow().clone()
+    }
+
     /// Does what the process of a node does after it has found damage. Succeeds if the node should start again.
     pub(in crate::sim) async fn heal(
         &self,
@@ -91,6 +96,9 @@ impl Machine {
         let healed = damaged.wait(config, &*self.transport).await;
         let Healed { store, map, catalog, .. } =
             healed.map_err(|why| Failure::damaged(format!("{failure}. The node does not heal: {why}")))?;
+        if damaged.request.distrust.has_diverged {
+            self.set_aside.borrow_mut().push(self.copy_volume());
+        }
         self.files
             .damaged_bytes
             .store(self.log.used_bytes() + self.snapshots.used_bytes(), Ordering::Relaxed);

@@ -19,6 +19,7 @@ const SECOND: Duration = Duration::from_secs(1);
 impl Nemesis {
     pub(super) async fn inject(self, kind: Fault) {
         let node = self.random_node();
+        let began = self.cluster().watch().now();
         match kind {
             Fault::Crash => self.restart_nodes(self.victims(node), false, 0).await,
             Fault::Power => self.restart_nodes(self.victims(node), true, 0).await,
@@ -49,9 +50,11 @@ impl Nemesis {
             Fault::ClockLeap => self.leap(node),
             Fault::Transfer => self.transfer().await,
             Fault::Wipe => self.wipe(node).await,
-            Fault::Replace => self.operate(),
+            Fault::Replace => return self.operate(),
             Fault::ClockRate => {}
         }
+        let watch = self.cluster().watch();
+        watch.happened(&kind.name(), began..watch.now());
     }
 
     /// A random node, with a higher probability for leaders.
@@ -292,7 +295,7 @@ impl Nemesis {
     }
 
     /// Whether every shard keeps a majority if this node loses its data.
-    fn may_lose(&self, node: NodeId) -> bool {
+    pub(super) fn may_lose(&self, node: NodeId) -> bool {
         let hit = self.0.damaged.borrow();
         let limit = |nodes: &BTreeSet<NodeId>| (nodes.len().max(1) - 1) / 2;
         let is_spared = |nodes: &BTreeSet<NodeId>| hit.intersection(nodes).count() < limit(nodes);

@@ -70,9 +70,26 @@ impl Nemesis {
     async fn request(&self, client: &Client, change: ClusterChange) {
         self.note(Kind::Fault, format!("operator requests {change:?}"));
         match client.change_cluster(change.clone()).await {
-            Ok(map) => self.note(Kind::Fault, format!("map {} includes {change:?}", map.number)),
+            Ok(map) => {
+                self.note(Kind::Fault, format!("map {} includes {change:?}", map.number));
+                self.note_step(match change {
+                    ClusterChange::Join { .. } => "group-join",
+                    ClusterChange::Leave { .. } => "group-leave",
+                    ClusterChange::Move { .. } => "shard-move",
+                    ClusterChange::Replace { .. } => "group-replace",
+                    ClusterChange::Extend { .. } => "group-add",
+                    ClusterChange::Drain { .. } => "node-drain",
+                    ClusterChange::Remove { .. } => "node-remove",
+                    _ => unreachable!("the operator does not request {change:?}"),
+                });
+            }
             Err(error) => self.note(Kind::Failed, format!("{change:?} fails: {error}")),
         }
+    }
+
+    fn note_step(&self, name: &str) {
+        let watch = self.cluster().watch();
+        watch.happened(name, watch.now()..watch.now());
     }
 
     /// Adds a node. Some never answer.
@@ -83,6 +100,7 @@ impl Nemesis {
         let node = self.cluster().join(client, replace).await?;
         let replaces = replace.map(|old| format!(" and replaces {old}")).unwrap_or_default();
         self.note(Kind::Fault, format!("{node} joins{replaces}"));
+        self.note_step("node-join");
         if self.chance(0.2) && self.may_fail(node) {
             self.switch_off(node, "fails for good");
         }
@@ -179,6 +197,7 @@ impl Nemesis {
         if self.0.lost.borrow_mut().insert(node) {
             self.note(Kind::Fault, format!("{node} {why}"));
             self.cluster().lose_power(node);
+            self.cluster().watch().happened("dead-node", self.cluster().watch().now()..Duration::MAX);
         }
     }
 

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 
 use super::{SECOND, pause, shuffled};
 use crate::client::Client;
-use crate::logic::ids::ShardId;
+use crate::logic::ids::{NodeId, ShardId};
 use crate::net::transport::{Acceptor, Stream, Transport};
 use crate::sim::cluster::{Cluster, address};
 use crate::sim::run::{Broken, PROGRESS, RECOVERY};
@@ -34,6 +34,12 @@ impl Transport for Outside {
     }
 }
 
+/// Makes the name of one node lead to another node.
+pub(in crate::sim) fn mislead(cluster: &Cluster, name: NodeId, node: NodeId) {
+    cluster.watch().fault(Who::Node(name), format!("its name leads to {node}"));
+    cluster.network().resolve(&address(name), vec![address(node)]);
+}
+
 /// Returns the number of puts that were served.
 pub(super) async fn run(cluster: &Cluster, random: &mut Rng) -> Result<u64, Broken> {
     cluster.wait_for_leader(RECOVERY).await.map_err(|what| (PROGRESS, what))?;
@@ -44,8 +50,7 @@ pub(super) async fn run(cluster: &Cluster, random: &mut Rng) -> Result<u64, Brok
         let [one, other, _] = shuffled(random);
         // No name is wrong, one is stale, or two are swapped.
         for (name, node) in [(one, other), (other, one)].into_iter().take(random.usize(..3)) {
-            cluster.watch().fault(Who::Node(name), format!("its name leads to {node}"));
-            network.resolve(&address(name), vec![address(node)]);
+            mislead(cluster, name, node);
         }
         let restarted = &[one, other][..random.usize(1..3)];
         restarted.iter().for_each(|node| cluster.crash(*node));

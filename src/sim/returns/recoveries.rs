@@ -107,7 +107,7 @@ fn empty(cluster: &Cluster, node: NodeId) {
     cluster.machine(node).wipe();
 }
 
-fn recover(cluster: &Cluster, machine: &Machine, node: NodeId) -> Result<(), Broken> {
+pub(in crate::sim) fn recover(cluster: &Cluster, machine: &Machine, node: NodeId) -> Result<(), Broken> {
     cluster.watch().fault(Who::Node(node), "its data is recovered".to_owned());
     let now_us = cluster.watch().now().as_micros() as u64;
     let data = NodeData::read(node, machine.files.clone(), machine.log.clone(), machine.snapshots.clone());
