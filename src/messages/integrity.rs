@@ -7,6 +7,7 @@ use super::wire::Packet;
 use crate::logic::cluster::{Catalog, ClusterMap, HealError, HealRequest};
 use crate::logic::comparison::Digest;
 use crate::logic::ids::{Index, NodeId, ShardId};
+use crate::logic::raft::lineage::LogSummary;
 use crate::logic::watermark::Watermark;
 
 /// A message from a node to a node.
@@ -38,6 +39,14 @@ pub enum IntegrityMessage {
         map: Box<ClusterMap>,
         /// Its catalog, or a newer one.
         catalog: Box<Catalog>,
+    },
+    /// From the dialler, if both programs support feature level 12: the log of one of its replicas. It precedes the
+    /// Raft messages of a connection or of a new term, and follows other changes within a second.
+    Log {
+        /// The shard.
+        shard: ShardId,
+        /// `None` if the node has no replica.
+        summary: Option<Box<LogSummary>>,
     },
 }
 

@@ -22,6 +22,8 @@ use crate::logic::kv::op::{Op, Outcome};
 use crate::logic::kv::{Excerpt, Frozen, HeldLock, Machine, Stats};
 use crate::logic::raft::Input;
 use crate::logic::raft::entry::{Entry, SnapshotMark};
+#[cfg(feature = "server")]
+use crate::logic::raft::lineage::Lineage;
 use crate::logic::raft::membership::Membership;
 use crate::logic::raft::message::Envelope;
 use crate::logic::requests::clock::Takeover;
@@ -190,6 +192,15 @@ pub struct ShardState {
     pub last: LogPosition,
     /// The membership at that position.
     pub membership: Membership,
+}
+
+#[cfg(feature = "server")]
+impl ShardState {
+    /// Returns the lineage of a state that has just been restored.
+    pub(crate) fn restored_lineage(&self) -> Lineage {
+        let stored = self.machine.restored_lineage().filter(|lineage| lineage.last() == self.last);
+        stored.cloned().unwrap_or_else(|| Lineage::starting_at(self.last, &self.membership))
+    }
 }
 
 /// A request for a snapshot.

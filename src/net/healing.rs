@@ -17,8 +17,10 @@ use tokio::sync::mpsc::unbounded_channel;
 
 use super::handshake::Peer;
 use super::router::Router;
+use super::trust::describe_former_member;
 use crate::logic::cluster::{Catalog, CatalogChange, CatalogError, ClusterMap, HealError, HealRequest};
-use crate::logic::features::HEALING;
+use crate::logic::divergence::Coverage;
+use crate::logic::features::{HEALING, LINEAGES};
 use crate::logic::ids::{LogPosition, NodeId};
 use crate::logic::integrity::Alarm;
 use crate::messages::admin::{AdminReply, AdminRequest};
@@ -40,7 +42,7 @@ async fn heal(
     router: &Router,
     node: NodeId,
     address: &str,
-    request: HealRequest,
+    mut request: HealRequest,
 ) -> Result<IntegrityMessage, HealError> {
     let map = router.map().ok_or(HealError::NoMajority)?;
     // Links also try addresses that may belong to another node by now.
@@ -55,6 +57,20 @@ async fn heal(
     let has_other_name = request.cluster.as_ref().is_some_and(|cluster| *cluster != map.cluster);
     if map.level < HEALING || (has_other_name && router.catalog().last_of_etcd == LogPosition::default()) {
         request.check(node, &map, &router.catalog())?;
+    }
+    match router.trust.coverage(node, &std::mem::take(&mut request.distrust.lineages)) {
+        Coverage::Diverged => request.distrust.has_diverged = true,
+        // Below this level, the other replicas may have a program that does not describe its logs.
+        Coverage::Unknown if map.level >= LINEAGES && !request.distrust.has_diverged => {
+            return Err(HealError::NoMajority);
+        }
+        Coverage::Unknown | Coverage::Complete => {}
+    }
+    if request.distrust.has_diverged
+        && request.old_store.and_then(|store| map.node_of(store)) == Some(node)
+        && map.is_removed(node)
+    {
+        router.trust.raise_alarm(Alarm::Corrupt, describe_former_member(node));
     }
     let change = CatalogChange::Heal { node, request: Box::new(request) };
     let body = RequestBody::Admin(AdminRequest::ChangeCatalog { request: 0, change });
@@ -142,9 +158,11 @@ pub(super) fn check_second_cluster(router: &Router, hello: &Hello) {
 pub(super) fn catch_up(router: &Router, map: ClusterMap, catalog: Catalog) {
     let Some(known) = router.map() else { return };
     let me = router.me();
-    let is_successor =
-        map.cluster == known.cluster && map.recovery == known.recovery && map.number > known.number;
-    if is_successor && catalog.recognizes(&map, me.node, me.store) && !router.trust.stop_if_replaced(&map) {
+    let is_own = map.cluster == known.cluster
+        && map.recovery == known.recovery
+        && catalog.recognizes(&map, me.node, me.store);
+    // A restored node may have made maps of its own, so a heal of this node counts whatever the number is.
+    if is_own && !router.trust.stop_if_replaced(&map) && router.takes_map(&map) {
         router.adopt_catalog(catalog);
         router.adopt(map);
     }

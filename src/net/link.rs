@@ -147,12 +147,12 @@ impl Link {
                     connection.traffic = self.router.traffic(self.to);
                     connection.is_shared = self.router.me().shards > 1;
                     let since = Instant::now();
-                    let Peer::Node { store, .. } = connection.peer() else {
+                    let Peer::Node { store, level, .. } = connection.peer() else {
                         unreachable!("only nodes send a welcome");
                     };
                     let reason = {
-                        self.outbound.set_connected(true);
-                        let _connected = Connected(&self.outbound);
+                        self.router.trust.open_link(self.to, level, &self.outbound);
+                        let _connected = Connected(self);
                         tracing::info!(peer = %self.to, %address, "link up");
                         on(LinkEvent::Up { store });
                         let sink = |packets| {
@@ -287,11 +287,11 @@ fn is_reset(error: &OpenError) -> bool {
 }
 
 /// Marks the queue as disconnected on drop, which also happens when the link's future is dropped.
-struct Connected<'a>(&'a Outbound);
+struct Connected<'a>(&'a Link);
 
 impl Drop for Connected<'_> {
     fn drop(&mut self) {
-        self.0.set_connected(false);
+        self.0.router.trust.close_link(self.0.to, &self.0.outbound);
     }
 }
 

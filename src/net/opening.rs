@@ -330,7 +330,7 @@ pub(crate) async fn accept_arrival(
                 goodbye(&mut stream.writer, reason.clone(), true).await;
                 return Err(OpenError::Goodbye { reason, fatal: true });
             }
-            router.introduce(&hello);
+            router.introduce(&hello)?;
         }
         router.check_peer(peer)?;
         // Other nodes are accepted even so: clients must not be able to lock them out.

@@ -238,7 +238,9 @@ impl Outbound {
         state.pong = None;
         let State { packets, stats, .. } = &mut *state;
         packets.retain(|(packet, cost)| {
-            let stale = matches!(packet, Packet::Raft(_));
+            // The next connection may lead to an older program, which cannot read all messages about integrity.
+            let stale =
+                matches!(packet, Packet::Raft(_)) || (!connected && matches!(packet, Packet::Integrity(_)));
             if stale {
                 stats.dropped_disconnected += 1;
                 stats.waiting -= 1;

@@ -1,5 +1,8 @@
 //! Whether this node and its peers can trust their data: watermarks, digests, and the heals in the catalog.
+//! `logs` compares the logs of the nodes.
 #![cfg_attr(not(feature = "server"), allow(dead_code, reason = "only nodes have data"))]
+
+mod logs;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -8,6 +11,8 @@ use std::sync::{Arc, OnceLock, Weak};
 use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::Notify;
 
+use self::logs::Logs;
+pub(super) use self::logs::describe_former_member;
 use super::handshake::Identity;
 use super::wait::wait_until;
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
@@ -28,8 +33,10 @@ pub(crate) struct TrustSpec {
     pub first_frame: u64,
     /// Returns the number of the next frame of the log.
     pub next_frame: Box<dyn Fn() -> u64 + Send + Sync>,
-    /// Stops the node, and keeps it from starting on this directory again.
-    pub stop: Box<dyn Fn(Distrust) + Send + Sync>,
+    /// Stores a distrust for later starts. Stops the node, unless only some replicas are distrusted.
+    pub record: Box<dyn Fn(Distrust) + Send + Sync>,
+    /// What earlier processes have stored.
+    pub recorded: Distrust,
     /// Whether a founder without data should stop if a cluster of another name has a member at its address.
     pub heals_under_any_name: bool,
 }
@@ -39,7 +46,9 @@ pub(crate) struct Trust {
     /// `None` unless this is a node.
     spec: Option<TrustSpec>,
     integrity: Mutex<Integrity>,
-    is_distrusted: AtomicBool,
+    logs: Mutex<Logs>,
+    /// The replicas that have given way to another history, and why.
+    withdrawal: RwLock<Distrust>,
     /// The number of the next frame when a peer first accepted this process.
     accepted_at: OnceLock<u64>,
     has_new_link: AtomicBool,
@@ -56,14 +65,23 @@ struct PeerMemory {
     connection: Weak<()>,
 }
 
+/// Names the nodes that have healed, and whose old files may have writes that the cluster lacks.
+fn describe_set_aside(catalog: &Catalog) -> Option<String> {
+    let describe = |(node, cause)| format!("{cause}; the old files of {node} are in its folder set-aside. ");
+    let causes: String = catalog.diverged.iter().map(describe).collect();
+    (!causes.is_empty())
+        .then(|| format!("{causes}Check whether writes are missing, then run `quorate alarm clear`"))
+}
+
 /// The data of this node.
 impl Trust {
     pub(crate) fn new(me: Identity, spec: Option<TrustSpec>) -> Self {
         Trust {
+            logs: Mutex::new(Logs::new(me.node)),
+            withdrawal: RwLock::new(spec.as_ref().map(|spec| spec.recorded.clone()).unwrap_or_default()),
             me,
             spec,
             integrity: Mutex::default(),
-            is_distrusted: AtomicBool::new(false),
             accepted_at: OnceLock::new(),
             has_new_link: AtomicBool::new(false),
             peers: Mutex::default(),
@@ -78,11 +96,15 @@ impl Trust {
     }
 
     /// Stops this node because it cannot trust its data. Only the first call counts.
-    pub(crate) fn distrust(&self, distrust: Distrust) {
+    pub(crate) fn distrust(&self, mut distrust: Distrust) {
+        let mut logs = self.logs.lock();
         if let Some(spec) = self.spec.as_ref()
-            && !self.is_distrusted.swap(true, Ordering::Relaxed)
+            && !std::mem::replace(&mut logs.is_distrusted, true)
         {
-            (spec.stop)(distrust);
+            distrust.has_diverged |= self.withdrawal.read().has_diverged;
+            distrust.lineages =
+                logs.known.own().iter().map(|(shard, log)| (*shard, log.committed.clone())).collect();
+            (spec.record)(distrust);
         }
     }
 
@@ -91,7 +113,7 @@ impl Trust {
         let Some(spec) = self.spec.as_ref() else { return };
         // Together with a peer that knew no better, it may have elected a leader that lacks acknowledged writes.
         let has_diverged = self.accepted_at.get().is_some_and(|frame| (spec.next_frame)() > *frame);
-        self.distrust(Distrust { cause, has_diverged });
+        self.distrust(Distrust { cause, has_diverged, ..Distrust::default() });
     }
 
     /// Stops this node if the map has another directory for it, and returns whether it has.
@@ -131,12 +153,7 @@ impl Trust {
         if catalog.alarms_cleared != before.alarms_cleared {
             integrity.alarms.clear();
         }
-        let describe =
-            |(node, cause)| format!("{cause}; the old files of {node} are in its folder set-aside");
-        let causes: Vec<String> = catalog.diverged.iter().map(describe).collect();
-        if !causes.is_empty() {
-            let causes = causes.join(". ");
-            let text = format!("{causes}. Check whether writes are missing, then run `quorate alarm clear`");
+        if let Some(text) = describe_set_aside(catalog) {
             integrity.alarms.insert(Alarm::Corrupt, text);
         }
     }

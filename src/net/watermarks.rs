@@ -7,6 +7,7 @@ use thiserror::Error;
 use super::handshake::printable;
 use super::outbound::Outbound;
 use super::router::Router;
+use crate::logic::features::{HEALING, Level};
 use crate::logic::ids::NodeId;
 use crate::logic::integrity::Alarm;
 use crate::logic::watermark::{Standing, Watermark};
@@ -32,9 +33,13 @@ pub(super) struct WatermarkCheck<'a> {
     outbound: &'a Outbound,
     node: NodeId,
     store: u64,
+    /// The feature level of its program.
+    level: Level,
     /// The address that the node has announced.
     address: String,
     state: State,
+    /// Its number among the accepted connections of the node; 0 until it is accepted.
+    number: u64,
     /// Shows the router that the connection is open.
     connection: Arc<()>,
 }
@@ -45,19 +50,26 @@ impl<'a> WatermarkCheck<'a> {
         outbound: &'a Outbound,
         node: NodeId,
         store: u64,
+        level: Level,
         address: String,
     ) -> Self {
         // A copy of a running node must not take over its address.
         if !router.trust.has_process_of(node) {
             router.set_address(node, &address);
         }
+        if level < HEALING {
+            // No watermark will come.
+            router.trust.expect_logs(node, level);
+        }
         WatermarkCheck {
             router,
             outbound,
             node,
             store,
+            level,
             address,
             state: State::Unchecked,
+            number: 0,
             connection: Arc::default(),
         }
     }
@@ -68,6 +80,14 @@ impl<'a> WatermarkCheck<'a> {
             let Packet::Integrity(message) = packet else { unreachable!("only these are extracted") };
             match *message {
                 IntegrityMessage::Watermark(mark) => self.check(mark)?,
+                IntegrityMessage::Log { shard, summary } if self.state == State::Accepted => {
+                    self.router.trust.receive_log(
+                        self.node,
+                        self.number,
+                        shard,
+                        summary.map(|summary| *summary),
+                    );
+                }
                 message if self.state == State::Accepted => self.router.deliver_integrity(self.node, message),
                 _ => {}
             }
@@ -99,9 +119,16 @@ impl<'a> WatermarkCheck<'a> {
         }
         if self.state == State::Unchecked {
             self.state = State::Accepted;
+            self.number = self.router.trust.expect_logs(node, self.level);
             self.router.set_address(node, &self.address);
             let _ = self.outbound.try_send(IntegrityMessage::Accepted);
         }
         Ok(())
+    }
+}
+
+impl Drop for WatermarkCheck<'_> {
+    fn drop(&mut self) {
+        self.router.trust.note_disconnect(self.node, self.number);
     }
 }

@@ -653,6 +653,7 @@ fn link(shared: &Arc<Shared>, alarms: &Arc<[Port<Suspect>]>, seed: u64, to: Node
         let shared = shared.clone();
         let alarms = alarms.clone();
         let mut detector = ExitDetector::default();
+        let mut catalog = None;
         FutureActor::new(link.run(move |event| {
             if detector.is_alarm(&event) {
                 for replica in alarms.iter() {
@@ -660,22 +661,26 @@ fn link(shared: &Arc<Shared>, alarms: &Arc<[Port<Suspect>]>, seed: u64, to: Node
                     let _ = replica.tell(Suspect(to));
                 }
             }
-            handle_link_event(&shared, to, event);
+            handle_link_event(&shared, to, event, &mut catalog);
         }))
     })
     .into()
 }
 
-/// Handles an event of the link to a node.
-fn handle_link_event(shared: &Shared, to: NodeId, event: LinkEvent) {
-    if let LinkEvent::Packets(packets) = &event {
-        for packet in packets {
+/// Handles an event of the link to a node. `catalog` holds a catalog until its map arrives.
+fn handle_link_event(shared: &Shared, to: NodeId, mut event: LinkEvent, catalog: &mut Option<Box<Catalog>>) {
+    if let LinkEvent::Packets(packets) = &mut event {
+        for packet in std::mem::take(packets) {
             match packet {
-                Packet::Nodes(nodes) => shared.router.suggest_addresses(nodes),
-                Packet::Catalog(catalog) if !catalog.is_awaited => {
-                    shared.router.adopt_catalog(Catalog::clone(catalog))
+                Packet::Nodes(nodes) => shared.router.suggest_addresses(&nodes),
+                Packet::Catalog(received) => *catalog = Some(received),
+                Packet::Map(map) if !shared.router.takes_map(&map) => *catalog = None,
+                packet => {
+                    if let Some(catalog) = catalog.take().filter(|catalog| !catalog.is_awaited) {
+                        shared.router.adopt_catalog(*catalog);
+                    }
+                    packets.push(packet);
                 }
-                _ => {}
             }
         }
     }

@@ -326,6 +326,16 @@ impl ClusterMap {
         })
     }
 
+    /// Whether this map can have followed `known`. Restored nodes make maps with higher numbers, but older placements.
+    #[doc(hidden)]
+    pub fn succeeds(&self, known: &ClusterMap) -> bool {
+        let is_kept_or_newer = |shard| {
+            let placement = self.placement(shard);
+            placement.number > known.number || placement == known.placement(shard)
+        };
+        self.number > known.number && known.all_shards().all(is_kept_or_newer)
+    }
+
     /// Returns the nodes of the replica group that owns a shard.
     pub fn replicas(&self, shard: ShardId) -> impl Iterator<Item = NodeId> {
         let group = self.owner(shard).and_then(|(group, _)| self.groups.get(&group));

@@ -68,5 +68,8 @@ pub const SUCCESSORS: Level = HEALING;
 /// Counts each record that a transaction lists towards its effort, not only the keys and values.
 #[doc(hidden)]
 pub const LISTING_EFFORT: Level = HEALING;
+/// Lets snapshots keep the lineage of their log, and nodes compare lineages before they delete data.
+#[doc(hidden)]
+pub const LINEAGES: Level = 12;
 /// The highest level that this program supports.
-pub const NEWEST: Level = HEALING;
+pub const NEWEST: Level = LINEAGES;

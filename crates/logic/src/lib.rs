@@ -21,6 +21,7 @@
 //! * [`capacity`]: how much data a node may store on its machine.
 //! * `health`: whether nodes can serve, and shards can commit.
 //! * `integrity`: the alarms of a node, damage to its files, and its healing.
+//! * `divergence`: whether data may be deleted, and which of two histories of a shard gives way.
 //! * [`verify`]: the linearizability checker.
 //!
 //! Invariants:
@@ -58,6 +59,8 @@ pub mod clerk_error;
 pub mod cluster;
 #[doc(hidden)]
 pub mod comparison;
+#[doc(hidden)]
+pub mod divergence;
 pub mod features;
 pub mod founding;
 #[doc(hidden)]

@@ -163,6 +163,7 @@ mutants! {
     // Healing.
     HealingReplicaVotes: "a node that has lost its data keeps its vote, with an empty replica";
     ComparesNoHashes: "replicas ignore the hashes of each other";
+    DeletesWithoutProof: "a replica takes the messages of another history";
     ForgetsWatermarks: "a node accepts a peer whose data directory went back in time";
     // The etcd port.
     LeavesQueueForOthers: "a lock call that was given up deletes its key, although a later call uses the key";

@@ -1,5 +1,5 @@
 //! The auditor of a node: starts comparisons of the replicas and acts on their results, sends the watermarks of the
-//! node, and notices the end of a heal.
+//! node, reports diverged logs, and notices the end of a heal.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -55,6 +55,7 @@ impl Auditor {
 
     fn tick(&mut self, ctx: &mut Context<Self>) {
         let AuditorSpec { router, peers, compare_interval } = &self.spec;
+        router.trust.review_logs(router.map().as_deref(), &router.catalog());
         if router.level() < HEALING {
             return;
         }
@@ -101,7 +102,7 @@ async fn check_not_ahead(router: Arc<Router>, peer: AuditedPeer) {
              acknowledged writes",
             status.commit, commit.index
         );
-        router.trust.distrust(Distrust { cause, has_diverged: true });
+        router.trust.distrust(Distrust::diverged(cause));
     }
 }
 
@@ -157,7 +158,7 @@ impl Handler<DigestTaken> for Auditor {
             Finding::Majority { diverged } if diverged.contains(&me) => {
                 router.trust.set_disputed(shard, true);
                 let cause = format!("{me} had other data than the majority of {shard} at entry {index}");
-                router.trust.distrust(Distrust { cause, has_diverged: true });
+                router.trust.distrust(Distrust::diverged(cause));
             }
             Finding::Majority { diverged } => {
                 router.trust.set_disputed(shard, false);

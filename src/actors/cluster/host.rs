@@ -273,6 +273,7 @@ impl Host {
             if stopped == Err(ChildError::SupervisorGone) {
                 return Err("the node is stopping".to_owned());
             }
+            spec.router.trust.publish_log(shard, None);
             replace(spec.wal, shard, incarnation).await?;
             let forgotten = spec.snapshot_writer.ask(move || spec.snapshots.forget(shard));
             forgotten.await.map_err(|_| "the snapshot thread has ended")?.map_err(|error| error.to_string())

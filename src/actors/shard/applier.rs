@@ -20,10 +20,12 @@ use bytes::Bytes;
 use super::observer::Observation;
 use super::replica::Replica;
 use crate::actors::common::background::SharedJob;
+use crate::logic::features::LINEAGES;
 use crate::logic::ids::{Index, LogPosition};
 use crate::logic::kv::op::{LogCommand, Op, OpResult, Outcome, Reply};
 use crate::logic::kv::{Machine, PREFETCH_KEYS};
 use crate::logic::raft::entry::{Entry, Payload, SnapshotMeta};
+use crate::logic::raft::lineage::Lineage;
 use crate::messages::shard::{
     Applied, ApplierMessage, ApplierStatus, Freeze, ObserveApplier, PeerMessage, Queries, ServerMessage,
     ShardState, TakeSnapshot, TakenSnapshot, Work,
@@ -55,6 +57,8 @@ const SEARCH_OVERHEAD: usize = ANSWER_SLICE / 16;
 pub struct Applier {
     replica: Replica,
     state: ShardState,
+    /// The lineage of the applied entries, for snapshots.
+    lineage: Lineage,
     queue: VecDeque<Entry>,
     /// The decoded commands of the first entries in the queue.
     ahead: VecDeque<(Index, LogCommand)>,
@@ -105,6 +109,7 @@ impl Applier {
     pub fn new(replica: Replica, state: ShardState) -> Self {
         Applier {
             replica,
+            lineage: state.restored_lineage(),
             state,
             queue: VecDeque::new(),
             ahead: VecDeque::new(),
@@ -184,6 +189,7 @@ impl Applier {
     fn skip(&mut self, position: LogPosition, payload: Payload) -> Outcome {
         self.state.machine.skip(position.index);
         if let Payload::Membership(membership) = payload {
+            self.lineage.note_membership(&membership);
             self.state.membership = membership;
         }
         Ok(Reply { revision: self.state.machine.stats().revision, result: OpResult::Done })
@@ -191,6 +197,7 @@ impl Applier {
 
     fn note_applied(&mut self, position: LogPosition, outcome: Outcome, report: &mut Report) {
         self.state.last = position;
+        self.lineage.push(position);
         self.take_wanted_digest();
         let machine = &self.state.machine;
         self.replica.observer.observe(self.replica.shard, || Observation::Applied { position, machine });
@@ -313,7 +320,10 @@ impl Applier {
 
     /// Takes a copy-on-write copy of the store, which is cheap, and writes it on another thread.
     fn take_snapshot(&self, generation: u64) {
-        let frozen = self.state.machine.freeze();
+        let mut frozen = self.state.machine.freeze();
+        if self.replica.router.level() >= LINEAGES {
+            frozen = frozen.with_lineage(self.lineage.clone());
+        }
         let meta = SnapshotMeta {
             shard: self.replica.shard,
             last: self.state.last,
@@ -378,6 +388,7 @@ impl Handler<ApplierMessage> for Applier {
                 }
             }
             ApplierMessage::Install(state) => {
+                self.lineage = state.restored_lineage();
                 let outdated = (std::mem::replace(&mut self.state, state), std::mem::take(&mut self.queue));
                 self.replica.snapshot_writer.run(move || drop(outdated));
                 self.ahead.clear();

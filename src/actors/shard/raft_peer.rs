@@ -6,11 +6,13 @@
 //! * `observing`: the status.
 //! * `timing`: timers.
 //! * `comparing`: the start of a comparison of the replicas.
+//! * `rollbacks`: the guards against restored disks.
 
 mod comparing;
 mod limits;
 mod membership;
 mod observing;
+mod rollbacks;
 mod snapshotting;
 mod timing;
 
@@ -26,7 +28,6 @@ use super::observer::Observation;
 use super::replica::Replica;
 use super::snapshot_schedule::Schedule;
 use super::snapshots::SnapshotIo;
-use crate::actors::common::clock::WallClock;
 use crate::logic::capacity::{Allowance, StoreLimit, Stored};
 use crate::logic::cluster::Distrust;
 use crate::logic::comparison::DISPUTE;
@@ -125,8 +126,12 @@ pub struct RaftPeer {
     full_since: Option<Duration>,
     /// Whether to start a comparison as soon as this replica leads.
     is_comparison_due: bool,
-    /// The source of new terms, from a start on stored data until this replica knows a leader.
-    term_clock: Option<WallClock>,
+    /// When this replica last knew a leader that had committed an entry; `None` after a start on stored data.
+    led_at: Option<Duration>,
+    /// The version of the summary of the log that the other nodes have been told.
+    published: [u64; 3],
+    /// Whether this replica has given way to another history of its shard.
+    has_withdrawn: bool,
 }
 
 /// Sent by the actor to itself, and handled after the messages that are already in its mailbox.
@@ -151,7 +156,8 @@ impl RaftPeer {
         if let Some(newest) = &newest_snapshot {
             spec.snapshots.retain(newest.clone());
         }
-        RaftPeer {
+        let led_at = (!replica.router.trust.is_unconfirmed(replica.shard)).then_some(last_tick);
+        let mut peer = RaftPeer {
             replica,
             spec,
             generation,
@@ -180,8 +186,18 @@ impl RaftPeer {
             store_limits: BTreeMap::new(),
             full_since: None,
             is_comparison_due: false,
-            term_clock: None,
-        }
+            led_at,
+            published: Default::default(),
+            has_withdrawn: false,
+        };
+        peer.publish_log();
+        peer.guard_history();
+        peer
+    }
+
+    /// Starts an election without waiting for a timeout.
+    pub(crate) fn campaign(&mut self) {
+        self.core.step(Input::Campaign);
     }
 
     fn feed(&mut self, input: Input, ctx: &mut Context<Self>) {
@@ -208,6 +224,10 @@ impl RaftPeer {
         let output = self.core.ready();
         let commit = self.core.commit();
         self.replica.observer.observe(self.replica.shard, || Observation::Output { commit, output: &output });
+        if let Some((_, state)) = self.received.as_ref().filter(|_| output.load.is_some()) {
+            self.core.inherit_lineage(state.restored_lineage());
+        }
+        self.guard_history();
         self.perform(output);
         self.compare_if_due();
         let (used, limit) = self.core.log_bytes();
@@ -312,7 +332,9 @@ impl RaftPeer {
         }
         // The KV server starts last and may not be running yet. It needs this message to serve requests, so keep it
         // until it is delivered. The limits must be there before the first write.
-        if let Some(leadership) = self.unsent_leadership {
+        if let Some(leadership) = self.unsent_leadership
+            && !(leadership.leads && self.must_delay_leading())
+        {
             self.report_limits();
             if self.replica.server.tell(ServerMessage::Role(leadership)).is_ok() {
                 self.unsent_leadership = None;
@@ -468,6 +490,7 @@ impl Handler<PeerMessage> for RaftPeer {
             PeerMessage::Envelopes(envelopes) => {
                 for envelope in envelopes {
                     match envelope.body {
+                        _ if !self.admits(&envelope) => {}
                         RaftMessage::StoreLimit(limit) => self.note_limit(envelope.from, limit),
                         // The leader sends the chunk again.
                         RaftMessage::SnapshotChunk(_) if self.has_two_snapshots() => {}
@@ -547,7 +570,7 @@ impl RaftPeer {
                     "the log of {leader}, which leads {shard}, contradicts the log of {node}, which is committed up \
                      to {committed}: other nodes have lost acknowledged writes"
                 );
-                router.trust.distrust(Distrust { cause, has_diverged: true });
+                router.trust.distrust(Distrust::diverged(cause));
             }
         }
     }

@@ -64,6 +64,16 @@ impl Router {
         true
     }
 
+    /// Whether to adopt a map, and its catalog, from another node.
+    ///
+    /// The shard controller continues the newest map that its node knows. So a node with the system shard takes none
+    /// from another history. Other nodes follow the numbers, because they have no log that would correct them.
+    pub(crate) fn takes_map(&self, map: &ClusterMap) -> bool {
+        let Some(known) = self.map().filter(|_| !self.catalog().is_awaited) else { return true };
+        let system = known.system_shard();
+        !self.trust.has_replica(system) || self.trust.is_outdated(system) || map.succeeds(&known)
+    }
+
     /// Adopts a newer catalog. It must precede its map.
     pub(crate) fn adopt_catalog(&self, catalog: Catalog) {
         let mut peers = self.peers.write();

@@ -218,19 +218,23 @@ impl Router {
     ///
     /// All nodes that this one knows may have been replaced while it was down. Then only a new node can send it the
     /// current map, which lists that node.
-    pub(in crate::net) fn introduce(&self, hello: &Hello) {
-        let Some(node) = hello.node else { return };
-        let Some(map) = self.map() else { return };
+    ///
+    /// # Errors
+    /// If the new node knows another directory of this one. It is dialled all the same: this node may run on a copy
+    /// from before a heal, and then learns that from the answer.
+    pub(in crate::net) fn introduce(&self, hello: &Hello) -> Result<(), HandshakeError> {
+        let Some((node, map)) = hello.node.zip(self.map()) else { return Ok(()) };
         let is_newer = map.nodes.keys().all(|known| *known < node);
         let has_address = (1..=MAX_ADDRESS).contains(&hello.address.len());
-        if !is_newer || !has_address || hello.peer_store != self.me.store || mutant!(RejectsNewerNodes) {
-            return;
+        if !is_newer || !has_address || hello.peer_store == 0 || mutant!(RejectsNewerNodes) {
+            return Ok(());
         }
         let mut peers = self.peers.write();
         if peers.len() < map.nodes.len() + MAX_UNLISTED {
             let entry = PeerEntry::at(hello.address.clone());
             peers.entry(node).or_insert(entry);
         }
+        if hello.peer_store == self.me.store { Ok(()) } else { Err(HandshakeError::UnknownNode { node }) }
     }
 
     /// Checks the data directory and the feature level of a node that connects, and records both. The data directory

@@ -32,18 +32,22 @@ pub(super) fn trust_spec(
     failures: UnboundedSender<Failure>,
     process: u64,
 ) -> TrustSpec {
-    let stop = move |distrust: Distrust| {
+    let recorded = files.read_distrust().unwrap_or_default();
+    let record = move |distrust: Distrust| {
         // The files look intact, so after a restart only this record keeps the node from voting.
         if let Err(error) = files.write_distrust(Some(&distrust)) {
             tracing::error!(target: LOG, %error, "cannot record that the data directory must not be used");
         }
-        let _ = failures.send(Failure::distrusted(&distrust));
+        if distrust.outdated.is_empty() {
+            let _ = failures.send(Failure::distrusted(&distrust));
+        }
     };
     TrustSpec {
         process,
         first_frame: wal.first_frame(),
         next_frame: Box::new(move || wal.next_frame()),
-        stop: Box::new(stop),
+        record: Box::new(record),
+        recorded,
         heals_under_any_name: config.healing.enabled && config.member.found_with_majority,
     }
 }

@@ -30,9 +30,10 @@ use crate::logic::cluster::system_shard;
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::raft::entry::Incarnation;
+use crate::logic::raft::lineage::Lineage;
 use crate::logic::raft::membership::Membership;
 use crate::logic::raft::message::Envelope;
-use crate::logic::raft::{self, Input, Raft};
+use crate::logic::raft::{self, Raft};
 use crate::messages::client::ServerError;
 use crate::messages::host::UnknownReplicas;
 use crate::messages::shard::{PeerMessage, ShardState};
@@ -108,11 +109,13 @@ impl Shard {
         let router = Arc::downgrade(&self.shared.router);
         let host = self.shared.host_state.clone();
         let deliver_asks = move |asks: Vec<Ask>| {
-            if host.presence(shard) == Presence::Here {
+            let router = router.upgrade();
+            let is_outdated = router.as_ref().is_some_and(|router| router.trust.is_outdated(shard));
+            if host.presence(shard) == Presence::Here && !is_outdated {
                 let _ = incoming.tell(Incoming(asks.into()));
                 return;
             }
-            let elsewhere = router.upgrade().and_then(|router| other_replica(&router, shard));
+            let elsewhere = router.and_then(|router| other_replica(&router, shard));
             asks.iter().for_each(|ask| ask.refuse(ServerError::NotLeader { leader: elsewhere }));
         };
         self.shared.router.register(Service::Kv(shard), Arc::new(deliver_asks));
@@ -146,7 +149,12 @@ impl Shard {
             observer: shared.observer.clone(),
             stop_node: Arc::new(move |reason| shared.fail(DAMAGED, reason)),
         };
-        let factory = Arc::new(Factory { shard: self.clone(), replica, state: Mutex::new(Some(recovered)) });
+        let factory = Arc::new(Factory {
+            shard: self.clone(),
+            replica,
+            state: Mutex::new(Some(recovered)),
+            lineage: Mutex::default(),
+        });
         Tree::new(replica_name(self.config.shard))
             .strategy(Strategy::OneForAll)
             .policy(settings::restart_policy(&self.shared.config))
@@ -228,6 +236,8 @@ struct Factory {
     /// The state on disk, read once per start. The applier starts first and takes the snapshot; the Raft peer starts
     /// next and takes the log.
     state: Mutex<Option<RecoveredShard>>,
+    /// The lineage of that snapshot.
+    lineage: Mutex<Lineage>,
 }
 
 impl Factory {
@@ -254,6 +264,7 @@ impl Factory {
         let restored = restore_newest(&self.replica, &state).await?;
         let last = state.last().index;
         *self.state.lock() = Some(state);
+        *self.lineage.lock() = restored.restored_lineage();
         let applier = Applier::new(self.replica.clone(), restored)
             .with_watches(watches.port(), StoreSize::new(shared.resident.clone()))
             .with_transactions(server.port());
@@ -300,13 +311,14 @@ impl Factory {
             restored: &restored,
         });
         let mut core = Raft::new(config, restored).map_err(|error| error.to_string())?;
+        core.inherit_lineage(self.lineage.lock().clone());
+        let mut peer = RaftPeer::new(self.replica.clone(), spec, generation, core, snapshot, schedule);
         if hard_state.vote == Some(me) {
             // This node was the leader or a candidate before it stopped. It may campaign immediately: the pre-vote
             // makes this harmless if there is another leader, and the core respects the leases of others.
-            core.step(Input::Campaign);
+            peer.campaign();
         }
-        let peer = RaftPeer::new(self.replica.clone(), spec, generation, core, snapshot, schedule);
-        Ok(peer.with_terms_from(shared.wall_clock.clone()))
+        Ok(peer)
     }
 }
 

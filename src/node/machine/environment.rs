@@ -169,10 +169,11 @@ pub trait NodeFiles: Send + Sync {
         Ok(())
     }
 
-    /// Fails if there is such a record.
+    /// Fails if there is such a record for the whole directory.
     #[doc(hidden)]
     fn check_trusted(&self) -> Result<(), Failure> {
-        self.read_distrust().map_or(Ok(()), |distrust| Err(Failure::distrusted(&distrust)))
+        let record = self.read_distrust().filter(|distrust| distrust.outdated.is_empty());
+        record.map_or(Ok(()), |distrust| Err(Failure::distrusted(&distrust)))
     }
 
     /// Returns the open data directory; `None` in a simulation.

@@ -44,7 +44,7 @@ pub(crate) async fn join_if_added(
         }
         let Ok(client) = Client::local(options.clone()).await else { continue };
         let obstacle = match client.cluster_at(u64::MAX).await {
-            Ok(map) if !map.nodes.contains_key(&me) => ask(&client, router, &map).await?,
+            Ok(map) if !map.nodes.contains_key(&me) => ask(&client, config, router, &map).await?,
             Err(error @ ClerkError::PermissionDenied(_)) => Some(error.to_string()),
             // The cluster knows this node already, does not exist yet, or has no leader.
             _ => None,
@@ -58,7 +58,12 @@ pub(crate) async fn join_if_added(
 }
 
 /// Asks to be admitted. Returns what is in the way.
-async fn ask(client: &Client, router: &Router, map: &ClusterMap) -> Result<Option<String>, Failure> {
+async fn ask(
+    client: &Client,
+    config: &Config,
+    router: &Router,
+    map: &ClusterMap,
+) -> Result<Option<String>, Failure> {
     let me = router.me();
     let next = NodeId(map.nodes.keys().last().map_or(0, |node| node.0) + 1);
     if map.shards != me.shards || map.level > me.level {
@@ -75,7 +80,12 @@ async fn ask(client: &Client, router: &Router, map: &ClusterMap) -> Result<Optio
     }
     let change = ClusterChange::Admit { store: me.store, address: router.address(me.node), replace: None };
     let assigned = match client.change_cluster(change).await {
-        Ok(map) => map.node_of(me.store),
+        Ok(map) => {
+            if let Some(advice) = advise_spare(config, &map, me.node) {
+                tracing::warn!(target: LOG, "{advice}");
+            }
+            map.node_of(me.store)
+        }
         Err(error) => return Ok(Some(error.to_string())),
     };
     match assigned {
@@ -86,4 +96,23 @@ async fn ask(client: &Client, router: &Router, map: &ClusterMap) -> Result<Optio
         ))),
         _ => Ok(None),
     }
+}
+
+/// Names the command that puts a spare into the group of its configuration. Data moves only on an operator's command.
+fn advise_spare(config: &Config, map: &ClusterMap, me: NodeId) -> Option<String> {
+    let group = config.cluster_node(me).filter(|_| map.is_unassigned(me))?.group;
+    let command = if map.groups.contains_key(&group) {
+        format!("add {} --node {me}", group.0)
+    } else {
+        let nodes = config.cluster.nodes.iter().filter(|node| node.group == group);
+        format!(
+            "join {} --nodes {}",
+            group.0,
+            nodes.map(|node| node.id.to_string()).collect::<Vec<_>>().join(",")
+        )
+    };
+    Some(format!(
+        "{me} has joined as a spare without data, because `group` in the configuration only applies when a cluster is \
+         created; to put it into {group}, run `quorate group {command}`"
+    ))
 }

@@ -2,6 +2,8 @@
 //!
 //! It changes no file, and takes no part in Raft. `net::healing` is the other side.
 
+use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::future::ready;
 use std::io;
 use std::pin::pin;
@@ -42,6 +44,8 @@ pub(crate) struct Healed {
     pub store: u64,
     pub map: ClusterMap,
     pub catalog: Catalog,
+    /// The distrust of the old directory. The cluster may have found that it has diverged.
+    pub distrust: Distrust,
 }
 
 /// Why a node does not heal.
@@ -62,7 +66,7 @@ pub(crate) struct DamagedNode {
     /// Whether the directory has no map at all.
     pub is_empty: bool,
     /// Whether the cluster is known to be large enough to heal a node.
-    expects_majority: bool,
+    expects_majority: Cell<bool>,
 }
 
 impl DamagedNode {
@@ -82,16 +86,17 @@ impl DamagedNode {
         // Without a map, the identity may have been written just now, and say nothing about the lost directory.
         let established = if is_empty { None } else { owner.as_ref() };
         let cluster = owner.as_ref().map(|owner| &owner.cluster).or(map.as_ref().map(|map| &map.cluster));
-        let found = Distrust { cause: failure.message.clone(), has_diverged: false };
+        let found = Distrust { cause: failure.message.clone(), ..Distrust::default() };
         let request = HealRequest {
             cluster: cluster.or(founder.map(|_| &config.cluster.id)).cloned(),
             node: founder.or(established.map(|owner| owner.node)),
             name: config.member.name.clone(),
             old_store: established.map(|owner| owner.store),
             recovery: map.as_ref().map_or(0, |map| map.recovery),
+            map_number: map.as_ref().map_or(0, |map| map.number),
             new_store,
             level: config.internal.level,
-            distrust: files.read_distrust().unwrap_or(found),
+            distrust: Distrust { outdated: BTreeSet::new(), ..files.read_distrust().unwrap_or(found) },
             unix_ms,
             max_per_day: config.healing.max_per_day,
         };
@@ -102,7 +107,7 @@ impl DamagedNode {
                     || !config.cluster.join.is_empty()
             }
         };
-        DamagedNode { request, map, is_empty, expects_majority }
+        DamagedNode { request, map, is_empty, expects_majority: Cell::new(expects_majority) }
     }
 
     /// Returns the addresses at which the node listens for other nodes.
@@ -116,7 +121,9 @@ impl DamagedNode {
 
     /// Waits until the cluster has committed the new directory.
     pub(crate) async fn wait(&self, config: &Config, transport: &dyn Transport) -> Result<Healed, NotHealed> {
-        if self.map.as_ref().is_some_and(|map| map.members().count() == 1) {
+        // A node that was running when it lost its trust has met another node, even if its map lists none.
+        let is_alone = self.map.as_ref().is_some_and(|map| map.members().count() == 1);
+        if is_alone && self.request.distrust.lineages.is_empty() {
             return Err(HealError::TooFewReplicas.into());
         }
         if self.request.level < self.map.as_ref().map_or(HEALING, |map| map.level.max(HEALING)) {
@@ -131,7 +138,10 @@ impl DamagedNode {
             tokio::select! {
                 biased;
                 _ = reports.tick() => tracing::warn!(target: LOG, "this node {}", self.note()),
-                () = &mut short_wait, if !self.expects_majority => {
+                () = &mut short_wait, if !self.expects_majority.get() => {
+                    if self.expects_majority.get() {
+                        continue;
+                    }
                     let is_old = self.map.as_ref().is_some_and(|map| map.level < HEALING);
                     return Err(if is_old { HealError::Level } else { HealError::NoMajority }.into());
                 }
@@ -223,6 +233,10 @@ impl DamagedNode {
         if hello.level < HEALING {
             return Ok(Err(HealError::Stranger));
         }
+        if hello.node.zip(self.map.as_ref()).is_some_and(|(node, map)| !map.nodes.contains_key(&node)) {
+            // The cluster has grown since this directory was copied.
+            self.expects_majority.set(true);
+        }
         let mut request = self.request.clone();
         if self.is_empty && hello.recovery != 0 && self.finds_recovery(&hello, config, transport).await {
             request.recovery = hello.recovery;
@@ -236,7 +250,10 @@ impl DamagedNode {
                 match map.node_of(store) {
                     // Without its heal in the catalog, the node would start as an empty voter.
                     Some(node) if catalog.heals.contains_key(&node) => {
-                        Ok(Ok(Healed { node, store, map: *map, catalog: *catalog }))
+                        let mut distrust = self.request.distrust.clone();
+                        distrust.has_diverged |=
+                            catalog.diverged.get(&node) == Some(&catalog.heals[&node].cause);
+                        Ok(Ok(Healed { node, store, map: *map, catalog: *catalog, distrust }))
                     }
                     _ => unexpected(),
                 }

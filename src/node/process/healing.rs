@@ -55,8 +55,8 @@ pub(super) fn run_and_heal(
         };
         match System::new().block_on(waiting)? {
             None => return Ok(()),
-            Some(Ok(Healed { node: id, store, map, catalog })) => {
-                let kept = dir.renew(&node.request.distrust, &map, &catalog, id, store)?;
+            Some(Ok(Healed { node: id, store, map, catalog, distrust })) => {
+                let kept = dir.renew(&distrust, &map, &catalog, id, store)?;
                 tracing::warn!(target: LOG, old_files = %kept.display(), "the cluster refills this node");
             }
             Some(Err(NotHealed::Refused(HealError::TooOften(limit)))) => {

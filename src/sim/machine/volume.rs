@@ -94,9 +94,9 @@ impl Machine {
             sleep(Duration::from_millis(5)).await;
         }
         let healed = damaged.wait(config, &*self.transport).await;
-        let Healed { store, map, catalog, .. } =
+        let Healed { store, map, catalog, distrust, .. } =
             healed.map_err(|why| Failure::damaged(format!("{failure}. The node does not heal: {why}")))?;
-        if damaged.request.distrust.has_diverged {
+        if distrust.has_diverged {
             self.set_aside.borrow_mut().push(self.copy_volume());
         }
         self.files

@@ -47,7 +47,7 @@ pub(super) async fn run(cluster: &Cluster, random: &mut Rng) -> Result<u64, Brok
         let store = machine.store();
         cluster.watch().fault(Who::Node(damaged), "finds damage".to_owned());
         cluster.crash(damaged);
-        let distrust = Distrust { cause: "injected damage".to_owned(), has_diverged: false };
+        let distrust = Distrust { cause: "injected damage".to_owned(), ..Distrust::default() };
         machine.files.write_distrust(Some(&distrust)).expect("simulated files work");
         cluster.start_node(damaged);
         if random.bool() {

@@ -192,7 +192,7 @@ impl Configuration {
     pub fn with_secret(&self, mut next: Configuration, random: [u8; 32]) -> Configuration {
         if next.map.level >= RIGHTS && next.catalog.accounts.lack_secret() {
             next.catalog.accounts.set_secret(&mut next.map.users, random);
-            next.map.number = self.map.number + 1;
+            next.map.number = next.map.number.max(self.map.number + 1);
             next.catalog.number = next.map.number;
         }
         next

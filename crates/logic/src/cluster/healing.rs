@@ -4,14 +4,16 @@
 //! membership that follows an earlier placement. The leader of each shard removes such a replica, and then adds the
 //! node like any new one.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
 use super::ClusterMap;
 use super::catalog::{Catalog, Configuration};
 use crate::features::{HEALING, Level};
-use crate::ids::{LogPosition, NodeId, ShardId};
+use crate::ids::{GroupId, LogPosition, NodeId, ShardId};
+use crate::is_default;
+use crate::raft::lineage::Lineage;
 
 /// The number of earlier directories by which a node is recognized.
 const REMEMBERED_HEALS: usize = 100;
@@ -27,6 +29,19 @@ pub struct Distrust {
     pub cause: String,
     /// Whether acknowledged writes may be missing from the cluster. The directory may then have their only copy.
     pub has_diverged: bool,
+    /// The committed entries of its replicas, if they could be read.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub lineages: BTreeMap<ShardId, Lineage>,
+    /// If there are any, only the replicas of these shards are distrusted, and the node runs without them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub outdated: BTreeSet<ShardId>,
+}
+
+impl Distrust {
+    /// Distrusts a whole directory that may have the only copy of some writes.
+    pub fn diverged(cause: String) -> Self {
+        Distrust { cause, has_diverged: true, ..Distrust::default() }
+    }
 }
 
 /// What a node that asks to be healed still knows about itself.
@@ -43,6 +58,9 @@ pub struct HealRequest {
     pub old_store: Option<u64>,
     /// The last recovery in that map. Without a map: that of the cluster at the addresses in its configuration.
     pub recovery: u64,
+    /// The number of that map.
+    #[serde(skip_serializing_if = "is_default")]
+    pub map_number: u64,
     /// The ID of its new directory.
     pub new_store: u64,
     /// The highest feature level of its program.
@@ -88,6 +106,11 @@ pub enum HealError {
     Level,
     #[error("it has reached healing.max_per_day = {0}; replace the disk, or move its data directory aside")]
     TooOften(u32),
+}
+
+/// Returns the groups of a node that need a majority without it.
+fn groups_with_shards(map: &ClusterMap, node: NodeId) -> impl Iterator<Item = GroupId> {
+    map.groups_of(node).filter(|group| *group == GroupId::SYSTEM || map.load(*group) > 0)
 }
 
 impl Catalog {
@@ -136,7 +159,7 @@ impl HealRequest {
             return Err(HealError::Level);
         }
         let is_small = |group| map.groups[&group].nodes.len() < super::SAFE_REPLICAS;
-        if map.groups_of(node).any(is_small) && !self.follows_recovery(map) {
+        if groups_with_shards(map, node).any(is_small) && !self.follows_recovery(map) {
             return Err(HealError::TooFewReplicas);
         }
         let earlier = catalog.heals.get(&node).into_iter().flat_map(|heals| &heals.counted_ms);
@@ -193,7 +216,7 @@ impl Configuration {
             return Ok(());
         }
         request.check(node, map, catalog)?;
-        for group in map.groups_of(node) {
+        for group in groups_with_shards(map, node) {
             let nodes = &map.groups[&group].nodes;
             let intact = nodes.difference(down).filter(|other| **other != node).count();
             if 2 * intact <= nodes.len() && !request.follows_recovery(map) {
@@ -201,6 +224,8 @@ impl Configuration {
             }
         }
         let is_counted = request.suggests_bad_disk(node, map);
+        // A restored node may have made maps of its own, and passed them on. The next one must supersede those.
+        map.number = request.map_number.clamp(map.number, map.number + super::RECOVERY_STEP / 2);
         let since = map.next_number();
         // The node may have replicas of any shard: as a learner, or because they have not moved away yet.
         for group in map.groups.values_mut() {

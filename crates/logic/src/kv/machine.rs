@@ -21,6 +21,7 @@ use super::succession::Successor;
 use super::two_phase::{Transactions, TxnEvent};
 use crate::features;
 use crate::ids::{Index, ShardId};
+use crate::raft::lineage::Lineage;
 
 /// The number of keys or changes that an entry can remove without blocking its thread for more than a few milliseconds.
 const QUICK_REMOVALS: usize = 16_384;
@@ -59,6 +60,8 @@ pub struct Machine {
     pub(super) unlimited_effort: u64,
     /// The puts that this value has executed, for a metric. It is not replicated.
     pub(super) puts: u64,
+    /// The lineage in the snapshot that this value was restored from. It is not replicated.
+    pub(super) lineage: Option<Lineage>,
 }
 
 /// The part of the replicated state that has a fixed size. A frozen store has a copy of it.
@@ -153,6 +156,7 @@ impl Machine {
             effort: 0,
             unlimited_effort: 0,
             puts: 0,
+            lineage: None,
         }
     }
 

@@ -12,6 +12,9 @@ use super::quorum::{self, Tally};
 use super::replica::{LIMIT, Raft, State};
 use crate::ids::{LogPosition, NodeId, Term};
 
+/// An election that skips terms hits a particular one with a probability of one in this number.
+const MAX_SKIPPED_TERMS: Term = 1 << 24;
+
 impl Raft {
     /// Starts an election because no leader was heard from, and no earlier election was decided, in time.
     ///
@@ -42,10 +45,10 @@ impl Raft {
         }
     }
 
-    /// Makes this replica skip the terms below this one when it stands for election. Any value is safe.
+    /// Sets whether an election of this replica skips a random number of terms. Either is safe.
     #[doc(hidden)]
-    pub fn skip_terms_below(&mut self, term: Term) {
-        self.least_term = term.min(LIMIT / 2);
+    pub fn skip_terms(&mut self, skips: bool) {
+        self.skips_terms = skips;
     }
 
     /// Returns how many elections of this candidate in a row were not decided in time; 0 for other roles.
@@ -96,7 +99,9 @@ impl Raft {
         let commit = self.log.commit();
         let counts_until_committed =
             || self.history.current_index() > commit && self.history.at(commit).is_some_and(is_voter);
-        self.hard_state.term < LIMIT && (is_voter(self.history.current()) || counts_until_committed())
+        !self.has_withdrawn
+            && self.hard_state.term < LIMIT
+            && (is_voter(self.history.current()) || counts_until_committed())
     }
 
     pub(super) fn other_voters(&self) -> Vec<NodeId> {
@@ -113,7 +118,8 @@ impl Raft {
     /// durable.
     fn become_candidate(&mut self, transfer: bool) {
         assert!(!matches!(self.state, State::Leader(_)), "a leader must step down before it campaigns");
-        let term = (self.hard_state.term + 1).max(self.least_term);
+        let skipped = if self.skips_terms { self.rng.u64(..MAX_SKIPPED_TERMS) } else { 0 };
+        let term = (self.hard_state.term + 1 + skipped).min(LIMIT);
         self.set_hard_state(HardState { term, vote: Some(self.config.id) });
         self.reset_election_timer();
         self.leader = None;

@@ -93,6 +93,15 @@ impl History {
         self.steps.iter().rev().find(|(since, _)| *since <= index).map(|(_, membership)| membership)
     }
 
+    /// Returns the configurations with an index from `first` to `last`.
+    pub fn between(
+        &self,
+        first: Index,
+        last: Index,
+    ) -> impl DoubleEndedIterator<Item = &(Index, Membership)> {
+        self.steps.iter().filter(move |(index, _)| (first..=last).contains(index))
+    }
+
     /// Removes the configurations that were superseded at or before `index`.
     pub fn compact(&mut self, index: Index) {
         let obsolete = self.steps.iter().skip(1).take_while(|(since, _)| *since <= index).count();

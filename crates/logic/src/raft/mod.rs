@@ -22,6 +22,7 @@
 //!   election after the leader has gone silent, or its process has ended.
 //! * `commit`: how followers learn the commit index before the next heartbeat.
 //! * `placement`: moving the replicas of a shard to other nodes, and removed replicas.
+//! * `lineage`: a summary of the committed entries, which shows whether a restored disk has started another history.
 //! * `log`, `progress`, `quorum`, `read`, `membership_change`: small components with unit tests of their own.
 //! * [`status`]: a summary for operators. `compat`: how messages encode a heartbeat round.
 //!
@@ -53,6 +54,8 @@ pub mod entry;
 mod follower;
 pub mod input;
 mod leader;
+#[doc(hidden)]
+pub mod lineage;
 mod log;
 pub mod membership;
 mod membership_change;

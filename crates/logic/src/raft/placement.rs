@@ -192,7 +192,8 @@ impl Raft {
             return true;
         }
         if births.to.is_later_than(self.config.birth) {
-            // A node is only added again after its removal was committed.
+            // A node is only added again after its removal was committed. `divergence` keeps the messages of other
+            // histories away.
             self.stop_after_removal();
             return false;
         }

@@ -9,6 +9,7 @@ use super::durability::Disk;
 use super::entry::{Entry, HardState, Payload, SnapshotMeta};
 use super::input::Input;
 use super::leader::LeaderState;
+use super::lineage::Lineage;
 use super::log::Log;
 use super::membership::{Membership, Placement};
 use super::membership_change::History;
@@ -37,6 +38,8 @@ pub struct Raft {
     pub(super) hard_state: HardState,
     pub(super) log: Log,
     pub(super) history: History,
+    /// The committed entries, at least up to the latest snapshot.
+    pub(super) lineage: Lineage,
     /// The latest complete snapshot.
     pub(super) snapshot: Option<SnapshotMeta>,
     /// Compact up to this index as soon as the log is durable up to there and no follower needs the entries.
@@ -52,8 +55,8 @@ pub struct Raft {
     /// Present from an alarm about the leader until this replica knows a leader again.
     pub(super) succession: Option<Succession>,
     pub(super) election_at: Duration,
-    /// The least term in which this replica stands for election.
-    pub(super) least_term: Term,
+    /// Whether an election of this replica skips a random number of terms.
+    pub(super) skips_terms: bool,
     /// Whether the last message of the leader was an idle heartbeat, so that the next one may take longer.
     pub(super) leader_is_idle: bool,
     /// The highest heartbeat round of the current leader that this replica has confirmed.
@@ -78,6 +81,8 @@ pub struct Raft {
     pub(super) sender_births: BTreeMap<NodeId, LogPosition>,
     /// Whether the replica has stopped, because acknowledged entries are lost or because it was removed.
     pub(super) has_stopped: bool,
+    /// Whether the replica has given way to another history of its shard.
+    pub(super) has_withdrawn: bool,
     pub(super) output: Output,
     pub(super) reported: RoleChange,
 }

@@ -3,6 +3,7 @@
 //! messages or a restart of the leader.
 
 use super::entry::{Payload, SnapshotMeta};
+use super::lineage::Lineage;
 use super::membership_change::History;
 use super::message::{Chunk, Message};
 use super::output::StoreChunk;
@@ -37,6 +38,7 @@ impl Raft {
         // Taking a snapshot is slow, and one from the leader may have replaced the log in the meantime.
         if position.index > newest && is_applied && is_own {
             let Some(meta) = self.snapshot_meta(position.index) else { return };
+            self.extend_lineage();
             self.snapshot = Some(meta);
             self.history.compact(position.index);
         }
@@ -270,6 +272,7 @@ impl Raft {
             self.output.load = Some(meta.clone());
         }
         self.log.reset(last);
+        self.lineage = Lineage::starting_at(last, &meta.membership);
         self.history = History::new(last.index, meta.membership.clone());
         self.snapshot = Some(meta.clone());
         self.disk.install = Some(meta);

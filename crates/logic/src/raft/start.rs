@@ -7,6 +7,7 @@ use super::config::Config;
 use super::durability::Disk;
 use super::entry::{Entry, HardState, Payload, SnapshotMeta};
 use super::input::{Restored, Unread};
+use super::lineage::Lineage;
 use super::log::Log;
 use super::membership_change::History;
 use super::output::{Output, Role, RoleChange};
@@ -65,10 +66,14 @@ impl Raft {
             hard_state,
             log: Log::new(base, entries, commit.max(applied), applied).after(unread),
             history,
+            lineage: snapshot
+                .as_ref()
+                .map(|meta| Lineage::starting_at(meta.last, &meta.membership))
+                .unwrap_or_default(),
             state: State::Follower,
             leader: None,
             election_at: Duration::ZERO,
-            least_term: 0,
+            skips_terms: false,
             leader_is_idle: false,
             confirmed_round: 0,
             matched: 0,
@@ -84,6 +89,7 @@ impl Raft {
             losses: BTreeMap::new(),
             sender_births: BTreeMap::new(),
             has_stopped: false,
+            has_withdrawn: false,
             output: Output::default(),
             reported: RoleChange { role: Role::Follower, term: hard_state.term, leader: None },
             config,

@@ -8,7 +8,6 @@ use std::time::Duration;
 use actix::prelude::*;
 
 use super::RaftPeer;
-use crate::actors::common::clock::WallClock;
 use crate::logic::raft::Input;
 use crate::logic::until_multiple;
 
@@ -31,27 +30,11 @@ impl RaftPeer {
         self.report_limits();
         self.leave_full_disk();
         self.check_membership();
+        self.publish_log();
         self.flush(ctx);
     }
 
-    /// Lets a replica that has started on stored data take the term of its first election from the wall clock.
-    ///
-    /// Its machine may have been rolled back, together with a majority. The next terms may then have been used before,
-    /// and a node that still has their entries could be elected later, and undo newer writes. The Unix time in seconds
-    /// is above all those terms, so Raft's election restriction keeps that node from winning.
-    pub(crate) fn with_terms_from(mut self, clock: WallClock) -> Self {
-        let is_alone = self.core.membership().members().len() < 2;
-        if self.replica.router.trust.is_unconfirmed(self.replica.shard) && !is_alone {
-            self.term_clock = Some(clock);
-        }
-        self
-    }
-
     pub(super) fn tick(&mut self) {
-        if self.core.leader().is_some() {
-            self.term_clock = None;
-        }
-        self.core.skip_terms_below(self.term_clock.as_ref().map_or(0, |unix_ms| unix_ms() / 1000));
         let now = self.replica.clock.now();
         self.core.step(Input::Tick { elapsed: now.saturating_sub(self.last_tick) });
         self.last_tick = now;

@@ -52,6 +52,14 @@ impl Router {
 
     /// Raises the alarm, or prolongs it. `left_out` is the node that lacks the recovery: `peer`, or this node.
     pub(in crate::net) fn raise_recovery_alarm(&self, peer: NodeId, remote: &str, left_out: NodeId) {
+        if left_out == peer && self.map().is_some_and(|map| is_listed_at(&map, peer, remote)) {
+            // This alarm must last, because that node may stop by itself.
+            let text = format!(
+                "{peer} runs on data from before the recovery of this cluster. Stop {peer}, move its data directory \
+                 aside, and start it again; it then heals. Afterwards run `quorate alarm clear`"
+            );
+            self.trust.raise_alarm(Alarm::Corrupt, text);
+        }
         let finding = if left_out == peer {
             format!("this cluster was recovered, but {peer} of the original cluster runs at {remote}")
         } else {

@@ -73,12 +73,7 @@ impl NodeFiles for RealFiles {
             return None;
         }
         let record = std::fs::read(&path).ok().and_then(|json| serde_json::from_slice(&json).ok());
-        Some(
-            record.unwrap_or_else(|| Distrust {
-                cause: format!("{} exists", path.display()),
-                has_diverged: true,
-            }),
-        )
+        Some(record.unwrap_or_else(|| Distrust::diverged(format!("{} exists", path.display()))))
     }
 
     fn write_distrust(&self, distrust: Option<&Distrust>) -> Result<(), Failure> {

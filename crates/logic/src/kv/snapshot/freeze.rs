@@ -6,8 +6,8 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::{
-    ABSENT, CHANGE, CHECKSUM_BYTES, END, FORMAT, HEADER, HISTORY, ITEM_PREFIX, LEASE, LEVEL, MAGIC, PREFIX,
-    RECORD, REPLY, SUCCESSION, TXN, WHOLE,
+    ABSENT, CHANGE, CHECKSUM_BYTES, END, FORMAT, HEADER, HISTORY, ITEM_PREFIX, LEASE, LEVEL, LINEAGE, MAGIC,
+    PREFIX, RECORD, REPLY, SUCCESSION, TXN, WHOLE,
 };
 use crate::ids::Index;
 use crate::kv::history::History;
@@ -24,6 +24,7 @@ use crate::kv::state_hash::StateHash;
 use crate::kv::succession::Successor;
 use crate::kv::tree::Tree;
 use crate::kv::two_phase::Transactions;
+use crate::raft::lineage::Lineage;
 
 /// A copy of the replicated state at one applied index. It shares memory with the machine until the machine changes
 /// it. Dropping the last copy of a large state takes a while, so drop it on the thread that writes it.
@@ -37,6 +38,7 @@ pub struct Frozen {
     transactions: Transactions,
     successor: Option<Successor>,
     puts: u64,
+    lineage: Option<Lineage>,
 }
 
 impl Machine {
@@ -52,11 +54,24 @@ impl Machine {
             transactions: self.transactions.clone(),
             successor: self.successor.clone(),
             puts: self.puts,
+            lineage: None,
         }
+    }
+
+    /// Returns the lineage in the snapshot that this machine was restored from.
+    #[doc(hidden)]
+    pub fn restored_lineage(&self) -> Option<&Lineage> {
+        self.lineage.as_ref()
     }
 }
 
 impl Frozen {
+    /// Adds the lineage of the log to the chunks.
+    #[doc(hidden)]
+    pub fn with_lineage(self, lineage: Lineage) -> Self {
+        Frozen { lineage: Some(lineage), ..self }
+    }
+
     /// The index of the last applied entry.
     #[doc(hidden)]
     pub fn applied(&self) -> Index {
@@ -170,7 +185,10 @@ impl Frozen {
             put(&mut body, self);
             Item::Encoded(tag, body)
         };
+        let lineage =
+            self.lineage.iter().map(|it| rmp_serde::to_vec_named(it).expect("a lineage is plain data"));
         iter::once(encoded(HEADER, put_header))
+            .chain(lineage.map(|body| Item::Encoded(LINEAGE, body)))
             .chain(self.state.has_history.then(|| encoded(HISTORY, put_history)))
             .chain((self.state.level > 0).then(|| encoded(LEVEL, put_level)))
             .chain(self.has_succession().then(|| encoded(SUCCESSION, put_succession)))

@@ -7,6 +7,7 @@
 //! chunk    := checksum(u64, xxh3 of the rest) number(u32: 0, 1, ...) item ...
 //! item     := tag(u8) length(u32) body
 //! 1 HEADER := MAGIC(4) format(u32) shard(u32) applied(u64) time_ms(u64) [revision(u64)]         once, first
+//! 11 LINEAGE := the lineage of the log (MessagePack)             once, from level 12 on; not part of the hash
 //! 6 HISTORY := last lease(u64) floor(u64) oldest(u64)                      once, if the shard keeps a history
 //!             [attempt(u64) backup(u64) next write(u64)]                                    if a load has begun
 //! 8 LEVEL  := feature level(u32) [required map(u64) [read-only(u32)]]              once, from level 7 on
@@ -48,6 +49,7 @@ const CHANGE: u8 = 7;
 const LEVEL: u8 = 8;
 const TXN: u8 = 9;
 const SUCCESSION: u8 = 10;
+const LINEAGE: u8 = 11;
 
 /// The kinds of the state before a change.
 const ABSENT: u8 = 0;

@@ -5,8 +5,8 @@ use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    ABSENT, CHANGE, CHECKSUM_BYTES, END, FORMAT, HEADER, HISTORY, LEASE, LEVEL, MAGIC, PREFIX, RECORD, REPLY,
-    SUCCESSION, TXN, WHOLE,
+    ABSENT, CHANGE, CHECKSUM_BYTES, END, FORMAT, HEADER, HISTORY, LEASE, LEVEL, LINEAGE, MAGIC, PREFIX,
+    RECORD, REPLY, SUCCESSION, TXN, WHOLE,
 };
 use crate::features::{NEWEST, STORE_LEVELS};
 use crate::ids::{Index, ShardId};
@@ -196,6 +196,11 @@ impl Restorer {
                 Previous::Header
             }
             (_, Previous::Nothing) => return Err("the header is missing".to_owned()),
+            (LINEAGE, Previous::Header) => {
+                let lineage = messagepack::from_slice(std::mem::take(&mut body.0));
+                machine.lineage = Some(lineage.map_err(|_| "an invalid lineage")?);
+                Previous::Header
+            }
             (HISTORY, Previous::Header) => {
                 let last_lease = body.u64()?;
                 let floor = body.u64()?;
