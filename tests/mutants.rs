@@ -66,6 +66,7 @@ const OPERATIONS: Suite =
     suite("simulated changes of members", "store", "simulation::members_keep").times(50);
 const LIMITS: Suite = suite("simulated limits", "store", "simulation::writes_are_acknowledged");
 const DAMAGE: Suite = suite("simulated damage", "store", "simulation::damaged_nodes").times(3);
+const ROLLBACKS: Suite = suite("simulated rollbacks", "store", "simulation::rollbacks_across").times(3);
 const MACHINES: Suite = suite("simulated machines", "store", "simulation::copies_of").times(7);
 const UPKEEP: Suite = suite("short-lived copies", "store", "rsm::upkeep::copies_that_end");
 const REMOTE: Suite = suite("simulated remote actors", "store", "simulation::remote_actors").times(10);
@@ -184,6 +185,7 @@ fn suites(mutant: Mutant) -> &'static [Suite] {
         ServesBeforeReplay | LendsNodeRights | IgnoresRightsNumber | OpensBeforeLogins => &[RIGHTS],
         ReadyWithoutCopy | FoundsBesideCluster => &[OPERATIONS],
         HealingReplicaVotes | ComparesNoHashes | ForgetsWatermarks => &[DAMAGE],
+        DeletesWithoutProof => &[ROLLBACKS],
         LeavesQueueForOthers => &[ETCD],
         KeepsUnreadPages => &[LIMITS],
         UnstartedReducersHoldSlots => &[SCHEDULER, JOBS],

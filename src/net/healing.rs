@@ -98,7 +98,13 @@ pub(super) fn check_directories(router: &Router, hello: &Hello) -> Option<Integr
     let peer = hello.node?;
     let map = router.map()?;
     let catalog = router.catalog();
-    if catalog.is_awaited || hello.recovery != map.recovery || !catalog.recognizes(&map, peer, hello.store) {
+    // A directory from before a recovery counts only if its node has healed since. Otherwise this may be a drill.
+    let is_healed_copy =
+        hello.recovery < map.recovery && hello.level >= LINEAGES && catalog.has_replaced(peer, hello.store);
+    if catalog.is_awaited
+        || (hello.recovery != map.recovery && !is_healed_copy)
+        || !catalog.recognizes(&map, peer, hello.store)
+    {
         return None;
     }
     let me = router.me();
@@ -159,10 +165,14 @@ pub(super) fn catch_up(router: &Router, map: ClusterMap, catalog: Catalog) {
     let Some(known) = router.map() else { return };
     let me = router.me();
     let is_own = map.cluster == known.cluster
-        && map.recovery == known.recovery
+        && map.recovery >= known.recovery
         && catalog.recognizes(&map, me.node, me.store);
     // A restored node may have made maps of its own, so a heal of this node counts whatever the number is.
-    if is_own && !router.trust.stop_if_replaced(&map) && router.takes_map(&map) {
+    if is_own
+        && !router.trust.stop_if_replaced(&map)
+        && map.recovery == known.recovery
+        && router.takes_map(&map)
+    {
         router.adopt_catalog(catalog);
         router.adopt(map);
     }

@@ -317,20 +317,24 @@ pub(crate) async fn accept_arrival(
                 send(stream, &Packet::Goodbye { reason: reason.clone(), fatal: false }).await?;
                 return Err(OpenError::Goodbye { reason, fatal: false });
             }
+            if let Some(configuration) = healing::check_directories(router, &hello) {
+                exchange::send(stream, &Packet::from(configuration)).await.map_err(OpenError::Broken)?;
+                return Err(OpenError::Goodbye { reason: format!("{peer} has missed a heal"), fatal: false });
+            }
+            if hello.peer_store != router.me().store && router.introduce(&hello) {
+                // It is dialled all the same. If this node runs on a copy from before a heal, the answer says so.
+                return Err(HandshakeError::UnknownNode { node: peer }.into());
+            }
             if let Err(error) = check_recovery(router, peer, &remote, &hello, &welcome) {
                 // The dialler learns of the recovery from the welcome.
                 send(stream, &Packet::Welcome(welcome)).await?;
                 return Err(error);
             }
-            if let Some(configuration) = healing::check_directories(router, &hello) {
-                exchange::send(stream, &Packet::from(configuration)).await.map_err(OpenError::Broken)?;
-                return Err(OpenError::Goodbye { reason: format!("{peer} has missed a heal"), fatal: false });
-            }
             if let Some(reason) = healing::obstacle(router, &hello) {
                 goodbye(&mut stream.writer, reason.clone(), true).await;
                 return Err(OpenError::Goodbye { reason, fatal: true });
             }
-            router.introduce(&hello)?;
+            router.introduce(&hello);
         }
         router.check_peer(peer)?;
         // Other nodes are accepted even so: clients must not be able to lock them out.

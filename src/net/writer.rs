@@ -10,6 +10,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 
 use super::connection::{Disconnect, Shared};
 use super::faults::LinkFaults;
+use crate::messages::integrity::IntegrityMessage;
 use crate::messages::wire::Packet;
 
 type Sink = Box<dyn AsyncWrite + Send + Unpin>;
@@ -96,7 +97,10 @@ impl<'a> Writer<'a> {
     /// Applies the injected faults to the new batch.
     fn apply_faults(&mut self) {
         for (packet, cost) in std::mem::take(&mut self.batch) {
-            if is_control(cost) {
+            // The summary of a log is sent only once, because a real connection loses nothing before it ends.
+            let is_summary =
+                matches!(&packet, Packet::Integrity(it) if matches!(**it, IntegrityMessage::Log { .. }));
+            if is_control(cost) || is_summary {
                 self.batch.push_back((packet, cost));
             } else if self.faults.drops_next() {
                 self.shared.outbound.written(1, cost);

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::FutureExt;
-use tokio::task::spawn_local;
+use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep};
 
 use self::caller::Caller;
@@ -80,6 +80,8 @@ struct Shared {
     leases: RefCell<Vec<i64>>,
     /// For each watcher, the revision up to which it has all events; `None` while it has no start.
     watchers: RefCell<Vec<Rc<Cell<Option<Revision>>>>>,
+    /// The tasks of the watchers and observers.
+    streams: RefCell<Vec<JoinHandle<()>>>,
 }
 
 impl EtcdClients {
@@ -93,6 +95,7 @@ impl EtcdClients {
             holder: RefCell::default(),
             leases: RefCell::default(),
             watchers: RefCell::default(),
+            streams: RefCell::default(),
         }))
     }
 
@@ -100,9 +103,10 @@ impl EtcdClients {
     /// once more. Its streams go on.
     pub(super) fn run(&self, number: u32, think: Duration) -> impl Future<Output = ()> + use<> {
         let caller = || Caller::new(self.0.clone(), number);
-        spawn_local(Watcher::new(caller()).run());
+        let mut streams = self.0.streams.borrow_mut();
+        streams.push(spawn_local(Watcher::new(caller()).run()));
         if number.is_multiple_of(2) {
-            spawn_local(locks::observe(caller()));
+            streams.push(spawn_local(locks::observe(caller())));
         }
         let keys = keys::run(caller(), think);
         let locks = Locker::new(caller()).run(caller());
@@ -121,6 +125,7 @@ impl EtcdClients {
         if let Some(at) = settle(behind).await {
             shared.violation(watches::RULE, format!("a watcher stays at {at:?} of {}", shared.revision()));
         }
+        shared.streams.take().iter().for_each(JoinHandle::abort);
     }
 }
 

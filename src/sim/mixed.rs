@@ -121,7 +121,7 @@ impl Run {
                 }
                 Borrowed::LowMemory => {
                     cluster.machine(node).limit_memory(draw_memory(&mut random));
-                    ("low-memory", Duration::MAX)
+                    ("low-memory", end)
                 }
             };
             watch.fault(Who::Node(node), name.to_owned());
@@ -129,6 +129,7 @@ impl Run {
         }
         for node in cluster.nodes() {
             cluster.network().resolve(&address(node), vec![address(node)]);
+            cluster.machine(node).limit_memory(u64::MAX);
         }
     }
 

@@ -26,14 +26,12 @@ pub(super) async fn run(plan: &RunPlan, mut random: Rng) -> Outcome {
     config.cluster.shards = plan.shards.unwrap_or_else(|| [1, 1, 2][random.usize(..3)]);
     config.healing.enabled = true;
     config.raft.election_timeout_ms = [300, 600][random.usize(..2)];
-    let has_good_clocks = random.u8(..4) > 0;
-    config.storage.snapshot_after_log_bytes =
-        if has_good_clocks && random.bool() { 1 << 10 } else { 1 << 20 };
+    config.storage.snapshot_after_log_bytes = if random.bool() { 1 << 10 } else { 1 << 20 };
     // In rollbacks and recoveries, the monitor would report what the replicas have forgotten.
     let (result, cluster) = match plan.seed % 3 {
         0 => {
             let cluster = Cluster::start_unobserved(options);
-            (rollbacks::run(&cluster, has_good_clocks, &mut random).await, cluster)
+            (rollbacks::run(&cluster, &mut random).await, cluster)
         }
         1 if plan.seed.is_multiple_of(4) => {
             tight_disks::configure(&mut options.config);

@@ -22,7 +22,7 @@ use quorate::messages::client::Answer;
 
 const WAITS: &str = "waits for a working majority";
 
-fn files(dir: &Path) -> Vec<PathBuf> {
+pub fn files(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten();
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("an entry").path()).collect();
     paths.sort();
@@ -388,7 +388,7 @@ async fn the_status_shows_a_spare_beside_a_single_copy_and_a_removed_node_stays_
 }
 
 /// Adds a node to the configuration, and waits until it has joined as a spare.
-async fn add_spare(cluster: &Cluster, node: NodeId, address: &str) {
+pub async fn add_spare(cluster: &Cluster, node: NodeId, address: &str) {
     let first = "[[cluster.nodes]]\nid = 1\n";
     cluster
         .reconfigure(first, &format!("[[cluster.nodes]]\nid = {}\naddress = {address:?}\n{first}", node.0));

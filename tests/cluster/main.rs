@@ -19,6 +19,7 @@ mod raw_connection;
 mod reads;
 mod remote;
 mod remote_deploys;
+mod rollbacks;
 mod rsm;
 mod security;
 mod snapshots;

@@ -398,6 +398,22 @@ fn nodes_that_return_serve_no_stale_read_and_are_found() {
 }
 
 #[test]
+fn rollbacks_across_the_steps_of_an_operator_erase_nothing() {
+    let outcomes = run_seeds(Scenario::Rollbacks, 40);
+    let written: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
+    assert_totals(written > 20 * outcomes.len() as u64, format!("{written} writes"));
+}
+
+#[test]
+fn the_faults_and_steps_of_several_scenarios_meet() {
+    let plan = |seed| RunPlan { duration: Duration::from_secs(10), ..members_plan(seed) };
+    let meetings: Vec<_> =
+        seeds::draw(6).flat_map(|seed| run_scenario(Scenario::Mixed, &plan(seed)).meetings).collect();
+    let with_rollback = meetings.iter().filter(|(one, other)| one != other && other == "rollback").count();
+    assert_totals(with_rollback > 5, format!("{meetings:?}"));
+}
+
+#[test]
 fn a_member_returns_after_all_others_have_moved() {
     for plan in seeds::draw(3).map(members_plan) {
         assert_eq!(MemberScript::OthersMove.run(&plan).violations, [], "seed {}", plan.seed);

@@ -214,27 +214,23 @@ impl Router {
         Err(HandshakeError::Store { node, known, actual })
     }
 
-    /// Accepts a node that has joined after this one received its map, if it knows the data directory of this node.
+    /// Adds a peer that has joined after this node received its map. Returns whether the hello is from such a peer.
     ///
     /// All nodes that this one knows may have been replaced while it was down. Then only a new node can send it the
     /// current map, which lists that node.
-    ///
-    /// # Errors
-    /// If the new node knows another directory of this one. It is dialled all the same: this node may run on a copy
-    /// from before a heal, and then learns that from the answer.
-    pub(in crate::net) fn introduce(&self, hello: &Hello) -> Result<(), HandshakeError> {
-        let Some((node, map)) = hello.node.zip(self.map()) else { return Ok(()) };
+    pub(in crate::net) fn introduce(&self, hello: &Hello) -> bool {
+        let Some((node, map)) = hello.node.zip(self.map()) else { return false };
         let is_newer = map.nodes.keys().all(|known| *known < node);
         let has_address = (1..=MAX_ADDRESS).contains(&hello.address.len());
         if !is_newer || !has_address || hello.peer_store == 0 || mutant!(RejectsNewerNodes) {
-            return Ok(());
+            return false;
         }
         let mut peers = self.peers.write();
         if peers.len() < map.nodes.len() + MAX_UNLISTED {
             let entry = PeerEntry::at(hello.address.clone());
             peers.entry(node).or_insert(entry);
         }
-        if hello.peer_store == self.me.store { Ok(()) } else { Err(HandshakeError::UnknownNode { node }) }
+        true
     }
 
     /// Checks the data directory and the feature level of a node that connects, and records both. The data directory

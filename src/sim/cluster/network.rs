@@ -8,8 +8,7 @@ use tokio::time::timeout;
 
 use super::Cluster;
 use crate::logic::ids::{NodeId, ShardId};
-use crate::messages::admin::AdminRequest;
-use crate::messages::client::RequestBody;
+use crate::messages::client::{RequestBody, Response};
 
 impl Cluster {
     /// Separates the nodes of two sides in both directions, or reconnects them.
@@ -52,12 +51,17 @@ impl Cluster {
         self.shared.network.set_delay(&from.to_string(), &to.to_string(), delay);
     }
 
-    /// Whether a request over the link from one node to another is answered soon.
-    pub(in crate::sim) async fn gets_answer(&self, from: NodeId, to: NodeId) -> bool {
+    /// Sends a request from a node to itself, or over its link to another. Returns the response if it comes soon.
+    pub(in crate::sim) async fn ask(
+        &self,
+        from: NodeId,
+        to: NodeId,
+        shard: ShardId,
+        body: RequestBody,
+    ) -> Option<Response> {
         let (reply, mut responses) = unbounded_channel();
-        let body = RequestBody::Admin(AdminRequest::Integrity);
-        let sent = self.router(from).and_then(|router| router.ask(to, None, ShardId::SYSTEM, body, &reply));
-        sent.is_some() && timeout(Duration::from_millis(200), responses.recv()).await.is_ok()
+        self.router(from)?.ask(to, None, shard, body, &reply)?;
+        timeout(Duration::from_millis(200), responses.recv()).await.ok()?
     }
 
     /// Removes all partitions, delays and message faults between nodes.

@@ -33,7 +33,7 @@ pub(super) enum Change {
     Quota(u64),
 }
 
-/// Returns a limit of the memory with which a small store fits.
+/// Returns a limit of the memory that leaves little room for a store.
 pub(in crate::sim) fn draw_memory(random: &mut fastrand::Rng) -> u64 {
     MEMORY[random.usize(2..4)]
 }

@@ -1,8 +1,5 @@
 //! Machines go back to snapshots that were taken at different times. Two of them boot and accept a few writes, and then
-//! the third boots. Its log may be longer than theirs, and may have other entries under the same indexes and terms.
-//!
-//! In some runs the clocks go back, too, so that terms are used twice, and only the comparison of hashes protects the
-//! reads. Those runs take no snapshots, and the old writes go to another key. See docs/healing.md#limits.
+//! the third boots. Its log may be longer than theirs, and have higher terms. In some runs the clocks go back, too.
 
 use std::time::Duration;
 
@@ -28,15 +25,16 @@ const KEY: &str = "owner";
 const NEW: &str = "new";
 
 /// Returns the number of reads that were served.
-pub(super) async fn run(cluster: &Cluster, has_good_clocks: bool, random: &mut Rng) -> Result<u64, Broken> {
-    let old_key = if has_good_clocks && random.bool() { KEY } else { "other" };
+pub(super) async fn run(cluster: &Cluster, random: &mut Rng) -> Result<u64, Broken> {
+    let has_good_clocks = random.bool();
+    let old_key = if random.bool() { KEY } else { "other" };
     let writer = writer_of(cluster).await;
     write(&writer, KEY, "old", 1).await?;
     sleep(2 * SECOND).await;
     let mut volumes = Vec::new();
     for node in shuffled(random) {
         for _ in 0..[0, 0, 1, 2][random.usize(..4)] {
-            // The terms of these elections may be used a second time after the rollback.
+            // The terms of these elections must not be used a second time after the rollback.
             cluster.crash_all();
             cluster.nodes().into_iter().for_each(|node| cluster.start_node(node));
             write(&writer, old_key, "old", random.u32(1..20)).await?;

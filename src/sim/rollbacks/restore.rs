@@ -11,9 +11,10 @@ use super::stored::{Stored, StoredReplica};
 use super::{Rollbacks, SECOND};
 use crate::logic::cluster::{CatalogChange, ClusterMap};
 use crate::logic::ids::{NodeId, ShardId};
-use crate::messages::client::Consistency;
+use crate::logic::kv::op::{Op, OpResult, Reply};
+use crate::messages::admin::AdminRequest;
+use crate::messages::client::{Answer, Consistency, RequestBody};
 use crate::node::monitoring::survey::Survey;
-use crate::sim::cluster::address;
 use crate::sim::faults::Fault;
 use crate::sim::nemesis::Nemesis;
 use crate::sim::run::{Broken, RECOVERY};
@@ -215,26 +216,33 @@ impl Rollbacks {
         }
     }
 
-    /// Keeps reading the marker with a client that reaches only this node, while it is connected with a newer one.
+    /// Keeps reading the marker at a node, once it has met a newer one.
     async fn read_at(&self, outage: &Outage, node: NodeId, shard: ShardId) -> Result<(), Broken> {
         let cluster = &self.cluster;
         let newer = outage.newer_nodes(shard);
         if newer.is_empty() {
             return Ok(());
         }
-        let host = format!("reader-{node}");
-        for other in cluster.nodes() {
-            cluster.network().reject(&host, &other.to_string(), other != node);
+        while newer.iter().all(|node| !cluster.is_up(*node)) {
+            // After a heal among the restored nodes, their membership is the newer one.
+            if outage.restored.iter().any(|node| !cluster.machine(*node).set_aside().is_empty()) {
+                return Ok(());
+            }
+            sleep(SECOND / 20).await;
         }
-        let client = cluster.start_client(&host, |options| options.endpoints = vec![address(node)]).await;
-        let client = client.with_deadline(SECOND / 10).with_consistency(Consistency::Replica);
+        let op = Op::Get { key: outage.markers[&shard].clone().into() };
+        let read = RequestBody::Read { op, consistency: Consistency::Replica, wait_ms: 0 };
         let mut has_met = newer.contains(&node);
         loop {
             // The answer shows that the node has processed what the newer one has sent before.
             for other in &newer {
-                has_met = has_met || cluster.gets_answer(*other, node).await;
+                let greeting = RequestBody::Admin(AdminRequest::Integrity);
+                has_met = has_met || cluster.ask(*other, node, shard, greeting).await.is_some();
             }
-            if has_met && client.get(outage.markers[&shard].clone()).await == Ok(None) {
+            if has_met
+                && let Some(response) = cluster.ask(node, node, shard, read.clone()).await
+                && let Ok(Answer::Kv(Reply { result: OpResult::Record(None), .. })) = response.result
+            {
                 return Err((FRESH, format!("{node} lacks a key of {shard} that {newer:?} have")));
             }
             self.pause(1000).await;
