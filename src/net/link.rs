@@ -190,7 +190,10 @@ impl Link {
                     is_quick = quick_retries > 0 && is_reset(&reason);
                     quick_retries = quick_retries.saturating_sub(1);
                     on(LinkEvent::Failed { reason });
-                    if self.has_left() && !self.router.catalog().vacancies.lost.contains(&self.to) {
+                    // A removed peer that is still connected needs this link to learn that its replicas can go.
+                    let is_expected = self.router.trust.has_process_of(self.to)
+                        || self.router.catalog().vacancies.lost.contains(&self.to);
+                    if self.has_left() && !is_expected {
                         attempts_left = attempts_left.saturating_sub(1);
                     }
                 }

@@ -16,7 +16,7 @@ use super::limits::draw_memory;
 use super::nemesis::Nemesis;
 use super::returns::mislead;
 use super::rollbacks::Rollbacks;
-use super::run::{self, Broken, Outcome, RunPlan};
+use super::run::{self, Broken, Outcome, RECOVERY, RunPlan};
 use super::trace::Who;
 use crate::logic::ids::NodeId;
 
@@ -25,11 +25,14 @@ const NO_FALSE_ALARM: &str = "no alarm without a rollback";
 /// A damaged node that has not healed after this time is switched off. Its group may have become too small.
 const HEAL_TIME: Duration = Duration::from_secs(10);
 
+/// After this time, the leaders know that the nodes have their memory back.
+const MEMORY_NOTICED: Duration = Duration::from_secs(3);
+
 /// The faults that rely on the monitor to know which nodes a majority can spare, or that outlast the boots.
 const NOT_AFTER_ROLLBACK: [Fault; 4] = [Fault::BitFlip, Fault::Wipe, Fault::Replace, Fault::Hang];
 
 /// A fault of another scenario.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 enum Borrowed {
     StalledDisk,
     WrongName,
@@ -53,7 +56,8 @@ pub(super) async fn run(plan: &RunPlan, mut random: Rng) -> Outcome {
     let mut workload = run::workload(&kinds, &mut random);
     // The time of a run goes to its faults rather than to its calls.
     workload.think = Duration::from_secs(1);
-    let mut options = run::options(plan, &workload, &mut random);
+    let shards = plan.shards.or(Some([1, 1, 2][random.usize(..3)]));
+    let mut options = run::options(&RunPlan { shards, ..plan.clone() }, &workload, &mut random);
     options.config.healing.enabled = true;
     options.config.healing.max_per_day = 100;
     let cluster = Cluster::start(options);
@@ -76,7 +80,11 @@ pub(super) async fn run(plan: &RunPlan, mut random: Rng) -> Outcome {
             run.damage_nodes(damage_time, random.fork()),
         );
     };
-    run::execute(plan, &run.nemesis, workload, faults).await;
+    let afterwards = async |_| {
+        run.nemesis.wait_for_commands().await;
+        run::recover(&cluster, &run.nemesis, RECOVERY).await
+    };
+    run::execute(plan, &run.nemesis, workload, faults, afterwards).await;
     if !cluster.watch().is_violated() {
         cluster.watch().check(run.lose_history(&kinds, &mut random).await);
     }
@@ -131,6 +139,9 @@ impl Run {
             cluster.network().resolve(&address(node), vec![address(node)]);
             cluster.machine(node).limit_memory(u64::MAX);
         }
+        if kinds.contains(&Borrowed::LowMemory) {
+            sleep(MEMORY_NOTICED).await;
+        }
     }
 
     async fn damage_nodes(&self, end: Duration, mut random: Rng) {
@@ -160,7 +171,7 @@ impl Run {
         if let Some(alarm) = self.damage.alarms().first() {
             return Err((NO_FALSE_ALARM, format!("the alarm {} is raised", alarm.name())));
         }
-        self.nemesis.dismiss().await;
+        self.nemesis.dismiss();
         let lost: BTreeSet<NodeId> = self.nemesis.lost();
         if lost.is_empty() && self.rollbacks.can_recover() && random.bool() {
             watch.stop_checking_replicas();

@@ -176,7 +176,8 @@ pub(super) async fn run_store(plan: &RunPlan, mut random: fastrand::Rng) -> Outc
     let cluster = Cluster::start(options(plan, &workload, &mut random));
     cluster.watch().start_oracle();
     let nemesis = Nemesis::new(&cluster, kinds.clone());
-    execute(plan, &nemesis, workload, nemesis.run(plan.duration)).await;
+    let afterwards = async |healed| stays_available(&cluster, &nemesis, healed).await;
+    execute(plan, &nemesis, workload, nemesis.run(plan.duration), afterwards).await;
     let transactions = cluster.watch().oracle(|oracle| oracle.ledger.committed);
     Outcome { transactions, ..Outcome::finish(&cluster, kinds) }
 }
@@ -221,12 +222,14 @@ pub(super) fn options(
     options
 }
 
-/// Runs the clients until the `faults` have ended, and checks the cluster and the calls.
+/// Runs the clients until the `faults` have ended, and checks the cluster and the calls. `afterwards` runs when the
+/// cluster has recovered, and gets the time at which the faults have ended.
 pub(super) async fn execute(
     plan: &RunPlan,
     nemesis: &Nemesis,
     workload: WorkloadOptions,
     faults: impl Future<Output = ()>,
+    afterwards: impl AsyncFnOnce(Instant) -> Result<(), Broken>,
 ) {
     let cluster = nemesis.cluster();
     let watch = cluster.watch();
@@ -270,7 +273,7 @@ pub(super) async fn execute(
     }
     let recovered = async {
         recover(cluster, nemesis, RECOVERY).await?;
-        stays_available(cluster, nemesis, healed).await
+        afterwards(healed).await
     };
     watch.check(recovered.await);
     for watcher in watchers {

@@ -30,11 +30,14 @@ impl Nemesis {
         self.0.damaged.borrow().clone()
     }
 
-    /// Waits for the last command of the operator. The nemesis then no longer starts or stops nodes.
-    pub(in crate::sim) async fn dismiss(&self) {
+    pub(in crate::sim) async fn wait_for_commands(&self) {
         while self.0.commands.get() > 0 {
             sleep(Duration::from_millis(100)).await;
         }
+    }
+
+    /// Makes the nemesis no longer start or stop nodes.
+    pub(in crate::sim) fn dismiss(&self) {
         self.retire();
         self.0.keepers.take().iter().for_each(|keeper| keeper.abort());
         for node in self.cluster().nodes() {
