@@ -330,6 +330,11 @@ impl ClerkActor {
             if !closed.is_empty() {
                 clerk.step(Input::Abandon(closed));
             }
+            for (endpoint, link) in &clerk.links {
+                if link.outbound.as_ref().is_some_and(Outbound::take_transfer) {
+                    clerk.clerk.note_transfer(clerk.started.elapsed(), *endpoint);
+                }
+            }
             clerk.step(Input::Tick);
             clerk.carry_out(ctx);
         });

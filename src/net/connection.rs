@@ -41,6 +41,11 @@ const LONG_FRAME_TIMEOUT: Duration = Duration::from_secs(5);
 /// on the thread.
 const MAX_BATCH: usize = 1024;
 
+/// While long frames keep arriving, the receiver says so at this interval. The sender's pings wait behind them.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(250);
+/// The number of the ping that says so. Other pings are numbered from 1.
+const STILL_RECEIVING: u64 = 0;
+
 /// An open connection that has completed its handshake.
 pub struct Connection {
     peer: Peer,
@@ -172,7 +177,16 @@ impl Connection {
         };
         let Stream { reader, writer, .. } = stream;
         let mut writer = Writer::new(writer, shared, faults);
-        let reader = Reader { reader, shared, buffer, peer, more: false, budget, frame: None };
+        let reader = Reader {
+            reader,
+            shared,
+            buffer,
+            peer,
+            more: false,
+            budget,
+            frame: None,
+            backlog: Duration::ZERO,
+        };
         let end = tokio::select! {
             biased;
             Err(end) = reader.run(&mut sink) => end,
@@ -211,6 +225,8 @@ struct Reader<'a> {
     budget: Option<Arc<Budget>>,
     /// The memory of the long frame that is arriving, and the time at which it was granted.
     frame: Option<(Share, Instant)>,
+    /// The time spent in the middle of frames since it was last reported.
+    backlog: Duration,
 }
 
 /// Takes the received packets. It is a trait object, so that the reader is compiled only once.
@@ -237,11 +253,30 @@ impl Reader<'_> {
             }
             if drained {
                 self.reserve_for_frame().await?;
+                let is_in_frame = !self.buffer.is_empty();
                 if self.read().await? == 0 {
                     return Err(Disconnect::Closed);
                 }
-                self.shared.last_seen.set(Instant::now());
+                let now = Instant::now();
+                let before = self.shared.last_seen.replace(now);
+                if is_in_frame {
+                    self.note_backlog(now - before);
+                }
             }
+        }
+    }
+
+    /// Keeps both sides from taking the time in which a frame has made progress for silence.
+    fn note_backlog(&mut self, time: Duration) {
+        let Shared { traffic, outbound, .. } = self.shared;
+        if let Some(traffic) = traffic {
+            traffic.count_backlog(time);
+        }
+        self.backlog += time;
+        if self.backlog >= PROGRESS_INTERVAL {
+            self.backlog = Duration::ZERO;
+            outbound.note_transfer();
+            outbound.ping(STILL_RECEIVING);
         }
     }
 
@@ -258,7 +293,13 @@ impl Reader<'_> {
             };
             match packet {
                 None => return Ok(true),
-                Some(Packet::Ping(number)) => self.shared.outbound.pong(number),
+                Some(Packet::Ping(number)) => {
+                    if number == STILL_RECEIVING {
+                        self.shared.outbound.note_transfer();
+                    }
+                    self.shared.outbound.pong(number);
+                }
+                Some(Packet::Pong(STILL_RECEIVING)) => {}
                 Some(Packet::Pong(_)) => {
                     if let (Some(sent), Some(traffic)) = (self.shared.open_ping.take(), &self.shared.traffic)
                     {

@@ -81,7 +81,7 @@ pub mod router;
 pub mod serve;
 mod settings;
 pub mod tls;
-mod traffic;
+pub(crate) mod traffic;
 pub(crate) mod translator;
 pub mod transport;
 pub(crate) mod trust;

@@ -82,6 +82,8 @@ struct State {
     closed: bool,
     ping: Option<u64>,
     pong: Option<u64>,
+    /// Whether a long frame has made progress, in either direction.
+    has_transferred: bool,
     /// A response was refused because the client does not read its responses.
     overrun: bool,
     /// The IDs of the reads that the client has cancelled. Some may have been answered.
@@ -220,6 +222,15 @@ impl Outbound {
     /// Sends a pong, in the same way as [`ping`](Self::ping).
     pub(super) fn pong(&self, number: u64) {
         self.control(|state| state.pong = Some(number));
+    }
+
+    pub(super) fn note_transfer(&self) {
+        self.shared.state.lock().has_transferred = true;
+    }
+
+    /// Returns whether a long frame has made progress since the last call, in either direction.
+    pub(crate) fn take_transfer(&self) -> bool {
+        std::mem::take(&mut self.shared.state.lock().has_transferred)
     }
 
     fn control(&self, change: impl FnOnce(&mut State)) {

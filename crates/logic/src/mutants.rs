@@ -164,6 +164,7 @@ mutants! {
     HealingReplicaVotes: "a node that has lost its data keeps its vote, with an empty replica";
     ComparesNoHashes: "replicas ignore the hashes of each other";
     DeletesWithoutProof: "a replica takes the messages of another history";
+    TakesTransferForSilence: "a follower campaigns while a long message of its leader is arriving";
     ForgetsWatermarks: "a node accepts a peer whose data directory went back in time";
     // The etcd port.
     LeavesQueueForOthers: "a lock call that was given up deletes its key, although a later call uses the key";

@@ -41,6 +41,7 @@ use crate::messages::shard::{
     ApplierMessage, Leadership, PeerMessage, Proposal, ProposalError, ProposalResults, ReplicaRemoved,
     ServerMessage, ShardState, Suspect, Work,
 };
+use crate::net::traffic::Traffic;
 use crate::storage::{Batch, StorageError};
 
 /// The log target, which users filter by.
@@ -132,6 +133,8 @@ pub struct RaftPeer {
     published: [u64; 3],
     /// Whether this replica has given way to another history of its shard.
     has_withdrawn: bool,
+    /// The connections with the other members, and how much of their backlog the core knows.
+    backlogs: BTreeMap<NodeId, (Arc<Traffic>, Duration)>,
 }
 
 /// Sent by the actor to itself, and handled after the messages that are already in its mailbox.
@@ -189,6 +192,7 @@ impl RaftPeer {
             led_at,
             published: Default::default(),
             has_withdrawn: false,
+            backlogs: BTreeMap::new(),
         };
         peer.publish_log();
         peer.guard_history();
@@ -322,6 +326,7 @@ impl RaftPeer {
             let leadership = Leadership { leads, term: change.term, leader, takeover };
             self.unsent_leadership = Some(leadership);
             self.delay_rebalancing();
+            self.watch_backlogs();
         }
         if let Some(loss) = loss {
             self.stop_after_loss(loss);

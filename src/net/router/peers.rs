@@ -183,7 +183,7 @@ impl Router {
     }
 
     /// Returns the measurements of the connections with a known node.
-    pub(in crate::net) fn traffic(&self, node: NodeId) -> Option<Arc<Traffic>> {
+    pub(crate) fn traffic(&self, node: NodeId) -> Option<Arc<Traffic>> {
         self.peers.read().get(&node).map(|entry| entry.traffic.clone())
     }
 

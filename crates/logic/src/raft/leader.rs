@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::backlog::STILL_RECEIVING;
 use super::config::{Config, MAX_INFLIGHT_BYTES};
 use super::entry::{Entry, Payload};
 use super::log::take_batch;
@@ -280,6 +281,11 @@ impl Raft {
                 progress.accept(matched);
                 if matches!(progress.mode, Mode::Snapshot(_)) && matched >= base {
                     progress.probe_from(matched + 1);
+                }
+            }
+            STILL_RECEIVING => {
+                if let Mode::Snapshot(transfer) = &mut progress.mode {
+                    transfer.note_receiving(self.now, self.config.timeouts.catch_up / 2);
                 }
             }
             AppendOutcome::Rejected { prev, hint } => {
@@ -599,7 +605,7 @@ impl Raft {
         if now.saturating_sub(contact) >= timeouts.follower_contact || transfer.is_paused(now) {
             return;
         }
-        if now.saturating_sub(transfer.advanced_at) >= timeouts.snapshot_retry {
+        if now.saturating_sub(transfer.advanced_at.max(transfer.receiving_at)) >= timeouts.snapshot_retry {
             transfer.resend(now);
         }
         let snapshot = transfer.meta.last;

@@ -21,6 +21,7 @@
 //! * `election`, `follower`, `leader`, `transfer`, `snapshot`: the behaviour of each role. `succession`: the
 //!   election after the leader has gone silent, or its process has ended.
 //! * `commit`: how followers learn the commit index before the next heartbeat.
+//! * `backlog`: why a long transfer does not count as silence.
 //! * `placement`: moving the replicas of a shard to other nodes, and removed replicas.
 //! * `lineage`: a summary of the committed entries, which shows whether a restored disk has started another history.
 //! * `log`, `progress`, `quorum`, `read`, `membership_change`: small components with unit tests of their own.
@@ -45,6 +46,7 @@
 //! It keeps no client sessions, does not retry proposals, does not forward requests to the leader, does not read or
 //! write snapshot files, and treats commands as opaque bytes.
 
+mod backlog;
 mod commit;
 mod compat;
 pub mod config;

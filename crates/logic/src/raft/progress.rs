@@ -73,6 +73,8 @@ pub(super) struct SnapshotTransfer {
     pub total: Option<u32>,
     /// When the transfer last made progress. Lost chunks are sent again after a timeout.
     pub advanced_at: Duration,
+    /// When the follower last said that a long message is arriving.
+    pub receiving_at: Duration,
     /// How often the transfer had to start over.
     restarts: u32,
     /// No chunks are sent before this time.
@@ -90,6 +92,7 @@ impl SnapshotTransfer {
             wanted: 0,
             total: None,
             advanced_at: now,
+            receiving_at: now,
             restarts: 0,
             paused_until: now,
         }
@@ -101,6 +104,11 @@ impl SnapshotTransfer {
         let restarts = self.restarts;
         let paused_until = self.paused_until;
         *self = SnapshotTransfer { restarts, paused_until, ..SnapshotTransfer::new(meta, now) };
+    }
+
+    /// Delays the repetition of chunks, by at most `limit`: the messages that are arriving may be of other shards.
+    pub fn note_receiving(&mut self, now: Duration, limit: Duration) {
+        self.receiving_at = now.min(self.advanced_at.saturating_add(limit));
     }
 
     /// Whether the transfer is paused because the follower could not store the snapshot.

@@ -52,6 +52,8 @@ pub struct Raft {
     /// The last heartbeat round that can extend a lease. With it, this replica has promised to elect no other leader
     /// for a while.
     pub(super) promised: Arrival,
+    /// For how long messages of the leader have been held up since this replica last told it so.
+    pub(super) unreported_backlog: Duration,
     /// Present from an alarm about the leader until this replica knows a leader again.
     pub(super) succession: Option<Succession>,
     pub(super) election_at: Duration,

@@ -62,6 +62,7 @@ impl Raft {
             clock_is_fresh: false,
             heard: Arrival::new(heard_at),
             promised: Arrival::new(heard_at),
+            unreported_backlog: Duration::ZERO,
             succession: None,
             hard_state,
             log: Log::new(base, entries, commit.max(applied), applied).after(unread),

@@ -290,6 +290,7 @@ impl Clerk {
         }
         pending.state = State::Sent { to, at: self.now };
         pending.was_silent = false;
+        pending.grace = Duration::ZERO;
         self.endpoints.sent(to);
         pending.attempts = pending.attempts.saturating_add(1);
         let shard = self.shards.get(&pending.shard);

@@ -56,6 +56,8 @@ struct Endpoint {
     in_flight: usize,
     /// The time of the last response.
     heard_at: Option<Duration>,
+    /// When a long request or response was last seen to make progress.
+    transferred_at: Option<Duration>,
     /// When the first request was sent whose caller has given up, if there has been no response since.
     silent_since: Option<Duration>,
 }
@@ -139,6 +141,15 @@ impl Endpoints {
             endpoint.heard_at = Some(now);
             endpoint.silent_since = None;
         }
+    }
+
+    pub(super) fn note_transfer(&mut self, id: EndpointId, now: Duration) {
+        self.table.entry(id).and_modify(|endpoint| endpoint.transferred_at = Some(now));
+    }
+
+    /// Whether a long request or response has made progress after this time.
+    pub(super) fn has_transferred_since(&self, id: EndpointId, since: Duration) -> bool {
+        self.table.get(&id).is_some_and(|e| e.transferred_at > Some(since))
     }
 
     /// Records that a request from the time `sent` is given up. Returns since when the endpoint owes a response.

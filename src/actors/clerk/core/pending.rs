@@ -63,6 +63,8 @@ pub(super) struct Pending {
     /// The number of attempts in a row that a responsive leader did not answer in time. Each doubles the time until
     /// the next one, because copies of a command delay an overloaded leader even more.
     pub(super) overdue: u32,
+    /// The time by which the present attempt was extended, because its node is slow, but not silent.
+    pub(super) grace: Duration,
     /// Whether it is a long read that has its turn.
     pub(super) has_turn: bool,
     /// Whether it is a scan whose node was silent at the last check.
@@ -110,6 +112,7 @@ impl Pending {
             attempts: 0,
             declined: 0,
             overdue: 0,
+            grace: Duration::ZERO,
             has_turn: false,
             was_silent: false,
             unknown: false,
@@ -147,10 +150,12 @@ impl Pending {
     pub(super) fn due(&self, attempt_timeout: Duration) -> Option<Duration> {
         let own = match self.state {
             // Two checks find out whether the node is silent.
-            State::Sent { at, .. } if self.action.is_scan() => Some(at.saturating_add(attempt_timeout / 2)),
+            State::Sent { at, .. } if self.action.is_scan() => {
+                Some(at.saturating_add(attempt_timeout / 2 + self.grace))
+            }
             State::Sent { at, .. } => {
                 let timeout = attempt_timeout.saturating_mul(1 << self.overdue.min(MAX_DOUBLINGS));
-                Some(at.saturating_add(timeout).saturating_add(self.server_wait))
+                Some(at.saturating_add(timeout).saturating_add(self.server_wait + self.grace))
             }
             State::Pausing { until } => Some(until),
             State::Unrouted | State::Unstamped | State::Queued { .. } | State::Ready => None,

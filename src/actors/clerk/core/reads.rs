@@ -1,5 +1,7 @@
 //! Reads that any replica may answer, and reads that take long.
 
+use std::time::Duration;
+
 use super::call::Destination;
 use super::endpoints::EndpointId;
 use super::pending::{State, request_id};
@@ -118,6 +120,7 @@ impl Clerk {
             return false;
         }
         pending.was_silent = is_silent;
+        pending.grace = Duration::ZERO;
         pending.state = State::Sent { to, at: self.now };
         // The other calls must not wait for it to find the leader.
         self.shards.entry(pending.shard).or_default().route.ended(serial);

@@ -3,6 +3,9 @@
 //! While a node owes answers and sends none, the clerk asks other nodes for the usage of the shard. That request is
 //! cheap, every user may send it, and only a leader answers it. A follower names its leader instead, and during an
 //! election it waits for the result.
+//!
+//! If the node that owes the answers still leads, it is only slow. Its calls then keep waiting: copies of them would
+//! delay it even more, and a write without a session would lose its result.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -24,6 +27,9 @@ pub(super) const SILENCE: Duration = Duration::from_millis(200);
 const INTERVAL: Duration = Duration::from_millis(40);
 const SHARDS_PER_INTERVAL: usize = 8;
 
+/// A call waits this many further attempt timeouts for a slow leader. Then it is sent again, in case it was lost.
+const GRACE_TIMEOUTS: u32 = 15;
+
 /// The last inquiry about the leader of a shard.
 #[derive(Debug)]
 pub(super) struct Inquiry {
@@ -42,6 +48,31 @@ fn ask(shard: ShardId, to: EndpointId, out: &mut Output) {
 }
 
 impl Clerk {
+    /// Notes that a long request to an endpoint, or a long response, has made progress.
+    pub(crate) fn note_transfer(&mut self, now: Duration, endpoint: EndpointId) {
+        self.endpoints.note_transfer(endpoint, now);
+    }
+
+    /// Gives an overdue attempt more time if its node is slow, but not silent. Returns whether it has.
+    pub(super) fn extends_attempt(&mut self, serial: u64) -> bool {
+        let Some(pending) = self.pending.get_mut(&serial) else { return false };
+        let State::Sent { to, .. } = pending.state else { return false };
+        let timeout = self.options.attempt_timeout;
+        let recently = self.now.saturating_sub(timeout);
+        let still_leads = is_for_store_of_leader(&pending.action)
+            && self.endpoints.supports(to, HEALING)
+            && pending.grace < timeout.saturating_mul(GRACE_TIMEOUTS)
+            && self.shards.get(&pending.shard).is_some_and(|shard| shard.route.heard_since(to, recently));
+        if !still_leads && !self.endpoints.has_transferred_since(to, recently) {
+            return false;
+        }
+        pending.grace += timeout / 2;
+        if let Some(due) = pending.due(timeout) {
+            self.wake_by(due);
+        }
+        true
+    }
+
     /// Asks for the leaders of the shards whose calls wait for a silent node.
     pub(super) fn inquire(&mut self, out: &mut Output) {
         let mut owing = BTreeMap::new();
@@ -66,9 +97,8 @@ impl Clerk {
             }
             *inquiry = Some(Inquiry { silent, next_at, has_followed_hint: false });
             let is_able = |to: &EndpointId| *to != silent && self.endpoints.supports(*to, HEALING);
-            if let Some(to) = self.rng.choice(Vec::from_iter(self.endpoints.up().filter(is_able))) {
-                ask(shard, to, out);
-            }
+            let other = self.rng.choice(Vec::from_iter(self.endpoints.up().filter(is_able)));
+            ask(shard, other.unwrap_or(silent), out);
             self.wake_by(next_at);
         }
     }
@@ -83,12 +113,24 @@ impl Clerk {
     ) {
         let id = ShardId(u32::from(number) - 1);
         let Some(shard) = self.shards.get_mut(&id) else { return };
-        let Some(inquiry) = shard.inquiry.as_mut().filter(|inquiry| inquiry.silent != from) else { return };
+        let Some(inquiry) = &mut shard.inquiry else { return };
         let silent = inquiry.silent;
+        let leader = match result {
+            Ok(_) => Some(from),
+            Err(ServerError::NotLeader { leader: Some(node) }) => self.endpoints.of_node(node),
+            Err(_) => None,
+        };
+        if leader == Some(silent) && self.endpoints.is_up(silent) {
+            // The other calls need not wait until a slow probe is answered.
+            shard.route.confirm_leader(silent, self.now);
+            return self.flush(id, out);
+        }
+        if from == silent || !self.endpoints.is_up(from) {
+            return;
+        }
         match result {
             Err(ServerError::NotLeader { leader: Some(node) }) => {
                 if let Some(named) = self.endpoints.of_node(node)
-                    && named != silent
                     && self.endpoints.supports(named, HEALING)
                     && !std::mem::replace(&mut inquiry.has_followed_hint, true)
                 {

@@ -304,7 +304,7 @@ impl Clerk {
             return;
         }
         let route = &mut self.shards.entry(pending.shard).or_default().route;
-        if route.is_relevant(to, serial) {
+        if route.is_relevant(to, serial) && !route.heard_since(to, self.now.saturating_sub(timeout)) {
             route.lost(to, serial, self.now, &mut self.rng);
             route.ignore(to, self.now + timeout);
         }
@@ -417,6 +417,7 @@ impl Clerk {
         }
         // The timeout of an earlier call may have ended this attempt.
         if pending.due(self.options.attempt_timeout).is_none_or(|due| due > self.now)
+            || self.extends_attempt(serial)
             || self.keeps_waiting(serial, out)
         {
             return;

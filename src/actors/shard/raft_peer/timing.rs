@@ -31,13 +31,34 @@ impl RaftPeer {
         self.leave_full_disk();
         self.check_membership();
         self.publish_log();
+        self.watch_backlogs();
         self.flush(ctx);
     }
 
     pub(super) fn tick(&mut self) {
         let now = self.replica.clock.now();
-        self.core.step(Input::Tick { elapsed: now.saturating_sub(self.last_tick) });
+        let elapsed = now.saturating_sub(self.last_tick);
+        for (node, (traffic, reported)) in &mut self.backlogs {
+            let total = traffic.backlog();
+            if total > *reported {
+                self.core.note_backlog(*node, total - *reported, elapsed);
+                *reported = total;
+            }
+        }
+        self.core.step(Input::Tick { elapsed });
         self.last_tick = now;
+    }
+
+    /// Chooses the nodes whose silence matters. A new replica knows its leader before it knows the members.
+    pub(super) fn watch_backlogs(&mut self) {
+        let mut nodes = self.core.membership().members();
+        nodes.extend(self.core.leader());
+        self.backlogs.retain(|node, _| nodes.contains(node));
+        for node in nodes {
+            if let Some(traffic) = self.replica.router.traffic(node) {
+                self.backlogs.entry(node).or_insert_with(|| (traffic.clone(), traffic.backlog()));
+            }
+        }
     }
 
     /// Sets the timer for the core's next deadline. An earlier timer is kept; when it fires, nothing is due and it is

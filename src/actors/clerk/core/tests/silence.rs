@@ -81,3 +81,17 @@ fn the_silence_adds_up_over_callers_that_give_up() {
     }
     assert!(rig.sent().iter().any(|(node, _)| *node != 1));
 }
+
+#[test]
+fn a_write_without_a_session_waits_for_a_slow_node_that_still_leads() {
+    let mut rig = upgraded(Rig::stateless());
+    rig.call(1, put(None), None);
+    let write = rig.sent1();
+    // That is four times the timeout of an attempt.
+    for _ in 0..100 {
+        let inquiry = next_inquiry(&mut rig);
+        rig.answer(&inquiry, not_leader(Some(1)));
+    }
+    rig.answer(&write, version(1));
+    assert!(rig.result().is_ok());
+}
