@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{SocketAddr, ToSocketAddrs};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,8 @@ use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::{TcpListener, TcpSocket, TcpStream, lookup_host};
+use tokio::net::{TcpListener, TcpSocket, TcpStream};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use super::tls::admission::Admission;
@@ -242,12 +243,24 @@ fn supported(local: SocketAddr) -> SocketAddr {
 
 /// Returns the current addresses of `host:port`. They are not cached, because a name may move. A name that does not
 /// resolve, perhaps not yet, gives [`io::ErrorKind::AddrNotAvailable`].
-async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
-    match lookup_host(address).await {
+pub(crate) async fn resolve(address: &str) -> io::Result<Vec<SocketAddr>> {
+    if let Ok(literal) = address.parse() {
+        return Ok(vec![literal]);
+    }
+    let name = address.to_owned();
+    match look_up(move || name.to_socket_addrs()).await? {
         Ok(found) => Ok(found.collect()),
         Err(error) if error.kind() == io::ErrorKind::InvalidInput => Err(error),
         Err(error) => Err(io::Error::new(io::ErrorKind::AddrNotAvailable, error)),
     }
+}
+
+/// Runs a lookup on a thread of its own. A runtime waits for its blocking pool when it ends, so there a silent name
+/// server would delay the exit of a program whose work is done.
+pub(super) async fn look_up<T: Send + 'static>(lookup: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+    let (reply, found) = oneshot::channel();
+    std::thread::Builder::new().name("resolver".to_owned()).spawn(move || drop(reply.send(lookup())))?;
+    found.await.map_err(io::Error::other)
 }
 
 async fn connect(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
@@ -303,6 +316,16 @@ fn tcp_stream(remote: SocketAddr, stream: TcpStream) -> io::Result<Stream> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_runtime_ends_while_a_lookup_hangs() {
+        let (release, released) = std::sync::mpsc::channel();
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build().expect("a runtime");
+        let lookup = look_up(move || released.recv_timeout(Duration::from_secs(60)));
+        assert!(runtime.block_on(async { timeout(Duration::from_millis(50), lookup).await }).is_err());
+        drop(runtime);
+        assert_eq!(release.send(()), Ok(()), "the lookup is still waiting");
+    }
 
     #[tokio::test]
     async fn a_silent_address_does_not_hide_the_next_one() {

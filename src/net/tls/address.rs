@@ -6,9 +6,10 @@ use std::net::{IpAddr, SocketAddr};
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use rustls::pki_types::CertificateDer;
-use tokio::net::lookup_host;
 use x509_parser::extensions::GeneralName;
 use x509_parser::parse_x509_certificate;
+
+use crate::net::transport::{look_up, resolve};
 
 /// The longest name of a host, with its final zero (`NI_MAXHOST`).
 #[cfg(unix)]
@@ -60,14 +61,14 @@ async fn has_name(address: IpAddr, names: &[String]) -> bool {
     let mut lookups: FuturesUnordered<_> = names
         .iter()
         .filter(|name| !name.starts_with('*'))
-        .map(|name| lookup_host((name.clone(), 0)))
+        .map(|name| async move { resolve(&format!("{name}:0")).await })
         .collect();
     while let Some(found) = lookups.next().await {
-        if found.is_ok_and(|mut found| found.any(|found| found.ip().to_canonical() == address)) {
+        if found.is_ok_and(|found| found.iter().any(|found| found.ip().to_canonical() == address)) {
             return true;
         }
     }
-    let Ok(Some(found)) = tokio::task::spawn_blocking(move || name_of(address)).await else { return false };
+    let Ok(Some(found)) = look_up(move || name_of(address)).await else { return false };
     names.iter().any(|name| *name == found || name.starts_with("*.") && found.ends_with(&name[1..]))
 }
 

@@ -7,12 +7,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::NodeId;
-use crate::net::transport::{Acceptor, BoxFuture, Stream, Transport};
+use crate::net::transport::{Acceptor, BoxFuture, Stream, Transport, resolve};
 use crate::node::config::Config;
 use crate::node::security::is_loopback;
 
@@ -96,7 +95,12 @@ pub(crate) async fn avoid_loopback(config: &mut Config, id: NodeId, map: Option<
 
 /// Returns a loopback address for which `address` stands on this machine.
 async fn resolve_to_loopback(address: &str) -> Option<SocketAddr> {
-    timeout(LOOKUP_TIMEOUT, lookup_host(address)).await.ok()?.ok()?.find(|found| found.ip().is_loopback())
+    timeout(LOOKUP_TIMEOUT, resolve(address))
+        .await
+        .ok()?
+        .ok()?
+        .into_iter()
+        .find(|found| found.ip().is_loopback())
 }
 
 #[cfg(test)]
