@@ -236,7 +236,10 @@ impl ClerkActor {
                 self.links.remove(&endpoint);
             }
             for (endpoint, address) in std::mem::take(&mut self.out.dial) {
-                self.open(endpoint, address, ctx);
+                self.open(endpoint, address, None, ctx);
+            }
+            for dial in self.clerk.take_relayed_dials() {
+                self.open(dial.endpoint, dial.via, Some(dial.to), ctx);
             }
             if self.out.send.is_empty() {
                 break;
@@ -298,8 +301,15 @@ impl ClerkActor {
         Ok(outbound.try_send(request)?)
     }
 
-    /// Starts the task of a link, which connects and runs the connection until it ends.
-    fn open(&mut self, endpoint: EndpointId, address: String, ctx: &mut Context<Self>) {
+    /// Starts the task of a link, which connects and runs the connection until it ends. With `beyond`, the node at
+    /// `address` relays it to that address.
+    fn open(
+        &mut self,
+        endpoint: EndpointId,
+        address: String,
+        beyond: Option<String>,
+        ctx: &mut Context<Self>,
+    ) {
         let number = self.next_link;
         self.next_link += 1;
         let settings = self.settings.clone();
@@ -308,7 +318,7 @@ impl ClerkActor {
         let relay = self.relay.clone();
         let task = tokio::task::spawn_local(async move {
             let tell = |update| clerk.do_send(FromLink { endpoint, number, update });
-            tell(run_link(&settings, &address, node, relay, tell).await);
+            tell(run_link(&settings, &address, beyond, node, relay, tell).await);
         });
         self.links.insert(endpoint, Link { number, outbound: None, level: 0, told: None, task });
     }
@@ -346,11 +356,16 @@ impl ClerkActor {
 async fn run_link(
     settings: &ClerkSettings,
     address: &str,
+    beyond: Option<String>,
     node: Option<Arc<Router>>,
     relay: Option<Arc<Router>>,
     tell: impl Fn(LinkUpdate),
 ) -> LinkUpdate {
-    let hello = Hello { token: settings.token.clone(), ..client_hello(&settings.clerk.cluster) };
+    let hello = Hello {
+        token: settings.token.clone(),
+        address: beyond.unwrap_or_default(),
+        ..client_hello(&settings.clerk.cluster)
+    };
     let outbound = Outbound::new(&settings.net, true);
     let sink = |packets: Vec<Packet>| {
         let mut responses = Vec::with_capacity(packets.len());

@@ -49,7 +49,7 @@ pub async fn accept(
     settings: &NetSettings,
     log: &LogLimiter,
 ) -> Result<Connection, OpenError> {
-    accept_arrival(incoming.into(), over_limit, router, settings, log).await
+    accept_arrival(incoming.into(), over_limit, router, settings, log, None).await
 }
 
 /// Performs the handshake, passes incoming packets through a [`Gate`](crate::net::gate::Gate) and sends the responses,
@@ -65,5 +65,5 @@ pub async fn serve(
 ) -> Result<Disconnect, OpenError> {
     let Accepted { stream, over_limit, permit } = accepted;
     let connection = NewConnection { arrival: stream.into(), over_limit, permit };
-    serve_connection(connection, router, settings, log, None).await
+    serve_connection(connection, router, settings, log, None, None).await
 }

@@ -134,7 +134,7 @@ pub struct Hello {
     /// The last recovery of the node's cluster ([`ClusterMap::recovery`]); 0 for a client.
     #[serde(default, skip_serializing_if = "is_default")]
     pub recovery: u64,
-    /// The address that the node listens on; empty for a client.
+    /// The address that the node listens on. A client leaves it empty, or names the member to be relayed to.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub address: String,
     /// Authenticates a client that has no node certificate. Without TLS, it is only sent to a node that has refused the

@@ -66,6 +66,8 @@ pub struct Connection {
     pub(super) traffic: Option<Arc<Traffic>>,
     /// Whether several shards send over it, so that a write should wait for the others that are ready to run.
     pub(super) is_shared: bool,
+    /// The connection to the node that this client has asked to be relayed to.
+    pub(super) relayed_to: Option<Box<Connection>>,
 }
 
 impl std::fmt::Debug for Connection {
@@ -138,7 +140,13 @@ impl Connection {
             translator: None,
             traffic: None,
             is_shared: false,
+            relayed_to: None,
         }
+    }
+
+    /// Returns the stream, and the bytes that were received after the handshake.
+    pub(super) fn into_stream(self) -> (Stream, BytesMut) {
+        (self.stream, self.buffer)
     }
 
     /// The identity of the other side.

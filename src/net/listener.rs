@@ -72,6 +72,16 @@ pub(crate) struct NewConnection {
 #[derive(Debug)]
 pub struct Permit([Arc<AtomicUsize>; 2]);
 
+impl Permit {
+    /// Counts one more connection, even beyond the limit.
+    pub(super) fn another(&self) -> Permit {
+        for open in &self.0 {
+            open.fetch_add(1, Ordering::Relaxed);
+        }
+        Permit(self.0.clone())
+    }
+}
+
 impl Drop for Permit {
     fn drop(&mut self) {
         for open in &self.0 {

@@ -17,7 +17,7 @@
 //! * [`connection`]: reads, writes and sends keep-alives, as one future; [`faults`] injects faults into it.
 //!   `traffic` measures those with other nodes.
 //! * [`link`]: keeps a connection to a peer node open. [`listener`]: accepts connections. [`serve`]: handles an
-//!   accepted connection until it ends.
+//!   accepted connection until it ends. `relay`: passes that of a client on to a node that it cannot reach.
 //! * [`router`]: finds the actor for each address. [`gate`]: checks packets that arrive on accepted connections.
 //!   `admission`: which requests a user may make. `translator`: serves clients that use another encoding.
 //! * `trust`: whether the nodes' data is sound. `health`: whether they work. `modes`: which stores take no writes.
@@ -75,6 +75,7 @@ mod outbound;
 #[cfg(feature = "server")]
 pub(crate) mod passwords;
 pub(crate) mod peer_urls;
+mod relay;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod router;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]

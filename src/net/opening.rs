@@ -23,7 +23,7 @@ use super::router::Router;
 use super::settings::NetSettings;
 use super::tls;
 use super::transport::{Arrival, Security, Stream, Transport};
-use super::{exchange, healing, latecomer};
+use super::{exchange, healing, latecomer, relay};
 pub use crate::compat::listener::accept;
 use crate::logic::access::Token;
 use crate::logic::features::HEALING;
@@ -266,7 +266,8 @@ async fn greet(
 }
 
 /// Performs the handshake with a dialler, for the node of `router`. `over_limit` is the connection limit if it is
-/// exceeded; clients are refused then. `log` limits how often each refusal is logged.
+/// exceeded; clients are refused then. `log` limits how often each refusal is logged. With a `transport`, clients can
+/// be relayed to other nodes.
 ///
 /// # Errors
 /// When the dialler was refused, or the handshake timed out.
@@ -276,6 +277,7 @@ pub(crate) async fn accept_arrival(
     router: &Router,
     settings: &NetSettings,
     log: &LogLimiter,
+    transport: Option<&dyn Transport>,
 ) -> Result<Connection, OpenError> {
     let Arrival { remote, opening } = arrival;
     let mut opened = None;
@@ -306,7 +308,7 @@ pub(crate) async fn accept_arrival(
         }
         let peer = handshake::check_hello(router.me(), &hello)?;
         let recovery = router.map().map_or(0, |map| map.recovery);
-        let welcome = Welcome { recovery, ..router.me().welcome(router.nodes()) };
+        let mut welcome = Welcome { recovery, ..router.me().welcome(router.nodes()) };
         // Clients must not be able to stop a node.
         if let Peer::Node { node: peer, .. } = peer {
             router.check_self(hello.peer_store).map_err(|reason| OpenError::MustStop { peer, reason })?;
@@ -343,9 +345,25 @@ pub(crate) async fn accept_arrival(
         {
             return Err(HandshakeError::TooManyConnections { limit }.into());
         }
+        let mut relayed_to = None;
+        if let Some((transport, node)) = transport.zip(relay::target_of(router, &hello)) {
+            let connecting =
+                relay::connect(router, transport, settings, node, login.as_ref(), authentication);
+            // Boxed, because every connection would otherwise keep the memory of this future.
+            let (connection, its_welcome) = match Box::pin(connecting).await {
+                Ok(connected) => connected,
+                Err(reason) => {
+                    goodbye(&mut stream.writer, reason.clone(), false).await;
+                    return Err(OpenError::Goodbye { reason, fatal: false });
+                }
+            };
+            relayed_to = Some(Box::new(connection));
+            welcome = its_welcome;
+        }
         send(stream, &Packet::Welcome(welcome)).await?;
         let stream = opened.take().expect("the hello was read from it");
         let mut connection = Connection::new(stream, peer, buffer, settings);
+        connection.relayed_to = relayed_to;
         connection.login = login;
         connection.authentication = authentication;
         connection.address = hello.address;

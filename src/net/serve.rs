@@ -14,7 +14,6 @@ use super::connection::Disconnect;
 use super::faults::LinkFaults;
 use super::gate::Gate;
 use super::handshake::Peer;
-use super::healing;
 use super::listener::NewConnection;
 use super::log_limiter::LogLimiter;
 use super::opening::{OpenError, accept_arrival};
@@ -22,7 +21,9 @@ use super::outbound::{Closing, Outbound, SendError};
 use super::router::{Announcement, Router};
 use super::settings::NetSettings;
 use super::translator::Translator;
+use super::transport::Transport;
 use super::watermarks::WatermarkCheck;
+use super::{healing, relay};
 pub use crate::compat::listener::serve;
 
 /// How long an announcement waits before the next attempt if the send queue is full.
@@ -33,7 +34,7 @@ const LAST_ANSWER_TIME: Duration = Duration::from_secs(10);
 
 /// Performs the handshake, passes incoming packets through a [`Gate`] and sends the responses, until the connection
 /// ends. Dropping the future closes the connection. If the other side is a client, `translator` gets its frames that
-/// are not packets.
+/// are not packets. With a `transport`, a client can be relayed to another node instead.
 ///
 /// # Errors
 /// If the handshake fails. The error is already logged.
@@ -43,11 +44,16 @@ pub(crate) async fn serve_connection(
     settings: &NetSettings,
     log: &LogLimiter,
     translator: Option<Box<dyn Translator>>,
+    transport: Option<&dyn Transport>,
 ) -> Result<Disconnect, OpenError> {
     let NewConnection { arrival, over_limit, permit } = accepted;
     // Subscribe before the welcome is sent, so that no later change is missed.
     let mut announcements = router.announcements();
-    let mut connection = accept_arrival(arrival, over_limit, &router, settings, log).await?;
+    let mut connection = accept_arrival(arrival, over_limit, &router, settings, log, transport).await?;
+    if let Some(node) = connection.relayed_to.take() {
+        let _second_socket = permit.another();
+        return Ok(Box::pin(relay::run(connection, *node, settings)).await);
+    }
     let peer = connection.peer();
     let remote = connection.remote().to_owned();
     let login = connection.login.take();

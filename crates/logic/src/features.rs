@@ -71,5 +71,8 @@ pub const LISTING_EFFORT: Level = HEALING;
 /// Lets snapshots keep the lineage of their log, and nodes compare lineages before they delete data.
 #[doc(hidden)]
 pub const LINEAGES: Level = 12;
+/// Lets nodes relay the connections of clients.
+#[doc(hidden)]
+pub const RELAYS: Level = LINEAGES;
 /// The highest level that this program supports.
 pub const NEWEST: Level = LINEAGES;

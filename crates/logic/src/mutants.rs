@@ -165,6 +165,7 @@ mutants! {
     ComparesNoHashes: "replicas ignore the hashes of each other";
     DeletesWithoutProof: "a replica takes the messages of another history";
     TakesTransferForSilence: "a follower campaigns while a long message of its leader is arriving";
+    RelaysWithNodeRights: "a relay connects with the rights of its node instead of those of the user";
     ForgetsWatermarks: "a node accepts a peer whose data directory went back in time";
     // The etcd port.
     LeavesQueueForOthers: "a lock call that was given up deletes its key, although a later call uses the key";

@@ -135,8 +135,15 @@ impl Server {
     async fn serve(self: Arc<Self>, accepted: NewConnection, log: Arc<LogLimiter>) {
         let translator = Box::new(FirstProtocol::new(self.router.me().shards));
         // The end of the connection was already logged.
-        if let Err(error) =
-            serve_connection(accepted, self.router.clone(), &self.net, &log, Some(translator)).await
+        if let Err(error) = serve_connection(
+            accepted,
+            self.router.clone(),
+            &self.net,
+            &log,
+            Some(translator),
+            Some(&*self.transport),
+        )
+        .await
             && let Some(failure) = reason_to_stop(&error)
         {
             // Only the first failure counts. Nothing receives later ones.

@@ -46,6 +46,13 @@ impl Cluster {
         }
     }
 
+    /// Lets the host of a client connect only to this node.
+    pub(in crate::sim) fn confine(&self, host: &str, node: NodeId) {
+        for other in self.nodes() {
+            self.shared.network.reject(host, &other.to_string(), other != node);
+        }
+    }
+
     /// Delays all traffic from one node to another.
     pub fn delay(&self, from: NodeId, to: NodeId, delay: RangeInclusive<Duration>) {
         self.shared.network.set_delay(&from.to_string(), &to.to_string(), delay);

@@ -87,9 +87,7 @@ async fn write(client: &Client, key: &'static str, value: &'static str, times: u
 /// Reads for a while with a client that reaches only this node. Returns the number of reads that were served.
 async fn read_at(cluster: &Cluster, node: NodeId) -> Result<u64, Broken> {
     let host = format!("reader-{node}");
-    for other in cluster.nodes() {
-        cluster.network().reject(&host, &other.to_string(), other != node);
-    }
+    cluster.confine(&host, node);
     let client = cluster.client_with_deadline(&host, SECOND / 5).await.with_consistency(Consistency::Replica);
     let end = Instant::now() + 6 * SECOND;
     let mut served = 0;

@@ -154,7 +154,12 @@ impl Caller {
         if let Some(client) = &self.native {
             return client.clone();
         }
-        let host = self.host();
+        let mut host = self.host();
+        if self.shared.chance(0.4) {
+            // It reaches only its node, which relays its calls.
+            host = format!("{host}-at-{}", self.node);
+            self.shared.cluster.confine(&host, self.node);
+        }
         let client = self.shared.cluster.start_client(&host, |options| {
             options.endpoints = vec![cluster::address(self.node)];
             options.token = self.token.clone();

@@ -54,7 +54,7 @@ impl Clerk {
         let Some(pending) = self.pending.get(&serial) else { return };
         let Some(shard) = self.shards.get_mut(&pending.shard) else { return };
         let State::Sent { at, .. } = pending.state else { return };
-        if !current || pending.action.destination() != Destination::Leader {
+        if !current || !self.endpoints.is_up(from) || pending.action.destination() != Destination::Leader {
             return;
         }
         shard.route.confirm_leader(from, self.now);
@@ -186,9 +186,9 @@ impl Clerk {
         match error {
             ServerError::NotLeader { leader } => {
                 pending.not_hosting = 0;
-                let name = self.endpoints.name(from);
-                pending.last_error =
-                    format!("{} has no reachable leader ({name} is not the leader)", pending.shard);
+                let why = leader.and_then(|node| self.endpoints.describe_unreachable(node));
+                let why = why.unwrap_or_else(|| format!("{} is not the leader", self.endpoints.name(from)));
+                pending.last_error = format!("{} has no reachable leader ({why})", pending.shard);
                 if let Destination::Node(node) = pending.action.destination() {
                     // A request to a certain node is not redirected.
                     let what = if matches!(pending.action, Action::Read { .. }) {

@@ -143,6 +143,11 @@ impl Clerk {
     fn try_flush(&mut self, id: ShardId, out: &mut Output) -> bool {
         self.stamp_waiting(id);
         self.give_turns(id, out);
+        if let Some(node) =
+            self.shards.get(&id).filter(|it| !it.ready.is_empty()).and_then(|it| it.route.hinted())
+        {
+            self.seek(node);
+        }
         let Some(shard) = self.shards.get_mut(&id) else { return true };
         if shard.ready.is_empty() {
             return true;
@@ -240,6 +245,7 @@ impl Clerk {
                     let error = ClerkError::Invalid(format!("the cluster has no node {node}"));
                     return self.finish(serial, Err(error), out);
                 }
+                self.seek(node);
                 self.endpoints.of_node(node)
             }
             Destination::Replica(_) if self.endpoints.up().next().is_none() => return,

@@ -4,9 +4,12 @@
 //! names are shared, stale and used again. So the clerk keeps one connection to each node, wherever the node has
 //! answered, and dials all addresses at which a missing node may be.
 
+pub(super) mod relays;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use self::relays::Round;
 use super::backoff;
 use crate::logic::features::Level;
 use crate::logic::ids::NodeId;
@@ -32,7 +35,11 @@ pub struct EndpointId(pub u32);
 
 #[derive(Debug, Default)]
 struct Endpoint {
+    /// Empty for a relayed connection.
     address: String,
+    is_relayed: bool,
+    /// The start of the last attempt to connect.
+    dialled_at: Duration,
     /// Whether it was configured by the user; such an address is never dropped.
     configured: bool,
     /// The node that the cluster lists with this address.
@@ -77,9 +84,13 @@ impl Endpoint {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Link {
-    Down { dial_at: Duration },
+    Down {
+        dial_at: Duration,
+    },
     Dialling,
     Up,
+    /// A relayed connection that only waits for its last responses.
+    Retired,
 }
 
 impl Default for Link {
@@ -98,12 +109,19 @@ pub(super) struct Endpoints {
     max_in_flight: usize,
     /// When and why a node rejected the credentials of this client, for the first time since any node accepted them.
     rejected: Option<(Duration, String)>,
+    rounds: BTreeMap<NodeId, Round>,
 }
 
 impl Endpoints {
     /// Creates a table of the configured addresses, to which the clerk connects immediately.
     pub(super) fn new(addresses: &[String], max_in_flight: usize) -> Self {
-        let mut endpoints = Endpoints { table: BTreeMap::new(), next_id: 0, max_in_flight, rejected: None };
+        let mut endpoints = Endpoints {
+            table: BTreeMap::new(),
+            next_id: 0,
+            max_in_flight,
+            rejected: None,
+            rounds: BTreeMap::new(),
+        };
         for address in addresses {
             endpoints.insert(Endpoint { address: address.clone(), configured: true, ..Endpoint::default() });
         }
@@ -201,7 +219,7 @@ impl Endpoints {
 
     /// Returns all addresses, in the order of the table.
     pub(super) fn addresses(&self) -> impl Iterator<Item = &str> {
-        self.table.values().map(|e| &*e.address)
+        self.table.values().filter(|e| !e.is_relayed).map(|e| &*e.address)
     }
 
     /// Returns the connected endpoint of this node.
@@ -245,6 +263,10 @@ impl Endpoints {
         endpoint.silent_since = None;
         endpoint.failure = None;
         self.rejected = None;
+        if duplicate.is_some() && endpoint.is_relayed {
+            self.table.remove(&id);
+            return vec![id];
+        }
         if duplicate.is_some() {
             endpoint.pause_as_duplicate(welcome.node, now);
             self.drop_twins(id);
@@ -261,8 +283,9 @@ impl Endpoints {
             .retain(|other, e| *other == id || e.address != address || !matches!(e.link, Link::Down { .. }));
     }
 
+    /// Returns the nodes that are connected without a relay.
     fn connected(&self) -> BTreeSet<NodeId> {
-        self.up().filter_map(|id| self.node(id)).collect()
+        self.up().filter(|id| !self.table[id].is_relayed).filter_map(|id| self.node(id)).collect()
     }
 
     /// Updates the table from a list of all nodes. Returns the endpoints that were dropped.
@@ -276,8 +299,9 @@ impl Endpoints {
             let is_needed = |node: &NodeId| e.node == Some(*node) && !connected.contains(node);
             nodes.iter().any(|(node, address)| e.address == *address || is_needed(node))
         };
-        let is_obsolete =
-            |_: &EndpointId, e: &mut Endpoint| !e.configured && e.link != Link::Up && !listed(e);
+        let is_obsolete = |_: &EndpointId, e: &mut Endpoint| {
+            !e.configured && !e.is_relayed && e.link != Link::Up && !listed(e)
+        };
         let dropped = self.table.extract_if(.., is_obsolete).map(|(id, _)| id).collect();
         for (node, address) in nodes {
             // Every seed leads to the only node. Behind a tunnel, its own address may be that of another cluster.
@@ -289,7 +313,7 @@ impl Endpoints {
                 self.insert(Endpoint { address: address.clone(), ..Endpoint::default() });
             }
         }
-        for endpoint in self.table.values_mut() {
+        for endpoint in self.table.values_mut().filter(|e| !e.is_relayed) {
             endpoint.owner =
                 nodes.iter().find(|(_, address)| *address == endpoint.address).map(|(node, _)| *node);
             endpoint.node = endpoint.node.or(endpoint.owner);
@@ -323,6 +347,10 @@ impl Endpoints {
         rng: &mut fastrand::Rng,
     ) {
         let Some(endpoint) = self.table.get_mut(&id) else { return };
+        if endpoint.is_relayed {
+            self.table.remove(&id);
+            return;
+        }
         endpoint.was_up = endpoint.link == Link::Up;
         endpoint.link = Link::Down { dial_at: now + backoff::pause(endpoint.failures, rng) };
         endpoint.failures = endpoint.failures.saturating_add(1);
@@ -360,6 +388,7 @@ impl Endpoints {
         for (id, _) in Vec::from_iter(self.planned_dials().filter(|(_, at)| *at <= now)) {
             let endpoint = self.table.get_mut(&id).expect("it is in the table");
             endpoint.link = Link::Dialling;
+            endpoint.dialled_at = now;
             dial.push((id, endpoint.address.clone()));
         }
     }

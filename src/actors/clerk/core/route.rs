@@ -106,6 +106,13 @@ impl Route {
         self.confirm_leader(successor, now);
     }
 
+    /// Records that a node is reached over another connection from now on.
+    pub(super) fn change_connection(&mut self, old: EndpointId, new: EndpointId) {
+        if self.leader == Some(old) {
+            self.leader = Some(new);
+        }
+    }
+
     /// Records that `from` is not the leader, and its hint. `serial`: the request that it answered.
     pub(super) fn not_leader(
         &mut self,

@@ -136,6 +136,7 @@ impl Clerk {
                 {
                     ask(id, named, out);
                 }
+                self.seek(node);
             }
             Err(_) => {}
             Ok(_) => {

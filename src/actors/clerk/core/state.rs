@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::ClerkError;
 use super::call::{Call, CallId, Destination, Stamping};
+use super::endpoints::relays::{RelayedDial, Search};
 use super::endpoints::{EndpointId, Endpoints};
 use super::pending::{Owner, Pending, State, parse_request_id};
 use super::route::Route;
@@ -181,6 +182,8 @@ pub struct Clerk {
     pub(super) queued: usize,
     /// No timeout is due before this time. It may be too early, but never too late.
     pub(super) wake: Option<Duration>,
+    /// The connections to open through other nodes; `None` if the user of the clerk does not open any.
+    relayed_dials: Option<Vec<RelayedDial>>,
 }
 
 impl Clerk {
@@ -198,7 +201,24 @@ impl Clerk {
             reads: 0,
             queued: 0,
             wake: Some(Duration::ZERO),
+            relayed_dials: None,
             options,
+        }
+    }
+
+    /// Returns the connections to open through other nodes, which are reported like those of [`Output::dial`]. The
+    /// clerk plans none before the first call of this function.
+    pub(crate) fn take_relayed_dials(&mut self) -> Vec<RelayedDial> {
+        self.relayed_dials.replace(Vec::new()).unwrap_or_default()
+    }
+
+    /// Tries to reach a node through another one, unless it is connected.
+    pub(super) fn seek(&mut self, node: NodeId) {
+        let Some(dials) = &mut self.relayed_dials else { return };
+        match self.endpoints.search(node, self.now, &mut self.rng) {
+            Search::Dial(dial) => dials.push(dial),
+            Search::PausedUntil(at) => self.wake_by(at),
+            Search::InProgress | Search::Needless => {}
         }
     }
 
@@ -338,6 +358,11 @@ impl Clerk {
             for serial in self.serials(|pending| pending.last_ack.is_some()) {
                 self.pending.entry(serial).and_modify(|pending| pending.wants_receipt = false);
                 self.finish(serial, Err(ClerkError::Maybe), out);
+            }
+        }
+        if let Some(relayed) = self.endpoints.retire_relay(welcome.node, endpoint) {
+            for shard in self.shards.values_mut() {
+                shard.route.change_connection(relayed, endpoint);
             }
         }
         let closed = self.endpoints.link_up(endpoint, welcome, self.now);
@@ -488,15 +513,17 @@ impl Clerk {
             (State::Sent { to, .. }, _) if !pending.was_busy => {
                 format!("{} has not answered yet", self.endpoints.name(to))
             }
-            (_, Destination::Node(node)) if self.endpoints.of_node(node).is_none() => {
-                format!("{node} cannot be reached")
-            }
+            (_, Destination::Node(node)) if self.endpoints.of_node(node).is_none() => self
+                .endpoints
+                .describe_unreachable(node)
+                .unwrap_or_else(|| format!("{node} cannot be reached")),
             _ if pending.last_error.is_empty() => format!("no leader of {} was found", pending.shard),
             _ => pending.last_error.clone(),
         }
     }
 
     pub(super) fn dial(&mut self, out: &mut Output) {
+        out.close.extend(self.endpoints.drop_retired());
         self.endpoints.dials(self.now, &mut out.dial);
         if let Some(at) = self.endpoints.next_dial() {
             self.wake_by(at);
