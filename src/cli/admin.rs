@@ -10,7 +10,7 @@ use super::output;
 use super::text::{Keep, age_text, aligned, counted, printable, size_text};
 use crate::client::Client;
 use crate::logic::clerk_error::ClerkError;
-use crate::logic::cluster::ClusterMap;
+use crate::logic::cluster::{CatalogChange, ClusterMap};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};
 use crate::net::absence::Absence;
@@ -55,7 +55,7 @@ pub(super) struct TreeArgs {
     pub(super) cluster: ClusterArgs,
 }
 
-/// Transfer the leadership of a shard.
+/// Transfer the leadership of a shard, or keep a node from leading.
 #[derive(Debug, clap::Args)]
 pub(super) struct LeaderArgs {
     #[command(subcommand)]
@@ -76,6 +76,25 @@ enum LeaderAction {
         /// New leader [default: the most up-to-date node]
         #[arg(long, value_name = "ID", value_parser = parse_node)]
         to: Option<NodeId>,
+    },
+    /// Keep a node from leading, until `quorate leader allow`.
+    ///
+    /// The node hands over all its shards within a few seconds, and keeps its votes. It still leads a shard if no other
+    /// node can.
+    #[command(after_help = "Examples:
+  quorate leader avoid 3")]
+    Avoid {
+        /// ID of the node
+        #[arg(value_parser = parse_node)]
+        node: NodeId,
+    },
+    /// Let an avoided node lead again.
+    #[command(after_help = "Examples:
+  quorate leader allow 3")]
+    Allow {
+        /// ID of the node
+        #[arg(value_parser = parse_node)]
+        node: NodeId,
     },
 }
 
@@ -325,7 +344,32 @@ fn actor_text(actor: &ActorStatus) -> String {
 
 impl LeaderArgs {
     pub(super) fn run(self) -> Result<u8, Failure> {
-        let LeaderAction::Transfer { to } = self.action;
+        match self.action {
+            LeaderAction::Transfer { to } => self.transfer(to),
+            LeaderAction::Avoid { node } => self.avoid(node, true),
+            LeaderAction::Allow { node } => self.avoid(node, false),
+        }
+    }
+
+    fn avoid(&self, node: NodeId, is_avoided: bool) -> Result<u8, Failure> {
+        if self.cluster.shard.is_some() {
+            return Err(Failure::usage("a node is avoided or allowed for all its shards; leave out --shard"));
+        }
+        let change = CatalogChange::AvoidLeader { node, is_avoided };
+        self.cluster.run(async |client| Ok(client.change_catalog(fastrand::u64(1..), change).await?))?;
+        let effect = if is_avoided {
+            "hands over its shards, and leads only if no other node can"
+        } else {
+            "may lead"
+        };
+        output::print(
+            self.cluster.json,
+            format!("{node} {effect}"),
+            &json!({"node": node, "avoided": is_avoided}),
+        )
+    }
+
+    fn transfer(&self, to: Option<NodeId>) -> Result<u8, Failure> {
         self.cluster.run(async |client| {
             client.transfer_leader(to).await?;
             match to {

@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 use super::wire::Packet;
 use crate::logic::cluster::{Catalog, ClusterMap, HealError, HealRequest};
 use crate::logic::comparison::Digest;
+use crate::logic::fitness::Report;
 use crate::logic::ids::{Index, NodeId, ShardId};
 use crate::logic::raft::lineage::LogSummary;
 use crate::logic::watermark::Watermark;
@@ -48,6 +49,15 @@ pub enum IntegrityMessage {
         /// `None` if the node has no replica.
         summary: Option<Box<LogSummary>>,
     },
+    /// From the dialler, once a second from feature level 12 on: measures the round trip.
+    Probe {
+        /// The time by a clock of the sender.
+        sent_us: u64,
+        /// What the sender has measured.
+        report: Report,
+    },
+    /// From the acceptor: the `sent_us` of a probe.
+    Echo(u64),
 }
 
 impl From<IntegrityMessage> for Packet {

@@ -18,6 +18,7 @@ use super::router::Router;
 use super::settings::NetSettings;
 use super::transport::Transport;
 use crate::logic::ids::NodeId;
+use crate::messages::integrity::IntegrityMessage;
 use crate::messages::wire::{Hello, Packet};
 use crate::net::backoff;
 
@@ -269,7 +270,10 @@ impl Link {
         let deliver = |packet| match packet {
             Packet::Response(response) => self.router.deliver_response(response).map(Packet::Response),
             Packet::Integrity(message) => {
-                self.router.trust.receive_standing(self.to, &message);
+                match *message {
+                    IntegrityMessage::Echo(sent_us) => self.router.probes.receive_echo(self.to, sent_us),
+                    message => self.router.trust.receive_standing(self.to, &message),
+                }
                 None
             }
             other => Some(other),

@@ -15,7 +15,7 @@
 //!   wraps either. `unix`: the sockets for local clients of etcd. `peer_urls`: dials a member as its URLs say.
 //! * `outbound`: [`Outbound`], the bounded send queue of a connection; `writer` drains it in batches.
 //! * [`connection`]: reads, writes and sends keep-alives, as one future; [`faults`] injects faults into it.
-//!   `traffic` measures those with other nodes.
+//!   `traffic` measures those with other nodes, and `probes` their round trips.
 //! * [`link`]: keeps a connection to a peer node open. [`listener`]: accepts connections. [`serve`]: handles an
 //!   accepted connection until it ends. `relay`: passes that of a client on to a node that it cannot reach.
 //! * [`router`]: finds the actor for each address. [`gate`]: checks packets that arrive on accepted connections.
@@ -75,6 +75,7 @@ mod outbound;
 #[cfg(feature = "server")]
 pub(crate) mod passwords;
 pub(crate) mod peer_urls;
+mod probes;
 mod relay;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod router;

@@ -25,6 +25,7 @@ use self::rights::RightsState;
 use super::budget::Memory;
 use super::handshake::Identity;
 use super::outbound::Outbound;
+use super::probes::Probes;
 use super::trust::Trust;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::integrity::Integrity;
@@ -51,6 +52,7 @@ pub struct Router {
     undelivered: AtomicU64,
     // Released signatures give connections and replicas only the router, so it carries these parts of the node.
     pub(crate) trust: Trust,
+    pub(crate) probes: Probes,
     #[cfg(feature = "server")]
     pub(crate) health: super::health::Evidence,
     #[cfg(feature = "server")]
@@ -90,6 +92,7 @@ impl Router {
     ) -> Arc<Self> {
         let peers = nodes.into_iter().map(|(node, address)| (node, PeerEntry::at(address))).collect();
         Arc::new(Router {
+            probes: Probes::new(me.node),
             me,
             peers: RwLock::new(peers),
             cluster: ClusterState::default(),

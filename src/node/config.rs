@@ -60,6 +60,7 @@ pub struct Config {
     pub member: MemberConfig,
     pub listen: ListenConfig,
     pub raft: RaftConfig,
+    pub leaders: LeadersConfig,
     pub security: SecurityConfig,
     pub http: HttpConfig,
     #[serde(skip)]
@@ -275,6 +276,13 @@ pub struct StorageConfig {
 #[non_exhaustive]
 pub struct VolumeConfig {
     pub mount_point: String,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct LeadersConfig {
+    pub hand_over_when_slow: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]

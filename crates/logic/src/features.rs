@@ -74,5 +74,8 @@ pub const LINEAGES: Level = 12;
 /// Lets nodes relay the connections of clients.
 #[doc(hidden)]
 pub const RELAYS: Level = LINEAGES;
+/// Lets nodes measure their round trips, and lets an operator keep a node from leading.
+#[doc(hidden)]
+pub const FITNESS: Level = LINEAGES;
 /// The highest level that this program supports.
 pub const NEWEST: Level = LINEAGES;

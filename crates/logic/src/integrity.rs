@@ -32,6 +32,12 @@ pub struct Integrity {
     pub missing_replicas: u64,
     /// The nodes that had those replicas.
     pub lost_nodes: BTreeSet<NodeId>,
+    /// Whether an operator keeps this node from leading.
+    pub is_avoided: bool,
+    /// Why this node is too slow to lead, while it is.
+    pub slowness: Option<String>,
+    /// The number of times that this node has begun to hand over a shard because it was slow.
+    pub slow_hand_overs: u64,
     /// The certificates of the ports with TLS, by `node` and `etcd`.
     pub certificates: BTreeMap<String, CertificateStatus>,
 }

@@ -22,6 +22,7 @@
 //! * `health`: whether nodes can serve, and shards can commit.
 //! * `integrity`: the alarms of a node, damage to its files, and its healing.
 //! * `divergence`: whether data may be deleted, and which of two histories of a shard gives way.
+//! * `fitness`: whether a leader is so slow that another voter should lead.
 //! * [`verify`]: the linearizability checker.
 //!
 //! Invariants:
@@ -62,6 +63,8 @@ pub mod comparison;
 #[doc(hidden)]
 pub mod divergence;
 pub mod features;
+#[doc(hidden)]
+pub mod fitness;
 pub mod founding;
 #[doc(hidden)]
 pub mod health;

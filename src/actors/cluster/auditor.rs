@@ -1,5 +1,5 @@
 //! The auditor of a node: starts comparisons of the replicas and acts on their results, sends the watermarks of the
-//! node, reports diverged logs, and notices the end of a heal.
+//! node and its probes, reports diverged logs, and notices the end of a heal.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::logic::cluster::Distrust;
 use crate::logic::comparison::{Comparison, Finding};
-use crate::logic::features::HEALING;
+use crate::logic::features::{FITNESS, HEALING};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::integrity::Alarm;
 use crate::messages::client::{Answer, RequestBody, Response};
@@ -24,6 +24,8 @@ use crate::net::router::Router;
 const LOG: &str = "quorate::actors::auditor";
 
 const TICK: Duration = Duration::from_secs(1);
+/// A throttled container runs at the start of every 100 ms. Probes must meet it at all points of that period.
+const PROBE_INTERVAL: Duration = Duration::from_millis(938);
 /// How often a healing node checks whether its replicas vote.
 const HEALING_POLL: Duration = Duration::from_millis(100);
 
@@ -51,6 +53,18 @@ pub(crate) struct Auditor {
 impl Auditor {
     pub(crate) fn new(spec: AuditorSpec) -> Self {
         Auditor { spec, comparisons: BTreeMap::new(), until_comparison: Duration::ZERO }
+    }
+
+    fn probe(&mut self, _: &mut Context<Self>) {
+        let router = &self.spec.router;
+        if router.level() >= FITNESS {
+            let probe = router.probes.next_probe();
+            for node in router.connected() {
+                router.send_integrity(node, probe.clone());
+            }
+            let slowness = router.probes.describe_slowness();
+            router.update_integrity(|integrity| integrity.slowness = slowness);
+        }
     }
 
     fn tick(&mut self, ctx: &mut Context<Self>) {
@@ -140,6 +154,7 @@ impl Actor for Auditor {
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.spawn(self.spec.clone().follow_healing().into_actor(self));
         ctx.run_interval(TICK, Auditor::tick);
+        ctx.run_interval(PROBE_INTERVAL, Auditor::probe);
     }
 }
 

@@ -122,7 +122,9 @@ impl Change {
             self,
             Change::Catalog(
                 _,
-                CatalogChange::Member(MemberChange::Update { .. }) | CatalogChange::ClearAlarms
+                CatalogChange::Member(MemberChange::Update { .. })
+                    | CatalogChange::ClearAlarms
+                    | CatalogChange::AvoidLeader { .. }
             )
         )
     }

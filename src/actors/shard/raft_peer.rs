@@ -6,9 +6,11 @@
 //! * `observing`: the status.
 //! * `timing`: timers.
 //! * `comparing`: the start of a comparison of the replicas.
+//! * `fitness`: the hand-over of a slow or avoided leader.
 //! * `rollbacks`: the guards against restored disks.
 
 mod comparing;
+mod fitness;
 mod limits;
 mod membership;
 mod observing;
@@ -31,6 +33,7 @@ use super::snapshots::SnapshotIo;
 use crate::logic::capacity::{Allowance, StoreLimit, Stored};
 use crate::logic::cluster::Distrust;
 use crate::logic::comparison::DISPUTE;
+use crate::logic::fitness::Fitness;
 use crate::logic::ids::{Index, LogPosition, NodeId};
 use crate::logic::raft::entry::{Entry, SnapshotMark};
 use crate::logic::raft::message::Message as RaftMessage;
@@ -133,6 +136,10 @@ pub struct RaftPeer {
     published: [u64; 3],
     /// Whether this replica has given way to another history of its shard.
     has_withdrawn: bool,
+    hands_over_when_slow: bool,
+    fitness: Fitness,
+    /// When this leader may next try to hand over because its node is avoided.
+    leave_at: Duration,
     /// The connections with the other members, and how much of their backlog the core knows.
     backlogs: BTreeMap<NodeId, (Arc<Traffic>, Duration)>,
 }
@@ -192,6 +199,9 @@ impl RaftPeer {
             led_at,
             published: Default::default(),
             has_withdrawn: false,
+            hands_over_when_slow: false,
+            fitness: Fitness::default(),
+            leave_at: Duration::ZERO,
             backlogs: BTreeMap::new(),
         };
         peer.publish_log();
@@ -327,6 +337,7 @@ impl RaftPeer {
             self.unsent_leadership = Some(leadership);
             self.delay_rebalancing();
             self.watch_backlogs();
+            self.fitness.note_new_role();
         }
         if let Some(loss) = loss {
             self.stop_after_loss(loss);

@@ -53,6 +53,11 @@ fn add_integrity(page: &mut Page, integrity: &Integrity) {
         "Replicas that were lost in a recovery, and are not replaced yet.",
     )
     .one(integrity.missing_replicas);
+    page.gauge("quorate_leader_avoided", "1 while this node is kept from leading for this reason.");
+    page.sample("reason=\"operator\"", integrity.is_avoided.into());
+    page.sample("reason=\"slow\"", integrity.slowness.is_some().into());
+    page.counter("quorate_slow_hand_overs_total", "Hand-overs that this node has begun because it was slow.")
+        .one(integrity.slow_hand_overs);
     page.gauge("quorate_damaged", "1 while files have damage that is not repaired.")
         .one(integrity.damage.is_some());
     page.counter("quorate_damage_found_total", "Times that damage was found.").one(integrity.damage_found);

@@ -318,7 +318,7 @@ impl Factory {
             // makes this harmless if there is another leader, and the core respects the leases of others.
             peer.campaign();
         }
-        Ok(peer)
+        Ok(peer.handing_over_when_slow(shared.config.leaders.hand_over_when_slow))
     }
 }
 

@@ -218,7 +218,19 @@ impl Survey {
             .map(|(node, _)| format!("{node} has repaired damaged files since its start; check its disk"));
         let expiring = self.integrity.iter().flat_map(|(node, it)| certificates::notes(*node, it, now_s()));
         let spare = self.map.as_ref().and_then(|map| next_step::with_spare(&self.asked, map));
-        notes(&self.asked, self.map.as_ref()).into_iter().chain(mended).chain(expiring).chain(spare).collect()
+        let mut notes = notes(&self.asked, self.map.as_ref());
+        notes.extend(mended.chain(expiring).chain(spare));
+        for (node, integrity) in &self.integrity {
+            if let Some(why) = &integrity.slowness {
+                notes.push(format!("{node} is too slow to lead: {why}; check its CPU and its network"));
+            }
+            if integrity.is_avoided {
+                notes.push(format!(
+                    "{node} leads only if no other node can; `quorate leader allow {node}` ends that"
+                ));
+            }
+        }
+        notes
     }
 
     /// Adds the health and the integrity of a node to an object. Unknown values are null.

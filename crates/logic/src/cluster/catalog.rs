@@ -12,7 +12,7 @@ use super::healing::{HealError, HealRequest, Heals};
 use super::profiles::{MemberChange, MemberError, Profile};
 use super::{ClusterChange, ClusterMap, Replaced, Vacancies};
 use crate::access::{AccountChange, AccountError, Accounts, ROOT};
-use crate::features::{CATALOG, HEALING, RIGHTS};
+use crate::features::{CATALOG, FITNESS, HEALING, RIGHTS};
 use crate::ids::{LogPosition, NodeId, ShardId};
 use crate::is_default;
 
@@ -56,6 +56,9 @@ pub struct Catalog {
     /// The replicas that were lost in a recovery, and are not replaced yet.
     #[serde(skip_serializing_if = "is_default")]
     pub vacancies: Vacancies,
+    /// The nodes that lead a shard only while no other voter can.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub avoided: BTreeSet<NodeId>,
 }
 
 impl Catalog {
@@ -85,6 +88,13 @@ pub enum CatalogChange {
     },
     /// Clears the alarms of all nodes.
     ClearAlarms,
+    /// Keeps a node from leading, or allows it again.
+    AvoidLeader {
+        /// The node.
+        node: NodeId,
+        /// Whether it should lead only while no other voter can.
+        is_avoided: bool,
+    },
 }
 
 /// Why a [`CatalogChange`] is not possible.
@@ -160,7 +170,11 @@ impl Configuration {
         down: &BTreeSet<NodeId>,
     ) -> Result<Self, CatalogError> {
         let mut next = self.clone();
-        let level = if *change == CatalogChange::ClearAlarms { HEALING } else { CATALOG };
+        let level = match change {
+            CatalogChange::ClearAlarms => HEALING,
+            CatalogChange::AvoidLeader { .. } => FITNESS,
+            _ => CATALOG,
+        };
         match change {
             _ if self.catalog.requests.contains(&request) => {}
             CatalogChange::Barrier => {}
@@ -173,6 +187,14 @@ impl Configuration {
             CatalogChange::ClearAlarms => {
                 next.catalog.diverged.clear();
                 next.catalog.alarms_cleared += 1;
+            }
+            CatalogChange::AvoidLeader { node, is_avoided } => {
+                self.map.member(*node)?;
+                if *is_avoided {
+                    next.catalog.avoided.insert(*node);
+                } else {
+                    next.catalog.avoided.remove(node);
+                }
             }
             CatalogChange::Account(change) => {
                 next.catalog.accounts.prepare(&self.map);
@@ -201,6 +223,7 @@ impl Configuration {
     /// Completes a changed configuration, which still has the numbers of this one.
     fn succeed_with(&self, mut next: Configuration) -> Configuration {
         next.replaced.retain(|node| next.map.is_unassigned(*node));
+        next.catalog.avoided.retain(|node| next.map.is_member(*node));
         next.reconcile_profiles(&self.catalog);
         next.reconcile_vacancies(&self.map);
         if next != *self {

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use super::ClerkError;
-use crate::logic::features::{CATALOG, FIRST, HEALING, HISTORY, Level, TRANSACTIONS};
+use crate::logic::cluster::CatalogChange;
+use crate::logic::features::{CATALOG, FIRST, FITNESS, HEALING, HISTORY, Level, TRANSACTIONS};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::limits::check_depth;
@@ -114,6 +115,7 @@ impl Action {
             Action::Read { op, .. } => op.level(),
             Action::Admin { request, .. } => match request {
                 AdminRequest::Latencies | AdminRequest::BackupLeases { .. } => HISTORY,
+                AdminRequest::ChangeCatalog { change: CatalogChange::AvoidLeader { .. }, .. } => FITNESS,
                 AdminRequest::ChangeCatalog { .. } | AdminRequest::Roster { .. } => CATALOG,
                 AdminRequest::HoldCopies { .. } => TRANSACTIONS,
                 AdminRequest::Replicas { .. } | AdminRequest::Integrity | AdminRequest::Usage => HEALING,

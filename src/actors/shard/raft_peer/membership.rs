@@ -76,14 +76,14 @@ impl RaftPeer {
     /// most shards.
     fn rebalance_to(&mut self, preferred: NodeId) {
         let now = self.replica.clock.now();
-        if now >= self.rebalance_at && self.can_lead(preferred) {
+        if now >= self.rebalance_at && self.can_lead(preferred) && self.is_fit(preferred) {
             // Do not retry soon if the transfer fails, because every attempt briefly blocks writes.
             self.rebalance_at = now + REBALANCE_INTERVAL;
             self.transfer_to(preferred);
         }
     }
 
-    fn transfer_to(&mut self, node: NodeId) {
+    pub(super) fn transfer_to(&mut self, node: NodeId) {
         // Send a tick first, so that the deadline of the transfer counts from now.
         self.tick();
         self.core.step(Input::TransferLeader { id: INTERNAL_REQUEST, to: Some(node) });

@@ -29,6 +29,7 @@ impl RaftPeer {
     fn do_housekeeping(&mut self, ctx: &mut Context<Self>) {
         self.report_limits();
         self.leave_full_disk();
+        self.check_fitness();
         self.check_membership();
         self.publish_log();
         self.watch_backlogs();
