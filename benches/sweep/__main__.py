@@ -2,6 +2,9 @@
 
 All clients use a follower. The systems take turns, each with a new cluster. benches/peers/src/sweep.rs has the calls.
 Needs cargo and openssl, and takes about ten minutes.
+
+With --faults, it measures puts while the leader has a faulty disk, CPU or network; faults.py has the method. That needs
+root on Linux, cc, ip, nft and setpriv, but no cargo. A round takes about ten minutes.
 """
 
 import argparse
@@ -20,6 +23,7 @@ from statistics import median
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/common"))
 
+import faults
 from launcher import temporary_launcher
 from members import PACKAGE, PEERS, USER, Members, Setup
 
@@ -71,13 +75,23 @@ def main() -> None:
     parser.add_argument("quorate", type=Path, help="the quorate program")
     parser.add_argument("etcd", type=Path, help="the etcd program")
     parser.add_argument("--setups", nargs="+", choices=SETUPS, default=list(SETUPS))
-    parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--rounds", type=int, help="default: 3, or 1 with --faults")
     parser.add_argument("--ms", type=int, default=1000, help="the duration of each measurement")
     parser.add_argument("--only", default="", metavar="TEXT", help="only the calls whose names contain this")
     parser.add_argument("--json", action="store_true", help="print the figure of every round")
+    group = parser.add_argument_group("faults at the leader")
+    group.add_argument("--faults", nargs="*", choices=faults.FAULTS, help="measure these faults, or all of them")
+    group.add_argument("--settle", type=float, default=30, help="the seconds of a slowdown that its median leaves out")
+    group.add_argument("--seconds", type=float, default=15, help="the duration over which the median is taken")
     args = parser.parse_args()
-    subprocess.run(["cargo", "build", "--release", "--locked", "--target-dir=target"], cwd=PACKAGE, check=True)
     programs = [("quorate-etcd", [str(args.quorate.resolve()), "etcd"]), ("etcd", [str(args.etcd.resolve())])]
+    if args.faults is not None:
+        if args.json or args.only:
+            parser.error("--json and --only do not apply to --faults")
+        faults.compare(programs, args.faults or list(faults.FAULTS), args.rounds or 1, args.settle, args.seconds)
+        return
+    args.rounds = args.rounds or 3
+    subprocess.run(["cargo", "build", "--release", "--locked", "--target-dir=target"], cwd=PACKAGE, check=True)
     options = [f"--ms={args.ms}", f"--only={args.only}"]
     figures: dict[str, dict[str, list[float]]] = defaultdict(lambda: defaultdict(list))
     for number in range(args.rounds):
