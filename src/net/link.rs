@@ -67,6 +67,10 @@ const REMOVED_PEER_PAUSE: Duration = Duration::from_secs(30);
 const QUICK_RETRIES: u32 = 3;
 const QUICK_RETRY_PAUSE: Duration = Duration::from_millis(1);
 
+/// After this many attempts in a row that a peer has prompted, a link pauses before the next. With wrong names, each
+/// attempt reaches a third node and prompts another one there, without end.
+const PROMPT_RETRIES: u32 = 4;
+
 /// The number of refusals after the end of a connection that raise an alarm. One is not enough: the last messages of
 /// the peer come over another connection, and may arrive after it.
 const ALARMS: u32 = 8;
@@ -133,6 +137,7 @@ impl Link {
         let mut backoff = Backoff::new(self.settings.retry_first, self.settings.retry_cap, self.seed);
         let mut attempts_left = REMOVED_PEER_ATTEMPTS;
         let mut quick_retries = 0;
+        let mut prompted = 0;
         let mut grace_ends = started;
         while !self.outbound.is_closed() {
             let mut is_quick = false;
@@ -178,6 +183,7 @@ impl Link {
                     // A connection that breaks quickly counts as a failed attempt.
                     if since.elapsed() >= self.settings.retry_cap {
                         backoff.reset();
+                        prompted = 0;
                     }
                 }
                 Err(reason) => {
@@ -211,8 +217,14 @@ impl Link {
             };
             tokio::select! {
                 biased;
-                () = self.outbound.dial_requested() => attempts_left = REMOVED_PEER_ATTEMPTS,
-                () = pause => {}
+                () = self.outbound.dial_requested() => {
+                    attempts_left = REMOVED_PEER_ATTEMPTS;
+                    prompted = (prompted + 1).min(PROMPT_RETRIES + 1);
+                }
+                () = pause => prompted = 0,
+            }
+            if prompted > PROMPT_RETRIES {
+                sleep(self.settings.retry_first).await;
             }
         }
     }
