@@ -67,6 +67,7 @@ const OPERATIONS: Suite =
 const LIMITS: Suite = suite("simulated limits", "store", "simulation::writes_are_acknowledged");
 const DAMAGE: Suite = suite("simulated damage", "store", "simulation::damaged_nodes").times(3);
 const ROLLBACKS: Suite = suite("simulated rollbacks", "store", "simulation::rollbacks_across").times(3);
+const SLOWNESS: Suite = suite("simulated slowness", "store", "simulation::slow_nodes_keep");
 const MACHINES: Suite = suite("simulated machines", "store", "simulation::copies_of").times(7);
 const UPKEEP: Suite = suite("short-lived copies", "store", "rsm::upkeep::copies_that_end");
 const REMOTE: Suite = suite("simulated remote actors", "store", "simulation::remote_actors").times(10);
@@ -185,6 +186,8 @@ fn suites(mutant: Mutant) -> &'static [Suite] {
         ServesBeforeReplay | LendsNodeRights | IgnoresRightsNumber | OpensBeforeLogins => &[RIGHTS],
         ReadyWithoutCopy | FoundsBesideCluster => &[OPERATIONS],
         HealingReplicaVotes | ComparesNoHashes | ForgetsWatermarks => &[DAMAGE],
+        TakesTransferForSilence => &[SLOWNESS],
+        RelaysWithNodeRights => &[RIGHTS],
         DeletesWithoutProof => &[ROLLBACKS],
         LeavesQueueForOthers => &[ETCD],
         KeepsUnreadPages => &[LIMITS],

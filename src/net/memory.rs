@@ -24,6 +24,9 @@ use super::wait::wait_until;
 /// The buffer size of each direction of a connection, in bytes.
 const CAPACITY: usize = 256 << 10;
 
+/// With a limited bandwidth, data arrives in pieces of this size, like the records of TLS.
+const PIECE: usize = 16 << 10;
+
 /// An in-memory network. Clones share the same network.
 #[derive(Clone)]
 pub struct MemoryNetwork {
@@ -55,6 +58,8 @@ struct Rule {
     rejects: bool,
     min_delay: Duration,
     max_delay: Duration,
+    /// The bandwidth of each connection.
+    bytes_per_s: Option<u64>,
 }
 
 /// One direction of a connection.
@@ -63,6 +68,8 @@ struct Pipe {
     random: fastrand::Rng,
     chunks: VecDeque<(Instant, Bytes)>,
     bytes: usize,
+    /// When the data written so far has left the sender.
+    sent_at: Instant,
     /// The writer is closed; data already written still arrives.
     finished: bool,
     /// The reader is closed; the writer gets an error unless this direction is cut.
@@ -116,6 +123,12 @@ impl MemoryNetwork {
     /// Delays data from one host to another by a random time within the range. The order is preserved.
     pub fn set_delay(&self, from: &str, to: &str, delay: RangeInclusive<Duration>) {
         self.change(from, to, |rule| (rule.min_delay, rule.max_delay) = (*delay.start(), *delay.end()));
+    }
+
+    /// Limits the bandwidth of each connection from one host to another.
+    #[doc(hidden)]
+    pub fn set_bandwidth(&self, from: &str, to: &str, bytes_per_s: Option<u64>) {
+        self.change(from, to, |rule| rule.bytes_per_s = bytes_per_s);
     }
 
     /// Resets all connections between two hosts: both sides get an error, and data in flight is lost.
@@ -174,6 +187,7 @@ impl State {
             random: fastrand::Rng::with_seed(self.random.u64(..)),
             chunks: VecDeque::new(),
             bytes: 0,
+            sent_at: Instant::now(),
             finished: false,
             abandoned: false,
             broken: false,
@@ -291,9 +305,13 @@ impl Pipe {
     }
 
     /// Returns when data written now arrives: never before data written earlier.
-    fn due(&mut self) -> Instant {
+    fn due(&mut self, bytes: usize) -> Instant {
+        self.sent_at = self.sent_at.max(Instant::now());
+        if let Some(rate) = self.rule.bytes_per_s {
+            self.sent_at += Duration::from_secs_f64(bytes as f64 / rate as f64);
+        }
         let spread = self.rule.max_delay.saturating_sub(self.rule.min_delay);
-        let due = Instant::now() + self.rule.min_delay + spread.mul_f64(self.random.f64());
+        let due = self.sent_at + self.rule.min_delay + spread.mul_f64(self.random.f64());
         self.chunks.back().map_or(due, |(last, _)| due.max(*last))
     }
 }
@@ -362,8 +380,8 @@ impl AsyncWrite for PipeWriter {
             pipe.writer = Some(context.waker().clone());
             return Poll::Pending;
         }
-        let count = free.min(data.len());
-        let due = pipe.due();
+        let count = free.min(data.len()).min(pipe.rule.bytes_per_s.map_or(CAPACITY, |_| PIECE));
+        let due = pipe.due(count);
         pipe.chunks.push_back((due, Bytes::copy_from_slice(&data[..count])));
         pipe.bytes += count;
         wake(&mut pipe.reader);

@@ -14,6 +14,8 @@ use crate::storage::{SEAL_DELAY, SteppedLog};
 pub struct DiskLatency {
     random: RefCell<fastrand::Rng>,
     max_ms: Cell<u64>,
+    /// What each write takes in addition.
+    sync_time: Cell<Duration>,
     /// No write begins before this time.
     stalled_until: Cell<Option<Instant>>,
 }
@@ -22,7 +24,12 @@ impl DiskLatency {
     /// A disk with a latency of up to 2 ms.
     pub fn new(seed: u64) -> DiskLatency {
         let random = RefCell::new(fastrand::Rng::with_seed(seed));
-        DiskLatency { random, max_ms: Cell::new(2), stalled_until: Cell::new(None) }
+        DiskLatency {
+            random,
+            max_ms: Cell::new(2),
+            sync_time: Cell::default(),
+            stalled_until: Cell::new(None),
+        }
     }
 
     /// Stalls the disk for this time from now.
@@ -33,6 +40,11 @@ impl DiskLatency {
     /// Sets the maximum latency of a write, in whole milliseconds.
     pub fn set_max(&self, time: Duration) {
         self.max_ms.set(u64::try_from(time.as_millis()).unwrap_or(u64::MAX));
+    }
+
+    /// Makes each write take this much longer.
+    pub(super) fn set_sync_time(&self, time: Duration) {
+        self.sync_time.set(time);
     }
 
     /// Draws two random times: until the data is written, and from then until the write is reported.
@@ -47,7 +59,7 @@ impl DiskLatency {
             1 => total,
             _ => random.u64(0..=total),
         };
-        (stall + Duration::from_millis(before), Duration::from_millis(total - before))
+        (stall + Duration::from_millis(before), Duration::from_millis(total - before) + self.sync_time.get())
     }
 }
 

@@ -46,6 +46,7 @@
 //! * `returns`: a run in which nodes return from snapshots of their machines, or behind shared and wrong names.
 //! * `rollbacks`: a run in which the snapshots are older than the steps of an operator. `mixed`: one in which the
 //!   faults of several scenarios meet.
+//! * `slowness`: a run in which one node is slow or half connected, or all are slow.
 //! * `remote`: a run in which processes with the program of `messaging` call remote actors.
 //! * [`TestCluster`]: a cluster for the tests of a program, also in real time.
 //!
@@ -90,6 +91,7 @@ mod run;
 mod scenario;
 pub mod shard_view;
 mod shards;
+mod slowness;
 mod test_cluster;
 pub mod timeline;
 pub mod trace;

@@ -12,7 +12,7 @@ use super::run::{Outcome, RunPlan, run_store};
 use super::watch::Violation;
 use super::{
     damage, health, limits, machines, members, mixed, remote, reshard, restores, returns, rights, rollbacks,
-    shards, simulate,
+    shards, simulate, slowness,
 };
 
 /// What a run simulates.
@@ -48,6 +48,8 @@ pub enum Scenario {
     Rollbacks,
     /// Each seed draws some of the faults and steps of the other scenarios; the report shows which of them have met
     Mixed,
+    /// Links, disks and processes are slow at all nodes, or one node after the other is slow or half connected
+    Slowness,
 }
 
 impl Scenario {
@@ -77,6 +79,7 @@ impl Scenario {
             Scenario::Restores => restores::run(plan, random).boxed_local(),
             Scenario::Returns => returns::run(plan, random).boxed_local(),
             Scenario::Rollbacks => rollbacks::run(plan, random).boxed_local(),
+            Scenario::Slowness => slowness::run(plan, random).boxed_local(),
             Scenario::Mixed => mixed::run(plan, random).boxed_local(),
             Scenario::Reshard => reshard::run(plan, random).boxed_local(),
         })

@@ -16,6 +16,7 @@ mod restarts;
 mod rsm;
 mod scale;
 mod simulation;
+mod slowness;
 mod startup;
 mod support;
 mod transactions;

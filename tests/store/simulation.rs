@@ -414,6 +414,19 @@ fn the_faults_and_steps_of_several_scenarios_meet() {
 }
 
 #[test]
+fn slow_nodes_keep_their_leases_and_only_a_sick_leader_hands_over() {
+    let outcomes = run_seeds(Scenario::Slowness, 32);
+    let served: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
+    assert_totals(served > 100 * outcomes.len() as u64, format!("{served} calls"));
+}
+
+#[test]
+fn an_hour_of_changing_sickness_moves_a_leader_at_most_once_a_minute() {
+    let plan = RunPlan { shards: Some(1), duration: Duration::from_secs(3600), ..members_plan(1) };
+    assert!(run_scenario(Scenario::Slowness, &plan).faults > 100);
+}
+
+#[test]
 fn a_member_returns_after_all_others_have_moved() {
     for plan in seeds::draw(3).map(members_plan) {
         assert_eq!(MemberScript::OthersMove.run(&plan).violations, [], "seed {}", plan.seed);

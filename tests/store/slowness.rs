@@ -1,0 +1,162 @@
+//! Slow links, and clients that reach only some nodes, in virtual time. The scenario `slowness` draws more cases.
+
+use std::time::Duration;
+
+use quorate::Client;
+use quorate::logic::features::HEALING;
+use quorate::logic::ids::{NodeId, ShardId};
+use quorate::node::config::Config;
+use quorate::sim::cluster::address;
+use quorate::sim::{Cluster, ClusterOptions, simulate};
+use tokio::time::Instant;
+
+const SECOND: Duration = Duration::from_secs(1);
+const MILLISECOND: Duration = Duration::from_millis(1);
+
+/// Returns the cluster, the leader of shard 1, and a follower.
+async fn start(adjust: impl FnOnce(&mut Config)) -> (Cluster, NodeId, NodeId) {
+    let mut options = ClusterOptions::new(1, 3);
+    adjust(&mut options.config);
+    let cluster = Cluster::start(options);
+    let leader = cluster.wait_for_leader(10 * SECOND).await.expect("a leader is elected");
+    (cluster, leader, NodeId(leader.0 % 3 + 1))
+}
+
+/// Drops or passes the packets between the client and all nodes but one.
+fn confine(cluster: &Cluster, node: NodeId, is_confined: bool) {
+    for other in cluster.nodes().into_iter().filter(|other| *other != node) {
+        cluster.network().partition(&["laptop"], &[&other.to_string()], is_confined);
+    }
+}
+
+async fn client_behind(cluster: &Cluster, node: NodeId) -> Client {
+    confine(cluster, node, true);
+    cluster
+        .client("laptop", |options| options.endpoints = vec![address(node)])
+        .await
+        .expect("the client starts")
+}
+
+fn delay_links_of(cluster: &Cluster, node: NodeId, delay: Duration) {
+    for other in cluster.nodes() {
+        cluster.delay(node, other, delay..=delay);
+        cluster.delay(other, node, delay..=delay);
+    }
+}
+
+#[test]
+fn one_node_relays_all_calls_and_increments_count_once_through_kills() {
+    simulate(async || {
+        let (cluster, _, relay) = start(|config| config.cluster.shards = 4).await;
+        let client = client_behind(&cluster, relay).await;
+        for node in cluster.nodes() {
+            client.failing_fast().status(node).await.expect("each node answers");
+        }
+        let _held = client.lock("job").acquire().await.expect("the lock is free");
+        let count = async {
+            for round in 0..2000 {
+                assert_eq!(client.incr(format!("key{}", round % 8), 1).await, Ok(round / 8 + 1));
+            }
+        };
+        let kill = async {
+            for node in cluster.nodes().into_iter().cycle() {
+                cluster.run_for(SECOND / 2).await;
+                cluster.crash(node);
+                cluster.run_for(SECOND / 2).await;
+                cluster.start_node(node);
+            }
+        };
+        tokio::select! {
+            biased;
+            () = count => assert!(cluster.watch().now() > 4 * SECOND, "each node was killed"),
+            () = kill => unreachable!(),
+        }
+        assert_eq!(cluster.watch().violations(), []);
+    });
+}
+
+#[test]
+fn a_client_goes_directly_again_when_it_can() {
+    simulate(async || {
+        let (cluster, _, relay) = start(|_| {}).await;
+        let client = client_behind(&cluster, relay).await;
+        let detour = 40 * MILLISECOND;
+        cluster.network().set_delay("laptop", &relay.to_string(), detour..=detour);
+        let put = async || {
+            let began = Instant::now();
+            client.put("key", "value").await.expect("the put succeeds");
+            began.elapsed()
+        };
+        put().await;
+        assert!(put().await >= detour);
+        confine(&cluster, relay, false);
+        cluster.run_for(3 * SECOND).await;
+        assert!(put().await < detour);
+    });
+}
+
+#[test]
+fn with_older_nodes_the_error_names_the_address_that_cannot_be_reached() {
+    simulate(async || {
+        let (cluster, leader, follower) = start(|config| config.internal.level = HEALING).await;
+        let error =
+            client_behind(&cluster, follower).await.get("key").await.expect_err("no node relays").to_string();
+        assert!(error.contains(&format!("{leader} cannot be reached at {}", address(leader))), "{error}");
+    });
+}
+
+#[test]
+fn the_balancer_gives_a_slow_node_nothing_back_until_it_has_recovered() {
+    simulate(async || {
+        let (cluster, ..) = start(|config| config.cluster.shards = 3).await;
+        cluster.run_for(15 * SECOND).await;
+        let shard = ShardId(3);
+        assert_eq!(cluster.leader_of(shard), Some(NodeId(3)));
+        delay_links_of(&cluster, NodeId(3), 50 * MILLISECOND);
+        let operator = cluster.client("operator", |_| {}).await.expect("the client starts");
+        operator.with_shard(shard).transfer_leader(NodeId(1)).await.expect("the transfer begins");
+        for _ in 0..90 {
+            cluster.run_for(SECOND).await;
+            assert_eq!(cluster.leader_of(shard), Some(NodeId(1)));
+        }
+        delay_links_of(&cluster, NodeId(3), Duration::ZERO);
+        cluster.run_for(45 * SECOND).await;
+        assert_eq!(cluster.leader_of(shard), Some(NodeId(3)));
+    });
+}
+
+#[test]
+fn a_setting_keeps_a_distant_leader() {
+    for hands_over in [true, false] {
+        simulate(async || {
+            let (cluster, leader, _) = start(|config| config.leaders.hand_over_when_slow = hands_over).await;
+            delay_links_of(&cluster, leader, 50 * MILLISECOND);
+            cluster.run_for(30 * SECOND).await;
+            assert_eq!(cluster.leader() != Some(leader), hands_over);
+        });
+    }
+}
+
+#[test]
+fn a_snapshot_crosses_a_slow_link_without_being_sent_again() {
+    simulate(async || {
+        let (cluster, leader, follower) = start(|config| {
+            config.internal = Config::default().internal;
+            config.storage.segment_bytes = 2 << 20;
+            config.history.max_bytes = 64 << 10;
+        })
+        .await;
+        cluster.crash(follower);
+        let client = cluster.client("writer", |_| {}).await.expect("the client starts");
+        for round in 0..60 {
+            client.put(format!("key{}", round % 6), vec![7; 1_000_000]).await.expect("the put succeeds");
+        }
+        let status = client.status(leader).await.expect("the leader answers").shards.remove(0);
+        assert!(status.compacted > 10, "{status:?}");
+        cluster.network().set_bandwidth(&leader.to_string(), &follower.to_string(), Some(1_250_000));
+        cluster.start_node(follower);
+        // Six values take 4.8 s.
+        cluster.run_for(9 * SECOND).await;
+        assert!(cluster.watch().replica(follower, |replica| replica.applied) >= Some(status.snapshot));
+    });
+}
