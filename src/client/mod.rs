@@ -196,7 +196,7 @@ pub struct ClientOptions {
     pub stateless: bool,
     /// Timeout of a call; `None` for no timeout. Default: 10 s. See [`Client::with_deadline`].
     pub deadline: Option<Duration>,
-    /// After this time without a response, the client makes another attempt. Default: 1 s.
+    /// After this time without a sign that its node still leads, the client makes another attempt. Default: 1 s.
     pub attempt_timeout: Duration,
     /// Limits and timeouts of connections.
     pub net: NetSettings,

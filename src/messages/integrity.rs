@@ -49,6 +49,11 @@ pub enum IntegrityMessage {
         /// `None` if the node has no replica.
         summary: Option<Box<LogSummary>>,
     },
+    /// Like `WentBack`, if both programs support feature level 12.
+    Outdated {
+        /// The newest placement in the map of the acceptor.
+        placement: u64,
+    },
     /// From the dialler, once a second from feature level 12 on: measures the round trip.
     Probe {
         /// The time by a clock of the sender.

@@ -53,6 +53,9 @@ async fn heal(
     if map.recovery != 0 && map.is_removed(node) && !request.follows_recovery(&map) {
         return Err(HealError::NoMajority);
     }
+    if map.newest_placement() < request.distrust.placement {
+        return Err(HealError::NoMajority);
+    }
     // These refusals need no leader: the level cannot rise while a member is absent, and the name never changes.
     let has_other_name = request.cluster.as_ref().is_some_and(|cluster| *cluster != map.cluster);
     if map.level < HEALING || (has_other_name && router.catalog().last_of_etcd == LogPosition::default()) {

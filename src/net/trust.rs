@@ -69,8 +69,11 @@ struct PeerMemory {
 fn describe_set_aside(catalog: &Catalog) -> Option<String> {
     let describe = |(node, cause)| format!("{cause}; the old files of {node} are in its folder set-aside. ");
     let causes: String = catalog.diverged.iter().map(describe).collect();
-    (!causes.is_empty())
-        .then(|| format!("{causes}Check whether writes are missing, then run `quorate alarm clear`"))
+    (!causes.is_empty()).then(|| {
+        format!(
+            "{causes}Check whether writes are missing (see docs/restores.md), then run `quorate alarm clear`"
+        )
+    })
 }
 
 /// The data of this node.
@@ -108,12 +111,12 @@ impl Trust {
         }
     }
 
-    /// Stops this node because its directory lacks what the node has written.
-    pub(crate) fn went_back(&self, cause: String) {
+    /// Stops this node because its directory lacks what the node has written. See [`Distrust::placement`].
+    pub(crate) fn went_back(&self, placement: u64, cause: String) {
         let Some(spec) = self.spec.as_ref() else { return };
         // Together with a peer that knew no better, it may have elected a leader that lacks acknowledged writes.
         let has_diverged = self.accepted_at.get().is_some_and(|frame| (spec.next_frame)() > *frame);
-        self.distrust(Distrust { cause, has_diverged, ..Distrust::default() });
+        self.distrust(Distrust { cause, has_diverged, placement, ..Distrust::default() });
     }
 
     /// Stops this node if the map has another directory for it, and returns whether it has.
@@ -121,7 +124,10 @@ impl Trust {
         let node = self.me.node;
         let is_replaced = map.nodes.get(&node).is_some_and(|own| ![0, self.me.store].contains(&own.store));
         if is_replaced {
-            self.went_back(format!("the cluster has gone on with another data directory of {node}"));
+            self.went_back(
+                map.newest_placement(),
+                format!("the cluster has gone on with another data directory of {node}"),
+            );
         }
         is_replaced
     }
@@ -209,16 +215,20 @@ impl Trust {
     /// Handles the answer of a peer to a watermark of this node.
     pub(super) fn receive_standing(&self, from: NodeId, message: &IntegrityMessage) {
         let Some(spec) = self.spec.as_ref() else { return };
+        let cause = || {
+            format!(
+                "{} has lost acknowledged writes: {from} remembers writes that its data directory lacks, which was \
+                 damaged or replaced by an older copy",
+                self.me.node
+            )
+        };
         match message {
             IntegrityMessage::Accepted => {
                 self.accepted_at.get_or_init(&spec.next_frame);
                 self.has_new_link.store(true, Ordering::Relaxed);
             }
-            IntegrityMessage::WentBack => self.went_back(format!(
-                "{} has lost acknowledged writes: {from} remembers writes that its data directory lacks, which was \
-                 damaged or replaced by an older copy",
-                self.me.node
-            )),
+            IntegrityMessage::WentBack => self.went_back(0, cause()),
+            IntegrityMessage::Outdated { placement } => self.went_back(*placement, cause()),
             _ => {}
         }
     }

@@ -7,7 +7,7 @@ use thiserror::Error;
 use super::handshake::printable;
 use super::outbound::Outbound;
 use super::router::Router;
-use crate::logic::features::{HEALING, Level};
+use crate::logic::features::{HEALING, LINEAGES, Level};
 use crate::logic::ids::NodeId;
 use crate::logic::integrity::Alarm;
 use crate::logic::watermark::{Standing, Watermark};
@@ -109,8 +109,14 @@ impl<'a> WatermarkCheck<'a> {
             Standing::Twin => return Err(AlreadyConnected(node)),
             Standing::WentBack => {
                 self.state = State::WentBack;
+                let answer = match self.router.map() {
+                    Some(map) if self.level.min(self.router.me().level) >= LINEAGES => {
+                        IntegrityMessage::Outdated { placement: map.newest_placement() }
+                    }
+                    _ => IntegrityMessage::WentBack,
+                };
                 // If this is lost, the next watermark is answered.
-                let _ = self.outbound.try_send(IntegrityMessage::WentBack);
+                let _ = self.outbound.try_send(answer);
             }
             Standing::HasTwin(address) => {
                 let text = format!(

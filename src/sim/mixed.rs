@@ -26,7 +26,7 @@ const NO_FALSE_ALARM: &str = "no alarm without a rollback";
 const HEAL_TIME: Duration = Duration::from_secs(10);
 
 /// After this time, the leaders know that the nodes have their memory back.
-const MEMORY_NOTICED: Duration = Duration::from_secs(3);
+const MEMORY_NOTICED: Duration = Duration::from_secs(8);
 
 /// The faults that rely on the monitor to know which nodes a majority can spare, or that outlast the boots.
 const NOT_AFTER_ROLLBACK: [Fault; 4] = [Fault::BitFlip, Fault::Wipe, Fault::Replace, Fault::Hang];
@@ -107,7 +107,7 @@ impl Run {
         let watch = cluster.watch();
         let mut kinds =
             vec![Borrowed::StalledDisk, Borrowed::WrongName, Borrowed::WallClock, Borrowed::LowMemory];
-        kinds.retain(|_| random.bool());
+        kinds.retain(|_| random.u8(..3) == 0);
         while watch.now() < end {
             pause(&mut random, 3000).await;
             self.rollbacks.take_snapshot(&self.nemesis.damaged());

@@ -50,7 +50,7 @@ fn one_node_relays_all_calls_and_increments_count_once_through_kills() {
         let (cluster, _, relay) = start(|config| config.cluster.shards = 4).await;
         let client = client_behind(&cluster, relay).await;
         for node in cluster.nodes() {
-            client.failing_fast().status(node).await.expect("each node answers");
+            client.status(node).await.expect("each node answers");
         }
         let _held = client.lock("job").acquire().await.expect("the lock is free");
         let count = async {

@@ -326,6 +326,12 @@ impl ClusterMap {
         })
     }
 
+    /// Returns the highest number of the placement of any shard.
+    #[doc(hidden)]
+    pub fn newest_placement(&self) -> u64 {
+        self.all_shards().map(|shard| self.placement(shard).number).max().unwrap_or(0)
+    }
+
     /// Whether this map can have followed `known`. Restored nodes make maps with higher numbers, but older placements.
     #[doc(hidden)]
     pub fn succeeds(&self, known: &ClusterMap) -> bool {

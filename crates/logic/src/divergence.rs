@@ -177,20 +177,24 @@ impl KnownLogs {
     pub fn outdated_by(&self, shard: ShardId) -> Option<NodeId> {
         let own = self.own().get(&shard)?;
         let rivals = self.rivals(shard);
+        // A newer membership counts even if the node that has told of it was gone before the histories diverged.
+        let met = || self.nodes.iter().filter_map(|(node, all)| Some((*node, all.by_shard.get(&shard)?)));
         let prevails = |rival: &LogSummary| {
             // This replica may lag behind the others of its history.
-            let replicas = self.replicas(shard).map(|(_, other)| other);
+            let replicas = met().map(|(_, other)| other);
             let allies = replicas.filter(|other| other.committed.contains(&own.committed));
             let newest = allies.max_by_key(|ally| ally.committed.last()).unwrap_or(own);
-            let ours = newest.committed.voters_since();
-            let theirs = rival.committed.voters_since();
+            let ours = newest.committed.membership_rank();
+            let theirs = rival.committed.membership_rank();
             if ours != theirs && !have_same_voters(&newest.membership, &rival.membership) {
                 return theirs > ours;
             }
             let supports = |other: &&LogSummary| !other.is_outdated && !are_rivals(rival, other);
             is_majority(&rival.membership, |node| rivals.get(&node).is_some_and(supports))
         };
-        rivals.iter().find(|(_, rival)| !rival.is_outdated && prevails(rival)).map(|(node, _)| *node)
+        met()
+            .find(|(_, other)| !other.is_outdated && are_rivals(own, other) && prevails(other))
+            .map(|(node, _)| node)
     }
 
     /// Whether each shard of this node keeps a majority while the node heals. Of several nodes with outdated replicas,
@@ -201,7 +205,7 @@ impl KnownLogs {
         self.own().keys().all(|shard| {
             let staying: BTreeMap<NodeId, &LogSummary> =
                 self.active(*shard).filter(|(node, _)| !goes_first(*node)).collect();
-            let age = |replica: &&LogSummary| (replica.committed.voters_since(), replica.committed.last());
+            let age = |replica: &&LogSummary| (replica.committed.membership_rank(), replica.committed.last());
             let Some(newest) = self.active(*shard).map(|(_, replica)| replica).max_by_key(age) else {
                 return false;
             };

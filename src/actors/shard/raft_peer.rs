@@ -576,7 +576,7 @@ impl RaftPeer {
         let node = router.me().node;
         let shard = self.replica.shard;
         match loss {
-            DataLoss::Here { leader, acknowledged, last } => router.trust.went_back(format!(
+            DataLoss::Here { leader, acknowledged, last } => router.trust.went_back(0, format!(
                 "{node} has lost acknowledged writes: it confirmed to {leader} that it has the log of {shard} up to \
                  entry {acknowledged}, but its log ends at {last} and does not contain them. The data directory was \
                  damaged or replaced by an older copy"

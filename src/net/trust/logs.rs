@@ -168,8 +168,9 @@ impl Trust {
             shards.flat_map(|shard| logs.known.rivals(*shard).into_keys()).collect();
         drop(logs);
 
-        let (members, former): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
-            rivals.iter().partition(|node| map.is_member(**node));
+        // The map of an outdated node says nothing about the present members.
+        let (former, members): (BTreeSet<NodeId>, BTreeSet<NodeId>) =
+            rivals.iter().partition(|node| outdated.is_empty() && map.is_removed(**node));
         let mut texts = Vec::new();
         if !outdated.is_empty() {
             texts.push(format!("{cause}. {me} keeps that data, but no longer serves it. {NEXT_STEP}"));

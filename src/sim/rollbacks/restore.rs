@@ -2,6 +2,7 @@
 //! answer.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -223,9 +224,14 @@ impl Rollbacks {
         if newer.is_empty() {
             return Ok(());
         }
-        while newer.iter().all(|node| !cluster.is_up(*node)) {
+        let voters_of = |node: &NodeId| outage.disks[node].get(&shard).map(|it| &it.logged.membership.voters);
+        let has_no_newcomer =
+            outage.restored.iter().filter_map(voters_of).any(|old| outage.voters[&shard].is_subset(old));
+        let stores = || Vec::from_iter(outage.restored.iter().map(|node| cluster.machine(*node).store()));
+        let first_stores = stores();
+        while has_no_newcomer && newer.iter().all(|node| !cluster.is_up(*node)) {
             // After a heal among the restored nodes, their membership is the newer one.
-            if outage.restored.iter().any(|node| !cluster.machine(*node).set_aside().is_empty()) {
+            if stores() != first_stores {
                 return Ok(());
             }
             sleep(SECOND / 20).await;
@@ -233,7 +239,14 @@ impl Rollbacks {
         let op = Op::Get { key: outage.markers[&shard].clone().into() };
         let read = RequestBody::Read { op, consistency: Consistency::Replica, wait_ms: 0 };
         let mut has_met = newer.contains(&node);
+        let process = || cluster.router(node).map(|router| Arc::downgrade(&router)).unwrap_or_default();
+        let mut witness = process();
         loop {
+            // Until the histories differ, only the memory of the process has the meeting.
+            if !witness.ptr_eq(&process()) {
+                witness = process();
+                has_met = newer.contains(&node);
+            }
             // The answer shows that the node has processed what the newer one has sent before.
             for other in &newer {
                 let greeting = RequestBody::Admin(AdminRequest::Integrity);
@@ -242,6 +255,7 @@ impl Rollbacks {
             if has_met
                 && let Some(response) = cluster.ask(node, node, shard, read.clone()).await
                 && let Ok(Answer::Kv(Reply { result: OpResult::Record(None), .. })) = response.result
+                && witness.ptr_eq(&process())
             {
                 return Err((FRESH, format!("{node} lacks a key of {shard} that {newer:?} have")));
             }

@@ -32,6 +32,10 @@ pub struct Distrust {
     /// The committed entries of its replicas, if they could be read.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub lineages: BTreeMap<ShardId, Lineage>,
+    /// The newest placement that it has heard of from the node that found it outdated. Restored nodes, which lack that
+    /// placement, must not heal it.
+    #[serde(skip_serializing_if = "is_default")]
+    pub placement: u64,
     /// If there are any, only the replicas of these shards are distrusted, and the node runs without them.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub outdated: BTreeSet<ShardId>,

@@ -87,6 +87,15 @@ fn a_newer_membership_prevails_and_otherwise_the_majority() {
 }
 
 #[test]
+fn a_newer_membership_counts_after_its_node_has_gone() {
+    let mut logs = known(1, &[&log(SNAPSHOT, &[1], 0), &log(REAL, &[1, 2, 3], 5)]);
+    logs.disconnect(NodeId(2));
+    assert_eq!(logs.outdated_by(SHARD), None);
+    logs.record(NodeId(1), SHARD, Some(log(RESTORED, &[1], 0)));
+    assert_eq!(logs.outdated_by(SHARD), Some(NodeId(2)));
+}
+
+#[test]
 fn the_nodes_of_a_restored_group_heal_one_after_the_other() {
     let outdated = LogSummary { is_outdated: true, ..log(RESTORED, &[1, 2, 3], 0) };
     let moved = log(REAL, &[4, 5, 6], 7);

@@ -11,11 +11,13 @@
 //!
 //! Forgetting a position can hide a divergence, but can never feign one.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::membership::Membership;
 use super::replica::Raft;
-use crate::ids::{Index, LogPosition, Term};
+use crate::ids::{Index, LogPosition, NodeId, Term};
 
 /// The maximum number of positions in a lineage.
 const MAX_POSITIONS: usize = 128;
@@ -33,12 +35,19 @@ pub struct Lineage {
     /// [`Membership::placement`] would not do: a restored leader follows a new map at once, by adding learners. But it
     /// cannot change the voters without a majority of the new ones.
     voters_since: u64,
+    /// The same for the last change that has added a node, other than one that returns. Restored nodes heal each other
+    /// without an operator, and that must not make their membership newer than one with other nodes.
+    newcomer_since: u64,
+    /// The voters that have left since then.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    absent: BTreeSet<NodeId>,
 }
 
 impl Lineage {
     /// Begins at a snapshot that has no lineage.
     pub fn starting_at(last: LogPosition, membership: &Membership) -> Self {
-        let mut lineage = Lineage { positions: Vec::new(), voters_since: membership.placement };
+        let since = membership.placement;
+        let mut lineage = Lineage { voters_since: since, newcomer_since: since, ..Lineage::default() };
         lineage.push(last);
         lineage
     }
@@ -48,9 +57,9 @@ impl Lineage {
         self.positions.last().map_or(LogPosition::default(), |&(index, term)| LogPosition { index, term })
     }
 
-    /// Returns the number of the placement under which the voters last changed.
-    pub fn voters_since(&self) -> u64 {
-        self.voters_since
+    /// Returns a value that is greater for a newer membership, also between two histories.
+    pub fn membership_rank(&self) -> (u64, u64) {
+        (self.newcomer_since, self.voters_since)
     }
 
     /// Adds a position, unless a later one is known.
@@ -75,8 +84,16 @@ impl Lineage {
 
     /// Adds a committed membership.
     pub fn note_membership(&mut self, membership: &Membership) {
-        if membership.is_joint() {
-            self.voters_since = membership.placement;
+        if !membership.is_joint() {
+            return;
+        }
+        let Membership { voters, outgoing, placement, .. } = membership;
+        self.voters_since = *placement;
+        if (voters - outgoing).is_subset(&self.absent) {
+            self.absent = &(&self.absent | outgoing) - voters;
+        } else {
+            self.newcomer_since = *placement;
+            self.absent.clear();
         }
     }
 
@@ -216,6 +233,23 @@ pub(crate) mod tests {
             assert_eq!(of(&one).contradicts(&of(&other)), differ, "{one:?}, {other:?}");
             assert_eq!(of(&one).contains(&of(&other)), one.starts_with(&other), "{one:?}, {other:?}");
         }
+    }
+
+    #[test]
+    fn a_heal_outranks_an_unchanged_membership_but_not_an_earlier_move() {
+        let rank = |changes: &[(&[u64], u64)]| {
+            let mut lineage = Lineage::default();
+            let mut outgoing: BTreeSet<NodeId> = [1, 2, 3].map(NodeId).into();
+            for (voters, placement) in changes {
+                let next = Membership::of_voters(voters.iter().copied().map(NodeId));
+                lineage.note_membership(&Membership { outgoing, placement: *placement, ..next.clone() });
+                outgoing = next.voters;
+            }
+            lineage.membership_rank()
+        };
+        let healed = rank(&[(&[1, 2], 0), (&[1, 2, 3], 9)]);
+        let moved = rank(&[(&[4, 5, 6], 5)]);
+        assert!(rank(&[]) < healed && healed < moved && moved < rank(&[(&[4, 5, 6], 5), (&[1, 2, 3], 6)]));
     }
 
     #[test]
