@@ -72,6 +72,8 @@ pub struct Ticket {
     pub route: Route,
     pub at: Duration,
     pub(super) topic: Topic,
+    /// Tells apart the copies of a step that are sent at the same time.
+    round: u64,
 }
 
 /// What has become of a step.
@@ -111,6 +113,8 @@ pub(super) struct Link {
     /// Steps that are sent again after the next tick.
     postponed: BTreeSet<Topic>,
     sent: BTreeMap<Topic, Ticket>,
+    /// How often steps were sent.
+    round: u64,
 }
 
 impl Link {
@@ -197,9 +201,12 @@ impl Link {
         };
         self.unanswered_since.get_or_insert(now);
         self.is_paused = self.failing_since.is_some();
+        self.round += 1;
+        let round = self.round;
         let topics = std::iter::from_fn(|| self.unsent.pop_first());
         let topics = topics.take(if self.is_paused { PROBES } else { usize::MAX });
-        let tickets: Vec<Ticket> = topics.map(|topic| Ticket { shard, route, at: now, topic }).collect();
+        let tickets: Vec<Ticket> =
+            topics.map(|topic| Ticket { shard, route, at: now, topic, round }).collect();
         debug_assert!(
             tickets.iter().all(|ticket| !self.sent.contains_key(&ticket.topic)),
             "a step must not be sent again while its answer is awaited"
@@ -275,6 +282,25 @@ impl Link {
             } else if network.reaches(ticket.route.node) && !network.is_local(ticket.route.node) {
                 self.mute.insert(ticket.route.node, now);
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::two_phase::tests::random::OneNode;
+
+    #[test]
+    fn the_answer_to_an_earlier_copy_of_the_same_instant_causes_no_further_copy() {
+        let mut link = Link::default();
+        let now = Duration::ZERO;
+        let waiting = Delivery::Voted(Vote::Waiting);
+        link.push(Topic::Prepare(1));
+        let first = link.take(ShardId(1), now, &OneNode)[0];
+        for expected in [1, 0] {
+            link.note(first, &waiting, now);
+            assert_eq!(link.take(ShardId(1), now, &OneNode).len(), expected);
         }
     }
 }

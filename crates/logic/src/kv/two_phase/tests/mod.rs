@@ -2,7 +2,7 @@
 
 mod index;
 mod queue;
-mod random;
+pub(super) mod random;
 mod steps;
 
 use super::*;

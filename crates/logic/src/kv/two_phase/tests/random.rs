@@ -81,7 +81,7 @@ fn apply(machine: &mut Machine, time_ms: u64, command: Command) -> Outcome {
 }
 
 /// Every shard is on one node.
-struct OneNode;
+pub(in crate::kv::two_phase) struct OneNode;
 
 impl Network for OneNode {
     fn candidates(&self, _: ShardId) -> Vec<NodeId> {
