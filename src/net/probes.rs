@@ -52,12 +52,6 @@ impl Probes {
 
     /// Says why this node is slow, if it is.
     pub(crate) fn describe_slowness(&self) -> Option<String> {
-        let (Slowness { own, faster_node, faster }, _) =
-            self.slowness.lock().filter(|(_, at)| at.elapsed() < SHOWN_FOR)?;
-        Some(format!(
-            "it needs {} ms to reach a majority, and {faster_node} {} ms",
-            own.as_millis(),
-            faster.as_millis().max(1)
-        ))
+        self.slowness.lock().filter(|(_, at)| at.elapsed() < SHOWN_FOR).map(|(why, _)| why.to_string())
     }
 }

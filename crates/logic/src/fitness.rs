@@ -2,9 +2,11 @@
 //!
 //! Each node measures its round trips to the others once a second, and tells them the results. They include the time
 //! for which either process does not run, so they show a crawling node as well as slow links. A leader needs its round
-//! trip to a majority for each commit. A voter is *slow* while another one would need much less.
+//! trip to a majority for each commit. A voter is *slow* while another one would need much less. A leader also
+//! hands over if it has lost its link to a voter that another one reaches, because that voter gets no entries.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::fmt;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
@@ -100,6 +102,7 @@ impl RoundTrips {
 
     /// Records the report of a peer.
     pub fn receive(&mut self, from: NodeId, report: Report, now: Duration) {
+        self.known.retain(|(node, _), _| *node != from);
         for (to, time_ms) in report.round_trips_ms {
             self.known.insert((from, to), (Duration::from_millis(time_ms.into()), now));
         }
@@ -129,6 +132,14 @@ impl RoundTrips {
         self.holds.insert(shard, Hold { length, expires_at: now + 2 * length });
     }
 
+    fn reach(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> BTreeSet<NodeId> {
+        voters
+            .iter()
+            .copied()
+            .filter(|other| *other == node || self.known.contains_key(&(node, *other)))
+            .collect()
+    }
+
     /// Returns how long a voter needs to hear from a majority; `None` if that is not known, or if it is alone.
     fn to_majority(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> Option<Duration> {
         // A crawling node sends its probes while it runs, so only the other direction shows its pauses.
@@ -140,15 +151,37 @@ impl RoundTrips {
     }
 }
 
-/// Why a voter is slow.
+/// Why a voter should not lead.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Slowness {
-    /// Its round trip to a majority.
-    pub own: Duration,
-    /// The fastest voter.
+    /// The voter that would do better.
     pub faster_node: NodeId,
-    /// The round trip of that voter to a majority.
-    pub faster: Duration,
+    cause: Cause,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cause {
+    /// The round trips of both to a majority.
+    RoundTrip { own: Duration, faster: Duration },
+    /// Only the other one reaches this voter.
+    LostLink(NodeId),
+}
+
+impl fmt::Display for Slowness {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let other = self.faster_node;
+        match self.cause {
+            Cause::RoundTrip { own, faster } => {
+                write!(
+                    f,
+                    "it needs {} ms to reach a majority, and {other} {} ms",
+                    millis(own),
+                    millis(faster).max(1)
+                )
+            }
+            Cause::LostLink(node) => write!(f, "it gets no answer from {node}, but {other} does"),
+        }
+    }
 }
 
 /// What one replica has seen of the voters of its shard.
@@ -156,6 +189,8 @@ pub struct Slowness {
 pub struct Fitness {
     /// The round trip of each voter to a majority, the shortest first.
     ranking: Vec<(Duration, NodeId)>,
+    /// The voters from which each voter gets answers, and itself.
+    reach: BTreeMap<NodeId, BTreeSet<NodeId>>,
     /// When each voter was last slow.
     slow_at: BTreeMap<NodeId, Duration>,
     evidence: u32,
@@ -174,13 +209,14 @@ impl Fitness {
         self.ranking =
             voters.iter().filter_map(|node| Some((trips.to_majority(*node, voters)?, *node))).collect();
         self.ranking.sort_unstable();
+        self.reach = voters.iter().map(|node| (*node, trips.reach(*node, voters))).collect();
         self.slow_at.retain(|_, at| now < *at + PROBATION);
         for node in voters {
             if self.slowness(*node, |_| true).is_some() {
                 self.slow_at.insert(*node, now);
             }
         }
-        let slowness = self.slowness(trips.me, |_| true);
+        let slowness = self.unfitness(trips.me, |_| true);
         self.evidence = if slowness.is_some() {
             EVIDENCE.min(self.evidence + 1)
         } else {
@@ -194,9 +230,9 @@ impl Fitness {
         self.has_tried = false;
     }
 
-    /// Whether a voter has been slow lately.
+    /// Whether a voter has been slow lately, or lacks a link.
     pub fn is_on_probation(&self, node: NodeId) -> bool {
-        self.slow_at.contains_key(&node)
+        self.slow_at.contains_key(&node) || self.lost_link(node, |_| true).is_some()
     }
 
     /// Decides whether the leader hands over now, and to which of the voters that are able to take over.
@@ -210,7 +246,7 @@ impl Fitness {
         if self.evidence < EVIDENCE || (trips.is_held(shard, now) && !self.has_tried) {
             return None;
         }
-        let slowness = self.slowness(trips.me, |node| able.contains(&node))?;
+        let slowness = self.unfitness(trips.me, |node| able.contains(&node))?;
         trips.hold(shard, now);
         // Each attempt briefly blocks writes, so the next one needs new evidence.
         self.evidence = EVIDENCE / 2;
@@ -218,10 +254,25 @@ impl Fitness {
         Some(slowness)
     }
 
+    fn unfitness(&self, node: NodeId, counts: impl Fn(NodeId) -> bool) -> Option<Slowness> {
+        self.slowness(node, &counts).or_else(|| self.lost_link(node, &counts))
+    }
+
+    fn lost_link(&self, node: NodeId, counts: impl Fn(NodeId) -> bool) -> Option<Slowness> {
+        let own = self.reach.get(&node)?;
+        self.ranking.iter().find_map(|&(_, other)| {
+            let missing = *self.reach[&other].difference(own).next()?;
+            let is_better = self.reach[&other].is_superset(own) && !self.slow_at.contains_key(&other);
+            (is_better && counts(other))
+                .then_some(Slowness { faster_node: other, cause: Cause::LostLink(missing) })
+        })
+    }
+
     fn slowness(&self, node: NodeId, counts: impl Fn(NodeId) -> bool) -> Option<Slowness> {
         let (own, _) = *self.ranking.iter().find(|(_, voter)| *voter == node)?;
         let (faster, faster_node) = *self.ranking.iter().find(|(_, voter)| counts(*voter))?;
-        (own > faster * FACTOR + MARGIN).then_some(Slowness { own, faster_node, faster })
+        (own > faster * FACTOR + MARGIN)
+            .then_some(Slowness { faster_node, cause: Cause::RoundTrip { own, faster } })
     }
 }
 
@@ -273,6 +324,25 @@ mod tests {
         assert!(with_first(900, 20..23).is_empty());
         assert!(with_first(20, 20..200).is_empty());
         assert!(hand_overs(200, |_, _, _| 100).is_empty(), "all are equally slow");
+    }
+
+    #[test]
+    fn a_lost_link_moves_the_leader_and_a_dead_voter_does_not() {
+        let verdict = |reached_by_n2: &[u64]| {
+            let ids = [1, 2, 3].map(NodeId);
+            let now = Duration::ZERO;
+            let mut trips = RoundTrips::new(ids[0]);
+            let mut fitness = Fitness::default();
+            let round_trips_ms = reached_by_n2.iter().map(|node| (NodeId(*node), 1)).collect();
+            trips.add_sample(ids[1], Duration::from_millis(1), now);
+            trips.receive(ids[1], Report { round_trips_ms, ..Report::default() }, now);
+            for _ in 0..EVIDENCE {
+                fitness.check(&trips, &ids.into(), now);
+            }
+            fitness.hand_over(&mut trips, ShardId(1), &ids, now).map(|why| why.to_string())
+        };
+        assert_eq!(verdict(&[1, 3]).as_deref(), Some("it gets no answer from n3, but n2 does"));
+        assert_eq!(verdict(&[1]), None);
     }
 
     #[test]

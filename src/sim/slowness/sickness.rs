@@ -73,7 +73,11 @@ impl Run {
             let leads = self.leaders().iter().any(|(_, leader, _)| *leader == node);
             if sickness == CutLink {
                 // This is the way of the requests to a port of that node.
-                return self.median_put_from(&healthy.to_string()).await.map(drop);
+                self.median_put_from(&healthy.to_string()).await?;
+                if is_first && leads {
+                    return Err((HANDS_OVER, format!("{node} leads without a link to {healthy}")));
+                }
+                return if is_first { self.median_put_at(healthy).await.map(drop) } else { Ok(()) };
             }
             let median = self.median_put_at(healthy).await?;
             let must_hand_over = sickness == Avoided || (is_first && matches!(sickness, Crawling | Distant));

@@ -36,8 +36,8 @@ impl RaftPeer {
             return self.leave_avoided_node(able);
         }
         if let Some(why) = router.probes.with(|trips, now| self.fitness.hand_over(trips, shard, &able, now)) {
-            tracing::warn!(target: LOG, %shard, to = %why.faster_node, round_trip = ?why.own,
-                its_round_trip = ?why.faster, "handing over leadership, because this node is slow");
+            tracing::warn!(target: LOG, %shard, to = %why.faster_node, %why,
+                "handing over leadership, because this node is slow");
             router.update_integrity(|integrity| integrity.slow_hand_overs += 1);
             self.transfer_to(why.faster_node);
         }
