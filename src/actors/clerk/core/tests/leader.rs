@@ -385,7 +385,7 @@ fn a_request_to_a_node_waits_for_this_node() {
     rig.call(1, status(2), Some(ms(200)));
     rig.call(2, status(2), None);
     rig.wait(ms(200));
-    let cause = "n2 cannot be reached".into();
+    let cause = "n2 cannot be reached at host2:1: reset".into();
     assert_eq!(rig.results(), [(1, Err(ClerkError::Timeout { maybe: false, cause }))]);
     rig.up(2);
     let request = rig.sent1();
