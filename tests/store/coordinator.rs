@@ -211,6 +211,19 @@ async fn states(coordinator: &Port<Incoming>) -> Vec<(u64, &'static str)> {
     }
 }
 
+#[test]
+fn a_submission_that_a_failover_interrupts_uses_up_no_number() {
+    simulate(async || {
+        let store = Store::new();
+        store.put("_quorate/mapreduce/job/0000000001/plan/0000000000", "a plan without its header");
+        let coordinator = Coordinator::start(&store);
+        let submission = MapReduceRequest::Submit { token: 1, plan: Box::new(plan()) };
+        let reply = call_patiently(&coordinator.port(), submission).await;
+        assert_eq!(reply, MapReduceReply::Submitted { job: JobId(1) });
+        coordinator.stop().await;
+    });
+}
+
 /// A newer version may have written them, or they are damaged.
 #[test]
 fn jobs_that_the_coordinator_cannot_read_keep_their_files_until_they_are_cancelled() {

@@ -162,7 +162,7 @@ impl Journal {
         self.store.level()
     }
 
-    /// Returns all jobs, and the highest job number in the store. Removes jobs that were only partly created or deleted
+    /// Returns all jobs, and the highest of their numbers. Removes jobs that were only partly created or deleted
     /// when a coordinator failed.
     ///
     /// # Errors
@@ -175,7 +175,6 @@ impl Journal {
                 parts.entry(job).or_default().push((name, record.value));
             }
         }
-        let highest = parts.last_key_value().map_or(JobId(0), |(job, _)| *job);
         let mut jobs = BTreeMap::new();
         for (job, parts) in parts {
             match decode_job(&parts) {
@@ -188,6 +187,7 @@ impl Journal {
                 None => self.remove(job).await?,
             }
         }
+        let highest = jobs.last_key_value().map_or(JobId(0), |(job, _)| *job);
         Ok((jobs, highest))
     }
 
