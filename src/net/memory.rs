@@ -138,7 +138,8 @@ impl MemoryNetwork {
     }
 
     /// Makes `to` refuse new connections from `from`, as a firewall does, or accept them again.
-    pub(crate) fn reject(&self, from: &str, to: &str, rejects: bool) {
+    #[doc(hidden)]
+    pub fn reject(&self, from: &str, to: &str, rejects: bool) {
         self.change(from, to, |rule| rule.rejects = rejects);
     }
 

@@ -37,6 +37,10 @@ impl Scene {
     /// Makes sure that whatever the reader gets is from a follower.
     fn separate_reader_from_leader(&self) {
         self.cluster.network().partition(&["reader"], &[&self.leader.to_string()], true);
+        // A relay needs a new connection. The open ones stay.
+        for node in self.cluster.nodes() {
+            self.cluster.network().reject("reader", &node.to_string(), true);
+        }
     }
 
     /// Reads the key, and asks the follower first.
