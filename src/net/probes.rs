@@ -33,9 +33,10 @@ impl Probes {
         work(&mut self.round_trips.lock(), self.started.elapsed())
     }
 
-    pub(crate) fn next_probe(&self) -> IntegrityMessage {
+    /// Returns a probe whose round trip counts from the time at which it was due.
+    pub(crate) fn next_probe(&self, lateness: Duration) -> IntegrityMessage {
         self.with(|trips, now| IntegrityMessage::Probe {
-            sent_us: now.as_micros() as u64,
+            sent_us: now.saturating_sub(lateness).as_micros() as u64,
             report: trips.report(now),
         })
     }

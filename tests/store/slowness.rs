@@ -138,6 +138,23 @@ fn a_setting_keeps_a_distant_leader() {
 }
 
 #[test]
+fn two_nodes_that_are_throttled_in_step_are_no_faster_than_a_throttled_leader() {
+    simulate(async || {
+        let (cluster, leader, _) = start(|_| {}).await;
+        cluster.nodes().into_iter().for_each(|node| delay_links_of(&cluster, node, Duration::ZERO));
+        for slice in 0..4000 {
+            for node in cluster.nodes() {
+                let turn = if node == leader { 0 } else { 5 };
+                cluster.freeze(node, slice % 10 != turn);
+            }
+            cluster.run_for(10 * MILLISECOND).await;
+        }
+        cluster.nodes().into_iter().for_each(|node| cluster.freeze(node, false));
+        assert_eq!(cluster.leader(), Some(leader));
+    });
+}
+
+#[test]
 fn a_snapshot_crosses_a_slow_link_without_being_sent_again() {
     simulate(async || {
         let (cluster, leader, follower) = start(|config| {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use actix_supervision::Port;
 use tokio::sync::mpsc::unbounded_channel;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::logic::cluster::Distrust;
 use crate::logic::comparison::{Comparison, Finding};
@@ -55,10 +55,12 @@ impl Auditor {
         Auditor { spec, comparisons: BTreeMap::new(), until_comparison: Duration::ZERO }
     }
 
-    fn probe(&mut self, _: &mut Context<Self>) {
+    fn probe(&self, started: Instant) {
         let router = &self.spec.router;
         if router.level() >= FITNESS {
-            let probe = router.probes.next_probe();
+            // The pauses of this process count, too. Two nodes that are throttled in step would otherwise seem fast.
+            let lateness_us = started.elapsed().as_micros() % PROBE_INTERVAL.as_micros();
+            let probe = router.probes.next_probe(Duration::from_micros(lateness_us as u64));
             for node in router.connected() {
                 router.send_integrity(node, probe.clone());
             }
@@ -154,7 +156,8 @@ impl Actor for Auditor {
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.spawn(self.spec.clone().follow_healing().into_actor(self));
         ctx.run_interval(TICK, Auditor::tick);
-        ctx.run_interval(PROBE_INTERVAL, Auditor::probe);
+        let started = Instant::now();
+        ctx.run_interval(PROBE_INTERVAL, move |auditor, _| auditor.probe(started));
     }
 }
 
