@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use super::queue::MAX_WAIT;
 use super::step::{TxnId, Vote};
 use crate::ids::{NodeId, ShardId};
 
@@ -72,8 +73,6 @@ pub struct Ticket {
     pub route: Route,
     pub at: Duration,
     pub(super) topic: Topic,
-    /// Tells apart the copies of a step that are sent at the same time.
-    round: u64,
 }
 
 /// What has become of a step.
@@ -113,8 +112,6 @@ pub(super) struct Link {
     /// Steps that are sent again after the next tick.
     postponed: BTreeSet<Topic>,
     sent: BTreeMap<Topic, Ticket>,
-    /// How often steps were sent.
-    round: u64,
 }
 
 impl Link {
@@ -201,12 +198,9 @@ impl Link {
         };
         self.unanswered_since.get_or_insert(now);
         self.is_paused = self.failing_since.is_some();
-        self.round += 1;
-        let round = self.round;
         let topics = std::iter::from_fn(|| self.unsent.pop_first());
         let topics = topics.take(if self.is_paused { PROBES } else { usize::MAX });
-        let tickets: Vec<Ticket> =
-            topics.map(|topic| Ticket { shard, route, at: now, topic, round }).collect();
+        let tickets: Vec<Ticket> = topics.map(|topic| Ticket { shard, route, at: now, topic }).collect();
         debug_assert!(
             tickets.iter().all(|ticket| !self.sent.contains_key(&ticket.topic)),
             "a step must not be sent again while its answer is awaited"
@@ -220,8 +214,13 @@ impl Link {
         // A late answer to an earlier copy must not cause another one while the latest is on its way.
         if self.sent.get(&ticket.topic) == Some(&ticket) {
             self.sent.remove(&ticket.topic);
-            let is_busy = matches!(delivery, Delivery::Busy(_));
-            if is_busy { &mut self.postponed } else { &mut self.unsent }.insert(ticket.topic);
+            let must_pause = match delivery {
+                Delivery::Busy(_) => true,
+                Delivery::Elsewhere(_) => false,
+                // A participant answers a waiting step at once when a copy arrives, such as from a deposed coordinator.
+                Delivery::Done | Delivery::Voted(_) => now < ticket.at + MAX_WAIT / 2,
+            };
+            if must_pause { &mut self.postponed } else { &mut self.unsent }.insert(ticket.topic);
         }
         self.mute.remove(&ticket.route.first_hop());
         let Delivery::Elsewhere(leader) = *delivery else {
@@ -292,15 +291,17 @@ mod tests {
     use crate::kv::two_phase::tests::random::OneNode;
 
     #[test]
-    fn the_answer_to_an_earlier_copy_of_the_same_instant_causes_no_further_copy() {
-        let mut link = Link::default();
-        let now = Duration::ZERO;
-        let waiting = Delivery::Voted(Vote::Waiting);
-        link.push(Topic::Prepare(1));
-        let first = link.take(ShardId(1), now, &OneNode)[0];
-        for expected in [1, 0] {
-            link.note(first, &waiting, now);
-            assert_eq!(link.take(ShardId(1), now, &OneNode).len(), expected);
+    fn a_waiting_step_is_repeated_at_once_only_if_the_participant_has_kept_it() {
+        for (answered_at, at_once) in [(Duration::ZERO, 0), (MAX_WAIT, 1)] {
+            let mut link = Link::default();
+            link.push(Topic::Prepare(1));
+            let first = link.take(ShardId(1), Duration::ZERO, &OneNode)[0];
+            for expected in [at_once, 0] {
+                link.note(first, &Delivery::Voted(Vote::Waiting), answered_at);
+                assert_eq!(link.take(ShardId(1), answered_at, &OneNode).len(), expected);
+            }
+            link.tick(answered_at, &OneNode);
+            assert_eq!(link.take(ShardId(1), answered_at, &OneNode).len(), 1 - at_once);
         }
     }
 }
