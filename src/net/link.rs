@@ -162,7 +162,10 @@ impl Link {
                         tracing::info!(peer = %self.to, %address, "link up");
                         on(LinkEvent::Up { store });
                         let sink = |packets| {
-                            on(LinkEvent::Packets(self.deliver_responses(packets)));
+                            let others = self.deliver_responses(packets);
+                            if !others.is_empty() {
+                                on(LinkEvent::Packets(others));
+                            }
                             Ok(())
                         };
                         let peer = connection.peer();
