@@ -134,6 +134,7 @@ impl CallContext<'_> {
         'leaders: loop {
             let (mut first, revision) = self.end_of(&name, None).await?;
             let Some(leader) = first.pop() else {
+                channel.responses.establish();
                 self.wait_for_change(&self.queue(&name), revision).await;
                 continue;
             };

@@ -5,12 +5,14 @@ mod events;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::Poll;
+use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::{LocalBoxFuture, OptionFuture};
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::subscriber::Subscriber;
 use super::{CallContext, Channel};
@@ -36,6 +38,12 @@ const DELIVERIES_PER_TURN: usize = 32;
 
 /// The size of a page of events for a client that keeps a whole message in memory while it does not read.
 const JOINED_PAGE_BYTES: u32 = 128 << 10;
+
+/// A client that has sent no request after this time may be waiting for the headers. It leaves room for a lost packet.
+const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// How long a resumed watcher waits for the revision of the replica. A store that is being restored does not answer.
+const REPLICA_TIMEOUT: Duration = Duration::from_secs(1);
 
 struct Stream<'a> {
     client: CallContext<'a>,
@@ -77,6 +85,14 @@ impl CallContext<'_> {
         let mut checked = spec.router.rights();
         // How many deliveries may still be taken in this turn.
         let mut left = 0;
+        match Box::pin(timeout(FIRST_REQUEST_TIMEOUT, channel.requests.next())).await {
+            Ok(Ok(Some(first))) => {
+                let batch = arrived(first, &mut channel.requests, &mut is_open)?;
+                waiting = Some(Box::pin(self.with_current(batch)));
+            }
+            Ok(Err(status)) => return Err(status),
+            Ok(Ok(None)) | Err(_) => stream.responses.establish(),
+        }
         loop {
             let next = if left > 0 { stream.subscriber.try_next() } else { None };
             left = if next.is_some() { left - 1 } else { DELIVERIES_PER_TURN };
@@ -116,6 +132,7 @@ impl CallContext<'_> {
                     for request in batch {
                         stream.handle(request, current).await?;
                     }
+                    stream.responses.establish();
                 }
                 Turn::Report => {
                     report.as_mut().reset(Instant::now() + spec.progress_interval);
@@ -137,11 +154,24 @@ impl CallContext<'_> {
     }
 
     async fn with_current(self, batch: Vec<WatchRequest>) -> Turn {
-        let needs_revision =
-            batch.iter().any(|request| !matches!(request.request, Some(WatchAction::Cancel(_))));
-        let current =
-            if needs_revision { self.current().await } else { Current { revision: 0, is_confirmed: false } };
+        let actions = || batch.iter().filter_map(|request| request.request.as_ref());
+        let current = if actions().any(needs_confirmed_revision) {
+            self.current().await
+        } else if actions().any(|action| matches!(action, WatchAction::Create(_))) {
+            Current { revision: self.known_revision().await, is_confirmed: false }
+        } else {
+            Current { revision: 0, is_confirmed: false }
+        };
         Turn::Current(batch, current)
+    }
+
+    /// Returns the newest revision that this node knows without asking another.
+    async fn known_revision(self) -> Revision {
+        if self.gateway.spec.peer.is_up() {
+            // The gateway notes the revision of each reply.
+            let _ = timeout(REPLICA_TIMEOUT, self.local_revision()).await;
+        }
+        self.gateway.revision.load(Ordering::Relaxed)
     }
 
     async fn current(self) -> Current {
@@ -155,6 +185,16 @@ impl CallContext<'_> {
                 return current;
             }
         }
+    }
+}
+
+/// A watcher with a start revision needs the current one only for a header. Go's client resumes its watchers one at a
+/// time, so their round trips to the leader would add up.
+fn needs_confirmed_revision(action: &WatchAction) -> bool {
+    match action {
+        WatchAction::Create(create) => create.start_revision == 0,
+        WatchAction::Progress(_) => true,
+        WatchAction::Cancel(_) => false,
     }
 }
 

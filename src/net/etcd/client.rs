@@ -49,7 +49,7 @@ pub struct EtcdClient {
 }
 
 /// The responses of a call.
-pub(crate) struct Answers {
+pub struct Answers {
     body: RecvStream,
     deframer: Deframer,
     /// Dropping it would cancel a watch.
@@ -215,7 +215,7 @@ impl EtcdClient {
     }
 
     /// Starts a call with one request.
-    pub(crate) async fn stream(&self, method: Method, request: &impl Message) -> Result<Answers, Status> {
+    pub async fn stream(&self, method: Method, request: &impl Message) -> Result<Answers, Status> {
         self.start(method, &request.encode_to_vec()).await
     }
 
@@ -248,7 +248,7 @@ impl EtcdClient {
 
 impl Answers {
     /// Sends a further request of a stream.
-    pub(crate) fn send(&mut self, request: &impl Message) -> Result<(), Status> {
+    pub fn send(&mut self, request: &impl Message) -> Result<(), Status> {
         self.requests.send_data(framing::frame(&request.encode_to_vec())?, false).map_err(unavailable)
     }
 
@@ -261,7 +261,7 @@ impl Answers {
     }
 
     /// Returns the next response; `None` after the last one. Cancel-safe.
-    pub(crate) async fn next<A: Message + Default>(&mut self) -> Result<Option<A>, Status> {
+    pub async fn next<A: Message + Default>(&mut self) -> Result<Option<A>, Status> {
         Ok(self.next_encoded().await?.map(A::decode).transpose()?)
     }
 

@@ -38,6 +38,8 @@ pub(super) struct Flow {
     /// What the call sends in its next turn. It is a copy, because a slice would keep a whole page in memory.
     outbox: RefCell<Vec<u8>>,
     room: Cell<usize>,
+    /// Whether the client may get the headers before the first response.
+    pub(super) is_established: Cell<bool>,
     /// Whether each message must be one chunk of HTTP/1.
     pub(super) joins_messages: Cell<bool>,
     /// The lengths of the next chunks. Any other chunk is collected in memory.
@@ -125,6 +127,7 @@ impl Running {
             result: Cell::default(),
             outbox: RefCell::default(),
             room: Cell::new(ASSUMED_BYTES),
+            is_established: Cell::new(false),
             joins_messages: Cell::new(false),
             announced: RefCell::default(),
             sender: Cell::default(),

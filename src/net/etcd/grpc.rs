@@ -1,6 +1,8 @@
 //! Responses in gRPC: the messages, and the status in the trailers.
 
 use std::fmt::Write;
+use std::future::poll_fn;
+use std::task::Poll;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,8 +26,14 @@ pub(super) fn is_used(headers: &HeaderMap) -> bool {
 }
 
 pub(super) async fn respond(method: Method, mut running: Running) -> Response<Body> {
-    // The client of a stream may wait for the headers before it sends a request. Other responses need only one write.
-    let first = if method.is_stream() { None } else { running.next().await };
+    // The client of a stream may wait for the headers before it sends a request. But a stream that follows changes must
+    // not seem to have begun before it has. Other responses need only one write.
+    let begins_at_once = method.is_stream() && !matches!(method, Method::Watch | Method::Observe);
+    let first = poll_fn(|cx| match running.poll_next_unpin(cx) {
+        Poll::Pending if running.flow.is_established.get() => Poll::Ready(None),
+        first => first,
+    });
+    let first = if begins_at_once { None } else { first.await };
     if let Some(Err(status)) = &first {
         return refuse(status);
     }

@@ -59,6 +59,12 @@ impl Responses {
         &self.0.backlog.memory
     }
 
+    /// Sends the headers of gRPC without waiting for the first response. Clients take them as a sign that the call sees
+    /// all later changes.
+    pub(crate) fn establish(&self) {
+        self.0.is_established.set(true);
+    }
+
     /// Whether each message is one chunk of JSON. It is collected in memory, unless it is [announced](Self::announce).
     pub(crate) fn joins_messages(&self) -> bool {
         self.0.joins_messages.get()

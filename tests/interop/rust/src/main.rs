@@ -33,6 +33,20 @@ async fn keys(client: &mut Client) -> Result<(), Error> {
     Ok(())
 }
 
+/// `watch` returns when the headers have arrived, without waiting for the response `created`.
+async fn put_after_watch(client: &mut Client) -> Result<(), Error> {
+    for number in 0..1000 {
+        let key = format!("rust/watched/{number}");
+        let mut watch = client.watch(key.clone(), None).await?;
+        client.put(key.clone(), "first", None).await?;
+        assert!(watch.message().await?.expect("a response").created());
+        client.put(key.clone(), "second", None).await?;
+        let response = watch.message().await?.expect("a response");
+        assert_eq!(response.events()[0].kv().expect("a key").value_str()?, "first", "{key}");
+    }
+    Ok(())
+}
+
 async fn lock(client: &mut Client) -> Result<(), Error> {
     let lease = client.lease_grant(600, None).await?.id();
     let held = client.lock("rust/lock", Some(LockOptions::new().with_lease(lease))).await?;
@@ -64,6 +78,7 @@ async fn main() -> Result<(), Error> {
     let endpoints: Vec<String> = std::env::args().skip(1).collect();
     let mut client = Client::connect(&endpoints, None).await?;
     keys(&mut client).await?;
+    put_after_watch(&mut client).await?;
     lock(&mut client).await?;
     elect(&mut client).await?;
     assert_eq!(client.member_list().await?.members().len(), endpoints.len());
