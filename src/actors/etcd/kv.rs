@@ -1,8 +1,9 @@
 //! Reads and changes of keys. `lists` sends the ranges that may have many records. `transactions` executes
-//! transactions, and `estimate` finds the memory for their ranges.
+//! transactions, and `estimate` finds the memory for their ranges. `reading_txn` serves those that only read.
 
 mod estimate;
 mod lists;
+mod reading_txn;
 mod transactions;
 
 use std::sync::atomic::Ordering;
@@ -141,6 +142,9 @@ impl CallContext<'_> {
         let below = request.revision.max(0) as Revision;
         match self.write(Command::Compact { below }).await? {
             Reply { revision, result: OpResult::Compacted(true) } => {
+                // As in etcd, the next watcher at this member must find the history compacted. The read waits until its
+                // replica has caught up, and the compaction stands even if it fails.
+                let _ = self.gateway.own().read_while_led(self.nothing()).await;
                 Ok(Done { header: self.header(revision) })
             }
             // In etcd, the first revision of a new store can be compacted, although nothing precedes it.

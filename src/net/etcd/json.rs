@@ -39,7 +39,7 @@ impl Messages {
 
     async fn next_piece(&mut self) -> Result<Option<String>, Status> {
         loop {
-            if let Some(text) = self.transcoder.pop()? {
+            if let Some(text) = self.transcoder.pop() {
                 self.share.set(self.transcoder.buffered());
                 return Ok(Some(text));
             }

@@ -6,7 +6,7 @@ use common::wait::wait_until;
 use common::{Cluster, quorate, run};
 use futures_util::future::join_all;
 use quorate::logic::kv::op::Op;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::client::{Etcd, b64, number, put, range, text, with};
 use super::{Port, single_node};
@@ -129,7 +129,10 @@ async fn lists_around_the_size_of_the_first_read_are_complete_beside_compactions
     };
     let lists = [127, 128, 129, 199, 200].map(async |limit| {
         for _ in 0..20 {
-            let list = etcd.call("kv/range", with(range("k", "l"), json!({"limit": limit}))).await;
+            let request = with(range("k", "l"), json!({"limit": limit}));
+            let txn = etcd.call("kv/txn", json!({"success": [{"request_range": request}]})).await;
+            let list = etcd.call("kv/range", request).await;
+            assert_eq!(txn["responses"][0]["response_range"]["kvs"], list["kvs"]);
             let found = (list["kvs"].as_array().map(Vec::len), list["more"] == true, number(&list["count"]));
             assert_eq!(found, (Some(limit), limit < 200, 200));
         }
@@ -168,4 +171,61 @@ async fn a_follower_answers_transactions_that_only_read_without_the_log() {
     }
     // Sessions and elections add a few entries to those of the puts.
     assert!(last_index().await < before + 2 * ROUNDS);
+}
+
+/// Checks that ranges give the same in a transaction as alone. The condition must hold.
+async fn compare_with_ranges_alone(etcd: &Etcd, condition: &Value, ranges: &[Value]) {
+    let ops: Vec<Value> = ranges.iter().map(|range| json!({"request_range": range})).collect();
+    let nested = json!([{"request_txn": {"compare": [condition], "success": ops}}, {"request_txn": {}}]);
+    let mut response = etcd.call("kv/txn", json!({"success": nested})).await;
+    assert_eq!(response["responses"][1]["response_txn"]["succeeded"], true);
+    for (position, range) in ranges.iter().enumerate() {
+        let mut alone = etcd.call("kv/range", range.clone()).await;
+        let within = &mut response["responses"][0]["response_txn"]["responses"][position]["response_range"];
+        assert_eq!(within["header"].take()["revision"], alone["header"].take()["revision"]);
+        assert!(*within == alone, "{range}");
+    }
+}
+
+fn all_exist(start: &str, end: &str) -> Value {
+    with(range(start, end), json!({"target": "VERSION", "result": "GREATER", "version": 0}))
+}
+
+#[tokio::test]
+async fn a_small_node_returns_as_much_in_a_transaction_as_for_its_ranges_alone() {
+    let (cluster, etcd, _port) = single_node("[node]\nmax_memory_bytes = \"512MiB\"").await;
+    let native = cluster.client().await;
+    for key in 0..36 {
+        native.put(format!("k{key:02}"), vec![key; 1_000_000]).await.expect("written");
+    }
+    let list = |more| with(range("k", "l"), more);
+    let lists = [
+        list(json!({"limit": 3, "sort_order": "DESCEND"})),
+        list(json!({})),
+        list(json!({"count_only": true})),
+        list(json!({"revision": 4})),
+        range("absent", ""),
+    ];
+    let gets: Vec<Value> = (0..36).map(|key| range(&format!("k{key:02}"), "")).collect();
+    let many: Vec<Value> = (0..40).map(|limit| list(json!({"keys_only": true, "limit": limit}))).collect();
+    for ranges in [&lists[..], &gets, &many] {
+        compare_with_ranges_alone(&etcd, &all_exist("k", "l"), ranges).await;
+    }
+}
+
+#[tokio::test]
+async fn a_transaction_that_only_reads_compares_and_sorts_any_number_of_keys() {
+    let (cluster, etcd, _port) = single_node("").await;
+    let native = cluster.client().await;
+    for first in (0..300_000).step_by(500) {
+        let puts = (first..first + 500).map(|key| Op::put(format!("k{key}"), ""));
+        native.batch(puts.collect()).await.expect("written");
+    }
+    let newest = with(range("k", "l"), json!({"sort_target": "MOD", "sort_order": "DESCEND", "limit": 5}));
+    compare_with_ranges_alone(&etcd, &all_exist("k", "l"), &[newest]).await;
+    etcd.call("kv/put", put("kz", "last")).await;
+    let are_empty = with(range("k", "l"), json!({"target": "VALUE", "value": ""}));
+    assert!(etcd.call("kv/txn", json!({"compare": [are_empty]})).await["succeeded"].is_null());
+    let excess = json!({"compare": vec![all_exist("k", "l"); 100]});
+    assert!(etcd.try_call("kv/txn", excess).await.is_err_and(|error| error.contains("max_txn_effort")));
 }

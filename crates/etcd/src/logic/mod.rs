@@ -7,7 +7,7 @@
 //! * [`authority`]: overwrites a header that h2 would refuse. [`auth`]: who the client is.
 //! * [`accounts`]: users and roles in etcd's forms.
 //! * [`keyspace`]: keys, ranges and lease IDs. [`range`]: reads. [`txn`]: all changes of keys.
-//! * `pair`: encodes the records of events and lists.
+//! * `pair`: encodes the records of events and lists. [`outline`]: what encloses them in a long transaction.
 //! * [`watch`]: the watchers of a stream. [`transcode`]: converts long responses to JSON.
 //! * [`compaction`]: when the history is compacted automatically.
 //! * [`database`]: a snapshot in etcd's format. [`bolt`]: its pages.
@@ -27,6 +27,7 @@ pub mod fuzz;
 pub mod json;
 pub mod keyspace;
 pub mod method;
+pub mod outline;
 mod pair;
 pub mod proto;
 pub mod range;

@@ -6,10 +6,10 @@ use super::journal::{Change, State};
 use super::key::{Key, is_reserved};
 use super::limits::{Limit, at_most, at_position, caps, check_depth};
 use super::machine::Machine;
-use super::op::{Compare, KvError, Lifetime, Op, OpResult, Outcome, Reply, Revision, Select, Target, Txn};
-use super::read::not_a_read;
+use super::op::{Compare, KvError, Lifetime, Op, OpResult, Revision, Select, Target, Txn};
 use super::row::{BLOCK, Expiry, Meta, RECORD_OVERHEAD, Row};
 use super::select::Stop;
+use super::tree::Tree;
 use crate::features;
 
 /// What a transaction decides before its first write.
@@ -72,26 +72,6 @@ impl Machine {
         self.merge_changes();
         self.commit();
         result
-    }
-
-    /// Executes a transaction that only reads, between two entries. It has the same result and limits as in the log.
-    /// Also returns its effort, as a number of keys that it has looked at.
-    #[doc(hidden)]
-    pub fn read_txn(&mut self, txn: &Txn) -> (Outcome, u64) {
-        let effort_of_entry = std::mem::take(&mut self.effort);
-        let result = self.carry_out_reads(txn);
-        let effort = std::mem::replace(&mut self.effort, effort_of_entry);
-        (result.map(|result| Reply { revision: self.state.revision, result }), effort / RECORD_OVERHEAD)
-    }
-
-    fn carry_out_reads(&mut self, txn: &Txn) -> Result<OpResult, KvError> {
-        self.check_open()?;
-        check_size(txn)?;
-        if !txn.ops().all(|op| matches!(op, Op::Get { .. } | Op::Range(_) | Op::Select(_))) {
-            return Err(not_a_read());
-        }
-        let plan = self.plan(txn)?;
-        self.carry_out(plan)
     }
 
     /// Returns what the operations of a branch would return, and changes nothing.
@@ -223,21 +203,11 @@ impl Machine {
 
     /// Whether a condition holds.
     pub(super) fn holds(&mut self, compare: &Compare) -> Result<bool, KvError> {
-        if mutant!(ConditionsAlwaysHold) {
-            return Ok(true);
+        let (holds, checked) = check_condition(self.rows.map(), compare, u64::MAX);
+        if !compare.range_end.is_empty() {
+            self.effort += checked * RECORD_OVERHEAD;
+            self.spend(0)?;
         }
-        if compare.range_end.is_empty() {
-            return Ok(matches_row(compare, self.rows.get(&compare.key)));
-        }
-        let mut checked = 0;
-        let mut rows = self.rows.map().between(&compare.key, &compare.range_end).inspect(|_| checked += 1);
-        let holds = match compare.target {
-            Target::Empty(_) => matches_row(compare, rows.find(|row| !is_reserved(row.key()))),
-            _ => rows.all(|row| matches_row(compare, Some(row))),
-        };
-        drop(rows);
-        self.effort += checked * RECORD_OVERHEAD;
-        self.spend(0)?;
         Ok(holds)
     }
 
@@ -400,6 +370,26 @@ impl Machine {
             Lifetime::Lease(_) => Err(KvError::LeaseExpired),
         }
     }
+}
+
+/// Returns whether a condition holds for the first `most` keys of its range, and how many of them it has looked at.
+pub(super) fn check_condition(rows: &Tree, compare: &Compare, most: u64) -> (bool, u64) {
+    if mutant!(ConditionsAlwaysHold) {
+        return (true, 0);
+    }
+    if compare.range_end.is_empty() {
+        return (matches_row(compare, rows.get(&compare.key)), 0);
+    }
+    let mut checked = 0;
+    let rows =
+        rows.between(&compare.key, &compare.range_end).take(usize::try_from(most).unwrap_or(usize::MAX));
+    let mut rows = rows.inspect(|_| checked += 1);
+    let holds = match compare.target {
+        Target::Empty(_) => matches_row(compare, rows.find(|row| !is_reserved(row.key()))),
+        _ => rows.all(|row| matches_row(compare, Some(row))),
+    };
+    drop(rows);
+    (holds, checked)
 }
 
 /// Whether a condition holds for a record.

@@ -12,7 +12,7 @@
 //! * `lease`: leases, and sessions, which are leases that store replies.
 //! * `restrictions`: the rules of a server that an entry carries, because they depend on the contents of the store.
 //! * `key`, `row`, `tree`, `rows`: the records, in one persistent map, and their indices.
-//! * `read`: reads, with a size limit and a cursor. `scans`: which of them may take long.
+//! * `read`: reads, with a size limit and a cursor. `read_txn`: several at once. `scans`: which of them may take long.
 //! * `journal`, `history`: the changes of keys, and the past records that they lead to. `select` and `changes` read
 //!   them, with the arguments in `query`. `walk` finds and counts the records of a selection, and `sorting` sorts them.
 //! * [`snapshot`]: takes a copy of the state without blocking, and encodes and restores it in chunks.
@@ -65,6 +65,7 @@ pub mod op;
 mod query;
 mod read;
 mod read_only;
+mod read_txn;
 pub mod reply;
 mod restrictions;
 mod row;

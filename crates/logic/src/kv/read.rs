@@ -20,7 +20,7 @@ use super::tree::Tree;
 const PAGE_OF_LEASES: usize = 8192;
 
 /// The number of keys and changes that a quick read may look at. It takes a few milliseconds.
-const QUICK_STEPS: u64 = 16_384;
+pub(super) const QUICK_STEPS: u64 = 16_384;
 
 impl Machine {
     /// Executes a read-only operation. Servers first pass it through

@@ -36,7 +36,7 @@ impl Steps {
         self.most.saturating_sub(self.used)
     }
 
-    fn take(&mut self, steps: u64) -> Result<(), Stop> {
+    pub(super) fn take(&mut self, steps: u64) -> Result<(), Stop> {
         self.used += steps;
         if self.used > self.most { Err(Stop::TooLong) } else { Ok(()) }
     }

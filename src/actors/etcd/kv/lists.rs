@@ -10,6 +10,7 @@ use prost::encoding::{WireType, encode_key, encode_varint};
 use super::Pages;
 use crate::actors::etcd::Channel;
 use crate::logic::etcd::framing;
+use crate::logic::etcd::outline::RangeSize;
 use crate::logic::etcd::proto::RangeResponse;
 use crate::logic::etcd::range::{self, Page, SHORT_MEMORY};
 use crate::logic::etcd::status::{Code, Status};
@@ -25,16 +26,23 @@ const RANGE_RESPONSE: u32 = 1;
 
 /// etcd reads a whole range at once, so its clients expect no compaction during the call. They repeat a read after
 /// this code.
-const OVERTAKEN: Status =
+pub(super) const OVERTAKEN: Status =
     Status::fixed(Code::Unavailable, "the history was compacted while the range was read; try again");
 
-/// A call that lists a range.
+/// Returns the error of a call whose first read has succeeded.
+pub(super) fn overtaken(status: Status) -> Status {
+    if status == Status::COMPACTED { OVERTAKEN } else { status }
+}
+
+/// A call that lists ranges.
 pub(super) struct List<'a> {
     channel: Channel,
     /// The memory in which a page can be read and encoded.
     reading_bytes: usize,
     /// The pages that were read ahead.
     kept: VecDeque<Encoded<'a>>,
+    /// Whether all pages that were read ahead are kept.
+    has_spare: bool,
 }
 
 /// A page as a `RangeResponse` that has only records. Messages can be joined: their repeated fields are appended.
@@ -64,7 +72,7 @@ impl Pages<'_> {
     }
 
     /// Makes the read of a first page repeatable, given the revision of its reply.
-    fn at(mut self, revision: Revision) -> Self {
+    pub(super) fn at(mut self, revision: Revision) -> Self {
         if let Some(Op::Select(select)) = &mut self.next {
             select.count = false;
             if select.at == 0 {
@@ -87,7 +95,11 @@ impl Pages<'_> {
 
 impl<'a> List<'a> {
     pub(super) fn new(channel: Channel, reading_bytes: usize) -> Self {
-        List { channel, reading_bytes, kept: VecDeque::new() }
+        List { channel, reading_bytes, kept: VecDeque::new(), has_spare: true }
+    }
+
+    pub(super) fn into_channel(self) -> Channel {
+        self.channel
     }
 
     /// Reads the first page. Also returns the fields that describe the whole range, and the memory for further pages.
@@ -149,36 +161,70 @@ impl<'a> List<'a> {
     }
 
     /// Sends all pages as one response.
-    pub(super) async fn whole(self, pages: Pages<'a>) -> Result<(), Status> {
-        let (first, response, reading) = self.first(pages, false).await?;
-        let sent = self.send_whole(first, response, reading).await;
-        sent.map_err(|status| if status == Status::COMPACTED { OVERTAKEN } else { status })
+    pub(super) async fn whole(mut self, pages: Pages<'a>) -> Result<(), Status> {
+        let (first, mut response, reading) = self.first(pages, false).await?;
+        let mut size = RangeSize { bytes: first.bytes.len(), more: response.more };
+        self.measure(first.rest.clone(), &mut size, &reading).await.map_err(overtaken)?;
+        drop(reading);
+        response.more = size.more;
+        self.send_to_end(begin(&response.encode_to_vec(), size.bytes)?, first).await.map_err(overtaken)
     }
 
-    /// A response begins with its length, so the pages for which the node has no spare memory are read twice.
-    async fn send_whole(
+    /// Returns the sizes of ranges that have a revision.
+    pub(super) async fn measure_each(&mut self, ranges: &[Pages<'a>]) -> Result<Vec<RangeSize>, Status> {
+        let reading = self.channel.responses.reserve_for_pages(self.reading_bytes).await?;
+        let mut sizes = vec![RangeSize::default(); ranges.len()];
+        for (pages, size) in ranges.iter().zip(&mut sizes) {
+            self.measure(pages.clone(), size, &reading).await?;
+        }
+        Ok(sizes)
+    }
+
+    /// Sends the parts of a response, with the records of one of the measured ranges between each two.
+    pub(super) async fn send_between(
         mut self,
-        first: Encoded<'a>,
-        mut response: RangeResponse,
-        reading: Share,
+        mut parts: Vec<Bytes>,
+        ranges: Vec<Pages<'a>>,
     ) -> Result<(), Status> {
-        let mut length = first.bytes.len();
-        let mut pages = first.rest.clone();
-        let mut has_spare = true;
+        let last = parts.split_off(ranges.len());
+        for (head, pages) in parts.into_iter().zip(ranges) {
+            let first = self.next(pages).await?.expect("there is a first page");
+            self.send_to_end(head, first).await?;
+        }
+        let responses = &self.channel.responses;
+        let memory = responses.memory().pages.share();
+        let mut taken = Taken::default();
+        while !responses.offer(&last, &memory, &mut taken).await? {
+            responses.ready().await?;
+        }
+        Ok(())
+    }
+
+    /// Adds these pages to a size, because a response begins with its length. Those for which the node has no spare
+    /// memory are later read again.
+    async fn measure(
+        &mut self,
+        mut pages: Pages<'a>,
+        size: &mut RangeSize,
+        reading: &Share,
+    ) -> Result<(), Status> {
         loop {
             let again = pages.clone();
-            let Some((page, _)) = pages.next().await? else { break };
-            response.more = page.more;
+            let Some((page, _)) = pages.next().await? else { return Ok(()) };
             let bytes = pages.client.keys.page_len(&page.records);
-            length += bytes;
+            size.bytes += bytes;
+            size.more = page.more;
             let mut memory = reading.another();
-            has_spare = has_spare && memory.resize_if_spare(bytes);
-            if has_spare {
+            self.has_spare = self.has_spare && memory.resize_if_spare(bytes);
+            if self.has_spare {
                 self.kept.push_back(Encoded::new(page, memory, again, pages.clone()));
             }
         }
-        drop(reading);
-        let mut rest = self.send(begin(&response.encode_to_vec(), length)?, first).await?;
+    }
+
+    /// Sends `head`, a page, and the rest of its range.
+    async fn send_to_end(&mut self, head: Bytes, first: Encoded<'a>) -> Result<(), Status> {
+        let mut rest = self.send(head, first).await?;
         while let Some(page) = self.next(rest).await? {
             rest = self.send(Bytes::new(), page).await?;
         }
@@ -187,8 +233,11 @@ impl<'a> List<'a> {
 
     /// Returns the first of these pages. Unless it was kept, it is read when the client can take it.
     async fn next(&mut self, pages: Pages<'a>) -> Result<Option<Encoded<'a>>, Status> {
-        if pages.next.is_none() || !self.kept.is_empty() {
-            return Ok(self.kept.pop_front());
+        if pages.next.is_none() {
+            return Ok(None);
+        }
+        if let Some(kept) = self.kept.pop_front() {
+            return Ok(Some(kept));
         }
         let Channel { requests, responses } = &mut self.channel;
         requests.stay_open(responses.memory());

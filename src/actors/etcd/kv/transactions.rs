@@ -1,13 +1,10 @@
 //! Transactions. One that may write goes through the log. A replica answers the others like any read.
 
-use std::sync::atomic::Ordering;
-
 use prost::Message;
 
 use super::Pages;
 use crate::actors::etcd::{CallContext, Channel};
 use crate::logic::etcd::proto::{TxnRequest, TxnResponse};
-use crate::logic::etcd::range::SHORT_MEMORY;
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::etcd::txn::{self, Incomplete};
 use crate::logic::kv::op::{Command, Op, OpResult, Reply, Txn};
@@ -16,26 +13,14 @@ use crate::net::etcd::Responses;
 /// The most that the ranges of a transaction may have beyond their first pages.
 const MAX_TXN_RESULT_BYTES: usize = 64 << 20;
 
-/// The most lists for which a transaction reserves memory without an estimate.
-const MAX_SHORT_LISTS: usize = 8;
-
-/// Ends an attempt with short pages. No client sees it.
-const NOT_SHORT: Status = Status::fixed(Code::Unknown, "a range exceeds a short page");
-
 impl CallContext<'_> {
-    pub(in crate::actors::etcd) async fn serve_txn(self, channel: Channel) -> Result<(), Status> {
-        let Channel { mut requests, responses } = channel;
-        let request = requests.only().await?;
-        let lists = txn::lists(self.keys, &request);
-        // A read can be repeated, so it begins with little memory, as a list does.
-        if (1..=MAX_SHORT_LISTS).contains(&lists.len()) && txn::only_reads(&request) {
-            let bytes = lists.len() * SHORT_MEMORY;
-            let sent = Box::pin(responses.send_ranges(bytes, self.short_txn(&request))).await;
-            if sent != Err(NOT_SHORT) {
-                return sent;
-            }
+    pub(in crate::actors::etcd) async fn serve_txn(self, mut channel: Channel) -> Result<(), Status> {
+        let request = channel.requests.only().await?;
+        if txn::only_reads(&request) {
+            return Box::pin(self.serve_reading_txn(request, channel)).await;
         }
-        self.send_with_lists(lists, &responses, || self.txn(request)).await
+        let lists = txn::lists(self.keys, &request);
+        self.send_with_lists(lists, &channel.responses, || self.txn(request)).await
     }
 
     /// Executes a call and sends its response. It first waits for the memory of its lists, because that is too late
@@ -69,22 +54,11 @@ impl CallContext<'_> {
         txn::respond(self.keys, &request, result, self.gateway.header(revision))
     }
 
-    /// Executes a transaction that only reads, or fails with [`NOT_SHORT`].
-    async fn short_txn(self, request: &TxnRequest) -> Result<TxnResponse, Status> {
-        let txn = self.admit_txn(request)?;
-        let Reply { revision, mut result } =
-            self.read_txn(txn::with_short_pages(&txn), txn::is_serializable(request)).await?;
-        if txn::has_more(&result) && !txn::incomplete(&txn, &mut result, revision)?.is_empty() {
-            return Err(NOT_SHORT);
-        }
-        txn::respond(self.keys, request, result, self.gateway.header(revision))
-    }
-
     fn translate_txn(self, request: &TxnRequest) -> Result<Txn, Status> {
         txn::translate(self.keys, request, self.gateway.spec.max_operations)
     }
 
-    fn admit_txn(self, request: &TxnRequest) -> Result<Txn, Status> {
+    pub(super) fn admit_txn(self, request: &TxnRequest) -> Result<Txn, Status> {
         let txn = self.translate_txn(request)?;
         // As in etcd, a condition needs the permission to read, even if a write would tell as much.
         if self.principal.login().is_some() {
@@ -103,15 +77,17 @@ impl CallContext<'_> {
         Ok(reply)
     }
 
-    /// With `is_local`, the reply may be as old as that to a serializable range.
-    async fn read_txn(self, txn: Txn, is_local: bool) -> Result<Reply, Status> {
-        let op = || Op::Txn(Box::new(txn.clone()));
-        let shown = self.gateway.revision.load(Ordering::Relaxed);
-        if is_local && let Some(reply) = self.read_locally(op(), shown).await {
-            return Ok(reply);
-        }
-        let outcome = if is_local { Box::pin(self.read_newest(op())).await } else { self.read(op()).await };
-        match outcome {
+    /// Executes a transaction that only reads, at a replica. With `is_local`, it needs no leader.
+    ///
+    /// Unlike a serializable range, it is linearizable while there is a leader: Go's STM sets that flag by itself.
+    pub(super) async fn read_txn_at_replica(self, txn: Txn, is_local: bool) -> Result<Reply, Status> {
+        let op = Op::Txn(Box::new(txn));
+        if is_local { Box::pin(self.read_newest(op)).await } else { self.read(op).await }
+    }
+
+    /// Like [`read_txn_at_replica`](Self::read_txn_at_replica), for nodes of any version.
+    pub(super) async fn read_txn(self, txn: Txn, is_local: bool) -> Result<Reply, Status> {
+        match self.read_txn_at_replica(txn.clone(), is_local).await {
             // A leader of version 0.4.0 or earlier executes transactions only in the log.
             Err(status) if status.code == Code::InvalidArgument => Box::pin(self.write_txn(txn)).await,
             outcome => outcome,

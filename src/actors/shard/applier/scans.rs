@@ -1,5 +1,5 @@
 //! Reads of ranges, and transactions that only read. Connections take turns with each other and with the rest of the
-//! work of the thread. A read is dropped when its client has gone. A selection runs on another thread if it is slow.
+//! work of the thread. A read is dropped when its client has gone. It runs on another thread if it is slow.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -111,7 +111,7 @@ impl Applier {
             return;
         }
         let ScanQueues { short, long, slow, .. } = &mut self.scans;
-        let machine = &mut self.state.machine;
+        let machine = &self.state.machine;
         for queue in [short, long] {
             let mut bytes = 0;
             while bytes < ANSWER_SLICE
@@ -119,7 +119,7 @@ impl Applier {
             {
                 let Some(scan) = self.reporter.unless_blocked(scan, machine) else { continue };
                 let read = match &scan.op {
-                    Op::Txn(txn) => Some(machine.read_txn(txn)),
+                    Op::Txn(txn) => machine.read_txn(txn),
                     op => machine.read_with_steps(op),
                 };
                 let Some((outcome, steps)) = read else {
@@ -147,12 +147,16 @@ impl Applier {
         else {
             return;
         };
-        let Op::Select(select) = scan.op.clone() else { unreachable!("only selections take long") };
+        let op = scan.op.clone();
         let frozen = self.state.machine.freeze();
         let time_ms = self.state.machine.stats().time_ms;
         self.scans.is_thread_busy = true;
         let sortings = self.scans.sortings.clone();
-        let read = self.replica.background.ask(move || frozen.select_with(&select, &mut sortings.lock()));
+        let read = self.replica.background.ask(move || match &op {
+            Op::Select(select) => frozen.select_with(select, &mut sortings.lock()),
+            Op::Txn(txn) => frozen.read_txn(txn),
+            _ => unreachable!("no other read takes long"),
+        });
         ctx.spawn(read.into_actor(self).map(move |outcome, applier, ctx| {
             answer(scan, outcome.expect("a read does not panic"), time_ms);
             applier.scans.is_thread_busy = false;

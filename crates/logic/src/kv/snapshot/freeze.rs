@@ -15,7 +15,7 @@ use crate::kv::journal::{Change, State};
 use crate::kv::lease::{Lease, LeaseTable};
 use crate::kv::load::LastLoad;
 use crate::kv::machine::{Machine, Scalars};
-use crate::kv::op::{KvError, LeaseId, Outcome, Range, Reply, Revision, Select};
+use crate::kv::op::{KvError, LeaseId, Outcome, Range, Reply, Revision, Select, Txn};
 use crate::kv::read::{list_leases, read_range};
 use crate::kv::row::Row;
 use crate::kv::select::{Source, Stop};
@@ -129,6 +129,12 @@ impl Frozen {
             Err(Stop::Rejected(error)) => Err(error),
             Err(Stop::TooLong) => unreachable!("no read takes that long"),
         }
+    }
+
+    /// Executes a transaction that only reads, and is too slow for [`Machine::read_txn`].
+    #[doc(hidden)]
+    pub fn read_txn(&self, txn: &Txn) -> Outcome {
+        Ok(Reply { revision: self.state.revision, result: self.source().read_txn(txn)? })
     }
 
     pub(in crate::kv) fn source(&self) -> Source<'_> {

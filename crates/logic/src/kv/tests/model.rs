@@ -34,11 +34,11 @@ proptest! {
         }
         let before = (machine.freeze().hash(), machine.effort());
         for mut txn in txns {
-            prop_assert!(txn.only_reads() || machine.read_txn(&txn).0.is_err());
+            prop_assert!(txn.only_reads() || machine.read_txn(&txn).expect("it is quick").0.is_err());
             remove_writes(&mut txn);
             let open = model.execute(&Command::Do(Op::Range(Range::default())));
             let expected = open.and_then(|_| model.execute(&Command::Txn(txn.clone())));
-            prop_assert_eq!(machine.read_txn(&txn).0, expected, "{:?}", txn);
+            prop_assert_eq!(machine.read_txn(&txn).expect("it is quick").0, expected, "{:?}", txn);
         }
         prop_assert_eq!((machine.freeze().hash(), machine.effort()), before);
     }
