@@ -127,6 +127,7 @@ fn suites(mutant: Mutant) -> &'static [Suite] {
         | ReadsWithoutConfirmation
         | ReadsJoinOldRound
         | ReadsBeforeOwnEntry
+        | IgnoresTermOfWitness
         | CommitsLearnedIndexOnly
         | LeaseTooLong
         | LeaseWithoutPromise

@@ -35,6 +35,8 @@ impl KvServer {
             watches: None,
             scans: None,
             commits: None,
+            witnessed: None,
+            witness: Default::default(),
             txn_status: None,
             max_reply_bytes: 0,
             starts_closed: false,

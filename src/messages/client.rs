@@ -8,6 +8,7 @@ use super::mapreduce::{MapReduceReply, MapReduceRequest};
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
 use crate::logic::is_default;
 use crate::logic::kv::op::{Command, KvError, Op, RIGHTS_HAVE_CHANGED, Reply, Stamp};
+use crate::logic::raft::Witness;
 
 /// The number of requests beyond the limit of a connection that only [`Command::RenewMany`] may use.
 pub(crate) const URGENT_REQUESTS: usize = 64;
@@ -53,6 +54,9 @@ pub enum RequestBody {
     /// feature level `REPLICA_READS`.
     #[doc(hidden)]
     ReadIndex,
+    /// The same, from a follower that is a majority together with the leader. Requires feature level `WITNESSES`.
+    #[doc(hidden)]
+    WitnessedReadIndex(Witness),
 }
 
 /// How fresh a response must be.

@@ -101,6 +101,7 @@ fn request_cost(request: &Request) -> usize {
             }
             RequestBody::Read { op, .. } => PART * parts(op) + op.payload(),
             RequestBody::ReadIndex => 0,
+            RequestBody::WitnessedReadIndex(_) => PART,
             body => measured(body),
         }
 }

@@ -1,9 +1,25 @@
 //! What the KV server sends to the other actors of its replica for reads, besides barriers and batches of queries.
 
+use std::sync::Arc;
+
 use actix::Message;
+use parking_lot::Mutex;
 
 use crate::logic::ids::{Index, LogPosition};
 use crate::logic::kv::op::Op;
+use crate::logic::raft::Witness;
+
+/// The statement of the Raft peer of a follower. The peer updates it before any message leaves, so it is never older
+/// than a vote.
+pub(crate) type CurrentWitness = Arc<Mutex<Option<Witness>>>;
+
+/// To the Raft peer of a leader: a read barrier for the follower that has made this statement.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct WitnessedBarrier {
+    pub(crate) id: u64,
+    pub(crate) witness: Witness,
+}
 
 /// To the Raft peer of a follower: the leader has committed this entry.
 #[derive(Message)]

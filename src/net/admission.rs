@@ -74,7 +74,7 @@ pub(crate) fn need_of<'a>(body: &'a RequestBody, rights: &Rights) -> Need<'a> {
         RequestBody::Write { command, .. } => Need::Command(command),
         RequestBody::Read { op, .. } => Need::Op(op),
         RequestBody::MapReduce(_) => Need::Jobs,
-        RequestBody::ReadIndex => Need::Operate,
+        RequestBody::ReadIndex | RequestBody::WitnessedReadIndex(_) => Need::Operate,
         RequestBody::Admin(request) => match request {
             AdminRequest::Status | AdminRequest::Tree | AdminRequest::Latencies => Need::Status,
             AdminRequest::ClusterAt { .. } | AdminRequest::Replicas { .. } | AdminRequest::Integrity => {

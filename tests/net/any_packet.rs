@@ -10,6 +10,7 @@ use quorate::logic::cluster::{ClusterMap, Member, Owner, ReplicaGroup};
 use quorate::logic::ids::{GroupId, LogPosition, NodeId, ShardId};
 use quorate::logic::kv::op::*;
 use quorate::logic::kv::two_phase::{self, Decision, Step, Trial, TxnId, Vote};
+use quorate::logic::raft::Witness;
 use quorate::logic::raft::entry::{Entry, Payload, SnapshotMeta};
 use quorate::logic::raft::membership::Membership;
 use quorate::logic::raft::message::{AppendOutcome, Births, Chunk, Envelope, Message};
@@ -238,7 +239,12 @@ pub fn command(rng: &mut Rng) -> Command {
 }
 
 fn request(rng: &mut Rng) -> RequestBody {
-    match rng.u8(0..5) {
+    match rng.u8(0..6) {
+        5 => RequestBody::WitnessedReadIndex(Witness {
+            node: NodeId(number(rng)),
+            birth: position(rng),
+            term: number(rng),
+        }),
         4 => RequestBody::ReadIndex,
         0 => RequestBody::Admin(AdminRequest::Chaos(Chaos::Hang { actor: text(rng), ms: number(rng) })),
         1 => RequestBody::Admin(AdminRequest::TransferLeader { to: some(rng, |rng| NodeId(number(rng))) }),

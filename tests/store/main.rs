@@ -3,6 +3,7 @@
 mod closures;
 mod coordinator;
 mod embedded;
+mod etcd_distance;
 mod etcd_locks;
 mod failover;
 mod health;

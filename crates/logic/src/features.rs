@@ -77,5 +77,11 @@ pub const RELAYS: Level = LINEAGES;
 /// Lets nodes measure their round trips, and lets an operator keep a node from leading.
 #[doc(hidden)]
 pub const FITNESS: Level = LINEAGES;
+/// Lets a follower state its term when it asks for a read index.
+#[doc(hidden)]
+pub const WITNESSES: Level = LINEAGES;
+/// Lets the catalog keep the zones of the nodes.
+#[doc(hidden)]
+pub const ZONES: Level = LINEAGES;
 /// The highest level that this program supports.
 pub const NEWEST: Level = LINEAGES;

@@ -60,6 +60,7 @@ mutants! {
     ReadsWithoutConfirmation: "a leader answers reads without confirming its leadership";
     ReadsJoinOldRound: "a read is confirmed by a heartbeat round that began before the read arrived";
     ReadsBeforeOwnEntry: "a new leader answers reads before it has committed an entry of its term";
+    IgnoresTermOfWitness: "a follower of another term confirms a leader for its reads";
     CommitsLearnedIndexOnly: "a follower commits its entry at a read index without comparing the term";
     LeaseTooLong: "a leader's lease outlasts the time that its voters wait before they vote again";
     LeaseWithoutPromise: "a round for which the followers promise nothing extends the lease";

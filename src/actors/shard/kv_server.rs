@@ -44,7 +44,7 @@ use crate::logic::requests::retention::Retention;
 use crate::logic::requests::waits::Waits;
 use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Request, RequestBody, ServerError};
-use crate::messages::reads::{LeaderCommitted, Scans};
+use crate::messages::reads::{CurrentWitness, LeaderCommitted, Scans, WitnessedBarrier};
 use crate::messages::shard::{
     Applied, ApplierMessage, Leadership, Proposal, ProposalError, ProposalResults, ServerMessage,
 };
@@ -89,6 +89,9 @@ pub(crate) struct KvSpec {
     pub(crate) scans: Option<Port<Scans<Caller>>>,
     /// The Raft peer. Without this port, reads at a follower may wait for a heartbeat.
     pub(crate) commits: Option<Port<LeaderCommitted>>,
+    /// The Raft peer. Without this port, the leader starts a round of heartbeats for the reads of followers.
+    pub(crate) witnessed: Option<Port<WitnessedBarrier>>,
+    pub(crate) witness: CurrentWitness,
     /// Where the node finds the status of transactions over several shards; `None` if the applier does not report them.
     pub(crate) txn_status: Option<Arc<Mutex<TxnStatus>>>,
     /// Limits the results of these transactions, which are part of a log entry.
@@ -231,7 +234,10 @@ impl KvServer {
                 };
                 self.handle_read(caller, op, consistency);
             }
-            RequestBody::ReadIndex => self.handle_read_index(caller(Kind::Read)),
+            RequestBody::ReadIndex => self.handle_read_index(caller(Kind::Read), None),
+            RequestBody::WitnessedReadIndex(witness) => {
+                self.handle_read_index(caller(Kind::Read), Some(witness))
+            }
             RequestBody::Admin(AdminRequest::Usage) => self.report_usage(caller(Kind::Read)),
             RequestBody::Admin(_) | RequestBody::MapReduce(_) => {
                 caller(Kind::Read).answer(Err(ServerError::Invalid("not for a shard".into())));

@@ -39,7 +39,7 @@ use crate::logic::raft::entry::{Entry, SnapshotMark};
 use crate::logic::raft::message::Message as RaftMessage;
 use crate::logic::raft::{self, DataLoss, EntriesWanted, Input, Output, Persist, Raft, Role};
 use crate::logic::requests::clock::Takeover;
-use crate::messages::reads::LeaderCommitted;
+use crate::messages::reads::{CurrentWitness, LeaderCommitted, WitnessedBarrier};
 use crate::messages::shard::{
     ApplierMessage, Leadership, PeerMessage, Proposal, ProposalError, ProposalResults, ReplicaRemoved,
     ServerMessage, ShardState, Suspect, Work,
@@ -136,6 +136,7 @@ pub struct RaftPeer {
     published: [u64; 3],
     /// Whether this replica has given way to another history of its shard.
     has_withdrawn: bool,
+    witness: CurrentWitness,
     hands_over_when_slow: bool,
     fitness: Fitness,
     /// When this leader may next try to hand over because its node is avoided.
@@ -199,6 +200,7 @@ impl RaftPeer {
             led_at,
             published: Default::default(),
             has_withdrawn: false,
+            witness: CurrentWitness::default(),
             hands_over_when_slow: false,
             fitness: Fitness::default(),
             leave_at: Duration::ZERO,
@@ -207,6 +209,12 @@ impl RaftPeer {
         peer.publish_log();
         peer.guard_history();
         peer
+    }
+
+    /// Shares the statement of this replica with its KV server.
+    pub(crate) fn with_witness(mut self, witness: CurrentWitness) -> Self {
+        self.witness = witness;
+        self
     }
 
     /// Starts an election without waiting for a timeout.
@@ -242,6 +250,7 @@ impl RaftPeer {
             self.core.inherit_lineage(state.restored_lineage());
         }
         self.guard_history();
+        *self.witness.lock() = self.core.witness();
         self.perform(output);
         self.compare_if_due();
         let (used, limit) = self.core.log_bytes();
@@ -495,6 +504,15 @@ impl Handler<LeaderCommitted> for RaftPeer {
     fn handle(&mut self, LeaderCommitted(position): LeaderCommitted, ctx: &mut Self::Context) {
         self.join_batch(ctx);
         self.core.learn_commit(position);
+    }
+}
+
+impl Handler<WitnessedBarrier> for RaftPeer {
+    type Result = ();
+
+    fn handle(&mut self, WitnessedBarrier { id, witness }: WitnessedBarrier, ctx: &mut Self::Context) {
+        self.join_batch(ctx);
+        self.core.read_with_witness(id, witness);
     }
 }
 

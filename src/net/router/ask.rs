@@ -88,9 +88,10 @@ impl Ask {
             RequestBody::Admin(_) => Service::Admin,
             RequestBody::MapReduce(request) if request.is_for_worker() => Service::Worker,
             RequestBody::MapReduce(_) => Service::Coordinator,
-            RequestBody::Write { .. } | RequestBody::Read { .. } | RequestBody::ReadIndex => {
-                Service::Kv(self.request.shard)
-            }
+            RequestBody::Write { .. }
+            | RequestBody::Read { .. }
+            | RequestBody::ReadIndex
+            | RequestBody::WitnessedReadIndex(_) => Service::Kv(self.request.shard),
         }
     }
 

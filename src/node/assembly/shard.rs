@@ -36,6 +36,7 @@ use crate::logic::raft::message::Envelope;
 use crate::logic::raft::{self, Raft};
 use crate::messages::client::ServerError;
 use crate::messages::host::UnknownReplicas;
+use crate::messages::reads::CurrentWitness;
 use crate::messages::shard::{PeerMessage, ShardState};
 use crate::net::router::{Ask, Router, Service};
 use crate::node::config::settings;
@@ -154,6 +155,7 @@ impl Shard {
             replica,
             state: Mutex::new(Some(recovered)),
             lineage: Mutex::default(),
+            witness: CurrentWitness::default(),
         });
         Tree::new(replica_name(self.config.shard))
             .strategy(Strategy::OneForAll)
@@ -161,7 +163,7 @@ impl Shard {
             .place(self.place.clone())
             .child(self.applier_child(factory.clone()))
             .child(self.peer_child(factory.clone()))
-            .child(self.server_child(factory.replica.clone()))
+            .child(self.server_child(factory.replica.clone(), factory.witness.clone()))
             .child(self.watch_child())
     }
 
@@ -200,7 +202,7 @@ impl Shard {
             .slot(&self.peer)
     }
 
-    fn server_child(&self, replica: Replica) -> Child<KvServer> {
+    fn server_child(&self, replica: Replica, witness: CurrentWitness) -> Child<KvServer> {
         let config = &self.shared.config;
         let memory =
             self.shared.memory.requests.limit() / u64::from(config.cluster.shards).min(BUSY_SHARDS) as usize;
@@ -217,6 +219,8 @@ impl Shard {
             watches: Some(self.watches.port()),
             scans: Some(self.applier.port()),
             commits: Some(self.peer.port()),
+            witnessed: Some(self.peer.port()),
+            witness,
             txn_status: Some(self.shared.host_state.transactions(replica.shard)),
             max_reply_bytes: config.net.queue_bytes / 2,
             starts_closed: config.restore.start_closed && replica.shard != ShardId::SYSTEM,
@@ -238,6 +242,7 @@ struct Factory {
     state: Mutex<Option<RecoveredShard>>,
     /// The lineage of that snapshot.
     lineage: Mutex<Lineage>,
+    witness: CurrentWitness,
 }
 
 impl Factory {
@@ -318,7 +323,9 @@ impl Factory {
             // makes this harmless if there is another leader, and the core respects the leases of others.
             peer.campaign();
         }
-        Ok(peer.handing_over_when_slow(shared.config.leaders.hand_over_when_slow))
+        Ok(peer
+            .with_witness(self.witness.clone())
+            .handing_over_when_slow(shared.config.leaders.hand_over_when_slow))
     }
 }
 

@@ -141,7 +141,7 @@ fn name_of(body: &RequestBody) -> &'static str {
             AdminRequest::HoldCopies { .. } => "HoldCopies",
         },
         RequestBody::MapReduce(_) => "MapReduce",
-        RequestBody::ReadIndex => "ReadIndex",
+        RequestBody::ReadIndex | RequestBody::WitnessedReadIndex(_) => "ReadIndex",
     }
 }
 

@@ -464,6 +464,7 @@ impl Raft {
         let now = self.now;
         let commit = self.log.commit();
         let reads = &mut leading.reads;
+        reads.answer_confirmed(commit, &mut self.output.reads);
         // Until an entry of this term is committed, the commit index may be lower than that of earlier leaders.
         if commit >= leading.first || mutant!(ReadsBeforeOwnEntry) {
             let trusts_lease = self.clock_is_fresh && !leading.lease_revoked && leading.transfer.is_none();

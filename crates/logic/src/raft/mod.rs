@@ -21,6 +21,7 @@
 //! * `election`, `follower`, `leader`, `transfer`, `snapshot`: the behaviour of each role. `succession`: the
 //!   election after the leader has gone silent, or its process has ended.
 //! * `commit`: how followers learn the commit index before the next heartbeat.
+//! * `witness`: when the read of a follower needs no round of heartbeats.
 //! * `backlog`: why a long transfer does not count as silence.
 //! * `placement`: moving the replicas of a shard to other nodes, and removed replicas.
 //! * `lineage`: a summary of the committed entries, which shows whether a restored disk has started another history.
@@ -76,6 +77,7 @@ mod succession;
 mod tests;
 pub mod timeouts;
 mod transfer;
+mod witness;
 
 pub use config::Config;
 pub use input::{Input, Restored, Unread};
@@ -85,3 +87,5 @@ pub use output::{
 pub use replica::Raft;
 pub use status::{PeerMode, PeerStatus, Status};
 pub use timeouts::Timeouts;
+#[doc(hidden)]
+pub use witness::Witness;

@@ -31,6 +31,8 @@ pub(super) struct Reads {
     waiting: Vec<u64>,
     /// Reads that may be answered under the lease.
     lease_reads: Vec<u64>,
+    /// Reads that need no round.
+    confirmed: Vec<u64>,
     /// Rounds that are not yet confirmed, in ascending order.
     rounds: VecDeque<PendingRound>,
     latest: Round,
@@ -59,7 +61,7 @@ impl Reads {
         Reads { latest: Round { number: 0, extends_lease: Some(true) }, keep_unused, ..Reads::default() }
     }
 
-    /// The number of reads without an answer.
+    /// The number of reads that wait for a confirmation.
     pub fn unanswered(&self) -> usize {
         let started: usize = self.rounds.iter().map(|round| round.reads.len()).sum();
         started + self.waiting.len() + self.lease_reads.len()
@@ -68,6 +70,15 @@ impl Reads {
     pub fn add(&mut self, id: u64, lease: bool) {
         if lease { &mut self.lease_reads } else { &mut self.waiting }.push(id);
         self.lease_used_at.take_if(|_| lease);
+    }
+
+    pub fn add_confirmed(&mut self, id: u64) {
+        self.confirmed.push(id);
+    }
+
+    /// Answers the reads that need no round.
+    pub fn answer_confirmed(&mut self, index: Index, answers: &mut Vec<(u64, Index)>) {
+        answers.extend(self.confirmed.drain(..).map(|id| (id, index)));
     }
 
     /// The ID of the latest round. Every append carries it.
@@ -140,7 +151,7 @@ impl Reads {
         let started: Vec<u64> = self.rounds.drain(..).flat_map(|round| round.reads).collect();
         let waiting = std::mem::take(&mut self.waiting);
         let lease_reads = std::mem::take(&mut self.lease_reads);
-        started.into_iter().chain(waiting).chain(lease_reads)
+        started.into_iter().chain(waiting).chain(lease_reads).chain(std::mem::take(&mut self.confirmed))
     }
 }
 

@@ -11,7 +11,7 @@ use fastrand::Rng;
 use quorate_logic::ids::NodeId;
 use quorate_logic::raft::membership::{Membership, Placement};
 use quorate_logic::raft::message::{Envelope, Message};
-use quorate_logic::raft::{Input, Role};
+use quorate_logic::raft::{Input, Role, Witness};
 
 /// Seeds outside the default range that have found a bug.
 const REGRESSIONS: &[u64] = &[16846];
@@ -34,6 +34,8 @@ struct World {
     alarms: bool,
     /// Whether followers get read indexes, and leaders announce what they have committed.
     follower_reads: bool,
+    /// The reads of followers that are on their way to a leader.
+    witnessed: Vec<(u64, NodeId, Witness)>,
     /// The longest time step in milliseconds. With short steps, many events fall into one election timeout or lease.
     max_step_ms: u64,
     virtual_time: Duration,
@@ -73,6 +75,7 @@ impl World {
         World {
             cluster,
             follower_reads,
+            witnessed: Vec::new(),
             cut_links: BTreeSet::new(),
             all: all.into_iter().map(NodeId).collect(),
             loss: [0.0, 0.05, 0.3][rng.usize(0..3)],
@@ -228,6 +231,31 @@ impl World {
                     self.tick(node);
                 }
                 self.cluster.flush(node);
+            }
+        }
+        if self.follower_reads {
+            self.read_at_followers();
+        }
+    }
+
+    /// Lets each replica ask each leader, also if it has no vote or follows another. Some requests arrive much later.
+    fn read_at_followers(&mut self) {
+        let rafts = || self.cluster.nodes.iter().filter_map(|(id, node)| Some((*id, node.raft.as_ref()?)));
+        let leaders: Vec<NodeId> =
+            rafts().filter(|(_, raft)| raft.role() == Role::Leader).map(|(id, _)| id).collect();
+        let witnesses: Vec<Witness> =
+            rafts().map(|(node, raft)| Witness { node, birth: raft.birth(), term: raft.term() }).collect();
+        for leader in leaders {
+            for witness in &witnesses {
+                let id = self.cluster.request();
+                self.cluster.oracle.read_begins(id);
+                self.witnessed.push((id, leader, *witness));
+            }
+        }
+        for (id, leader, witness) in self.witnessed.extract_if(.., |_| self.rng.bool()) {
+            if let Some(raft) = &mut self.cluster.node_mut(leader).raft {
+                raft.read_with_witness(id, witness);
+                self.cluster.flush(leader);
             }
         }
     }

@@ -93,7 +93,10 @@ impl FakeCluster {
         let command = match &request.body {
             RequestBody::Write { command, .. } => command.clone(),
             RequestBody::Read { op, .. } => Command::Do(op.clone()),
-            RequestBody::Admin(_) | RequestBody::MapReduce(_) | RequestBody::ReadIndex => {
+            RequestBody::Admin(_)
+            | RequestBody::MapReduce(_)
+            | RequestBody::ReadIndex
+            | RequestBody::WitnessedReadIndex(_) => {
                 unreachable!("admin requests are answered above, and no test sends MapReduce requests")
             }
         };

@@ -10,7 +10,7 @@ use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 
 use super::reading::ReadBatch;
 use super::{Caller, Kind, KvServer};
-use crate::logic::features::REPLICA_READS;
+use crate::logic::features::{REPLICA_READS, WITNESSES};
 use crate::logic::ids::Index;
 use crate::logic::kv::op::Op;
 use crate::messages::client::{Answer, RequestBody, Response};
@@ -72,7 +72,9 @@ impl KvServer {
                     && router.level() >= REPLICA_READS
                     && !router.trust.is_unconfirmed(self.replica.shard) =>
             {
-                router.ask(leader, None, self.replica.shard, RequestBody::ReadIndex, answers)
+                let witness = self.spec.witness.lock().filter(|_| router.level() >= WITNESSES);
+                let request = witness.map_or(RequestBody::ReadIndex, RequestBody::WitnessedReadIndex);
+                router.ask(leader, None, self.replica.shard, request, answers)
             }
             _ => None,
         };

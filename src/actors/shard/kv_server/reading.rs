@@ -8,9 +8,10 @@ use crate::logic::comparison::DISPUTE;
 use crate::logic::ids::{Index, LogPosition};
 use crate::logic::kv::op::Op;
 use crate::logic::kv::scans::is_scan;
+use crate::logic::raft::Witness;
 use crate::logic::requests::batching::should_send_batch;
 use crate::messages::client::{Answer, Consistency, ServerError};
-use crate::messages::reads::{Scan, Scans};
+use crate::messages::reads::{Scan, Scans, WitnessedBarrier};
 use crate::messages::shard::{ApplierMessage, PeerMessage, ProposalError, Queries};
 
 /// Reads that share a barrier.
@@ -83,12 +84,22 @@ impl KvServer {
     }
 
     /// Handles the request of a follower for a read index.
-    pub(super) fn handle_read_index(&mut self, follower: Caller) {
+    pub(super) fn handle_read_index(&mut self, follower: Caller, witness: Option<Witness>) {
         if !self.leadership.leads {
             return self.redirect(follower);
         }
-        let follower = self.count_read(follower);
-        self.reads.linearizable.followers.extend(follower);
+        let Some(follower) = self.count_read(follower) else { return };
+        // A statement holds only for the reads that were there before it, so it gets a barrier of its own.
+        let id = self.next_batch();
+        if let (Some(witness), Some(peer)) = (witness, &self.spec.witnessed)
+            && !self.replica.router.trust.is_unconfirmed(self.replica.shard)
+            && peer.tell(WitnessedBarrier { id, witness }).is_ok()
+        {
+            self.reads.confirming += 1;
+            self.reads.at_barrier.insert(id, ReadBatch { followers: vec![follower], ..ReadBatch::default() });
+        } else {
+            self.reads.linearizable.followers.push(follower);
+        }
     }
 
     /// Counts a new read, or refuses it if there are too many.
