@@ -26,17 +26,21 @@ const CLIENTS: usize = 64;
 const FEW_CLIENTS: usize = 4;
 const CONNECTIONS: usize = 4;
 const LEASE_TTL_S: i64 = 600;
+/// The watches or leases of one large client.
+const PER_STREAM: usize = 1000;
 const OPEN_PUTS_PER_SECOND: u32 = 1000;
 
 #[derive(Clone, Copy, PartialEq)]
 enum Call {
     Get,
+    LoneGet,
     List,
     Page,
     Count,
     PastList,
     OpenWatch,
     ResumeWatch,
+    ResumeStream,
     JsonGet,
     JsonList,
     JsonPut,
@@ -47,18 +51,31 @@ enum Call {
     Lock,
     LogIn,
     Renew,
+    RenewStream,
     Grant,
+}
+
+impl Call {
+    fn clients(self) -> usize {
+        match self {
+            Call::LoneGet | Call::ResumeStream | Call::RenewStream => 1,
+            Call::Lock | Call::LogIn => FEW_CLIENTS,
+            _ => CLIENTS,
+        }
+    }
 }
 
 /// The reads of the past come before the writes, so that all systems have the same history for them.
 const ROWS: &[(Call, &str)] = &[
     (Call::Get, "get"),
+    (Call::LoneGet, "get of one client, ms"),
     (Call::List, "list 10 keys"),
     (Call::Page, "list a page of 500 keys"),
     (Call::Count, "count 10,000 keys"),
     (Call::PastList, "list 10 keys at a past revision"),
     (Call::OpenWatch, "open a watch"),
     (Call::ResumeWatch, "resume a watch with 10 events"),
+    (Call::ResumeStream, "resume 1,000 watches on one stream, ms"),
     (Call::JsonGet, "get in JSON"),
     (Call::JsonList, "list 10 keys in JSON"),
     (Call::JsonPut, "put in JSON"),
@@ -69,6 +86,7 @@ const ROWS: &[(Call, &str)] = &[
     (Call::Lock, "pass a contended lock"),
     (Call::LogIn, "log in"),
     (Call::Renew, "renew a lease"),
+    (Call::RenewStream, "renew 1,000 leases on one stream, ms"),
     (Call::Grant, "grant a lease"),
 ];
 
@@ -120,7 +138,8 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
     let sweep = Rc::new(Sweep { args, value, connections, past });
     for (call, name) in ROWS {
         if name.contains(&sweep.args.only) && (*call != Call::LogIn || sweep.args.user.is_some()) {
-            println!("{name}\t{:.1}", sweep.rate(*call).await.context(name)?);
+            let rate = sweep.rate(*call).await.context(name)?;
+            println!("{name}\t{:.3}", if call.clients() == 1 { 1000.0 / rate } else { rate });
         }
     }
     let name = "median delay of 1,000 puts/s, ms";
@@ -134,14 +153,21 @@ pub async fn run(args: Args) -> anyhow::Result<()> {
 impl Sweep {
     fn client(self: &Rc<Self>, number: usize) -> Client {
         let connection = self.connections[number % CONNECTIONS].clone();
-        Client { sweep: self.clone(), number, connection, lease: 0, renewals: None, gateway: None }
+        Client {
+            sweep: self.clone(),
+            number,
+            connection,
+            lease: 0,
+            renewed: Vec::new(),
+            renewals: None,
+            gateway: None,
+        }
     }
 
     /// Returns the calls per second of clients that each have one call in flight.
     async fn rate(self: &Rc<Self>, call: Call) -> anyhow::Result<f64> {
-        let count = if matches!(call, Call::Lock | Call::LogIn) { FEW_CLIENTS } else { CLIENTS };
         let mut preparing = JoinSet::new();
-        for number in 0..count {
+        for number in 0..call.clients() {
             preparing.spawn_local(self.client(number).prepare(call));
         }
         let clients = preparing.join_all().await;
@@ -189,6 +215,8 @@ struct Client {
     number: usize,
     connection: Connection,
     lease: i64,
+    /// The leases that it renews together.
+    renewed: Vec<i64>,
     renewals: Option<Stream>,
     gateway: Option<Gateway>,
 }
@@ -199,11 +227,17 @@ impl Client {
         if matches!(call, Call::JsonGet | Call::JsonList | Call::JsonPut) {
             self.gateway = Some(Gateway::connect(&self.sweep.args.endpoint).await?);
         }
-        if matches!(call, Call::Lock | Call::Renew) {
+        if call == Call::Lock {
             self.call(Call::Grant).await?;
         }
-        if call == Call::Renew {
-            let first = LeaseKeepAliveRequest { id: self.lease };
+        if matches!(call, Call::Renew | Call::RenewStream) {
+            let mut grants = JoinSet::new();
+            for _ in 0..if call == Call::Renew { 1 } else { PER_STREAM } {
+                let mut client = self.sweep.client(self.number);
+                grants.spawn_local(async move { client.call(Call::Grant).await.map(|()| client.lease) });
+            }
+            self.renewed = grants.join_all().await.into_iter().collect::<anyhow::Result<_>>()?;
+            let first = LeaseKeepAliveRequest { id: self.renewed[0] };
             let stream = self.stream("/etcdserverpb.Lease/LeaseKeepAlive", first).await?;
             self.renewals.insert(stream).next::<LeaseResponse>().await?;
         }
@@ -215,7 +249,7 @@ impl Client {
         let any_key = key(fastrand::usize(..KEYS)).into_bytes();
         let base64 = |bytes: &[u8]| BASE64_STANDARD.encode(bytes);
         match call {
-            Call::Get => self.list(RangeRequest::get(&any_key), 1).await?,
+            Call::Get | Call::LoneGet => self.list(RangeRequest::get(&any_key), 1).await?,
             Call::List => self.list(ten_of(KEYS), 10).await?,
             Call::Page => {
                 let key = key(500 * fastrand::usize(..KEYS / 500)).into();
@@ -231,6 +265,7 @@ impl Client {
             }
             Call::OpenWatch => self.watch(0, 0).await?,
             Call::ResumeWatch => self.watch(sweep.past + 1, 10).await?,
+            Call::ResumeStream => self.resume_all().await?,
             Call::JsonGet => self.post("kv/range", json!({"key": base64(&any_key)}), 1).await?,
             Call::JsonList => {
                 let RangeRequest { key, range_end, .. } = ten_of(KEYS);
@@ -266,10 +301,15 @@ impl Client {
                 let request = AuthenticateRequest { password: name.clone(), name };
                 self.ask::<()>("/etcdserverpb.Auth/Authenticate", request).await?;
             }
-            Call::Renew => {
+            // Go's client sends all renewals that are due, without waiting for a response.
+            Call::Renew | Call::RenewStream => {
                 let stream = self.renewals.as_mut().expect("it is prepared");
-                stream.send(&LeaseKeepAliveRequest { id: self.lease })?;
-                ensure!(stream.next::<LeaseResponse>().await?.ttl == LEASE_TTL_S);
+                for id in &self.renewed {
+                    stream.send(&LeaseKeepAliveRequest { id: *id })?;
+                }
+                for _ in &self.renewed {
+                    ensure!(stream.next::<LeaseResponse>().await?.ttl == LEASE_TTL_S);
+                }
             }
             Call::Grant => {
                 let request = LeaseGrantRequest { ttl: LEASE_TTL_S };
@@ -295,6 +335,26 @@ impl Client {
     async fn post(&mut self, path: &str, request: serde_json::Value, records: usize) -> anyhow::Result<()> {
         let response = self.gateway.as_mut().expect("it is prepared").post(path, &request).await?;
         ensure!(response.matches("\"value\"").count() == records);
+        Ok(())
+    }
+
+    /// Resumes watchers that have missed no event. Go's client waits for each before it sends the next.
+    async fn resume_all(&mut self) -> anyhow::Result<()> {
+        let start_revision = self.sweep.past + 1;
+        let request = |number| {
+            let key = key(KEYS - number).into();
+            WatchRequest {
+                create: WatchCreateRequest { key, start_revision, ..WatchCreateRequest::default() },
+            }
+        };
+        let mut stream = self.stream("/etcdserverpb.Watch/Watch", request(1)).await?;
+        for number in 1..=PER_STREAM {
+            if number > 1 {
+                stream.send(&request(number))?;
+            }
+            let response: WatchResponse = stream.next().await?;
+            ensure!(response.created && !response.canceled);
+        }
         Ok(())
     }
 
