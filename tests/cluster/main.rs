@@ -17,6 +17,7 @@ mod members;
 mod random_faults;
 mod raw_connection;
 mod reads;
+mod relay;
 mod remote;
 mod remote_deploys;
 mod rollbacks;
