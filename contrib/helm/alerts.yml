@@ -108,6 +108,13 @@ groups:
         annotations:
           summary: The next failure of a replica stops the shard that {{ $labels.instance }} leads
           description: A replica is down or unreachable, has a hung or full disk, or has not received the data yet.
+      - alert: QuorateZoneLossNotTolerated
+        expr: quorate_zone_dependent_shards > 0
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: The loss of zone {{ $labels.zone }} would stop a shard that {{ $labels.instance }} leads
+          description: "Too few working voters are in other zones. `quorate status` names the next step."
       - alert: QuorateStoreNearlyFull
         expr: quorate_shard_store_bytes / quorate_shard_store_limit_bytes > 0.8
         for: 5m

@@ -1,5 +1,6 @@
 //! group: changes the replica groups, which share the shards; and `--wait` for replicas that move.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
@@ -11,7 +12,7 @@ use crate::client::Client;
 use crate::logic::cluster::{ClusterChange, ClusterMap};
 use crate::logic::ids::{GroupId, NodeId, ShardId};
 use crate::node::exit::{self, Failure};
-use crate::node::monitoring::cluster_status::{MOVE_COMPLETE, leaders, step, why_needed};
+use crate::node::monitoring::cluster_status::{MOVE_COMPLETE, ask_zones, leaders, step, why_needed};
 
 /// The interval at which `--wait` checks the progress of the shards.
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -135,23 +136,28 @@ impl ChangeArgs {
         change: ClusterChange,
         describe: &dyn Fn(&ClusterMap) -> String,
     ) -> Result<u8, Failure> {
-        let map = self.cluster.run(async |client| {
+        let (map, warnings) = self.cluster.run(async |client| {
             let freed = self.freed_by(client, &change).await?;
             if let ClusterChange::Remove { .. } = change {
                 // The shard controller checks this, too. But it cannot tell the reason, or may be an older version.
                 self.wait_until_released(client, &freed, client.cluster_at(u64::MAX).await?).await?;
             }
             let map = client.change_cluster(change).await?;
+            let warnings = self.zone_warnings(client, &map, &freed).await;
+            warnings.iter().for_each(output::warn);
             if self.wait {
                 self.wait_for_replicas(client, &map).await;
                 self.wait_until_released(client, &freed, map.clone()).await?;
             }
-            Ok(map)
+            Ok((map, warnings))
         })?;
         let moving = moved_by(&map);
         let mut value = json!({"map": map.number, "groups": {}, "moves": moving, "done": self.wait});
         for (id, group) in &map.groups {
             value["groups"][group_name(*id)] = json!(group.nodes);
+        }
+        if !warnings.is_empty() {
+            value["warnings"] = json!(warnings);
         }
         // The change may not have moved anything.
         let rest = if self.wait || moving.is_empty() {
@@ -160,6 +166,18 @@ impl ChangeArgs {
             "; replicas are still moving, see `quorate shard list`"
         };
         output::print(self.cluster.json, format_args!("{}{rest}", describe(&map)), &value)
+    }
+
+    /// Names the zones whose loss would stop a shard of this map. No remedy uses the `freed` nodes.
+    async fn zone_warnings(&self, client: &Client, map: &ClusterMap, freed: &[NodeId]) -> Vec<String> {
+        let zones = ask_zones(client, map, None).await;
+        if zones.risks(map, &BTreeSet::new()).is_empty() {
+            return Vec::new();
+        }
+        let asked = self.cluster.statuses(client, map).await;
+        let down = asked.iter().filter(|asked| asked.answer.is_err()).map(|asked| asked.node);
+        let unavailable = down.chain(freed.iter().copied()).collect();
+        zones.risks(map, &unavailable).into_iter().map(|risk| risk.text).collect()
     }
 
     /// Returns the nodes that the operator may want to switch off after a change.

@@ -9,13 +9,13 @@ use super::group::{ChangeArgs, group_name};
 use super::output;
 use super::text::aligned;
 use crate::client::environment::CERTIFICATES_VARIABLE;
-use crate::logic::cluster::ClusterChange;
+use crate::logic::cluster::{ClusterChange, check_zone};
 use crate::logic::features::{Level, NEWEST};
 use crate::logic::ids::NodeId;
-use crate::node::config::{Config, HttpApi, check_address, check_listening};
+use crate::node::config::{Config, HttpApi, ZONE_VARIABLE, check_address, check_listening};
 use crate::node::exit::{self, Failure};
 use crate::node::machine::identity::DataDir;
-use crate::node::monitoring::cluster_status::{NodeResponse, is_learner, is_leaving};
+use crate::node::monitoring::cluster_status::{NodeResponse, ask_zones, is_learner, is_leaving};
 use crate::node::process::{logging, run};
 
 /// Run a single node, or list, drain and remove nodes.
@@ -54,6 +54,9 @@ pub(super) struct Args {
     /// Listen here, such as on 0.0.0.0:7101, instead of on the address at which others reach this node
     #[arg(long, value_name = "HOST:PORT", value_parser = |text: &str| check_listening(text).map(|()| text.to_owned()))]
     listen: Option<String>,
+    /// Zone of this node, such as eu-west-1a, or "none" [default: as configured, or unchanged]
+    #[arg(long, env = ZONE_VARIABLE, value_parser = |text: &str| check_zone(text).map(|()| text.to_owned()))]
+    zone: Option<String>,
     /// Directory with the node's certificates, created by `quorate cert`
     #[arg(long, value_name = "DIR", env = CERTIFICATES_VARIABLE)]
     certificates: Option<PathBuf>,
@@ -81,8 +84,8 @@ enum Action {
     List(ClusterArgs),
     /// Move all replicas away from a node, so that it can be shut down.
     ///
-    /// The replicas move to a node that has none and answers. With --wait, the node can be shut down afterwards. The
-    /// command can be interrupted and repeated.
+    /// The replicas move to a node that has none and answers, if possible in a zone that their group lacks. With
+    /// --wait, the node can be shut down afterwards. The command can be interrupted and repeated.
     #[command(after_help = "Examples:
   quorate node drain 3 --wait")]
     Drain {
@@ -146,6 +149,10 @@ impl Args {
         if let Some(listen) = self.listen {
             config.listen.address = listen;
         }
+        if let Some(zone) = self.zone.filter(|zone| !zone.is_empty()) {
+            config.cluster.nodes.iter_mut().for_each(|node| node.zone.clear());
+            config.member.zone = zone;
+        }
         if self.etcd {
             config.enable_etcd();
         }
@@ -177,12 +184,14 @@ impl Args {
 }
 
 fn list(args: &ClusterArgs) -> Result<u8, Failure> {
-    let (map, asked) = args.run(async |client| {
+    let (map, asked, zones) = args.run(async |client| {
         let map = client.cluster().await?;
         let asked = args.statuses(client, &map).await;
-        Ok((map, asked))
+        let up = asked.iter().find(|asked| asked.answer.is_ok()).map(|asked| asked.node);
+        let zones = ask_zones(client, &map, up).await;
+        Ok((map, asked, zones))
     })?;
-    let mut rows = vec![["NODE", "ADDRESS", "STATE", "GROUP"].map(str::to_owned)];
+    let mut rows = vec![["NODE", "ADDRESS", "STATE", "GROUP", "ZONE"].map(str::to_owned)];
     let mut values = Vec::new();
     for NodeResponse { node, address, answer } in &asked {
         let is_up = answer.is_ok();
@@ -197,12 +206,21 @@ fn list(args: &ClusterArgs) -> Result<u8, Failure> {
         };
         let names: Vec<String> = groups.iter().map(|group| group_name(*group)).collect();
         let names = if names.is_empty() { "-".to_owned() } else { names.join(", ") };
-        values.push(
-            json!({"node": node, "address": address, "up": is_up, "leaving": is_leaving, "groups": groups}),
-        );
-        rows.push([node.to_string(), address.clone(), state.to_owned(), names]);
+        let mut value =
+            json!({"node": node, "address": address, "up": is_up, "leaving": is_leaving, "groups": groups});
+        if !zones.is_empty() {
+            value["zone"] = json!(zones.of(*node));
+        }
+        values.push(value);
+        let zone = zones.of(*node).unwrap_or("-").to_owned();
+        rows.push([node.to_string(), address.clone(), state.to_owned(), names, zone]);
     }
-    output::print(args.json, aligned(&rows), &json!({"map": map.number, "nodes": values}))
+    let table = if zones.is_empty() {
+        aligned(&rows.into_iter().map(|[others @ .., _zone]| others).collect::<Vec<_>>())
+    } else {
+        aligned(&rows)
+    };
+    output::print(args.json, table, &json!({"map": map.number, "nodes": values}))
 }
 
 /// Loads the configuration and its text from `file`, or returns the built-in one. `data` overrides the data directory.

@@ -50,6 +50,9 @@ pub(crate) const HOST_PLACEHOLDER: &str = "{host}";
 /// The environment variable with which a launcher tells its nodes that it has shown the warnings of the configuration.
 pub(crate) const WARNED_VARIABLE: &str = "QUORATE_CONFIG_WARNED";
 
+/// The environment variable with the zone of a node.
+pub(crate) const ZONE_VARIABLE: &str = "QUORATE_ZONE";
+
 /// All keys. [`parse`](Self::parse) rejects invalid values. Values that a program sets itself are not checked: a node
 /// may panic or not work if they are out of range.
 #[derive(Clone, Debug, PartialEq, Deserialize)]
@@ -103,12 +106,13 @@ pub struct ClusterNode {
     pub address: String,
     pub data_dir: Option<PathBuf>,
     pub group: GroupId,
+    pub zone: String,
 }
 
 impl Default for ClusterNode {
     /// An entry without its required keys, which `parse` reports.
     fn default() -> Self {
-        Self { id: NodeId(0), address: String::new(), data_dir: None, group: GroupId(1) }
+        Self { id: NodeId(0), address: String::new(), data_dir: None, group: GroupId(1), zone: String::new() }
     }
 }
 
@@ -128,6 +132,8 @@ pub struct MemberConfig {
     pub name: String,
     pub client_urls: Vec<String>,
     pub found_with_majority: bool,
+    #[serde(default)]
+    pub zone: String,
     /// The members according to the flags. A majority creates the cluster with these profiles.
     #[serde(skip)]
     pub(crate) founders: Vec<Profile>,
@@ -490,7 +496,9 @@ impl Config {
     pub(crate) fn description(&self, id: NodeId, store: u64) -> Description {
         let MemberConfig { name, client_urls, .. } = &self.member;
         let client_urls = client_urls.iter().map(|url| with_id(url, id)).collect();
-        Description { store, name: with_id(name, id), client_urls }
+        let listed = self.cluster_node(id).map(|node| &node.zone).filter(|zone| !zone.is_empty());
+        let zone = listed.unwrap_or(&self.member.zone).clone();
+        Description { store, name: with_id(name, id), client_urls, zone }
     }
 
     /// Returns the data directory of a node: its own `data_dir` if set, else `node.data_dir` with the node id filled

@@ -46,7 +46,7 @@
 //! * `returns`: a run in which nodes return from snapshots of their machines, or behind shared and wrong names.
 //! * `rollbacks`: a run in which the snapshots are older than the steps of an operator. `mixed`: one in which the
 //!   faults of several scenarios meet.
-//! * `slowness`: a run in which one node is slow or half connected, or all are slow.
+//! * `slowness`: a run in which one node is slow or half connected, or all are slow. `zones`: one in which zones fail.
 //! * `remote`: a run in which processes with the program of `messaging` call remote actors.
 //! * [`TestCluster`]: a cluster for the tests of a program, also in real time.
 //!
@@ -99,6 +99,7 @@ mod transactors;
 pub mod watch;
 mod watchers;
 pub mod workload;
+mod zones;
 
 use tokio::task::LocalSet;
 

@@ -12,7 +12,7 @@ use super::run::{Outcome, RunPlan, run_store};
 use super::watch::Violation;
 use super::{
     damage, health, limits, machines, members, mixed, remote, reshard, restores, returns, rights, rollbacks,
-    shards, simulate, slowness,
+    shards, simulate, slowness, zones,
 };
 
 /// What a run simulates.
@@ -50,6 +50,8 @@ pub enum Scenario {
     Mixed,
     /// Links, disks and processes are slow at all nodes, or one node after the other is slow or half connected
     Slowness,
+    /// An operator drains and replaces nodes in three zones, and whole zones fail
+    Zones,
 }
 
 impl Scenario {
@@ -80,6 +82,7 @@ impl Scenario {
             Scenario::Returns => returns::run(plan, random).boxed_local(),
             Scenario::Rollbacks => rollbacks::run(plan, random).boxed_local(),
             Scenario::Slowness => slowness::run(plan, random).boxed_local(),
+            Scenario::Zones => zones::run(plan, random).boxed_local(),
             Scenario::Mixed => mixed::run(plan, random).boxed_local(),
             Scenario::Reshard => reshard::run(plan, random).boxed_local(),
         })

@@ -29,3 +29,4 @@ mod transactions;
 mod upgrade;
 mod volumes;
 mod watches;
+mod zones;

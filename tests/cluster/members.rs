@@ -32,7 +32,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 const CONFIG: &str = "[storage]\nsegment_bytes = 4194304\nsnapshot_after_log_bytes = 1048576\n";
 
 /// A machine that can join the cluster as a node.
-struct Machine {
+pub struct Machine {
     reserved: Reserved,
     dir: PathBuf,
     log: PathBuf,
@@ -42,7 +42,7 @@ struct Machine {
 }
 
 impl Machine {
-    fn new(cluster: &Cluster, name: &str, replaces: Option<NodeId>) -> Machine {
+    pub fn new(cluster: &Cluster, name: &str, replaces: Option<NodeId>) -> Machine {
         let root = cluster.data_dir(NodeId(1)).parent().expect("the path has a parent").to_path_buf();
         let (dir, log) = (root.join(name), root.join(format!("{name}.log")));
         Machine { reserved: Reserved::addresses(1), dir, log, replaces, node: None }
@@ -54,9 +54,14 @@ impl Machine {
 
     /// Runs `quorate node --join`. It can be repeated after the node has joined.
     fn start(&mut self, endpoints: &str) {
+        self.start_with(endpoints, &[]);
+    }
+
+    pub fn start_with(&mut self, endpoints: &str, flags: &[&str]) {
         let log = std::fs::OpenOptions::new().create(true).append(true).open(&self.log).expect("a log");
         let mut command = Command::new(binary());
         command.args(["node", "--join", endpoints, "--address", self.address(), "--data"]).arg(&self.dir);
+        command.args(flags);
         if let Some(node) = self.replaces {
             command.args(["--replace", &node.0.to_string()]);
         }
@@ -79,7 +84,7 @@ impl Machine {
         wait_for(with_details("the node to exit", log), exited).await.code()
     }
 
-    fn log(&self) -> String {
+    pub fn log(&self) -> String {
         std::fs::read_to_string(&self.log).unwrap_or_default()
     }
 }

@@ -421,6 +421,11 @@ fn slow_nodes_keep_their_leases_and_only_a_sick_leader_hands_over() {
 }
 
 #[test]
+fn the_loss_of_a_zone_stops_a_shard_only_if_the_status_has_named_it() {
+    assert!(run_seeds(Scenario::Zones, 24).iter().all(|outcome| outcome.faults >= 8));
+}
+
+#[test]
 fn an_hour_of_changing_sickness_moves_a_leader_at_most_once_a_minute() {
     let plan = RunPlan { shards: Some(1), duration: Duration::from_secs(3600), ..members_plan(1) };
     assert!(run_scenario(Scenario::Slowness, &plan).faults > 100);

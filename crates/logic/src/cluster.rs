@@ -28,6 +28,8 @@ pub use self::profiles::{Description, MemberChange, MemberError, Profile, addres
 pub use self::rebalance::rebalance;
 #[doc(hidden)]
 pub use self::vacancies::Vacancies;
+#[doc(hidden)]
+pub use self::zones::{ZoneRisk, Zones, check_zone};
 use super::access::{MAX_NAME_BYTES, User, Users};
 use super::features::{ACCOUNTS, Level, USERS};
 use super::ids::{GroupId, NodeId, ShardId};
@@ -40,6 +42,7 @@ mod leaving;
 mod profiles;
 mod rebalance;
 mod vacancies;
+mod zones;
 
 /// A change that leaves fewer replicas than this must be confirmed: three replicas survive the loss of one.
 const SAFE_REPLICAS: usize = 3;
@@ -402,7 +405,7 @@ impl ClusterMap {
         change: &ClusterChange,
         down: &BTreeSet<NodeId>,
     ) -> Result<ClusterMap, String> {
-        self.apply(change, down, &Replaced::new()).map_err(|error| error.to_string())
+        self.apply(change, down, &Replaced::new(), &Zones::default()).map_err(|error| error.to_string())
     }
 
     fn apply(
@@ -410,16 +413,17 @@ impl ClusterMap {
         change: &ClusterChange,
         down: &BTreeSet<NodeId>,
         replaced: &Replaced,
+        zones: &Zones,
     ) -> Result<ClusterMap, CatalogError> {
         let mut next = self.clone();
         match change {
             ClusterChange::Admit { store, address, replace } => next.admit(*store, address, *replace)?,
             ClusterChange::Join { groups } => next.join(groups)?,
-            ClusterChange::Leave { groups } => next.leave(groups, down)?,
+            ClusterChange::Leave { groups } => next.leave(groups, down, zones)?,
             ClusterChange::Move { shard, to } => next.move_shard(*shard, *to)?,
             ClusterChange::Replace { group, node, with } => next.replace(*group, *node, *with)?,
             ClusterChange::Extend { group, node } => next.extend(*group, *node)?,
-            ClusterChange::Drain { node, shrink } => next.drain(*node, *shrink, down, replaced)?,
+            ClusterChange::Drain { node, shrink } => next.drain(*node, *shrink, down, replaced, zones)?,
             ClusterChange::Raise { level } => next.level = next.level.max(*level),
             ClusterChange::Remove { node } => next.remove(*node)?,
             ClusterChange::AddUser { name, user } => next.add_user(name, user)?,
@@ -547,7 +551,12 @@ impl ClusterMap {
         Ok(())
     }
 
-    fn leave(&mut self, groups: &BTreeSet<GroupId>, down: &BTreeSet<NodeId>) -> Result<(), CatalogError> {
+    fn leave(
+        &mut self,
+        groups: &BTreeSet<GroupId>,
+        down: &BTreeSet<NodeId>,
+        zones: &Zones,
+    ) -> Result<(), CatalogError> {
         let before = self.groups.clone();
         let mut leaving = BTreeSet::new();
         for id in groups.iter().filter(|id| is_data_group(id)) {
@@ -560,12 +569,14 @@ impl ClusterMap {
             return Err(invalid("the last replica group cannot leave; add another one first"));
         }
         // The machines may be shut down afterwards, so the system shard moves, too.
-        for node in leaving {
+        for &node in &leaving {
             if self.groups.get(&GroupId::SYSTEM).is_some_and(|system| system.nodes.contains(&node)) {
                 let system = &self.groups[&GroupId::SYSTEM].nodes;
                 let others = self.data_groups().flat_map(|group| &self.groups[&group].nodes);
                 let others = others.copied().filter(|other| !system.contains(other));
-                let with = others.min_by_key(|other| (down.contains(other), *other));
+                let staying = system - &leaving;
+                let with = others
+                    .min_by_key(|other| (down.contains(other), zones.crowding(*other, &staying), *other));
                 self.replace_member(GroupId::SYSTEM, Some(node), with);
             }
         }
@@ -664,6 +675,7 @@ impl ClusterMap {
         shrink: bool,
         down: &BTreeSet<NodeId>,
         replaced: &Replaced,
+        zones: &Zones,
     ) -> Result<(), CatalogError> {
         self.member(node)?;
         // The system shard comes last: it is small, so any node can take it, and it must not occupy a node that could
@@ -674,8 +686,11 @@ impl ClusterMap {
             let can_take =
                 |other: &NodeId| !nodes.contains(other) && (is_free(other) || !is_data_group(&group));
             let staying = self.members().map(|(other, _)| other).filter(|other| !replaced.contains(other));
-            let best =
-                staying.filter(can_take).min_by_key(|other| (down.contains(other), !is_free(other), *other));
+            let rest = nodes - &[node].into();
+            let rank = |other: &NodeId| {
+                (down.contains(other), zones.crowding(*other, &rest), !is_free(other), *other)
+            };
+            let best = staying.filter(can_take).min_by_key(rank);
             let spare = best.filter(|other| !down.contains(other) || mutant!(DrainsToDeadNode));
             let left = nodes.len() - 1;
             if let (Some(best), None) = (best, spare)

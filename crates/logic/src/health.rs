@@ -10,6 +10,7 @@ mod tests;
 use std::collections::{BTreeMap, BTreeSet};
 
 pub use self::progress::{DELAY, Disk, DiskEvidence, Lags, STALL};
+use crate::cluster::Zones;
 use crate::ids::{NodeId, ShardId, Term};
 
 /// What a node says about itself.
@@ -131,6 +132,8 @@ pub struct ShardHealth {
     pub commits: Commits,
     /// How many more voters can fail while puts still commit; `None` if that is unknown.
     pub tolerated_failures: Option<u32>,
+    /// See [`Leading::quorums`].
+    pub quorums: Vec<BTreeSet<NodeId>>,
     /// The replicas on the nodes that have reported, each with its own fault.
     pub replicas: BTreeMap<NodeId, Result<(), Unready>>,
 }
@@ -190,6 +193,16 @@ fn assess_node(
 }
 
 impl ShardHealth {
+    /// Whether a zone has a working voter, and those outside of it are no majority.
+    pub fn needs_zone(&self, zone: &str, zones: &Zones) -> bool {
+        let works = |node: &&NodeId| matches!(self.replicas.get(node), Some(Ok(()) | Err(Unready::Unknown)));
+        self.quorums.iter().any(|voters| {
+            let working = || voters.iter().filter(works);
+            let outside = working().filter(|node| zones.of(**node) != Some(zone)).count();
+            outside < working().count() && 2 * outside <= voters.len()
+        })
+    }
+
     fn serves(&self, node: NodeId) -> Result<(), Unready> {
         let own = self.replicas.get(&node).and_then(|result| result.err());
         let common = match self.commits {
@@ -231,6 +244,7 @@ fn assess_shard(
             leader: None,
             commits,
             tolerated_failures: commits.puts().map(|_| 0),
+            quorums: Vec::new(),
             replicas,
         };
     };
@@ -260,7 +274,13 @@ fn assess_shard(
         Some(false) => Some(0),
         Some(true) | None => None,
     };
-    ShardHealth { leader: Some(leader), commits, tolerated_failures, replicas }
+    ShardHealth {
+        leader: Some(leader),
+        commits,
+        tolerated_failures,
+        quorums: leading.quorums.clone(),
+        replicas,
+    }
 }
 
 fn assess_replica(node: NodeId, replica: Option<&Replica>, leading: Option<&Leading>) -> Result<(), Unready> {

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::cluster::Zones;
 use crate::ids::NodeId;
 
 /// The integrity of the data of one node. All counters but `heals` start at zero with each process.
@@ -32,6 +33,9 @@ pub struct Integrity {
     pub missing_replicas: u64,
     /// The nodes that had those replicas.
     pub lost_nodes: BTreeSet<NodeId>,
+    /// The zones of all nodes, as far as this one knows them.
+    #[serde(skip_serializing_if = "Zones::is_empty")]
+    pub zones: Zones,
     /// Whether an operator keeps this node from leading.
     pub is_avoided: bool,
     /// Why this node is too slow to lead, while it is.

@@ -30,7 +30,7 @@ use crate::logic::cluster::{
     HealError, MAP_KEY, MemberChange, REPLACED_KEY, Replaced,
 };
 use crate::logic::features::{CATALOG, USERS};
-use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::ids::{GroupId, NodeId, ShardId};
 use crate::logic::kv::op::{Op, Version};
 use crate::logic::messagepack;
 use crate::messages::admin::{AdminReply, AdminRequest};
@@ -91,6 +91,8 @@ pub struct Controller {
     task: Task,
     /// What the catalog should say about this node.
     description: Option<Description>,
+    /// The groups of this node for which it has logged that they need its zone.
+    warned: BTreeSet<GroupId>,
 }
 
 /// A change that a client or the controller itself asks for.
@@ -145,13 +147,28 @@ impl Controller {
         let none_replaced_at = Arc::default();
         let secret = random_secret();
         let task = Task { peer, store, router, first_token, none_replaced_at, secret, by: Principal::Node };
-        Controller { task, description: None }
+        Controller { task, description: None, warned: BTreeSet::new() }
     }
 
     /// Sets the description of its node that the controller keeps in the catalog, and its random bytes, so that a
     /// simulation can be reproduced.
     pub(crate) fn of_node(self, description: Description, secret: [u8; 32]) -> Self {
-        Controller { task: Task { secret, ..self.task }, description: Some(description) }
+        Controller { task: Task { secret, ..self.task }, description: Some(description), ..self }
+    }
+
+    /// Logs that this node shares its zone with too much of its group. A node that joins has no other way to warn.
+    fn warn_of_zone(&mut self, map: &ClusterMap) {
+        let me = self.task.router.me().node;
+        let zones = &self.task.router.catalog().zones;
+        let Some(zone) = zones.of(me) else { return };
+        let mut risks = zones.risks(map, &self.task.down(map));
+        risks.retain(|risk| risk.zone == zone && map.groups[&risk.group].nodes.contains(&me));
+        // The node that this one has replaced may have been the last of its zone.
+        risks.retain(|risk| risk.is_avoidable || map.groups[&risk.group].since > 0);
+        for risk in risks.iter().filter(|risk| !self.warned.contains(&risk.group)) {
+            tracing::warn!(target: LOG, "{}", risk.text);
+        }
+        self.warned = risks.iter().map(|risk| risk.group).collect();
     }
 }
 
@@ -263,7 +280,7 @@ impl Task {
         self.propose(AdminRequest::ChangeCluster(change), map.system_shard()).await;
     }
 
-    /// Updates the catalog if this node has another name or other URLs than before.
+    /// Updates the catalog if this node has another name, zone or URLs than before.
     async fn describe(self, description: Description) {
         let map = self.router.map();
         let node = self.router.me().node;
@@ -578,6 +595,7 @@ impl Actor for Controller {
             }
             ctx.spawn(task.clone().remove_replaced().into_actor(controller));
             let Some(map) = controller.task.router.map() else { return };
+            controller.warn_of_zone(&map);
             if !map.users.is_empty() {
                 if let Some(first) = controller.task.first_token.take() {
                     first.discard_unless_used(&map.users);

@@ -75,6 +75,7 @@ The other flags of etcd 3.4 to 3.7 are ignored with a note, or refused if that w
 Environment:
   ETCD_NAME, ETCD_DATA_DIR, ...   instead of each flag
   QUORATE_ETCD_SETTINGS           a TOML file with further settings of Quorate
+  QUORATE_ZONE                    the zone of this member
 
 The exit code is 0 after SIGTERM and after the member was removed, and 2 for invalid flags.
 

@@ -10,7 +10,7 @@ use super::given::Given;
 use super::tls::{self, SelfSigned};
 use super::urls::{Url, Urls, texts_of};
 use crate::logic::ids::NodeId;
-use crate::node::config::{Config, ID_PLACEHOLDER, range_of};
+use crate::node::config::{Config, ID_PLACEHOLDER, ZONE_VARIABLE, range_of};
 use crate::node::etcd;
 use crate::node::exit::Failure;
 use crate::node::machine::environment::NodeFiles;
@@ -23,6 +23,7 @@ const SETTINGS_VARIABLE: &str = "QUORATE_ETCD_SETTINGS";
 /// The environment variable with the version of etcd that the member reports, and its key.
 const VERSION_VARIABLE: &str = "QUORATE_ETCD_VERSION";
 const VERSION_KEY: &str = "etcd.reported_version";
+const ZONE_KEY: &str = "member.zone";
 /// What only the flags may say, because etcd must be able to take over again.
 const SECTIONS_OF_FLAGS: [&str; 5] = ["cluster", "member", "listen", "security", "etcd"];
 
@@ -93,6 +94,8 @@ pub(super) fn translate(given: &mut Given) -> Result<Member, Failure> {
     section.entry(key).or_insert("etcd".into());
     let (section, key) = settings.section(VERSION_KEY);
     section.insert(key.to_owned(), wanted_version().into());
+    let (section, key) = settings.section(ZONE_KEY);
+    section.insert(key.to_owned(), std::env::var(ZONE_VARIABLE).unwrap_or_default().into());
     if let Some(files) = &clients {
         settings.set_path("etcd.certificate", "cert-file", &files.certificate);
         settings.set_path("etcd.key", "key-file", &files.key);
@@ -266,6 +269,7 @@ impl Settings<'_> {
                 let origin = match self.flags.get(problem.path.split('[').next().unwrap_or_default()) {
                     Some(flag) => self.given.origin(flag),
                     None if problem.path == VERSION_KEY => VERSION_VARIABLE.to_owned(),
+                    None if problem.path == ZONE_KEY => ZONE_VARIABLE.to_owned(),
                     None => format!("{SETTINGS_VARIABLE}: {}", problem.path),
                 };
                 format!("{origin}: {}", problem.message)

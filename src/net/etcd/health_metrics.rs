@@ -36,6 +36,17 @@ pub(crate) fn health_metrics(router: &Router, health: &Health, labels: fn(ShardI
         }
     }
     let integrity = router.integrity();
+    if !integrity.zones.is_empty() {
+        page.gauge(
+            "quorate_zone_dependent_shards",
+            "Shards that this node leads, and that would stop without the zone.",
+        );
+    }
+    for zone in integrity.zones.names() {
+        let led = health.shards.values().filter(|shard| shard.leader == Some(me));
+        let count = led.filter(|shard| shard.needs_zone(zone, &integrity.zones)).count();
+        page.sample(&format!("zone=\"{zone}\""), count as u64);
+    }
     add_integrity(&mut page, &integrity);
     add_certificates(&mut page, &integrity);
     page.text

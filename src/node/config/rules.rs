@@ -6,6 +6,7 @@ use super::text::Walk;
 use super::{ClusterNode, Config, HOST_PLACEHOLDER, ID_PLACEHOLDER};
 use crate::actors::mapreduce::journal::MIN_STORE_LIMITS;
 use crate::logic::access::PASSWORD_COSTS;
+use crate::logic::cluster::check_zone;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::limits::caps;
 use crate::logic::notation::parse_endpoint;
@@ -205,6 +206,7 @@ impl Rules<'_, '_> {
 
     fn member(&mut self) {
         let member = &self.config.member;
+        self.require("member.zone", check_zone(&member.zone));
         if member.name.len() > 255 {
             self.report("member.name", "must have at most 255 bytes");
         }
@@ -344,6 +346,7 @@ impl Rules<'_, '_> {
                 self.report(&path("id"), "0 is out of range; node ids start at 1");
             }
             self.require(&path("address"), check_address(&node.address));
+            self.require(&path("zone"), check_zone(&node.zone));
             if node.data_dir.as_ref().is_some_and(|dir| dir.as_os_str().is_empty()) {
                 self.report(&path("data_dir"), "must not be empty; remove it to use node.data_dir");
             }

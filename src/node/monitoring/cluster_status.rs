@@ -10,9 +10,10 @@ use super::survey::Survey;
 use crate::client::Client;
 use crate::logic::capacity::{common_limit, size_text};
 use crate::logic::clerk_error::ClerkError;
-use crate::logic::cluster::ClusterMap;
+use crate::logic::cluster::{ClusterMap, Zones};
+use crate::logic::features::ZONES;
 use crate::logic::ids::{Index, NodeId, ShardId};
-use crate::messages::admin::{NodeStatus, ShardStatus};
+use crate::messages::admin::{AdminReply, AdminRequest, NodeStatus, ShardStatus};
 use crate::net::absence::Absence;
 
 /// The response of one node.
@@ -56,6 +57,17 @@ pub async fn ask_all<T, F: Future<Output = Result<T, ClerkError>>>(
 /// Asks all nodes for their status.
 pub(crate) async fn ask_statuses(client: &Client, map: &ClusterMap) -> Vec<NodeResponse<NodeStatus>> {
     ask_all(client, &addresses(map), |client, node| async move { client.status(node).await }).await
+}
+
+/// Asks a node for the zones, or else the shard controller. Returns none if there is no answer.
+pub(crate) async fn ask_zones(client: &Client, map: &ClusterMap, node: Option<NodeId>) -> Zones {
+    if map.level < ZONES {
+        return Zones::default();
+    }
+    match client.with_shard(map.system_shard()).admin(node, AdminRequest::Integrity).await {
+        Ok(AdminReply::Integrity(integrity)) => integrity.zones,
+        _ => Zones::default(),
+    }
 }
 
 /// Returns the nodes of the cluster.

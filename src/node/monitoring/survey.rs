@@ -14,7 +14,7 @@ use super::cluster_status::{
 use super::{certificates, next_step};
 use crate::client::Client;
 use crate::logic::clerk_error::ClerkError;
-use crate::logic::cluster::ClusterMap;
+use crate::logic::cluster::{ClusterMap, ZoneRisk, Zones};
 use crate::logic::features::HEALING;
 use crate::logic::health::{Commits, Health, STALL, Unready, assess};
 use crate::logic::ids::{NodeId, ShardId};
@@ -168,6 +168,7 @@ impl Survey {
                 }
             }
         }
+        problems.extend(self.zone_risks().into_iter().filter(|risk| risk.is_avoidable).map(|risk| risk.text));
         // It comes first, because a long list is shortened.
         self.next_step().into_iter().chain(problems).collect()
     }
@@ -230,6 +231,57 @@ impl Survey {
                 ));
             }
         }
+        notes.extend(self.zone_notes());
+        notes
+    }
+
+    /// Returns the zones as the shard controller knows them, or else as any node does.
+    fn zones(&self) -> Option<&Zones> {
+        let system = self.health.shards.get(&self.map.as_ref()?.system_shard())?;
+        let of_leader = system.leader.and_then(|leader| self.integrity.get(&leader));
+        of_leader
+            .into_iter()
+            .chain(self.integrity.values())
+            .map(|it| &it.zones)
+            .find(|zones| !zones.is_empty())
+    }
+
+    fn zone_risks(&self) -> Vec<ZoneRisk> {
+        let Some((zones, map)) = self.zones().zip(self.map.as_ref()) else { return Vec::new() };
+        zones.risks(
+            map,
+            &self.asked.iter().filter(|asked| asked.answer.is_err()).map(|asked| asked.node).collect(),
+        )
+    }
+
+    /// Returns the zones whose loss would stop a shard, now or after its move.
+    pub(crate) fn needed_zones(&self) -> BTreeSet<String> {
+        let Some(zones) = self.zones() else { return BTreeSet::new() };
+        let is_needed = |zone: &&str| self.health.shards.values().any(|shard| shard.needs_zone(zone, zones));
+        let now = zones.names().into_iter().filter(is_needed).map(str::to_owned);
+        now.chain(self.zone_risks().into_iter().map(|risk| risk.zone)).collect()
+    }
+
+    fn zone_notes(&self) -> Vec<String> {
+        let Some(zones) = self.zones() else { return Vec::new() };
+        let mut unexplained = self.needed_zones();
+        let mut notes = Vec::new();
+        for risk in self.zone_risks() {
+            unexplained.remove(&risk.zone);
+            if !risk.is_avoidable {
+                notes.push(risk.text);
+            }
+        }
+        for zone in unexplained {
+            notes.push(format!(
+                "the loss of zone {zone} would stop a shard until its replicas in other zones work and have a vote"
+            ));
+        }
+        for NodeResponse { node, .. } in self.asked.iter().filter(|asked| zones.of(asked.node).is_none()) {
+            notes.push(format!(
+                "{node} has no zone, and may share one with other nodes; start it with member.zone or --zone"
+            ));
+        }
         notes
     }
 
@@ -239,6 +291,9 @@ impl Survey {
         object["ready"] = json!((ready != Err(Unready::Unknown)).then_some(ready.is_ok()));
         object["integrity"] = json!(self.integrity.get(&node));
         object["refilled_permille"] = json!(self.refilled(node));
+        if let Some(zones) = self.zones() {
+            object["zone"] = json!(zones.of(node));
+        }
         object
     }
 
@@ -255,12 +310,16 @@ impl Survey {
         let shards = self.health.shards.iter().map(|(id, shard)| {
             json!({"shard": id, "can_commit": shard.commits.puts(), "tolerated_failures": shard.tolerated_failures})
         });
-        json!({
+        let mut value = json!({
             "nodes": nodes.collect::<Value>(),
             "shards_without_leader": leaderless.map(|(id, _)| id.to_string()).collect::<Value>(),
             "missing": self.problems(), "notes": self.notes(), "transactions": transaction_totals(&self.asked),
             "health": {"shards": shards.collect::<Value>(), "tolerated_failures": self.health.tolerated_failures()},
-        })
+        });
+        if self.zones().is_some() {
+            value["health"]["needed_zones"] = json!(self.needed_zones());
+        }
+        value
     }
 }
 

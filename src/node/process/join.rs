@@ -10,7 +10,7 @@ use crate::client::{Client, ClientOptions};
 use crate::logic::access::Token;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::{Catalog, CatalogChange, ClusterChange, MemberChange};
-use crate::logic::features::{CATALOG, HEALING};
+use crate::logic::features::{CATALOG, HEALING, ZONES};
 use crate::logic::ids::NodeId;
 use crate::node::config::{Config, ID_PLACEHOLDER};
 use crate::node::exit::Failure;
@@ -23,6 +23,8 @@ const LOG: &str = "quorate::node::join";
 
 /// How long a node tries to join.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long it then waits until the cluster has recorded its zone.
+const ZONE_TIMEOUT: Duration = Duration::from_secs(5);
 /// Without a configured address, a node listens on the first of these ports that is free.
 const PORTS: std::ops::Range<u16> = 7101..7201;
 
@@ -130,6 +132,12 @@ pub(crate) async fn enter(
     })?;
     let node =
         map.node_of(store).ok_or_else(|| Failure::internal("the cluster map does not list this node"))?;
+    let description = config.description(node, store);
+    if map.level >= ZONES && !description.zone.is_empty() && !config.member.was_added {
+        // A drain may choose this node as soon as it answers. If this fails, the running node repeats it.
+        let describe = CatalogChange::Member(MemberChange::Describe { node, description });
+        let _ = client.with_deadline(ZONE_TIMEOUT).change_catalog(0, describe).await;
+    }
     let catalog = Catalog { is_awaited: map.level >= CATALOG, ..Catalog::default() };
     files.write_map_and_catalog(&map, &catalog)?;
     Ok((map.cluster, node))

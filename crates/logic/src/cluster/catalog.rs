@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::healing::{HealError, HealRequest, Heals};
 use super::profiles::{MemberChange, MemberError, Profile};
-use super::{ClusterChange, ClusterMap, Replaced, Vacancies};
+use super::{ClusterChange, ClusterMap, Replaced, Vacancies, Zones};
 use crate::access::{AccountChange, AccountError, Accounts, ROOT};
 use crate::features::{CATALOG, FITNESS, HEALING, RIGHTS};
 use crate::ids::{LogPosition, NodeId, ShardId};
@@ -59,6 +59,9 @@ pub struct Catalog {
     /// The nodes that lead a shard only while no other voter can.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub avoided: BTreeSet<NodeId>,
+    /// The zones of the nodes.
+    #[serde(skip_serializing_if = "Zones::is_empty")]
+    pub zones: Zones,
 }
 
 impl Catalog {
@@ -144,7 +147,8 @@ impl Configuration {
     /// # Errors
     /// See [`ClusterMap::change`].
     pub fn change_map(&self, change: &ClusterChange, down: &BTreeSet<NodeId>) -> Result<Self, CatalogError> {
-        let (map, replaced) = self.map.change_with_replaced(change, down, &self.replaced)?;
+        let (map, replaced) =
+            self.map.change_with_replaced(change, down, &self.replaced, &self.catalog.zones)?;
         let mut next = Configuration { map, catalog: self.catalog.clone(), replaced };
         next.map.number = self.map.number;
         next.follow_map_change(change)?;
@@ -224,6 +228,7 @@ impl Configuration {
     fn succeed_with(&self, mut next: Configuration) -> Configuration {
         next.replaced.retain(|node| next.map.is_unassigned(*node));
         next.catalog.avoided.retain(|node| next.map.is_member(*node));
+        next.catalog.zones.retain_members(&next.map);
         next.reconcile_profiles(&self.catalog);
         next.reconcile_vacancies(&self.map);
         if next != *self {

@@ -12,7 +12,8 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use super::catalog::{Catalog, CatalogError, Configuration, invalid};
-use super::{ClusterChange, ClusterMap, MAX_REPLICAS};
+use super::{ClusterChange, ClusterMap, MAX_REPLICAS, check_zone};
+use crate::features::ZONES;
 use crate::ids::{GroupId, NodeId};
 use crate::notation::parse_endpoint;
 
@@ -50,6 +51,9 @@ pub struct Description {
     pub name: String,
     /// See [`Profile::client_urls`].
     pub client_urls: Vec<String>,
+    /// The label of its zone. Empty: the catalog keeps the zone that it has.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub zone: String,
 }
 
 /// A change of a member.
@@ -140,12 +144,13 @@ impl Catalog {
 
     /// Whether the catalog and the map have what a node says about itself.
     pub fn has_description(&self, map: &ClusterMap, node: NodeId, description: &Description) -> bool {
-        let Description { store, name, client_urls } = description;
+        let Description { store, name, client_urls, zone } = description;
         let is_described = match self.profile(node) {
             Some(profile) => profile.name == *name && profile.client_urls == *client_urls,
             None => name.is_empty() && client_urls.is_empty(),
         };
-        is_described && map.node_of(*store) == Some(node)
+        let has_zone = map.level < ZONES || self.zones.has(node, zone);
+        is_described && has_zone && map.node_of(*store) == Some(node)
     }
 }
 
@@ -325,7 +330,7 @@ impl Configuration {
     }
 
     fn describe(&mut self, node: NodeId, description: &Description) -> Result<(), CatalogError> {
-        let Description { store, name, client_urls } = description.clone();
+        let Description { store, name, client_urls, zone } = description.clone();
         if client_urls.len() > MAX_URLS || client_urls.iter().chain([&name]).any(|text| text.len() > MAX_TEXT)
         {
             let text = format!("a member has at most {MAX_URLS} client URLs, and texts of {MAX_TEXT} bytes");
@@ -336,6 +341,10 @@ impl Configuration {
             return Err(invalid(format!("{node} has another data directory")));
         }
         self.map.nodes.entry(node).and_modify(|member| member.store = store);
+        check_zone(&zone).map_err(invalid)?;
+        if self.map.level >= ZONES {
+            self.catalog.zones.set(node, &zone);
+        }
         if !self.catalog.has_description(&self.map, node, description) {
             self.store(Profile { name, client_urls, ..self.find(self.catalog.member_id(node))? });
         }

@@ -1,5 +1,6 @@
 use super::*;
 use crate::access::Access;
+use crate::features::ZONES;
 
 fn member(n: u64) -> (NodeId, Member) {
     (NodeId(n), Member { address: format!("n{n}:1"), store: 100 + n, removed: false })
@@ -78,7 +79,14 @@ fn a_machine_with_a_new_disk_can_replace_itself() {
 
 #[test]
 fn a_node_that_is_running_cannot_be_replaced_at_its_address() {
-    let replace = |down| map(3).change_with_replaced(&admit(200, "n3:1", Some(3)), &nodes(down), &nodes(&[]));
+    let replace = |down| {
+        map(3).change_with_replaced(
+            &admit(200, "n3:1", Some(3)),
+            &nodes(down),
+            &nodes(&[]),
+            &Zones::default(),
+        )
+    };
     assert!(replace(&[2]).expect_err("n3 answers").to_string().contains("n3 is still running at n3:1"));
     let (map, replaced) = replace(&[3]).expect("n3 is down");
     assert!(map.is_removed(NodeId(3)) && replaced.is_empty());
@@ -87,9 +95,10 @@ fn a_node_that_is_running_cannot_be_replaced_at_its_address() {
 #[test]
 fn a_replaced_node_stays_a_member_until_it_is_removed_or_gets_replicas_again() {
     let (none, first) = (nodes(&[]), admit(200, "n4:1", Some(3)));
-    let (map, replaced) = map(3).change_with_replaced(&first, &none, &none).expect("n3 is a member");
+    let (map, replaced) =
+        map(3).change_with_replaced(&first, &none, &none, &Zones::default()).expect("n3 is a member");
     assert_eq!((replicas(&map, 1), map.is_member(NodeId(3)), &replaced), (vec![1, 2, 4], true, &nodes(&[3])));
-    let next = |change| map.change_with_replaced(&change, &none, &replaced);
+    let next = |change| map.change_with_replaced(&change, &none, &replaced, &Zones::default());
     assert_eq!(next(first), Ok((map.clone(), replaced.clone())), "the change is idempotent");
     let error = next(admit(201, "n5:1", Some(3))).expect_err("n4 replaces it");
     assert!(error.to_string().contains("already being replaced"));
@@ -354,4 +363,71 @@ fn the_total_size_of_users_is_limited() {
         added += 1;
     }
     assert!((5..20).contains(&added), "{added}");
+}
+
+/// Gives the nodes the zones with these letters, in order. A space stands for no zone.
+fn in_zones(map: ClusterMap, letters: &str) -> Configuration {
+    let mut catalog = Catalog::default();
+    for (node, letter) in (1..).map(NodeId).zip(letters.chars()) {
+        catalog.zones.set(node, letter.to_string().trim());
+    }
+    Configuration { map, catalog, replaced: Replaced::new() }
+}
+
+#[test]
+fn a_drain_takes_the_answering_spare_that_spreads_the_group_best() {
+    let cluster = in_zones(with_more(sharded(2, &[1, 1, 1]), 4), "abcab c");
+    for (down, spare) in [(&[][..], 7), (&[7], 6), (&[6, 7], 4)] {
+        let drain = ClusterChange::Drain { node: NodeId(3), shrink: false };
+        let map = cluster.change_map(&drain, &nodes(down)).expect("a spare answers").map;
+        assert_eq!([replicas(&map, 0), replicas(&map, 1)], [[1, 2, spare]; 2]);
+    }
+}
+
+#[test]
+fn the_system_shard_stays_spread_when_its_group_leaves() {
+    let cluster = in_zones(sharded(2, &[1, 1, 1, 2, 2, 2, 2, 2]), "abcaabbc");
+    let leave = ClusterChange::Leave { groups: [GroupId(1)].into() };
+    assert_eq!(replicas(&cluster.change_map(&leave, &nodes(&[])).expect("a group stays").map, 0), [4, 6, 8]);
+}
+
+#[test]
+fn a_zone_with_half_of_a_group_is_a_risk_with_a_remedy() {
+    let risks = |voters: usize, letters: &str, down: &[u64]| {
+        let cluster =
+            in_zones(with_more(sharded(2, &vec![1; voters]), (letters.len() - voters) as u64), letters);
+        cluster.catalog.zones.risks(&cluster.map, &nodes(down))
+    };
+    for safe in ["   ", "a  ", "abc", "abcd", "aabbc"] {
+        assert_eq!(risks(safe.len(), safe, &[]), []);
+    }
+    for (voters, letters, down, is_avoidable, remedy) in [
+        (3, "aabbc", &[][..], true, "`quorate group replace 1 --node 2 --with 5`"),
+        (3, "aabbc", &[5], true, "--zone c --replace 2`"),
+        (3, "aab", &[], false, "three zones"),
+        (4, "aabc", &[], false, "three or five nodes"),
+    ] {
+        let [risk] = &risks(voters, letters, down)[..] else { panic!("{letters} has one risk") };
+        assert_eq!((&*risk.zone, risk.is_avoidable), ("a", is_avoidable));
+        assert!(risk.text.contains(remedy), "{}", risk.text);
+    }
+}
+
+#[test]
+fn a_zone_is_recorded_from_its_feature_level_on_and_stays_until_it_is_changed() {
+    let node = NodeId(1);
+    let mut cluster = in_zones(map(3), "");
+    let mut describe = |level, zone: &str| {
+        cluster.map.level = level;
+        let description = Description { store: 101, zone: zone.to_owned(), ..Description::default() };
+        let change = CatalogChange::Member(MemberChange::Describe { node, description: description.clone() });
+        cluster = cluster.change_catalog(0, &change, &nodes(&[]))?;
+        assert!(cluster.catalog.has_description(&cluster.map, node, &description));
+        Ok::<_, CatalogError>(cluster.catalog.zones.of(node).unwrap_or_default().to_owned())
+    };
+    assert_eq!(describe(ZONES - 1, "a").as_deref(), Ok(""));
+    for (label, recorded) in [("a", "a"), ("", "a"), ("b", "b"), ("none", "")] {
+        assert_eq!(describe(ZONES, label).as_deref(), Ok(recorded));
+    }
+    describe(ZONES, "a\"b").expect_err("it would break the metrics");
 }

@@ -19,7 +19,7 @@ fn add(id: u64, is_learner: bool) -> MemberChange {
 }
 
 fn start(id: u64, store: u64) -> MemberChange {
-    let description = Description { store, name: format!("m{id}"), client_urls: Vec::new() };
+    let description = Description { store, name: format!("m{id}"), ..Description::default() };
     MemberChange::Start { address: format!("host-{id}:2380"), description }
 }
 
