@@ -228,9 +228,10 @@ impl EtcdClient {
         }
         let head = head.body(()).map_err(unavailable)?;
         let framed = framing::frame(request)?;
+        let is_last = !matches!(method, Method::Watch | Method::LeaseKeepAlive);
         let start = async {
             let (response, mut requests) = self.sender.clone().ready().await?.send_request(head, false)?;
-            requests.send_data(framed, !method.is_stream() || method.is_download())?;
+            requests.send_data(framed, is_last)?;
             Ok::<_, h2::Error>((response.await?.into_parts(), requests))
         };
         let started = timeout(self.timeout, start).await.map_err(|_| unavailable("no answer in time"))?;
