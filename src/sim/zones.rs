@@ -184,8 +184,9 @@ impl Run {
         self.cluster.watch().fault(Who::World, format!("zone {zone} loses power"));
         victims.iter().for_each(|node| self.cluster.lose_power(*node));
         let client = self.operator.with_deadline(PATIENCE);
-        let mut has_stopped = false;
-        for shard in map.all_shards() {
+        // Only the leader of the system shard answers this.
+        let mut has_stopped = client.cluster_at(u64::MAX).await.is_err();
+        for shard in (1..=map.shards).map(ShardId) {
             has_stopped =
                 has_stopped || client.with_shard(shard).read(Op::Leases { after: None }).await.is_err();
         }
