@@ -404,6 +404,9 @@ fn a_zone_with_half_of_a_group_is_a_risk_with_a_remedy() {
     for (voters, letters, down, is_avoidable, remedy) in [
         (3, "aabbc", &[][..], true, "`quorate group replace 1 --node 2 --with 5`"),
         (3, "aabbc", &[5], true, "--zone c --replace 2`"),
+        (3, "aa c", &[], true, "--node 2 --with 4`"),
+        (3, "aab ", &[], true, "--node 2 --with 4`"),
+        (3, "aab ", &[4], false, "three zones"),
         (3, "aab", &[], false, "three zones"),
         (4, "aabc", &[], false, "three or five nodes"),
     ] {

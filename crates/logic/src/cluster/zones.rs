@@ -103,17 +103,23 @@ impl Zones {
             if group == GroupId::SYSTEM && map.data_groups().any(has_same_nodes) {
                 continue;
             }
-            let most = nodes.len().saturating_sub(1) / 2;
-            let is_avoidable = most * names.len() >= nodes.len();
+            let most = tolerated_losses(nodes);
+            let can_take = |other: &NodeId| {
+                !nodes.contains(other) && !down.contains(other) && map.check_free(*other, group).is_ok()
+            };
+            let spares: BTreeSet<NodeId> = map.members().map(|(node, _)| node).filter(can_take).collect();
+            let alone = nodes.union(&spares).filter(|node| self.of(**node).is_none()).count();
+            let is_avoidable = most > 0 && most * names.len() + alone >= nodes.len();
             for zone in &names {
                 let inside = self.within(zone, nodes);
                 let Some(surplus) = inside.get(most) else { continue };
                 let remedy = if is_avoidable {
-                    self.remedy(map, group, *surplus, down)
+                    self.remedy(group, nodes, *surplus, &spares)
                 } else if names.len() < SAFE_REPLICAS {
                     "it takes nodes in three zones to survive the loss of one".to_owned()
                 } else {
-                    "give the group three or five nodes with `quorate group add`".to_owned()
+                    "give the group three or five nodes with `quorate group add` or `quorate node drain`"
+                        .to_owned()
                 };
                 let subject = if group == GroupId::SYSTEM {
                     "the system shard".to_owned()
@@ -128,21 +134,30 @@ impl Zones {
         risks
     }
 
-    /// Returns the step that moves the replicas of `node` to the zone in which the group has the fewest nodes.
-    fn remedy(&self, map: &ClusterMap, group: GroupId, node: NodeId, down: &BTreeSet<NodeId>) -> String {
-        let nodes = &map.groups[&group].nodes;
-        let can_take = |other: &NodeId| {
-            !nodes.contains(other) && !down.contains(other) && map.check_free(*other, group).is_ok()
-        };
-        let rank = |(other, zone): &(&NodeId, &String)| (self.within(zone, nodes).len(), !can_take(other));
-        let (best, zone) = self.0.iter().min_by_key(rank).expect("a node has a zone");
-        if can_take(best) {
-            format!("run `quorate group replace {} --node {} --with {}`", group.0, node.0, best.0)
-        } else {
-            format!(
-                "add a node in zone {zone} with `quorate node --join ADDRESS --zone {zone} --replace {}`",
-                node.0
-            )
+    /// Returns the step that moves the replicas of `node` to a zone in which the group can afford another node.
+    fn remedy(
+        &self,
+        group: GroupId,
+        nodes: &BTreeSet<NodeId>,
+        node: NodeId,
+        spares: &BTreeSet<NodeId>,
+    ) -> String {
+        let best = spares.iter().map(|spare| (self.crowding(*spare, nodes), spare)).min();
+        if let Some(((neighbors, _), spare)) = best
+            && neighbors < tolerated_losses(nodes)
+        {
+            return format!("run `quorate group replace {} --node {} --with {}`", group.0, node.0, spare.0);
         }
+        let emptiest = self.names().into_iter().min_by_key(|zone| self.within(zone, nodes).len());
+        let zone = emptiest.expect("a node has a zone");
+        format!(
+            "add a node in zone {zone} with `quorate node --join ADDRESS --data DIR --zone {zone} --replace {}`",
+            node.0
+        )
     }
+}
+
+/// Returns how many of these voters can fail without stopping their shard.
+fn tolerated_losses(voters: &BTreeSet<NodeId>) -> usize {
+    voters.len().saturating_sub(1) / 2
 }
