@@ -1,10 +1,13 @@
 //! config: checks a configuration file.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
 use super::output;
+use crate::logic::cluster::{ClusterMap, Member, Zones};
+use crate::logic::features::NEWEST;
 use crate::logic::ids::NodeId;
 use crate::net::tls::{CA_FILE, CERTIFICATE_FILE, KEY_FILE};
 use crate::node::config::{Config, ConfigProblems};
@@ -27,6 +30,22 @@ pub(super) enum Action {
         #[arg(long)]
         json: bool,
     },
+}
+
+/// Names the zones whose loss would stop a shard of the cluster that this configuration founds.
+fn zone_warnings(config: &Config) -> Vec<String> {
+    let cluster = &config.cluster;
+    let mut zones = Zones::default();
+    let mut founders = BTreeMap::new();
+    for node in &cluster.nodes {
+        zones.set(node.id, &node.zone);
+        founders.insert(node.id, Member { address: node.address.clone(), store: 0, removed: false });
+    }
+    if zones.is_empty() {
+        return Vec::new();
+    }
+    let map = ClusterMap::initial(&cluster.id, cluster.shards, NEWEST, founders, config.founding_groups());
+    zones.risks(&map, &BTreeSet::new()).into_iter().map(|risk| risk.text).collect()
 }
 
 /// Applies the rules for etcd ports that a node applies at its start.
@@ -54,8 +73,10 @@ impl Action {
         };
         let first = config.cluster.nodes.first().map_or(NodeId(1), |node| node.id);
         let of_etcd: Vec<String> = etcd::warnings(&config, first).collect();
+        let of_zones = zone_warnings(&config);
         let Config { cluster, security, mut warnings, .. } = config;
         warnings.extend(of_etcd);
+        warnings.extend(of_zones);
         // This is no error, because the file may be meant for other machines.
         let certificates = Some(security.certificates).filter(|dir| !dir.as_os_str().is_empty());
         let mut files = certificates

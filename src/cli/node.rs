@@ -9,7 +9,7 @@ use super::group::{ChangeArgs, group_name};
 use super::output;
 use super::text::aligned;
 use crate::client::environment::CERTIFICATES_VARIABLE;
-use crate::logic::cluster::{ClusterChange, check_zone};
+use crate::logic::cluster::{ClusterChange, ClusterMap, check_zone};
 use crate::logic::features::{Level, NEWEST};
 use crate::logic::ids::NodeId;
 use crate::node::config::{Config, HttpApi, ZONE_VARIABLE, check_address, check_listening};
@@ -85,7 +85,8 @@ enum Action {
     /// Move all replicas away from a node, so that it can be shut down.
     ///
     /// The replicas move to a node that has none and answers, if possible in a zone that their group lacks. With
-    /// --wait, the node can be shut down afterwards. The command can be interrupted and repeated.
+    /// --wait, the node can be shut down afterwards. Until it is shut down or removed, it is a spare that a later drain
+    /// may choose. The command can be interrupted and repeated.
     #[command(after_help = "Examples:
   quorate node drain 3 --wait")]
     Drain {
@@ -122,10 +123,9 @@ impl Args {
         match self.action {
             None => self.serve(),
             Some(Action::List(cluster)) => list(&cluster),
-            Some(Action::Drain { node, shrink, change }) => change
-                .run(ClusterChange::Drain { node, shrink }, &|_| {
-                    format!("no replicas are assigned to {node}")
-                }),
+            Some(Action::Drain { node, shrink, change }) => {
+                change.run(ClusterChange::Drain { node, shrink }, &|map| describe_drain(node, map))
+            }
             Some(Action::Remove { node, change }) => change
                 .run(ClusterChange::Remove { node }, &|_| format!("{node} was removed from the cluster")),
         }
@@ -181,6 +181,13 @@ impl Args {
         run::join_and_run(config, self.replace)?;
         Ok(exit::OK)
     }
+}
+
+/// Names the nodes with replicas, because one that was drained earlier may be among them again.
+fn describe_drain(node: NodeId, map: &ClusterMap) -> String {
+    let needed = map.members().filter(|(other, _)| map.groups_of(*other).next().is_some());
+    let needed: Vec<String> = needed.map(|(other, _)| other.to_string()).collect();
+    format!("no replicas are assigned to {node}; keep {} running", needed.join(", "))
 }
 
 fn list(args: &ClusterArgs) -> Result<u8, Failure> {

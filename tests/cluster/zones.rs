@@ -48,6 +48,7 @@ async fn a_drain_keeps_three_zones_and_any_other_placement_is_reported_with_its_
     let _spares = [join("n4", "a", None).await, join("n5", "c", None).await];
     let drained = object("node drain 3 --wait");
     assert_eq!((&drained["groups"]["1"], &drained["warnings"]), (&json!([1, 2, 5]), &Value::Null));
+    assert!(command("node drain 3 --wait").1.contains("keep n1, n2, n5 running"));
     wait_until("a healthy cluster", async || command("status").0 == Some(0)).await;
 
     let risk = "the loss of zone a (n1, n4) would stop the shards of group 1";
@@ -71,4 +72,22 @@ async fn a_drain_keeps_three_zones_and_any_other_placement_is_reported_with_its_
 
     let misplaced = join("n6", "a", Some(NodeId(2))).await;
     wait_until("a warning", async || misplaced.log().contains("the loss of zone a (n1, n6)")).await;
+}
+
+#[test]
+fn the_check_of_a_configuration_names_a_zone_with_a_majority() {
+    let file = tempfile::NamedTempFile::new().expect("a file");
+    let warnings = |zones: [&str; 3]| {
+        let mut text = "[cluster]\nid = \"test\"\n".to_owned();
+        for (id, zone) in (1..).zip(zones) {
+            text +=
+                &format!("[[cluster.nodes]]\nid = {id}\naddress = \"127.0.0.1:710{id}\"\nzone = {zone:?}\n");
+        }
+        std::fs::write(file.path(), text).expect("it is written");
+        let (code, _, warnings) = run(quorate(&[], &["config", "check"]).arg(file.path()));
+        assert_eq!(code, Some(0), "{warnings}");
+        warnings
+    };
+    assert_eq!(warnings(["a", "b", "c"]), "");
+    assert!(warnings(["a", "b", "a"]).contains("the loss of zone a (n1, n3)"));
 }
