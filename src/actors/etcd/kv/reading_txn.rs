@@ -14,7 +14,8 @@ use crate::logic::etcd::txn;
 use crate::logic::kv::op::{Reply, Revision};
 use crate::net::etcd::Responses;
 
-/// The most lists of which the first read has a short page.
+/// The most lists of which the first read has a short page. A second read would nearly halve the rate
+/// of short lists in `benches/sweep`.
 const MAX_SHORT_LISTS: usize = 8;
 
 /// The result of the first read.
