@@ -678,6 +678,7 @@ impl ClusterMap {
         zones: &Zones,
     ) -> Result<(), CatalogError> {
         self.member(node)?;
+        let mut chosen_zone = None;
         // The system shard comes last: it is small, so any node can take it, and it must not occupy a node that could
         // take data.
         for group in self.groups_of(node).collect::<Vec<_>>().into_iter().rev() {
@@ -688,7 +689,9 @@ impl ClusterMap {
             let staying = self.members().map(|(other, _)| other).filter(|other| !replaced.contains(other));
             let rest = nodes - &[node].into();
             let rank = |other: &NodeId| {
-                (down.contains(other), zones.crowding(*other, &rest), !is_free(other), *other)
+                // If no choice is safe, the cluster should depend on one zone rather than on two.
+                let is_elsewhere = zones.of(*other) != chosen_zone;
+                (down.contains(other), zones.crowding(*other, &rest), is_elsewhere, !is_free(other), *other)
             };
             let best = staying.filter(can_take).min_by_key(rank);
             let spare = best.filter(|other| !down.contains(other) || mutant!(DrainsToDeadNode));
@@ -714,6 +717,7 @@ impl ClusterMap {
                 )));
             }
             self.replace_member(group, Some(node), spare);
+            chosen_zone = spare.and_then(|spare| zones.of(spare));
             let nodes = &self.groups[&group].nodes;
             let silent: Vec<String> = nodes.intersection(down).map(NodeId::to_string).collect();
             if 2 * silent.len() >= nodes.len() && !mutant!(DrainsToDeadNode) {
