@@ -25,8 +25,8 @@ const NO_FALSE_ALARM: &str = "no alarm without a rollback";
 /// A damaged node that has not healed after this time is switched off. Its group may have become too small.
 const HEAL_TIME: Duration = Duration::from_secs(10);
 
-/// After this time, the leaders know that the nodes have their memory back.
-const MEMORY_NOTICED: Duration = Duration::from_secs(8);
+/// After this time, the leaders know that the nodes have their memory and disk space back.
+const SPACE_NOTICED: Duration = Duration::from_secs(8);
 
 /// The faults that rely on the monitor to know which nodes a majority can spare, or that outlast the boots.
 const NOT_AFTER_ROLLBACK: [Fault; 4] = [Fault::BitFlip, Fault::Wipe, Fault::Replace, Fault::Hang];
@@ -86,6 +86,9 @@ pub(super) async fn run(plan: &RunPlan, mut random: Rng) -> Outcome {
     };
     run::execute(plan, &run.nemesis, workload, faults, afterwards).await;
     if !cluster.watch().is_violated() {
+        if kinds.contains(&Fault::FullDisk) {
+            sleep(SPACE_NOTICED).await;
+        }
         cluster.watch().check(run.lose_history(&kinds, &mut random).await);
     }
     let transactions = cluster.watch().oracle(|oracle| oracle.ledger.committed);
@@ -140,7 +143,7 @@ impl Run {
             cluster.machine(node).limit_memory(u64::MAX);
         }
         if kinds.contains(&Borrowed::LowMemory) {
-            sleep(MEMORY_NOTICED).await;
+            sleep(SPACE_NOTICED).await;
         }
     }
 
