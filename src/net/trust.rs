@@ -16,6 +16,7 @@ pub(super) use self::logs::describe_former_member;
 use super::handshake::Identity;
 use super::wait::wait_until;
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
+use crate::logic::divergence::Meetings;
 use crate::logic::features::{HEALING, Level};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::integrity::{Alarm, Integrity};
@@ -37,6 +38,10 @@ pub(crate) struct TrustSpec {
     pub record: Box<dyn Fn(Distrust) + Send + Sync>,
     /// What earlier processes have stored.
     pub recorded: Distrust,
+    /// Stores the meetings for later starts.
+    pub record_meetings: Box<dyn Fn(Meetings) + Send + Sync>,
+    /// The meetings that earlier processes have stored.
+    pub meetings: Meetings,
     /// Whether a founder without data should stop if a cluster of another name has a member at its address.
     pub heals_under_any_name: bool,
 }
@@ -79,8 +84,9 @@ fn describe_set_aside(catalog: &Catalog) -> Option<String> {
 /// The data of this node.
 impl Trust {
     pub(crate) fn new(me: Identity, spec: Option<TrustSpec>) -> Self {
+        let meetings = spec.as_ref().map(|spec| spec.meetings.clone()).unwrap_or_default();
         Trust {
-            logs: Mutex::new(Logs::new(me.node)),
+            logs: Mutex::new(Logs::new(me.node, meetings)),
             withdrawal: RwLock::new(spec.as_ref().map(|spec| spec.recorded.clone()).unwrap_or_default()),
             me,
             spec,

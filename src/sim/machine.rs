@@ -22,6 +22,7 @@ use crate::actors::common::clock::{NodeClock, Skew, WallClock};
 use crate::actors::shard::observer::ObserverHandle;
 use crate::compat;
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
+use crate::logic::divergence::Meetings;
 use crate::logic::ids::NodeId;
 use crate::net::transport::Transport;
 use crate::node::config::Config;
@@ -70,6 +71,7 @@ pub struct SimFiles {
     has_log: AtomicBool,
     damaged_bytes: AtomicU64,
     distrust: Mutex<Option<Distrust>>,
+    meetings: Mutex<Meetings>,
 }
 
 impl SimFiles {
@@ -152,6 +154,7 @@ impl Machine {
         self.files.has_log.store(false, Ordering::Relaxed);
         self.files.set_map(None);
         *self.files.distrust.lock() = None;
+        self.files.meetings.lock().clear();
         self.is_rolled_back.set(false);
         *self.files.catalog.lock() = Catalog::default();
     }
@@ -275,6 +278,15 @@ impl NodeFiles for SimFiles {
     fn write_map_and_catalog(&self, map: &ClusterMap, catalog: &Catalog) -> Result<(), Failure> {
         *self.catalog.lock() = catalog.clone();
         self.write_map(map)
+    }
+
+    fn read_meetings(&self) -> Meetings {
+        self.meetings.lock().clone()
+    }
+
+    fn write_meetings(&self, meetings: &Meetings) -> Result<(), Failure> {
+        self.meetings.lock().clone_from(meetings);
+        Ok(())
     }
 
     fn read_distrust(&self) -> Option<Distrust> {

@@ -43,11 +43,16 @@ struct Summaries {
     is_gone: bool,
 }
 
+/// For each shard, a node whose membership is newer than that of this node's replica, with its log. A node stores them,
+/// because it may restart before its history diverges, and never meet that node again.
+pub type Meetings = BTreeMap<ShardId, (NodeId, LogSummary)>;
+
 /// The logs of the cluster, as one node knows them. Peers with an older program are missing, because they tell nothing.
 #[derive(Debug)]
 pub struct KnownLogs {
     me: NodeId,
     nodes: BTreeMap<NodeId, Summaries>,
+    meetings: Meetings,
 }
 
 /// Whether a message would delete or replace the log of the replica that was born as `birth`.
@@ -76,9 +81,9 @@ fn have_same_voters(one: &Membership, other: &Membership) -> bool {
 
 /// What the nodes tell.
 impl KnownLogs {
-    /// Begins without any log.
-    pub fn new(me: NodeId) -> Self {
-        KnownLogs { me, nodes: BTreeMap::from([(me, Summaries::default())]) }
+    /// Begins with the meetings that earlier processes have stored.
+    pub fn new(me: NodeId, meetings: Meetings) -> Self {
+        KnownLogs { me, nodes: BTreeMap::from([(me, Summaries::default())]), meetings }
     }
 
     /// Notes a new connection from a peer. If the peer `sends_summaries`, its messages count only after them.
@@ -106,6 +111,41 @@ impl KnownLogs {
             None => by_shard.remove(&shard),
         };
         is_new
+    }
+
+    /// Updates the meeting of a shard after a new record, and returns all meetings if they must be stored again. Only a
+    /// replica that `may_be_restored` notes a new one, so an ordinary change of members stores nothing.
+    pub fn update_meeting(&mut self, shard: ShardId, may_be_restored: bool) -> Option<&Meetings> {
+        let rank = |log: &LogSummary| log.committed.membership_rank();
+        let own = self.own().get(&shard);
+        if own.is_none() && may_be_restored {
+            // The replica is still starting.
+            return None;
+        }
+        let is_newer = |(node, other): &(NodeId, &LogSummary)| {
+            let has_withdrawn = self.told(shard).any(|(teller, log)| teller == *node && log.is_outdated);
+            !has_withdrawn && own.is_some_and(|own| !own.is_outdated && rank(other) > rank(own))
+        };
+        let stored = self.meeting(shard);
+        let candidates = self.told(shard).filter(|_| may_be_restored).chain(stored);
+        let newest = candidates.filter(is_newer).max_by_key(|(_, log)| rank(log));
+        if newest == stored {
+            return None;
+        }
+        match newest.map(|(node, log)| (node, log.clone())) {
+            Some(meeting) => self.meetings.insert(shard, meeting),
+            None => self.meetings.remove(&shard),
+        };
+        Some(&self.meetings)
+    }
+
+    fn meeting(&self, shard: ShardId) -> Option<(NodeId, &LogSummary)> {
+        self.meetings.get(&shard).map(|(node, log)| (*node, log))
+    }
+
+    /// Returns the last log of a shard that each node has told this process, even if that node is gone.
+    fn told(&self, shard: ShardId) -> impl Iterator<Item = (NodeId, &LogSummary)> {
+        self.nodes.iter().filter_map(move |(node, all)| Some((*node, all.by_shard.get(&shard)?)))
     }
 
     /// Returns the logs of this node.
@@ -178,7 +218,7 @@ impl KnownLogs {
         let own = self.own().get(&shard)?;
         let rivals = self.rivals(shard);
         // A newer membership counts even if the node that has told of it was gone before the histories diverged.
-        let met = || self.nodes.iter().filter_map(|(node, all)| Some((*node, all.by_shard.get(&shard)?)));
+        let met = || self.told(shard).chain(self.meeting(shard));
         let prevails = |rival: &LogSummary| {
             // This replica may lag behind the others of its history.
             let replicas = met().map(|(_, other)| other);

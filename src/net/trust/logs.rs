@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Trust, describe_set_aside};
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
-use crate::logic::divergence::{Coverage, KnownLogs};
+use crate::logic::divergence::{Coverage, KnownLogs, Meetings};
 use crate::logic::features::{LINEAGES, Level};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::integrity::Alarm;
@@ -29,9 +29,9 @@ pub(super) struct Logs {
 }
 
 impl Logs {
-    pub(super) fn new(me: NodeId) -> Self {
+    pub(super) fn new(me: NodeId, meetings: Meetings) -> Self {
         Logs {
-            known: KnownLogs::new(me),
+            known: KnownLogs::new(me, meetings),
             is_distrusted: false,
             links: BTreeMap::new(),
             connections: BTreeMap::new(),
@@ -97,6 +97,7 @@ impl Trust {
         let mut logs = self.logs.lock();
         let is_valid = logs.connections.get(&from) == Some(&connection) && shard.0 <= self.me.shards;
         if is_valid && logs.known.record(from, shard, summary) {
+            self.store_meeting(&mut logs, shard);
             self.withdraw_if_outdated(&logs, shard);
         }
     }
@@ -109,6 +110,7 @@ impl Trust {
                 unsent.insert(shard);
             }
             logs.send_unsent();
+            self.store_meeting(&mut logs, shard);
             self.withdraw_if_outdated(&logs, shard);
         }
     }
@@ -133,6 +135,14 @@ impl Trust {
     /// Whether this node's replica of a shard has given way to another history, and must serve nothing.
     pub(crate) fn is_outdated(&self, shard: ShardId) -> bool {
         self.withdrawal.read().outdated.contains(&shard)
+    }
+
+    fn store_meeting(&self, logs: &mut Logs, shard: ShardId) {
+        if let Some(spec) = self.spec.as_ref().filter(|_| !logs.is_distrusted)
+            && let Some(meetings) = logs.known.update_meeting(shard, self.is_unconfirmed(shard))
+        {
+            (spec.record_meetings)(meetings.clone());
+        }
     }
 
     fn withdraw_if_outdated(&self, logs: &Logs, shard: ShardId) {

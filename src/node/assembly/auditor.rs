@@ -33,6 +33,13 @@ pub(super) fn trust_spec(
     process: u64,
 ) -> TrustSpec {
     let recorded = files.read_distrust().unwrap_or_default();
+    let meetings = files.read_meetings();
+    let meeting_files = files.clone();
+    let record_meetings = move |meetings| {
+        if let Err(error) = meeting_files.write_meetings(&meetings) {
+            tracing::warn!(target: LOG, %error, "cannot record which nodes have a newer membership");
+        }
+    };
     let record = move |distrust: Distrust| {
         // The files look intact, so after a restart only this record keeps the node from voting.
         if let Err(error) = files.write_distrust(Some(&distrust)) {
@@ -48,6 +55,8 @@ pub(super) fn trust_spec(
         next_frame: Box::new(move || wal.next_frame()),
         record: Box::new(record),
         recorded,
+        record_meetings: Box::new(record_meetings),
+        meetings,
         heals_under_any_name: config.healing.enabled && config.member.found_with_majority,
     }
 }

@@ -20,6 +20,7 @@ use crate::actors::common::clock::{NodeClock, WallClock};
 use crate::actors::shard::observer::ObserverHandle;
 use crate::compat;
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
+use crate::logic::divergence::Meetings;
 use crate::logic::ids::NodeId;
 use crate::net::transport::Transport;
 use crate::node::config::{Config, WARNED_VARIABLE, settings};
@@ -155,6 +156,18 @@ pub trait NodeFiles: Send + Sync {
     #[doc(hidden)]
     fn write_map_and_catalog(&self, map: &ClusterMap, _catalog: &Catalog) -> Result<(), Failure> {
         self.write_map(map)
+    }
+
+    /// Reads the newer memberships that the node has heard of, but not reached.
+    #[doc(hidden)]
+    fn read_meetings(&self) -> Meetings {
+        Meetings::new()
+    }
+
+    /// Replaces these meetings durably.
+    #[doc(hidden)]
+    fn write_meetings(&self, _meetings: &Meetings) -> Result<(), Failure> {
+        Ok(())
     }
 
     /// Reads why the node must not use its data, if it has recorded that.

@@ -9,6 +9,7 @@ use tokio::time::{Instant, sleep};
 
 use super::Machine;
 use crate::logic::cluster::{Catalog, ClusterMap};
+use crate::logic::divergence::Meetings;
 use crate::logic::ids::NodeId;
 use crate::node::config::Config;
 use crate::node::exit::Failure;
@@ -29,6 +30,7 @@ pub(in crate::sim) struct Volume {
     store: u64,
     map: Option<Arc<ClusterMap>>,
     catalog: Catalog,
+    meetings: Meetings,
     has_log: bool,
 }
 
@@ -49,6 +51,7 @@ impl Machine {
             store: self.store(),
             map: self.files.map(),
             catalog: self.files.catalog.lock().clone(),
+            meetings: self.files.read_meetings(),
             has_log: self.files.has_log.load(Ordering::Relaxed),
         }
     }
@@ -66,6 +69,7 @@ impl Machine {
         self.store.set(volume.store);
         self.files.map.lock().clone_from(&volume.map);
         self.files.catalog.lock().clone_from(&volume.catalog);
+        self.files.meetings.lock().clone_from(&volume.meetings);
         self.files.has_log.store(volume.has_log, Ordering::Relaxed);
         self.is_rolled_back.set(true);
     }

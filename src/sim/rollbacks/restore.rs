@@ -239,14 +239,7 @@ impl Rollbacks {
         let op = Op::Get { key: outage.markers[&shard].clone().into() };
         let read = RequestBody::Read { op, consistency: Consistency::Replica, wait_ms: 0 };
         let mut has_met = newer.contains(&node);
-        let process = || cluster.router(node).map(|router| Arc::downgrade(&router)).unwrap_or_default();
-        let mut witness = process();
         loop {
-            // Until the histories differ, only the memory of the process has the meeting.
-            if !witness.ptr_eq(&process()) {
-                witness = process();
-                has_met = newer.contains(&node);
-            }
             // The answer shows that the node has processed what the newer one has sent before.
             for other in &newer {
                 let greeting = RequestBody::Admin(AdminRequest::Integrity);
@@ -255,7 +248,6 @@ impl Rollbacks {
             if has_met
                 && let Some(response) = cluster.ask(node, node, shard, read.clone()).await
                 && let Ok(Answer::Kv(Reply { result: OpResult::Record(None), .. })) = response.result
-                && witness.ptr_eq(&process())
             {
                 return Err((FRESH, format!("{node} lacks a key of {shard} that {newer:?} have")));
             }

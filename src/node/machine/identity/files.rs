@@ -1,5 +1,5 @@
-//! Three files in the data directory: the newest cluster map that the node knows, with its catalog, the record that it
-//! has a log, and the record that it cannot trust its data.
+//! Four files in the data directory: the newest cluster map that the node knows, with its catalog, the record that it
+//! has a log, the newer memberships that it has met, and the record that it cannot trust its data.
 //!
 //! After a restart the map tells the node where its peers are and that the cluster exists. If the log is missing
 //! although it was recorded, it was lost, and the node's votes with it.
@@ -7,10 +7,12 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 use super::{checksum, damage, io_error, read_text};
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
+use crate::logic::divergence::Meetings;
 use crate::node::exit::Failure;
 use crate::node::machine::environment::NodeFiles;
 use crate::storage::{OpenDir, is_full};
@@ -23,6 +25,7 @@ const MAP_HEADER: &str = "# The nodes of the cluster. Written by this node; do n
 const CATALOG_HEADER: &str =
     "# The map and the catalog of the cluster. Written by this node; do not edit or delete.\n";
 const DISTRUST_FILE: &str = "distrusted";
+const MEETINGS_FILE: &str = "newer-members";
 pub(super) const LOG_NOTE_FILE: &str = "log-begun";
 const LOG_NOTE: &str =
     "# This node has a log and does not start without it. Written once; do not edit or delete.\n";
@@ -67,6 +70,15 @@ impl NodeFiles for RealFiles {
         OwnFiles::open(&self.0)?.write_map_and_catalog(map, catalog)
     }
 
+    fn read_meetings(&self) -> Meetings {
+        let json = std::fs::read(self.0.join(MEETINGS_FILE)).unwrap_or_default();
+        serde_json::from_slice(&json).unwrap_or_default()
+    }
+
+    fn write_meetings(&self, meetings: &Meetings) -> Result<(), Failure> {
+        OwnFiles::open(&self.0)?.write_meetings(meetings)
+    }
+
     fn read_distrust(&self) -> Option<Distrust> {
         let path = self.0.join(DISTRUST_FILE);
         if !path.exists() {
@@ -102,6 +114,16 @@ impl OwnFiles {
 
     pub(super) fn write(&self, name: &str, text: &str) -> Result<(), Failure> {
         self.0.replace(name, text).map_err(io_error("write", &self.0.path().join(name)))
+    }
+
+    /// Writes a file as JSON, or deletes it.
+    fn write_record(&self, name: &str, record: Option<&impl Serialize>) -> Result<(), Failure> {
+        let Some(record) = record else {
+            let deleted = self.0.remove_if_present(name).and_then(|()| self.0.sync());
+            return deleted.map_err(io_error("delete", &self.0.path().join(name)));
+        };
+        let json = serde_json::to_string(record).expect("the record is plain data");
+        self.write(name, &format!("{json}\n"))
     }
 
     fn at_path(&self) -> RealFiles {
@@ -140,17 +162,20 @@ impl NodeFiles for OwnFiles {
         self.write(MAP_FILE, &text)
     }
 
+    fn read_meetings(&self) -> Meetings {
+        self.at_path().read_meetings()
+    }
+
+    fn write_meetings(&self, meetings: &Meetings) -> Result<(), Failure> {
+        self.write_record(MEETINGS_FILE, (!meetings.is_empty()).then_some(meetings))
+    }
+
     fn read_distrust(&self) -> Option<Distrust> {
         self.at_path().read_distrust()
     }
 
     fn write_distrust(&self, distrust: Option<&Distrust>) -> Result<(), Failure> {
-        let Some(distrust) = distrust else {
-            let deleted = self.0.remove_if_present(DISTRUST_FILE).and_then(|()| self.0.sync());
-            return deleted.map_err(io_error("delete", &self.0.path().join(DISTRUST_FILE)));
-        };
-        let json = serde_json::to_string(distrust).expect("the record is plain data");
-        self.write(DISTRUST_FILE, &format!("{json}\n"))
+        self.write_record(DISTRUST_FILE, distrust)
     }
 
     fn has_log(&self) -> Result<bool, Failure> {
