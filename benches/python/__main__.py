@@ -22,6 +22,7 @@ import redis.asyncio
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/common"))
 
+import bulk
 from launcher import EtcdMembers, Launcher, temporary_launcher
 from quorate.testing import Cluster
 
@@ -83,11 +84,16 @@ async def start_etcd(launcher: Launcher) -> int:
     raise TimeoutError("etcd has no leader")
 
 
-async def compare(rounds: int, seconds: float, cleanup: contextlib.ExitStack) -> None:
+async def compare(rounds: int, seconds: float, only_bulk: bool, cleanup: contextlib.ExitStack) -> None:
     launcher = cleanup.enter_context(temporary_launcher())
     port = launcher.port()
     durable = ["--appendonly", "yes", "--appendfsync", "always", "--save", ""]
     launcher.start("valkey", ["valkey-server", "--bind", "127.0.0.1", "--port", str(port), *durable])
+    with Cluster() as cluster:
+        bulk.compare(cluster.client(), redis.Redis(host="127.0.0.1", port=port), rounds, seconds)
+    if only_bulk:
+        return
+    print()
     cluster = cleanup.enter_context(Cluster())
     ours = cluster.async_client()
     ours_blocking = cluster.client()
@@ -123,9 +129,10 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("--rounds", type=int, default=3, help="each figure is the median of this many")
     parser.add_argument("--seconds", type=float, default=2, help="the length of one measurement")
+    parser.add_argument("--only-bulk", action="store_true", help="only caches and get_many, which need no etcd")
     options = parser.parse_args()
     with contextlib.ExitStack() as cleanup:
-        asyncio.run(compare(options.rounds, options.seconds, cleanup))
+        asyncio.run(compare(options.rounds, options.seconds, options.only_bulk, cleanup))
 
 
 main()

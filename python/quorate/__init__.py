@@ -11,6 +11,7 @@
 from ._async_client import AsyncClient
 from ._async_keys import AsyncKeys, AsyncTransaction
 from ._async_locks import AsyncElection, AsyncEphemeral, AsyncHeld, AsyncLock
+from ._caches import AsyncCache, Cache
 from ._client import Client
 from ._errors import (
     Closed,
@@ -21,6 +22,7 @@ from ._errors import (
     LimitExceeded,
     LockLost,
     LockTimeout,
+    LockUnavailable,
     OutcomeUnknown,
     PermissionDenied,
     Unavailable,
@@ -34,6 +36,7 @@ from ._watches import AsyncWatch, Watch
 __version__ = VERSION
 
 __all__ = [
+    "AsyncCache",
     "AsyncClient",
     "AsyncElection",
     "AsyncEphemeral",
@@ -42,6 +45,7 @@ __all__ = [
     "AsyncLock",
     "AsyncTransaction",
     "AsyncWatch",
+    "Cache",
     "Client",
     "Closed",
     "Conflict",
@@ -58,6 +62,7 @@ __all__ = [
     "Lock",
     "LockLost",
     "LockTimeout",
+    "LockUnavailable",
     "OutcomeUnknown",
     "PermissionDenied",
     "Record",
@@ -68,5 +73,5 @@ __all__ = [
 ]
 
 # Tracebacks show the name that an `except` clause needs.
-for _exception in (Error, *Error.__subclasses__()):
+for _exception in (Error, LockUnavailable, *Error.__subclasses__()):
     _exception.__module__ = __name__

@@ -6,8 +6,9 @@ import enum
 import math
 import numbers
 import operator
+from collections.abc import Iterable, Mapping
 from datetime import timedelta
-from typing import TYPE_CHECKING, Final, TypeAlias
+from typing import TYPE_CHECKING, Any, Final, TypeAlias
 
 from ._records import Record, key_text
 
@@ -16,6 +17,7 @@ if TYPE_CHECKING:
 
 Key: TypeAlias = str | bytes
 Value: TypeAlias = str | bytes | bytearray | memoryview
+Pairs: TypeAlias = Mapping[str, Value] | Mapping[bytes, Value] | Iterable[tuple[Key, Value]]
 Seconds: TypeAlias = float | timedelta
 
 MAX_SECONDS = 100 * 365 * 24 * 3600
@@ -46,6 +48,12 @@ def key(text: Key, what: str = "the key") -> bytes:
     if not encoded:
         raise ValueError(f"{what} must not be empty")
     return encoded
+
+
+def keys(texts: Iterable[Key]) -> list[bytes]:
+    if isinstance(texts, (str, bytes)):
+        raise TypeError(f"give a list of keys, such as [{texts!r}]")
+    return [key(text) for text in texts]
 
 
 def value(data: Value, what: str = "the value") -> bytes:
@@ -120,6 +128,16 @@ def put(name: Key, data: Value, ttl: Seconds | None, keep_ttl: bool) -> Change:
     if keep_ttl and ttl is not None:
         raise TypeError("give either ttl or keep_ttl")
     return key(name), value(data), optional_milliseconds(ttl, "ttl"), bool(keep_ttl)
+
+
+def puts(pairs: Pairs, ttl: Seconds | None) -> list[Change]:
+    items: Iterable[Any] = pairs.items() if isinstance(pairs, Mapping) else pairs
+    changes = []
+    for pair in items:
+        if not isinstance(pair, (tuple, list)) or len(pair) != 2:
+            raise TypeError("give a dict from keys to values, or pairs of a key and a value")
+        changes.append(put(pair[0], pair[1], ttl, False))
+    return changes
 
 
 def deletion(name: Key) -> Change:

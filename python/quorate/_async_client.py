@@ -7,8 +7,10 @@ import functools
 from . import _arguments as check
 from ._arguments import Key, Seconds, Value
 from ._async_keys import AsyncKeys
-from ._async_locks import AsyncElection, AsyncEphemeral, AsyncLock, Entering
-from ._link import CLOSE_TIMEOUT
+from ._async_locks import AsyncElection, AsyncEphemeral, AsyncLock, Entering, current_task
+from ._caches import AsyncCache
+from ._gather import releasing_with_gather
+from ._link import CLOSE_TIMEOUT, async_channel
 from ._records import Update, update_of
 from ._requests import BaseClient
 from ._waiting import suspend
@@ -18,6 +20,20 @@ from ._watches import AsyncWatch
 class AsyncClient(BaseClient, AsyncKeys):
     """A `Client` for asyncio. It can be created outside an event loop, and used in any number of them."""
 
+    async def ping(self) -> bool:
+        """Returns True if every shard answers with a majority, and otherwise raises an exception that says why not."""
+        channel = async_channel(self._link)
+        await channel.run_async(channel.native.ping(self._scope))
+        return True
+
+    def cache(self, prefix: Key, *, max_age: Seconds | None = None) -> AsyncCache:
+        """Returns a live copy of the keys with a prefix, which is read from memory. Create it once, and share it.
+
+        Args:
+            max_age: Reads raise `Unavailable` while the copy is older. By default, it is served through any outage.
+        """
+        return AsyncCache(self._link, self._scope, prefix, max_age)
+
     def watch(
         self,
         key: Key | None = None,
@@ -26,6 +42,7 @@ class AsyncClient(BaseClient, AsyncKeys):
         initial: bool = False,
         after: str | None = None,
         previous: bool = False,
+        progress: Seconds | None = None,
     ) -> AsyncWatch[Update]:
         """Yields each later change of a key or a prefix once, and in order within a shard.
 
@@ -36,10 +53,15 @@ class AsyncClient(BaseClient, AsyncKeys):
                 history of the cluster, which would otherwise raise `HistoryLost`.
             after: Continues after the `cursor` of an update, without a first listing.
             previous: Each event also has the key as it was before.
+            progress: Also yields updates without events, at about this interval and at least every 10 seconds. Their
+                `cursor` keeps up with the history while the keys do not change.
         """
         bounds = check.watched(key, prefix)
+        progress_ms = check.optional_milliseconds(progress, "progress")
         channel = self._link.channel()
-        start = functools.partial(channel.native.watch, self._scope, bounds, after, bool(initial), bool(previous))
+        start = functools.partial(
+            channel.native.watch, self._scope, bounds, after, bool(initial), bool(previous), progress_ms
+        )
         return AsyncWatch(channel, start, update_of, repr(key) if prefix is None else f"the prefix {prefix!r}")
 
     def lock(
@@ -58,18 +80,26 @@ class AsyncClient(BaseClient, AsyncKeys):
         """Returns the election with this name. A leader that has died or is cut off is replaced after `ttl`."""
         return AsyncElection(self._link, self._scope, name, ttl)
 
-    def ephemeral(self, key: Key, value: Value, *, ttl: Seconds = 10) -> Entering[AsyncEphemeral]:
+    def ephemeral(
+        self, key: Key, value: Value, *, ttl: Seconds = 10, exclusive: bool = False
+    ) -> Entering[AsyncEphemeral]:
         """Puts a key that expires `ttl` after this process has died or is cut off.
 
-        While the process runs, a missing key returns with this value. To change it, use `put(..., keep_ttl=True)`.
-        """
-        return Entering(self._ephemeral(check.key(key), check.value(value), check.milliseconds(ttl, "ttl")))
+        While the process runs, a missing key returns with its last value, which `set` of the result changes.
 
-    async def _ephemeral(self, name: bytes, value: bytes, ttl_ms: int) -> AsyncEphemeral:
-        channel = self._link.channel()
-        call = channel.native.ephemeral(self._scope, name, value, ttl_ms)
+        Args:
+            exclusive: Raises `Conflict` if the key exists, and never replaces the key of another process.
+        """
+        put = functools.partial(
+            self._ephemeral, check.key(key), check.value(value), check.milliseconds(ttl, "ttl"), bool(exclusive)
+        )
+        return Entering(releasing_with_gather(current_task(), put))
+
+    async def _ephemeral(self, name: bytes, value: bytes, ttl_ms: int, is_exclusive: bool) -> AsyncEphemeral:
+        channel = async_channel(self._link)
+        call = channel.native.ephemeral(self._scope, name, value, ttl_ms, is_exclusive)
         await channel.run_async(call)
-        return AsyncEphemeral(channel, name, ttl_ms / 1000, call)
+        return AsyncEphemeral(channel, self._scope, name, ttl_ms / 1000, call)
 
     def fenced(self, fence: str) -> AsyncKeys:
         """Returns the calls on keys under the lock of another process, given its `.fence` or QUORATE_FENCE."""
@@ -80,7 +110,7 @@ class AsyncClient(BaseClient, AsyncKeys):
 
         Raises `OutcomeUnknown` again while the cluster is unavailable, and without a receipt if this one has expired.
         """
-        channel = self._link.channel()
+        channel = async_channel(self._link)
         return await channel.run_async(self._start_settle(channel, receipt))
 
     async def close(self) -> None:

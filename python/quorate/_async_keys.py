@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import builtins
+import contextlib
 import inspect
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable
 from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
 
 from . import _arguments as check
-from ._arguments import UNSET, Key, Seconds, Unset, Value
-from ._errors import OutcomeUnknown, Unavailable
-from ._records import Record, record_of, record_or_none
-from ._requests import Attempts, BaseTransaction, Scoped
+from ._arguments import UNSET, Key, Pairs, Seconds, Unset, Value
+from ._link import async_channel
+from ._records import Record
+from ._requests import Scoped, warn_of_listed_lock
+from ._transactions import Attempts, BaseTransaction, may_come_from_values
 
 if TYPE_CHECKING:
     from ._native import Bounds
@@ -28,7 +31,7 @@ class AsyncTransaction(BaseTransaction):
         name = check.key(key)
         if self._must_read(name):
             found = await self._channel.run_async(self._channel.native.get(self._scope, name))
-            self._reads.setdefault(name, record_or_none(found))
+            self._reads.setdefault(name, found)
         return self._seen(name)
 
 
@@ -37,8 +40,13 @@ class AsyncKeys(Scoped):
 
     async def get(self, key: Key) -> Record | None:
         """Returns a key with its value, or None if it does not exist."""
-        channel = self._link.channel()
-        return record_or_none(await channel.run_async(channel.native.get(self._scope, check.key(key))))
+        channel = async_channel(self._link)
+        return await channel.run_async(channel.native.get(self._scope, check.key(key)))
+
+    async def get_many(self, keys: Iterable[Key], *, atomic: bool = False) -> builtins.list[Record | None]:
+        """Returns the record of each key, or None. With `atomic`, all are read at one moment, in a transaction."""
+        channel = async_channel(self._link)
+        return [*await channel.run_async(channel.native.get_many(self._scope, check.keys(keys), bool(atomic)))]
 
     async def put(
         self,
@@ -62,8 +70,13 @@ class AsyncKeys(Scoped):
         """
         change = check.put(key, value, ttl, keep_ttl)
         condition = check.condition(change[0], if_unchanged, if_value, if_absent)
-        channel = self._link.channel()
+        channel = async_channel(self._link)
         return await channel.run_async(channel.native.write(self._scope, change, condition))
+
+    async def put_many(self, values: Pairs, *, ttl: Seconds | None = None) -> None:
+        """Puts the keys and values of a dict in one transaction, so all or none. With `ttl`, each of them expires."""
+        channel = async_channel(self._link)
+        await channel.run_async(channel.native.commit(self._scope, [], check.puts(values, ttl)))
 
     async def delete(
         self, key: Key, *, if_unchanged: Record | Unset | None = UNSET, if_value: Value | Unset = UNSET
@@ -71,34 +84,38 @@ class AsyncKeys(Scoped):
         """Deletes a key, and returns whether it existed. The conditions are those of `put`."""
         change = check.deletion(key)
         condition = check.condition(change[0], if_unchanged, if_value)
-        channel = self._link.channel()
+        channel = async_channel(self._link)
         return bool(await channel.run_async(channel.native.write(self._scope, change, condition)))
 
     async def delete_prefix(self, prefix: Key) -> int:
         """Deletes all keys with a prefix in one transaction, and returns their number."""
-        channel = self._link.channel()
+        channel = async_channel(self._link)
         return await channel.run_async(channel.native.delete_prefix(self._scope, check.key(prefix, "the prefix")))
 
-    async def incr(self, key: Key, by: int = 1) -> int:
-        """Adds to the decimal number in a key, and returns the sum. A missing key counts as 0."""
-        channel = self._link.channel()
-        return await channel.run_async(channel.native.incr(self._scope, check.key(key), check.increment(by)))
+    async def incr(self, key: Key, by: int = 1, *, ttl: Seconds | None = None) -> int:
+        """Adds to the decimal number in a key, and returns the sum. A missing key counts as 0.
+
+        With `ttl`, a key that this call creates expires after that time. An existing key keeps its lifetime.
+        """
+        ttl_ms = check.optional_milliseconds(ttl, "ttl")
+        channel = async_channel(self._link)
+        return await channel.run_async(channel.native.incr(self._scope, check.key(key), check.increment(by), ttl_ms))
 
     async def append(self, key: Key, value: Value) -> int:
         """Appends to a value, and returns the new version of the key. A missing key counts as empty."""
-        channel = self._link.channel()
+        channel = async_channel(self._link)
         return await channel.run_async(channel.native.append(self._scope, check.key(key), check.value(value)))
 
     async def expire(self, key: Key, ttl: Seconds | None) -> bool:
         """Makes a key expire after this time, or never with None. Returns whether the key exists."""
-        channel = self._link.channel()
+        channel = async_channel(self._link)
         return await channel.run_async(
             channel.native.expire(self._scope, check.key(key), check.optional_milliseconds(ttl, "ttl"))
         )
 
     async def count(self, prefix: Key = "", *, start: Key | None = None, end: Key | None = None) -> int:
         """Returns the number of keys that `list` would yield."""
-        channel = self._link.channel()
+        channel = async_channel(self._link)
         return await channel.run_async(channel.native.count(self._scope, check.bounds(prefix, start, end)))
 
     def list(
@@ -126,12 +143,13 @@ class AsyncKeys(Scoped):
     async def _list(
         self, bounds: Bounds, page_size: int, limit: int | None, keys_only: bool, atomic: bool
     ) -> AsyncIterator[Record]:
-        channel = self._link.channel()
+        channel = async_channel(self._link)
         pages = channel.native.pages(self._scope, bounds, page_size, keys_only, atomic)
         await channel.run_async(pages)
         while limit != 0 and (page := await channel.run_async(channel.native.next(pages.id))) is not None:
-            for fields in page[:limit]:
-                yield record_of(fields)
+            warn_of_listed_lock(channel, bounds[0], page)
+            for record in page[:limit]:
+                yield record
             if limit is not None:
                 limit = max(limit - len(page), 0)
 
@@ -143,24 +161,25 @@ class AsyncKeys(Scoped):
         Its changes take effect together, and only if no key that it has read has changed since. Otherwise it is called
         again, so it should have no other effects. If it raises an exception, nothing is written.
         """
-        channel = self._link.channel()
-        attempts = Attempts(self._scope)
-        while True:
-            txn = AsyncTransaction(channel, self._scope)
-            try:
-                running = function(txn, *args, **kwargs)
-                if not inspect.isawaitable(running):
-                    raise TypeError("the function must be an `async def`")
-                result = await running
-            except (Unavailable, OutcomeUnknown):
-                raise
-            except Exception:
-                # The cause may be values from before and after another transaction.
-                if await channel.run_async(txn._commit(with_changes=False)):
-                    raise
-            else:
-                if await channel.run_async(txn._commit(with_changes=True)):
-                    return result
-            finally:
-                txn._has_ended = True
-            await asyncio.sleep(attempts.next_pause())
+        channel = async_channel(self._link)
+        with contextlib.closing(Attempts(self._scope)) as attempts:
+            while True:
+                txn = AsyncTransaction(channel, self._scope)
+                try:
+                    running = function(txn, *args, **kwargs)
+                    if not inspect.isawaitable(running):
+                        raise TypeError("the function must be an `async def`")
+                    result = await running
+                except Exception as error:
+                    if not may_come_from_values(error) or await channel.run_async(txn._commit(with_changes=False)):
+                        raise
+                else:
+                    if await channel.run_async(txn._commit(with_changes=True)):
+                        return result
+                finally:
+                    txn._has_ended = True
+                pause = attempts.next_pause()
+                if turn := attempts.start_turn(txn):
+                    await channel.run_async(turn)
+                else:
+                    await asyncio.sleep(pause)

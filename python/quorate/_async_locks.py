@@ -4,13 +4,18 @@ from __future__ import annotations
 
 import asyncio
 import functools
+import inspect
+import sys
 from collections.abc import Coroutine, Generator
+from types import FrameType
 from typing import Any, TypeVar
 
 from . import _arguments as check
 from ._arguments import UNSET, Seconds, Unset, Value
 from ._async_keys import AsyncKeys
+from ._gather import releasing_with_gather
 from ._holds import HASTY_RELEASE, BaseElection, BaseEphemeral, BaseHeld, BaseLock, BaseLoss
+from ._link import async_channel
 from ._records import Holder, holder_or_none
 from ._waiting import suspend
 from ._watches import AsyncWatch
@@ -52,6 +57,13 @@ def current_task() -> object:
         return None
 
 
+def awaiting_frame() -> FrameType:
+    """Returns the frame of the coroutine that awaits the caller. A caller that is a task gets its own frame."""
+    own = sys._getframe(1)
+    is_coroutine = inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR
+    return own.f_back if own.f_back and own.f_back.f_code.co_flags & is_coroutine else own
+
+
 class AsyncLoss(BaseLoss):
     """Like an `asyncio.Event` that is set when a lock is lost or released."""
 
@@ -91,7 +103,7 @@ class AsyncLock(BaseLock[AsyncHeld]):
     _held_type = AsyncHeld
 
     async def _claim(self, caller: object, patience: float | None) -> AsyncHeld | None:
-        channel = self._link.channel()
+        channel = async_channel(self._link)
         call = self._start(channel, current_task(), patience)
         fence = await channel.run_async(call)
         return None if fence is None else self._hold(channel, caller, call, fence)._keep()
@@ -103,11 +115,12 @@ class AsyncLock(BaseLock[AsyncHeld]):
 
     def acquire(self, *, timeout: Seconds | Unset | None = UNSET) -> Entering[AsyncHeld]:
         """Waits for the lock, or raises `LockTimeout`. A cancellation leaves the queue."""
-        return Entering(self._acquire(current_task(), self._patience(timeout)))
+        acquire = functools.partial(self._acquire, current_task(), self._patience(timeout))
+        return Entering(releasing_with_gather(current_task(), acquire))
 
     def try_acquire(self) -> Coroutine[Any, Any, AsyncHeld | None]:
         """Acquires the lock if it is free, and otherwise returns None."""
-        return self._claim(current_task(), 0)
+        return releasing_with_gather(current_task(), functools.partial(self._claim, current_task(), 0))
 
     def release(self) -> Coroutine[Any, Any, None]:
         """Releases what this task has acquired. Raises `LockLost` if it was lost before."""
@@ -119,12 +132,13 @@ class AsyncLock(BaseLock[AsyncHeld]):
         return holder_or_none(await channel.run_async(channel.native.holder(self._scope, self._name)))
 
     async def __aenter__(self) -> AsyncHeld:
+        statement = awaiting_frame()
         held = await self._acquire(current_task(), self._timeout)
-        self._entered[held] = current_task()
+        self._entered[held] = statement
         return held
 
     async def __aexit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        await self._leave(current_task()).__aexit__(kind)
+        await self._leave(current_task(), awaiting_frame()).__aexit__(kind)
 
 
 class AsyncElection(BaseElection):
@@ -152,6 +166,10 @@ class AsyncElection(BaseElection):
 
 class AsyncEphemeral(BaseEphemeral):
     """A key that exists until the end of `async with`, until `close()`, or until this process ends."""
+
+    async def set(self, value: Value) -> None:
+        """Changes the value, and puts the key back if it is missing. An exclusive key may raise `Conflict`."""
+        await async_channel(self._channel).run_async(self._start_set(value))
 
     async def close(self) -> None:
         """Deletes the key, unless a put has replaced it. If the cluster is unavailable, the key expires."""

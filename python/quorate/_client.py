@@ -6,6 +6,7 @@ import functools
 
 from . import _arguments as check
 from ._arguments import Key, Seconds, Value
+from ._caches import Cache
 from ._keys import Keys
 from ._link import CLOSE_TIMEOUT
 from ._locks import Election, Ephemeral, Lock
@@ -18,6 +19,20 @@ from ._watches import Watch
 class Client(BaseClient, Keys):
     """A client of a cluster. Create one, and share it between threads, greenlets and forked processes."""
 
+    def ping(self) -> bool:
+        """Returns True if every shard answers with a majority, and otherwise raises an exception that says why not."""
+        channel = self._link.channel()
+        channel.run(channel.native.ping(self._scope))
+        return True
+
+    def cache(self, prefix: Key, *, max_age: Seconds | None = None) -> Cache:
+        """Returns a live copy of the keys with a prefix, which is read from memory. Create it once, and share it.
+
+        Args:
+            max_age: Reads raise `Unavailable` while the copy is older. By default, it is served through any outage.
+        """
+        return Cache(self._link, self._scope, prefix, max_age)
+
     def watch(
         self,
         key: Key | None = None,
@@ -26,6 +41,7 @@ class Client(BaseClient, Keys):
         initial: bool = False,
         after: str | None = None,
         previous: bool = False,
+        progress: Seconds | None = None,
     ) -> Watch[Update]:
         """Yields each later change of a key or a prefix once, and in order within a shard.
 
@@ -34,10 +50,15 @@ class Client(BaseClient, Keys):
                 history of the cluster, which would otherwise raise `HistoryLost`.
             after: Continues after the `cursor` of an update, without a first listing.
             previous: Each event also has the key as it was before.
+            progress: Also yields updates without events, at about this interval and at least every 10 seconds. Their
+                `cursor` keeps up with the history while the keys do not change.
         """
         bounds = check.watched(key, prefix)
+        progress_ms = check.optional_milliseconds(progress, "progress")
         channel = self._link.channel()
-        start = functools.partial(channel.native.watch, self._scope, bounds, after, bool(initial), bool(previous))
+        start = functools.partial(
+            channel.native.watch, self._scope, bounds, after, bool(initial), bool(previous), progress_ms
+        )
         return Watch(channel, start, update_of, repr(key) if prefix is None else f"the prefix {prefix!r}")._open()
 
     def lock(self, name: Key, *, timeout: Seconds | None = None, ttl: Seconds = 10, owner: Value | None = None) -> Lock:
@@ -54,16 +75,21 @@ class Client(BaseClient, Keys):
         """Returns the election with this name. A leader that has died or is cut off is replaced after `ttl`."""
         return Election(self._link, self._scope, name, ttl)
 
-    def ephemeral(self, key: Key, value: Value, *, ttl: Seconds = 10) -> Ephemeral:
+    def ephemeral(self, key: Key, value: Value, *, ttl: Seconds = 10, exclusive: bool = False) -> Ephemeral:
         """Puts a key that expires `ttl` after this process has died or is cut off.
 
-        While the process runs, a missing key returns with this value. To change it, use `put(..., keep_ttl=True)`.
+        While the process runs, a missing key returns with its last value, which `set` of the result changes.
+
+        Args:
+            exclusive: Raises `Conflict` if the key exists, and never replaces the key of another process.
         """
         name = check.key(key)
         channel = self._link.channel()
-        call = channel.native.ephemeral(self._scope, name, check.value(value), check.milliseconds(ttl, "ttl"))
+        call = channel.native.ephemeral(
+            self._scope, name, check.value(value), check.milliseconds(ttl, "ttl"), bool(exclusive)
+        )
         channel.run(call)
-        return Ephemeral(channel, name, ttl, call)
+        return Ephemeral(channel, self._scope, name, ttl, call)
 
     def fenced(self, fence: str) -> Keys:
         """Returns the calls on keys under the lock of another process, given its `.fence` or QUORATE_FENCE."""

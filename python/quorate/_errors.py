@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from ._records import Record, record_or_none
+from ._records import Record
 
 
 class Error(Exception):
@@ -34,6 +34,10 @@ class LockTimeout(Error, TimeoutError):
     """The lock was not acquired in time."""
 
 
+class LockUnavailable(LockTimeout, Unavailable):
+    """The lock was not acquired in time, because the cluster has not answered. It may well be free."""
+
+
 class LockLost(Error):
     """Another process may hold the lock. Stop the work that it protects."""
 
@@ -58,12 +62,13 @@ class Closed(Error, RuntimeError):
     """The client or watch was closed, or the object was inherited through a fork."""
 
 
-KINDS = {kind.__name__: kind for kind in Error.__subclasses__()}
+KINDS: dict[str, type[Error]] = {kind.__name__: kind for kind in (*Error.__subclasses__(), LockUnavailable)}
 REMEDIES: dict[type[Error], str] = {
     Unavailable: "; nothing was changed, so check the endpoints and `quorate status`, and try again",
+    LockUnavailable: "; check the endpoints and `quorate status`, or raise the timeout",
     Conflict: "; nothing was changed, and `.current` of this exception has the key as it is now",
     LockLost: "; stop the work that it protects",
-    HistoryLost: "; watch with initial=True, which lists the keys again",
+    HistoryLost: "; watch with initial=True, which lists the keys again; progress= keeps a saved cursor current",
 }
 
 
@@ -76,5 +81,5 @@ def error_of(name: str, message: str, detail: Any) -> Error:
     if isinstance(error, OutcomeUnknown):
         error.receipt = detail
     if isinstance(error, Conflict):
-        error.current = record_or_none(detail)
+        error.current = detail
     return error

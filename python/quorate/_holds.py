@@ -7,6 +7,7 @@ import os
 import socket
 import threading
 import warnings
+from types import FrameType
 from typing import TYPE_CHECKING, Generic, NoReturn, TypeVar
 
 from . import _arguments as check
@@ -43,6 +44,7 @@ class BaseHeld(Scoped):
         self.fence = f"{key_text(fence[0])}:{self.token}"
         self._call = call
         self._is_released = False
+        self._is_abandoned = False
         self._check: Call[None] | None = None
 
     def _check_in_background(self) -> None:
@@ -61,6 +63,11 @@ class BaseHeld(Scoped):
         self._is_released = True
         self._link.holders.pop(self.name, None)
         return self._link.release(self._call.id)
+
+    def _abandon(self) -> None:
+        """Releases a lock that the program has never received. Its cleanup may still try to release it."""
+        self._is_abandoned = True
+        self._start_release()
 
     def _raise_lost(self) -> NoReturn:
         raise LockLost(
@@ -109,7 +116,8 @@ class BaseLock(Generic[H]):
         self._timeout = check.patience(timeout)
         self._owner = None if owner is None else check.value(owner, "owner")
         self._acquired: dict[H, object] = {}
-        self._entered: dict[H, object] = {}
+        # The frame of each `with` statement, oldest first.
+        self._entered: dict[H, FrameType] = {}
         self.name = key_text(self._name)
 
     def _patience(self, timeout: Seconds | Unset | None) -> float | None:
@@ -136,26 +144,28 @@ class BaseLock(Generic[H]):
     def _require(self, held: H | None, patience: float | None) -> H:
         if held is None:
             raise LockTimeout(
-                f"the lock {self.name!r} was not acquired within {patience:g} s; holder() shows whether another client"
-                " has it, or why the cluster is unavailable"
+                f"the lock {self.name!r} was not acquired within {patience:g} s; holder() shows which client has it"
             )
         return held
 
     def _acquired_by(self, caller: object) -> H:
         for held, holder in reversed(self._acquired.copy().items()):
-            if holder == caller and not held._is_released:
+            if holder == caller and (held._is_abandoned or not held._is_released):
                 return held
         raise RuntimeError(
             f"this thread or task has not acquired {self.name!r} through this object; to release it elsewhere, call"
             " release() on what acquire() has returned"
         )
 
-    def _leave(self, caller: object) -> H:
-        entered = self._entered.copy()
-        own = [held for held, holder in entered.items() if holder == caller]
-        # Frameworks may leave a context in another thread or task than the one that has entered it.
-        held = own[-1] if own else next(iter(entered))
-        del self._entered[held]
+    def _leave(self, caller: object, frame: FrameType) -> H:
+        # Frameworks may leave a context in another thread or task than the one that has entered it, so only the frame
+        # identifies it. Without that, the oldest hold goes first: all but the newest are lost, and that one must last.
+        while True:
+            entered = self._entered.copy()
+            own = [held for held, statement in entered.items() if statement is frame]
+            held = own[-1] if own else next(iter(entered))
+            if self._entered.pop(held, None) is not None:
+                break
         if held._is_released:
             # The block may have released the lock for a while.
             for other, holder in self._acquired.copy().items():
@@ -184,13 +194,20 @@ class BaseElection:
 
 
 class BaseEphemeral:
-    def __init__(self, channel: Channel, key: bytes, ttl: Seconds, call: Call[None]) -> None:
+    def __init__(self, channel: Channel, scope: Scope, key: bytes, ttl: Seconds, call: Call[None]) -> None:
+        self._scope = scope
         self._channel = channel
         self._call = call
         self._ttl = check.seconds(ttl, "ttl")
         self.key = key_text(key)
         channel.holds[call.id] = None
         channel.keep(call)
+
+    def _start_set(self, value: Value) -> Call[None]:
+        return self._channel.native.set(self._scope, self._call.id, check.value(value))
+
+    def _abandon(self) -> None:
+        self._channel.release(self._call.id)
 
     def __repr__(self) -> str:
         return f"<quorate.{type(self).__name__} {self.key!r}>"

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import builtins
+import contextlib
 import inspect
 import itertools
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
 
 from . import _arguments as check
-from ._arguments import UNSET, Key, Seconds, Unset, Value
-from ._errors import OutcomeUnknown, Unavailable
-from ._records import Record, record_of, record_or_none
-from ._requests import Attempts, BaseTransaction, Scoped
+from ._arguments import UNSET, Key, Pairs, Seconds, Unset, Value
+from ._records import Record
+from ._requests import Scoped, warn_of_listed_lock
+from ._transactions import Attempts, BaseTransaction, may_come_from_values
 
 if TYPE_CHECKING:
     from ._native import Bounds
@@ -29,7 +31,7 @@ class Transaction(BaseTransaction):
         name = check.key(key)
         if self._must_read(name):
             found = self._channel.run(self._channel.native.get(self._scope, name))
-            self._reads.setdefault(name, record_or_none(found))
+            self._reads.setdefault(name, found)
         return self._seen(name)
 
 
@@ -39,7 +41,12 @@ class Keys(Scoped):
     def get(self, key: Key) -> Record | None:
         """Returns a key with its value, or None if it does not exist."""
         channel = self._link.channel()
-        return record_or_none(channel.run(channel.native.get(self._scope, check.key(key))))
+        return channel.run(channel.native.get(self._scope, check.key(key)))
+
+    def get_many(self, keys: Iterable[Key], *, atomic: bool = False) -> builtins.list[Record | None]:
+        """Returns the record of each key, or None. With `atomic`, all are read at one moment, in a transaction."""
+        channel = self._link.channel()
+        return [*channel.run(channel.native.get_many(self._scope, check.keys(keys), bool(atomic)))]
 
     def put(
         self,
@@ -66,6 +73,11 @@ class Keys(Scoped):
         channel = self._link.channel()
         return channel.run(channel.native.write(self._scope, change, condition))
 
+    def put_many(self, values: Pairs, *, ttl: Seconds | None = None) -> None:
+        """Puts the keys and values of a dict in one transaction, so all or none. With `ttl`, each of them expires."""
+        channel = self._link.channel()
+        channel.run(channel.native.commit(self._scope, [], check.puts(values, ttl)))
+
     def delete(self, key: Key, *, if_unchanged: Record | Unset | None = UNSET, if_value: Value | Unset = UNSET) -> bool:
         """Deletes a key, and returns whether it existed. The conditions are those of `put`."""
         change = check.deletion(key)
@@ -78,10 +90,14 @@ class Keys(Scoped):
         channel = self._link.channel()
         return channel.run(channel.native.delete_prefix(self._scope, check.key(prefix, "the prefix")))
 
-    def incr(self, key: Key, by: int = 1) -> int:
-        """Adds to the decimal number in a key, and returns the sum. A missing key counts as 0."""
+    def incr(self, key: Key, by: int = 1, *, ttl: Seconds | None = None) -> int:
+        """Adds to the decimal number in a key, and returns the sum. A missing key counts as 0.
+
+        With `ttl`, a key that this call creates expires after that time. An existing key keeps its lifetime.
+        """
+        ttl_ms = check.optional_milliseconds(ttl, "ttl")
         channel = self._link.channel()
-        return channel.run(channel.native.incr(self._scope, check.key(key), check.increment(by)))
+        return channel.run(channel.native.incr(self._scope, check.key(key), check.increment(by), ttl_ms))
 
     def append(self, key: Key, value: Value) -> int:
         """Appends to a value, and returns the new version of the key. A missing key counts as empty."""
@@ -125,7 +141,8 @@ class Keys(Scoped):
         pages = channel.native.pages(self._scope, bounds, page_size, keys_only, atomic)
         channel.run(pages)
         while (page := channel.run(channel.native.next(pages.id))) is not None:
-            yield from map(record_of, page)
+            warn_of_listed_lock(channel, bounds[0], page)
+            yield from page
 
     def transact(self, function: Callable[Concatenate[Transaction, P], T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Calls `function(txn, *args, **kwargs)` as one transaction over any shards, and returns its result.
@@ -134,23 +151,26 @@ class Keys(Scoped):
         again, so it should have no other effects. If it raises an exception, nothing is written.
         """
         channel = self._link.channel()
-        attempts = Attempts(self._scope)
-        while True:
-            txn = Transaction(channel, self._scope)
-            try:
-                result = function(txn, *args, **kwargs)
-            except (Unavailable, OutcomeUnknown):
-                raise
-            except Exception:
-                # The cause may be values from before and after another transaction.
-                if channel.run(txn._commit(with_changes=False)):
-                    raise
-            else:
-                if inspect.iscoroutine(result) or inspect.isgenerator(result):
-                    result.close()
-                    raise TypeError("the function must do its work before it returns; `async def` needs AsyncClient")
-                if channel.run(txn._commit(with_changes=True)):
-                    return result
-            finally:
-                txn._has_ended = True
-            time.sleep(attempts.next_pause())
+        with contextlib.closing(Attempts(self._scope)) as attempts:
+            while True:
+                txn = Transaction(channel, self._scope)
+                try:
+                    result = function(txn, *args, **kwargs)
+                except Exception as error:
+                    if not may_come_from_values(error) or channel.run(txn._commit(with_changes=False)):
+                        raise
+                else:
+                    if inspect.iscoroutine(result) or inspect.isgenerator(result):
+                        result.close()
+                        raise TypeError(
+                            "the function must do its work before it returns; `async def` needs AsyncClient"
+                        )
+                    if channel.run(txn._commit(with_changes=True)):
+                        return result
+                finally:
+                    txn._has_ended = True
+                pause = attempts.next_pause()
+                if turn := attempts.start_turn(txn):
+                    channel.run(turn)
+                else:
+                    time.sleep(pause)

@@ -5,15 +5,20 @@ Nothing here takes a lock, because a fork or a signal handler could find it held
 
 from __future__ import annotations
 
+import asyncio
 import atexit
+import contextlib
 import sys
 import threading
 import time
 import weakref
+from collections.abc import Iterator
+from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
 from ._errors import Closed, error_of
-from ._native import Connection, Failed, Waker, generation
+from ._logging import start_logging
+from ._native import Connection, Failed, OwnKeys, Waker, generation
 from ._waiting import block, suspend
 
 if TYPE_CHECKING:
@@ -27,8 +32,16 @@ CLOSE_TIMEOUT = 2.0
 class Channel:
     """The connection of one process."""
 
-    def __init__(self, settings: Settings) -> None:
-        self.native = Connection(settings)
+    def __init__(self, settings: Settings, token_file: Path | None) -> None:
+        user = token_file or settings[2]
+        self.own_keys = OWN_KEYS.setdefault((generation(), frozenset(settings[0]), user), OwnKeys())
+        self.native, notices = Connection.start(settings, token_file, self.own_keys)
+        start_logging(notices)
+        self.settings = settings
+        # The client may be gone, and have left a lock or an ephemeral key.
+        self.is_default = False
+        self.is_redirected = False
+        self.has_warned_of_lock = False
         self.generation = generation()
         self.idle_wakers: list[Waker] = []
         self.was_closed_at_exit = False
@@ -81,6 +94,12 @@ class Channel:
             KEPT.pop(hold, None)
         return self.native.close()
 
+    def redirect(self) -> None:
+        """Closes the connection, so that its client opens another one."""
+        self.is_redirected = True
+        if call := self.close():
+            block(call, [], CLOSE_TIMEOUT)
+
     def close_at_exit(self) -> list[Call[object] | None]:
         """A daemon thread runs until the process ends, so its lock is renewed until then, and expires afterwards."""
         running = sys._current_frames().keys() - {threading.get_ident()}
@@ -104,20 +123,37 @@ class Channel:
 class Link:
     """What a client and its copies share."""
 
-    def __init__(self, settings: Settings) -> None:
+    def __init__(self, settings: Settings, token_file: Path | None = None, is_default: bool = False) -> None:
         self.settings = settings
+        self.token_file = token_file
+        # Whether the endpoints are those of the environment or of `quorate up`.
+        self.is_default = is_default
         self.is_closed = False
         self.channels: dict[int, Channel] = {}
 
+    def target(self) -> tuple[Settings, Path | None]:
+        """Returns the settings and the token file that apply now."""
+        if self.is_default and TEST_CLUSTERS and not set(self.settings[0]) <= set(TEST_CLUSTERS[-1]):
+            return (TEST_CLUSTERS[-1], None, ""), None
+        return self.settings, self.token_file
+
     def channel(self) -> Channel:
         channel = self.channels.get(generation())
+        if channel is not None and channel.is_redirected:
+            self.channels.clear()
+            channel = None
         if channel is not None and channel.was_closed_at_exit:
             channel.end_daemon_at_exit()
             # A later `atexit` handler uses the client.
             self.channels.clear()
             channel = None
         if channel is None and not self.is_closed:
-            channel = self.channels.setdefault(generation(), Channel(self.settings))
+            channel = self.channels.setdefault(generation(), Channel(*self.target()))
+            channel.is_default = self.is_default
+            if channel.settings != self.target()[0]:
+                # Another thread has begun or ended a test meanwhile.
+                channel.redirect()
+                return self.channel()
         if channel is None or self.is_closed:
             self.close()
             raise Closed("the client was closed; create a new one")
@@ -128,10 +164,39 @@ class Link:
         channel = self.channels.pop(generation(), None)
         return None if channel is None else channel.close()
 
-    def __reduce__(self) -> tuple[type[Link], tuple[Settings]]:
-        return Link, (self.settings,)
+    def __reduce__(self) -> tuple[type[Link], tuple[Settings, Path | None, bool]]:
+        return Link, (*self.target(), self.is_default)
 
 
+def async_channel(link: Link | Channel) -> Channel:
+    """A call starts at once, so it must be certain that its caller can wait for it."""
+    try:
+        asyncio.get_running_loop()
+    except RuntimeError:
+        raise RuntimeError("AsyncClient needs asyncio; nothing was sent. With trio, use Client in a thread") from None
+    return link.channel()
+
+
+@contextlib.contextmanager
+def redirected(endpoints: list[str]) -> Iterator[None]:
+    """Makes each client whose endpoints were not given use this cluster, whenever it was created."""
+
+    def reconnect() -> None:
+        for reference in CHANNELS.copy():
+            if (channel := reference()) and channel.is_default:
+                channel.redirect()
+
+    TEST_CLUSTERS.append(endpoints)
+    try:
+        reconnect()
+        yield
+    finally:
+        TEST_CLUSTERS.remove(endpoints)
+        reconnect()
+
+
+TEST_CLUSTERS: list[list[str]] = []
+OWN_KEYS: weakref.WeakValueDictionary[object, OwnKeys] = weakref.WeakValueDictionary()
 CHANNELS: set[weakref.ref[Channel]] = set()
 KEPT: dict[int, tuple[Call[object], Channel]] = {}
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import functools
+import sys
 import threading
 
 from . import _arguments as check
@@ -79,11 +80,11 @@ class Lock(BaseLock[Held]):
 
     def __enter__(self) -> Held:
         held = self._require(self._claim(self._timeout), self._timeout)
-        self._entered[held] = threading.get_ident()
+        self._entered[held] = sys._getframe(1)
         return held
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
-        self._leave(threading.get_ident()).__exit__(kind)
+        self._leave(threading.get_ident(), sys._getframe(1)).__exit__(kind)
 
 
 class Election(BaseElection):
@@ -111,6 +112,10 @@ class Election(BaseElection):
 
 class Ephemeral(BaseEphemeral):
     """A key that exists until the end of `with`, until `close()`, or until this process ends."""
+
+    def set(self, value: Value) -> None:
+        """Changes the value, and puts the key back if it is missing. An exclusive key may raise `Conflict`."""
+        self._channel.run(self._start_set(value))
 
     def close(self) -> None:
         """Deletes the key, unless a put has replaced it. If the cluster is unavailable, the key expires."""

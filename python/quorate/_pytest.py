@@ -4,6 +4,8 @@ from collections.abc import Iterator
 
 import pytest
 
+from ._caches import resume_callbacks
+from ._link import redirected
 from .testing import CREDENTIAL_VARIABLES, Cluster
 
 
@@ -13,10 +15,12 @@ def pytest_configure(config: pytest.Config) -> None:
 
 @pytest.fixture
 def quorate_cluster(request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
-    """A new cluster of real nodes. During the test, `quorate.Client()` and the commands use it by default."""
+    """A new cluster of real nodes. During the test, the commands and every `quorate.Client()` use it."""
     marker = request.node.get_closest_marker("quorate")
     with Cluster(*marker.args, **marker.kwargs) if marker else Cluster() as cluster:
         monkeypatch.setenv("QUORATE_ENDPOINTS", ",".join(cluster.endpoints))
         for name in CREDENTIAL_VARIABLES:
             monkeypatch.delenv(name, raising=False)
-        yield cluster
+        with redirected(cluster.endpoints):
+            resume_callbacks()
+            yield cluster

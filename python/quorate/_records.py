@@ -4,10 +4,8 @@ from __future__ import annotations
 
 from collections.abc import MutableMapping
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING
 
-if TYPE_CHECKING:
-    from ._native import Fields
+from ._native import set_record_type
 
 SHOWN_BYTES = 60
 SHOWN_EVENTS = 5
@@ -39,6 +37,9 @@ class Record:
         ttl = "" if self.ttl is None else f", ttl={self.ttl}"
         value = f"{self.value[:SHOWN_BYTES]!r}{rest}"
         return f"Record(key={self.key!r}, value={value}, version={self.version}, modified={self.modified}{ttl})"
+
+
+set_record_type(Record)
 
 
 @dataclass(frozen=True, slots=True)
@@ -104,22 +105,11 @@ def key_text(key: bytes) -> str:
     return key.decode("utf-8", "surrogateescape")
 
 
-def record_of(fields: Fields) -> Record:
-    return Record(key_text(fields[0]), *fields[1:])
-
-
-def record_or_none(fields: Fields | None) -> Record | None:
-    return None if fields is None else record_of(fields)
-
-
 def holder_or_none(fields: tuple[bytes, int] | None) -> Holder | None:
     return None if fields is None else Holder(*fields)
 
 
-def update_of(item: tuple[list[tuple[Fields, Fields | None]], str, bool]) -> Update:
+def update_of(item: tuple[list[tuple[Record, Record | None]], str, bool]) -> Update:
     changes, cursor, reset = item
-    events = []
-    for after, before in changes:
-        record = record_of(after)
-        events.append(Event(record.key, record if record.version else None, record.modified, record_or_none(before)))
+    events = [Event(after.key, after if after.version else None, after.modified, before) for after, before in changes]
     return Update(events, cursor, reset)

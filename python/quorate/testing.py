@@ -21,10 +21,18 @@ from ._client import Client
 
 __all__ = ["Cluster"]
 
-CREDENTIAL_VARIABLES = ("QUORATE_CERTIFICATES", "QUORATE_TOKEN", "QUORATE_USER", "QUORATE_PASSWORD")
+CREDENTIAL_VARIABLES = (
+    "QUORATE_CERTIFICATES",
+    "QUORATE_TOKEN",
+    "QUORATE_TOKEN_FILE",
+    "QUORATE_USER",
+    "QUORATE_PASSWORD",
+)
 READY_TIMEOUT = 60.0
 CHECK_INTERVAL = 0.05
 SHOWN_LOG_LINES = 20
+# Each line of input has the process IDs of the nodes. The input ends when the owner of the cluster has died.
+JANITOR = 'while read -r line; do nodes=$line; done; kill -KILL $nodes; sleep 1; rm -rf -- "$0"'
 
 
 def find_program() -> str:
@@ -61,6 +69,16 @@ class Cluster:
         with contextlib.ExitStack() as cleanup:
             self.directory = Path(tempfile.mkdtemp(prefix="quorate-"))
             cleanup.callback(shutil.rmtree, self.directory, ignore_errors=True)
+            self._janitor = subprocess.Popen(
+                ["/bin/sh", "-c", JANITOR, self.directory],
+                bufsize=0,
+                stdin=subprocess.PIPE,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.DEVNULL,
+                start_new_session=True,
+            )
+            cleanup.enter_context(self._janitor)
+            cleanup.callback(self._janitor.kill)
             self.endpoints = reserve_addresses(nodes, cleanup)
             text = f'[cluster]\nid = "test"\nshards = {shards}\n'
             for node, address in enumerate(self.endpoints, 1):
@@ -106,6 +124,7 @@ class Cluster:
         self._down.add(node)
         process.kill()
         process.wait()
+        self._tell_janitor()
 
     def freeze(self, node: int) -> None:
         """Stops a node without closing its connections, until `recover()`."""
@@ -152,6 +171,13 @@ class Cluster:
             self._processes[node] = subprocess.Popen(
                 command, cwd=self.directory, env=self._environment, stdin=subprocess.DEVNULL, stdout=log, stderr=log
             )
+        self._tell_janitor()
+
+    def _tell_janitor(self) -> None:
+        running = [str(process.pid) for process in self._processes.values() if process.returncode is None]
+        assert self._janitor.stdin
+        if self._janitor.poll() is None:
+            self._janitor.stdin.write(f"{' '.join(running)}\n".encode())
 
     def _leaders(self) -> dict[int, int]:
         """Waits until all running nodes answer and each shard has a leader, and returns the leaders by shard."""
@@ -163,6 +189,7 @@ class Cluster:
         while True:
             for node in running:
                 if self._processes[node].poll() is not None:
+                    self._tell_janitor()
                     log = (self.directory / f"node-{node}.log").read_text(errors="replace").splitlines()
                     raise RuntimeError("\n".join([f"node {node} has ended:", *log[-SHOWN_LOG_LINES:]]))
             status = subprocess.run(

@@ -4,12 +4,12 @@
 //! cleans up however far the call has come.
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use futures_util::future::{AbortHandle, AbortRegistration};
 use pyo3::prelude::*;
-use quorate::client::{Ephemeral, LockGuard};
+use quorate::client::{Ephemeral, LockGuard, RetryTurn};
 
 use crate::fork::OfProcess;
 use crate::outcome::{Failure, Outcome};
@@ -22,7 +22,8 @@ static NEXT_ID: AtomicU64 = AtomicU64::new(1);
 /// What a call leaves behind for later calls.
 pub enum Resource {
     Lock(LockGuard),
-    Ephemeral(Ephemeral),
+    Ephemeral(Box<Ephemeral>),
+    Turn { _turn: RetryTurn },
     Stream(Box<Stream>),
 }
 
@@ -36,12 +37,15 @@ struct Entry {
 }
 
 #[derive(Default)]
-pub struct Calls(Mutex<HashMap<u64, Entry>>);
+pub struct Calls {
+    entries: Mutex<HashMap<u64, Entry>>,
+    is_closed: AtomicBool,
+}
 
 impl Calls {
     /// The holder must not create Python objects, because the garbage collector may then drop a [`Call`].
     fn entries(&self) -> MutexGuard<'_, HashMap<u64, Entry>> {
-        self.0.lock().expect("no holder panics")
+        self.entries.lock().expect("no holder panics")
     }
 
     pub fn begin(self: &Arc<Self>, changes_keys: bool) -> (Call, AbortRegistration) {
@@ -80,6 +84,30 @@ impl Calls {
             Some(Resource::Lock(guard)) => Some(inspect(guard)),
             _ => None,
         }
+    }
+
+    /// Like [`with_guard`](Self::with_guard), for an ephemeral key.
+    pub fn with_ephemeral<T>(&self, id: u64, inspect: impl FnOnce(&Ephemeral) -> T) -> Option<T> {
+        match &self.entries().get(&id)?.resource {
+            Some(Resource::Ephemeral(key)) => Some(inspect(key)),
+            _ => None,
+        }
+    }
+
+    /// Gives up the lock of a call, because its key is gone.
+    pub fn lose(&self, id: u64) {
+        if let Some(Resource::Lock(guard)) = self.take(id) {
+            guard.drop_as_lost();
+        }
+    }
+
+    /// Notes that Python has closed the connection. Its thread follows soon.
+    pub fn mark_closed(&self) {
+        self.is_closed.store(true, Ordering::Relaxed);
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.is_closed.load(Ordering::Relaxed)
     }
 
     /// Ends all running calls, and drops all resources.

@@ -1,20 +1,24 @@
 //! The calls that Python can start.
 
 use std::path::PathBuf;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use pyo3::exceptions::PyValueError;
 use pyo3::prelude::*;
+use pyo3::types::PyBytes;
 use quorate::client::{
-    Client, ClientOptions, Consistency, Error, Fence, Op, OpResult, Range, Receipt, Settlement, Token,
+    Bytes, Client, ClientOptions, Consistency, Error, Fence, Op, OpResult, Range, Receipt, Settlement, Token,
     WatchOptions, environment,
 };
 use tokio::sync::SemaphorePermit;
 use tokio::time::{Instant, timeout};
 
+use crate::caches::{Lazy, View};
 use crate::calls::{Call, Resource};
 use crate::fork::OfProcess;
 use crate::holds;
+use crate::notices::{self, Notices};
 use crate::outcome::{Failure, Kind, Outcome, Value};
 use crate::streams::Stream;
 use crate::thread::{Context, Thread};
@@ -27,14 +31,15 @@ fn invalid(error: impl ToString) -> PyErr {
     PyValueError::new_err(error.to_string())
 }
 
-/// Completes the arguments of a client from the environment, and checks them.
+/// Completes the arguments of a client from the environment, and checks them. Also returns the token file.
 #[pyfunction]
 pub fn resolve(
     endpoints: Option<String>,
     certificates: Option<PathBuf>,
     token: Option<&str>,
+    token_file: Option<PathBuf>,
     login: Option<(String, Vec<u8>)>,
-) -> PyResult<Settings> {
+) -> PyResult<(Settings, Option<PathBuf>)> {
     let of_environment =
         || std::env::var(environment::ENDPOINTS_VARIABLE).ok().filter(|list| !list.is_empty());
     let endpoints = environment::endpoints(endpoints.or_else(of_environment).as_deref()).map_err(invalid)?;
@@ -43,14 +48,23 @@ pub fn resolve(
     // A daemon changes its directory before it connects.
     let certificates = certificates.map(std::path::absolute).transpose()?;
     let login = login.map(|(user, password)| Token::of_password(&user, &password));
-    let token = token.map(Token::from).or(login).unwrap_or_else(environment::token);
+    let token = match token_file {
+        Some(file) => ClientOptions::new(&endpoints).with_token_file(file)?.token,
+        None => token.map(Token::from).or(login).map_or_else(environment::token, Ok)?,
+    };
     let settings = (endpoints, certificates, token.expose().to_owned());
-    options(&settings)?;
-    Ok(settings)
+    options(&settings, None)?;
+    Ok((settings, token.file().map(PathBuf::from)))
 }
 
-fn options((endpoints, certificates, token): &Settings) -> PyResult<ClientOptions> {
+fn options(
+    (endpoints, certificates, token): &Settings,
+    token_file: Option<PathBuf>,
+) -> PyResult<ClientOptions> {
     let mut options = ClientOptions { token: token.as_str().into(), ..ClientOptions::new(endpoints) };
+    if let Some(file) = token_file {
+        options.token = options.token.with_file(file);
+    }
     if let Some(certificates) = certificates {
         options.transport = environment::transport(options.transport, certificates).map_err(invalid)?;
     }
@@ -103,6 +117,18 @@ impl From<Bounds> for Range {
     }
 }
 
+/// The ephemeral keys that the connections of a process to one cluster share.
+#[pyclass(frozen, weakref, module = "quorate._native")]
+pub struct OwnKeys(OfProcess<Arc<quorate::client::OwnKeys>>);
+
+#[pymethods]
+impl OwnKeys {
+    #[new]
+    fn new() -> OwnKeys {
+        OwnKeys(OfProcess::new(Arc::default()))
+    }
+}
+
 #[pyclass(frozen, module = "quorate._native")]
 pub struct Connection(OfProcess<Thread>);
 
@@ -141,7 +167,7 @@ impl Connection {
                 return Err(Failure::unknown(error, client.take_receipts().pop()));
             }
             if let (Error::LockLost { .. }, Scope(.., Some(hold))) = (&error, scope) {
-                context.calls.take(hold);
+                context.calls.lose(hold);
             }
             Err(error.into())
         })
@@ -164,9 +190,16 @@ impl Connection {
 
 #[pymethods]
 impl Connection {
-    #[new]
-    fn new(settings: Settings) -> PyResult<Connection> {
-        Ok(Connection(OfProcess::new(Thread::spawn(options(&settings)?)?)))
+    #[staticmethod]
+    fn start(
+        settings: Settings,
+        token_file: Option<PathBuf>,
+        own_keys: &OwnKeys,
+    ) -> PyResult<(Connection, Notices)> {
+        let (log, notices) = notices::channel()?;
+        let own_keys = own_keys.0.get().cloned().unwrap_or_default();
+        let thread = Thread::spawn(options(&settings, token_file)?, own_keys, log)?;
+        Ok((Connection(OfProcess::new(thread)), notices))
     }
 
     fn close(&self) -> Option<Call> {
@@ -175,6 +208,18 @@ impl Connection {
 
     fn get(&self, scope: Scope, key: Vec<u8>) -> Call {
         self.read(scope, async |client| Ok(client.get(key).await?.into()))
+    }
+
+    fn get_many(&self, scope: Scope, keys: Vec<Bound<'_, PyBytes>>, is_atomic: bool) -> Call {
+        let keys: Vec<Bytes> = keys.iter().map(|key| Bytes::copy_from_slice(key.as_bytes())).collect();
+        self.read(scope, async move |client| {
+            let client = if is_atomic { &client.atomic() } else { client };
+            Ok(Value::Tuple(client.get_many(keys).await?.into_iter().map(Value::from).collect()))
+        })
+    }
+
+    fn ping(&self, scope: Scope) -> Call {
+        self.read(scope, async |client| Ok(client.ping().await.map(|()| Value::None)?))
     }
 
     fn count(&self, scope: Scope, bounds: Bounds) -> Call {
@@ -189,8 +234,14 @@ impl Connection {
         self.change(scope, async |client| client.append(key, value).await.map(Value::Unsigned).map(Ok))
     }
 
-    fn incr(&self, scope: Scope, key: Vec<u8>, by: i64) -> Call {
-        self.change(scope, async move |client| client.incr(key, by).await.map(Value::Signed).map(Ok))
+    fn incr(&self, scope: Scope, key: Vec<u8>, by: i64, ttl_ms: Option<u64>) -> Call {
+        self.change(scope, async move |client| {
+            let sum = match ttl_ms {
+                Some(ttl_ms) => client.incr_for(key, by, Duration::from_millis(ttl_ms)).await?,
+                None => client.incr(key, by).await?,
+            };
+            Ok(Ok(Value::Signed(sum)))
+        })
     }
 
     fn expire(&self, scope: Scope, key: Vec<u8>, ttl_ms: Option<u64>) -> Call {
@@ -212,6 +263,15 @@ impl Connection {
         let reads = reads.into_iter().map(|(key, modified)| (key.into(), modified)).collect();
         let writes = changes.into_iter().map(Op::from).collect();
         self.change(scope, async |client| client.commit(reads, writes).await.map(Value::Bool).map(Ok))
+    }
+
+    fn wait_for_retry(&self, keys: Vec<Vec<u8>>, patience_ms: Option<u64>) -> Call {
+        let keys: Vec<Bytes> = keys.into_iter().map(Bytes::from).collect();
+        self.submit(false, async move |context, id| {
+            let client = context.client.with_deadline(patience_ms.map(Duration::from_millis));
+            context.calls.store(id, Resource::Turn { _turn: client.wait_for_retry(&keys).await });
+            Ok(Value::None)
+        })
     }
 
     fn settle(&self, scope: Scope, receipt: &str) -> PyResult<Call> {
@@ -245,6 +305,7 @@ impl Connection {
         after: Option<&str>,
         lists: bool,
         previous: bool,
+        progress_ms: Option<u64>,
     ) -> PyResult<Call> {
         let mut options = WatchOptions::from(Range::from(bounds));
         if let Some(cursor) = after {
@@ -253,14 +314,41 @@ impl Connection {
         if previous {
             options = options.previous();
         }
+        if let Some(interval_ms) = progress_ms {
+            options = options.progress(Duration::from_millis(interval_ms));
+        }
+        let reports_progress = progress_ms.is_some();
         Ok(self.open(scope, async move |client| {
             let stream = if lists {
-                Stream::ListAndWatch(client.list_and_watch(options).await?)
+                Stream::ListAndWatch { watch: client.list_and_watch(options).await?, reports_progress }
             } else {
-                Stream::Watch(client.watch(options).await?)
+                Stream::Watch { watch: client.watch(options).await?, reports_progress }
             };
             Ok(Resource::Stream(Box::new(stream)))
         }))
+    }
+
+    fn cache(&self, prefix: Vec<u8>, max_age_ms: Option<u64>) -> View {
+        let calls = self.0.get().map(|thread| thread.calls.clone()).unwrap_or_default();
+        let max_age = max_age_ms.map(Duration::from_millis);
+        View(OfProcess::new(Arc::new(Lazy { prefix, max_age, calls, cache: OnceLock::new() })))
+    }
+
+    fn sync(&self, scope: Scope, view: &View) -> Call {
+        let Some(lazy) = view.0.get().cloned() else { return Call::failed(Failure::inherited()) };
+        self.submit(false, async move |context, _| {
+            lazy.start(&scope.client(context)).sync().await?;
+            Ok(Value::None)
+        })
+    }
+
+    fn changes(&self, scope: Scope, view: &View) -> Call {
+        let Some(lazy) = view.0.get().cloned() else { return Call::failed(Failure::inherited()) };
+        self.submit(false, async move |context, id| {
+            let changes = lazy.start(&scope.client(context)).changes();
+            context.calls.store(id, Resource::Stream(Box::new(Stream::Cache(changes))));
+            Ok(Value::None)
+        })
     }
 
     fn observe(&self, scope: Scope, name: Vec<u8>) -> Call {
@@ -283,16 +371,38 @@ impl Connection {
         })
     }
 
-    fn ephemeral(&self, scope: Scope, key: Vec<u8>, value: Vec<u8>, ttl_ms: u64) -> Call {
+    fn ephemeral(&self, scope: Scope, key: Vec<u8>, value: Vec<u8>, ttl_ms: u64, is_exclusive: bool) -> Call {
         self.submit(true, async move |context, id| {
             let (_, _turn) = scope.turn(context).await?;
-            match scope.client(context).ephemeral(key, value, Duration::from_millis(ttl_ms)).await {
-                Ok(key) => context.calls.store(id, Resource::Ephemeral(key)),
+            let client = scope.client(context).with_consistency(Consistency::Linearizable);
+            let ttl = Duration::from_millis(ttl_ms);
+            let put = if is_exclusive {
+                client.exclusive_ephemeral(key, value, ttl).await
+            } else {
+                client.ephemeral(key, value, ttl).await
+            };
+            match put {
+                Ok(key) => context.calls.store(id, Resource::Ephemeral(Box::new(key))),
                 // The put may have replaced an earlier value, and the key then ends with its lease.
                 Err(error) if error.is_maybe() => return Err(Failure::unknown(error, None)),
-                Err(error) => return Err(error.into()),
+                Err(error) => return holds::explain_taken(&client, error).await?,
             }
             Ok(Value::None)
+        })
+    }
+
+    fn set(&self, scope: Scope, hold: u64, value: Vec<u8>) -> Call {
+        let Some(calls) = self.0.get().map(|thread| thread.calls.clone()) else {
+            return Call::failed(Failure::inherited());
+        };
+        self.change(scope, async move |client| {
+            let Some(set) = calls.with_ephemeral(hold, |key| key.set_with(client, value.into())) else {
+                return Ok(Err(Failure::new(Kind::Closed, "the ephemeral key was closed")));
+            };
+            match set.await {
+                Ok(()) => Ok(Ok(Value::None)),
+                Err(error) => holds::explain_taken(client, error).await,
+            }
         })
     }
 

@@ -2,28 +2,41 @@
 
 use std::time::Duration;
 
-use quorate::client::{Client, Error, Fence, Lock, LockGuard};
+use quorate::client::{Client, Consistency, Error, Fence, Lock, LockGuard};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::calls::Resource;
-use crate::outcome::Value;
+use crate::outcome::{Failure, Kind, Outcome, Value};
 use crate::thread::Context;
 
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// How often a program that waits for the loss of its lock checks that the key of the lock still exists.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Returns `None` if the lock was not acquired within `patience`.
+/// Returns `None` if another client has kept the lock for all of `patience`.
 pub async fn acquire(
     client: &Client,
     lock: &Lock,
     patience: Option<Duration>,
-) -> Result<Option<LockGuard>, Error> {
-    match patience {
-        Some(Duration::ZERO) => lock.try_acquire().await,
-        Some(patience) => timeout(patience, wait_for(client, lock)).await.ok().transpose(),
-        None => wait_for(client, lock).await.map(Some),
+) -> Result<Option<LockGuard>, Failure> {
+    if patience == Some(Duration::ZERO) {
+        return Ok(lock.try_acquire().await?);
     }
+    match timeout(patience.unwrap_or(Duration::MAX), wait_for(client, lock)).await {
+        Ok(acquired) => Ok(Some(acquired?)),
+        Err(_) if lock.is_queued() => Ok(None),
+        Err(_) => Err(Failure::new(
+            Kind::LockUnavailable,
+            "the cluster has not said in time whether the lock is free",
+        )),
+    }
+}
+
+/// Explains why an exclusive ephemeral key was not put. Passes other errors on.
+pub async fn explain_taken(client: &Client, error: Error) -> Result<Outcome, Error> {
+    let Error::VersionMismatch { key, .. } = error else { return Err(error) };
+    let current = client.with_consistency(Consistency::Linearizable).get(&key).await?;
+    Ok(Err(Failure::conflict(&key, "already exists, and is exclusive", current.into())))
 }
 
 /// Waits through outages, so that a standby is still there afterwards. But a wrong address is an error.
@@ -55,7 +68,7 @@ pub async fn lost(context: &Context, hold: u64) {
     };
     tokio::select! {
         _ = ended => {}
-        () = broken => drop(context.calls.take(hold)),
+        () = broken => context.calls.lose(hold),
     }
 }
 
@@ -81,11 +94,17 @@ pub async fn release(context: &Context, resource: Option<Resource>) -> Value {
 
 async fn release_lock(context: &Context, guard: LockGuard) -> bool {
     let began = Instant::now();
-    let Some(time_left) = guard.time_left() else { return false };
+    let Some(time_left) = guard.time_left() else {
+        guard.drop_as_lost();
+        return false;
+    };
     let release = async {
         let _turn = context.turns.acquire().await;
-        let was_broken = is_broken(&context.client, &guard.fence()).await;
-        was_broken || matches!(guard.release().await, Err(Error::LockLost { .. }))
+        if is_broken(&context.client, &guard.fence()).await {
+            guard.drop_as_lost();
+            return true;
+        }
+        matches!(guard.release().await, Err(Error::LockLost { .. }))
     };
     let was_lost = timeout(time_left, release).await == Ok(true);
     // A lease that runs out during the release has covered all of the work.

@@ -6,11 +6,14 @@
 //!
 //! Rust threads never call Python, and no function releases the GIL. Either could crash an interpreter that exits.
 
+mod caches;
 mod calls;
 mod connection;
 mod fork;
 mod holds;
+mod notices;
 mod outcome;
+mod records;
 mod streams;
 mod thread;
 mod waker;
@@ -25,6 +28,10 @@ fn _native(module: &Bound<'_, PyModule>) -> PyResult<()> {
     module.add("Failed", module.py().get_type::<outcome::Failed>())?;
     module.add_function(wrap_pyfunction!(fork::generation, module)?)?;
     module.add_function(wrap_pyfunction!(connection::resolve, module)?)?;
+    module.add_function(wrap_pyfunction!(records::set_record_type, module)?)?;
+    module.add_class::<caches::View>()?;
+    module.add_class::<notices::Notices>()?;
+    module.add_class::<connection::OwnKeys>()?;
     module.add_class::<calls::Call>()?;
     module.add_class::<connection::Connection>()?;
     module.add_class::<waker::Waker>()

@@ -3,8 +3,10 @@
 use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
-use pyo3::types::{PyBytes, PyList};
-use quorate::client::{Bytes, Error, Event, Leader, Lifetime, Receipt, Record, RequestError};
+use pyo3::types::PyBytes;
+use quorate::client::{Bytes, Error, Event, Leader, Receipt, Record, RequestError};
+
+use crate::records;
 
 pyo3::create_exception!(quorate._native, Failed, PyException);
 
@@ -38,11 +40,7 @@ impl From<Option<Leader>> for Value {
 
 impl Value {
     pub fn to_python<'py>(&self, py: Python<'py>) -> PyResult<Bound<'py, PyAny>> {
-        let fields = |record: &Record| {
-            let ttl = if let Lifetime::Ttl(ms) = record.lifetime { Some(ms as f64 / 1000.0) } else { None };
-            let key = PyBytes::new(py, &record.key);
-            (key, PyBytes::new(py, &record.value), record.version, record.created, record.modified, ttl)
-        };
+        let record = |record: &Record| records::to_python(py, record);
         match self {
             Value::None => Ok(py.None().into_bound(py)),
             Value::Bool(value) => value.into_bound_py_any(py),
@@ -50,11 +48,14 @@ impl Value {
             Value::Unsigned(value) => value.into_bound_py_any(py),
             Value::Text(value) => value.into_bound_py_any(py),
             Value::Bytes(value) => Ok(PyBytes::new(py, value).into_any()),
-            Value::Record(record) => fields(record).into_bound_py_any(py),
-            Value::Records(records) => Ok(PyList::new(py, records.iter().map(fields))?.into_any()),
+            Value::Record(found) => record(found),
+            Value::Records(records) => {
+                records.iter().map(record).collect::<PyResult<Vec<_>>>()?.into_bound_py_any(py)
+            }
             Value::Events(events) => {
-                let pairs = events.iter().map(|it| (fields(&it.record), it.previous.as_ref().map(fields)));
-                Ok(PyList::new(py, pairs)?.into_any())
+                let pair =
+                    |it: &Event| Ok((record(&it.record)?, it.previous.as_ref().map(record).transpose()?));
+                events.iter().map(pair).collect::<PyResult<Vec<_>>>()?.into_bound_py_any(py)
             }
             Value::Tuple(values) => {
                 let values: PyResult<Vec<_>> = values.iter().map(|value| value.to_python(py)).collect();
@@ -73,6 +74,7 @@ pub enum Kind {
     InvalidRequest,
     LimitExceeded,
     LockLost,
+    LockUnavailable,
     OutcomeUnknown,
     PermissionDenied,
     Unavailable,
@@ -88,6 +90,11 @@ pub struct Failure {
 impl Failure {
     pub fn new(kind: Kind, message: impl ToString) -> Failure {
         Failure { kind, message: message.to_string(), detail: Value::None }
+    }
+
+    pub fn conflict(key: &[u8], problem: &str, current: Value) -> Failure {
+        let message = format!("the key {:?} {problem}", String::from_utf8_lossy(key));
+        Failure { kind: Kind::Conflict, message, detail: current }
     }
 
     pub fn closed() -> Failure {
@@ -140,6 +147,7 @@ impl From<RequestError> for Failure {
                 let text = format!("the history begins at revision {oldest}, and no longer has {asked}");
                 Failure::new(Kind::HistoryLost, text)
             }
+            RequestError::HistoryReplaced => Failure::new(Kind::HistoryLost, error),
             error => Error::from(error).into(),
         }
     }

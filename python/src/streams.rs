@@ -1,13 +1,14 @@
 //! Results that come piece by piece. A stream reads ahead by at most the one piece that Python has asked for.
 
-use quorate::client::{Batch, Cursor, Event, ListAndWatch, Observer, Pages, Update, Watch};
+use quorate::client::{Batch, CacheChanges, Cursor, Event, ListAndWatch, Observer, Pages, Update, Watch};
 
 use crate::outcome::{Failure, Outcome, Value};
 
 pub enum Stream {
     Pages(Pages),
-    Watch(Watch),
-    ListAndWatch(ListAndWatch),
+    Watch { watch: Watch, reports_progress: bool },
+    ListAndWatch { watch: ListAndWatch, reports_progress: bool },
+    Cache(CacheChanges),
     Leaders(Observer),
 }
 
@@ -16,19 +17,23 @@ impl Stream {
         match self {
             Stream::Pages(pages) => Ok(pages.next().await?.map_or(Value::None, Value::Records)),
             Stream::Leaders(observer) => Ok(observer.next().await?.into()),
-            Stream::Watch(watch) => loop {
+            Stream::Watch { watch, reports_progress } => loop {
                 let Batch { events, .. } = watch.next().await.ok_or_else(Failure::closed)??;
-                if !events.is_empty() {
+                if *reports_progress || !events.is_empty() {
                     return Ok(update(events, watch.cursor(), false));
                 }
             },
-            Stream::ListAndWatch(watch) => next_update(watch).await,
+            Stream::ListAndWatch { watch, reports_progress } => next_update(watch, *reports_progress).await,
+            Stream::Cache(changes) => {
+                let next = changes.next().await.ok_or_else(Failure::closed)?;
+                Ok(update(next.events, &next.cursor, next.is_reset))
+            }
         }
     }
 }
 
 /// Returns a listing as one update, so that a cache never has only a part of the keys.
-async fn next_update(watch: &mut ListAndWatch) -> Outcome {
+async fn next_update(watch: &mut ListAndWatch, reports_progress: bool) -> Outcome {
     let mut listed = Vec::new();
     let (events, is_listing) = loop {
         match watch.next().await.ok_or_else(Failure::closed)?? {
@@ -40,7 +45,9 @@ async fn next_update(watch: &mut ListAndWatch) -> Outcome {
                 listed.sort_by(|one, other| one.record.key.cmp(&other.record.key));
                 break (listed, true);
             }
-            Update::Changed(batch) if !batch.events.is_empty() => break (batch.events, false),
+            Update::Changed(batch) if reports_progress || !batch.events.is_empty() => {
+                break (batch.events, false);
+            }
             _ => {}
         }
     };

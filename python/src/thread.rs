@@ -10,13 +10,14 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::Abortable;
-use quorate::client::{Client, ClientOptions};
+use quorate::client::{Client, ClientOptions, OwnKeys};
 use tokio::sync::{Semaphore, mpsc};
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::timeout;
 
 use crate::calls::{Call, Calls};
 use crate::fork::Busy;
+use crate::notices::{Forwarder, MAX_UNREAD};
 use crate::outcome::{Failure, Outcome, Value};
 
 /// How long a closing client tries to release its locks, and then to close its sessions. Both expire otherwise.
@@ -43,7 +44,7 @@ pub struct Thread {
 }
 
 impl Thread {
-    pub fn spawn(options: ClientOptions) -> io::Result<Thread> {
+    pub fn spawn(options: ClientOptions, own_keys: Arc<OwnKeys>, log: Forwarder) -> io::Result<Thread> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (starts, inbox) = mpsc::unbounded_channel();
         let calls = Arc::<Calls>::default();
@@ -54,7 +55,7 @@ impl Thread {
         std::thread::Builder::new().name("quorate-client".to_owned()).spawn(move || {
             block_signals();
             let tasks = LocalSet::new();
-            runtime.block_on(between_forks(tasks.run_until(serve(options, calls, inbox))));
+            runtime.block_on(between_forks(tasks.run_until(serve(options, own_keys, log, calls, inbox))));
             let _busy = Busy::enter();
             let entered = runtime.enter();
             drop(tasks);
@@ -90,15 +91,26 @@ impl Thread {
 
     /// Closes the client. Returns the call that waits for that, unless it was closed before.
     pub fn close(&self) -> Option<Call> {
+        self.calls.mark_closed();
         self.open.lock().expect("no holder panics").take().map(|(_, end)| end)
     }
 }
 
-async fn serve(options: ClientOptions, calls: Arc<Calls>, mut inbox: mpsc::UnboundedReceiver<Start>) {
+async fn serve(
+    options: ClientOptions,
+    own_keys: Arc<OwnKeys>,
+    log: Forwarder,
+    calls: Arc<Calls>,
+    mut inbox: mpsc::UnboundedReceiver<Start>,
+) {
     let Ok(client) = Client::local(options).await else {
         drop(inbox);
         return calls.close();
     };
+    let client = client.sharing_own_keys(own_keys);
+    let (listener, notices) = mpsc::channel(MAX_UNREAD);
+    client.send_notices_to(listener);
+    spawn_local(log.run(notices));
     let context = Rc::new(Context { client, calls, turns: Semaphore::new(MAX_RUNNING_CALLS) });
     while let Some(start) = inbox.recv().await {
         start(context.clone());

@@ -57,20 +57,20 @@ fn descriptors() -> io::Result<[Arc<File>; 2]> {
 pub struct Waker {
     pub inbox: OfProcess<Arc<Inbox>>,
     #[pyo3(get)]
-    descriptor: RawFd,
+    pub descriptor: RawFd,
 }
 
 #[pymethods]
 impl Waker {
     #[new]
-    fn new() -> io::Result<Waker> {
+    pub fn new() -> io::Result<Waker> {
         let [reader, writer] = descriptors()?;
         let descriptor = reader.as_raw_fd();
         let inbox = Inbox { complete: Mutex::default(), reader, writer };
         Ok(Waker { inbox: OfProcess::new(Arc::new(inbox)), descriptor })
     }
 
-    fn drain(&self) -> Vec<u64> {
+    pub fn drain(&self) -> Vec<u64> {
         let Some(inbox) = self.inbox.get() else { return Vec::new() };
         // The read comes first, so that it cannot consume the signal for a later ID. It fails if there is no signal.
         let _ = (&*inbox.reader).read(&mut [0; 64]);

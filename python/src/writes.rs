@@ -3,7 +3,7 @@
 use pyo3::prelude::*;
 use quorate::client::{Bytes, Client, Compare, Error, Lifetime, Op, OpResult, Target, Txn};
 
-use crate::outcome::{Failure, Kind, Outcome, Value};
+use crate::outcome::{Failure, Outcome, Value};
 
 /// A key, its new value or `None` to delete it, its time to live in milliseconds, and whether to keep its lifetime.
 #[derive(FromPyObject)]
@@ -38,6 +38,10 @@ pub enum Condition {
 /// The outer error is that of the client, and the inner one a condition that does not hold.
 pub async fn execute(client: &Client, op: Op, condition: Option<Condition>) -> Result<Outcome, Error> {
     let (target, problem) = match condition {
+        // Alone, its reply would look like that of a condition that has failed, which `settle` takes for no effect.
+        None if matches!(op, Op::Txn(_)) => {
+            return Ok(Ok(client.batch(vec![op]).await?.pop().map_or(Value::None, value_of)));
+        }
         None => return Ok(Ok(value_of(client.execute(op).await?))),
         Some(Condition::Modified(0)) => (Target::Modified(0), "already exists"),
         Some(Condition::Modified(revision)) => (Target::Modified(revision), "has changed since it was read"),
@@ -51,8 +55,7 @@ pub async fn execute(client: &Client, op: Op, condition: Option<Condition>) -> R
     if succeeded {
         return Ok(Ok(value));
     }
-    let message = format!("the key {:?} {problem}", String::from_utf8_lossy(&key));
-    Ok(Err(Failure { kind: Kind::Conflict, message, detail: value }))
+    Ok(Err(Failure::conflict(&key, problem, value)))
 }
 
 fn value_of(result: OpResult) -> Value {

@@ -1,22 +1,17 @@
 """Counts and locks under each way in which Python programs run things at once."""
 
 import asyncio
-import contextlib
 import multiprocessing
 import random
-import socket
-import subprocess
-import sys
 from collections.abc import Awaitable
 from concurrent.futures import ThreadPoolExecutor
-from http.client import HTTPConnection
 from pathlib import Path
 
 import pytest
 
 import quorate
 from quorate import Client
-from support import LONG, PATIENCE, count_twice, counts, queue_of, run_script, wait_until
+from support import LONG, PATIENCE, count_twice, counts, gunicorn, queue_of, run_script, wait_until
 
 
 def test_threads(db: Client) -> None:
@@ -90,21 +85,9 @@ def app(environ, start_response):
     return []
 """)
 
-    def request(_: int) -> int:
-        with contextlib.closing(HTTPConnection(*listener.getsockname(), timeout=PATIENCE)) as connection:
-            connection.request("GET", "/")
-            return connection.getresponse().status
-
-    with socket.create_server(("127.0.0.1", 0)) as listener:
-        words = [sys.executable, "-m", "gunicorn", "--preload", "--workers=3", f"--worker-class={worker}", "app:app"]
-        words += [f"--bind=fd://{listener.fileno()}", f"--threads={4 if worker == 'gthread' else 1}"]
-        words += ["--no-control-socket"]
-        with subprocess.Popen(words, cwd=tmp_path, pass_fds=[listener.fileno()]) as server:
-            try:
-                with ThreadPoolExecutor(12) as threads:
-                    assert set(threads.map(request, range(100))) == {200}
-            finally:
-                server.terminate()
+    options = [f"--worker-class={worker}", f"--threads={4 if worker == 'gthread' else 1}"]
+    with gunicorn(tmp_path, "app:app", *options) as request, ThreadPoolExecutor(12) as threads:
+        assert set(threads.map(request, ["/"] * 100)) == {(200, "")}
     assert counts(db) == {101}
 
 
@@ -164,3 +147,29 @@ def test_asyncio_calls_that_are_cancelled_at_random(db: Client) -> None:
     # The client also works in a second loop.
     asyncio.run(section())
     asyncio.run(client.close())
+
+
+def test_five_hundred_transactions_on_one_key_take_turns(db: Client) -> None:
+    runs = []
+
+    async def add(txn: quorate.AsyncTransaction) -> None:
+        runs.append(found := await txn.get("k"))
+        txn.put("k", str(int(found.text) + 1))
+
+    async def main() -> None:
+        async with quorate.AsyncClient(timeout=PATIENCE) as client:
+            await asyncio.gather(*(client.transact(add) for _ in range(500)))
+
+    db.put("k", "0")
+    asyncio.run(main())
+    assert db.get("k").text == "500"
+    assert len(runs) < 1500
+
+
+def test_a_call_outside_asyncio_sends_nothing(db: Client) -> None:
+    client = quorate.AsyncClient(timeout=PATIENCE)
+    for call in [client.incr("k"), client.put("k", ""), client.ephemeral("k", ""), client.lock("k").acquire()]:
+        # This is how trio runs a coroutine.
+        with pytest.raises(RuntimeError, match="needs asyncio"):
+            call.send(None)
+    assert asyncio.run(client.incr("k")) == db.count() == 1

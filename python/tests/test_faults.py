@@ -13,7 +13,7 @@ import pytest
 
 import quorate
 from quorate.testing import Cluster
-from support import PATIENCE, queue_of, wait_until
+from support import PATIENCE, queue_of, wait_until, wipe
 
 COUNTERS = [f"count/{number}" for number in range(8)]
 ACCOUNTS = [f"account/{number}" for number in range(8)]
@@ -143,3 +143,36 @@ def test_an_outage_ends_a_leader_but_neither_a_candidate_nor_a_watch(quorate_clu
 def test_a_cluster_that_cannot_start_says_why() -> None:
     with pytest.raises(RuntimeError, match="max_key_bytes"):
         Cluster(nodes=1, config="[limits]\nmax_key_bytes = 'many'")
+
+
+def test_outages_and_lost_locks_are_logged_once(quorate_cluster: Cluster, caplog: pytest.LogCaptureFixture) -> None:
+    def count(text: str) -> int:
+        return sum(text in message for message in caplog.messages)
+
+    caplog.set_level("INFO", "quorate")
+    db = quorate_cluster.client(timeout=PATIENCE)
+    db.lock("job", ttl=3).acquire()
+    with db.cache("c/"):
+        for number, victims in enumerate([(1, 2), (1, 2, 3)], 1):
+            for node in victims:
+                quorate_cluster.kill(node)
+            wait_until(lambda number=number: count("lost the cluster") == number and count("lost the lock"))
+            with pytest.raises(quorate.Unavailable):
+                db.with_options(timeout=1).ping()
+            quorate_cluster.recover()
+            assert db.ping()
+            wait_until(lambda: count("reached the cluster") == count("lost the cluster"))
+    assert (count("lost the cluster"), count('lost the lock "job"')) == (2, 1)
+
+
+@pytest.mark.quorate(nodes=1)
+def test_a_wipe_ends_locks_and_watches(quorate_cluster: Cluster) -> None:
+    db = quorate_cluster.client(timeout=PATIENCE)
+    old = db.lock("job", ttl=3600).acquire()
+    watch = db.watch("k")
+    wipe(quorate_cluster)
+    quorate_cluster.client(timeout=PATIENCE).lock("job", ttl=3600).acquire().put("k", "new")
+    with pytest.raises(quorate.LockLost):
+        old.put("k", "old")
+    with pytest.raises(quorate.HistoryLost):
+        watch.next(PATIENCE)

@@ -11,7 +11,7 @@ import pytest
 
 import quorate
 from quorate import Client, Transaction
-from support import LONG, PATIENCE, wait_until
+from support import LONG, PATIENCE, run_script, wait_until
 
 
 @pytest.fixture
@@ -196,3 +196,51 @@ def test_both_clients_have_the_same_documented_methods(name: str) -> None:
         return found
 
     assert methods(getattr(quorate, name)) == methods(getattr(quorate, name.removeprefix("Async")))
+
+
+def test_many_keys_at_once(db: Client) -> None:
+    keys = [f"k{number}" for number in range(5000)]
+    db.put_many({key: key for key in keys[::10]}, ttl=3600)
+    for atomic, count in (False, 5000), (True, 100):
+        found = db.get_many(iter([*keys[:count], "k0"]), atomic=atomic)
+        assert [it and it.text for it in found] == [key if key[-1] == "0" else None for key in [*keys[:count], "k0"]]
+    assert found[0].ttl
+    db.put("large", bytes(1_000_000))
+    assert db.get_many(["large"] * 40) == [db.get("large")] * 40
+    with pytest.raises(quorate.LimitExceeded):
+        db.put_many([("k1", ""), ("k2", bytes(2_000_000))])
+    assert (db.get("k1"), db.get_many([]), db.put_many({})) == (None, [], None)
+    for call in (lambda: db.get_many("k0"), lambda: db.put_many(["ab"])):
+        with pytest.raises(TypeError):
+            call()
+
+
+def test_incr_sets_a_time_to_live_only_on_a_new_key(db: Client) -> None:
+    assert [db.incr("new", 5, ttl=3600), db.incr("new", ttl=7200)] == [5, 6]
+    assert [db.incr("old"), db.incr("old", ttl=3600)] == [1, 2]
+    assert db.get("new").ttl <= 3600
+    assert db.get("old").ttl is None
+
+
+@pytest.mark.parametrize("restores_handler", [False, True])
+def test_transact_passes_on_the_exception_of_a_signal_handler(db: Client, restores_handler: bool) -> None:
+    output = run_script(f"""
+        def expire(*_):
+            raise RuntimeError("time limit")
+
+        def work(txn):
+            if not txn.get("k"):
+                db.incr("k")
+                signal.signal(signal.SIGALRM, expire)
+                try:
+                    signal.raise_signal(signal.SIGALRM)
+                finally:
+                    if {restores_handler}:
+                        signal.signal(signal.SIGALRM, signal.SIG_DFL)
+
+        try:
+            db.transact(work)
+        except RuntimeError as error:
+            print(error)
+    """)
+    assert output == "time limit\n"

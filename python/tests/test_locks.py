@@ -1,9 +1,11 @@
 """Locks, elections and ephemeral keys."""
 
 import asyncio
+import contextlib
 import ctypes
 import gc
 import signal
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -219,3 +221,68 @@ def test_an_observer_that_has_failed_to_begin_can_be_read_again(quorate_cluster:
             assert await leaders.next() is None
 
     asyncio.run(observe())
+
+
+@pytest.mark.quorate(nodes=1)
+def test_a_lock_among_the_keys_that_it_protects_warns_once_and_is_spared(quorate_cluster: Cluster) -> None:
+    db = quorate_cluster.client(timeout=PATIENCE)
+    with db.lock("jobs", ttl=LONG) as held:
+        with pytest.warns(RuntimeWarning, match="locks/jobs"):
+            list(held.list("jobs/"))
+        for keys in (held, db):
+            keys.put_many({"jobs/.hidden": "", "jobs/1": ""})
+            assert keys.delete_prefix("jobs/") == 2
+            assert len(list(db.list("jobs/"))) == 1
+    db.lock("jobs", ttl=LONG).acquire()
+    assert db.delete_prefix("jobs//") == 1
+
+
+@pytest.mark.quorate(nodes=1)
+def test_a_dead_cluster_is_not_taken_for_a_busy_lock(quorate_cluster: Cluster) -> None:
+    def is_unavailable(client: Client) -> bool:
+        with pytest.raises(quorate.LockTimeout) as raised:
+            client.lock("job", timeout=0.5).acquire()
+        return isinstance(raised.value, quorate.Unavailable)
+
+    db = quorate_cluster.client(timeout=PATIENCE)
+    db.lock("job", ttl=LONG).acquire()
+    wait_until(lambda: not is_unavailable(db))
+    quorate_cluster.kill(1)
+    assert is_unavailable(db)
+    assert is_unavailable(quorate_cluster.client())
+
+
+def test_a_failed_gather_releases_only_what_its_caller_cannot_get(db: Client) -> None:
+    async def fail_later() -> None:
+        await asyncio.to_thread(wait_until, lambda: db.count() == 5)
+        raise KeyError
+
+    async def main() -> None:
+        async with quorate.AsyncClient(timeout=PATIENCE) as client:
+            free, busy, own = (client.lock(name, ttl=LONG) for name in ("free", "busy", "own"))
+            (held,) = await asyncio.gather(busy.acquire())
+            task = asyncio.create_task(own.acquire())
+            with pytest.raises(KeyError):
+                await asyncio.gather(free.acquire(), busy.acquire(), client.ephemeral("e", ""), task, fail_later())
+            await asyncio.to_thread(wait_until, lambda: db.count() == 2)
+            await held.release()
+            await (await task).release()
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("is_direct", [True, False])
+def test_leaving_a_lost_lock_in_the_thread_of_the_next_holder_spares_that_holder(db: Client, is_direct: bool) -> None:
+    lock = db.lock("job", ttl=LONG)
+
+    def dependency() -> Iterator[quorate.Held]:
+        with lock if is_direct else contextlib.ExitStack() as entered:
+            yield entered if is_direct else entered.enter_context(lock)
+
+    first, second = dependency(), dependency()
+    revoke(next(first))
+    held = next(second)
+    with pytest.raises(quorate.LockLost):
+        next(first, None)
+    held.put("k", "v")
+    assert next(second, None) is lock.holder() is None

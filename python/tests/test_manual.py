@@ -7,7 +7,7 @@ import pytest
 
 from quorate import Client
 from quorate.testing import Cluster
-from support import ROOT, queue_of, running, wait_until
+from support import ROOT, gunicorn, queue_of, running, wait_until
 
 
 def blocks(text: str) -> str:
@@ -42,3 +42,14 @@ def test_the_cron_example_hands_over_and_repeats_no_period(db: Client) -> None:
             assert first.wait() == 0
     periods = [int(line.split()[-1]) for line in lines]
     assert periods == sorted(set(periods))
+
+
+def test_the_service_example(db: Client) -> None:
+    with gunicorn(ROOT / "examples", "service:app") as request:
+        assert request("/") == (200, "Hello, world\n")
+        assert db.count("services/web/") == 1
+        db.put("flags/greeting", "Howdy")
+        wait_until(lambda: request("/") == (200, "Howdy, world\n"))
+        db.put("flags/requests-per-minute", "3")
+        wait_until(lambda: request("/")[0] == 429)
+    wait_until(lambda: db.count("services/web/") == 0)

@@ -7,7 +7,7 @@ import pytest
 
 import quorate
 from quorate.testing import Cluster
-from support import LONG, PATIENCE, command
+from support import LONG, PATIENCE, command, wait_until
 
 
 def test_tls_with_tokens_and_passwords(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -41,3 +41,36 @@ def test_tls_with_tokens_and_passwords(tmp_path: Path, monkeypatch: pytest.Monke
         ]:
             with pytest.raises(quorate.PermissionDenied):
                 call()
+
+
+def test_a_token_file_is_rotated(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+) -> None:
+    assert command("cert", str(tmp_path / "tls")).returncode == 0
+    with Cluster(nodes=1, config=f"[security]\ncertificates = '{tmp_path}/tls/node'") as cluster:
+        admin = ["--config", str(cluster.directory / "cluster.toml"), "--timeout", f"{PATIENCE}s"]
+        old, new = (command("user", "add", name, "--write", "app/", *admin).stdout for name in ("old", "new"))
+        file = tmp_path / "token"
+        with pytest.raises(FileNotFoundError, match="token file"):
+            quorate.Client(token_file=file)
+        file.write_text(old)
+        monkeypatch.setenv("QUORATE_ENDPOINTS", cluster.endpoints[0])
+        monkeypatch.setenv("QUORATE_CERTIFICATES", str(tmp_path / "tls/ca.crt"))
+        with (
+            quorate.Client(token_file=file, timeout=PATIENCE) as app,
+            quorate.Client(token=new, timeout=PATIENCE) as observer,
+            app.ephemeral("app/alive", "", ttl=2),
+            app.cache("app/") as cache,
+        ):
+            assert app.ping()
+            with pytest.raises(quorate.PermissionDenied):
+                app.cache("other/").get("other/k")
+            assert command("user", "remove", "old", *admin).returncode == 0
+            wait_until(lambda: not observer.get("app/alive") and "cannot keep the ephemeral key" in caplog.text)
+            assert caplog.text.count("refuses the credentials") == 1
+            file.write_text(new, encoding="utf-16")
+            wait_until(lambda: observer.get("app/alive"))
+            app.put("app/k", "v")
+            wait_until(lambda: "app/k" in cache)
+        monkeypatch.setenv("QUORATE_TOKEN_FILE", str(file))
+        assert command("get", "app/k").stdout.strip() == quorate.Client().get("app/k").text == "v"

@@ -10,7 +10,7 @@ import pytest
 import quorate
 from quorate import Client
 from quorate.testing import Cluster
-from support import PATIENCE
+from support import PATIENCE, command
 
 
 def test_a_timeout_loses_nothing_and_a_cursor_resumes(db: Client) -> None:
@@ -72,3 +72,14 @@ def test_one_client_has_thousands_of_watches(db: Client) -> None:
             assert [update.events[0].key for update in await updates] == keys
 
     asyncio.run(follow([f"k{number}" for number in range(3000)]))
+
+
+def test_progress_keeps_the_cursor_of_a_quiet_key_within_the_history(db: Client) -> None:
+    with db.watch("{a}quiet", progress=0.05) as watch:
+        for _ in range(10):
+            db.incr("{a}busy")
+        revision = db.get("{a}busy").modified
+        cursor = next(update.cursor for update in watch if update.cursor.endswith(f":{revision}"))
+    assert command("compact", str(revision), "--shard", cursor.split(":")[0]).returncode == 0
+    db.put("{a}quiet", "v")
+    assert db.watch("{a}quiet", after=cursor).next().events[0].record.text == "v"

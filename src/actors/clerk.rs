@@ -7,6 +7,7 @@
 
 pub(crate) mod core;
 pub(crate) mod renewer;
+pub(crate) mod token_file;
 
 use std::collections::BTreeMap;
 use std::num::NonZeroU32;
@@ -27,7 +28,9 @@ use crate::logic::kv::Sharding;
 use crate::logic::kv::op::LeaseId;
 use crate::messages::call::{Action, Outcome};
 pub use crate::messages::clerk::{Invoke, KnownSharding, OpenSessions};
-use crate::messages::clerk::{InvokeAs, InvokeStamped, InvokeWithReceipt, KnownAddresses, Unsettled};
+use crate::messages::clerk::{
+    InvokeAs, InvokeStamped, InvokeWithReceipt, KnownAddresses, Reports, Unsettled,
+};
 use crate::messages::client::{Request, Response, ServerError};
 use crate::messages::wire::{Hello, Packet, Visitor, Welcome};
 use crate::net::faults::LinkFaults;
@@ -65,6 +68,7 @@ pub struct ClerkActor {
     node: Option<Arc<Router>>,
     /// The node that passes the answers on to its own clients; see [`Packet::Within`].
     relay: Option<Arc<Router>>,
+    reports: Option<Arc<Reports>>,
     clerk: Clerk,
     out: Output,
     started: Instant,
@@ -187,6 +191,7 @@ impl ClerkActor {
             settings,
             node: None,
             relay: None,
+            reports: None,
             out: Output::default(),
             started: Instant::now(),
             links: BTreeMap::new(),
@@ -208,12 +213,40 @@ impl ClerkActor {
         ClerkActor { relay: Some(router), ..self }
     }
 
+    /// Makes the clerk report on its cluster. A restart is a gap, because the clerk has forgotten the nodes.
+    pub(crate) fn reporting(mut self, reports: Arc<Reports>) -> Self {
+        reports.continuity.lock().gaps += 1;
+        self.clerk.contact.continuity = *reports.continuity.lock();
+        ClerkActor { reports: Some(reports), ..self }
+    }
+
+    /// Reads the token file again. Another token may be that of another user, who cannot use the present sessions.
+    fn refresh_token(&mut self) {
+        // The file may be missing or empty while it is replaced.
+        let Some(Ok(token)) = self.settings.token.file().map(token_file::read) else { return };
+        if token == self.settings.token {
+            return;
+        }
+        self.settings.token = token;
+        for endpoint in std::mem::take(&mut self.links).into_keys() {
+            let reason = "the token file has changed".to_owned();
+            self.step(Input::LinkDown { endpoint, reason, is_rejection: false });
+        }
+        self.clerk.forget_sessions(&mut self.out);
+    }
+
     fn step(&mut self, input: Input) {
         self.clerk.step(self.started.elapsed(), input, &mut self.out);
     }
 
     /// Carries out the output of the core, and sets the timer.
     fn carry_out(&mut self, ctx: &mut Context<Self>) {
+        if !self.out.dial.is_empty() {
+            self.refresh_token();
+        }
+        if let Some(reports) = &self.reports {
+            self.clerk.contact.notices.drain(..).for_each(|notice| reports.notify(notice));
+        }
         loop {
             for (call, stamp) in self.out.receipts.drain(..) {
                 if let Some(unsettled) = self.callers.unsettled.get(&call) {
@@ -497,6 +530,9 @@ impl Handler<FromLink> for ClerkActor {
                 link.level = welcome.level;
                 tracing::debug!(node = %welcome.node, "connected");
                 self.step(Input::LinkUp { endpoint, welcome });
+                if let Some(reports) = &self.reports {
+                    *reports.continuity.lock() = self.clerk.contact.continuity;
+                }
             }
             LinkUpdate::Responses(responses) => {
                 for response in responses {

@@ -142,7 +142,7 @@ impl ClusterArgs {
         let mut target = self.locate(std::env::var(ENDPOINTS_VARIABLE).ok())?;
         let named = self.certificates.clone().or(target.certificates);
         target.certificates = named.or_else(environment::certificates);
-        target.token = environment::token();
+        target.token = environment::token().map_err(|error| Failure::usage(error.to_string()))?;
         Ok(target)
     }
 

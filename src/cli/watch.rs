@@ -234,6 +234,9 @@ fn failure(error: RequestError) -> Failure {
             "the watch needs revision {asked}, but the history begins at revision {oldest}; use --initial to start \
              over from the current keys, or raise history.max_bytes"
         ),
+        RequestError::HistoryReplaced => {
+            format!("{error}; use --initial to start over from the current keys")
+        }
         RequestError::FutureRevision { .. } => format!("{error}; is the cursor from another cluster?"),
         error => return crate::Error::from(error).into(),
     };

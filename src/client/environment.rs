@@ -4,6 +4,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use crate::actors::clerk::token_file;
 use crate::logic::access::Token;
 use crate::logic::notation::parse_endpoint;
 use crate::net::tls::{CA_FILE, KEY_FILE, PeerFiles, TlsError, TlsTransport};
@@ -37,15 +38,19 @@ pub fn certificates() -> Option<PathBuf> {
     std::env::var_os(CERTIFICATES_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
-/// Returns the token that the environment has, or else one for its name and password, or else an empty one. There are
-/// no flags for them, because other users of the machine can read command lines.
-pub fn token() -> Token {
-    let [token, user, password] = ["QUORATE_TOKEN", "QUORATE_USER", "QUORATE_PASSWORD"].map(std::env::var_os);
+/// Returns the token that the environment has, or else that of its token file, or else one for its name and password,
+/// or else an empty one. There are no flags for them, because other users of the machine can read command lines.
+pub fn token() -> std::io::Result<Token> {
+    let names = ["QUORATE_TOKEN", "QUORATE_TOKEN_FILE", "QUORATE_USER", "QUORATE_PASSWORD"];
+    let [token, file, user, password] = names.map(std::env::var_os);
     let token = token.map(|token| Token::from(&*token.to_string_lossy())).unwrap_or_default();
-    match user.zip(password).filter(|(user, _)| token.is_empty() && !user.is_empty()) {
+    if let Some(file) = file.filter(|file| token.is_empty() && !file.is_empty()) {
+        return token_file::read(file.as_ref());
+    }
+    Ok(match user.zip(password).filter(|(user, _)| token.is_empty() && !user.is_empty()) {
         Some((user, password)) => Token::of_password(&user.to_string_lossy(), password.as_encoded_bytes()),
         None => token,
-    }
+    })
 }
 
 /// Returns the transport for the certificate of an authority, or for a directory with the certificates of a node or of

@@ -1,20 +1,21 @@
-//! Keys that exist for as long as their program runs, such as the registration of a service.
+//! Keys that exist for as long as their program runs, such as the registration of a service. `keeper` maintains such a
+//! key, and `writes` keeps it ephemeral when its client changes it with other calls.
 
-use std::convert::Infallible;
+mod keeper;
+mod writes;
+
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
+use self::keeper::OwnKey;
+pub use self::writes::OwnKeys;
+use self::writes::Registration;
 use super::runtime::unavailable;
-use super::{Client, IntoBytes, Lease};
+use super::{Client, IntoBytes};
 use crate::logic::clerk_error::ClerkError;
-use crate::logic::kv::op::{Lifetime, Op};
-
-/// The pause after a renewal has failed.
-const RETRY_DELAY: Duration = Duration::from_millis(100);
-
-type Outcome = Result<(), ClerkError>;
 
 /// A key that the client keeps alive; see [`Client::ephemeral`]. Dropping it deletes the key in the background, for
 /// which [`Client::wait_for_released_locks`] waits.
@@ -22,14 +23,20 @@ type Outcome = Result<(), ClerkError>;
 #[must_use = "dropping it deletes the key"]
 #[non_exhaustive]
 pub struct Ephemeral {
+    client: Client,
+    own: Arc<OwnKey>,
+    registration: Option<Registration>,
     /// Dropping it signals the keeper to delete the key.
     keep: oneshot::Sender<()>,
-    deleted: oneshot::Receiver<Outcome>,
+    deleted: oneshot::Receiver<Result<(), ClerkError>>,
 }
 
 impl Client {
     /// Puts a key under a lease that the client renews. The key expires `ttl` after the program has died or lost its
-    /// connection. While the program runs, it puts the key back with the next renewal whenever the key is missing.
+    /// connection. While the program runs, it puts a missing key back, with its last value.
+    ///
+    /// The key stays ephemeral through each call of this client and its clones, except for a put, and for commands that
+    /// are sent unchanged, as by [`write`](Self::write).
     ///
     /// # Errors
     /// As for [`grant_lease`](Self::grant_lease) and [`put`](Self::put). The key is not kept alive then.
@@ -39,83 +46,78 @@ impl Client {
         value: impl IntoBytes<V>,
         ttl: Duration,
     ) -> Result<Ephemeral, ClerkError> {
-        let client = Client { unsettled: None, ..self.clone() };
-        let key = key.into_bytes();
-        let value = value.into_bytes();
-        let lease = client.grant_lease_for(&key, ttl).await?;
-        let mut keeper = Keeper { client: client.clone(), key, value, lease };
-        let put = keeper.put();
+        self.start_ephemeral(key.into_bytes(), value.into_bytes(), ttl, false).await
+    }
+
+    /// Like [`ephemeral`](Self::ephemeral), but never replaces a key that another client has put.
+    ///
+    /// # Errors
+    /// As for `ephemeral`; [`VersionMismatch`](ClerkError::VersionMismatch) if the key exists.
+    pub async fn exclusive_ephemeral<K, V>(
+        &self,
+        key: impl IntoBytes<K>,
+        value: impl IntoBytes<V>,
+        ttl: Duration,
+    ) -> Result<Ephemeral, ClerkError> {
+        self.start_ephemeral(key.into_bytes(), value.into_bytes(), ttl, true).await
+    }
+
+    async fn start_ephemeral(
+        &self,
+        key: Bytes,
+        value: Bytes,
+        ttl: Duration,
+        is_exclusive: bool,
+    ) -> Result<Ephemeral, ClerkError> {
+        let client = Client { unsettled: None, own_keys: None, ..self.clone() };
+        let lease = client.grant_unique_lease(&key, ttl).await?;
+        let own = Arc::new(OwnKey::new(key, value.clone(), lease, is_exclusive));
+        let registration = self.own_keys.as_ref().map(|keys| keys.register(&own));
         let (keep, dropped) = oneshot::channel();
         let (report, deleted) = oneshot::channel();
         // The keeper starts first, so that a put that fails or is cancelled leaves no key.
-        self.runtime.run_keeper(async move {
-            tokio::select! {
-                biased;
-                _ = dropped => {}
-                never = keeper.keep() => match never {},
-            }
-            // The caller may not wait for the result.
-            let _ = report.send(keeper.client.revoke_lease(keeper.lease.id).await);
-        })?;
-        match client.execute(put).await {
-            // After an outage between the two requests, the keeper puts the key with its next lease.
-            Ok(_) | Err(ClerkError::LeaseExpired) => Ok(Ephemeral { keep, deleted }),
-            Err(error) => Err(error),
-        }
+        let keeper = own.clone().keep_until(client.clone(), dropped);
+        // The caller may not wait for the result.
+        self.runtime.run_keeper(async move { drop(report.send(keeper.await)) })?;
+        own.put(&client, value).await?;
+        Ok(Ephemeral { client, own, registration, keep, deleted })
     }
 }
 
 impl Ephemeral {
+    /// Changes the value. The key stays ephemeral, and is put back if it is missing.
+    ///
+    /// # Errors
+    /// As for [`Client::put`]; [`VersionMismatch`](ClerkError::VersionMismatch) if the key is exclusive, and another
+    /// client has put it.
+    pub async fn set<V>(&self, value: impl IntoBytes<V>) -> Result<(), ClerkError> {
+        self.own.put(&self.client, value.into_bytes()).await
+    }
+
+    /// Like [`set`](Self::set), with the deadline and the receipts of another client. The future can outlive the key.
+    #[doc(hidden)]
+    pub fn set_with(
+        &self,
+        client: &Client,
+        value: Bytes,
+    ) -> impl Future<Output = Result<(), ClerkError>> + use<> {
+        let client = Client { own_keys: None, ..client.clone() };
+        let own = self.own.clone();
+        async move { own.put(&client, value).await }
+    }
+
     /// Deletes the key, unless another client has put it since.
     ///
     /// # Errors
     /// See [`ClerkError`]. The key then expires.
     pub async fn delete(self) -> Result<(), ClerkError> {
         drop(self.keep);
-        match self.deleted.await.map_err(|_| unavailable("the client was closed"))? {
+        let deleted = self.deleted.await;
+        // Until now, a concurrent change must not create the key without a lease.
+        drop(self.registration);
+        match deleted.map_err(|_| unavailable("the client was closed"))? {
             Err(ClerkError::LeaseExpired) => Ok(()),
             outcome => outcome,
-        }
-    }
-}
-
-struct Keeper {
-    client: Client,
-    key: Bytes,
-    value: Bytes,
-    lease: Lease,
-}
-
-impl Keeper {
-    fn put(&self) -> Op {
-        Op::Put { key: self.key.clone(), value: self.value.clone(), lifetime: Lifetime::Lease(self.lease.id) }
-    }
-
-    async fn keep(&mut self) -> Infallible {
-        loop {
-            tokio::time::sleep(self.lease.ttl / 3).await;
-            while self.renew().await.is_err() {
-                tokio::time::sleep(RETRY_DELAY).await;
-            }
-            // The key may have expired, or a second instance of the program may have taken it over and ended.
-            let client = self.client.with_deadline(None);
-            if !matches!(client.get(self.key.clone()).await, Ok(Some(_))) {
-                // A failure is repeated after the next renewal.
-                let _ = client.execute_if(0, self.put()).await;
-            }
-        }
-    }
-
-    /// Renews the lease, or replaces it if it has expired.
-    async fn renew(&mut self) -> Outcome {
-        // The deadline that the caller has chosen for its own calls may be too short to ever succeed.
-        let client = self.client.with_deadline(None);
-        match client.renew_lease(self.lease.id).await {
-            Err(ClerkError::LeaseExpired) => {
-                self.lease = client.grant_lease_for(&self.key, self.lease.ttl).await?;
-                Ok(())
-            }
-            renewed => renewed.map(drop),
         }
     }
 }

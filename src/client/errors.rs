@@ -28,6 +28,10 @@ pub enum RequestError {
         /// The revision of the shard.
         current: Revision,
     },
+    /// The cluster was emptied or has gone back in time, so the position of a watch refers to other data. Read the
+    /// current keys, and continue from their revision.
+    #[error("the data of the cluster was replaced since the watch began")]
+    HistoryReplaced,
     /// A lease with the chosen ID exists.
     #[error("{}", KvError::LeaseExists { lease: *.lease })]
     LeaseExists {

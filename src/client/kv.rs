@@ -90,9 +90,34 @@ impl Client {
     /// See [`ClerkError`]; [`Invalid`](ClerkError::Invalid) if the value is not an integer, or the sum does not fit
     /// in 64 bits.
     pub async fn incr<K>(&self, key: impl IntoBytes<K>, by: i64) -> Result<i64, ClerkError> {
-        let record = found(self.execute(Op::Incr { key: key.into_bytes(), by }).await?)?;
-        let sum = record.and_then(|record| std::str::from_utf8(&record.value).ok()?.parse().ok());
-        sum.ok_or_else(unexpected_response)
+        sum(self.execute(Op::Incr { key: key.into_bytes(), by }).await?)
+    }
+
+    /// Like [`incr`](Self::incr). If this creates the key, the key expires after `ttl`, as a rate limit needs it. An
+    /// existing key keeps its lifetime.
+    ///
+    /// # Errors
+    /// As for [`incr`](Self::incr).
+    pub async fn incr_for<K>(
+        &self,
+        key: impl IntoBytes<K>,
+        by: i64,
+        ttl: Duration,
+    ) -> Result<i64, ClerkError> {
+        let key = key.into_bytes();
+        let lifetime = Lifetime::Ttl(u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX).max(1));
+        let create = Op::Put { key: key.clone(), value: by.to_string().into(), lifetime };
+        let either = Txn {
+            compare: vec![Compare::version(key.clone(), 0)],
+            then: vec![create],
+            or_else: vec![Op::Incr { key, by }],
+        };
+        // Nested, because both branches must be fenced, and must count as a success for a receipt.
+        match only(self.batch(vec![Op::Txn(Box::new(either))]).await).map_err(without_position)? {
+            OpResult::Txn { succeeded: true, .. } => Ok(by),
+            OpResult::Txn { results, .. } => sum(only(Ok(results))?),
+            _ => Err(unexpected_response()),
+        }
     }
 
     /// Deletes a key. Returns whether it existed.
@@ -131,7 +156,7 @@ impl Client {
     /// # }
     /// ```
     pub async fn txn(&self, mut txn: Txn) -> Result<(bool, Vec<OpResult>), ClerkError> {
-        let Some(fence) = &self.fence else { return outcome(self.write(Command::Txn(txn)).await?) };
+        let Some(fence) = &self.fence else { return outcome(self.change(Command::Txn(txn)).await?) };
         let only_reads =
             |op: &Op| if let Op::Txn(txn) = op { txn.ops().all(Op::is_read) } else { op.is_read() };
         if !txn.or_else.iter().all(only_reads) {
@@ -145,7 +170,7 @@ impl Client {
         }
         // Shows whether the fence was the condition that failed.
         txn.or_else.push(Op::Range(Range::version_of(&fence.place)));
-        let (succeeded, mut results) = outcome(self.write(Command::Txn(txn)).await?)?;
+        let (succeeded, mut results) = outcome(self.change(Command::Txn(txn)).await?)?;
         if succeeded {
             return Ok((true, results));
         }
@@ -213,7 +238,7 @@ impl Client {
     /// See [`ClerkError`].
     pub async fn execute(&self, op: Op) -> Result<OpResult, ClerkError> {
         if self.fence.is_none() {
-            return Ok(self.write(Command::Do(op)).await?.result);
+            return Ok(self.change(Command::Do(op)).await?.result);
         }
         only(self.batch(vec![op]).await)
     }
@@ -298,7 +323,7 @@ impl Client {
 }
 
 /// Returns the result of a transaction.
-fn outcome(reply: Reply) -> Result<(bool, Vec<OpResult>), ClerkError> {
+pub(super) fn outcome(reply: Reply) -> Result<(bool, Vec<OpResult>), ClerkError> {
     match reply.result {
         OpResult::Txn { succeeded, results } => Ok((succeeded, results)),
         _ => Err(unexpected_response()),
@@ -318,7 +343,12 @@ pub(crate) fn without_position(error: ClerkError) -> ClerkError {
     }
 }
 
-fn found(result: OpResult) -> Result<Option<Record>, ClerkError> {
+fn sum(result: OpResult) -> Result<i64, ClerkError> {
+    let sum = found(result)?.and_then(|record| std::str::from_utf8(&record.value).ok()?.parse().ok());
+    sum.ok_or_else(unexpected_response)
+}
+
+pub(super) fn found(result: OpResult) -> Result<Option<Record>, ClerkError> {
     match result {
         OpResult::Record(record) => Ok(record),
         _ => Err(unexpected_response()),

@@ -13,12 +13,13 @@ mod election;
 mod keeper;
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use self::clock::LeaseClock;
+pub(super) use self::clock::LeaseClock;
 pub use self::election::{Election, Leader, Leadership, Observer};
 use self::keeper::{Keeper, SharedState, State};
 use super::Client;
@@ -68,10 +69,14 @@ impl Fence {
     pub fn conditions(&self) -> [Compare; 2] {
         // A missing key has revision 0.
         let token = self.token.max(1);
-        let prefix = self.name_length().map_or(0, |length| length + SEPARATOR.len());
-        let not_older = Compare::new(self.place.slice(..prefix), Target::Created(token - 1)).every();
+        let not_older = Compare::new(self.queue(), Target::Created(token - 1)).every();
         let place = Compare::new(self.place.clone(), Target::Created(token));
         [place, Compare { result: Relation::Greater, ..not_older }]
+    }
+
+    /// Returns the common prefix of all keys in the queue of the lock.
+    fn queue(&self) -> Bytes {
+        self.place.slice(..self.name_length().map_or(0, |length| length + SEPARATOR.len()))
     }
 
     /// Returns the length of the lock's name, which is the part of the key before the separator.
@@ -134,6 +139,7 @@ pub struct Lock {
     owner: Bytes,
     ttl: Duration,
     pub(super) clock: LeaseClock,
+    is_queued: Arc<AtomicBool>,
 }
 
 impl Client {
@@ -148,6 +154,7 @@ impl Client {
             owner: Bytes::new(),
             ttl: DEFAULT_TTL,
             clock: LeaseClock::SYSTEM,
+            is_queued: Arc::default(),
         }
     }
 
@@ -155,6 +162,35 @@ impl Client {
     /// unless the fence still holds its lock. Reads and lease operations are not affected.
     pub fn fenced(&self, fence: Fence) -> Client {
         Client { fence: Some(Arc::new(fence)), ..self.clone() }
+    }
+
+    /// Returns the queue that a deletion of this range must spare: that of the fence, or that of a held lock with the
+    /// name of the prefix. A range that names the queue itself is meant to delete it.
+    pub(super) fn own_queue_within(&self, range: &Range) -> Option<Range> {
+        let named =
+            Range::prefix([range.start.strip_suffix(b"/").unwrap_or(&range.start), SEPARATOR].concat());
+        let is_held = self.runtime.held.lock().range(named.start.clone()..named.end.clone()).next().is_some();
+        let of_fence = self.fence.as_ref().map(|fence| Range::prefix(fence.queue()));
+        let is_within =
+            |queue: &Range| range.start < queue.start && (range.end.is_empty() || queue.end <= range.end);
+        of_fence.into_iter().chain(is_held.then_some(named)).find(is_within)
+    }
+
+    /// Warns once if the keys of a folder include the queue of the lock with the same name.
+    pub(super) fn warn_of_listed_lock(&self, folder: &[u8], records: &[Record]) {
+        let Some(name) = folder.strip_suffix(b"/") else { return };
+        let is_entry = |record: &Record| {
+            let Lifetime::Lease(lease) = record.lifetime else { return false };
+            let rest = record.key.strip_prefix(name).and_then(|rest| rest.strip_prefix(SEPARATOR));
+            rest.is_some_and(|rest| rest == lease.to_string().as_bytes())
+        };
+        if records.iter().any(is_entry) && !self.runtime.has_warned_of_lock.swap(true, Ordering::Relaxed) {
+            let name = String::from_utf8_lossy(name);
+            tracing::warn!(
+                target: "quorate::client",
+                "the keys in {name}/ include those of the lock {name}; give it another name, such as locks/{name}"
+            );
+        }
     }
 
     /// Waits until this client and its clones have released all locks and left all queues. Dropping a guard, or a
@@ -209,6 +245,12 @@ impl Lock {
     /// As for [`acquire`](Self::acquire).
     pub async fn try_acquire(&self) -> Result<Option<LockGuard>, ClerkError> {
         self.claim(false).await
+    }
+
+    /// Whether the call that is waiting has an entry behind that of another client. If not, it waits for the cluster.
+    #[doc(hidden)]
+    pub fn is_queued(&self) -> bool {
+        self.is_queued.load(Ordering::Relaxed)
     }
 
     async fn claim(&self, wait: bool) -> Claimed {
@@ -327,6 +369,12 @@ impl LockGuard {
     pub fn ended(&self) -> impl Future<Output = Result<(), ClerkError>> + use<> {
         let state = self.state.clone();
         async move { state.ended().await }
+    }
+
+    /// Drops a guard whose key was deleted, so that the loss is logged.
+    #[doc(hidden)]
+    pub fn drop_as_lost(self) {
+        self.state.is_broken.store(true, Ordering::Relaxed);
     }
 
     /// Releases the lock.

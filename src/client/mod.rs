@@ -85,6 +85,7 @@
 //! | file | contents |
 //! |---|---|
 //! | `kv` | operations on keys and leases |
+//! | `many` | reading and putting several keys with one call |
 //! | `transaction` | closures that run as one transaction |
 //! | `moment` | reads of several shards at one moment |
 //! | `lifetimes` | the lifetimes of keys, and the state of leases |
@@ -94,6 +95,7 @@
 //! | `select` | reads of the past; counting and sorting |
 //! | `removal` | deleting ranges, and compacting the history |
 //! | `watch` | the changes of keys as a stream |
+//! | `cache` | a live copy of a prefix |
 //! | `load` | filling an empty shard, for restores and imports |
 //! | `errors` | requests with more detailed errors |
 //! | `receipt` | finding out whether a change has taken effect |
@@ -105,6 +107,7 @@
 //! | `into_bytes` | the types that can be keys and values |
 
 mod admin;
+mod cache;
 #[doc(hidden)]
 pub mod environment;
 mod ephemeral;
@@ -117,6 +120,7 @@ pub(crate) mod level;
 mod lifetimes;
 mod load;
 mod lock;
+mod many;
 mod mapreduce;
 mod moment;
 mod pages;
@@ -135,8 +139,9 @@ use std::time::Duration;
 
 #[doc(no_inline)]
 pub use bytes::Bytes;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
+pub use self::cache::{Cache, CacheChanges, CacheSnapshot, CacheUpdate};
 pub use self::ephemeral::Ephemeral;
 pub use self::errors::RequestError;
 pub(crate) use self::host::Guest;
@@ -158,14 +163,18 @@ pub use self::transaction::Transaction;
 #[cfg(feature = "server")]
 pub(crate) use self::watch::Source;
 pub use self::watch::{Batch, Cursor, CursorError, ListAndWatch, Update, Watch, WatchOptions};
-use crate::actors::clerk::ClerkSettings;
+#[doc(hidden)]
+pub use self::{ephemeral::OwnKeys, transaction::RetryTurn};
 use crate::actors::clerk::core::ClerkOptions;
+use crate::actors::clerk::{ClerkSettings, token_file};
 use crate::logic::access::Principal;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::Stamp;
 use crate::logic::kv::scans;
 use crate::logic::notation::parse_endpoint;
 use crate::messages::call::Action;
+#[doc(hidden)]
+pub use crate::messages::clerk::Notice;
 use crate::messages::clerk::{Invoke, InvokeAs, InvokeStamped, InvokeWithReceipt, Unsettled};
 use crate::messages::client::Answer;
 use crate::net::NetSettings;
@@ -226,6 +235,15 @@ impl ClientOptions {
         }
     }
 
+    /// Takes the token from a file. The client reads the file again whenever it connects, which it also does when the
+    /// cluster stops accepting the old token.
+    ///
+    /// # Errors
+    /// If the file cannot be read now, or does not contain a token.
+    pub fn with_token_file(self, path: impl AsRef<std::path::Path>) -> std::io::Result<Self> {
+        Ok(ClientOptions { token: token_file::read(path.as_ref())?, ..self })
+    }
+
     fn settings(&self) -> Result<ClerkSettings, ClerkError> {
         // Other transports than TCP may have addresses of their own form.
         let plain = |endpoint: &String| parse_endpoint(endpoint).unwrap_or_else(|_| endpoint.clone());
@@ -269,6 +287,8 @@ pub struct Client {
     node: Option<NodeId>,
     /// Set if the client keeps receipts.
     unsettled: Option<Unsettled>,
+    /// The ephemeral keys that writes must keep ephemeral.
+    own_keys: Option<Arc<OwnKeys>>,
     /// For whom a relaying client asks.
     principal: Option<Principal>,
     pub(crate) transport: Arc<dyn Transport>,
@@ -327,6 +347,7 @@ impl Client {
             key_prefix: None,
             node: None,
             unsettled: None,
+            own_keys: Some(Arc::default()),
             principal: None,
             transport: runtime.options.transport.clone(),
             token: runtime.options.token.clone(),
@@ -395,6 +416,18 @@ impl Client {
             (None, Err(error)) => Err(error),
             (None, Ok(_)) => Err(ClerkError::Unavailable("the client is restarting; try again".to_owned())),
         }
+    }
+
+    /// Sends what this client would log to a channel instead. Only the first call counts.
+    #[doc(hidden)]
+    pub fn send_notices_to(&self, listener: mpsc::Sender<Notice>) {
+        self.runtime.reports.listener.get_or_init(|| listener);
+    }
+
+    /// Logs a problem for which no call returns an error.
+    #[doc(hidden)]
+    pub fn warn(&self, text: String) {
+        self.runtime.reports.notify(Notice::Warning(text));
     }
 
     /// Closes the sessions of this client, one for each shard that it has changed. Call it at the end of a program,

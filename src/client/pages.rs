@@ -91,9 +91,11 @@ impl Client {
     }
 
     async fn current_page(&self, range: Range) -> Result<(Page, Revision), ClerkError> {
+        let start = range.start.clone();
         let reply = self.read(Op::Range(range)).await?;
         match reply.result {
             OpResult::Records { records, next } => {
+                self.warn_of_listed_lock(&start, &records);
                 Ok((Page { records, next: Some(next).filter(|next| !next.is_empty()) }, reply.revision))
             }
             _ => Err(unexpected_response()),

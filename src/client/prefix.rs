@@ -19,7 +19,7 @@ impl Client {
 
     /// Returns a clone of this client that sees only the keys with this prefix, and sees them without it.
     pub(crate) fn with_key_prefix(&self, prefix: impl Into<Vec<u8>>) -> Client {
-        Client { key_prefix: Some(KeyPrefix(prefix.into().into())), ..self.clone() }
+        Client { key_prefix: Some(KeyPrefix(prefix.into().into())), own_keys: None, ..self.clone() }
     }
 }
 

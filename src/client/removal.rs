@@ -1,8 +1,9 @@
 //! Removes many things with one request: the keys of a range, or old revisions.
 
+use bytes::Bytes;
 use futures_util::future::join_all;
 
-use super::{Client, RequestError, only, unexpected_response};
+use super::{Client, RequestError, unexpected_response, without_position};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Command, Op, OpResult, Range, Revision};
 
@@ -24,10 +25,18 @@ impl Client {
     /// limits of the range. Returns their number. Each shard deletes its keys atomically, independently of the others,
     /// unless the client is [atomic](Self::atomic) or [fenced](Self::fenced): then the deletion is one transaction.
     ///
+    /// It spares the lock of the fence, and a lock of this client whose name is the prefix, such as `jobs` for `jobs/`.
+    ///
     /// # Errors
     /// See [`ClerkError`]. [`is_maybe`](ClerkError::is_maybe) also holds if only some shards have deleted their keys.
     pub async fn delete_range(&self, range: Range) -> Result<u64, ClerkError> {
-        let op = &Op::DeleteRange { start: range.start, end: range.end };
+        let deletion =
+            |start: &Bytes, end: &Bytes| Op::DeleteRange { start: start.clone(), end: end.clone() };
+        let op = &deletion(&range.start, &range.end);
+        let parts = match self.own_queue_within(&range) {
+            Some(queue) => vec![deletion(&range.start, &queue.start), deletion(&queue.end, &range.end)],
+            None => vec![op.clone()],
+        };
         let count = |result| match result {
             OpResult::DeletedRange(count) => Ok(count),
             _ => Err(unexpected_response()),
@@ -40,7 +49,10 @@ impl Client {
                 let text = "a deletion with a fence cannot be limited to one shard; leave out `--shard`";
                 return Err(ClerkError::Invalid(text.to_owned()));
             }
-            return count(only(client.batch(vec![op.clone()]).await)?);
+            return client.batch(parts).await.map_err(without_position)?.into_iter().map(count).sum();
+        }
+        if parts.len() > 1 && self.shard.is_none() {
+            return self.batch(parts).await.map_err(without_position)?.into_iter().map(count).sum();
         }
         let delete = |shard| async move { count(self.with_shard(shard).execute(op.clone()).await?) };
         total(join_all(shards.into_iter().map(delete)).await)

@@ -1,14 +1,19 @@
 //! Runs a client: a supervised clerk, on its own thread or on the caller's.
 
+use std::collections::BTreeSet;
 use std::pin::Pin;
+use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use actix_supervision::{ActorSlot, Child, Exit, Port, Registry, Tree};
+use bytes::Bytes;
 use futures_util::future::join_all;
-use tokio::sync::{OnceCell, Semaphore, mpsc, oneshot, watch};
+use parking_lot::Mutex;
+use tokio::sync::{OnceCell, mpsc, oneshot, watch};
 
 use super::host::{Host, Simulated};
+use super::transaction::RetryQueues;
 use super::watch::Lanes;
 use super::{ClientOptions, Token};
 use crate::actors::clerk::ClerkActor;
@@ -17,8 +22,8 @@ use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::Command;
 use crate::messages::call::Action;
-use crate::messages::clerk::Renew;
 use crate::messages::clerk::{Invoke, InvokeWithReceipt, KnownAddresses, KnownSharding, OpenSessions};
+use crate::messages::clerk::{Renew, Reports};
 use crate::net::router::Router;
 
 /// Timeout for queries to the clerk itself.
@@ -47,10 +52,12 @@ pub(super) struct ClerkRuntime {
     pub(super) renewals: Port<Renew>,
     /// Has a receiver for each lock that is held, waited for, or being released.
     pub(super) locks: watch::Sender<()>,
-    /// Limits the reads that wait at the server, because each occupies a request slot of its connection for a long
-    /// time.
-    pub(super) waits: Semaphore,
-    /// The connections on which watches wait.
+    /// The keys of the held locks.
+    pub(super) held: Mutex<BTreeSet<Bytes>>,
+    pub(super) has_warned_of_lock: AtomicBool,
+    pub(super) reports: Arc<Reports>,
+    pub(super) retries: OnceLock<RetryQueues>,
+    /// The connections on which watches and locks wait.
     pub(super) lanes: Lanes,
     pub(super) options: ClientOptions,
     /// Runs the copies of replicated machines.
@@ -109,6 +116,18 @@ impl ClerkRuntime {
         own_thread: bool,
         relay: Option<Relay>,
     ) -> Result<ClerkRuntime, ClerkError> {
+        let is_quiet = relay.is_some() || options.token.store() != 0;
+        ClerkRuntime::start_with(options, own_thread, relay, is_quiet).await
+    }
+
+    async fn start_with(
+        options: ClientOptions,
+        own_thread: bool,
+        relay: Option<Relay>,
+        is_quiet: bool,
+    ) -> Result<ClerkRuntime, ClerkError> {
+        let reports = Arc::new(Reports { is_quiet, ..Reports::default() });
+        let reports_of_clerk = reports.clone();
         let settings = options.settings()?;
         let seed = settings.clerk.seed;
         let max_in_flight = settings.clerk.max_in_flight;
@@ -118,7 +137,7 @@ impl ClerkRuntime {
             let mut settings = settings.clone();
             // Each incarnation uses other delays.
             settings.clerk.seed = seed.wrapping_add(context.generation);
-            let clerk = ClerkActor::new(settings);
+            let clerk = ClerkActor::new(settings).reporting(reports_of_clerk.clone());
             match &node {
                 Some(Relay { router, is_direct: true }) => {
                     clerk.within_node(router.clone()).relaying(router.clone())
@@ -155,7 +174,10 @@ impl ClerkRuntime {
             clerk: slot,
             renewals: renewer.port(),
             locks: watch::Sender::new(()),
-            waits: Semaphore::new((max_in_flight / 2).max(1)),
+            held: Mutex::default(),
+            has_warned_of_lock: AtomicBool::new(false),
+            reports,
+            retries: OnceLock::new(),
             lanes: Lanes::new(max_in_flight),
             options,
             host: OnceCell::new(),
@@ -174,7 +196,8 @@ impl ClerkRuntime {
         options.endpoints.extend(known.unwrap_or_default());
         let (reply, started) = oneshot::channel();
         let relay = self.relay.clone();
-        let start = async move { drop(reply.send(ClerkRuntime::start(options, false, relay).await)) };
+        let start =
+            async move { drop(reply.send(ClerkRuntime::start_with(options, false, relay, true).await)) };
         // If the thread has ended, the reply is dropped.
         let _ = self.tasks.send(Box::pin(start));
         started.await.map_err(|_| unavailable("the client's thread has ended"))?

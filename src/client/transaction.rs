@@ -1,5 +1,7 @@
 //! Runs a closure of reads and writes as one transaction, with optimistic concurrency control.
 
+mod turns;
+
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,6 +10,8 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+pub(super) use self::turns::RetryQueues;
+pub use self::turns::RetryTurn;
 use super::{Client, IntoBytes};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Compare, Lifetime, Op, Record, Revision, Target, Txn};
@@ -21,9 +25,9 @@ impl Client {
     /// Runs a closure that reads and writes keys of any shards as one transaction, and returns its result.
     ///
     /// The writes take effect together when the closure has returned `Ok`, and only if no key that it has read has
-    /// changed since. Otherwise the closure runs again, after a random pause, so it should have no other effects. A
-    /// run that will be repeated may see some keys before another transaction and some after it. An error that it
-    /// returns for such values is dropped like its writes, but a panic is not caught.
+    /// changed since. Otherwise the closure runs again, so it should have no other effects. A run that
+    /// will be repeated may see some keys before another transaction and some after it. An error that it returns for
+    /// such values is dropped like its writes, but a panic is not caught.
     ///
     /// ```no_run
     /// # async fn demo(client: quorate::Client) -> Result<(), quorate::Error> {
@@ -50,6 +54,7 @@ impl Client {
     {
         let began = Instant::now();
         let mut conflicts = 0;
+        let mut turn = None;
         loop {
             let run = Arc::<Mutex<Run>>::default();
             let outcome = work(Transaction { client: self.clone(), run: run.clone() }).await;
@@ -57,6 +62,8 @@ impl Client {
             if outcome.is_err() {
                 run.writes.clear();
             }
+            let contended: Vec<Bytes> =
+                run.writes.keys().filter(|key| run.reads.contains_key(*key)).cloned().collect();
             let reads = run.reads.into_iter().map(|(key, found)| (key, found.map_or(0, |it| it.modified)));
             let reads = reads.collect();
             if self.commit(reads, run.writes.into_values().collect()).await? {
@@ -71,7 +78,12 @@ impl Client {
                 );
                 return Err(ClerkError::Timeout { maybe: false, cause }.into());
             }
-            tokio::time::sleep(pause).await;
+            if turn.is_none() && !contended.is_empty() {
+                let left = self.deadline.map(|deadline| deadline.saturating_sub(began.elapsed()));
+                turn = Some(self.with_deadline(left).wait_for_retry(&contended).await);
+            } else {
+                tokio::time::sleep(pause).await;
+            }
         }
     }
 

@@ -15,12 +15,11 @@ use futures_util::future::try_join_all;
 use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
 
 pub use self::cursor::{Cursor, CursorError};
-pub(super) use self::lanes::Lanes;
-use self::lanes::Seat;
+pub(super) use self::lanes::{Lanes, Seat};
 pub(super) use self::listing::apply_events;
 pub use self::listing::{ListAndWatch, Update};
 use super::errors::detailed_reply;
-use super::{Client, RequestError, unexpected_response};
+use super::{Client, Consistency, RequestError, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Changes, Event, Op, OpResult, Range, Reply, Revision};
@@ -30,6 +29,8 @@ use crate::logic::kv::op::{Changes, Event, Op, OpResult, Range, Reply, Revision}
 const WAIT: Duration = Duration::from_secs(5);
 /// No server lets a poll wait longer.
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
+/// How long a watch waits for the leader to name its revision. A stale watch must go on without a leader.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay after a request that has failed for a reason that may pass.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -172,7 +173,7 @@ fn resume(cursor: &Cursor, now: &Cursor, allows_future: bool) -> Result<Cursor, 
 }
 
 /// Whether a request may succeed later.
-fn may_pass(error: &RequestError) -> bool {
+pub(super) fn may_pass(error: &RequestError) -> bool {
     use ClerkError::{Overloaded, Timeout, Unavailable};
     matches!(error, RequestError::Other(Timeout { .. } | Unavailable(_) | Overloaded { .. }))
 }
@@ -187,7 +188,7 @@ type Polled = (Arc<Seat>, Result<Reply, RequestError>);
 ///
 /// It has no queue: it asks for the next batch of a shard only when it is polled. So a watch that is not read holds at
 /// most one batch for each shard. The stream ends only after an error: [`RequestError::Compacted`] if it has fallen
-/// behind the history, or [`PermissionDenied`](ClerkError::PermissionDenied).
+/// behind the history, [`RequestError::HistoryReplaced`], or [`PermissionDenied`](ClerkError::PermissionDenied).
 #[must_use = "a watch does nothing unless it is read"]
 pub struct Watch {
     options: WatchOptions,
@@ -221,8 +222,11 @@ impl Watch {
         let changes =
             Changes { skip, previous: *previous, max_bytes: range.max_bytes, ..Changes::of(range, after) };
         let wait = progress.unwrap_or(WAIT);
+        let is_future =
+            |cursor: &Cursor| self.options.allows_future && cursor.revision(seat.shard) >= Some(after);
+        let was_reached = !self.options.after.as_ref().is_some_and(is_future);
         self.polls.push(Box::pin(async move {
-            let outcome = poll(&seat, changes, wait).await;
+            let outcome = poll(&seat, changes, wait, was_reached).await;
             (seat, outcome)
         }));
     }
@@ -239,8 +243,14 @@ impl Watch {
     }
 }
 
-/// Repeats a poll until it has an answer, or an error that will not pass.
-async fn poll(seat: &Seat, changes: Changes, wait: Duration) -> Result<Reply, RequestError> {
+/// Repeats a poll until it has an answer, or an error that will not pass. `was_reached`: the shard has once had the
+/// revision of the poll.
+async fn poll(
+    seat: &Seat,
+    changes: Changes,
+    wait: Duration,
+    was_reached: bool,
+) -> Result<Reply, RequestError> {
     // A poll within a revision does not wait, not even at a replica that has not reached that revision.
     let is_ahead = |reply: &Reply| changes.skip > 0 && reply.revision <= changes.after;
     loop {
@@ -248,10 +258,23 @@ async fn poll(seat: &Seat, changes: Changes, wait: Duration) -> Result<Reply, Re
         let read = seat.client.read_action(op, wait.as_millis() as u32);
         match seat.call(read, wait).await.map_err(RequestError::from).and_then(detailed_reply) {
             Err(error) if may_pass(&error) => tokio::time::sleep(RETRY_DELAY).await,
+            Ok(_) if seat.is_replaced() => return Err(RequestError::HistoryReplaced),
+            Ok(reply)
+                if was_reached && reply.revision < changes.after && has_gone_back(seat, &changes).await =>
+            {
+                return Err(RequestError::HistoryReplaced);
+            }
             Ok(reply) if is_ahead(&reply) => tokio::time::sleep(RETRY_DELAY).await,
             outcome => return outcome,
         }
     }
+}
+
+/// Whether the shard as a whole is behind the position of a poll, and not only the replica that has answered.
+async fn has_gone_back(seat: &Seat, changes: &Changes) -> bool {
+    let leader = seat.client.with_consistency(Consistency::Linearizable).with_deadline(CHECK_TIMEOUT);
+    let none = Op::Changes(Box::new(Changes { after: Revision::MAX, skip: 0, ..changes.clone() }));
+    seat.has_gap() && leader.read(none).await.is_ok_and(|reply| reply.revision < changes.after)
 }
 
 impl Stream for Watch {

@@ -1,13 +1,13 @@
 //! Messages to a clerk and to the renewer of its leases, from a client or from the etcd port.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use actix::Message;
 use actix_supervision::Port;
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{mpsc, oneshot};
 
 use super::call::{Action, Outcome, Renewed};
 use crate::logic::access::Principal;
@@ -65,6 +65,46 @@ impl Unsettled {
 
     pub(crate) fn take(&self) -> VecDeque<(LeaseId, u64)> {
         std::mem::take(&mut self.0.lock())
+    }
+}
+
+/// Tells whether revisions from earlier answers still refer to the same data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Continuity {
+    /// How often the data may have been replaced: all connections were lost, or a node has returned with other data.
+    pub gaps: u64,
+    /// The number of the last gap after which another cluster has answered.
+    pub replaced_in: u64,
+}
+
+/// Something that a client has noticed in the background, where no call can return it.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Notice {
+    Info(String),
+    Warning(String),
+}
+
+/// What a clerk shows to its client. It outlives restarts of the clerk.
+#[derive(Debug, Default)]
+pub(crate) struct Reports {
+    /// It changes before any answer from after a gap is passed on.
+    pub continuity: Mutex<Continuity>,
+    /// Gets the notices instead of `tracing`.
+    pub listener: OnceLock<mpsc::Sender<Notice>>,
+    /// Set for the further clerks of a client, which would repeat the first, and for those within a node.
+    pub is_quiet: bool,
+}
+
+impl Reports {
+    pub(crate) fn notify(&self, notice: Notice) {
+        match (self.listener.get(), notice) {
+            _ if self.is_quiet => {}
+            // A log that is stuck must not stop the client.
+            (Some(listener), notice) => drop(listener.try_send(notice)),
+            (None, Notice::Info(text)) => tracing::info!(target: "quorate::client", "{text}"),
+            (None, Notice::Warning(text)) => tracing::warn!(target: "quorate::client", "{text}"),
+        }
     }
 }
 

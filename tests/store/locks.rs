@@ -339,3 +339,24 @@ fn an_ephemeral_key_returns_after_its_lease_has_ended_but_replaces_no_other_valu
         assert_eq!(client.get("k").await, Ok(None));
     });
 }
+
+#[test]
+fn a_lock_passes_at_once_beside_a_thousand_other_waits() {
+    quorate::sim::TestCluster::simulate(1, 3, async |cluster| {
+        let client = cluster.client().await;
+        let mut locks = Vec::new();
+        for number in 0..1000 {
+            let lock = client.lock(format!("l{number}")).with_ttl(LONG);
+            let guard = lock.acquire().await.expect("it is free");
+            locks.push((guard, tokio::task::spawn_local(async move { lock.acquire().await })));
+        }
+        tokio::time::sleep(SHORT).await;
+        for _ in 0..20 {
+            let (guard, waiter) = locks.pop().expect("there are more");
+            guard.release().await.expect("it was held");
+            let acquired =
+                tokio::time::timeout(SHORT, waiter).await.expect("no virtual time is spent in a queue");
+            acquired.expect("no panic").expect("acquired");
+        }
+    });
+}

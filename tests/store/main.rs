@@ -1,5 +1,6 @@
 //! Tests of the replicated store in one process: on an in-memory network, and in the simulation.
 
+mod caches;
 mod closures;
 mod coordinator;
 mod embedded;
@@ -13,6 +14,7 @@ mod locks;
 mod members;
 mod reads;
 mod remote;
+mod replaced;
 mod restarts;
 mod rsm;
 mod scale;

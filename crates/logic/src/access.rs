@@ -100,11 +100,14 @@ pub struct Token {
     /// For a client within a node, the ID of that node's data directory. The handshake has a field for it.
     #[serde(skip)]
     store: u64,
+    /// The file from which a client reads the token again.
+    #[serde(skip)]
+    file: Option<std::sync::Arc<std::path::PathBuf>>,
 }
 
 impl Token {
     fn of_text(text: String) -> Token {
-        Token { text, store: 0 }
+        Token { text, store: 0, file: None }
     }
 
     /// Creates a token from random bytes.
@@ -136,6 +139,18 @@ impl Token {
     #[doc(hidden)]
     pub fn store(&self) -> u64 {
         self.store
+    }
+
+    /// Notes the file from which the token was read.
+    #[doc(hidden)]
+    pub fn with_file(self, file: std::path::PathBuf) -> Token {
+        Token { file: Some(file.into()), ..self }
+    }
+
+    /// Returns the argument of [`with_file`](Self::with_file).
+    #[doc(hidden)]
+    pub fn file(&self) -> Option<&std::path::Path> {
+        self.file.as_ref().map(|file| file.as_path())
     }
 
     /// Returns the digest of the user, if this is a token from [`Login::on_behalf`].

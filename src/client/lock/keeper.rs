@@ -1,6 +1,7 @@
 //! Maintains an entry in the queue of a lock, and the lock itself once it is acquired.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +11,9 @@ use tokio::time::Instant;
 
 use super::{Fence, Lock, client_closed};
 use crate::logic::clerk_error::ClerkError;
+use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, Compare, LeaseId, Lifetime, Op, OpResult, Record, Reply, Target, Txn};
+use crate::logic::kv::quoted;
 use crate::messages::call::Action;
 use crate::messages::client::Consistency;
 use crate::net::wait::wait_until;
@@ -49,6 +52,8 @@ pub(super) enum State {
 #[derive(Debug, Default)]
 pub(super) struct SharedState {
     pub current: Mutex<State>,
+    /// Whether the caller has found the key of the held lock deleted.
+    pub is_broken: AtomicBool,
     changed: Notify,
 }
 
@@ -124,6 +129,7 @@ impl Keeper {
                 Ok(entry) => self.keep(entry, &mut ended).await,
                 Err(error) => Some(Err(error)),
             };
+            self.lock.is_queued.store(false, Ordering::Relaxed);
             if let Some(outcome) = outcome {
                 return self.end(outcome);
             }
@@ -138,19 +144,17 @@ impl Keeper {
     /// one that was given up.
     async fn revoke_last(&self) -> Result<(), ClerkError> {
         let Some(lease) = *self.last_lease.lock() else { return Ok(()) };
-        let client = &self.lock.client;
-        // In a cluster that has replaced the old one, the ID may be that of another client's lease.
-        if client.get(self.key(lease)).await?.is_some_and(|entry| entry.value == self.lock.owner) {
-            let _ = client.revoke_lease(lease).await;
+        match self.lock.client.revoke_lease(lease).await {
+            Err(ClerkError::Timeout { cause, .. }) => Err(ClerkError::Timeout { maybe: false, cause }),
+            _ => Ok(()),
         }
-        Ok(())
     }
 
     async fn grant(&self) -> Result<Entry, ClerkError> {
         self.revoke_last().await?;
         loop {
             let sent = self.lock.clock.now();
-            match self.lock.client.grant_lease_for(&self.prefix, self.lock.ttl).await {
+            match self.lock.client.grant_unique_lease(&self.prefix, self.lock.ttl).await {
                 Ok(lease) => {
                     *self.last_lease.lock() = Some(lease.id);
                     let ttl = lease.ttl.min(MAX_TTL);
@@ -174,6 +178,7 @@ impl Keeper {
                     // yet.
                     return None;
                 }
+                self.lock.client.runtime.held.lock().insert(fence.place.clone());
                 self.state.set(State::Held { fence: fence.clone(), until: entry.until });
             }
             tokio::select! {
@@ -238,7 +243,10 @@ impl Keeper {
                 Ok(Reply { revision, result: OpResult::Txn { succeeded: true, .. } }) => {
                     return Ok(Some(Fence { place: key, token: revision }));
                 }
-                Ok(_) => break,
+                Ok(_) => {
+                    self.lock.is_queued.store(true, Ordering::Relaxed);
+                    break;
+                }
                 // The entry may exist. If so, it is found below, or put again, which changes nothing.
                 Err(ClerkError::Maybe) if self.wait => {}
                 Err(ClerkError::Maybe) => break,
@@ -257,24 +265,23 @@ impl Keeper {
                 return Ok(None);
             }
             // The queue is read again even if this entry is next, because its lease may be revoked in the meantime.
-            self.wait_until_deleted(ahead).await;
+            self.wait_until_deleted(ahead, lease.shard).await?;
         }
     }
 
     /// Waits until an entry is deleted, at most for [`SERVER_WAIT_MS`].
-    async fn wait_until_deleted(&self, entry: &Record) {
-        let client = self.lock.client.with_deadline(None);
-        // Limits the number of waiting reads, so that other requests can still be sent.
-        let _permit = client.runtime.waits.acquire().await;
+    async fn wait_until_deleted(&self, entry: &Record, shard: ShardId) -> Outcome {
+        let seats = self.lock.client.take_seats(&[shard]).await?;
         let read = Action::Read {
             op: Op::Get { key: entry.key.clone() },
             consistency: Consistency::Linearizable,
             wait_ms: SERVER_WAIT_MS,
             node: None,
         };
-        if client.call(read).await.is_err() {
+        if seats[0].call(read, Duration::from_millis(SERVER_WAIT_MS.into())).await.is_err() {
             tokio::time::sleep(RETRY_DELAY).await;
         }
+        Ok(())
     }
 
     fn lost(&self) -> ClerkError {
@@ -282,6 +289,15 @@ impl Keeper {
     }
 
     fn end(&self, outcome: Outcome) {
+        let client = &self.lock.client;
+        if let State::Held { fence, .. } = &*self.state.current.lock() {
+            client.runtime.held.lock().remove(&fence.place);
+        }
+        let is_lost = matches!(outcome, Err(ClerkError::LockLost { .. }))
+            || self.state.is_broken.load(Ordering::Relaxed);
+        if is_lost && !self.is_caller_waiting() {
+            client.warn(format!("lost the lock {}; another client may hold it", quoted(&self.lock.name)));
+        }
         self.state.set(State::Ended(outcome));
     }
 

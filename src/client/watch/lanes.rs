@@ -1,4 +1,4 @@
-//! The connections on which watches wait.
+//! The connections on which watches, caches and the waiters of locks wait.
 //!
 //! A waiting poll is one of the unanswered requests of its connection, which a node limits. So only the first watches
 //! of a client share the connections of its other calls. Further ones get *lanes*: clerks of their own, on the same
@@ -7,6 +7,7 @@
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -75,7 +76,7 @@ impl Lane {
 }
 
 impl Lanes {
-    /// Creates the lanes for connections with this many unanswered requests. Locks may wait with half of them.
+    /// Creates the lanes for connections with this many unanswered requests.
     pub(in crate::client) fn new(max_in_flight: usize) -> Lanes {
         Lanes {
             first: Lane::new(max_in_flight / 4),
@@ -103,10 +104,12 @@ impl Lanes {
 }
 
 /// The right to have one poll wait at a shard.
-pub(super) struct Seat {
-    pub(super) shard: ShardId,
+pub(in crate::client) struct Seat {
+    pub shard: ShardId,
     /// Sends to the shard, through the lane.
-    pub(super) client: Client,
+    pub client: Client,
+    /// The gaps in the contact of its clerk when the position of the watch was read.
+    gaps: AtomicU64,
     lane: Arc<Lane>,
     /// Keeps the thread of the lane running.
     _owner: Arc<ClerkRuntime>,
@@ -114,16 +117,21 @@ pub(super) struct Seat {
 
 impl Client {
     /// Takes a seat for each shard.
-    pub(super) async fn take_seats(&self, shards: &[ShardId]) -> Result<Vec<Arc<Seat>>, ClerkError> {
+    pub(in crate::client) async fn take_seats(
+        &self,
+        shards: &[ShardId],
+    ) -> Result<Vec<Arc<Seat>>, ClerkError> {
         let lanes = &self.runtime.lanes;
         let mut seats = Vec::new();
         for &shard in shards {
             let client = self.with_shard(shard).with_deadline(PATIENCE);
-            let mut seat = Seat { shard, client, lane: lanes.take_seat(), _owner: self.runtime.clone() };
+            let mut seat =
+                Seat { shard, client, gaps: 0.into(), lane: lanes.take_seat(), _owner: self.runtime.clone() };
             if !Arc::ptr_eq(&seat.lane, &lanes.first) {
                 let start = || async { self.runtime.start_another(self.token.clone()).await.map(Arc::new) };
                 seat.client.runtime = seat.lane.runtime.get_or_try_init(start).await?.clone();
             }
+            seat.begin();
             seats.push(Arc::new(seat));
         }
         Ok(seats)
@@ -131,8 +139,23 @@ impl Client {
 }
 
 impl Seat {
+    /// Notes that the position of the watch is read now.
+    pub(in crate::client) fn begin(&self) {
+        self.gaps.store(self.client.runtime.reports.continuity.lock().gaps, Ordering::Relaxed);
+    }
+
+    /// Whether the data of the cluster may have been replaced since [`begin`](Self::begin).
+    pub(in crate::client) fn has_gap(&self) -> bool {
+        self.client.runtime.reports.continuity.lock().gaps > self.gaps.load(Ordering::Relaxed)
+    }
+
+    /// Whether another cluster has answered since [`begin`](Self::begin).
+    pub(super) fn is_replaced(&self) -> bool {
+        self.client.runtime.reports.continuity.lock().replaced_in > self.gaps.load(Ordering::Relaxed)
+    }
+
     /// Makes a call that may wait at the server for this time.
-    pub(super) async fn call(&self, action: Action, wait: Duration) -> Result<Answer, ClerkError> {
+    pub(in crate::client) async fn call(&self, action: Action, wait: Duration) -> Result<Answer, ClerkError> {
         let mut waiting = Waiting { lane: &self.lane, end: Some(Instant::now() + wait) };
         let outcome = self.client.with_deadline(wait + PATIENCE).call(action).await;
         waiting.end.take();

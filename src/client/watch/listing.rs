@@ -20,7 +20,7 @@ use crate::logic::kv::op::{Event, Range, Record, Revision, Select};
 #[non_exhaustive]
 pub enum Update {
     /// A listing begins: forget all keys. This is the first item, and comes again after the watch has fallen behind the
-    /// history.
+    /// history, or the data of the cluster was replaced.
     Reset,
     /// Some of the keys. All keys of a shard are listed as of one revision, in byte order.
     Listed(Vec<Record>),
@@ -85,7 +85,7 @@ impl Client {
 }
 
 /// The keys of a range, and then their changes; see [`Client::list_and_watch`]. Like a [`Watch`], it has no queue, and
-/// ends only after an error, which is never [`RequestError::Compacted`].
+/// ends only after an error, which is never [`RequestError::Compacted`] or [`RequestError::HistoryReplaced`].
 #[must_use = "a watch does nothing unless it is read"]
 pub struct ListAndWatch {
     options: WatchOptions,
@@ -143,6 +143,7 @@ impl ListAndWatch {
     fn step(&mut self, context: &mut Context<'_>) -> Poll<Result<Option<Update>, RequestError>> {
         let update = match &mut self.state {
             State::Starting => {
+                self.seats.iter().for_each(|seat| seat.begin());
                 self.state = self.list(Cursor::default(), 0, None);
                 Some(Update::Reset)
             }
@@ -173,7 +174,15 @@ impl ListAndWatch {
 /// that will not pass.
 async fn read(seat: Arc<Seat>, select: Select, oldest: Revision) -> Result<Selected, RequestError> {
     loop {
-        match seat.client.select_once(&select).await {
+        let selected = seat.client.select_once(&select).await;
+        let is_behind = match &selected {
+            Ok(reply) => reply.revision < oldest,
+            Err(error) => matches!(error, RequestError::FutureRevision { .. }),
+        };
+        if seat.is_replaced() || (is_behind && seat.has_gap() && !seat.client.reads_stale()) {
+            return Err(RequestError::HistoryReplaced);
+        }
+        match selected {
             // With stale reads, the next page may be read from a replica that has not reached the first one.
             Err(error) if may_pass(&error) || matches!(error, RequestError::FutureRevision { .. }) => {}
             // The other replicas could not continue from there, so the listing would begin again and again.
@@ -194,6 +203,10 @@ impl Stream for ListAndWatch {
                 Ok(None) => {}
                 Err(RequestError::Compacted { oldest, .. }) => {
                     self.oldest = self.failed_shard().map(|shard| (shard, oldest));
+                    self.state = State::Starting;
+                }
+                Err(RequestError::HistoryReplaced) => {
+                    self.oldest = None;
                     self.state = State::Starting;
                 }
                 Err(error) => {

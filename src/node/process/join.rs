@@ -91,7 +91,7 @@ pub(crate) async fn enter(
     options.token = if config.member.was_added {
         Token::default().within_node(store)
     } else {
-        crate::client::environment::token()
+        crate::client::environment::token().map_err(|error| Failure::usage(error.to_string()))?
     };
     let client = Client::local(options).await.map_err(|error| unavailable(endpoints, &error))?;
     tracing::info!(target: LOG, address, "joining the cluster at {}", endpoints.join(", "));

@@ -119,7 +119,8 @@ pub(super) fn run_once(config: &Config, id: NodeId) -> Result<(), Failure> {
                 return Ok(());
             }
             let transport = peer_transport(TcpTransport::shared(), config)?;
-            let options = ClientOptions { transport, token: environment::token(), ..ClientOptions::new([""; 0]) };
+            let token = environment::token().map_err(|error| Failure::usage(error.to_string()))?;
+            let options = ClientOptions { transport, token, ..ClientOptions::new([""; 0]) };
             join_if_added(config, &router, options).await
         };
         let (outcome, is_down) = tokio::select! {

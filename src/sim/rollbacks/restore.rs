@@ -2,7 +2,6 @@
 //! answer.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;

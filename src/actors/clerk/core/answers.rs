@@ -52,6 +52,9 @@ impl Clerk {
     /// rejects before proposing them do not.
     fn note_leader(&mut self, serial: u64, from: EndpointId, current: bool, touched: bool) {
         let Some(pending) = self.pending.get(&serial) else { return };
+        if pending.action.needs_leader() {
+            self.contact.served(pending.shard);
+        }
         let Some(shard) = self.shards.get_mut(&pending.shard) else { return };
         let State::Sent { at, .. } = pending.state else { return };
         if !current || !self.endpoints.is_up(from) || pending.action.destination() != Destination::Leader {
@@ -241,6 +244,9 @@ impl Clerk {
     fn retry(&mut self, serial: u64, out: &mut Output) {
         let Some(pending) = self.pending.get_mut(&serial) else { return };
         pending.overdue = 0;
+        if pending.action.needs_leader() {
+            self.contact.failed(pending.shard, self.now, &pending.last_error);
+        }
         if let Some(shard) = self.shards.get_mut(&pending.shard) {
             shard.route.ended(serial);
         }

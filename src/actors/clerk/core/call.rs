@@ -80,6 +80,11 @@ impl Action {
         }
     }
 
+    /// Whether the call is answered only while its shard has a leader.
+    pub(super) fn needs_leader(&self) -> bool {
+        matches!(self.destination(), Destination::Leader | Destination::Replica(_))
+    }
+
     /// Returns the shard of the call, or `None` if that depends on the number of shards, which is not known yet.
     ///
     /// # Errors

@@ -19,6 +19,7 @@
 //! | `reads` | reads at any replica; turns and cancellation of long reads |
 //! | `answers` | from a response to the result, or to a retry |
 //! | `silence` | finding the successor of a silent leader |
+//! | `contact` | whether the cluster serves, and whether it was replaced |
 //! | `renewals` | joining the renewals of many callers, before they become calls |
 //!
 //! The clerk opens no connections, reads no clock, and does not know its callers: `actors::clerk` does that. It does
@@ -27,6 +28,7 @@
 mod answers;
 mod backoff;
 mod call;
+mod contact;
 mod dispatch;
 mod endpoints;
 mod pending;

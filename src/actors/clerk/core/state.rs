@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use super::ClerkError;
 use super::call::{Call, CallId, Destination, Stamping};
+use super::contact::Contact;
 use super::endpoints::relays::{RelayedDial, Search};
 use super::endpoints::{EndpointId, Endpoints};
 use super::pending::{Owner, Pending, State, parse_request_id};
@@ -168,6 +169,7 @@ pub struct Clerk {
     pub(super) now: Duration,
     pub(super) rng: fastrand::Rng,
     pub(super) endpoints: Endpoints,
+    pub(crate) contact: Contact,
     /// `None` until a node has reported the number of shards.
     pub(super) sharding: Option<Sharding>,
     /// Whether the last node that has answered belongs to a cluster with another number of shards.
@@ -193,6 +195,7 @@ impl Clerk {
             now: Duration::ZERO,
             rng: fastrand::Rng::with_seed(options.seed),
             endpoints: Endpoints::new(&options.endpoints, options.max_in_flight.max(1)),
+            contact: Contact::default(),
             sharding: None,
             is_cluster_replaced: false,
             shards: BTreeMap::new(),
@@ -350,15 +353,10 @@ impl Clerk {
             return self.refuse_other_sharding(endpoint, reason, out);
         }
         self.is_cluster_replaced = false;
+        self.contact.connected(welcome, self.endpoints.up().next().is_none());
         if self.endpoints.is_of_new_cluster(welcome) {
             // It may have given the IDs of these sessions to other clients.
-            for session in self.sessions() {
-                self.end_session(session.shard, session, out);
-            }
-            for serial in self.serials(|pending| pending.last_ack.is_some()) {
-                self.pending.entry(serial).and_modify(|pending| pending.wants_receipt = false);
-                self.finish(serial, Err(ClerkError::Maybe), out);
-            }
+            self.forget_sessions(out);
         }
         if let Some(relayed) = self.endpoints.retire_relay(welcome.node, endpoint) {
             for shard in self.shards.values_mut() {
@@ -373,6 +371,17 @@ impl Clerk {
         self.dial(out);
         self.learn_sharding(welcome.shards, out);
         self.flush_all(out);
+    }
+
+    /// Gives up the sessions, and the calls that were sent in them.
+    pub(crate) fn forget_sessions(&mut self, out: &mut Output) {
+        for session in self.sessions() {
+            self.end_session(session.shard, session, out);
+        }
+        for serial in self.serials(|pending| pending.last_ack.is_some()) {
+            self.pending.entry(serial).and_modify(|pending| pending.wants_receipt = false);
+            self.finish(serial, Err(ClerkError::Maybe), out);
+        }
     }
 
     /// Handles a node of a cluster with another number of shards. The callers of this clerk have split their ranges and
@@ -401,7 +410,11 @@ impl Clerk {
             let error = format!("the connection to {} was lost", self.endpoints.name(endpoint));
             self.attempt_lost(serial, error, out);
         }
+        if self.endpoints.unreachable(None).is_some() {
+            self.contact.unreachable(&self.endpoints.unreachable_reason());
+        }
         if let Some(reason) = self.endpoints.rejection(self.now) {
+            self.contact.refused(&reason);
             for serial in self.serials(|_| true) {
                 self.on_final_error(serial, ClerkError::PermissionDenied(reason.clone()), out);
             }

@@ -71,6 +71,7 @@ impl From<RequestError> for Error {
             RequestError::Compacted { asked, oldest } => {
                 format!("the watch needs revision {asked}, but the history begins at revision {oldest}")
             }
+            RequestError::HistoryReplaced => error.to_string(),
             RequestError::FutureRevision { .. } => format!("{error}, so this cluster has not sent that ID"),
             error => return ClerkError::from(error).into(),
         };

@@ -1,0 +1,292 @@
+"""Live copies of a prefix. The copy is in the native module; this starts it in each process, and runs its callbacks."""
+
+from __future__ import annotations
+
+import abc
+import asyncio
+import contextlib
+import functools
+import inspect
+import math
+import os
+import threading
+from collections.abc import Callable, Generator, ItemsView, Iterator, KeysView, Mapping, ValuesView
+from typing import TYPE_CHECKING, Any, TypeVar, overload
+
+from . import _arguments as check
+from ._arguments import Key, Seconds
+from ._errors import Closed, error_of
+from ._link import Channel, Link, async_channel
+from ._logging import LOGGER
+from ._native import Failed, View
+from ._records import Record, Update, key_text, update_of
+from ._watches import AsyncWatch, BaseWatch, Watch
+
+if TYPE_CHECKING:
+    from ._native import Call, Scope
+
+T = TypeVar("T")
+Callback = Callable[[Update], object]
+C = TypeVar("C", bound=Callback)
+
+
+class Copy:
+    """A cache on one connection."""
+
+    def __init__(self, channel: Channel, scope: Scope, view: View) -> None:
+        self.channel = channel
+        self.view = view
+        self.subscribe = functools.partial(channel.native.changes, scope, view)
+        self.sync = functools.partial(channel.native.sync, scope, view)
+        # The updates of each callback that is running, by its position.
+        self.watches: dict[int, BaseWatch[Update]] = {}
+        # Keeps the call alive that has started the copy for `age`.
+        self.start: Call[None] | None = None
+
+    def is_loaded(self) -> bool:
+        return self.view.age() < math.inf
+
+
+class BaseCache(Mapping[str, Record]):
+    """Nothing here takes a lock, because a fork or a signal handler could find it held."""
+
+    def __init__(self, link: Link, scope: Scope, prefix: Key, max_age: Seconds | None) -> None:
+        self._link = link
+        self._scope = scope
+        self._prefix = check.bound(prefix, "prefix")
+        self._max_age_ms = check.optional_milliseconds(max_age, "max_age")
+        self._copies: dict[Channel, Copy] = {}
+        # Set while a read has nothing to start. It fails after a fork, and after its connection was closed.
+        self._view: View | None = None
+        self._callbacks: list[Callback] = []
+        self._is_closed = False
+        self.prefix = key_text(self._prefix)
+
+    @abc.abstractmethod
+    def _start_callback(self, copy: Copy, position: int) -> None: ...
+
+    def _current(self) -> Copy:
+        if self._is_closed:
+            raise Closed("the cache was closed")
+        channel = self._link.channel()
+        copy = self._copies.get(channel)
+        if copy is None:
+            view = channel.native.cache(self._prefix, self._max_age_ms)
+            copy = self._copies.setdefault(channel, Copy(channel, self._scope, view))
+            self._copies = {channel: copy}
+        for position in range(len(self._callbacks)):
+            if position not in copy.watches:
+                self._start_callback(copy, position)
+        self._view = copy.view if len(copy.watches) == len(self._callbacks) else None
+        return copy
+
+    def _read(self, read: Callable[..., T], *arguments: object) -> T:
+        view = self._view
+        if view is not None:
+            try:
+                return read(view, *arguments)
+            except Failed:
+                pass
+        copy = self._current()
+        if not copy.is_loaded():
+            copy.channel.run(copy.sync())
+        try:
+            return read(copy.view, *arguments)
+        except Failed as failed:
+            raise error_of(*failed.args) from None
+
+    def __getitem__(self, key: Key) -> Record:
+        found = self._read(View.get, key)
+        if found is None:
+            raise KeyError(key)
+        return found
+
+    @overload
+    def get(self, key: Key, /) -> Record | None: ...
+    @overload
+    def get(self, key: Key, /, default: Record | T) -> Record | T: ...
+    def get(self, key: Key, default: object = None) -> object:
+        """Returns the record of a whole key, which includes the prefix, or else the default."""
+        return self._read(View.get, key) or default
+
+    def __contains__(self, key: object) -> bool:
+        return self._read(View.get, key) is not None
+
+    def __len__(self) -> int:
+        return self._read(View.count)
+
+    def copy(self) -> dict[str, Record]:
+        """Returns all keys at one moment, in byte order. So do `items()`, `keys()` and `values()`."""
+        return self._read(View.copy)
+
+    def __iter__(self) -> Iterator[str]:
+        return iter(self.copy())
+
+    def keys(self) -> KeysView[str]:
+        return self.copy().keys()
+
+    def items(self) -> ItemsView[str, Record]:
+        return self.copy().items()
+
+    def values(self) -> ValuesView[Record]:
+        return self.copy().values()
+
+    @property
+    def age(self) -> float:
+        """The copy has every write that was acknowledged more than this many seconds ago.
+
+        It never waits, and is infinite until the keys are loaded.
+        """
+        copy = self._current()
+        if copy.start is None:
+            copy.start = copy.sync()
+        return copy.view.age()
+
+    def on_change(self, callback: C) -> C:
+        """Calls `callback(update)` after each change, in order, until the cache is closed. It also is a decorator.
+
+        The first update has all keys, and `reset` set. An exception is logged, and ends nothing.
+        """
+        if not callable(callback):
+            raise TypeError(f"the callback must be a function, not {type(callback).__name__}")
+        if isinstance(self, Cache) and inspect.iscoroutinefunction(callback):
+            raise TypeError("an `async def` callback needs the cache of an AsyncClient")
+        self._callbacks.append(callback)
+        self._current()
+        WITH_CALLBACKS[id(self)] = self
+        return callback
+
+    def _log_failure(self) -> None:
+        LOGGER.exception("a callback of the cache of %r has failed", self.prefix)
+
+    def _end_callback(self) -> None:
+        if self._link.is_closed:
+            self._close()
+
+    def _close(self) -> None:
+        self._is_closed = True
+        self._view = None
+        WITH_CALLBACKS.pop(id(self), None)
+        copies, self._copies = self._copies, {}
+        for copy in copies.values():
+            for watch in copy.watches.copy().values():
+                watch._close()
+
+    def __getstate__(self) -> dict[str, object]:
+        return {**vars(self), "_copies": {}, "_view": None, "_callbacks": []}
+
+    def __repr__(self) -> str:
+        return f"<quorate.{type(self).__name__} {self.prefix!r}{' closed' if self._is_closed else ''}>"
+
+
+class Cache(BaseCache):
+    """A read-only mapping from whole keys to records. The first read waits for the keys. Each callback has a thread."""
+
+    def _start_callback(self, copy: Copy, position: int) -> None:
+        watch = Watch(copy.channel, copy.subscribe, update_of, repr(self))
+        if copy.watches.setdefault(position, watch) is watch:
+            # The first update should have the keys as they are now, and not when the thread runs.
+            watch._ask()
+            arguments = (watch, self._callbacks[position])
+            threading.Thread(target=self._run_callback, args=arguments, name="quorate-cache", daemon=True).start()
+
+    def _run_callback(self, watch: Watch[Update], callback: Callback) -> None:
+        # A greenlet is inherited through a fork.
+        with contextlib.suppress(Closed):
+            for update in watch:
+                try:
+                    callback(update)
+                except BaseException:  # noqa: BLE001
+                    watch._channel.end_daemon_at_exit()
+                    self._log_failure()
+        self._end_callback()
+
+    def sync(self) -> None:
+        """Waits until the copy has every write that was acknowledged before this call. Callbacks may come later."""
+        copy = self._current()
+        copy.channel.run(copy.sync())
+
+    def close(self) -> None:
+        """Frees the copy, and ends the callbacks."""
+        self._close()
+
+    def __enter__(self) -> Cache:
+        self.sync()
+        return self
+
+    def __exit__(self, *_: object) -> None:
+        self._close()
+
+
+class AsyncCache(BaseCache):
+    """A `Cache` for asyncio. Reads are not awaited, so await the cache once; else the first read blocks the loop.
+
+    Each callback is a task, and may be an `async def`. It starts when the cache is used within an event loop.
+    """
+
+    def _start_callback(self, copy: Copy, position: int) -> None:
+        def forget(task: asyncio.Task[None]) -> None:
+            """The next event loop starts the callback again."""
+            TASKS.discard(task)
+            watch._close()
+            del copy.watches[position]
+            self._view = None
+            self._end_callback()
+
+        try:
+            loop = asyncio.get_running_loop()
+        except RuntimeError:
+            return
+        watch = AsyncWatch(copy.channel, copy.subscribe, update_of, repr(self))
+        if copy.watches.setdefault(position, watch) is watch:
+            watch._ask()
+            task = loop.create_task(self._run_callback(watch, self._callbacks[position]))
+            TASKS.add(task)
+            task.add_done_callback(forget)
+
+    async def _run_callback(self, watch: AsyncWatch[Update], callback: Callback) -> None:
+        async for update in watch:
+            try:
+                result = callback(update)
+                if inspect.isawaitable(result):
+                    await result
+            except Exception:  # noqa: BLE001
+                self._log_failure()
+
+    async def sync(self) -> None:
+        """Waits until the copy has every write that was acknowledged before this call. Callbacks may come later."""
+        async_channel(self._link)
+        copy = self._current()
+        await copy.channel.run_async(copy.sync())
+
+    async def close(self) -> None:
+        """Frees the copy, and ends the callbacks."""
+        self._close()
+
+    aclose = close
+
+    async def __aenter__(self) -> AsyncCache:
+        await self.sync()
+        return self
+
+    async def __aexit__(self, *_: object) -> None:
+        self._close()
+
+    def __await__(self) -> Generator[Any, None, AsyncCache]:
+        return self.__aenter__().__await__()
+
+
+# A program need not keep a cache whose callbacks it wants, and an event loop does not keep its tasks.
+WITH_CALLBACKS: dict[int, BaseCache] = {}
+TASKS: set[asyncio.Task[None]] = set()
+
+
+def resume_callbacks() -> None:
+    """Starts the callbacks on a new connection. A program that only has callbacks makes no read that would do so."""
+    for cache in WITH_CALLBACKS.copy().values():
+        if isinstance(cache, Cache):
+            with contextlib.suppress(Closed):
+                cache._current()
+
+
+os.register_at_fork(after_in_child=resume_callbacks)

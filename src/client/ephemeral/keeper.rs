@@ -1,0 +1,244 @@
+//! The lease and the last value of an ephemeral key, and the task that renews the lease and puts the key back.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+use tokio::sync::oneshot;
+use tokio::time::sleep;
+
+use crate::client::kv::found;
+use crate::client::{Client, Lease, unexpected_response, without_position};
+use crate::logic::clerk_error::ClerkError;
+use crate::logic::kv::op::{Compare, LeaseId, Lifetime, Op, Record, Revision, Target, Txn};
+use crate::logic::kv::quoted;
+
+/// The pause after a renewal has failed.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+/// A change gives up if this many new leases have expired before it could use them.
+pub(super) const MAX_NEW_LEASES: usize = 3;
+
+type Outcome = Result<(), ClerkError>;
+
+#[derive(Debug)]
+pub(super) struct OwnKey {
+    pub key: Bytes,
+    ttl: Duration,
+    is_exclusive: bool,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    lease: LeaseId,
+    /// The value with which the key returns.
+    value: Bytes,
+    /// The revision of the newest value that was seen under this lease. Replies can overtake each other.
+    modified: Revision,
+    has_ended: bool,
+}
+
+/// A value that is being written. If the outcome stays unknown, or the call is cancelled, the key returns with this
+/// value, because the old one may have been replaced.
+pub(super) struct Intent(Option<(Arc<OwnKey>, Bytes)>);
+
+impl Intent {
+    pub fn new(own: &Arc<OwnKey>, value: Bytes) -> Intent {
+        Intent(Some((own.clone(), value)))
+    }
+
+    pub fn end<T>(mut self, outcome: &Result<T, ClerkError>) {
+        if !outcome.as_ref().is_err_and(ClerkError::is_maybe) {
+            self.0 = None;
+        }
+    }
+}
+
+impl Drop for Intent {
+    fn drop(&mut self) {
+        if let Some((own, value)) = self.0.take() {
+            own.state.lock().value = value;
+        }
+    }
+}
+
+impl OwnKey {
+    pub fn new(key: Bytes, value: Bytes, lease: Lease, is_exclusive: bool) -> OwnKey {
+        let state = State { lease: lease.id, value, modified: 0, has_ended: false };
+        OwnKey { key, ttl: lease.ttl, is_exclusive, state: Mutex::new(state) }
+    }
+
+    pub fn lease(&self) -> LeaseId {
+        self.state.lock().lease
+    }
+
+    pub fn value(&self) -> Bytes {
+        self.state.lock().value.clone()
+    }
+
+    pub fn put_op(&self, value: Bytes, lease: LeaseId) -> Op {
+        Op::Put { key: self.key.clone(), value, lifetime: Lifetime::Lease(lease) }
+    }
+
+    /// Returns an operation that runs `then` if the key has this property, and otherwise `or_else`.
+    pub fn choose(&self, target: Target, then: Op, or_else: Option<Op>) -> Op {
+        let compare = vec![Compare::new(self.key.clone(), target)];
+        Op::Txn(Box::new(Txn { compare, then: vec![then], or_else: Vec::from_iter(or_else) }))
+    }
+
+    /// Remembers the value of a record, if it has the lease with which its request was made.
+    pub fn learn(&self, record: &Record, lease: LeaseId) {
+        let mut state = self.state.lock();
+        if record.lifetime != Lifetime::Lease(lease) {
+            return;
+        }
+        if lease == state.lease && record.modified >= state.modified {
+            state.value = record.value.clone();
+            state.modified = record.modified;
+        } else if state.modified == 0 {
+            // The reply was delayed beyond the end of its lease. Its revision may be that of another cluster.
+            state.value = record.value.clone();
+        }
+    }
+
+    /// Replaces a lease that has expired, unless another call has done so. An unused lease expires.
+    pub async fn replace_lease(&self, client: &Client, expired: LeaseId) -> Outcome {
+        if self.lease() != expired {
+            return Ok(());
+        }
+        let client = Client { unsettled: None, ..client.clone() };
+        let lease = client.grant_unique_lease(&self.key, self.ttl).await.map_err(changes_no_key)?;
+        let mut state = self.state.lock();
+        if state.has_ended {
+            return Err(ClerkError::LeaseExpired);
+        }
+        if state.lease == expired {
+            state.lease = lease.id;
+            state.modified = 0;
+        }
+        Ok(())
+    }
+
+    /// Puts the key with this value.
+    pub async fn put(self: &Arc<Self>, client: &Client, value: Bytes) -> Outcome {
+        let mut expects_key = self.state.lock().modified > 0;
+        let mut new_leases = 0;
+        loop {
+            let lease = self.lease();
+            let expected = if expects_key { Target::Lease(Some(lease)) } else { Target::Version(0) };
+            let get = Op::Get { key: self.key.clone() };
+            let txn = Txn {
+                compare: Vec::from_iter(self.is_exclusive.then(|| Compare::new(self.key.clone(), expected))),
+                then: vec![self.put_op(value.clone(), lease), get.clone()],
+                or_else: vec![get],
+            };
+            let intent = Intent::new(self, value.clone());
+            let outcome = client.txn(txn).await.map_err(without_position);
+            intent.end(&outcome);
+            if outcome == Err(ClerkError::LeaseExpired) && new_leases < MAX_NEW_LEASES {
+                new_leases += 1;
+                self.replace_lease(client, lease).await?;
+                continue;
+            }
+            let (succeeded, mut results) = outcome?;
+            match found(results.pop().ok_or_else(unexpected_response)?)? {
+                Some(record) if succeeded => {
+                    self.learn(&record, lease);
+                    if new_leases > 0 {
+                        self.report_return(client);
+                    }
+                    return Ok(());
+                }
+                Some(Record { key, version, lifetime, .. }) if lifetime != Lifetime::Lease(self.lease()) => {
+                    return Err(ClerkError::VersionMismatch { key, expected: 0, actual: version });
+                }
+                record => expects_key = record.is_some(),
+            }
+        }
+    }
+
+    pub fn report_return(&self, client: &Client) {
+        client.warn(format!("the ephemeral key {} was missing, and was put back", quoted(&self.key)));
+    }
+
+    /// Keeps the key alive until the sender is dropped, and then deletes it.
+    pub async fn keep_until(self: Arc<Self>, client: Client, dropped: oneshot::Receiver<()>) -> Outcome {
+        // The deadline that the caller has chosen for its own calls may be too short to ever succeed.
+        let patient = client.with_deadline(None);
+        tokio::select! {
+            biased;
+            _ = dropped => {}
+            never = self.keep(&patient) => match never {},
+        }
+        self.state.lock().has_ended = true;
+        client.revoke_lease(self.lease()).await
+    }
+
+    async fn keep(&self, client: &Client) -> Infallible {
+        let mut is_failing = false;
+        let mut report = |outcome: &Outcome| {
+            if let Err(error) = outcome
+                && !is_failing
+            {
+                let cause = match error {
+                    ClerkError::VersionMismatch { .. } => "a put or another process has taken it".to_owned(),
+                    error => error.to_string(),
+                };
+                client.warn(format!("cannot keep the ephemeral key {}: {cause}", quoted(&self.key)));
+            }
+            is_failing = outcome.is_err();
+        };
+        loop {
+            sleep(self.ttl / 3).await;
+            while let failed @ Err(_) = self.renew(client).await {
+                report(&failed);
+                sleep(RETRY_DELAY).await;
+            }
+            // A failure is repeated after the next renewal.
+            report(&self.put_back(client).await);
+        }
+    }
+
+    async fn renew(&self, client: &Client) -> Outcome {
+        let lease = self.lease();
+        match client.renew_lease(lease).await {
+            // With a new token, the client may be another user than the owner of the lease.
+            Err(ClerkError::LeaseExpired | ClerkError::PermissionDenied(_)) => {
+                self.replace_lease(client, lease).await
+            }
+            renewed => renewed.map(drop),
+        }
+    }
+
+    /// The key may have expired, or a second instance of the program may have taken it over and ended.
+    async fn put_back(&self, client: &Client) -> Outcome {
+        let lease = self.lease();
+        match client.get(&self.key).await? {
+            Some(record) if self.is_exclusive && record.lifetime != Lifetime::Lease(self.lease()) => {
+                return Err(ClerkError::VersionMismatch {
+                    key: record.key,
+                    expected: 0,
+                    actual: record.version,
+                });
+            }
+            Some(record) => self.learn(&record, lease),
+            None => match client.execute_if(0, self.put_op(self.value(), lease)).await {
+                Ok(_) => self.report_return(client),
+                Err(ClerkError::VersionMismatch { .. } | ClerkError::LeaseExpired | ClerkError::Maybe) => {}
+                Err(error) => return Err(error),
+            },
+        }
+        Ok(())
+    }
+}
+
+/// Converts the error of a request that precedes a change, so that it does not claim an unknown outcome.
+pub(super) fn changes_no_key(error: ClerkError) -> ClerkError {
+    match error {
+        ClerkError::Timeout { cause, .. } => ClerkError::Timeout { maybe: false, cause },
+        ClerkError::Maybe => ClerkError::LeaseExpired,
+        error => error,
+    }
+}

@@ -1,0 +1,208 @@
+//! Keeps the ephemeral keys of a client ephemeral when it changes them with ordinary calls.
+//!
+//! An increment or an append would create a key that has just expired without a lease, and it would outlive its
+//! process. So such an operation becomes a nested transaction of three: put the key back if it is missing, make the
+//! change, and read the value with which the key returns the next time.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use parking_lot::Mutex;
+
+use super::keeper::{Intent, MAX_NEW_LEASES, OwnKey, changes_no_key};
+use crate::client::{Client, unexpected_response, without_position};
+use crate::logic::clerk_error::ClerkError;
+use crate::logic::kv::op::{Command, LeaseId, Lifetime, Op, OpResult, Reply, Target, Txn};
+use crate::logic::kv::quoted;
+
+/// The ephemeral keys of a client. If it has put one several times, the last one counts.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct OwnKeys(Mutex<BTreeMap<Bytes, Vec<Arc<OwnKey>>>>);
+
+/// Dropping it removes a key from the list.
+#[derive(Debug)]
+pub(super) struct Registration(Arc<OwnKeys>, Arc<OwnKey>);
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        let Registration(keys, own) = self;
+        let mut keys = keys.0.lock();
+        let same = keys.get_mut(&own.key).expect("the key is registered");
+        same.retain(|other| !Arc::ptr_eq(other, own));
+        if same.is_empty() {
+            keys.remove(&own.key);
+        }
+    }
+}
+
+impl OwnKeys {
+    pub(super) fn register(self: &Arc<Self>, own: &Arc<OwnKey>) -> Registration {
+        self.0.lock().entry(own.key.clone()).or_default().push(own.clone());
+        Registration(self.clone(), own.clone())
+    }
+
+    /// Returns the ephemeral keys that a command updates.
+    fn updated_by(&self, command: &Command) -> BTreeMap<Bytes, Arc<OwnKey>> {
+        let find = |op: &Op| Some((op.key().clone(), self.0.lock().get(op.key())?.last()?.clone()));
+        command.ops().filter(|op| is_update(op)).filter_map(find).collect()
+    }
+}
+
+/// Whether an operation changes a key without replacing or deleting it.
+fn is_update(op: &Op) -> bool {
+    matches!(op, Op::Append { .. } | Op::Incr { .. } | Op::SetValue { .. } | Op::SetLifetime { .. })
+}
+
+/// Returns the update that an operation makes. That includes a transaction that either creates a key or updates it.
+fn update_in(op: &Op) -> Option<&Op> {
+    let Op::Txn(txn) = op else { return is_update(op).then_some(op) };
+    match (&txn.then[..], &txn.or_else[..]) {
+        ([Op::Put { key, .. }], [update]) if is_update(update) && update.key() == key => Some(update),
+        _ => None,
+    }
+}
+
+impl Client {
+    /// Makes this client treat the ephemeral keys of other clients of the same cluster and user as its own.
+    #[doc(hidden)]
+    pub fn sharing_own_keys(self, keys: Arc<OwnKeys>) -> Client {
+        Client { own_keys: Some(keys), ..self }
+    }
+
+    /// Like [`write`](Self::write), but keeps the ephemeral keys of this client ephemeral.
+    pub(in crate::client) async fn change(&self, command: Command) -> Result<Reply, ClerkError> {
+        let keys = self.own_keys.as_ref().map(|keys| keys.updated_by(&command)).unwrap_or_default();
+        if keys.is_empty() {
+            return self.write(command).await;
+        }
+        // Boxed, so that the futures of all other writes stay small.
+        Box::pin(self.change_own_keys(command, keys)).await
+    }
+
+    async fn change_own_keys(
+        &self,
+        command: Command,
+        keys: BTreeMap<Bytes, Arc<OwnKey>>,
+    ) -> Result<Reply, ClerkError> {
+        let mut new_leases = 0;
+        loop {
+            let keys = keys.iter().map(|(key, own)| (key.clone(), (own.clone(), own.lease()))).collect();
+            let attempt = Attempt { client: self, keys };
+            match attempt.send(&command).await {
+                Err(error) if cause(&error) == &ClerkError::LeaseExpired && new_leases < MAX_NEW_LEASES => {}
+                outcome => return outcome,
+            }
+            new_leases += 1;
+            for (own, lease) in attempt.keys.into_values() {
+                // The error does not say which lease has expired.
+                match self.renew_lease(lease).await {
+                    Err(ClerkError::LeaseExpired) => own.replace_lease(self, lease).await?,
+                    renewed => renewed.map(drop).map_err(changes_no_key)?,
+                }
+            }
+        }
+    }
+}
+
+fn cause(error: &ClerkError) -> &ClerkError {
+    if let ClerkError::Operation { error, .. } = error { cause(error) } else { error }
+}
+
+/// One attempt to send a command, with the lease that each key has at its start.
+struct Attempt<'a> {
+    client: &'a Client,
+    keys: BTreeMap<Bytes, (Arc<OwnKey>, LeaseId)>,
+}
+
+impl Attempt<'_> {
+    async fn send(&self, command: &Command) -> Result<Reply, ClerkError> {
+        let mut intents = Vec::new();
+        let wrapped = match command {
+            Command::Do(op) => Command::Do(self.wrap(op, &mut intents)),
+            Command::Txn(txn) => Command::Txn(self.wrap_all(txn, &mut intents)),
+            _ => unreachable!("only these commands have operations"),
+        };
+        let outcome = self.client.write(wrapped).await;
+        intents.into_iter().for_each(|intent| intent.end(&outcome));
+        let Reply { revision, result } = outcome.map_err(|error| match (command, error) {
+            (Command::Txn(_) | Command::Do(Op::Txn(_)), ClerkError::Operation { position, error }) => {
+                ClerkError::Operation { position, error: Box::new(cause(&error).clone()) }
+            }
+            (_, error) => without_position(without_position(error)),
+        })?;
+        let result = match command {
+            Command::Do(op) => self.unwrap(op, result),
+            command => command.txn().and_then(|txn| self.unwrap_all(txn, result)),
+        };
+        Ok(Reply { revision, result: result.ok_or_else(unexpected_response)? })
+    }
+
+    fn wrap_all(&self, txn: &Txn, intents: &mut Vec<Intent>) -> Txn {
+        let [or_else, then] =
+            [&txn.or_else, &txn.then].map(|ops| ops.iter().map(|op| self.wrap(op, intents)).collect());
+        Txn { compare: txn.compare.clone(), then, or_else }
+    }
+
+    fn wrap(&self, op: &Op, intents: &mut Vec<Intent>) -> Op {
+        let Some((update, (own, lease))) = update_in(op).and_then(|it| Some((it, self.keys.get(it.key())?)))
+        else {
+            return if let Op::Txn(txn) = op {
+                Op::Txn(Box::new(self.wrap_all(txn, intents)))
+            } else {
+                op.clone()
+            };
+        };
+        let value = if let Op::SetValue { value, .. } = update {
+            intents.push(Intent::new(own, value.clone()));
+            value.clone()
+        } else {
+            own.value()
+        };
+        let put_back = own.choose(Target::Version(0), own.put_op(value, *lease), None);
+        let change = if let Op::SetLifetime { key, .. } = op {
+            let keep = Op::SetLifetime { key: key.clone(), lifetime: Lifetime::Lease(*lease) };
+            own.choose(Target::Lease(Some(*lease)), keep, Some(op.clone()))
+        } else {
+            op.clone()
+        };
+        Op::Txn(Box::new(Txn {
+            then: vec![put_back, change, Op::Get { key: own.key.clone() }],
+            ..Txn::default()
+        }))
+    }
+
+    fn unwrap_all(&self, txn: &Txn, result: OpResult) -> Option<OpResult> {
+        let OpResult::Txn { succeeded, results } = result else { return None };
+        let ops = if succeeded { &txn.then } else { &txn.or_else };
+        let results =
+            ops.iter().zip(results).map(|(op, result)| self.unwrap(op, result)).collect::<Option<_>>()?;
+        Some(OpResult::Txn { succeeded, results })
+    }
+
+    /// Returns the result that the caller expects for its operation.
+    fn unwrap(&self, op: &Op, result: OpResult) -> Option<OpResult> {
+        let Some((own, lease)) = update_in(op).and_then(|update| self.keys.get(update.key())) else {
+            return if let Op::Txn(txn) = op { self.unwrap_all(txn, result) } else { Some(result) };
+        };
+        let OpResult::Txn { results, .. } = result else { return None };
+        let [put_back, changed, read] = results.try_into().ok()?;
+        if let OpResult::Txn { succeeded: true, .. } = put_back {
+            own.report_return(self.client);
+        }
+        if let OpResult::Record(Some(record)) = read {
+            own.learn(&record, *lease);
+        }
+        match (op, changed) {
+            (Op::SetLifetime { key, .. }, OpResult::Txn { succeeded, mut results }) => {
+                if succeeded {
+                    self.client
+                        .warn(format!("{} stays ephemeral; only a put changes its lifetime", quoted(key)));
+                }
+                results.pop()
+            }
+            (_, changed) => Some(changed),
+        }
+    }
+}

@@ -1,0 +1,74 @@
+//! Tests of clients that keep running while their cluster is emptied, in virtual time.
+
+use std::time::Duration;
+
+use quorate::client::{Error, RequestError, Update, WatchOptions};
+use quorate::sim::{Cluster, ClusterOptions, simulate};
+use tokio::time::{sleep, timeout};
+
+const MINUTE: Duration = Duration::from_secs(60);
+
+/// Starts an empty cluster at the same addresses.
+pub async fn wipe(cluster: &Cluster) {
+    cluster.nodes().into_iter().for_each(|node| cluster.crash(node));
+    sleep(Duration::from_secs(1)).await;
+    for node in cluster.nodes() {
+        cluster.machine(node).wipe();
+        cluster.start_node(node);
+    }
+    cluster.wait_for_leader(MINUTE).await.unwrap();
+    sleep(Duration::from_secs(3)).await;
+}
+
+#[test]
+fn old_holders_neither_write_nor_end_what_new_ones_have() {
+    simulate(async || {
+        let cluster = Cluster::start(ClusterOptions::new(1, 3));
+        let hold = async |host| {
+            cluster.wait_for_leader(MINUTE).await.unwrap();
+            let client = cluster.client(host, |_| {}).await.unwrap();
+            let guard = client.lock("cron").with_ttl(10 * MINUTE).acquire().await.unwrap();
+            (client.ephemeral(host, "", 10 * MINUTE).await.unwrap(), guard, client)
+        };
+        let (old_key, old_guard, _) = hold("old").await;
+        wipe(&cluster).await;
+        let (_key, guard, client) = hold("new").await;
+        let lost = Error::LockLost { lock: "cron".into() };
+        // A fence can be passed to a client that has never seen the old cluster.
+        assert_eq!(client.fenced(old_guard.fence()).put("report", "").await, Err(lost.clone()));
+        assert_eq!(old_guard.release().await, Err(lost));
+        old_key.delete().await.unwrap();
+        client.fenced(guard.fence()).set_value("new", "still there").await.unwrap();
+    });
+}
+
+#[test]
+fn watches_notice_a_new_cluster_whether_or_not_it_has_reached_their_revision() {
+    for new_writes in [1, 60] {
+        simulate(async || {
+            let cluster = Cluster::start(ClusterOptions::new(2, 3));
+            let client = cluster.client("client", |_| {}).await.unwrap();
+            for _ in 0..30 {
+                client.put("k/old", "").await.unwrap();
+            }
+            let mut watch = client.watch(WatchOptions::prefix("k/")).await.unwrap();
+            let mut listing = client.list_and_watch(WatchOptions::prefix("k/")).await.unwrap();
+            while listing.next().await != Some(Ok(Update::Synced)) {}
+
+            cluster.nodes().into_iter().for_each(|node| cluster.crash(node));
+            sleep(MINUTE).await;
+            cluster.nodes().into_iter().for_each(|node| cluster.start_node(node));
+            assert!(timeout(MINUTE, watch.next()).await.is_err(), "a restart replaces nothing");
+
+            wipe(&cluster).await;
+            for _ in 0..new_writes {
+                client.put("k/new", "").await.unwrap();
+            }
+            assert_eq!(timeout(MINUTE, watch.next()).await, Ok(Some(Err(RequestError::HistoryReplaced))));
+            assert_eq!(timeout(MINUTE, listing.next()).await, Ok(Some(Ok(Update::Reset))));
+            assert!(matches!(listing.next().await, Some(Ok(Update::Listed(keys))) if keys[0].key == "k/new"));
+            assert_eq!(listing.next().await, Some(Ok(Update::Synced)));
+            assert!(timeout(MINUTE, listing.next()).await.is_err());
+        });
+    }
+}
