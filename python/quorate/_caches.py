@@ -116,19 +116,22 @@ class BaseCache(Mapping[str, Record]):
         return self._read(View.count)
 
     def copy(self) -> dict[str, Record]:
-        """Returns all keys at one moment, in byte order. So do `items()`, `keys()` and `values()`."""
+        """Returns all keys at one moment, in byte order."""
         return self._read(View.copy)
 
     def __iter__(self) -> Iterator[str]:
         return iter(self.copy())
 
     def keys(self) -> KeysView[str]:
+        """Returns the keys of a `copy()`."""
         return self.copy().keys()
 
     def items(self) -> ItemsView[str, Record]:
+        """Returns the items of a `copy()`."""
         return self.copy().items()
 
     def values(self) -> ValuesView[Record]:
+        """Returns the values of a `copy()`."""
         return self.copy().values()
 
     @property

@@ -16,8 +16,9 @@ Fence: TypeAlias = tuple[bytes, int]
 Scope: TypeAlias = tuple[int | None, bool, Fence | None, int | None]
 # The first key, and the key after the last, which is empty if there is no end.
 Bounds: TypeAlias = tuple[bytes, bytes]
-# The key, the value or None to delete, the time to live, and whether to keep the lifetime instead.
-Change: TypeAlias = tuple[bytes, bytes | None, int | None, bool]
+# The key, the value or None to delete, the time to live, and whether to keep the lifetime instead. There, None
+# keeps only the lease of an own ephemeral key.
+Change: TypeAlias = tuple[bytes, bytes | None, int | None, bool | None]
 
 VERSION: str
 

@@ -35,7 +35,6 @@ class BaseTransaction:
         self._scope = scope
         self._reads: dict[bytes, Record | None] = {}
         self._changes: dict[bytes, Change] = {}
-        self._deleted_first: set[bytes] = set()
         self._has_ended = False
 
     def put(self, key: Key, value: Value, *, ttl: Seconds | None = None, keep_ttl: bool = False) -> None:
@@ -45,7 +44,7 @@ class BaseTransaction:
         name = change[0]
         if keep_ttl and self._changes.get(name) == check.deletion(name):
             # A plain put would make an ephemeral key permanent.
-            self._deleted_first.add(name)
+            change = (name, change[1], None, None)
         elif keep_ttl and name in self._changes:
             # The lifetime to keep is the one that this transaction has given the key.
             change = change[:2] + self._changes[name][2:]
@@ -72,8 +71,7 @@ class BaseTransaction:
 
     def _commit(self, *, with_changes: bool) -> Call[bool]:
         reads = [(name, record.modified if record else 0) for name, record in self._reads.items()]
-        changes = [*map(check.deletion, self._deleted_first), *self._changes.values()]
-        return self._channel.native.commit(self._scope, reads, changes if with_changes else [])
+        return self._channel.native.commit(self._scope, reads, [*self._changes.values()] if with_changes else [])
 
     def __repr__(self) -> str:
         return f"<quorate.{type(self).__name__} reads={len(self._reads)} changes={len(self._changes)}>"

@@ -74,7 +74,9 @@ def test_calls_on_an_ephemeral_key_have_their_usual_results(db: Client, caplog: 
     assert db.get("k") is None
     with pytest.raises(quorate.Closed):
         me.set("late")
-    assert db.incr("k") == 1
+    assert db.incr("k", ttl=LONG) == 1
+    db.transact(lambda txn: (txn.delete("k"), txn.put("k", "new", keep_ttl=True)))
+    assert (db.get("k").text, db.get("k").ttl) == ("new", None)
 
 
 def test_an_exclusive_key_never_replaces_another(db: Client) -> None:

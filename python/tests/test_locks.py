@@ -273,7 +273,7 @@ def test_a_failed_gather_releases_only_what_its_caller_cannot_get(db: Client) ->
 
 @pytest.mark.parametrize("is_direct", [True, False])
 def test_leaving_a_lost_lock_in_the_thread_of_the_next_holder_spares_that_holder(db: Client, is_direct: bool) -> None:
-    lock = db.lock("job", ttl=LONG)
+    lock = db.lock("job", ttl=LONG, timeout=PATIENCE)
 
     def dependency() -> Iterator[quorate.Held]:
         with lock if is_direct else contextlib.ExitStack() as entered:

@@ -26,6 +26,9 @@ int connect(int socket, const struct sockaddr *address, socklen_t length) {
 """
 
 APPLICATION = """
+    import logging
+    # The test kills the only reachable node.
+    logging.getLogger("quorate").addFilter(lambda line: not line.getMessage().startswith("lost the cluster"))
     keys = [f"app/{number}" for number in range(12)]
     db.transact(lambda txn: [txn.put(key, "0") for key in keys])
     watch = db.watch("app/0")

@@ -360,3 +360,28 @@ fn a_lock_passes_at_once_beside_a_thousand_other_waits() {
         }
     });
 }
+
+#[test]
+fn an_ephemeral_key_stays_so_through_several_changes_in_one_transaction() {
+    quorate::sim::TestCluster::simulate(1, 1, async |cluster| {
+        let client = cluster.client().await;
+        let incr = || Op::Incr { key: "k".into(), by: 1 };
+        let forever = Op::SetLifetime { key: "k".into(), lifetime: Lifetime::Forever };
+        for (ops, value) in [
+            (vec![incr(), incr()], "7"),
+            (vec![incr(), Op::Delete { key: "k".into() }, incr(), incr()], "2"),
+            (vec![forever.clone(), incr(), forever], "6"),
+        ] {
+            for is_missing in [false, true] {
+                let key = client.ephemeral("k", "5", LONG).await.expect("it is put");
+                if is_missing {
+                    client.delete("k").await.expect("it is deleted");
+                }
+                assert_eq!(client.batch(ops.clone()).await.expect("it succeeds").len(), ops.len());
+                assert_eq!(client.get("k").await.expect("a read").expect("it exists").value, value);
+                key.delete().await.expect("it is deleted");
+                assert_eq!(client.get("k").await, Ok(None), "{ops:?}");
+            }
+        }
+    });
+}

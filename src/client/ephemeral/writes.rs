@@ -1,8 +1,9 @@
 //! Keeps the ephemeral keys of a client ephemeral when it changes them with ordinary calls.
 //!
 //! An increment or an append would create a key that has just expired without a lease, and it would outlive its
-//! process. So such an operation becomes a nested transaction of three: put the key back if it is missing, make the
-//! change, and read the value with which the key returns the next time.
+//! process. So such an operation becomes a nested transaction: put the key back if it is missing, make the change, and
+//! read the value with which the key returns the next time. Nested conditions see the keys as they were before the
+//! whole command, so the earlier operations of the command must be taken into account here.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +14,7 @@ use parking_lot::Mutex;
 use super::keeper::{Intent, MAX_NEW_LEASES, OwnKey, changes_no_key};
 use crate::client::{Client, unexpected_response, without_position};
 use crate::logic::clerk_error::ClerkError;
-use crate::logic::kv::op::{Command, LeaseId, Lifetime, Op, OpResult, Reply, Target, Txn};
+use crate::logic::kv::op::{Command, Compare, LeaseId, Lifetime, Op, OpResult, Reply, Target, Txn};
 use crate::logic::kv::quoted;
 
 /// The ephemeral keys of a client. If it has put one several times, the last one counts.
@@ -59,7 +60,9 @@ fn is_update(op: &Op) -> bool {
 fn update_in(op: &Op) -> Option<&Op> {
     let Op::Txn(txn) = op else { return is_update(op).then_some(op) };
     match (&txn.then[..], &txn.or_else[..]) {
-        ([Op::Put { key, .. }], [update]) if is_update(update) && update.key() == key => Some(update),
+        ([Op::Put { key, .. }], [update]) if is_update(update) && update.key() == key => {
+            txn.compare.iter().all(|compare| *compare == Compare::version(key.clone(), 0)).then_some(update)
+        }
         _ => None,
     }
 }
@@ -120,8 +123,8 @@ impl Attempt<'_> {
     async fn send(&self, command: &Command) -> Result<Reply, ClerkError> {
         let mut intents = Vec::new();
         let wrapped = match command {
-            Command::Do(op) => Command::Do(self.wrap(op, &mut intents)),
-            Command::Txn(txn) => Command::Txn(self.wrap_all(txn, &mut intents)),
+            Command::Do(op) => Command::Do(self.wrap(op, &[], &mut intents)),
+            Command::Txn(txn) => Command::Txn(self.wrap_all(txn, &[], &mut intents)),
             _ => unreachable!("only these commands have operations"),
         };
         let outcome = self.client.write(wrapped).await;
@@ -139,20 +142,27 @@ impl Attempt<'_> {
         Ok(Reply { revision, result: result.ok_or_else(unexpected_response)? })
     }
 
-    fn wrap_all(&self, txn: &Txn, intents: &mut Vec<Intent>) -> Txn {
-        let [or_else, then] =
-            [&txn.or_else, &txn.then].map(|ops| ops.iter().map(|op| self.wrap(op, intents)).collect());
+    fn wrap_all<'a>(&self, txn: &'a Txn, earlier: &[&'a Op], intents: &mut Vec<Intent>) -> Txn {
+        let [or_else, then] = [&txn.or_else, &txn.then].map(|ops| {
+            let mut earlier = earlier.to_vec();
+            let mut wrapped = Vec::new();
+            for op in ops {
+                wrapped.push(self.wrap(op, &earlier, intents));
+                match update_in(op).unwrap_or(op) {
+                    Op::Txn(nested) => earlier.extend(nested.ops()),
+                    op => earlier.push(op),
+                }
+            }
+            wrapped
+        });
         Txn { compare: txn.compare.clone(), then, or_else }
     }
 
-    fn wrap(&self, op: &Op, intents: &mut Vec<Intent>) -> Op {
+    fn wrap<'a>(&self, op: &'a Op, earlier: &[&'a Op], intents: &mut Vec<Intent>) -> Op {
         let Some((update, (own, lease))) = update_in(op).and_then(|it| Some((it, self.keys.get(it.key())?)))
         else {
-            return if let Op::Txn(txn) = op {
-                Op::Txn(Box::new(self.wrap_all(txn, intents)))
-            } else {
-                op.clone()
-            };
+            let Op::Txn(txn) = op else { return op.clone() };
+            return Op::Txn(Box::new(self.wrap_all(txn, earlier, intents)));
         };
         let value = if let Op::SetValue { value, .. } = update {
             intents.push(Intent::new(own, value.clone()));
@@ -160,17 +170,26 @@ impl Attempt<'_> {
         } else {
             own.value()
         };
-        let put_back = own.choose(Target::Version(0), own.put_op(value, *lease), None);
-        let change = if let Op::SetLifetime { key, .. } = op {
-            let keep = Op::SetLifetime { key: key.clone(), lifetime: Lifetime::Lease(*lease) };
-            own.choose(Target::Lease(Some(*lease)), keep, Some(op.clone()))
-        } else {
-            op.clone()
+        let keep = Op::SetLifetime { key: own.key.clone(), lifetime: Lifetime::Lease(*lease) };
+        let get = Op::Get { key: own.key.clone() };
+        let if_missing = |op| own.choose(Target::Version(0), op, None);
+        let writes: Vec<_> = earlier.iter().filter(|op| writes_key(op, &own.key)).collect();
+        // A read fills a position that is not needed.
+        let (before, after) = match writes.iter().rfind(|op| !is_update(op)) {
+            Some(Op::Put { .. }) => (get.clone(), get.clone()),
+            Some(_) => (get.clone(), keep.clone()),
+            None if writes.is_empty() => (if_missing(own.put_op(value, *lease)), get.clone()),
+            None => (get.clone(), if_missing(keep.clone())),
         };
-        Op::Txn(Box::new(Txn {
-            then: vec![put_back, change, Op::Get { key: own.key.clone() }],
-            ..Txn::default()
-        }))
+        let change = if let Op::SetLifetime { .. } = update {
+            let unless_ours = own.choose(Target::Lease(Some(*lease)), keep.clone(), Some(update.clone()));
+            own.choose(Target::Version(0), keep, Some(unless_ours))
+        } else {
+            update.clone()
+        };
+        let mut then = vec![before, change, after, get];
+        then.dedup();
+        Op::Txn(Box::new(Txn { then, ..Txn::default() }))
     }
 
     fn unwrap_all(&self, txn: &Txn, result: OpResult) -> Option<OpResult> {
@@ -187,22 +206,32 @@ impl Attempt<'_> {
             return if let Op::Txn(txn) = op { self.unwrap_all(txn, result) } else { Some(result) };
         };
         let OpResult::Txn { results, .. } = result else { return None };
-        let [put_back, changed, read] = results.try_into().ok()?;
-        if let OpResult::Txn { succeeded: true, .. } = put_back {
+        let [before, changed, .., read] = &results[..] else { return None };
+        if let OpResult::Txn { succeeded: true, .. } = before {
             own.report_return(self.client);
         }
         if let OpResult::Record(Some(record)) = read {
-            own.learn(&record, *lease);
+            own.learn(record, *lease);
         }
-        match (op, changed) {
-            (Op::SetLifetime { key, .. }, OpResult::Txn { succeeded, mut results }) => {
-                if succeeded {
-                    self.client
-                        .warn(format!("{} stays ephemeral; only a put changes its lifetime", quoted(key)));
-                }
-                results.pop()
+        let mut changed = changed;
+        // Only the change of a lifetime is nested.
+        while let OpResult::Txn { succeeded, results } = changed {
+            if *succeeded {
+                self.client
+                    .warn(format!("{} stays ephemeral; only a put changes its lifetime", quoted(&own.key)));
             }
-            (_, changed) => Some(changed),
+            changed = results.first()?;
         }
+        let changed = changed.clone();
+        Some(if let Op::Txn(_) = op {
+            OpResult::Txn { succeeded: false, results: vec![changed] }
+        } else {
+            changed
+        })
     }
+}
+
+fn writes_key(op: &Op, key: &Bytes) -> bool {
+    let covers = |(start, end): (&Bytes, &Bytes)| start <= key && (end.is_empty() || key < end);
+    !op.is_read() && op.bounds().map_or_else(|| op.key() == key, covers)
 }
