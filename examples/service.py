@@ -1,7 +1,7 @@
 """A web service with feature flags from a cache, a rate limit, and a registration of itself.
 
     quorate up
-    gunicorn --preload --workers 4 --chdir examples service:app
+    gunicorn --preload --workers 4 --chdir examples 'service:create_app()'
     quorate put flags/greeting Howdy
     curl localhost:8000
     quorate list services/web/
@@ -17,16 +17,13 @@ from typing import Any
 
 import quorate
 
-logging.basicConfig(level=logging.INFO)
-
+# Neither line connects, so a test can import this module, and then use the fixture quorate_cluster.
 db = quorate.Client()
 flags = db.cache("flags/")
-# With --preload, the key belongs to gunicorn's master: it outlives each worker, and ends with the service.
-db.ephemeral(f"services/web/{socket.gethostname()}-{os.getpid()}", os.environ.get("ADDRESS", "localhost:8000"))
 
 
 def flag(name: str, default: str) -> str:
-    """Reads from memory, so a worker that has loaded the flags keeps them through an outage."""
+    """Reads from memory, also during an outage."""
     found = flags.get(f"flags/{name}")
     return found.text if found else default
 
@@ -48,3 +45,12 @@ def app(environ: dict[str, Any], start_response: Callable[..., object]) -> list[
         status, text = "429 Too Many Requests", "Try again in a minute"
     start_response(status, [("Content-Type", "text/plain; charset=utf-8")])
     return [f"{text}\n".encode()]
+
+
+def create_app() -> Callable[..., list[bytes]]:
+    """With --preload, this runs in gunicorn's master, so the registration outlives each worker."""
+    logging.basicConfig(level=logging.INFO)
+    # A worker that starts during an outage inherits these flags.
+    flags.sync()
+    db.ephemeral(f"services/web/{socket.gethostname()}-{os.getpid()}", os.environ.get("ADDRESS", "localhost:8000"))
+    return app

@@ -93,7 +93,7 @@ class AsyncClient(BaseClient, AsyncKeys):
         put = functools.partial(
             self._ephemeral, check.key(key), check.value(value), check.milliseconds(ttl, "ttl"), bool(exclusive)
         )
-        return Entering(releasing_with_gather(current_task(), put))
+        return Entering("AsyncClient.ephemeral", releasing_with_gather(current_task(), put))
 
     async def _ephemeral(self, name: bytes, value: bytes, ttl_ms: int, is_exclusive: bool) -> AsyncEphemeral:
         channel = async_channel(self._link)

@@ -26,8 +26,10 @@ C = TypeVar("C", bound="AsyncHeld | AsyncEphemeral")
 class Entering(Coroutine[Any, Any, C]):
     """A coroutine whose result is a context manager. It works with both `await` and `async with`."""
 
-    def __init__(self, coroutine: Coroutine[Any, Any, C]) -> None:
+    def __init__(self, name: str, coroutine: Coroutine[Any, Any, C]) -> None:
         self._coroutine = coroutine
+        # The warning for a missing `await` shows this name.
+        coroutine.__qualname__ = name
 
     def send(self, value: Any, /) -> Any:
         return self._coroutine.send(value)
@@ -116,7 +118,7 @@ class AsyncLock(BaseLock[AsyncHeld]):
     def acquire(self, *, timeout: Seconds | Unset | None = UNSET) -> Entering[AsyncHeld]:
         """Waits for the lock, or raises `LockTimeout`. A cancellation leaves the queue."""
         acquire = functools.partial(self._acquire, current_task(), self._patience(timeout))
-        return Entering(releasing_with_gather(current_task(), acquire))
+        return Entering("AsyncLock.acquire", releasing_with_gather(current_task(), acquire))
 
     def try_acquire(self) -> Coroutine[Any, Any, AsyncHeld | None]:
         """Acquires the lock if it is free, and otherwise returns None."""

@@ -20,6 +20,7 @@ from ._link import Channel, Link, async_channel
 from ._logging import LOGGER
 from ._native import Failed, View
 from ._records import Record, Update, key_text, update_of
+from ._waiting import block
 from ._watches import AsyncWatch, BaseWatch, Watch
 
 if TYPE_CHECKING:
@@ -28,6 +29,9 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 Callback = Callable[[Update], object]
 C = TypeVar("C", bound=Callback)
+
+# The first read in a child waits this long for current keys, before it takes those of its parent.
+INHERITED_PATIENCE = 2.0
 
 
 class Copy:
@@ -42,9 +46,22 @@ class Copy:
         self.watches: dict[int, BaseWatch[Update]] = {}
         # Keeps the call alive that has started the copy for `age`.
         self.start: Call[None] | None = None
+        # Serves until this copy is loaded.
+        self.inherited: View | None = None
+        self.has_waited = False
 
     def is_loaded(self) -> bool:
         return self.view.age() < math.inf
+
+    def newest(self) -> View:
+        return self.view if self.is_loaded() else self.inherited or self.view
+
+    def wait_for_keys(self) -> None:
+        if self.inherited is None:
+            self.channel.run(self.sync())
+        elif not self.has_waited:
+            block(self.sync(), self.channel.idle_wakers, INHERITED_PATIENCE)
+            self.has_waited = True
 
 
 class BaseCache(Mapping[str, Record]):
@@ -71,8 +88,11 @@ class BaseCache(Mapping[str, Record]):
         channel = self._link.channel()
         copy = self._copies.get(channel)
         if copy is None:
-            view = channel.native.cache(self._prefix, self._max_age_ms)
-            copy = self._copies.setdefault(channel, Copy(channel, self._scope, view))
+            copy = Copy(channel, self._scope, channel.native.cache(self._prefix, self._max_age_ms))
+            for old in self._copies.copy().values():
+                if old.channel.is_inherited() and not old.channel.is_redirected:
+                    copy.inherited = old.view.frozen() or (old.inherited and old.inherited.frozen())
+            copy = self._copies.setdefault(channel, copy)
             self._copies = {channel: copy}
         for position in range(len(self._callbacks)):
             if position not in copy.watches:
@@ -89,9 +109,9 @@ class BaseCache(Mapping[str, Record]):
                 pass
         copy = self._current()
         if not copy.is_loaded():
-            copy.channel.run(copy.sync())
+            copy.wait_for_keys()
         try:
-            return read(copy.view, *arguments)
+            return read(copy.newest(), *arguments)
         except Failed as failed:
             raise error_of(*failed.args) from None
 
@@ -116,7 +136,7 @@ class BaseCache(Mapping[str, Record]):
         return self._read(View.count)
 
     def copy(self) -> dict[str, Record]:
-        """Returns all keys at one moment, in byte order."""
+        """Returns one state of the cache, in byte order. It may have a transaction in only some of its shards."""
         return self._read(View.copy)
 
     def __iter__(self) -> Iterator[str]:
@@ -143,12 +163,13 @@ class BaseCache(Mapping[str, Record]):
         copy = self._current()
         if copy.start is None:
             copy.start = copy.sync()
-        return copy.view.age()
+        return copy.newest().age()
 
     def on_change(self, callback: C) -> C:
         """Calls `callback(update)` after each change, in order, until the cache is closed. It also is a decorator.
 
-        The first update has all keys, and `reset` set. An exception is logged, and ends nothing.
+        The first update has all keys, and `reset` set: forget all others. So has the first one after a fork, or after
+        the callback has fallen far behind. An exception is logged, and ends nothing.
         """
         if not callable(callback):
             raise TypeError(f"the callback must be a function, not {type(callback).__name__}")

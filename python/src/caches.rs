@@ -64,6 +64,16 @@ impl View {
         found.map(|record| records::to_python(py, &record)).transpose()
     }
 
+    fn frozen(&self) -> Option<View> {
+        let cache = self.0.peek()?.cache.get()?.frozen()?.into();
+        Some(View(OfProcess::new(Arc::new(Lazy {
+            prefix: Vec::new(),
+            max_age: None,
+            calls: Arc::default(),
+            cache,
+        }))))
+    }
+
     fn count(&self, py: Python<'_>) -> PyResult<usize> {
         Ok(self.all(py)?.len())
     }

@@ -84,6 +84,11 @@ impl<T> OfProcess<T> {
         OfProcess { generation: generation(), value: Some(value) }
     }
 
+    /// Returns the value even in a child, which must neither change it nor wait for its locks.
+    pub fn peek(&self) -> Option<&T> {
+        self.value.as_ref()
+    }
+
     /// Returns `None` in a child.
     pub fn get(&self) -> Option<&T> {
         self.value.as_ref().filter(|_| self.generation == generation())

@@ -17,7 +17,7 @@ import pytest
 import quorate
 from quorate import Client
 from quorate.testing import Cluster
-from support import PATIENCE, command, gunicorn, run_script, wait_until, wipe
+from support import PATIENCE, command, gunicorn, run_script, script, wait_until, wipe
 
 
 def test_a_cache_is_a_mapping(db: Client) -> None:
@@ -117,6 +117,28 @@ def test_an_outage_shows_in_the_age(quorate_cluster: Cluster) -> None:
         assert (lenient["c/k"].text, late.age) == ("v", math.inf)
         quorate_cluster.recover()
         wait_until(lambda: strict.age < 1 and late.age < math.inf)
+
+
+@pytest.mark.quorate(nodes=1)
+def test_a_child_that_starts_during_an_outage_has_the_keys_of_its_parent(quorate_cluster: Cluster) -> None:
+    program = """
+        db.put("c/k", "old")
+        cache = db.cache("c/")
+        cache.sync()
+        input("ready\\n")
+        if not os.fork():
+            print(cache["c/k"].text, 1 < cache.age < 3600, flush=True)
+            db.put("c/k", "new")
+            cache.sync()
+            print(cache["c/k"].text)
+    """
+    with script(program) as process:
+        assert process.stdout.readline() == "ready\n"
+        quorate_cluster.kill(1)
+        print(file=process.stdin, flush=True)
+        assert process.stdout.readline() == "old True\n"
+        quorate_cluster.recover()
+        assert process.stdout.read() == "new\n"
 
 
 APPLICATION = """

@@ -45,7 +45,7 @@ def test_the_cron_example_hands_over_and_repeats_no_period(db: Client) -> None:
 
 
 def test_the_service_example(db: Client) -> None:
-    with gunicorn(ROOT / "examples", "service:app") as request:
+    with gunicorn(ROOT / "examples", "service:create_app()") as request:
         assert request("/") == (200, "Hello, world\n")
         assert db.count("services/web/") == 1
         db.put("flags/greeting", "Howdy")

@@ -141,6 +141,15 @@ impl Cache {
         tokio::time::timeout(self.deadline.unwrap_or(Duration::MAX), synced).await.unwrap_or_else(timed_out)
     }
 
+    /// Returns a cache with the present keys that is never updated. It takes no lock that could block, so the child of
+    /// a fork can call it.
+    #[doc(hidden)]
+    pub fn frozen(&self) -> Option<Cache> {
+        let copy = self.shared.copy.try_read().filter(|copy| copy.is_loaded())?.frozen();
+        let shared = Arc::new(Shared { copy: copy.into(), ..Shared::new(self.shared.range.clone()) });
+        Some(Cache { shared, ..self.clone() })
+    }
+
     /// Returns the updates of the copy, in order. The first one has all keys.
     pub fn changes(&self) -> CacheChanges {
         CacheChanges { backlog: self.shared.copy.write().subscribe(), shared: self.shared.clone() }
@@ -205,7 +214,7 @@ impl CacheSnapshot {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CacheUpdate {
-    /// Whole revisions of one shard, each event with the previous record; or all keys.
+    /// Whole revisions of one shard, or what a new listing has changed, each with the previous record; or all keys.
     pub events: Vec<Event>,
     /// The position after these events.
     pub cursor: Cursor,

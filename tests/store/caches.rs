@@ -51,7 +51,7 @@ async fn follow_through_faults(seed: u64) {
     let updated = mirror.clone();
     let callback = move |update: quorate::client::CacheUpdate| {
         let mut keys = updated.lock().unwrap();
-        keys.retain(|_, _| !update.is_reset);
+        assert!(!update.is_reset || keys.is_empty(), "a new listing is reported as changes");
         for event in update.events {
             assert_eq!(keys.remove(&event.record.key), event.previous);
             if !event.is_deletion() {

@@ -135,27 +135,50 @@ impl LocalCopy {
         self.confirmed.insert(shard, asked);
     }
 
-    /// Whether a listing has the keys of this copy. Times to live count down, so they are not compared.
-    pub fn has_same_keys(&self, keys: &OrdMap<Bytes, Record>) -> bool {
+    /// Returns the events that lead from this copy to a listing. The revision of a deletion is unknown, and so 0.
+    pub fn changes_to(&self, keys: &OrdMap<Bytes, Record>) -> Vec<Event> {
+        if !self.is_loaded() {
+            return Vec::new();
+        }
+        // Times to live count down, so they are not compared.
         let timeless = |record: &Record| Record { lifetime: Lifetime::Forever, ..record.clone() };
-        self.keys.values().map(timeless).eq(keys.values().map(timeless))
+        let deletion = |old: &Record| Record {
+            value: Bytes::new(),
+            version: 0,
+            created: 0,
+            modified: 0,
+            ..timeless(old)
+        };
+        let deleted = self.keys.values().filter(|old| !keys.contains_key(&old.key)).map(deletion);
+        let changed =
+            keys.values().filter(|new| self.keys.get(&new.key).map(timeless) != Some(timeless(new)));
+        let event = |record: Record| Event { previous: self.keys.get(&record.key).cloned(), record };
+        deleted.chain(changed.cloned()).map(event).collect()
     }
 
-    /// Continues from a listing, with its keys unless they are the same. Returns the old keys, which take long to free.
+    /// Continues from a listing. Returns the old keys, which take long to free.
     pub fn restart(
         &mut self,
-        keys: Option<OrdMap<Bytes, Record>>,
+        keys: OrdMap<Bytes, Record>,
+        changes: &[Event],
         cursor: Cursor,
         asked: Asked,
-    ) -> Option<OrdMap<Bytes, Record>> {
+    ) -> OrdMap<Bytes, Record> {
         self.confirmed = cursor.revisions().map(|(shard, _)| (shard, asked)).collect();
         self.cursor = cursor;
         self.failure = None;
-        let old = std::mem::replace(&mut self.keys, keys?);
-        for backlog in self.backlogs.iter().filter_map(Weak::upgrade) {
-            *backlog.lock() = Backlog::default();
+        self.publish(changes);
+        std::mem::replace(&mut self.keys, keys)
+    }
+
+    /// Returns the keys with their age, without subscribers.
+    pub fn frozen(&self) -> LocalCopy {
+        LocalCopy {
+            keys: self.keys.clone(),
+            confirmed: self.confirmed.clone(),
+            has_ended: true,
+            ..LocalCopy::default()
         }
-        Some(old)
     }
 
     /// Applies the whole revisions of a shard up to `upto`, except those that another reply has brought.
@@ -163,9 +186,6 @@ impl LocalCopy {
         let applied = self.revision(shard);
         self.cursor.set(shard, applied.max(upto), 0);
         events.retain(|event| event.revision() > applied);
-        if events.is_empty() {
-            return;
-        }
         for event in &mut events {
             event.previous = if event.is_deletion() {
                 self.keys.remove(&event.record.key)
@@ -173,9 +193,16 @@ impl LocalCopy {
                 self.keys.insert(event.record.key.clone(), event.record.clone())
             };
         }
+        self.publish(&events);
+    }
+
+    fn publish(&self, events: &[Event]) {
+        if events.is_empty() {
+            return;
+        }
         for backlog in self.backlogs.iter().filter_map(Weak::upgrade) {
             backlog.lock().push(CacheUpdate {
-                events: events.clone(),
+                events: events.to_vec(),
                 cursor: self.cursor.clone(),
                 is_reset: false,
             });

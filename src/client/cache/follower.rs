@@ -99,9 +99,8 @@ impl Follower {
             }
         }
         seats.iter().try_for_each(|seat| check_continuity(seat))?;
-        let is_same = self.shared.copy.read().has_same_keys(&keys);
-        let keys = (!is_same).then_some(keys);
-        self.shared.update(|copy| copy.restart(keys, cursor, asked));
+        let changes = self.shared.copy.read().changes_to(&keys);
+        self.shared.update(|copy| copy.restart(keys, &changes, cursor, asked));
         Ok(())
     }
 

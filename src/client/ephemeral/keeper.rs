@@ -215,8 +215,12 @@ impl OwnKey {
     /// The key may have expired, or a second instance of the program may have taken it over and ended.
     async fn put_back(&self, client: &Client) -> Outcome {
         let lease = self.lease();
+        let is_taken = |record: &Record| match record.lifetime {
+            Lifetime::Lease(other) => self.is_exclusive && other != self.lease(),
+            Lifetime::Forever | Lifetime::Ttl(_) => true,
+        };
         match client.get(&self.key).await? {
-            Some(record) if self.is_exclusive && record.lifetime != Lifetime::Lease(self.lease()) => {
+            Some(record) if is_taken(&record) => {
                 return Err(ClerkError::VersionMismatch {
                     key: record.key,
                     expected: 0,
