@@ -83,5 +83,8 @@ pub const WITNESSES: Level = LINEAGES;
 /// Lets the catalog keep the zones of the nodes.
 #[doc(hidden)]
 pub const ZONES: Level = LINEAGES;
+/// Lets a stamp open a session under a name.
+#[doc(hidden)]
+pub const NAMED_SESSIONS: Level = LINEAGES;
 /// The highest level that this program supports.
 pub const NEWEST: Level = LINEAGES;

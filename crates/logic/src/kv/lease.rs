@@ -11,6 +11,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::limits::{Limit, SESSION_WINDOW, at_most, caps};
+use super::named;
 use super::op::{KvError, LeaseId, Outcome};
 
 /// A lease.
@@ -25,8 +26,8 @@ pub(super) struct Lease {
     pub(super) window: u32,
     /// The client has acknowledged the replies to all lower sequence numbers.
     pub(super) acked_below: u64,
-    /// Unacknowledged replies, by sequence number.
-    pub(super) replies: BTreeMap<u64, Outcome>,
+    /// Unacknowledged replies, by sequence number. Boxed, because a node of the map has room for eleven.
+    pub(super) replies: BTreeMap<u64, Box<Outcome>>,
     /// The approximate size of the replies in bytes.
     bytes: u64,
 }
@@ -60,7 +61,7 @@ impl Lease {
             return Some(Err(KvError::Duplicate));
         }
         if let Some(outcome) = self.replies.get(&seq) {
-            return (!mutant!(RetriesAgain)).then(|| outcome.clone());
+            return (!mutant!(RetriesAgain)).then(|| Outcome::clone(outcome));
         }
         // A full session refuses the command. Dropping a reply instead would let its retry be executed twice.
         let is_full = self.replies.len() >= self.window as usize || self.bytes >= caps::SESSION_BYTES;
@@ -93,6 +94,9 @@ pub(super) struct Leases {
     /// The size of all stored replies.
     bytes: u64,
     sessions: u64,
+    /// The number of named sessions, and the size of their replies. Both are included above.
+    named: u64,
+    named_bytes: u64,
 }
 
 impl Leases {
@@ -100,25 +104,39 @@ impl Leases {
         &self.table
     }
 
-    /// Returns the approximate size of all stored replies in bytes.
+    /// Returns the approximate size of all stored replies and named sessions in bytes.
     pub(super) fn bytes(&self) -> u64 {
-        self.bytes
+        self.bytes + self.named * named::OVERHEAD
     }
 
-    /// Returns the number of leases that are sessions.
+    /// Returns the part of [`bytes`](Self::bytes) that named sessions take.
+    pub(super) fn named_bytes(&self) -> u64 {
+        self.named_bytes + self.named * named::OVERHEAD
+    }
+
+    /// Returns the number of leases and sessions, without the named ones.
+    pub(super) fn count(&self) -> u64 {
+        self.table.len() as u64 - self.named
+    }
+
+    /// Returns the number of sessions, without the named ones.
     pub(super) fn sessions(&self) -> u64 {
-        self.sessions
+        self.sessions - self.named
     }
 
     /// Checks that this many more leases stay within the cap.
     pub(super) fn check_room_for(&self, more: usize) -> Result<(), KvError> {
-        at_most(Limit::Leases, "number of leases", caps::LEASES, (self.table.len() + more) as u64)
+        at_most(Limit::Leases, "number of leases", caps::LEASES, self.count() + more as u64)
     }
 
     /// Adds a new lease.
     pub(super) fn add(&mut self, id: LeaseId, lease: Lease) {
         self.bytes += lease.bytes;
         self.sessions += u64::from(lease.window > 0);
+        if lease.window > 0 && named::is_name(id) {
+            self.named += 1;
+            self.named_bytes += lease.bytes;
+        }
         if lease.window == 0 || !mutant!(DeadSessionsServe) {
             self.by_deadline.insert((lease.deadline_ms(), id));
         }
@@ -141,6 +159,9 @@ impl Leases {
         lease.acknowledge(acked_below);
         debug_assert!(!lease.replies.is_empty() || lease.bytes == 0, "only stored replies may take space");
         self.bytes -= before - lease.bytes;
+        if named::is_name(id) {
+            self.named_bytes -= before - lease.bytes;
+        }
         Some(lease)
     }
 
@@ -149,9 +170,12 @@ impl Leases {
         if let Some(session) = self.table.get_mut(&id) {
             let session = Arc::make_mut(session);
             let added = footprint(&outcome);
-            let replaced = session.replies.insert(seq, outcome).as_ref().map_or(0, footprint);
+            let replaced = session.replies.insert(seq, Box::new(outcome)).as_deref().map_or(0, footprint);
             session.bytes = session.bytes + added - replaced;
             self.bytes = self.bytes + added - replaced;
+            if named::is_name(id) {
+                self.named_bytes = self.named_bytes + added - replaced;
+            }
         }
     }
 
@@ -168,6 +192,10 @@ impl Leases {
         assert!(self.bytes >= lease.bytes, "the replies of the session {id} must have been counted");
         self.bytes -= lease.bytes;
         self.sessions -= u64::from(lease.window > 0);
+        if lease.window > 0 && named::is_name(id) {
+            self.named -= 1;
+            self.named_bytes -= lease.bytes;
+        }
         self.by_deadline.remove(&(lease.deadline_ms(), id));
         if self.table.is_empty() {
             assert_eq!((self.bytes, self.sessions), (0, 0), "only existing sessions may be counted");

@@ -301,7 +301,7 @@ impl Machine {
         Stats {
             keys: self.rows.keys(),
             bytes: self.rows.bytes() + self.leases.bytes() + self.transactions.bytes(),
-            leases: self.leases.table().len() as u64,
+            leases: self.leases.count(),
             time_ms: self.state.time_ms,
             revision: self.state.revision,
             oldest_revision: if self.state.has_history { self.history.oldest() } else { 0 },
@@ -462,6 +462,7 @@ impl Machine {
     }
 
     fn execute_once(&mut self, stamp: Stamp, command: Command) -> Outcome {
+        self.open_named(stamp)?;
         let is_session = self.is_session(stamp.session);
         // Another user may have chosen the ID of an expired session for a lease.
         if is_session || !self.state.has_history {

@@ -61,6 +61,8 @@ pub mod limits;
 mod load;
 pub mod machine;
 mod mirror;
+#[doc(hidden)]
+pub mod named;
 pub mod op;
 mod query;
 mod read;

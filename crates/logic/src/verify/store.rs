@@ -10,8 +10,9 @@ use bytes::Bytes;
 pub use self::steps::{Decided, Milestone};
 use super::model::{is_between, is_reserved};
 use crate::access::{begins_with_any, lock_in_braces};
-use crate::features::{HISTORY, Level, PROGRESS, RIGHTS, TRANSACTIONS, VISITORS};
+use crate::features::{HISTORY, Level, NAMED_SESSIONS, PROGRESS, RIGHTS, TRANSACTIONS, VISITORS};
 use crate::ids::ShardId;
+use crate::kv::named;
 use crate::kv::op::{
     Changes, Command, Event, KvError, LeaseId, Lifetime, LoadStep, LogCommand, OpResult, Outcome,
     RIGHTS_HAVE_CHANGED, Record, Renewal, Reply, Restrictions, Revision, Select, Stamp,
@@ -334,6 +335,24 @@ impl StoreModel {
     }
 
     fn execute_once(&mut self, stamp: &Stamp, command: &Command) -> Outcome {
+        if self.level >= NAMED_SESSIONS
+            && named::is_name(stamp.session)
+            && stamp.session.shard == self.model.shard
+        {
+            let owner = Some(self.user.clone().unwrap_or_default());
+            self.model.leases.insert(stamp.session);
+            let session = self.leases.entry(stamp.session).or_insert_with(|| Lease {
+                owner: owner.clone(),
+                ttl_ms: named::TTL_MS,
+                deadline_ms: 0,
+                window: 1,
+                acked_below: stamp.seq,
+                replies: BTreeMap::new(),
+            });
+            if (session.window, session.acked_below, &session.owner) != (1, stamp.seq, &owner) {
+                return Err(KvError::LeaseExists { lease: stamp.session });
+            }
+        }
         if self.last_lease.is_none() || self.leases.get(&stamp.session).is_some_and(|lease| lease.window > 0)
         {
             self.check_session(stamp.session)?;

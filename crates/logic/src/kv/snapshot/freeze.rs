@@ -334,7 +334,7 @@ fn put_change(out: &mut Vec<u8>, change: &Change) {
 
 /// Returns the stored replies of a lease, by sequence number.
 fn replies(lease: &Lease) -> impl Iterator<Item = (&u64, &Outcome)> {
-    lease.replies.iter().filter(|_| !mutant!(SnapshotWithoutReplies))
+    lease.replies.iter().filter(|_| !mutant!(SnapshotWithoutReplies)).map(|(seq, outcome)| (seq, &**outcome))
 }
 
 fn put_lease(out: &mut Vec<u8>, id: LeaseId, lease: &Lease) {

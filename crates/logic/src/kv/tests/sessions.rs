@@ -1,4 +1,6 @@
 use super::*;
+use crate::features::NAMED_SESSIONS;
+use crate::kv::named;
 
 fn stamp(session: LeaseId, seq: u64, acked_below: u64) -> Option<Stamp> {
     Some(Stamp { session, seq, acked_below })
@@ -256,4 +258,41 @@ fn a_transaction_cannot_store_a_reply_of_millions_of_small_records() {
     assert!(list(1, 35).is_ok(), "this reply nearly fills a frame");
     let refused = list(2, 200).map(drop).unwrap_err();
     assert!(refused.to_string().contains("max_txn_effort"), "{refused}");
+}
+
+#[test]
+fn a_name_opens_a_session_for_one_request() {
+    let mut rig = Rig::new();
+    let first = named::stamp(SHARD, 7, 100);
+    assert_eq!(rig.log(Some(first), add("a")), Err(KvError::SessionExpired), "as in earlier releases");
+    rig.run(Command::use_level(NAMED_SESSIONS)).expect("the level rises");
+    for _ in 0..3 {
+        assert_eq!(rig.log(Some(first), add("a")), version(1));
+        for other in [50, 200] {
+            let reused = rig.log(Some(named::stamp(SHARD, 7, other)), add("b"));
+            assert_eq!(reused, Err(KvError::LeaseExists { lease: first.session }));
+        }
+        let stats = rig.machine.stats();
+        assert_eq!((stats.leases, stats.sessions), (0, 0));
+        rig.restart_from_snapshot(100);
+        assert_eq!(rig.machine.stats(), stats);
+        rig.advance(named::TTL_MS - 1);
+    }
+    rig.advance(1);
+    assert_eq!(rig.log(Some(first), add("a")), version(2));
+}
+
+#[test]
+fn a_shard_that_is_full_of_names_still_repeats_replies_and_grants_leases() {
+    let mut rig = Rig::new();
+    rig.run(Command::use_level(NAMED_SESSIONS)).expect("the level rises");
+    rig.op(put("k", &"x".repeat(1 << 20))).expect("it is put");
+    let read = |rig: &mut Rig, name| {
+        rig.log(Some(named::stamp(SHARD, name, 1)), Command::Do(Op::Get { key: bytes("k") }))
+    };
+    assert_eq!((0..200).find(|name| read(&mut rig, *name).is_err()), Some(128));
+    assert!(read(&mut rig, 0).is_ok());
+    rig.grant(1000, 0);
+    rig.advance(named::TTL_MS);
+    assert!(read(&mut rig, 128).is_ok());
 }
