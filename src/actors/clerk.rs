@@ -472,10 +472,11 @@ impl Handler<InvokeAs> for ClerkActor {
 impl Handler<InvokeStamped> for ClerkActor {
     type Result = ();
 
-    fn handle(&mut self, InvokeStamped(invoke, stamp): InvokeStamped, ctx: &mut Context<Self>) {
+    fn handle(&mut self, InvokeStamped(invoke, stamp, principal): InvokeStamped, ctx: &mut Context<Self>) {
+        assert!(self.relay.is_some() || principal == Principal::Node, "only a node may ask for others");
         let Invoke { shard, action, deadline, fail_fast, reply } = invoke;
         let call = Call { id: self.callers.insert(reply), shard, action, deadline, fail_fast };
-        self.clerk.call_stamped(self.started.elapsed(), call, stamp, &mut self.out);
+        self.clerk.call_stamped(self.started.elapsed(), call, stamp, principal, &mut self.out);
         self.carry_out(ctx);
         self.fair.handled(ctx);
     }

@@ -443,9 +443,15 @@ impl ChangeCommand<OnCluster> {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let is_atomic = self.is_atomic();
         if let Self::Put { value, .. } | Self::Append { value, .. } | Self::Cas { value, .. } = &self
-            && value.source.value.as_deref() == Some("-")
+            && let Some(text) = &value.source.value
         {
-            warn("the value is the text `-`; to read the value from standard input, use --stdin");
+            if text == "-" {
+                warn("the value is the text `-`; to read the value from standard input, use --stdin");
+            } else if text.strip_prefix('@').is_some_and(|path| PathBuf::from(path).is_file()) {
+                warn(
+                    "the value is the text that begins with `@`; to read the value from that file, use --file",
+                );
+            }
         }
         let (op, compare, args) = self.read()?;
         let result = args.run(async |client| {

@@ -6,7 +6,6 @@ use tokio::sync::oneshot;
 
 use super::errors::detailed_reply;
 use super::{Client, IntoBytes, unexpected_response};
-use crate::logic::access::Principal;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{
     Command, Compare, LeaseId, Lifetime, Op, OpResult, Range, Record, Renewal, Reply, Target, Txn, Version,
@@ -281,8 +280,7 @@ impl Client {
         let (reply, renewed) = oneshot::channel();
         // If the renewer is restarting, the channel closes.
         let _ = self.runtime.renewals.tell(Renew {
-            // It stands for the rights of this client.
-            principal: Principal::Node,
+            principal: self.principal(),
             clerk: self.runtime.clerk.port(),
             shard: self.shard.unwrap_or(id.shard),
             leases: vec![id],

@@ -15,6 +15,9 @@ use crate::logic::hex;
 
 /// The keys that are read at first. Later reads take twice as many as the previous one has contributed.
 const FIRST_READ: usize = 8;
+/// One read of this many keys passes many small folders. Where folders are large, only every eighth read tries that.
+const WIDE_READ: usize = 128;
+const READS_PER_WIDE_READ: usize = 8;
 /// A page ends when it has this many bytes.
 const PAGE_BYTES: usize = 1 << 20;
 
@@ -67,9 +70,12 @@ impl Level {
         let mut entries: Vec<Entry> = Vec::new();
         let mut bytes = 0;
         let mut wanted = if self.separator.is_empty() { usize::MAX } else { FIRST_READ };
+        let mut reads = 0;
+        let mut is_wide = false;
         while let Some(start) = position.clone().filter(|start| all.end.is_empty() || *start < all.end) {
             // One more tells whether there is another page.
-            let max_keys = wanted.min(self.limit + 1 - entries.len()) as u32;
+            let max_keys =
+                if is_wide { WIDE_READ } else { wanted.min(self.limit + 1 - entries.len()) } as u32;
             let Page { records, next } =
                 client.range(Range { start: start.max(all.start.clone()), max_keys, ..all.clone() }).await?;
             let before = entries.len();
@@ -91,6 +97,9 @@ impl Level {
                 entries.push(folder.map_or(Entry::Key(record), Entry::Folder));
             }
             wanted = (2 * (entries.len() - before)).max(2);
+            reads += 1;
+            let has_paid_off = is_wide && entries.len() - before > 2;
+            is_wide = !self.separator.is_empty() && (has_paid_off || reads % READS_PER_WIDE_READ == 0);
             position = position.zip(next).map(|(position, next)| position.max(next));
         }
         Ok((entries, None))

@@ -24,6 +24,8 @@ impl Client {
             let revision = RANDOM_LEASES.start + self.random() % (RANDOM_LEASES.end - RANDOM_LEASES.start);
             match client.try_write(Command::GrantWithId { lease: LeaseId { shard, revision }, ttl_ms }).await
             {
+                // A named request would get the same answer again.
+                granted if self.request_name.is_some() => return lease(granted?),
                 // If the request did grant a lease, it has no keys and expires.
                 Err(RequestError::LeaseExists { .. } | RequestError::Other(ClerkError::Maybe)) => {}
                 // The feature level is too low. With another cause, this request fails in the same way.
@@ -127,7 +129,7 @@ impl Client {
     }
 
     /// Checks that the shard of a lease exists. A request for another one would wait for its leader until it times out.
-    async fn check_shard_of(&self, id: LeaseId) -> Result<(), ClerkError> {
+    pub(crate) async fn check_shard_of(&self, id: LeaseId) -> Result<(), ClerkError> {
         if self.sharding().await?.all().any(|shard| shard == id.shard) {
             Ok(())
         } else {

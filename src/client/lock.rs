@@ -3,7 +3,7 @@
 //! Each waiting client has an entry in the queue of the lock `NAME`: the key `NAME//LEASE`, under its lease. The
 //! oldest key holds the lock, and the revision that created it is the fencing token. So the store needs no special
 //! support for locks. etcd's clients work the same way. `keeper` maintains an entry, and `clock` measures
-//! its lease. `election` uses a lock to elect a leader.
+//! its lease. `election` uses a lock to elect a leader, and `ticket` acquires one for a client of the HTTP port.
 //!
 //! Two slashes keep the queue apart from the keys that the lock protects, such as `NAME/newest`, and from the queue of
 //! the lock `NAME/part`.
@@ -11,6 +11,8 @@
 mod clock;
 mod election;
 mod keeper;
+#[cfg(feature = "server")]
+mod ticket;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,6 +24,8 @@ use tokio::sync::oneshot;
 pub(super) use self::clock::LeaseClock;
 pub use self::election::{Election, Leader, Leadership, Observer};
 use self::keeper::{Keeper, SharedState, State};
+#[cfg(feature = "server")]
+pub(crate) use self::ticket::Ticket;
 use super::Client;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::Sharding;

@@ -99,6 +99,7 @@
 //! | `load` | filling an empty shard, for restores and imports |
 //! | `errors` | requests with more detailed errors |
 //! | `receipt` | finding out whether a change has taken effect |
+//! | `named` | writes that any node can repeat under their name |
 //! | `admin` | status and administration of nodes |
 //! | `mapreduce` | MapReduce jobs |
 //! | `environment` | the addresses and credentials in environment variables |
@@ -123,6 +124,7 @@ mod lock;
 mod many;
 mod mapreduce;
 mod moment;
+pub(crate) mod named;
 mod pages;
 mod prefix;
 mod receipt;
@@ -149,6 +151,8 @@ pub use self::into_bytes::IntoBytes;
 pub use self::kv::Lease;
 pub(crate) use self::kv::{only, without_position};
 pub(crate) use self::load::{Loader, waiting_for_space};
+#[cfg(feature = "server")]
+pub(crate) use self::lock::Ticket;
 pub use self::lock::{
     Election, Fence, Leader, Leadership, Lock, LockGuard, LockHolder, LockStatus, Observer,
 };
@@ -289,6 +293,7 @@ pub struct Client {
     unsettled: Option<Unsettled>,
     /// The ephemeral keys that writes must keep ephemeral.
     own_keys: Option<Arc<OwnKeys>>,
+    request_name: Option<named::RequestName>,
     /// For whom a relaying client asks.
     principal: Option<Principal>,
     pub(crate) transport: Arc<dyn Transport>,
@@ -336,6 +341,11 @@ impl Client {
         Client { principal: Some(principal), ..self.clone() }
     }
 
+    /// Returns for whom this client asks. [`Principal::Node`] stands for the rights of its own connections.
+    fn principal(&self) -> Principal {
+        self.principal.clone().unwrap_or(Principal::Node)
+    }
+
     fn new(runtime: ClerkRuntime) -> Client {
         Client {
             shard: None,
@@ -348,6 +358,7 @@ impl Client {
             node: None,
             unsettled: None,
             own_keys: Some(Arc::default()),
+            request_name: None,
             principal: None,
             transport: runtime.options.transport.clone(),
             token: runtime.options.token.clone(),
@@ -445,7 +456,10 @@ impl Client {
     /// # Errors
     /// See [`ClerkError`].
     pub async fn call(&self, action: Action) -> Result<Answer, ClerkError> {
-        self.call_with(action, None).await
+        match (self.request_name, action) {
+            (Some(name), Action::Write(command)) => Box::pin(self.write_named(name, command)).await,
+            (_, action) => self.call_with(action, None).await,
+        }
     }
 
     /// Makes a call. With a stamp, it is not part of the session of this client.
@@ -458,10 +472,12 @@ impl Client {
         let Client { shard, deadline, fail_fast, .. } = *self;
         let invoke = Invoke { shard, action, deadline, fail_fast, reply };
         let is_sent = match (stamp, &self.unsettled) {
-            _ if let Some(principal) = &self.principal => {
+            (None, _) if let Some(principal) = &self.principal => {
                 self.runtime.clerk.port().tell(InvokeAs(invoke, principal.clone())).is_ok()
             }
-            (Some(stamp), _) => self.runtime.clerk.port().tell(InvokeStamped(invoke, stamp)).is_ok(),
+            (Some(stamp), _) => {
+                self.runtime.clerk.port().tell(InvokeStamped(invoke, stamp, self.principal())).is_ok()
+            }
             (None, Some(unsettled)) if effect => {
                 self.runtime.calls_with_receipts.tell(InvokeWithReceipt(invoke, unsettled.clone())).is_ok()
             }

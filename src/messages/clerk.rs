@@ -38,10 +38,10 @@ pub struct Invoke {
 #[rtype(result = "()")]
 pub(crate) struct InvokeAs(pub(crate) Invoke, pub(crate) Principal);
 
-/// Like [`Invoke`], for a write with a stamp of a session that the caller has opened.
+/// Like [`InvokeAs`], for a write with a stamp of a session that the caller has opened.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub(crate) struct InvokeStamped(pub(crate) Invoke, pub(crate) Stamp);
+pub(crate) struct InvokeStamped(pub(crate) Invoke, pub(crate) Stamp, pub(crate) Principal);
 
 /// Like [`Invoke`]. If the outcome of a change stays unknown, the clerk notes its stamp before it replies.
 #[derive(Debug, Message)]

@@ -53,6 +53,12 @@ impl Slots {
         self.take().or(shared.take()).is_none().then_some(permit)
     }
 
+    /// Whether three quarters of the slots are taken.
+    #[cfg(feature = "server")]
+    pub(crate) fn is_crowded(&self) -> bool {
+        self.open.load(Ordering::Relaxed) >= self.limit - self.limit / 4
+    }
+
     /// Counts a connection. Returns the limit and the number of earlier connections beyond it, if it is reached.
     fn take(&self) -> Option<(usize, usize)> {
         Some((self.limit, self.open.fetch_add(1, Ordering::Relaxed).checked_sub(self.limit)?))

@@ -3,6 +3,7 @@
 //! Its connections are supervised like those of the main port. Handlers query this node and the others through a
 //! client. Only the samples for the charts are kept between requests.
 
+mod activity;
 mod api;
 mod connection;
 mod keys;
@@ -37,7 +38,8 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use tokio::time::{interval, timeout};
 
-use self::connection::Activity;
+use self::activity::{Activity, Shortage};
+use self::connection::Room;
 use crate::actors::common::listener::{ServeConnection, bind, server_on};
 use crate::client::{Client, ClientOptions, Relay};
 use crate::logic::access::{Need, Principal, Token};
@@ -45,7 +47,7 @@ use crate::logic::ids::NodeId;
 use crate::logic::kv::op::Range;
 use crate::messages::admin::ActorStatus;
 use crate::net::health::probe_health;
-use crate::net::listener::{Listener, NewConnection};
+use crate::net::listener::{Listener, NewConnection, Slots};
 use crate::net::tls::admission::Admission;
 use crate::net::transport::{Arrival, Opening, Security, Stream};
 use crate::net::{LogLimiter, NetSettings};
@@ -66,10 +68,16 @@ const POLICY: &str = "default-src 'none'; style-src 'unsafe-inline'; script-src 
 
 /// A node that does not respond within this time counts as down.
 const NODE_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often open pages receive the state of the cluster.
+/// How often `/events` sends the state of the cluster.
 const EVENT_INTERVAL: Duration = Duration::from_millis(500);
-/// Maximum number of connections. A few more are accepted for health checks.
-const MAX_CONNECTIONS: usize = 256;
+/// The most connections that the port takes from those that all ports share.
+const SHARED_CONNECTIONS: usize = 8192;
+/// Further connections, which serve neither watches nor waits for locks.
+const RESERVED_CONNECTIONS: usize = 256;
+/// Still further ones, which serve only health checks and metrics.
+const BRIEF_CONNECTIONS: usize = 64;
+/// The most streams of `/events`.
+const MAX_EVENT_STREAMS: usize = 256;
 
 /// The response to a request that has failed.
 type Refusal = (StatusCode, String);
@@ -88,7 +96,20 @@ struct AppState {
     traffic: Mutex<traffic::Traffic>,
     /// Limits the listings of keys that run at a time.
     listings: Semaphore,
+    event_streams: Arc<Semaphore>,
+    /// The slots of each room, in the order in which they are used, and the slots of the node that they also take.
+    rooms: [(Room, Slots, Slots); 3],
     log: LogLimiter,
+}
+
+impl AppState {
+    fn shortage(&self) -> Option<Shortage> {
+        let [(_, own, of_node), ..] = &self.rooms;
+        if own.is_crowded() || of_node.is_crowded() {
+            return Some(Shortage::Connections);
+        }
+        (self.shared.memory.responses.is_overdrawn() || self.api.lacks_memory()).then_some(Shortage::Memory)
+    }
 }
 
 /// Returns the supervisor of the listener and its connections. The node stops if the address is in use at the first
@@ -142,7 +163,15 @@ async fn open(
     let client = Client::relaying(options, Relay { router: shared.router.clone(), is_direct: false })
         .await
         .map_err(|error| error.to_string())?;
-    let settings = NetSettings { max_connections: MAX_CONNECTIONS, ..settings::net(&shared.config) };
+    let rooms = [
+        (Room::Shared, Slots::new(SHARED_CONNECTIONS), shared.sizing.connections.except_reserve()),
+        (Room::Reserve, Slots::new(RESERVED_CONNECTIONS), Slots::new(usize::MAX)),
+        (Room::Brief, Slots::new(BRIEF_CONNECTIONS), Slots::new(usize::MAX)),
+    ];
+    let settings = NetSettings {
+        max_connections: SHARED_CONNECTIONS + RESERVED_CONNECTIONS,
+        ..settings::net(&shared.config)
+    };
     let handshake_timeout = settings.handshake_timeout;
     let listener = bind(&*shared.transport, &address, &settings).await?;
     let state = Arc::new(AppState {
@@ -152,39 +181,53 @@ async fn open(
         overview: Default::default(),
         traffic: Mutex::default(),
         listings: Semaphore::new(keys::MAX_LISTINGS),
+        event_streams: Arc::new(Semaphore::new(MAX_EVENT_STREAMS)),
+        rooms,
         log: LogLimiter::default(),
     });
     *current.lock() = Arc::downgrade(&state);
     let routes = routes(state.clone());
     // Otherwise open pages could make a supervisor restart a healthy node.
-    let busy =
-        health().fallback(async || unavailable("all connections are in use")).with_state(state.clone());
+    let busy = health()
+        .route("/metrics", get(metrics).layer(from_fn_with_state(state.clone(), authenticate)))
+        .fallback(async || unavailable("all connections are in use"))
+        .with_state(state.clone());
     let serve: ServeConnection = Arc::new(move |accepted: NewConnection| {
         let state = state.clone();
-        let routes = if accepted.over_limit.is_some() { busy.clone() } else { routes.clone() };
-        Box::pin(async move { serve(accepted, routes, &state, handshake_timeout).await })
+        let taken = state.rooms.iter().find_map(|(room, own, of_node)| Some((*room, own.try_take(of_node)?)));
+        let Some((room, slot)) = taken else { return Box::pin(async {}) };
+        let routes = if room == Room::Brief { busy.clone() } else { routes.clone() };
+        Box::pin(async move {
+            serve(accepted.arrival, room, routes, &state, handshake_timeout).await;
+            drop((slot, accepted.permit));
+        })
     });
     Ok((listener, serve))
 }
 
 /// Serves one connection until it ends.
-async fn serve(accepted: NewConnection, routes: axum::Router, state: &AppState, handshake_timeout: Duration) {
+async fn serve(
+    arrival: Arrival,
+    room: Room,
+    routes: axum::Router,
+    state: &AppState,
+    handshake_timeout: Duration,
+) {
     let log = &state.log;
-    let NewConnection { arrival, over_limit, permit } = accepted;
     let Arrival { remote, opening } = arrival;
     let refuse = |reason: &str| {
         if let Some(repeats) = log.admit_as("handshake", reason) {
             tracing::warn!(target: LOG, %remote, reason, repeats, "refused an HTTP connection");
         }
     };
-    if over_limit.is_some()
+    if room == Room::Brief
         && let Some(repeats) = log.admit("full")
     {
         tracing::warn!(
             target: LOG,
             %remote,
             repeats,
-            "all HTTP connections are in use; new ones serve only health checks"
+            "all HTTP connections are in use; new ones serve only health checks and metrics"
         );
     }
     let stream = match timeout(handshake_timeout, open_for_client(opening, &state.shared)).await {
@@ -192,8 +235,8 @@ async fn serve(accepted: NewConnection, routes: axum::Router, state: &AppState, 
         Ok(Err(error)) => return refuse(&format!("TLS handshake failed: {error}")),
         Err(_) => return refuse("TLS handshake timed out"),
     };
-    let routes = routes.layer(Extension(Remote(remote.as_str().into())));
-    connection::serve(stream, routes, over_limit.is_some(), &state.shared.address, Some(permit)).await;
+    let stream = Stream { remote, ..stream };
+    connection::serve(stream, routes, room, &state.shared.address, || state.shortage()).await;
 }
 
 /// Completes a connection. No node uses this port, so the rules for the certificates of clients always hold.
@@ -217,6 +260,8 @@ fn routes(state: Arc<AppState>) -> axum::Router {
         .route("/metrics", get(metrics))
         .route("/status", get(status))
         .route("/events", get(events))
+        .route("/page/overview", get(overview_once))
+        .route("/page/visitor", get(keys::visitor))
         .route("/tree/{node}", get(tree))
         .route("/traffic", get(traffic::samples))
         .route("/keys", get(keys::list))
@@ -287,7 +332,7 @@ async fn authenticate(
         && !has_local_host(&state, &request)
     {
         let text = "Without certificates, this node answers only to localhost and IP addresses. To use another name, \
-                    set security.certificates, or security.insecure = true.\n";
+                    add it to http.hosts, or set security.certificates.\n";
         return (StatusCode::MISDIRECTED_REQUEST, text).into_response();
     }
     if let Some(principal) = identify(&state, security, &remote, request.headers()).await
@@ -365,21 +410,34 @@ async fn tree(State(state): State<Arc<AppState>>, Path(node): Path<u64>) -> impl
     state.client.tree(NodeId(node)).await.map(Json).map_err(unavailable)
 }
 
-/// Streams the state of the cluster to an open page, until its user is removed.
+/// The page asks again and again, because a browser has only six connections to a host for all its tabs.
+async fn overview_once(State(state): State<Arc<AppState>>) -> impl IntoResponse {
+    (
+        [(CONTENT_TYPE, "application/json"), (CACHE_CONTROL, "no-store")],
+        overview::json(&state).await.to_string(),
+    )
+}
+
+/// Streams the state of the cluster, until its user is removed.
 async fn events(
     State(state): State<Arc<AppState>>,
     Extension(principal): Extension<Principal>,
     Extension(activity): Extension<Activity>,
-) -> impl IntoResponse {
-    let page = (state, principal, activity, interval(EVENT_INTERVAL));
-    let events = unfold(page, move |(state, principal, activity, mut ticks)| async move {
+) -> Result<impl IntoResponse, Refusal> {
+    let slot = state
+        .event_streams
+        .clone()
+        .try_acquire_owned()
+        .map_err(|_| unavailable("too many streams are open"))?;
+    let page = (state, principal, activity, interval(EVENT_INTERVAL), slot);
+    let events = unfold(page, move |(state, principal, activity, mut ticks, slot)| async move {
         ticks.tick().await;
         activity.record();
         let event = Event::default().data(&*overview::json(&state).await);
         state.shared.router.rights().decide(&principal, Need::Status).ok()?;
-        Some((Ok::<_, Infallible>(event), (state, principal, activity, ticks)))
+        Some((Ok::<_, Infallible>(event), (state, principal, activity, ticks, slot)))
     });
-    Sse::new(events).keep_alive(KeepAlive::default())
+    Ok(Sse::new(events).keep_alive(KeepAlive::default()))
 }
 
 fn unavailable(error: impl std::fmt::Display) -> Refusal {

@@ -44,7 +44,7 @@ fn a_node_for_this_machine_answers_only_to_its_own_names() {
 }
 
 #[test]
-fn health_checks_are_answered_while_all_connections_are_in_use() {
+fn health_checks_and_metrics_are_answered_while_all_streams_are_in_use() {
     let (_cluster, reserved) = start("");
     let get = |path| get(&reserved.addresses[0], path, "localhost");
     let mut pages = Vec::new();
@@ -54,6 +54,7 @@ fn health_checks_are_answered_while_all_connections_are_in_use() {
     }
     assert!(pages.len() > 250, "{}", pages.len());
     assert_eq!(get("/health/live").1, 200);
+    block_until("the metrics", || get("/metrics").1 == 200);
 }
 
 #[test]

@@ -203,6 +203,16 @@ async fn the_setting_the_origin_and_the_host_limit_access() {
                 api.expect(403, request, &[JSON, "Host: db:80", foreign], body).await;
             }
         }
+        for request in ["POST /v1/locks/l", "POST /v1/leases"] {
+            api.expect(write, request, &[], b"").await;
+            api.expect(403, request, &["Host: 127.0.0.1:80", "Origin: http://db:81"], b"").await;
+        }
+        for request in ["PUT /v1/leases/1:999", "DELETE /v1/leases/1:999"] {
+            api.expect(if write == 200 { 409 } else { 403 }, request, &[], b"").await;
+        }
+        // By default, nginx names the node as the host.
+        api.expect(write, "PUT /v1/kv/k", &["Host: 127.0.0.1:80", "Origin: http://db:8080"], b"").await;
+        api.expect(403, "PUT /v1/kv/k", &["Host: 127.0.0.1:80", "Origin: http://other"], b"").await;
         if read == 200 {
             api.expect(421, "GET /v1/kv", &["Host: db.example.com"], b"").await;
             api.expect(415, "POST /v1/txn", &["Content-Type: text/plain"], b"{}").await;
@@ -240,6 +250,20 @@ async fn a_user_sees_only_its_keys_and_its_watch_ends_with_its_rights() {
     }
     let probe = json!({"compare": [{"key": "secret/k", "target": {"value": ""}}], "then": [{"get": {"key": "app/k"}}]});
     api.expect(403, "POST /v1/txn", &[&user, JSON], probe.to_string().as_bytes()).await;
+
+    let peer = format!("Authorization: Bearer {}", command(&root, "user add peer --write app/"));
+    let name = "Idempotency-Key: same";
+    api.expect(403, "POST /v1/locks/secret/l", &[&user], b"").await;
+    api.expect(403, "GET /v1/locks/secret/l", &[&user], b"").await;
+    let held = api.expect(200, "POST /v1/locks/app/l?ttl=1h", &[&user, name], b"").await.json().await;
+    api.expect(423, "POST /v1/locks/app/l?ttl=1h", &[&peer, name], b"").await;
+    let lease = held["lease"].as_str().expect("a lease");
+    for (method, allowed) in [("PUT", user.clone()), ("DELETE", format!("Authorization: Bearer {root}"))] {
+        let request = format!("{method} /v1/leases/{lease}");
+        api.expect(403, &request, &[&peer], b"").await;
+        api.expect(403, &request, &[&peer, "Idempotency-Key: other"], b"").await;
+        api.expect(200, &request, &[&allowed], b"").await;
+    }
     command(&root, "user remove app");
     command(&root, "put app/k later");
     assert_eq!(watch.change().await["type"], "error");
@@ -365,4 +389,23 @@ async fn through_ten_kills_no_update_is_lost_and_a_watch_sees_each_once() {
     written.sort_unstable();
     assert!(written.is_sorted_by(|a, b| a < b), "two increments had the same result");
     assert!(written.iter().all(|(key, value)| *value <= seen[*key]));
+}
+
+#[tokio::test]
+async fn the_habits_of_libraries_and_of_consuls_users_work() {
+    let (cluster, api) = Api::start(4, 1, WRITE).await;
+    let put = api.expect(200, "PUT /v1/kv/k", &[], "25°C".as_bytes()).await;
+    assert_eq!(api.get("/v1/kv/k").await.headers["content-type"], "application/octet-stream; charset=utf-8");
+    let list = format!("\"foreign\", \"1:999\", {}", put.headers["etag"]);
+    for (status, header) in
+        [(412, "If-None-Match"), (200, "If-Match"), (412, "If-Match"), (200, "If-None-Match")]
+    {
+        api.expect(status, "PUT /v1/kv/k", &[&format!("{header}: {list}")], b"").await;
+    }
+    // This client reads only when it has sent all.
+    api.expect(413, "PUT /v1/kv/k", &[], &vec![0; 32 << 20]).await;
+    let description = api.get("/v1/openapi.json").await.json().await.to_string();
+    assert!(!description.contains("\"const\""), "openapi-python-client cannot parse that within oneOf");
+    let (_, _, stderr) = run(&mut quorate(&cluster.addresses, &["put", "k", "@/etc/hosts"]));
+    assert!(stderr.contains("--file"), "{stderr}");
 }

@@ -8,6 +8,7 @@ mod etcd_distance;
 mod etcd_locks;
 mod failover;
 mod health;
+mod http;
 mod jobs;
 mod labs;
 mod locks;

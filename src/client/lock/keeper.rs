@@ -10,12 +10,13 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use super::{Fence, Lock, client_closed};
+use crate::client::Client;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, Compare, LeaseId, Lifetime, Op, OpResult, Record, Reply, Target, Txn};
 use crate::logic::kv::quoted;
 use crate::messages::call::Action;
-use crate::messages::client::Consistency;
+use crate::messages::client::{Answer, Consistency};
 use crate::net::wait::wait_until;
 
 /// How long the server waits for the previous entry to be deleted before the request is repeated.
@@ -27,7 +28,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// Returns a time until which a lease certainly lives, if the request that granted or renewed it was sent at `sent`.
 /// Subtracts a margin for clocks that run at different speeds.
-fn valid_until(sent: Instant, ttl: Duration) -> Instant {
+pub(super) fn valid_until(sent: Instant, ttl: Duration) -> Instant {
     sent + ttl - ttl / 64
 }
 
@@ -265,23 +266,8 @@ impl Keeper {
                 return Ok(None);
             }
             // The queue is read again even if this entry is next, because its lease may be revoked in the meantime.
-            self.wait_until_deleted(ahead, lease.shard).await?;
+            wait_until_deleted(&self.lock.client, ahead, lease.shard).await?;
         }
-    }
-
-    /// Waits until an entry is deleted, at most for [`SERVER_WAIT_MS`].
-    async fn wait_until_deleted(&self, entry: &Record, shard: ShardId) -> Outcome {
-        let seats = self.lock.client.take_seats(&[shard]).await?;
-        let read = Action::Read {
-            op: Op::Get { key: entry.key.clone() },
-            consistency: Consistency::Linearizable,
-            wait_ms: SERVER_WAIT_MS,
-            node: None,
-        };
-        if seats[0].call(read, Duration::from_millis(SERVER_WAIT_MS.into())).await.is_err() {
-            tokio::time::sleep(RETRY_DELAY).await;
-        }
-        Ok(())
     }
 
     fn lost(&self) -> ClerkError {
@@ -312,4 +298,24 @@ impl Keeper {
             outcome => outcome,
         }
     }
+}
+
+/// Waits until an entry is deleted, at most for [`SERVER_WAIT_MS`]. Returns whether it is known to be gone.
+pub(super) async fn wait_until_deleted(
+    client: &Client,
+    entry: &Record,
+    shard: ShardId,
+) -> Result<bool, ClerkError> {
+    let seats = client.take_seats(&[shard]).await?;
+    let read = Action::Read {
+        op: Op::Get { key: entry.key.clone() },
+        consistency: Consistency::Linearizable,
+        wait_ms: SERVER_WAIT_MS,
+        node: None,
+    };
+    let answer = seats[0].call(read, Duration::from_millis(SERVER_WAIT_MS.into())).await;
+    if answer.is_err() {
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+    Ok(matches!(answer, Ok(Answer::Kv(Reply { result: OpResult::Record(None), .. }))))
 }

@@ -1,11 +1,15 @@
 //! The API for keys, below `/v1`. It translates onto a client, and each request carries its principal to the node that
 //! decides on it.
 //!
-//! This file admits requests. `parameters` parses their URLs, `reads`, `writes` and `watch` serve them, and `error`
-//! refuses them. `openapi.json` describes all routes.
+//! This file admits requests. `parameters` parses their URLs, `reads`, `writes`, `leases` and `watch` serve them, and
+//! `error` refuses them. `conditions` turns headers into conditions and names, and `progress` confirms watches.
+//! `openapi.json` describes all routes.
 
+mod conditions;
 mod error;
+mod leases;
 mod parameters;
+mod progress;
 mod reads;
 mod watch;
 mod writes;
@@ -20,12 +24,13 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use bytes::Bytes;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
 
 use self::error::Error;
 use self::parameters::Parameters;
 use self::watch::Watchers;
-use super::connection::Activity;
+use super::activity::Activity;
+use super::connection::Room;
 use super::{AppState, Remote, has_local_host, identify};
 use crate::client::{Client, ClientOptions, Relay, Revision, ShardId, Sharding};
 use crate::logic::access::{Need, Principal};
@@ -40,18 +45,33 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 /// A body up to this size needs no share of a budget, so that slow clients never keep it waiting.
 const SMALL_BYTES: usize = 16 << 10;
 const JSON: &str = "application/json";
+const ROUTES: [&str; 5] = ["/v1/kv", "/v1/txn", "/v1/watch", "/v1/leases", "/v1/openapi.json"];
+/// The routes whose paths go on with the value of a parameter.
+const NAMING_ROUTES: [(&str, &str); 3] = [("/v1/kv", "key"), ("/v1/locks", "name"), ("/v1/leases", "lease")];
 
 pub(super) struct Api {
     options: ClientOptions,
     /// Starts with the first request.
     client: OnceCell<Client>,
     watchers: Watchers,
+    confirmations: progress::Confirmations,
+    waiters: Arc<Semaphore>,
 }
 
 impl Api {
     pub(super) fn new(shared: &Shared, options: ClientOptions) -> Api {
         let options = ClientOptions { stateless: false, deadline: Some(REQUEST_TIMEOUT), ..options };
-        Api { options, client: OnceCell::new(), watchers: Watchers::new(shared) }
+        Api {
+            options,
+            client: OnceCell::new(),
+            watchers: Watchers::new(shared),
+            confirmations: Default::default(),
+            waiters: Arc::new(Semaphore::new(leases::MAX_WAITERS)),
+        }
+    }
+
+    pub(super) fn lacks_memory(&self) -> bool {
+        self.watchers.lacks_memory()
     }
 
     /// Returns a client with the rights of this principal.
@@ -79,6 +99,9 @@ struct Call {
     state: Arc<AppState>,
     principal: Principal,
     client: Client,
+    room: Room,
+    /// The method and the route, without the name of a key, lock or lease.
+    operation: (Method, &'static str),
     parameters: Parameters,
     headers: HeaderMap,
 }
@@ -92,9 +115,10 @@ async fn respond(
     Extension(security): Extension<Security>,
     Extension(Remote(remote)): Extension<Remote>,
     Extension(activity): Extension<Activity>,
+    Extension(room): Extension<Room>,
     request: Request,
 ) -> Response {
-    let mut response = serve(state, security, &remote, activity, request).await.into_response();
+    let mut response = serve(state, security, &remote, activity, room, request).await.into_response();
     let headers = response.headers_mut();
     headers.insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
     headers.insert(X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
@@ -107,6 +131,7 @@ async fn serve(
     security: Security,
     remote: &str,
     activity: Activity,
+    room: Room,
     request: Request,
 ) -> Result<Response, Error> {
     check_site(&state, security, &request)?;
@@ -119,13 +144,18 @@ async fn serve(
         ));
     };
     let mut parameters = Parameters::of(head.uri.query().unwrap_or_default())?;
-    let mut route = head.uri.path();
-    if let Some(key) = route.strip_prefix("/v1/kv/") {
-        parameters.add_key(key)?;
-        route = "/v1/kv";
+    let path = head.uri.path();
+    let mut route = ROUTES.into_iter().find(|route| *route == path).unwrap_or_default();
+    for (start, parameter) in NAMING_ROUTES {
+        if let Some(rest) = path.strip_prefix(start).and_then(|rest| rest.strip_prefix('/')) {
+            // An empty key is no list, because a script may have forgotten to set a variable.
+            parameters.add(parameter, rest)?;
+            route = start;
+        }
     }
     let client = state.api.client_of(&state.shared, &principal).await?;
-    let call = Call { state, principal, client, parameters, headers: head.headers };
+    let operation = (head.method.clone(), route);
+    let call = Call { state, principal, client, room, operation, parameters, headers: head.headers };
     let only = |methods: &'static str| {
         let error =
             Error::usage(format!("this route takes only {methods}")).with(StatusCode::METHOD_NOT_ALLOWED);
@@ -139,6 +169,14 @@ async fn serve(
         ("/v1/kv", _) => only("GET, HEAD, PUT, DELETE"),
         ("/v1/txn", Method::POST) => call.txn(body).await,
         ("/v1/txn", _) => only("POST"),
+        ("/v1/locks", Method::GET) => call.holder().await,
+        ("/v1/locks", Method::POST) => call.acquire(body).await,
+        ("/v1/locks", _) => only("GET, HEAD, POST"),
+        ("/v1/leases", Method::POST) if !call.parameters.has("lease") => call.grant(body).await,
+        ("/v1/leases", _) if !call.parameters.has("lease") => only("POST"),
+        ("/v1/leases", Method::PUT) => call.renew().await,
+        ("/v1/leases", Method::DELETE) => call.revoke().await,
+        ("/v1/leases", _) => only("PUT, DELETE"),
         ("/v1/watch", Method::GET) => call.watch(activity).await,
         ("/v1/openapi.json", Method::GET) => {
             Ok(([(CONTENT_TYPE, JSON)], include_str!("api/openapi.json")).into_response())
@@ -168,18 +206,27 @@ fn check_site(state: &AppState, security: Security, request: &Request) -> Result
     }
     let header = |name: &str| request.headers().get(name).map(|value| value.to_str().unwrap_or_default());
     let host = request.uri().authority().map(|it| it.as_str()).or(header(HOST.as_str()));
+    // A proxy may replace the host, or drop its port. A page at another port of that name gains nothing: it can read no
+    // response, and the browser sends no write but a POST without asking first.
+    let is_proxied = |origin: &str| {
+        let name = origin.split(':').next().unwrap_or_default();
+        state.shared.config.http_api.hosts.iter().any(|known| known.eq_ignore_ascii_case(name))
+            && host.and_then(|host| host.split_once(':')).is_none_or(|(host, _)| host != name)
+            && (request.method() != Method::POST || header(CONTENT_TYPE.as_str()) == Some(JSON))
+    };
     let is_own = match (header("sec-fetch-site"), header(ORIGIN.as_str())) {
         // This also holds behind a proxy that changes the host. `none` is a URL that the user has entered.
         (Some(site), _) => ["same-origin", "none"].contains(&site),
-        (None, Some(origin)) => {
-            origin.split_once("://").is_some_and(|(_, authority)| Some(authority) == host)
-        }
+        (None, Some(origin)) => origin
+            .split_once("://")
+            .is_some_and(|(_, authority)| Some(authority) == host || is_proxied(authority)),
         (None, None) => true,
     };
     if is_own {
         Ok(())
     } else {
-        Err(Error::refused(StatusCode::FORBIDDEN, "pages of other origins may not use the API"))
+        let text = "pages of other origins may not use the API; behind a proxy, add its name to http.hosts";
+        Err(Error::refused(StatusCode::FORBIDDEN, text))
     }
 }
 
@@ -190,6 +237,19 @@ impl Call {
             (Ok(value), None) => Ok(value),
             _ => Err(Error::usage(format!("give the header {name} once, in UTF-8"))),
         }
+    }
+
+    fn check_writable(&self) -> Result<(), Error> {
+        if self.state.shared.config.http_api.api == HttpApi::Write {
+            return Ok(());
+        }
+        Err(Error::refused(StatusCode::FORBIDDEN, "the API only reads; set http.api to \"write\""))
+    }
+
+    /// Admits a request that keeps its connection for long.
+    fn take_slot(&self, slots: &Arc<Semaphore>, what: &str) -> Result<OwnedSemaphorePermit, Error> {
+        let slot = slots.clone().try_acquire_owned().ok().filter(|_| self.room == Room::Shared);
+        slot.ok_or_else(|| Error::busy(&format!("room for {what}")))
     }
 
     /// Versions repeat after a deletion, and revisions in another shard.

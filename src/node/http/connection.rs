@@ -3,55 +3,48 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::Request;
-use axum::middleware::map_request;
-use axum::{Extension, Router};
+use axum::Router;
+use axum::http::header::CONNECTION;
+use axum::http::{HeaderValue, Request, Version};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
+use hyper::body::Incoming;
+use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
 use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
-use tokio::io::{AsyncBufReadExt, BufReader};
-use tokio::sync::Notify;
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::sync::mpsc::{UnboundedSender, unbounded_channel};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use crate::net::listener::Permit;
+use super::Remote;
+use super::activity::{Activity, Observed, Shortage};
 use crate::net::transport::Stream;
 use crate::net::wrong_port;
 
 /// The log target, which users filter by.
 const LOG: &str = "quorate::node::http::connection";
 
-/// How long a connection stays open without a request or an event. Pings of HTTP/2 do not count.
-const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection that is being closed may take for its last responses.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a connection above the limit may stay open before it is closed, and how long that may take.
 const BRIEF_TIMEOUT: Duration = Duration::from_secs(2);
+/// Enough to tell a native client by its first frame.
+const FIRST_BYTES: usize = 512;
 /// Limits the head of a request, and what a connection holds for a client that does not read.
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Reports that a connection is in use. Handlers of long responses get it as an extension.
-#[derive(Clone, Debug)]
-pub(super) struct Activity(Arc<Notify>, Arc<Mutex<Option<Arc<Permit>>>>);
-
-impl Activity {
-    /// Keeps the connection open for another [`IDLE_TIMEOUT`].
-    pub(super) fn record(&self) {
-        self.0.notify_one();
-    }
-
-    /// Counts the connection with another permit from now on.
-    pub(super) fn count_as(&self, permit: Arc<Permit>) {
-        *self.1.lock() = Some(permit);
-    }
-
-    async fn wait_until_idle(&self) {
-        while timeout(IDLE_TIMEOUT, self.0.notified()).await.is_ok() {}
-    }
+/// Which part of the port's capacity a connection uses. Handlers get it as an extension.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Room {
+    /// The connections that all ports share.
+    Shared,
+    /// The port's reserve, for short requests.
+    Reserve,
+    /// None, so it is closed after a moment, even if it is in use.
+    Brief,
 }
 
 /// Hands the streams of HTTP/2 to their connection. As tasks of their own, they would run outside its supervised actor.
@@ -65,43 +58,61 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Streams
     }
 }
 
-/// Serves a connection until it ends. One that `is_brief` is closed after a moment, even if it is in use.
-/// A native client is sent to `native_address`.
+/// Serves a connection until it ends. A native client is sent to `native_address`.
 pub(super) async fn serve(
     mut stream: Stream,
     routes: Router,
-    is_brief: bool,
+    room: Room,
     native_address: &str,
-    permit: Option<Permit>,
+    shortage: impl Fn() -> Option<Shortage>,
 ) {
-    let mut reader = BufReader::new(stream.reader);
-    match timeout(if is_brief { BRIEF_TIMEOUT } else { IDLE_TIMEOUT }, reader.fill_buf()).await {
-        Ok(Ok(first)) if wrong_port::is_native(first) => {
-            return wrong_port::redirect(&mut reader, &mut stream.writer, "the web port", native_address)
-                .await;
-        }
-        Ok(Ok(_)) => {}
-        Ok(Err(_)) | Err(_) => return,
-    }
-    let activity = Activity(Arc::default(), Arc::new(Mutex::new(permit.map(Arc::new))));
-    let record = map_request(async |Extension(activity): Extension<Activity>, request: Request| {
-        activity.record();
-        request
+    let is_brief = room == Room::Brief;
+    let shortage = || if room == Room::Shared { shortage() } else { Some(Shortage::Connections) };
+    let activity = Activity::new();
+    let mut is_over = std::pin::pin!(async {
+        if is_brief { sleep(BRIEF_TIMEOUT).await } else { activity.wait_until_idle(shortage).await }
     });
-    let routes = routes.layer(record).layer(Extension(activity.clone())).layer(Extension(stream.security));
+    let mut reader = BufReader::with_capacity(FIRST_BYTES, stream.reader);
+    let is_native = tokio::select! {
+        biased;
+        first = reader.fill_buf() => first.is_ok_and(wrong_port::is_native),
+        () = &mut is_over => return,
+    };
+    if is_native {
+        return wrong_port::redirect(&mut reader, &mut stream.writer, "the web port", native_address).await;
+    }
+    let routes = TowerToHyperService::new(routes);
+    let remote = Remote(stream.remote.into());
+    let service = service_fn(|mut request: Request<Incoming>| {
+        let handling = activity.begin_request();
+        // Unlike closing it later, this cannot cross the next request.
+        let closes = request.version() < Version::HTTP_2 && shortage() == Some(Shortage::Connections);
+        let extensions = request.extensions_mut();
+        extensions.insert(activity.clone());
+        extensions.insert(stream.security);
+        extensions.insert(remote.clone());
+        extensions.insert(room);
+        let response = routes.call(request);
+        async move {
+            let Ok(mut response) = response.await;
+            drop(handling);
+            if closes {
+                response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
+            }
+            Ok::<_, std::convert::Infallible>(response)
+        }
+    });
     let (sender, mut new_streams) = unbounded_channel();
     let mut builder = Builder::new(Streams(sender));
-    builder.http1().timer(TokioTimer::new()).header_read_timeout(IDLE_TIMEOUT).keep_alive(!is_brief);
+    builder.http1().keep_alive(!is_brief);
     // A body counts against a budget until it is dropped, so it must not be copied to a buffer.
     builder.http1().writev(true).max_buf_size(BUFFER_BYTES);
     builder.http2().max_send_buf_size(BUFFER_BYTES).timer(TokioTimer::new()).max_concurrent_streams(16);
-    let io = TokioIo::new(tokio::io::join(reader, stream.writer));
-    let mut connection = std::pin::pin!(builder.serve_connection(io, TowerToHyperService::new(routes)));
+    let socket = Arc::new(Mutex::new(tokio::io::join(reader, stream.writer)));
+    let io = TokioIo::new(Observed(socket.clone(), activity.clone()));
+    let mut connection = Box::pin(builder.serve_connection(io, service));
     let mut streams = FuturesUnordered::new();
     let mut close_by = None;
-    let mut is_over = std::pin::pin!(async {
-        if is_brief { sleep(BRIEF_TIMEOUT).await } else { activity.wait_until_idle().await }
-    });
     loop {
         tokio::select! {
             biased;
@@ -116,20 +127,34 @@ pub(super) async fn serve(
                 if let Err(error) = ended {
                     tracing::debug!(target: LOG, %error, "an HTTP connection ended");
                 }
-                return;
+                break;
             }
         }
     }
+    drop((connection, streams));
+    if close_by.is_none() && !is_brief {
+        let _ = timeout(CLOSE_TIMEOUT, discard_input(Observed(socket, activity.clone()))).await;
+    }
+}
+
+/// Reads the rest of a request that was refused early. Closing a socket with unread input resets the connection, and
+/// a client that is still sending would then never see the response.
+async fn discard_input(mut socket: impl AsyncRead + AsyncWrite + Unpin) {
+    // The library has not done this if the connection has failed.
+    let _ = socket.shutdown().await;
+    let mut buffer = vec![0; BUFFER_BYTES / 8];
+    while let Ok(Ok(1..)) = timeout(BRIEF_TIMEOUT, socket.read(&mut buffer)).await {}
 }
 
 #[cfg(test)]
 mod tests {
     use axum::routing::get;
-    use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex, split};
+    use tokio::io::{DuplexStream, duplex, split};
     use tokio::task::JoinHandle;
 
     use super::*;
     use crate::net::transport::Security;
+    use crate::node::http::activity::IDLE_TIMEOUT;
 
     /// The preface of HTTP/2, and empty settings.
     const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
@@ -146,7 +171,8 @@ mod tests {
         let (reader, writer) = (Box::new(reader), Box::new(writer));
         let stream = Stream { reader, writer, remote: String::new(), security: Security::Plain };
         client.write_all(first).await.expect("open");
-        (client, tokio::spawn(serve(stream, routes, is_brief, "n1:1", None)))
+        let room = if is_brief { Room::Brief } else { Room::Shared };
+        (client, tokio::spawn(serve(stream, routes, room, "n1:1", || None)))
     }
 
     #[tokio::test(start_paused = true)]
@@ -174,6 +200,21 @@ mod tests {
             let mut received = Vec::new();
             client.read_to_end(&mut received).await.expect("closed");
             assert!(!stays_open || String::from_utf8_lossy(&received).matches("hello").count() == 10);
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn neither_a_slow_handler_nor_a_slow_reader_is_idle() {
+        const BYTES: usize = 8 << 20;
+        let slow = async || {
+            sleep(3 * IDLE_TIMEOUT).await;
+            vec![0; BYTES]
+        };
+        let (mut client, _served) =
+            connect(Router::new().route("/", get(slow)), false, b"GET / HTTP/1.1\r\n\r\n").await;
+        for _ in 0..16 {
+            client.read_exact(&mut vec![0; BYTES / 16]).await.expect("the connection is open");
+            sleep(IDLE_TIMEOUT / 2).await;
         }
     }
 

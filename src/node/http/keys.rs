@@ -1,4 +1,4 @@
-//! The first keys with a prefix, which the web page shows while `http.api` is off.
+//! The first keys with a prefix, which the web page shows while `http.api` is off, and what its user may read.
 
 use std::sync::Arc;
 
@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use super::{AppState, NODE_TIMEOUT, Refusal, has_local_host, unavailable};
 use crate::client::Client;
+use crate::client::level::json_of_name;
 use crate::logic::access::Principal;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::hex;
@@ -35,7 +36,7 @@ pub(super) async fn list(
 ) -> Result<impl IntoResponse, Refusal> {
     // Even with `security.insecure`: a web site cannot reach the main port, so it must not get the keys here.
     if security == Security::Plain && !has_local_host(&state, &request) {
-        let text = "Without certificates, keys are shown only at localhost and IP addresses.\n";
+        let text = "Without certificates, keys are shown only at localhost, IP addresses and http.hosts.\n";
         return Err((StatusCode::MISDIRECTED_REQUEST, text.to_owned()));
     }
     let Some(prefix) = request.uri().query().and_then(|query| hex::read(query.strip_prefix("prefix=")?))
@@ -58,6 +59,23 @@ pub(super) async fn list(
             },
         )?;
     Ok(([(CACHE_CONTROL, "no-store"), (X_CONTENT_TYPE_OPTIONS, "nosniff")], Json(keys)))
+}
+
+/// Tells a page its cluster, its user, and the ranges of keys that this user may read; `null` stands for all.
+pub(super) async fn visitor(
+    State(state): State<Arc<AppState>>,
+    Extension(principal): Extension<Principal>,
+) -> impl IntoResponse {
+    let user = principal.login().map(|login| &*login.name);
+    let access = user.and_then(|name| Some(state.shared.router.users().borrow().get(name)?.access.clone()));
+    let readable = access.filter(|access| !access.admin).map(|access| {
+        let prefixes = access.read.union(&access.write).map(|prefix| Range::prefix(prefix.as_str()));
+        let of_roles = access.readable.as_slice().iter().map(|range| [range.0.clone(), range.1.clone()]);
+        let ranges = prefixes.map(|range| [range.start, range.end]).chain(of_roles);
+        Vec::from_iter(ranges.map(|bounds| bounds.map(|bound| json_of_name(&bound))))
+    });
+    let visitor = json!({"cluster": state.shared.config.cluster.id, "user": user, "readable": readable});
+    ([(CACHE_CONTROL, "no-store")], Json(visitor))
 }
 
 /// Says what a user may read, if prefixes describe that. It only explains a refusal.

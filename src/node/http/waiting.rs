@@ -7,7 +7,7 @@ use axum::routing::get;
 use futures_util::{Stream, StreamExt};
 use tokio::time::timeout;
 
-use super::{MAX_CONNECTIONS, connection, live, unavailable};
+use super::{RESERVED_CONNECTIONS, connection, live, unavailable};
 use crate::net::etcd::waiting_metrics;
 use crate::net::transport::Incoming;
 use crate::node::config::{Config, settings};
@@ -20,8 +20,8 @@ pub(crate) async fn serve(connections: impl Stream<Item = Incoming>, config: &Co
         .fallback(async || unavailable("the node has lost data, and waits to be healed"));
     let answer = async |incoming: Incoming| {
         if let Ok(Ok(stream)) = timeout(settings::net(config).handshake_timeout, incoming.stream).await {
-            connection::serve(stream, routes.clone(), true, native_address, None).await;
+            connection::serve(stream, routes.clone(), connection::Room::Brief, native_address, || None).await;
         }
     };
-    connections.for_each_concurrent(MAX_CONNECTIONS, &answer).await;
+    connections.for_each_concurrent(RESERVED_CONNECTIONS, &answer).await;
 }

@@ -4,9 +4,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 
 use super::callers::Caller;
-use super::model::Directory;
+use super::model::{Directory, SPREAD};
 use super::ports::CallError;
 use crate::client::Client;
 use crate::logic::etcd::keyspace::lease_id;
@@ -56,6 +57,39 @@ impl Caller {
             }
         }
         Ok(())
+    }
+
+    pub(super) async fn hold_at_http_port(
+        &mut self,
+        directory: Directory,
+        name: &str,
+    ) -> Result<(), CallError> {
+        let key = percent_encode(&self.shared.key(directory, name), NON_ALPHANUMERIC).to_string();
+        let ttl = TTL.as_secs();
+        match self.next_step() {
+            // With several shards, the entry of a lock in `SPREAD` would not be in that directory.
+            Step::Put if directory != SPREAD && self.shared.chance(0.5) => {
+                self.lease = Some(self.ask_for_lease(format!("POST /v1/locks/{key}.lock?ttl={ttl}s")).await?);
+            }
+            Step::Put => {
+                let lease = self.ask_for_lease(format!("POST /v1/leases?key={key}&ttl={ttl}s")).await?;
+                drop(self.request_http(&format!("PUT /v1/kv/{key}?lease={lease}"), "").await?);
+                self.lease = Some(lease);
+            }
+            Step::Renew(lease) => {
+                self.ask_for_lease(format!("PUT /v1/leases/{lease}")).await?;
+            }
+            Step::Revoke(lease) => {
+                self.ask_for_lease(format!("DELETE /v1/leases/{lease}")).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn ask_for_lease(&self, target: String) -> Result<LeaseId, CallError> {
+        let line = self.request_http(&target, "").await?.next_line().await?.ok_or("no body")?;
+        let reply: serde_json::Value = serde_json::from_str(&line)?;
+        Ok(reply["lease"].as_str().ok_or("no lease")?.parse()?)
     }
 
     pub(super) async fn hold_at_etcd_port(

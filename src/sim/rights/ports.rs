@@ -11,7 +11,7 @@ use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::Bytes;
 use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
-use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+use tokio::io::{AsyncBufRead, AsyncBufReadExt, AsyncWriteExt, BufReader, Lines};
 use tokio::time::sleep;
 
 use super::Shared;
@@ -73,6 +73,7 @@ impl Port {
                         Request::Read(_, Consistency::Linearizable)
                             | Request::Watch(_, Consistency::Linearizable)
                             | Request::Put(_)
+                            | Request::Hold(_)
                             | Request::Txn { .. }
                     )
             }
@@ -253,7 +254,12 @@ impl Caller {
         }
     }
 
-    async fn send_http(&self, Call { request, name, served }: Call<'_>) -> Result<(), CallError> {
+    async fn send_http(&mut self, Call { request, name, served }: Call<'_>) -> Result<(), CallError> {
+        if let Request::Hold(directory) = request {
+            self.hold_at_http_port(directory, &name).await?;
+            served(None);
+            return Ok(());
+        }
         let shared = &self.shared;
         let key =
             |directory, name| percent_encode(&shared.key(directory, name), NON_ALPHANUMERIC).to_string();
@@ -272,29 +278,9 @@ impl Caller {
                 body = serde_json::to_string(&transaction(shared, read, write, &name))?;
                 "POST /v1/txn".to_owned()
             }
-            _ => unreachable!("the HTTP port has no logins, leases or users"),
+            _ => unreachable!("the HTTP port has no logins or users"),
         };
-        let authorization = match self.token.password() {
-            Some((name, password)) => {
-                let pair = [name.as_bytes(), b":", &password].concat();
-                format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(pair))
-            }
-            None if self.token.is_empty() => String::new(),
-            None => format!("Authorization: Bearer {}\r\n", self.token.expose()),
-        };
-        let length = body.len();
-        let head = format!(
-            "{target} HTTP/1.0\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n{authorization}\r\n"
-        ) + &body;
-        let transport = self.shared.cluster.network().host(&self.host());
-        let mut stream = redial(async || transport.dial(&format!("{}:{HTTP_PORT}", self.node)).await).await;
-        stream.writer.write_all(head.as_bytes()).await?;
-        let mut lines = BufReader::new(stream.reader).lines();
-        let status = lines.next_line().await?.ok_or("no response")?;
-        if !matches!(status.split(' ').nth(1), Some("200" | "404")) {
-            return Err(status.into());
-        }
-        while !lines.next_line().await?.ok_or("no body")?.is_empty() {}
+        let mut lines = self.request_http(&target, &body).await?;
         let is_watch = matches!(request, Request::Watch(..));
         if !is_watch {
             served(newest_in(&serde_json::from_str(&lines.next_line().await?.ok_or("no body")?)?));
@@ -310,6 +296,39 @@ impl Caller {
             }
         }
         Err("the watch has ended".into())
+    }
+
+    /// Returns the lines of the body of a response that serves the request.
+    pub(super) async fn request_http(
+        &self,
+        target: &str,
+        body: &str,
+    ) -> Result<Lines<impl AsyncBufRead + Unpin + use<>>, CallError> {
+        let mut headers = match self.token.password() {
+            Some((name, password)) => {
+                let pair = [name.as_bytes(), b":", &password].concat();
+                format!("Authorization: Basic {}\r\n", BASE64_STANDARD.encode(pair))
+            }
+            None if self.token.is_empty() => String::new(),
+            None => format!("Authorization: Bearer {}\r\n", self.token.expose()),
+        };
+        if self.shared.chance(0.5) {
+            headers += &format!("Idempotency-Key: {:x}\r\n", self.shared.cluster.random());
+        }
+        let length = body.len();
+        let head = format!(
+            "{target} HTTP/1.0\r\nContent-Type: application/json\r\nContent-Length: {length}\r\n{headers}\r\n"
+        ) + body;
+        let transport = self.shared.cluster.network().host(&self.host());
+        let mut stream = redial(async || transport.dial(&format!("{}:{HTTP_PORT}", self.node)).await).await;
+        stream.writer.write_all(head.as_bytes()).await?;
+        let mut lines = BufReader::new(stream.reader).lines();
+        let status = lines.next_line().await?.ok_or("no response")?;
+        if !matches!(status.split(' ').nth(1), Some("200" | "404")) {
+            return Err(status.into());
+        }
+        while !lines.next_line().await?.ok_or("no body")?.is_empty() {}
+        Ok(lines)
     }
 }
 

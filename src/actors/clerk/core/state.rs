@@ -247,9 +247,16 @@ impl Clerk {
 
     /// Starts a write with a stamp of a session that the caller has opened. If the store refuses it, the outcome is
     /// [`Answer::Rejected`](crate::messages::client::Answer::Rejected).
-    pub(crate) fn call_stamped(&mut self, now: Duration, call: Call, stamp: Stamp, out: &mut Output) {
+    pub(crate) fn call_stamped(
+        &mut self,
+        now: Duration,
+        call: Call,
+        stamp: Stamp,
+        principal: Principal,
+        out: &mut Output,
+    ) {
         self.now = self.now.max(now);
-        self.on_call(call, Principal::Node, Stamping::Own(stamp), out);
+        self.on_call(call, principal, Stamping::Own(stamp), out);
     }
 
     /// Starts a call that gets an entry in [`Output::receipts`] if its outcome stays unknown. The clerk never

@@ -7,8 +7,10 @@ use axum::response::{IntoResponse, Response};
 use serde_json::{Value, json};
 
 use crate::client::RequestError;
+use crate::client::named::name_is_taken;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::limits::Exceeded;
+use crate::logic::kv::named;
 use crate::node::exit::{self, Failure};
 
 pub(super) struct Error {
@@ -54,6 +56,7 @@ fn status_of(error: &ClerkError) -> StatusCode {
         ClerkError::Limit { .. } => StatusCode::PAYLOAD_TOO_LARGE,
         ClerkError::LeaseExpired | ClerkError::LockLost { .. } => StatusCode::CONFLICT,
         ClerkError::Operation { error, .. } => status_of(error),
+        ClerkError::Invalid(_) if *error == name_is_taken() => StatusCode::UNPROCESSABLE_ENTITY,
         ClerkError::Invalid(_) => StatusCode::BAD_REQUEST,
         ClerkError::PermissionDenied(_) => StatusCode::FORBIDDEN,
     }
@@ -61,6 +64,10 @@ fn status_of(error: &ClerkError) -> StatusCode {
 
 impl From<ClerkError> for Error {
     fn from(error: ClerkError) -> Error {
+        if matches!(&error, ClerkError::Limit { limit, .. } if limit == named::LIMIT) {
+            let text = "the shard has no room to remember another Idempotency-Key; try again when older ones have expired";
+            return ClerkError::Unavailable(text.to_owned()).into();
+        }
         Error { status: status_of(&error), failure: error.into() }
     }
 }

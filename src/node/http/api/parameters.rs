@@ -6,6 +6,8 @@ use bytes::Bytes;
 use percent_encoding::percent_decode_str;
 
 use super::error::Error;
+use crate::client::LeaseId;
+use crate::logic::notation::parse_ms;
 
 pub(super) struct Parameters(BTreeMap<String, Bytes>);
 
@@ -19,12 +21,7 @@ impl Parameters {
         Ok(parameters)
     }
 
-    /// Adds the rest of a path. An empty one is no list, because a script may have forgotten to set a variable.
-    pub(super) fn add_key(&mut self, path: &str) -> Result<(), Error> {
-        self.add("key", path)
-    }
-
-    fn add(&mut self, name: &str, encoded: &str) -> Result<(), Error> {
+    pub(super) fn add(&mut self, name: &str, encoded: &str) -> Result<(), Error> {
         let earlier = self.0.insert(name.to_owned(), percent_decode_str(encoded).collect());
         earlier.map_or(Ok(()), |_| Err(Error::usage(format!("{name:?} is given twice"))))
     }
@@ -35,6 +32,7 @@ impl Parameters {
         let advice = match unknown.as_str() {
             "cas" => "use the header If-Match with the ETag of the key, or `If-None-Match: *`".to_owned(),
             "recurse" | "keys" => "list or delete a folder with /v1/kv?prefix=FOLDER/".to_owned(),
+            "acquire" | "release" => "use POST /v1/locks/NAME, and DELETE /v1/leases/ID".to_owned(),
             "index" | "wait" => "follow changes with GET /v1/watch".to_owned(),
             _ => format!("this request takes {known:?}"),
         };
@@ -51,6 +49,22 @@ impl Parameters {
 
     pub(super) fn text(&self, name: &str) -> Option<String> {
         self.0.get(name).map(|value| String::from_utf8_lossy(value).into_owned())
+    }
+
+    /// Returns each name and its value, in the order of the names.
+    pub(super) fn parts(&self) -> impl Iterator<Item = &[u8]> {
+        self.0.iter().flat_map(|(name, value)| [name.as_bytes(), value])
+    }
+
+    pub(super) fn milliseconds(&self, name: &str) -> Result<Option<u64>, Error> {
+        self.text(name).map(|text| parse_ms(&text)).transpose().map_err(Error::usage)
+    }
+
+    pub(super) fn lease(&self) -> Result<Option<LeaseId>, Error> {
+        let invalid = |text| {
+            Error::usage(format!("{text:?} is not a valid lease; use the `lease` of a reply, such as 1:42"))
+        };
+        self.text("lease").map(|text| text.parse().map_err(|_| invalid(text))).transpose()
     }
 
     pub(super) fn key(&self) -> Result<Bytes, Error> {

@@ -7,8 +7,8 @@ use serde_json::json;
 
 use super::error::Error;
 use super::{Call, JSON};
-use crate::client::Lifetime;
 use crate::client::level::{Entry, Level, json_of_name};
+use crate::client::{Lifetime, Range};
 use crate::logic::clerk_error::ClerkError;
 use crate::node::http::keys::readable_keys;
 
@@ -41,12 +41,15 @@ impl Call {
         if is_known {
             return Ok((StatusCode::NOT_MODIFIED, headers, ()).into_response());
         }
-        Ok((headers, self.counted(record.value)?).into_response())
+        // Without a character set, libraries guess one. A type of text would let a browser show the value as a page.
+        let is_text = !record.value.is_ascii() && str::from_utf8(&record.value).is_ok();
+        let media_type = is_text.then_some([(CONTENT_TYPE, "application/octet-stream; charset=utf-8")]);
+        Ok((headers, media_type, self.counted(record.value)?).into_response())
     }
 
     pub(super) async fn list(self) -> Result<Response, Error> {
         let parameters = &self.parameters;
-        parameters.allow(&["prefix", "separator", "after", "limit", "keys_only"])?;
+        parameters.allow(&["prefix", "separator", "after", "limit", "keys_only", "count"])?;
         let limit = parameters.text("limit").map_or(Some(DEFAULT_LIMIT), |text| text.parse().ok());
         let Some(limit @ 1..=MAX_LIMIT) = limit else {
             return Err(Error::usage(format!(
@@ -75,7 +78,10 @@ impl Call {
                 Entry::Folder(name) => folders.push(json_of_name(&name)),
             }
         }
-        let page = json!({"keys": keys, "folders": folders, "next": next.as_deref().map(json_of_name)});
+        let mut page = json!({"keys": keys, "folders": folders, "next": next.as_deref().map(json_of_name)});
+        if parameters.flag("count")? {
+            page["count"] = self.client.count(Range::prefix(level.prefix), 0).await?.into();
+        }
         Ok(([(CONTENT_TYPE, JSON)], self.counted(page.to_string().into())?).into_response())
     }
 }

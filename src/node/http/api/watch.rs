@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
-use std::fmt;
+use std::fmt::{self, Write};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,27 +10,30 @@ use axum::body::Body;
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
+use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::stream::unfold;
 use serde_json::{Value, json};
-use tokio::sync::Semaphore;
-use tokio::time::{Instant, timeout_at};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::{Instant, sleep_until};
 
 use super::error::Error;
-use super::{Call, Held, SMALL_BYTES, is_known};
+use super::{Call, Held, SMALL_BYTES, is_known, progress};
 use crate::client::{Batch, Changes, Cursor, Event, Op, Range, ShardId, Source, Update, WatchOptions};
-use crate::net::listener::{Permit, Slots};
+use crate::logic::clerk_error::ClerkError;
 use crate::node::assembly::shared::Shared;
-use crate::node::http::connection::Activity;
+use crate::node::http::activity::Activity;
 
 const MAX_WATCHES: usize = 2048;
 /// The memory for large events that clients have not read yet.
 const MAX_UNREAD_BYTES: usize = 32 << 20;
 /// Well below the time after which an idle connection is closed.
 const HEARTBEAT: Duration = Duration::from_secs(3);
+/// A stream ends if it has had neither an event nor a confirmation for this long.
+const MAX_SILENCE: Duration = Duration::from_secs(15);
 
 /// The budgets of watches. They have their own, so that they displace neither probes nor other requests.
 pub(super) struct Watchers {
-    slots: Slots,
+    slots: Arc<Semaphore>,
     memory: Arc<Semaphore>,
     memory_bytes: usize,
 }
@@ -39,10 +42,14 @@ impl Watchers {
     pub(super) fn new(shared: &Shared) -> Watchers {
         let memory_bytes = shared.memory.watchers.limit().clamp(SMALL_BYTES, MAX_UNREAD_BYTES);
         Watchers {
-            slots: Slots::new(MAX_WATCHES),
+            slots: Arc::new(Semaphore::new(MAX_WATCHES)),
             memory: Arc::new(Semaphore::new(memory_bytes)),
             memory_bytes,
         }
+    }
+
+    pub(super) fn lacks_memory(&self) -> bool {
+        self.memory.available_permits() < self.memory_bytes / 2
     }
 }
 
@@ -121,9 +128,7 @@ impl Call {
             Position::parse(&text).ok_or_else(|| Error::usage(format!("{text:?} is not the ID of an event")))
         };
         let position = last_id.or(parameters.text("from")).map(parse).transpose()?;
-        let shared_slots = self.state.shared.sizing.connections.except_reserve();
-        let slot = self.state.api.watchers.slots.try_take(&shared_slots);
-        let slot = Arc::new(slot.ok_or_else(|| Error::busy("room for watches"))?);
+        let slot = self.take_slot(&self.state.api.watchers.slots, "watches")?;
 
         let mut options = WatchOptions::from(range.clone()).progress(HEARTBEAT);
         if let Some(position) = &position {
@@ -140,7 +145,6 @@ impl Call {
             }
             Source::Changes(Box::new(watch))
         };
-        activity.count_as(slot.clone());
         let position =
             Position { cursor: source.cursor().cloned().unwrap_or_default(), ..position.unwrap_or_default() };
         let stream = Events {
@@ -149,6 +153,9 @@ impl Call {
             position,
             pending: VecDeque::new(),
             has_begun: false,
+            check: None,
+            confirmed: None,
+            checked_at: Instant::now(),
             activity,
             _slot: slot,
         };
@@ -173,8 +180,12 @@ struct Events {
     /// The rest of the last batch, with the IDs. Those of listed keys are empty.
     pending: VecDeque<(Event, String)>,
     has_begun: bool,
+    /// The next confirmation, and then its position, until the watch has reached that.
+    check: Option<BoxFuture<'static, Result<Cursor, ClerkError>>>,
+    confirmed: Option<Cursor>,
+    checked_at: Instant,
     activity: Activity,
-    _slot: Arc<Permit>,
+    _slot: OwnedSemaphorePermit,
 }
 
 impl Events {
@@ -192,12 +203,16 @@ impl Events {
         if !std::mem::replace(&mut self.has_begun, true) && self.source.cursor().is_some() {
             return Ok(self.mark("progress"));
         }
-        let heartbeat = Instant::now() + HEARTBEAT;
+        let began = Instant::now();
         while self.pending.is_empty() {
-            let Ok(update) = timeout_at(heartbeat, self.source.next()).await else {
-                return Ok(self.mark("progress"));
+            let Some(update) = self.next_update(began + MAX_SILENCE).await? else {
+                // A busy stream needs no heartbeats.
+                if began.elapsed() >= HEARTBEAT / 3 {
+                    return Ok(self.mark("progress"));
+                }
+                continue;
             };
-            match (update?, self.source.cursor()) {
+            match (update, self.source.cursor()) {
                 (Update::Listed(records), _) => {
                     self.pending.extend(
                         records.into_iter().map(|record| (Event { record, previous: None }, String::new())),
@@ -220,6 +235,44 @@ impl Events {
             text += &frame_of(&event, &id);
         }
         if text.is_empty() { Ok(self.large_event().await) } else { Ok(text.into()) }
+    }
+
+    /// Returns `None` when the watch has reached a position that the majorities of its shards have confirmed.
+    async fn next_update(&mut self, deadline: Instant) -> Result<Option<Update>, Error> {
+        loop {
+            if let Some(cursor) = self.source.cursor() {
+                let is_reached = |goal: &mut Cursor| {
+                    goal.revisions().all(|(shard, at)| cursor.revision(shard) >= Some(at))
+                };
+                if self.confirmed.take_if(is_reached).is_some() {
+                    return Ok(None);
+                }
+                if self.check.is_none() && self.confirmed.is_none() {
+                    let shards = cursor.revisions().map(|(shard, _)| shard).collect();
+                    let due = sleep_until(self.checked_at + HEARTBEAT);
+                    let confirm = progress::confirm(self.call.state.clone(), shards);
+                    self.check = Some(Box::pin(async {
+                        due.await;
+                        confirm.await
+                    }));
+                }
+            }
+            let unconfirmed = |cause: &str| {
+                ClerkError::Unavailable(format!(
+                    "no majority confirms this watch ({cause}); resume it at another node"
+                ))
+            };
+            tokio::select! {
+                biased;
+                Some(confirmed) = OptionFuture::from(self.check.as_mut()) => {
+                    self.check = None;
+                    self.checked_at = Instant::now();
+                    self.confirmed = Some(confirmed.map_err(|error| unconfirmed(&error.to_string()))?);
+                }
+                update = self.source.next() => return Ok(Some(update?)),
+                () = sleep_until(deadline) => return Err(unconfirmed("a shard does not answer").into()),
+            }
+        }
     }
 
     async fn large_event(&mut self) -> Bytes {
@@ -250,7 +303,25 @@ fn frame_of(event: &Event, id: &str) -> String {
 
 fn frame(kind: &str, mut object: Value, id: Option<&str>) -> String {
     object["type"] = json!(kind);
-    let Some(id) = id else { return format!("data: {object}\n\n") };
-    object["cursor"] = json!(id);
-    format!("id: {id}\ndata: {object}\n\n")
+    let mut frame = String::new();
+    if let Some(id) = id {
+        object["cursor"] = json!(id);
+        frame = format!("id: {id}\n");
+    }
+    frame + "data: " + &in_ascii(object.to_string()) + "\n\n"
+}
+
+/// Escapes all other characters of JSON. Some libraries read a stream as Latin-1, and split its lines at U+2028.
+fn in_ascii(json: String) -> String {
+    if json.is_ascii() {
+        return json;
+    }
+    let mut escaped = String::with_capacity(json.len());
+    for unit in json.encode_utf16() {
+        match u8::try_from(unit) {
+            Ok(byte) if byte.is_ascii() => escaped.push(byte.into()),
+            _ => write!(escaped, "\\u{unit:04x}").expect("a string accepts any text"),
+        }
+    }
+    escaped
 }

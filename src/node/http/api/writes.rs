@@ -1,5 +1,7 @@
 //! Puts, deletions and transactions.
 
+use std::time::Duration;
+
 use axum::Json;
 use axum::body::{Body, HttpBody};
 use axum::http::StatusCode;
@@ -8,36 +10,47 @@ use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures_util::StreamExt;
 use serde_json::json;
+use tokio::time::timeout;
 
+use super::conditions::FENCE;
 use super::error::Error;
 use super::{Call, JSON, SMALL_BYTES};
 use crate::client::{
-    Client, Command, Compare, Fence, Lifetime, Op, OpResult, Range, Relation, Revision, Target, Txn,
-    unexpected_response, without_position,
+    Command, Lifetime, Op, OpResult, Range, Revision, Txn, unexpected_response, without_position,
 };
 use crate::logic::kv::quoted;
-use crate::logic::notation::parse_ms;
 use crate::net::budget::Share;
-use crate::node::config::{HttpApi, settings};
+use crate::node::config::settings;
 
-const FENCE: &str = "Quorate-Fence";
+/// An upload may take any time, but not pause for longer than this, because it holds memory.
+const UPLOAD_PAUSE: Duration = Duration::from_secs(30);
 
 impl Call {
     pub(super) async fn put(self, body: Body) -> Result<Response, Error> {
         self.check_writable()?;
-        self.parameters.allow(&["key", "ttl", "keep_lifetime"])?;
+        self.parameters.allow(&["key", "ttl", "lease", "keep_lifetime"])?;
         let key = self.parameters.key()?;
-        let ttl =
-            self.parameters.text("ttl").map(|text| parse_ms(&text)).transpose().map_err(Error::usage)?;
+        let parameters = &self.parameters;
+        let lifetime =
+            match (parameters.milliseconds("ttl")?, parameters.lease()?, parameters.flag("keep_lifetime")?) {
+                (Some(0), ..) => return Err(Error::usage("ttl must be at least 1ms")),
+                (None, None, true) => None,
+                (ttl_ms, None, false) => Some(ttl_ms.map_or(Lifetime::Forever, Lifetime::Ttl)),
+                (None, Some(lease), false) if lease.shard == self.shard_of(&key) => {
+                    Some(Lifetime::Lease(lease))
+                }
+                (None, Some(_), false) => {
+                    return Err(Error::usage(
+                        "the lease belongs to another shard; get one with POST /v1/leases?key=KEY",
+                    ));
+                }
+                _ => return Err(Error::usage("give only one of ttl, lease and keep_lifetime")),
+            };
         let limit = settings::limits_of_shard(&self.state.shared.config, self.shard_of(&key)).max_value_bytes;
         let (value, _memory) = self.receive(body, limit, "limits.max_value_bytes").await?;
-        let op = match (ttl, self.parameters.flag("keep_lifetime")?) {
-            (Some(0), _) => return Err(Error::usage("ttl must be at least 1ms")),
-            (Some(_), true) => return Err(Error::usage("give either ttl or keep_lifetime")),
-            (None, true) => Op::SetValue { key: key.clone(), value },
-            (_, false) => {
-                Op::Put { key: key.clone(), value, lifetime: ttl.map_or(Lifetime::Forever, Lifetime::Ttl) }
-            }
+        let op = match lifetime {
+            None => Op::SetValue { key: key.clone(), value },
+            Some(lifetime) => Op::Put { key: key.clone(), value, lifetime },
         };
         let (result, modified) = self.change(op).await?;
         Ok(([(ETAG, self.etag(&key, modified))], Json(result)).into_response())
@@ -55,10 +68,10 @@ impl Call {
 
     async fn delete_prefix(self, prefix: Bytes) -> Result<Response, Error> {
         self.parameters.allow(&["prefix"])?;
-        if prefix.is_empty() || !self.conditions(&prefix)?.is_empty() {
+        if prefix.is_empty() || self.has_conditions() {
             return Err(Error::usage("the prefix must not be empty, and conditions on it need /v1/txn"));
         }
-        let count = self.fenced()?.delete_prefix(prefix).await?;
+        let count = self.fenced(self.named(&[])?)?.delete_prefix(prefix).await?;
         Ok(Json(OpResult::DeletedRange(count)).into_response())
     }
 
@@ -70,7 +83,7 @@ impl Call {
             let text = "a transaction needs `Content-Type: application/json`, as `curl --json` sends it";
             return Err(Error::usage(text).with(StatusCode::UNSUPPORTED_MEDIA_TYPE));
         }
-        if self.header("If-Match")?.or(self.header("If-None-Match")?).is_some() {
+        if self.has_conditions() {
             return Err(Error::usage("a transaction has its conditions in `compare`, not in headers"));
         }
         let limit = 4 * self.state.shared.config.limits.max_txn_bytes;
@@ -90,7 +103,8 @@ impl Call {
             self.check_memory()?;
         }
         let has_else = !txn.or_else.is_empty();
-        let (succeeded, results) = self.fenced()?.txn(txn).await?;
+        let client = if txn.only_reads() { self.client.clone() } else { self.named(&body)? };
+        let (succeeded, results) = self.fenced(client)?.txn(txn).await?;
         if !succeeded && !has_else {
             return Err(Error::refused(
                 StatusCode::PRECONDITION_FAILED,
@@ -101,15 +115,13 @@ impl Call {
         Ok(([(CONTENT_TYPE, JSON)], self.overdrawn(reply.into())).into_response())
     }
 
-    fn check_writable(&self) -> Result<(), Error> {
-        if self.state.shared.config.http_api.api == HttpApi::Write {
-            return Ok(());
-        }
-        Err(Error::refused(StatusCode::FORBIDDEN, "the API only reads; set http.api to \"write\""))
-    }
-
     /// Reads a body. It takes memory as it arrives, so that a client which only announces one holds none.
-    async fn receive(&self, body: Body, limit: u64, setting: &str) -> Result<(Bytes, Share), Error> {
+    pub(super) async fn receive(
+        &self,
+        body: Body,
+        limit: u64,
+        setting: &str,
+    ) -> Result<(Bytes, Share), Error> {
         if self.header("Content-Encoding")?.is_some_and(|it| it != "identity")
             || self.headers.contains_key("Content-Range")
         {
@@ -128,7 +140,9 @@ impl Call {
         let mut share = self.state.shared.memory.requests.share();
         let mut bytes = Vec::new();
         let mut chunks = body.into_data_stream();
-        while let Some(chunk) = chunks.next().await {
+        let stalled =
+            |_| Error::usage("the rest of the body has not arrived").with(StatusCode::REQUEST_TIMEOUT);
+        while let Some(chunk) = timeout(UPLOAD_PAUSE, chunks.next()).await.map_err(stalled)? {
             bytes.extend_from_slice(
                 &chunk.map_err(|error| Error::usage(format!("the body is incomplete: {error}")))?,
             );
@@ -142,22 +156,18 @@ impl Call {
         Ok((bytes.into(), share))
     }
 
-    fn fenced(&self) -> Result<Client, Error> {
-        let fence = self.header(FENCE)?.map(Fence::parse).transpose().map_err(Error::usage)?;
-        Ok(fence.map_or_else(|| self.client.clone(), |fence| self.client.fenced(fence)))
-    }
-
     /// Changes one key under the conditions of the headers. Also returns the revision of a put.
     async fn change(&self, op: Op) -> Result<(OpResult, Revision), Error> {
         let key = op.key().clone();
-        let compare = self.conditions(&key)?;
+        let compare = self.conditions(&key).await?;
+        let client = self.named(op.value().map_or(&[], |value| value))?;
         if compare.is_empty() && self.header(FENCE)?.is_none() {
-            let reply = self.client.write(Command::Do(op)).await?;
+            let reply = client.write(Command::Do(op)).await?;
             return Ok((reply.result, reply.revision));
         }
         // With a fence in another shard, the revision of the reply may be that shard's.
         let txn = Txn { compare, then: vec![op, Op::Range(Range::version_of(&key))], or_else: Vec::new() };
-        let (succeeded, results) = self.fenced()?.txn(txn).await.map_err(without_position)?;
+        let (succeeded, results) = self.fenced(client)?.txn(txn).await.map_err(without_position)?;
         if !succeeded {
             let text = format!("the condition on {} does not hold; read the key and retry", quoted(&key));
             return Err(Error::refused(StatusCode::PRECONDITION_FAILED, text));
@@ -166,38 +176,6 @@ impl Call {
             return Err(unexpected_response().into());
         };
         Ok((result, records.first().map_or(0, |record| record.modified)))
-    }
-
-    fn conditions(&self, key: &Bytes) -> Result<Vec<Compare>, Error> {
-        let mut compare = Vec::new();
-        match self.header("If-None-Match")? {
-            None => {}
-            Some("*") => compare.push(Compare::version(key.clone(), 0)),
-            Some(_) => return Err(Error::usage("a write takes only `If-None-Match: *`")),
-        }
-        match self.header("If-Match")? {
-            None => {}
-            Some("*") => {
-                compare.push(Compare { result: Relation::Greater, ..Compare::version(key.clone(), 0) })
-            }
-            Some(etag) => {
-                // A shell removes the quotes, and a proxy that compresses adds the `W/`.
-                let parts = etag.trim_start_matches("W/").trim_matches('"').split_once(':');
-                let Some((Ok(shard), Ok(modified))) =
-                    parts.map(|(shard, at)| (shard.parse::<u32>(), at.parse()))
-                else {
-                    return Err(Error::usage(
-                        "If-Match must be `*` or one ETag of the key, such as \"3:17\"",
-                    ));
-                };
-                let is_possible = shard == self.shard_of(key).0 && modified > 0;
-                compare.push(Compare::new(
-                    key.clone(),
-                    Target::Modified(if is_possible { modified } else { Revision::MAX }),
-                ));
-            }
-        }
-        Ok(compare)
     }
 }
 

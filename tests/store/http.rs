@@ -1,0 +1,229 @@
+//! Tests of the HTTP API in virtual time: repeated requests, locks, and nodes that are cut off.
+
+use std::cell::Cell;
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use quorate::Client;
+use quorate::node::config::HttpApi;
+use quorate::sim::{Cluster, ClusterOptions, simulate};
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::time::{sleep, timeout};
+
+const SECOND: Duration = Duration::from_secs(1);
+
+struct World {
+    cluster: Cluster,
+    client: Client,
+}
+
+impl World {
+    async fn start(seed: u64) -> World {
+        let mut options = ClusterOptions::new(seed, 3);
+        options.config.cluster.shards = 4;
+        options.config.http.address = "n{id}:80".to_owned();
+        options.config.http_api.api = HttpApi::Write;
+        let cluster = Cluster::start(options);
+        cluster.watch().start_oracle();
+        let client = cluster.client("client", |_| {}).await.unwrap().with_deadline(60 * SECOND);
+        client.ping().await.unwrap();
+        sleep(SECOND).await;
+        World { cluster, client }
+    }
+
+    /// Sends parts of a request, 20 s apart. Returns the status and the body, unless the connection fails.
+    async fn exchange(&self, node: u64, parts: &[&str]) -> Option<(u16, String)> {
+        let mut stream = self.cluster.network().host("curl").dial(&format!("n{node}:80")).await.ok()?;
+        for (number, part) in parts.iter().enumerate() {
+            sleep(if number > 0 { 20 * SECOND } else { Duration::ZERO }).await;
+            stream.writer.write_all(part.as_bytes()).await.ok()?;
+        }
+        let mut text = String::new();
+        stream.reader.read_to_string(&mut text).await.ok()?;
+        Some((text.get(9..12)?.parse().ok()?, text.split_once("\r\n\r\n")?.1.to_owned()))
+    }
+
+    async fn send(&self, node: u64, request: &str, key: &str, body: &str) -> Option<(u16, Value)> {
+        let key = if key.is_empty() { String::new() } else { format!("Idempotency-Key: {key}\r\n") };
+        let head = format!("{request} HTTP/1.0\r\n{key}Content-Type: application/json\r\n");
+        let (status, text) =
+            self.exchange(node, &[&format!("{head}Content-Length: {}\r\n\r\n{body}", body.len())]).await?;
+        Some((status, serde_json::from_str(&text).ok()?))
+    }
+
+    async fn expect(&self, status: u16, request: &str, key: &str) -> Value {
+        let (found, reply) = self.send(self.any_node(), request, key, "").await.unwrap();
+        assert_eq!(found, status, "{request}: {reply}");
+        reply
+    }
+
+    fn any_node(&self) -> u64 {
+        1 + self.cluster.random() % 3
+    }
+
+    fn up_to(&self, ms: u64) -> Duration {
+        Duration::from_millis(self.cluster.random() % ms)
+    }
+}
+
+#[test]
+fn racing_copies_count_once_through_faults() {
+    for seed in seeds::draw(4) {
+        println!("seed {seed}");
+        simulate(async || {
+            let world = World::start(seed).await;
+            let is_over = Cell::new(false);
+            let count = async |keys: &[&str]| {
+                let ops = Vec::from_iter(keys.iter().map(|key| json!({"incr": {"key": key, "by": 1}})));
+                let body = json!({"then": ops}).to_string();
+                for number in (1..).take_while(|_| !is_over.get()) {
+                    let name = format!("{}-{number}", keys[0]);
+                    let copy = async || loop {
+                        let sent = world.send(world.any_node(), "POST /v1/txn", &name, &body);
+                        match timeout(world.up_to([20, 2000][number % 2]) * 4, sent).await {
+                            Ok(Some((200, reply))) => break reply,
+                            Ok(Some((503 | 504, _)) | None) | Err(_) => sleep(SECOND / 10).await,
+                            Ok(Some(other)) => panic!("{other:?}"),
+                        }
+                    };
+                    let (one, other) = tokio::join!(copy(), copy());
+                    assert_eq!(one, other);
+                    for result in one["results"].as_array().unwrap() {
+                        assert_eq!(result["record"]["value"], number.to_string());
+                    }
+                    sleep(world.up_to(500)).await;
+                }
+            };
+            let faults = async {
+                for round in 0..20 {
+                    let victim = world.cluster.nodes()[world.any_node() as usize - 1];
+                    if round % 2 == 0 {
+                        world.cluster.lose_power(victim)
+                    } else {
+                        world.cluster.freeze(victim, true)
+                    }
+                    sleep(SECOND + world.up_to(4000)).await;
+                    if round % 2 == 0 {
+                        world.cluster.start_node(victim)
+                    } else {
+                        world.cluster.freeze(victim, false)
+                    }
+                    sleep(SECOND + world.up_to(3000)).await;
+                }
+                is_over.set(true);
+            };
+            tokio::join!(count(&["a"]), count(&["b", "c", "d", "e"]), faults);
+            assert!(world.client.incr("b", 0).await.unwrap() > 20);
+            assert_eq!(world.cluster.watch().violations(), []);
+        });
+    }
+}
+
+#[test]
+fn a_key_names_one_request_in_all_shards_for_a_minute() {
+    simulate(async || {
+        let world = World::start(1).await;
+        world.client.put_many((0..20).map(|number| (format!("d/{number}"), ""))).await.unwrap();
+        for (name, request) in
+            ["PUT /v1/kv/k", "DELETE /v1/kv?prefix=d/", "POST /v1/leases?key=k"].iter().enumerate()
+        {
+            let first = world.expect(200, request, &name.to_string()).await;
+            sleep(60 * SECOND).await;
+            assert_eq!(world.expect(200, request, &format!("\"{name}\"")).await, first);
+            for other in 0..12 {
+                world.expect(422, &format!("PUT /v1/kv/{other}"), &name.to_string()).await;
+            }
+        }
+        assert_eq!(world.expect(200, "GET /v1/kv?count=true", "2").await["count"], 1);
+        assert_eq!(world.expect(200, "PUT /v1/kv/k", "0").await["version"], 2, "the name has expired");
+    });
+}
+
+#[test]
+fn a_node_renews_a_waiter_while_its_request_is_open_and_never_a_holder() {
+    for key in ["", "named"] {
+        simulate(async || {
+            let world = World::start(2).await;
+            let name = |suffix: &str| if key.is_empty() { String::new() } else { format!("{key}{suffix}") };
+            let guard = world.client.lock("job").with_owner("native").acquire().await.unwrap();
+            for _ in 0..2 {
+                world.expect(423, "POST /v1/locks/job?ttl=1h", &name("refused")).await;
+            }
+            let gone = name("gone");
+            timeout(SECOND, world.expect(0, "POST /v1/locks/job?ttl=1h&wait=1h", &gone)).await.unwrap_err();
+            let request = "POST /v1/locks/job?ttl=2s&wait=10m";
+            let release = async {
+                sleep(200 * SECOND).await;
+                let holder = world.expect(200, "GET /v1/locks/job", "").await;
+                assert_eq!((&holder["value"], &holder["waiting"]), (&json!("native"), &json!(1)));
+                guard.release().await.unwrap();
+            };
+            let (held, ()) = tokio::join!(world.expect(200, request, key), release);
+            assert!((1500..2000).contains(&held["valid_ms"].as_u64().unwrap()), "{held}");
+            if !key.is_empty() {
+                assert_eq!(world.expect(200, request, key).await["fence"], held["fence"]);
+            }
+            let renew = format!("PUT /v1/leases/{}", held["lease"].as_str().unwrap());
+            for _ in 0..5 {
+                sleep(SECOND).await;
+                world.expect(200, &renew, key).await;
+            }
+            sleep(3 * SECOND).await;
+            world.expect(409, &renew, "").await;
+            world.expect(404, "GET /v1/locks/job", "").await;
+        });
+    }
+}
+
+#[test]
+fn a_copy_that_gives_up_never_takes_the_lock_from_one_that_has_got_it() {
+    simulate(async || {
+        let world = World::start(3).await;
+        let mut statuses = std::collections::BTreeSet::new();
+        for round in 0..200 {
+            let name = round.to_string();
+            let request = format!("POST /v1/locks/{name}?ttl=1h");
+            let copy = |(node, patience)| timeout(patience, world.send(node, &request, &name, ""));
+            let mut copies = join_all([(1, world.up_to(150)), (2, 60 * SECOND)].map(copy)).await;
+            let (status, reply) = copies.pop().unwrap().unwrap().unwrap();
+            sleep(SECOND / 4).await;
+            let holder = world.client.lock_status(name).await.unwrap().holder;
+            assert_eq!(holder.map(|holder| holder.token), reply["token"].as_u64(), "{reply}");
+            statuses.insert(status);
+        }
+        assert!(statuses.contains(&200) && statuses.len() > 1, "{statuses:?}");
+    });
+}
+
+#[test]
+fn a_watch_reports_progress_only_while_a_majority_confirms_it() {
+    simulate(async || {
+        let world = World::start(4).await;
+        let cut_off = async {
+            for _ in 0..60 {
+                world.client.incr("elsewhere", 1).await.unwrap();
+                sleep(SECOND).await;
+            }
+            world.client.put("k/last", "25°C\u{2028}😀").await.unwrap();
+            sleep(SECOND).await;
+            world.cluster.network().partition(&["n3"], &["n1", "n2"], true);
+        };
+        let watch = timeout(90 * SECOND, world.exchange(3, &["GET /v1/watch?prefix=k/ HTTP/1.0\r\n\r\n"]));
+        let (_, text) = tokio::join!(watch, cut_off).0.expect("the stream ends").unwrap();
+        let (before, after) = text.split_once(r"25\u00b0C\u2028\ud83d\ude00").expect("the event is ASCII");
+        assert!(before.matches("progress").count() >= 15, "{text}");
+        assert!(after.matches("progress").count() <= 1 && after.contains("no majority confirms"), "{after}");
+    });
+}
+
+#[test]
+fn slow_uploads_and_rare_requests_keep_their_connection() {
+    simulate(async || {
+        let world = World::start(5).await;
+        let head = "PUT /v1/kv/k HTTP/1.1\r\nHost: localhost\r\nContent-Length: 9\r\n\r\n";
+        let parts = [&[head][..], &["x"; 9], &["GET /v1/kv/k HTTP/1.0\r\n\r\n"]].concat();
+        assert!(world.exchange(1, &parts).await.unwrap().1.ends_with("xxxxxxxxx"));
+        assert_eq!(world.exchange(1, &[head]).await.unwrap().0, 408);
+    });
+}
