@@ -26,12 +26,18 @@ from launcher import EtcdMembers, Nodes, Process, temporary_launcher, wait_for_u
 MEMBERS = range(3)
 VALUE = "v" * 256
 SECONDS = 2
+# Gives each request a new key.
+NUMBERED = """
+local count = 0
+request = function() count = count + 1; return wrk.format(nil, nil, {["Idempotency-Key"] = "%d-" .. count}) end
+"""
 
 
 class Request(NamedTuple):
     method: str
     path: str
     body: str = ""
+    has_key: bool = False
 
 
 class Cluster:
@@ -47,7 +53,8 @@ class Cluster:
 
     def measure(self, member: int, request: Request, connections: int) -> tuple[float, float]:
         """Returns the requests per second, and the microseconds of CPU time for one."""
-        Path("request.lua").write_text(f"wrk.method = '{request.method}'\nwrk.body = '{request.body}'\n")
+        script = f"wrk.method = '{request.method}'\nwrk.body = '{request.body}'\n"
+        Path("request.lua").write_text(script + (NUMBERED % time.time_ns() if request.has_key else ""))
         before = self.cpu_seconds()
         command = ["wrk", "-t1", f"-c{connections}", f"-d{SECONDS}", "-srequest.lua", self.urls[member] + request.path]
         report = subprocess.check_output(command, text=True)
@@ -67,16 +74,24 @@ def compare(ours: Cluster, theirs: Cluster) -> None:
     print("| request | connections | Quorate, 1/s | CPU, µs | etcd, 1/s | CPU, µs |")
     for name, (our_request, their_request) in {"put": put, "get": get}.items():
         for connections in (1, 64):
-            our_rounds, their_rounds = [], []
+            our_rounds, keyed_rounds, their_rounds = [], [], []
             for member in MEMBERS:
                 our_rounds.append(ours.measure(member, our_request, connections))
+                if name == "put":
+                    keyed_rounds.append(ours.measure(member, our_request._replace(has_key=True), connections))
                 their_rounds.append(theirs.measure(member, their_request, connections))
             print(f"| {name} | {connections} | {cells(our_rounds)} | {cells(their_rounds)} |", flush=True)
+            if keyed_rounds:
+                print(f"| put with `Idempotency-Key` | {connections} | {cells(keyed_rounds)} | | |", flush=True)
 
 
 def list_folders(cluster: Cluster, nodes: Nodes) -> None:
     request = Request("GET", "/v1/kv?prefix=d/&separator=/")
     print("| keys | lists/s | CPU, µs |")
+    small = "".join(f'{{"key":"s/{n % 100}/{n}","value":"v"}}\n' for n in range(500))
+    subprocess.check_output([nodes.binary, "batch", "--no-atomic", "--config", nodes.config], input=small.encode())
+    many = Request("GET", "/v1/kv?prefix=s/&separator=/")
+    print(f"| 500, in 100 folders | {cells([cluster.measure(member, many, 1) for member in MEMBERS])} |")
     for keys in (range(100_000), range(100_000, 1_000_000)):
         lines = "".join(f'{{"key":"d/{n % 10}/{n}","value":"v"}}\n' for n in keys)
         subprocess.check_output([nodes.binary, "batch", "--no-atomic", "--config", nodes.config], input=lines.encode())

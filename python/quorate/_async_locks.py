@@ -8,7 +8,7 @@ import inspect
 import sys
 from collections.abc import Coroutine, Generator
 from types import FrameType
-from typing import Any, TypeVar
+from typing import Any, TypeVar, cast
 
 from . import _arguments as check
 from ._arguments import UNSET, Seconds, Unset, Value
@@ -29,7 +29,7 @@ class Entering(Coroutine[Any, Any, C]):
     def __init__(self, name: str, coroutine: Coroutine[Any, Any, C]) -> None:
         self._coroutine = coroutine
         # The warning for a missing `await` shows this name.
-        coroutine.__qualname__ = name
+        cast(Any, coroutine).__qualname__ = name
 
     def send(self, value: Any, /) -> Any:
         return self._coroutine.send(value)

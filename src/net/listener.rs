@@ -53,6 +53,12 @@ impl Slots {
         self.take().or(shared.take()).is_none().then_some(permit)
     }
 
+    /// Returns the same slots for a port that also has this many connections of its own, which need files, too.
+    #[cfg(feature = "server")]
+    pub(crate) fn beside(&self, own: usize) -> Slots {
+        Slots { open: self.open.clone(), limit: self.limit - own.min(self.limit / 2) }
+    }
+
     /// Whether three quarters of the slots are taken.
     #[cfg(feature = "server")]
     pub(crate) fn is_crowded(&self) -> bool {

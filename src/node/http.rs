@@ -163,8 +163,9 @@ async fn open(
     let client = Client::relaying(options, Relay { router: shared.router.clone(), is_direct: false })
         .await
         .map_err(|error| error.to_string())?;
+    let of_node = shared.sizing.connections.except_reserve().beside(RESERVED_CONNECTIONS);
     let rooms = [
-        (Room::Shared, Slots::new(SHARED_CONNECTIONS), shared.sizing.connections.except_reserve()),
+        (Room::Shared, Slots::new(SHARED_CONNECTIONS), of_node),
         (Room::Reserve, Slots::new(RESERVED_CONNECTIONS), Slots::new(usize::MAX)),
         (Room::Brief, Slots::new(BRIEF_CONNECTIONS), Slots::new(usize::MAX)),
     ];

@@ -1,6 +1,6 @@
 """Tests the HTTP API with real clients: python3 tests/http-api BINARY [SCREENSHOT_DIRECTORY]
 
-Needs curl, schemathesis, and the Debian packages chromium and chromium-driver.
+Needs curl, schemathesis, and the Debian packages nginx, chromium and chromium-driver.
 """
 
 import contextlib
@@ -23,6 +23,7 @@ sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/common"))
 from web import ROOT, SIZES, Browser, Cluster, get, wait_for
 
 from launcher import temporary_launcher
+from nginx import start_nginx
 
 # WebDriver's codes for keys.
 ENTER, TAB, CONTROL = "\ue007", "\ue004", "\ue009"
@@ -96,10 +97,13 @@ def check_manual(stage: Stage) -> None:
     (command,) = re.findall(r"^curl .*", (ROOT / "README.md").read_text(), re.MULTILINE)
     shell(command.replace("http://127.0.0.1:7201", stage.url))
     assert stage.value("motd") == b"Back at noon"
-    (function,) = re.findall(r"```js\n(.*?)```", page, re.DOTALL)
+    function = "".join(re.findall(r"```js\n(.*?)```", page, re.DOTALL))
     stage.open("")
-    calls = f"(N => {{ {function} return Promise.all([1, 2, 3, 4].map(() => increment('a b/..'))); }})(origin)"
+    calls = f"(async N => {{ {function} return Promise.all([1, 2, 3, 4].map(() => increment('a b/..'))); }})(origin)"
     assert sorted(stage.browser.run(calls)) == [1, 2, 3, 4]
+    # Only its renewals keep the lock for longer than its time to live.
+    slow = "async headers => { await sleep(11000); return call('PUT', 'kv/slow', {headers}); }"
+    assert stage.browser.run(f"(async N => {{ {function} return withLock('l', {slow}); }})(origin)") == {"version": 1}
 
 
 def check_many_keys(stage: Stage) -> None:
@@ -138,6 +142,85 @@ def check_saving(stage: Stage) -> None:
         stage.save("!")
         assert stage.value("file") == value + b"!", value
         assert "ttl_ms" in json.loads(stage.cluster.run("get", "file", "--json").stdout)["lifetime"]
+
+
+def check_lifetimes_and_folders(stage: Stage) -> None:
+    for key in ["old/a", "old/b/c", "older"]:
+        stage.put(key, b"v")
+    stage.open("key=old/a", "phone")
+    for typed, shown in [("2h", "in 1 h 59 min"), ("never", "never")]:
+        stage.press("#lifetime", typed + CONTROL + ENTER)
+        stage.expect("[$('message').textContent, $('facts').textContent.split('expires ')[1]]", ["Saved.", shown])
+    stage.picture("lifetime")
+    stage.press("#value", "x")
+    stage.expect("$('message').textContent", "")
+    stage.save("")
+    stage.open("prefix=old/")
+    stage.press("#purge", ENTER)
+    wait_for("the question", lambda: "Delete 2 keys in old/" in stage.browser.request("GET", "/alert/text"))
+    stage.browser.request("POST", "/alert/accept", {})
+    stage.expect("$('message').textContent", "Deleted 2 keys.")
+    assert (stage.value("old/b/c"), stage.value("older")) == (None, b"v")
+
+
+def check_idle_tabs(stage: Stage) -> None:
+    stage.open("prefix=config/")
+    stage.expect("$('entries').rows.length > 0", True)
+    count = "activeAt -= 600000; let calls = 0; const send = fetch; fetch = (...all) => (calls++, send(...all));"
+    assert stage.browser.run(f"new Promise(done => {{ {count} setTimeout(() => done(calls), 3500); }})") == 0
+    # A browser has six connections to a host.
+    stage.open("key=config/replicas")
+    stage.browser.run("(window.tabs = Array.from({length: 6}, () => open('./')), null)")
+    stage.expect("tabs.every(tab => tab.document.readyState === 'complete' && tab.document.title)", True)
+    stage.browser.request("POST", "/window", {"handle": stage.browser.request("GET", "/window")})
+    stage.save("0")
+    stage.browser.run("tabs.forEach(tab => tab.close())")
+
+
+def check_proxy(stage: Stage) -> None:
+    cluster = stage.cluster
+    plain = f"127.0.0.1:{cluster.launcher.port()}"
+    below_a_path = f"server {{ listen {plain}; location /staging/ {{ proxy_pass {stage.url}/; }} }}"
+    port = start_nginx(cluster.launcher, cluster.web, below_a_path)
+    stage.browser.open(f"http://{plain}/staging/", SIZES["desktop"])
+    stage.expect("$('live').textContent", "live")
+    stage.press("#browse", ENTER)
+    stage.press("#entries a[href='#key=ready']", ENTER)
+    stage.save("!")
+    stage.expect("document.querySelector('h1').textContent", "Keys of demo")
+    assert stage.value("ready") == b"yes!"
+
+    stage.browser.open(f"http://127.0.0.1:{port}/health/live", SIZES["desktop"])
+    handlers = "{onmessage: event => seen.push(JSON.parse(event.data).type), onerror: () => seen.push('closed')}"
+    stage.browser.run(f"(window.seen = [], Object.assign(new EventSource('/v1/watch?key=ready'), {handlers}), null)")
+    stage.expect("seen[0]", "progress")
+    for node in cluster.NODES:
+        cluster.kill(node)
+    stage.expect("seen.filter(type => type === 'closed').length > 1", True)
+    for node in cluster.NODES:
+        cluster.restart(node)
+    cluster.run("put", "ready", "again")
+    stage.expect("seen.includes('put')", True)
+    wait_for("readiness", lambda: all(get(f"http://{web}/health/ready") for web in cluster.web))
+
+
+def check_limited_user(stage: Stage) -> None:
+    for command in [
+        "put teams/a/x 1",
+        "user add root --admin --password",
+        "user add bob --password",
+        "role add a",
+        "role grant a readwrite teams/a/ --prefix",
+        "role grant a read motd",
+        "user grant bob a",
+        "user logins on",
+    ]:
+        stage.cluster.run(*command.split(), input=b"example\n")
+    stage.browser.open(f"http://bob:example@{stage.cluster.web[0]}/browse", SIZES["desktop"])
+    stage.expect_names(["teams/a/", "motd"])
+    stage.expect("[$('user').textContent, $('trouble').textContent]", ["user bob", ""])
+    stage.press("#entries a", ENTER)
+    stage.expect_names(["x"])
 
 
 def check_conflict(stage: Stage) -> None:
@@ -238,8 +321,9 @@ def main() -> None:
         browser = Browser(launcher.port())
         stack.callback(browser.stop)
         stage = Stage(cluster, browser, Path(sys.argv[2] if len(sys.argv) > 2 else launcher.directory))
-        in_browser = [check_many_keys, check_saving, check_conflict, check_markup, check_other_origin]
-        for check in [check_manual, *in_browser, check_description, check_stalled_watches]:
+        checks = [check_manual, check_many_keys, check_saving, check_conflict, check_markup, check_other_origin]
+        checks += [check_lifetimes_and_folders, check_idle_tabs, check_stalled_watches, check_proxy]
+        for check in [*checks, check_description, check_limited_user]:
             check(stage)
             print(check.__name__, "passed", flush=True)
 

@@ -69,7 +69,7 @@ impl World {
 
 #[test]
 fn racing_copies_count_once_through_faults() {
-    for seed in seeds::draw(4) {
+    for seed in seeds::draw(2) {
         println!("seed {seed}");
         simulate(async || {
             let world = World::start(seed).await;

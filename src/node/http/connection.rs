@@ -1,6 +1,7 @@
 //! Serves one HTTP connection, and closes it when it is idle.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::Router;
@@ -9,7 +10,7 @@ use axum::http::{HeaderValue, Request, Version};
 use futures_util::StreamExt;
 use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
-use hyper::body::Incoming;
+use hyper::body::{Body, Incoming};
 use hyper::service::{Service, service_fn};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use hyper_util::server::conn::auto::Builder;
@@ -83,6 +84,7 @@ pub(super) async fn serve(
     }
     let routes = TowerToHyperService::new(routes);
     let remote = Remote(stream.remote.into());
+    let has_refused = Arc::new(AtomicBool::new(false));
     let service = service_fn(|mut request: Request<Incoming>| {
         let handling = activity.begin_request();
         // Unlike closing it later, this cannot cross the next request.
@@ -92,10 +94,13 @@ pub(super) async fn serve(
         extensions.insert(stream.security);
         extensions.insert(remote.clone());
         extensions.insert(room);
+        let has_body = !request.body().is_end_stream();
+        let has_refused = has_refused.clone();
         let response = routes.call(request);
         async move {
             let Ok(mut response) = response.await;
             drop(handling);
+            has_refused.store(has_body && !response.status().is_success(), Ordering::Relaxed);
             if closes {
                 response.headers_mut().insert(CONNECTION, HeaderValue::from_static("close"));
             }
@@ -132,7 +137,7 @@ pub(super) async fn serve(
         }
     }
     drop((connection, streams));
-    if close_by.is_none() && !is_brief {
+    if has_refused.load(Ordering::Relaxed) && !is_brief {
         let _ = timeout(CLOSE_TIMEOUT, discard_input(Observed(socket, activity.clone()))).await;
     }
 }
