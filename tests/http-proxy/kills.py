@@ -3,6 +3,7 @@
 import contextlib
 import json
 import shlex
+import signal
 import socket
 import subprocess
 import threading
@@ -86,6 +87,15 @@ class Workload:
             self.counts["fenced off"] += status == 409
 
 
+def check_frozen_node(work: Workload) -> None:
+    """Every third renewal goes to a node that hangs."""
+    _, held = call(work.proxy, "POST /v1/locks/frozen?ttl=15s")
+    work.nodes.processes[3].send_signal(signal.SIGSTOP)
+    for _ in range(4):
+        assert call(work.proxy, f"PUT /v1/leases/{held['lease']}")[0] == 200
+    work.nodes.processes[3].send_signal(signal.SIGCONT)
+
+
 def check_kills(launcher: Launcher, binary: Path) -> None:
     port = launcher.port()
     settings = f'[http]\naddress = "127.0.0.{{id}}:{port}"\napi = "write"\n'
@@ -106,6 +116,7 @@ def check_kills(launcher: Launcher, binary: Path) -> None:
                 progress[number] += 1
 
     with work.db:
+        check_frozen_node(work)
         threads = ThreadPoolExecutor(len(steps))
         workers = [threads.submit(repeat, number, step) for number, step in enumerate(steps)]
         try:

@@ -152,6 +152,10 @@ fn a_node_renews_a_waiter_while_its_request_is_open_and_never_a_holder() {
             }
             let gone = name("gone");
             timeout(SECOND, world.expect(0, "POST /v1/locks/job?ttl=1h&wait=1h", &gone)).await.unwrap_err();
+            if !key.is_empty() {
+                sleep(SECOND).await;
+                world.expect(409, "POST /v1/locks/job?ttl=1h&wait=1h", &gone).await;
+            }
             let request = "POST /v1/locks/job?ttl=2s&wait=10m";
             let release = async {
                 sleep(200 * SECOND).await;

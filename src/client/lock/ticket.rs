@@ -58,7 +58,11 @@ impl Ticket {
                 Ok(acquired)
             }
             // Another copy may have given up, and then this one should have the same answer.
-            Err(ClerkError::LeaseExpired) if self.newest_entry(0).await?.is_some() => Ok(None),
+            Err(ClerkError::LeaseExpired)
+                if Instant::now() >= wait_until && self.newest_entry(0).await?.is_some() =>
+            {
+                Ok(None)
+            }
             Err(error) => {
                 // The caller is told to repeat the request, and then continues with this entry.
                 self.is_finished =

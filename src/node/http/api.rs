@@ -156,9 +156,10 @@ async fn serve(
     let client = state.api.client_of(&state.shared, &principal).await?;
     let operation = (head.method.clone(), route);
     let call = Call { state, principal, client, room, operation, parameters, headers: head.headers };
+    let advice = if route == "/v1/locks" { "; renew and release a lock at /v1/leases/LEASE" } else { "" };
     let only = |methods: &'static str| {
-        let error =
-            Error::usage(format!("this route takes only {methods}")).with(StatusCode::METHOD_NOT_ALLOWED);
+        let error = Error::usage(format!("this route takes only {methods}{advice}"))
+            .with(StatusCode::METHOD_NOT_ALLOWED);
         Ok(([(ALLOW, methods)], error).into_response())
     };
     match (route, if head.method == Method::HEAD { Method::GET } else { head.method }) {

@@ -45,7 +45,10 @@ impl Call {
 
     pub(super) fn fenced(&self, client: Client) -> Result<Client, Error> {
         let Some(fence) = self.header(FENCE)? else { return Ok(client) };
-        Ok(client.fenced(Fence::parse(fence).map_err(Error::usage)?))
+        let invalid = |_| {
+            Error::usage(format!("{fence:?} is not a valid fence; use `fence` of a lock, or QUORATE_FENCE"))
+        };
+        Ok(client.fenced(Fence::parse(fence).map_err(invalid)?))
     }
 
     pub(super) fn has_conditions(&self) -> bool {

@@ -68,6 +68,12 @@ impl From<ClerkError> for Error {
             let text = "the shard has no room to remember another Idempotency-Key; try again when older ones have expired";
             return ClerkError::Unavailable(text.to_owned()).into();
         }
+        if error == ClerkError::LeaseExpired {
+            return Error::refused(
+                status_of(&error),
+                "the lease has ended, and with it its keys or its lock; get a new one",
+            );
+        }
         Error { status: status_of(&error), failure: error.into() }
     }
 }

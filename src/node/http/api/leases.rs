@@ -14,6 +14,7 @@ use super::error::Error;
 use super::{Call, SMALL_BYTES};
 use crate::client::level::json_of_name;
 use crate::client::{Lease, LeaseId, Ticket};
+use crate::logic::clerk_error::ClerkError;
 
 pub(super) const MAX_WAITERS: usize = 2048;
 const DEFAULT_TTL_MS: u64 = 10_000;
@@ -41,7 +42,12 @@ impl Call {
         let ticket =
             Ticket::take(self.named(&value)?.lock(&*name).with_owner(value).with_ttl(self.ttl()?)).await?;
         let mut reply = json_of(ticket.lease);
-        let Some((fence, left)) = ticket.acquire(began + Duration::from_millis(wait_ms)).await? else {
+        let acquired = ticket.acquire(began + Duration::from_millis(wait_ms)).await;
+        if acquired == Err(ClerkError::LeaseExpired) {
+            let text = "this request has left the queue, or its lock has ended; ask again, with a new Idempotency-Key";
+            return Err(Error::refused(StatusCode::CONFLICT, text));
+        }
+        let Some((fence, left)) = acquired? else {
             let text =
                 format!("another client holds the lock {name:?}; try again later, or with a longer `wait`");
             return Err(Error::refused(StatusCode::LOCKED, text));
