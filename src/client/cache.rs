@@ -1,5 +1,5 @@
-//! A live copy of the keys with a prefix. `copy` has the keys and the unread changes, and `follower` the task that keeps
-//! them current.
+//! A live copy of the keys with a prefix. `copy` has the keys and the unread changes, and `follower` the task that
+//! keeps them current.
 
 mod copy;
 mod follower;

@@ -14,8 +14,8 @@ use crate::logic::kv::op::{Command, LeaseId, LeaseStatus, Lifetime, Op, OpResult
 const RANDOM_LEASES: std::ops::Range<u64> = 1_000_000_000_000..10_000_000_000_000;
 
 impl Client {
-    /// Like [`grant_lease_for`](Self::grant_lease_for), with a random ID. A cluster that was emptied or has gone back in
-    /// time counts its leases again, so the owner of a counted ID could renew and revoke the lease of another client.
+    /// Like [`grant_lease_for`](Self::grant_lease_for), with a random ID. A cluster that was emptied or has gone back
+    /// in time counts its leases again, so the owner of a counted ID could renew and revoke another client's lease.
     pub(crate) async fn grant_unique_lease(&self, key: &[u8], ttl: Duration) -> Result<Lease, ClerkError> {
         let shard = self.sharding().await?.shard_of(key);
         let client = self.with_shard(shard);

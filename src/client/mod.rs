@@ -178,7 +178,7 @@ use crate::logic::kv::scans;
 use crate::logic::notation::parse_endpoint;
 use crate::messages::call::Action;
 #[doc(hidden)]
-pub use crate::messages::clerk::Notice;
+pub use crate::messages::call::Notice;
 use crate::messages::clerk::{Invoke, InvokeAs, InvokeStamped, InvokeWithReceipt, Unsettled};
 use crate::messages::client::Answer;
 use crate::net::NetSettings;

@@ -46,3 +46,20 @@ pub(crate) struct Renewed {
     pub(crate) revision: Revision,
     pub(crate) renewals: Vec<Renewal>,
 }
+
+/// Tells whether revisions from earlier answers still refer to the same data.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) struct Continuity {
+    /// How often the data may have been replaced: all connections were lost, or a node has returned with other data.
+    pub gaps: u64,
+    /// The number of the last gap after which another cluster has answered.
+    pub replaced_in: u64,
+}
+
+/// Something that a client has noticed in the background, where no call can return it.
+#[doc(hidden)]
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Notice {
+    Info(String),
+    Warning(String),
+}

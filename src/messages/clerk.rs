@@ -9,7 +9,7 @@ use actix_supervision::Port;
 use parking_lot::Mutex;
 use tokio::sync::{mpsc, oneshot};
 
-use super::call::{Action, Outcome, Renewed};
+use super::call::{Action, Continuity, Notice, Outcome, Renewed};
 use crate::logic::access::Principal;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
@@ -66,23 +66,6 @@ impl Unsettled {
     pub(crate) fn take(&self) -> VecDeque<(LeaseId, u64)> {
         std::mem::take(&mut self.0.lock())
     }
-}
-
-/// Tells whether revisions from earlier answers still refer to the same data.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Continuity {
-    /// How often the data may have been replaced: all connections were lost, or a node has returned with other data.
-    pub gaps: u64,
-    /// The number of the last gap after which another cluster has answered.
-    pub replaced_in: u64,
-}
-
-/// Something that a client has noticed in the background, where no call can return it.
-#[doc(hidden)]
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Notice {
-    Info(String),
-    Warning(String),
 }
 
 /// What a clerk shows to its client. It outlives restarts of the clerk.

@@ -376,6 +376,10 @@ impl<'a> Replay<'a> {
     /// Reads a response as `http` in `script/recording.py` does.
     async fn http(&self, address: &str, request: &str, events: usize) -> io::Result<Outcome> {
         let mut response = self.request(address, request).await?;
+        // 0.5.0 named no character set for values, so clients misread text. The media type must stay.
+        response.headers.entry("content-type".to_owned()).and_modify(|value| {
+            *value = value.replace("octet-stream; charset=utf-8", "octet-stream");
+        });
         let mut output = vec![json!(response.headers).to_string()];
         let mut id = None;
         while (events == 0 || output.len() <= events)

@@ -210,6 +210,8 @@ class Recording:
             parts = read_events(response, events) if events else response.read().decode().splitlines()
         expect(response.status, code, f"status of {line} {body} ({parts})")
         found = {name.lower(): value for name, value in response.getheaders() if name.lower().startswith(HEADERS)}
+        # As in replay.rs.
+        found = {name: value.replace("octet-stream; charset=utf-8", "octet-stream") for name, value in found.items()}
         parts = [found, json.loads("".join(parts))] if "json" in found.get("content-type", "") else [found, *parts]
         kept = omit(parts, ["message", *without]) if compare == "values" else parts
         lines = [part if isinstance(part, str) else json.dumps(part, separators=(",", ":")) for part in kept]

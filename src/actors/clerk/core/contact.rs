@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use crate::logic::ids::{NodeId, ShardId};
-use crate::messages::clerk::{Continuity, Notice};
+use crate::messages::call::{Continuity, Notice};
 use crate::messages::wire::Welcome;
 
 /// A shard counts as lost if all attempts fail for this long. An election takes less.

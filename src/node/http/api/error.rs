@@ -65,7 +65,7 @@ fn status_of(error: &ClerkError) -> StatusCode {
 impl From<ClerkError> for Error {
     fn from(error: ClerkError) -> Error {
         if matches!(&error, ClerkError::Limit { limit, .. } if limit == named::LIMIT) {
-            let text = "the shard has no room to remember another Idempotency-Key; try again when older ones have expired";
+            let text = "the shard has no room to remember another Idempotency-Key; try again in a minute";
             return ClerkError::Unavailable(text.to_owned()).into();
         }
         if error == ClerkError::LeaseExpired {
