@@ -157,6 +157,14 @@ impl<T> Watchers<T> {
         if self.journal.is_none() {
             self.front.position = (journal.revision(), 0);
         }
+        // The revision of a store falls when its history starts after several elections. A scan could never reach a
+        // front that is beyond the journal.
+        if self.front.position > (journal.revision(), 0) {
+            let start = self.scans().filter_map(Scan::passed_by_all).fold(journal.revision(), Revision::min);
+            for scan in [&mut self.front, &mut self.arrived].into_iter().chain(&mut self.behind) {
+                scan.restart_after(start);
+            }
+        }
         self.journal.replace(journal)
     }
 

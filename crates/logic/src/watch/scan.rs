@@ -111,6 +111,12 @@ impl Scan {
         left
     }
 
+    /// Goes back to a revision that all polls have passed, and forgets their later changes.
+    pub(super) fn restart_after(&mut self, revision: Revision) {
+        self.position = (revision, 0);
+        self.matches.clear();
+    }
+
     /// Moves to a revision without seeing the changes before it. Removes the polls that may need them, and returns
     /// them.
     pub(super) fn jump_to<'a>(

@@ -329,3 +329,19 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn polls_get_their_changes_after_the_revision_of_a_new_store_has_fallen() {
+    let mut rig =
+        Rig { machine: Machine::new(ShardId(1)), watchers: Watchers::default(), copies: Copies::default() };
+    (1..=8).for_each(|election| rig.machine.skip(election));
+    rig.watchers.follow(rig.machine.journal().clone());
+    rig.apply(Command::use_level(crate::features::NEWEST));
+    assert_eq!(rig.watchers.front.position, (rig.revision(), 0), "otherwise a step never ends");
+    rig.watch("k", 1, 0);
+    rig.settle();
+    rig.put("k");
+    rig.settle();
+    let (read, _) = rig.watchers.take_reads().next().expect("the poll has a change");
+    assert_eq!(rig.read(&read).expect("it is in the history").0[0].revision(), 2);
+}
