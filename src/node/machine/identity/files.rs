@@ -25,7 +25,7 @@ const MAP_HEADER: &str = "# The nodes of the cluster. Written by this node; do n
 const CATALOG_HEADER: &str =
     "# The map and the catalog of the cluster. Written by this node; do not edit or delete.\n";
 const DISTRUST_FILE: &str = "distrusted";
-const MEETINGS_FILE: &str = "newer-members";
+pub(super) const MEETINGS_FILE: &str = "newer-members";
 pub(super) const LOG_NOTE_FILE: &str = "log-begun";
 const LOG_NOTE: &str =
     "# This node has a log and does not start without it. Written once; do not edit or delete.\n";

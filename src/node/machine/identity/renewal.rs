@@ -11,7 +11,6 @@ use super::{
     write_durably, write_identity,
 };
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
-use crate::logic::divergence::Meetings;
 use crate::logic::ids::NodeId;
 use crate::node::exit::Failure;
 use crate::node::machine::disk::{bytes_below, storage_failure};
@@ -105,7 +104,6 @@ impl DistrustedDir {
         write_durably(&kept, "cause", &format!("{}\n", distrust.cause))?;
         files.write_map_and_catalog(map, catalog)?;
         write_identity(files, &map.cluster, node, store)?;
-        files.write_meetings(&Meetings::new())?;
         files.write_distrust(None)?;
         Ok(kept)
     }
