@@ -37,6 +37,7 @@ def warn_of_listed_lock(channel: Channel, start: bytes, page: list[Record]) -> N
             channel.has_warned_of_lock = True
             name = folder[:-1]
             text = f"the keys in {folder!r} include those of the lock {name!r}; rename the lock, as in 'locks/{name}'"
+            text += ", but stop all its users first, because two names do not exclude each other"
             warnings.warn(text, RuntimeWarning, stacklevel=3)
             return
 

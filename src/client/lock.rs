@@ -192,7 +192,8 @@ impl Client {
             let name = String::from_utf8_lossy(name);
             tracing::warn!(
                 target: "quorate::client",
-                "the keys in {name}/ include those of the lock {name}; give it another name, such as locks/{name}"
+                "the keys in {name}/ include those of the lock {name}; give it another name, such as locks/{name}, \
+                 but stop all its users first, because two names do not exclude each other"
             );
         }
     }

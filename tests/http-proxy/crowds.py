@@ -99,3 +99,11 @@ def check_few_files(launcher: Launcher, binary: Path) -> None:
             assert watches < 1024
         for request in ["GET /health/live", "GET /metrics", "POST /v1/locks/new"]:
             assert send(node.address, request)[0] == 200, request
+        # Uploads that stall take the reserve, too.
+        uploads = 0
+        while send(node.address, "GET /v1/kv") != (503, b"all connections are in use\n"):
+            node.open().sendall(b"PUT /v1/kv/k HTTP/1.1\r\nContent-Length: 1\r\n\r\n")
+            uploads += 1
+            assert uploads < 1024, "there is no limit"
+        for request in ["GET /health/live", "GET /metrics"]:
+            assert send(node.address, request)[0] == 200, request
