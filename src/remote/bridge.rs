@@ -81,6 +81,10 @@ pub(super) struct Shared {
     /// Counts the tasks of links, views and connections.
     pub tasks: Unfinished,
     pub clean_ups: Unfinished,
+    /// Counts the names that have not been registered yet.
+    pub starts: Unfinished,
+    /// Counts the names that hold up a stop, because they wait for their callers.
+    pub drains: Unfinished,
     /// Counts the bridge's own thread.
     pub threads: Unfinished,
     /// Present while the child runs.
@@ -134,6 +138,8 @@ impl Bridge {
             services: Mutex::default(),
             tasks: Unfinished::default(),
             clean_ups: Unfinished::default(),
+            starts: Unfinished::default(),
+            drains: Unfinished::default(),
             threads: Unfinished::default(),
             running: Mutex::default(),
             unregistered: Mutex::default(),
@@ -217,6 +223,7 @@ impl Bridge {
             running.lock().as_ref().is_some_and(|stop| !stop.soon.is_raised() && !stop.now.is_raised());
         let mut status = Status {
             is_ready: is_running && unregistered.is_empty(),
+            is_serving: is_running && self.shared.starts.count() == 0,
             unregistered,
             has_own_thread: threads.count() > 0,
             sent: counters.sent.load(Ordering::Relaxed),

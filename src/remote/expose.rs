@@ -5,14 +5,19 @@ use std::sync::Arc;
 
 use actix::{Actor, Context, Handler};
 use actix_supervision::{Address, AnyChild};
+use tokio::time::sleep;
 
 use super::bridge::Shared;
-use super::names::{Name, Registration};
+use super::names::{Name, RETRY_DELAY, Registration};
+use super::places::Places;
 use super::routes::{Routes, Target};
 use super::service::provide;
 use super::status::Readiness;
 use super::task::{Stop, Task};
 use super::{Reason, RemoteMessage};
+
+/// A name counts as busy if it has open asks at this many checks in a row.
+const BUSY_CHECKS: u32 = 4;
 
 /// An actor under a name; see [`Bridge::expose`](super::Bridge::expose). Add it to a supervision tree.
 #[must_use = "a name is provided only while this is a child of a running tree"]
@@ -37,6 +42,18 @@ impl<A: Actor<Context = Context<A>>> Exposed<A> {
         A: Handler<M>,
     {
         self.routes.add::<M>();
+        self
+    }
+
+    /// Limits the messages of this name that are in the mailbox or have an unfinished handler, over all callers.
+    /// Further messages wait in their connections, where asks expire without being started. Default: no limit.
+    ///
+    /// Set it for a handler that returns a future, to about the number of futures that can make progress at once.
+    ///
+    /// # Panics
+    /// If the limit is 0.
+    pub fn max_unfinished(mut self, limit: usize) -> Exposed<A> {
+        self.routes.places = Arc::new(Places::limited(limit));
         self
     }
 }
@@ -70,7 +87,33 @@ async fn run(
     // The lease is renewed on this thread. So if the thread is blocked, the name is no longer listed.
     let advertise =
         shared.repeat(&name, &readiness, async || registration.refresh().await.map(drop).map_err(Reason::of));
-    let outcome = provide(&shared, &name, offer, target, &stop, advertise).await;
+    // Otherwise the name serves until its turn, however long the later children take to stop.
+    let may_close_early = async {
+        stop.soon.raised().await;
+        tokio::select! {
+            biased;
+            () = successor(&registration) => {}
+            () = long_wait(&shared, target.places()) => {}
+        }
+    };
+    let outcome = provide(&shared, &name, offer, target.clone(), &stop.now, may_close_early, advertise).await;
     shared.clean_up(async move { registration.withdraw().await }).await;
     outcome.map_err(|reason| format!("cannot provide {:?}: {reason}", name.0))
+}
+
+/// Waits until the callers have another provider to go to.
+async fn successor(registration: &Registration) {
+    while !registration.announce_stop().await.is_ok_and(|others| others > 0) {
+        sleep(RETRY_DELAY).await;
+    }
+}
+
+/// Waits until this name stays busy while another waits for its callers. In turn, their waits would add up.
+async fn long_wait(shared: &Shared, places: &Places) {
+    let mut busy_checks = 0;
+    while busy_checks < BUSY_CHECKS {
+        sleep(RETRY_DELAY).await;
+        let is_busy = shared.drains.count() > 0 && places.awaited.count() > 0;
+        busy_checks = if is_busy { busy_checks + 1 } else { 0 };
+    }
 }

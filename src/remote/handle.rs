@@ -79,7 +79,8 @@ impl<M: RemoteMessage> Remote<M> {
     }
 
     /// Returns a handle that sends each message to the provider with the fewest open asks of this process, and uses new
-    /// providers as they come. Providers with equal numbers take turns. It promises no order.
+    /// providers as they come. Providers with equal numbers take turns, and those that fail messages are avoided. It
+    /// promises no order.
     pub fn balanced(&self) -> Remote<M> {
         self.redirected(None, true)
     }

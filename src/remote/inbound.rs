@@ -18,7 +18,8 @@ use super::frame::{
     Envelope, Failure, Frame, MAX_FRAME_BYTES, MAX_HELLO_BYTES, MAX_OPEN_ASKS, Mode, OVERHEAD_BYTES, Version,
     WINDOW_BYTES,
 };
-use super::routes::{Answer, Delivery};
+use super::places::Share;
+use super::routes::{Answer, Delivery, Origin};
 use super::service::Admission;
 use super::status::{Counters, count};
 use super::task::ticks;
@@ -61,6 +62,7 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: Box<dyn Io>, peer: Peer) 
             admission: &admission,
             peer: &peer,
             counters: &shared.counters,
+            share: admission.service.target.places().for_connection(),
             writer,
             backlog: VecDeque::new(),
             backlog_bytes: 0,
@@ -122,6 +124,7 @@ struct Inbound<'a> {
     admission: &'a Admission,
     peer: &'a Peer,
     counters: &'a Counters,
+    share: Arc<Share>,
     writer: Writer,
     /// The messages behind `blocked`, with their deadlines. Reading them lets the cancellations behind them arrive.
     backlog: VecDeque<(Envelope, Option<Instant>)>,
@@ -132,7 +135,7 @@ struct Inbound<'a> {
     credit: usize,
     /// The deadline of the next message.
     expires: Option<Instant>,
-    /// The message that waits for room in the mailbox.
+    /// The message that waits for a place, or for room in the mailbox.
     blocked: Option<(u64, Mode, Delivery)>,
     asks: FuturesUnordered<OpenAsk>,
     /// The asks that are neither answered nor cancelled.
@@ -244,7 +247,8 @@ impl Inbound<'_> {
                 kind = &*String::from_utf8_lossy(&envelope.label),
                 caller = self.peer.address
             );
-            let mut delivery = service.target.deliver(&envelope, span, expires);
+            let origin = Origin { span, expires, share: self.share.clone() };
+            let mut delivery = service.target.deliver(&envelope, origin);
             match (&mut delivery).now_or_never() {
                 Some(outcome) => self.finish_delivery(id, mode, outcome),
                 None => self.blocked = Some((id, mode, delivery)),

@@ -61,6 +61,7 @@
 //! | `view` | what a caller knows of a name |
 //! | `expose`, `singleton` | the supervised children that provide a name |
 //! | `routes` | turns bytes into the messages that an actor accepts |
+//! | `places` | bounds the unfinished handlers of a name |
 //! | `service`, `inbound` | a provided name, and one connection to it |
 //! | `names`, `members` | the keys of a name in the store, and the providers that they list |
 //! | `frame`, `wire`, `tls` | the protocol, buffered connections, and their encryption |
@@ -81,6 +82,7 @@ mod members;
 mod names;
 mod outbound;
 mod outbox;
+mod places;
 mod routes;
 mod service;
 mod singleton;

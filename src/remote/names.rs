@@ -6,6 +6,7 @@
 //! names, and that lease is short.
 
 use std::cell::Cell;
+use std::collections::BTreeSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::Reason;
-use crate::client::{Client, LeaseId, Lifetime, Op, Record};
+use crate::client::{Client, LeaseId, Lifetime, Op, Range, Record};
 use crate::logic::clerk_error::ClerkError;
 
 /// The longest time to live of a registration, and so the longest time for which a revoked user stays connected.
@@ -76,6 +77,11 @@ pub(super) struct Folder(pub String);
 impl Folder {
     pub fn key(&self, lease: LeaseId) -> Bytes {
         format!("{}{lease}", self.0).into()
+    }
+
+    /// Returns the key by which a provider tells the others that it is stopping.
+    fn stop_key(&self, lease: LeaseId) -> Bytes {
+        format!("{}{lease}/stopping", self.0).into()
     }
 
     /// Returns the lease of a key of this folder, or `None` if the key does not count.
@@ -147,6 +153,21 @@ impl Registration {
             Err(ClerkError::LeaseExpired) => Ok(false),
             renewed => renewed.map(|_| true),
         }
+    }
+
+    /// Marks this provider as stopping, and returns the number of providers that are not. Two that stop at the same
+    /// time cannot count on each other, because each writes its mark before it counts.
+    pub async fn announce_stop(&self) -> Result<usize, ClerkError> {
+        let lease = self.lease.get().ok_or(ClerkError::LeaseExpired)?;
+        let mark = self.folder.stop_key(lease);
+        if self.client.get(mark.clone()).await?.is_none() {
+            self.client.put_for(mark, Bytes::new(), Lifetime::Lease(lease)).await?;
+        }
+        let records =
+            self.client.pages(Range { keys_only: true, ..Range::prefix(&*self.folder.0) }).all().await?;
+        let keys: BTreeSet<&Bytes> = records.iter().map(|record| &record.key).collect();
+        let leases = records.iter().filter_map(|record| self.folder.lease_of(record));
+        Ok(leases.filter(|lease| !keys.contains(&self.folder.stop_key(*lease))).count())
     }
 
     /// Deletes the key. If that fails, the key expires.

@@ -30,6 +30,8 @@ const QUEUE_BYTES: usize = 8 << 20;
 const LINGER_TICKS: u32 = 10;
 /// An abandoned ask counts as open for this many ticks, or until a reply. An actor may hang while its bridge answers.
 const DOUBT_TICKS: u32 = 10;
+/// A lane forgets its penalty this many ticks after its last failure, so that a provider can recover.
+const PENALTY_TICKS: u32 = 10;
 /// The most names of messages that a lane remembers as refused.
 const MAX_UNKNOWN: usize = 64;
 /// The references to an outbox other than handles: the table of the bridge, and the link.
@@ -89,6 +91,10 @@ struct LaneState {
     /// The names of the messages that the provider has refused as unknown.
     unknown: BTreeSet<Bytes>,
     doubt_ticks: u32,
+    /// Counts as open asks, of which a provider that fails quickly has the fewest. It doubles with each failure and
+    /// falls by one with each success, so a rare bad message does not move the load.
+    penalty: usize,
+    penalty_ticks: u32,
     has_work: Arc<Notify>,
 }
 
@@ -99,7 +105,7 @@ impl State {
         let best = ready.min_by_key(|(_, lane)| {
             // A provider that refuses messages has the fewest open asks.
             let refuses = next.is_some_and(|it| lane.unknown.contains(&it.envelope.label));
-            let open = lane.written.len() + usize::from(lane.doubt_ticks > 0);
+            let open = lane.written.len() + usize::from(lane.doubt_ticks > 0) + lane.penalty;
             (refuses, open, lane.member.is_none(), lane.last_id)
         });
         best.map(|(number, _)| *number)
@@ -359,6 +365,10 @@ impl Outbox {
         state.idle_ticks = if is_unused { state.idle_ticks.saturating_add(1) } else { 0 };
         for lane in state.lanes.values_mut() {
             lane.doubt_ticks = lane.doubt_ticks.saturating_sub(1);
+            lane.penalty_ticks = lane.penalty_ticks.saturating_sub(1);
+            if lane.penalty_ticks == 0 {
+                lane.penalty = 0;
+            }
         }
         state.wake_next_lane();
     }
@@ -446,11 +456,19 @@ impl Lane<'_> {
         let mut state = self.outbox.state.lock();
         let lane = state.lane(self.number);
         match &outcome {
-            Ok(_) => lane.doubt_ticks = 0,
+            Ok(_) => {
+                lane.doubt_ticks = 0;
+                lane.penalty = lane.penalty.saturating_sub(1);
+            }
             Err(Error::NotDelivered(Reason::UnknownMessage(name))) if lane.unknown.len() < MAX_UNKNOWN => {
                 lane.unknown.insert(name.clone().into());
             }
-            Err(_) => {}
+            // This ask has expired, which was no quick failure.
+            Err(Error::Maybe(_)) if !lane.written.contains_key(&id) => {}
+            Err(_) => {
+                lane.penalty = (2 * lane.penalty + 1).min(MAX_OPEN_ASKS);
+                lane.penalty_ticks = PENALTY_TICKS;
+            }
         }
         let reply = lane.written.remove(&id);
         drop(state);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Actor, Context, Handler};
-use actix_supervision::{Address, Events};
+use actix_supervision::{Address, Events, Scope};
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::oneshot;
@@ -14,51 +14,75 @@ use tokio::time::Instant;
 use tracing::Span;
 
 use super::frame::{Envelope, Failure, Mode, brief};
+use super::places::{Places, Share};
 use super::{RemoteMessage, value};
 
 /// Waits for the encoded result of a handler. Dropping it withdraws a message that is still in the mailbox.
 pub(super) type Answer = LocalBoxFuture<'static, Result<Bytes, Failure>>;
-/// Waits for room in the mailbox, and puts a message there. Only an ask has an answer.
+/// Waits for a place and for room in the mailbox, and puts a message there. Only an ask has an answer.
 pub(super) type Delivery = LocalBoxFuture<'static, Result<Option<Answer>, Failure>>;
+
+/// What the connection adds to a message.
+pub(super) struct Origin {
+    pub span: Span,
+    pub expires: Option<Instant>,
+    pub share: Arc<Share>,
+}
 
 /// An actor with its type erased.
 pub(super) trait Target: Send + Sync {
-    fn deliver(&self, envelope: &Envelope, span: Span, expires: Option<Instant>) -> Delivery;
+    fn deliver(&self, envelope: &Envelope, origin: Origin) -> Delivery;
+    fn places(&self) -> &Arc<Places>;
+    /// Returns the number of messages in the mailbox.
+    fn queued(&self) -> usize;
     fn shutdown_timeout(&self) -> Duration;
     /// Returns a stream that ends when the actor has ended for good.
     fn monitor(&self) -> Events;
 }
 
-type Route<A> = fn(&Address<A>, &Envelope, Span, Option<Instant>) -> Delivery;
+type Route<A> = fn(&Address<A>, &Envelope, Origin) -> Delivery;
 
-/// The messages that an actor accepts, by their names. No other type is ever decoded.
-pub(super) struct Routes<A: Actor>(BTreeMap<&'static [u8], Route<A>>);
+/// How messages reach an actor.
+pub(super) struct Routes<A: Actor> {
+    /// The messages that the actor accepts, by their names. No other type is ever decoded.
+    accepted: BTreeMap<&'static [u8], Route<A>>,
+    /// These outlive restarts and tenures, because a `ResponseFuture` does.
+    pub places: Arc<Places>,
+}
 
 impl<A: Actor<Context = Context<A>>> Routes<A> {
     pub fn new() -> Routes<A> {
-        Routes(BTreeMap::new())
+        Routes { accepted: BTreeMap::new(), places: Arc::default() }
     }
 
     pub fn add<M: RemoteMessage>(&mut self)
     where
         A: Handler<M>,
     {
-        let earlier = self.0.insert(M::NAME.as_bytes(), deliver::<A, M>);
+        let earlier = self.accepted.insert(M::NAME.as_bytes(), deliver::<A, M>);
         assert!(earlier.is_none(), "two accepted messages have the name {:?}", M::NAME);
     }
 
     pub fn to(&self, address: Address<A>) -> Arc<dyn Target> {
-        Arc::new((Routes(self.0.clone()), address))
+        Arc::new((Routes { accepted: self.accepted.clone(), places: self.places.clone() }, address))
     }
 }
 
 impl<A: Actor<Context = Context<A>>> Target for (Routes<A>, Address<A>) {
-    fn deliver(&self, envelope: &Envelope, span: Span, expires: Option<Instant>) -> Delivery {
-        let (Routes(routes), address) = self;
-        match routes.get(&*envelope.label) {
-            Some(route) => route(address, envelope, span, expires),
+    fn deliver(&self, envelope: &Envelope, origin: Origin) -> Delivery {
+        let (routes, address) = self;
+        match routes.accepted.get(&*envelope.label) {
+            Some(route) => route(address, envelope, origin),
             None => refuse(Failure::UnknownMessage(String::from_utf8_lossy(&envelope.label).into_owned())),
         }
+    }
+
+    fn places(&self) -> &Arc<Places> {
+        &self.0.places
+    }
+
+    fn queued(&self) -> usize {
+        self.1.metrics().queued
     }
 
     fn shutdown_timeout(&self) -> Duration {
@@ -74,7 +98,7 @@ fn refuse(failure: Failure) -> Delivery {
     Box::pin(ready(Err(failure)))
 }
 
-fn deliver<A, M>(address: &Address<A>, envelope: &Envelope, span: Span, expires: Option<Instant>) -> Delivery
+fn deliver<A, M>(address: &Address<A>, envelope: &Envelope, origin: Origin) -> Delivery
 where
     A: Actor<Context = Context<A>> + Handler<M>,
     M: RemoteMessage,
@@ -89,17 +113,24 @@ where
     let address = address.clone();
     let mode = envelope.mode;
     Box::pin(async move {
+        let Origin { span, expires, share } = origin;
+        let guard = Box::new(share.take(mode).await);
         if mode != Mode::Ask {
             return address
-                .send_in(span, None, message, None)
+                .send_in(Scope { span, expires: None, guard }, message, None)
                 .await
                 .map(|()| None)
                 .map_err(|_| Failure::Closed);
         }
         let (reply, result) = oneshot::channel();
-        address.send_in(span, expires, message, Some(reply)).await.map_err(|_| Failure::Closed)?;
+        let awaited = share.places.awaited.begin();
+        address
+            .send_in(Scope { span, expires, guard }, message, Some(reply))
+            .await
+            .map_err(|_| Failure::Closed)?;
         let answer: Answer = Box::pin(async move {
             let result = result.await.map_err(|_| Failure::Lost)?;
+            drop(awaited);
             value::encode(&result).map_err(|problem| {
                 Failure::BadReply(brief(&format!("the reply to {:?} cannot be sent: {problem}", M::NAME)))
             })

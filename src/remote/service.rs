@@ -15,13 +15,16 @@ use super::bridge::Shared;
 use super::frame::{Failure, Hello};
 use super::names::{Folder, Name, is_short_lived};
 use super::routes::Target;
-use super::task::{OnDrop, Signal, Stop};
+use super::task::{OnDrop, Signal};
 use crate::client::{Client, LeaseId, Range, Revision};
 use crate::logic::clerk_error::ClerkError;
+use crate::net::LogLimiter;
 use crate::net::wait::{Piece, Unfinished};
 
 /// How often a provider checks that its connected callers are still registered.
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// A provider warns while this many of its handlers run for callers that have gone.
+const MANY_ABANDONED: usize = 100;
 
 pub(super) struct Service {
     pub target: Arc<dyn Target>,
@@ -70,13 +73,14 @@ impl Drop for Admission {
 /// Serves an actor under the number `offer` while `advertise` keeps its key in the store.
 ///
 /// After `stop`, or the end of the actor, this lets the callers finish and returns `Ok`. If it fails or is dropped, the
-/// connections are closed at once.
+/// connections are closed at once. The callers in other processes already leave when `may_close_early` returns.
 pub(super) async fn provide(
     shared: &Shared,
     name: &Name,
     offer: u64,
     target: Arc<dyn Target>,
-    stop: &Stop,
+    stop: &Signal,
+    may_close_early: impl Future<Output = ()>,
     advertise: impl Future<Output = Reason>,
 ) -> Result<(), Reason> {
     let mut events = target.monitor();
@@ -103,14 +107,14 @@ pub(super) async fn provide(
         let mut turn = pin!(async {
             tokio::select! {
                 biased;
-                () = stop.now.raised() => {}
+                () = stop.raised() => {}
                 () = async { while events.recv().await.is_some() {} } => {}
             }
         });
         let is_early = tokio::select! {
             biased;
             () = &mut turn => false,
-            () = stop.soon.raised() => true,
+            () = may_close_early => true,
         };
         let began = Instant::now();
         service.closing.raise();
@@ -118,6 +122,7 @@ pub(super) async fn provide(
             turn.await;
         }
         service.closing_locally.raise();
+        let _counted = shared.drains.begin();
         let limit = service.target.shutdown_timeout();
         let has_local_caller =
             service.callers.lock().keys().any(|(key, _)| *key == shared.identity.public_key);
@@ -136,6 +141,7 @@ pub(super) async fn provide(
         () = drain => Ok(()),
         reason = advertise => Err(reason),
         Err(reason) = service.check_callers() => Err(reason),
+        never = service.report_backlog() => match never {},
     }
 }
 
@@ -187,6 +193,22 @@ impl Service {
         let is_valid =
             self.folder.is_intact(&record, public_key) && is_short_lived(&self.client, hello.caller).await?;
         Ok(is_valid.then_some(record.created))
+    }
+
+    async fn report_backlog(&self) -> Infallible {
+        let log = LogLimiter::default();
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            // Abandoned asks that are still in the mailbox will not start.
+            let handlers = self.target.places().abandoned().saturating_sub(self.target.queued());
+            if handlers >= MANY_ABANDONED && log.admit("backlog").is_some() {
+                tracing::warn!(
+                    name = &*self.name.0,
+                    handlers,
+                    "handlers whose callers have gone are piling up; set or lower `max_unfinished` for this name"
+                );
+            }
+        }
     }
 
     /// Evicts the callers whose keys have disappeared. One listing for all costs less than the renewals of these keys.

@@ -7,9 +7,10 @@
 //! ```
 //!
 //! Children stop in reverse order. So at a shutdown the callers finish, the actor handles its mailbox, and only then
-//! is the lock released.
+//! is the lock released. All this waits for the turn of the singleton, because later children may need the actor.
 
 use std::fmt;
+use std::future::pending;
 use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,6 +24,7 @@ use tokio::time::timeout;
 
 use super::bridge::Shared;
 use super::names::{Name, RETRY_DELAY};
+use super::places::Places;
 use super::routes::{Routes, Target};
 use super::service::provide;
 use super::status::Readiness;
@@ -69,6 +71,15 @@ impl<A: Actor<Context = Context<A>>> Singleton<A> {
         A: Handler<M>,
     {
         self.routes.add::<M>();
+        self
+    }
+
+    /// Limits the unfinished handlers, as [`Exposed::max_unfinished`](super::Exposed::max_unfinished) does.
+    ///
+    /// # Panics
+    /// If the limit is 0.
+    pub fn max_unfinished(mut self, limit: usize) -> Singleton<A> {
+        self.routes.places = Arc::new(Places::limited(limit));
         self
     }
 
@@ -196,7 +207,7 @@ impl Candidate {
         let _ = self.supervisor.kill_subtree(TENURE).await;
         let (resign, mut resigned) = mpsc::unbounded_channel();
         // This fails only if the supervisor is stopping, which then stops this campaign, too.
-        drop(self.supervisor.start_child(self.tenure(guard.fence(), stop.soon.clone(), resign.clone())));
+        drop(self.supervisor.start_child(self.tenure(guard.fence(), resign.clone())));
         tracing::info!(name, token = guard.token(), "singleton started");
         let end = tokio::select! {
             biased;
@@ -211,14 +222,13 @@ impl Candidate {
         end
     }
 
-    fn tenure(self: &Arc<Self>, fence: Fence, soon: Signal, resign: mpsc::UnboundedSender<String>) -> Tree {
+    fn tenure(self: &Arc<Self>, fence: Fence, resign: mpsc::UnboundedSender<String>) -> Tree {
         let (actor, target) = (self.build)(fence.clone());
         let offer = self.shared.next_number();
         let expose = {
             let candidate = self.clone();
             let resign = resign.clone();
-            Task::child("expose", move |now| {
-                let stop = Stop { soon: soon.clone(), now };
+            Task::child("expose", move |stop| {
                 let provided = candidate.clone().provide(fence.clone(), offer, target.clone(), stop);
                 let resign = resign.clone();
                 async move {
@@ -245,7 +255,7 @@ impl Candidate {
         fence: Fence,
         offer: u64,
         target: Arc<dyn Target>,
-        stop: Stop,
+        stop: Signal,
     ) -> Result<(), String> {
         let Candidate { shared, name, .. } = &*self;
         let lease = fence.lease().expect("the fence of a lock names its lease");
@@ -263,9 +273,11 @@ impl Candidate {
             }
         };
         let readiness = Readiness::new(shared, name);
-        let outcome =
-            provide(shared, name, offer, target, &stop, shared.repeat(name, &readiness, publish)).await;
+        // The candidate has started already, and must not fail a probe when it takes over.
+        readiness.end_start();
+        let advertise = shared.repeat(name, &readiness, publish);
+        let outcome = provide(shared, name, offer, target, &stop, pending(), advertise).await;
         outcome.map_err(|reason| reason.to_string())?;
-        if stop.now.is_raised() { Ok(()) } else { Err("the actor has ended for good".to_owned()) }
+        if stop.is_raised() { Ok(()) } else { Err("the actor has ended for good".to_owned()) }
     }
 }

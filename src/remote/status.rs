@@ -1,5 +1,6 @@
 //! What a bridge tells about itself.
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -7,13 +8,18 @@ use tokio::time::Instant;
 
 use super::bridge::Shared;
 use super::names::Name;
+use crate::net::wait::Piece;
 
 /// The state of a bridge; see [`Bridge::status`](super::Bridge::status). The totals count from its creation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Status {
-    /// Whether the bridge runs, is not stopping, and has no `unregistered` name. Use it for a readiness probe.
+    /// Whether the bridge runs, is not stopping, and has no `unregistered` name. It turns false in all processes at
+    /// once when the store pauses, so use `is_serving` for a probe.
     pub is_ready: bool,
+    /// Whether the bridge runs, is not stopping, and has registered each of its names once. Use it for a readiness
+    /// probe: it stays true while the store is unavailable, because open connections continue.
+    pub is_serving: bool,
     /// The names of running children whose last request to the store has not succeeded, or is too long ago.
     pub unregistered: Vec<String>,
     /// Whether the bridge has moved to a thread of its own, because its first thread was blocked.
@@ -50,18 +56,27 @@ pub(super) fn count(counter: &AtomicU64, more: usize) {
 pub(super) struct Readiness {
     shared: Arc<Shared>,
     key: (Name, u64),
+    /// Present until the first registration.
+    start: Cell<Option<Piece>>,
 }
 
 impl Readiness {
     pub fn new(shared: &Arc<Shared>, name: &Name) -> Readiness {
-        let readiness = Readiness { shared: shared.clone(), key: (name.clone(), shared.next_number()) };
+        let start = Cell::new(Some(shared.starts.begin()));
+        let readiness =
+            Readiness { shared: shared.clone(), key: (name.clone(), shared.next_number()), start };
         readiness.set(false);
         readiness
+    }
+
+    pub fn end_start(&self) {
+        self.start.set(None);
     }
 
     pub fn set(&self, is_registered: bool) {
         let mut unregistered = self.shared.unregistered.lock();
         if is_registered {
+            self.end_start();
             unregistered.remove(&self.key);
         } else {
             unregistered.insert(self.key.clone(), None);
@@ -70,6 +85,7 @@ impl Readiness {
 
     /// A blocked thread could not report that its lease has ended.
     pub fn set_until(&self, end: Instant) {
+        self.end_start();
         self.shared.unregistered.lock().insert(self.key.clone(), Some(end));
     }
 }

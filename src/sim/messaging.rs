@@ -98,6 +98,7 @@ pub struct Program {
     pub tree: TreeRef,
     /// Its actors, for injecting panics.
     pub registry: Arc<Registry>,
+    pub(super) bridge: Bridge,
 }
 
 impl Program {
@@ -122,7 +123,7 @@ impl Program {
             spawn_local(keep_sending(bridge.remote(text), Numbered(process, name, 0), record.clone()));
         }
         spawn_local(keep_sending(bridge.remote(NAMES[0]).balanced(), Numbered(process, BALANCED, 0), record));
-        Program { tree, registry }
+        Program { tree, registry, bridge }
     }
 
     /// Makes one of the actors panic, which may be one of the bridge.

@@ -47,7 +47,8 @@
 //! * `rollbacks`: a run in which the snapshots are older than the steps of an operator. `mixed`: one in which the
 //!   faults of several scenarios meet.
 //! * `slowness`: a run in which one node is slow or half connected, or all are slow. `zones`: one in which zones fail.
-//! * `remote`: a run in which processes with the program of `messaging` call remote actors.
+//! * `remote`: a run in which processes with the program of `messaging` call remote actors, also those of
+//!   `handlers`. It ends with a `deploy`.
 //! * [`TestCluster`]: a cluster for the tests of a program, also in real time.
 //!
 //! Invariants:
@@ -61,10 +62,13 @@
 pub mod chain;
 pub mod cluster;
 mod damage;
+mod deploy;
 pub mod disk;
 #[doc(hidden)]
 pub mod etcd;
 pub mod faults;
+#[doc(hidden)]
+pub mod handlers;
 mod health;
 pub mod invariants;
 mod ledger;

@@ -4,18 +4,23 @@
 //! * After the faults, each name answers each process, although one process may stay dead.
 //! * Then exactly one process runs the singleton.
 //! * After all processes have stopped, the names have no keys.
+//! * No actor has more unfinished handlers than its `max_unfinished`.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
+use actix_supervision::Tree;
+use futures_util::future::join_all;
 use parking_lot::Mutex;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
 use super::cluster::{Cluster, address};
+use super::deploy;
 use super::faults::Fault;
+use super::handlers::{Database, OUTDATED, Query, slow_sibling};
 use super::messaging::{self, Event, NAMES, PLANS, Program};
 use super::nemesis::Nemesis;
 use super::process::ProcessTasks;
@@ -25,6 +30,7 @@ use crate::client::{Client, ClientOptions, NodeId, Range};
 use crate::remote::BridgeOptions;
 
 const PROCESSES: usize = 3;
+const DATABASE: &str = "database";
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The faults that also hit the processes. A transfer is a clean stop and a new start.
@@ -44,6 +50,8 @@ struct World {
     ttl: Duration,
     events: Arc<Mutex<Vec<Event>>>,
     processes: [RefCell<Option<Process>>; PROCESSES],
+    /// The actors that have a `max_unfinished`, with that limit.
+    limited: RefCell<Vec<(Database, usize)>>,
     is_stopped: Cell<bool>,
 }
 
@@ -67,6 +75,7 @@ pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
         random: RefCell::new(random),
         events: Arc::default(),
         processes: Default::default(),
+        limited: RefCell::default(),
         is_stopped: Cell::new(false),
     });
     let nemesis = Nemesis::new(&cluster, kinds.clone());
@@ -111,7 +120,41 @@ impl World {
         let client = self.client("c0").await;
         let plans = timeout(RECOVERY, plans_after_cleanup(&client)).await;
         let plans = plans.map_err(|_| late("the keys of a name are left"))?;
-        messaging::check(&self.events.lock(), &plans)
+        messaging::check(&self.events.lock(), &plans)?;
+        self.check_limits()?;
+        let tasks = ProcessTasks::start();
+        let deploy = tasks.spawn(deploy::run(client, self.random.borrow_mut().fork()));
+        let outcome = timeout(2 * RECOVERY, deploy).await;
+        tasks.kill();
+        outcome.map_err(|_| late("a deploy has not ended"))?.expect("the deploy does not panic")
+    }
+
+    fn check_limits(&self) -> Result<(), Broken> {
+        for (database, limit) in self.limited.borrow().iter() {
+            if database.peak() > *limit {
+                let text = format!("{} handlers were unfinished, with a limit of {limit}", database.peak());
+                return Err(("a backlog is bounded", text));
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds a random kind of handler to a program, and a child that is slow to stop. Then calls all such handlers.
+    async fn run_database(self: Rc<Self>, program: Program) {
+        let mut random = self.random.borrow_mut().fork();
+        let database = Database::default();
+        let limit = random.bool().then(|| random.usize(1..4));
+        self.limited.borrow_mut().extend(limit.map(|limit| (database.clone(), limit)));
+        let [actor, exposed] = database.children(&program.bridge, DATABASE, random.u8(..=OUTDATED), limit);
+        let sibling = slow_sibling(Duration::from_secs([0, 1, 6][random.usize(..3)]));
+        let _ = program.tree.ready().await;
+        drop(program.tree.start_child(Tree::new(DATABASE).child(actor).child(exposed).child(sibling)));
+        let remote = program.bridge.remote::<Query>(DATABASE).balanced().with_deadline(POLL_INTERVAL);
+        loop {
+            join_all((0..random.u8(..12)).map(|_| remote.ask(Query(random.u64(..2000))))).await;
+            let _ = remote.tell(Query(random.u64(..500)));
+            sleep(Duration::from_millis(random.u64(..2000))).await;
+        }
     }
 
     fn running(&self) -> impl Iterator<Item = Process> {
@@ -164,7 +207,10 @@ impl World {
             BridgeOptions { listen: format!("{}:1", host(slot)), ttl: self.ttl, ..BridgeOptions::default() };
         let world = self.clone();
         let started = tasks.spawn(async move {
-            Program::start(world.client(&host(slot)).await, number, options, Arc::new(record)).await
+            let client = world.client(&host(slot)).await;
+            let program = Program::start(client, number, options, Arc::new(record)).await;
+            spawn_local(world.run_database(program.clone()));
+            program
         });
         let program = started.await.expect("the program starts");
         self.processes[slot].replace(Some(Process { number, tasks, program }));
@@ -259,7 +305,7 @@ fn who(slot: usize) -> Who {
 
 /// Waits until the names have no keys, and returns what the singletons have written.
 async fn plans_after_cleanup(client: &Client) -> Vec<u8> {
-    for name in NAMES {
+    for name in NAMES.into_iter().chain([DATABASE]) {
         while !client.pages(Range::prefix(name)).all().await.is_ok_and(|keys| keys.is_empty()) {
             sleep(POLL_INTERVAL).await;
         }

@@ -6,8 +6,6 @@ use std::time::Duration;
 
 use actix::{Actor, Context, Handler, Message, Recipient};
 use tokio::sync::oneshot;
-use tokio::time::Instant;
-use tracing::Span;
 
 use super::event::Events;
 use super::letter::Scope;
@@ -86,12 +84,11 @@ impl<A: Actor<Context = Context<A>>> Address<A> {
         Ok(answer)
     }
 
-    /// Queues a message whose handler runs in a span, and is not started after `expires`.
+    /// Queues a message from another process.
     #[doc(hidden)]
     pub async fn send_in<M>(
         &self,
-        span: Span,
-        expires: Option<Instant>,
+        scope: Scope,
         message: M,
         reply: Option<oneshot::Sender<M::Result>>,
     ) -> Result<(), Closed<M>>
@@ -99,7 +96,7 @@ impl<A: Actor<Context = Context<A>>> Address<A> {
         A: Handler<M>,
         M: Message<Result: Send> + Send + 'static,
     {
-        self.mailbox.push(message, reply, Some(Scope { span, expires })).await.map_err(Closed)
+        self.mailbox.push(message, reply, Some(scope)).await.map_err(Closed)
     }
 
     /// Returns the shutdown timeout of the child; zero until it is added to a tree.

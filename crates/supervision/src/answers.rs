@@ -18,17 +18,18 @@ use super::mailbox::AnyMailbox;
 pub(crate) struct Answers(RefCell<FuturesUnordered<LocalBoxFuture<'static, ()>>>);
 
 impl Answers {
-    /// Passes the answer of a handler on to `reply`, or counts its message as dropped.
+    /// Passes the answer of a handler on to `reply`, or counts its message as dropped. Keeps `guard` until then.
     pub fn forward<R: 'static>(
         &self,
         mut answered: oneshot::Receiver<R>,
         reply: Option<oneshot::Sender<R>>,
+        guard: Option<Box<dyn Send>>,
         mailbox: &Arc<AnyMailbox>,
     ) {
         if let Ok(answer) = answered.try_recv() {
             return pass_on(answer, reply);
         }
-        let owed = Owed { answered, answer: None, reply, mailbox: mailbox.clone() };
+        let owed = Owed { answered, answer: None, reply, mailbox: mailbox.clone(), _guard: guard };
         self.0.borrow().push(Box::pin(owed.wait()));
     }
 
@@ -65,6 +66,7 @@ struct Owed<R> {
     answer: Option<R>,
     reply: Option<oneshot::Sender<R>>,
     mailbox: Arc<AnyMailbox>,
+    _guard: Option<Box<dyn Send>>,
 }
 
 impl<R> Owed<R> {

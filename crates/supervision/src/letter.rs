@@ -38,10 +38,13 @@ where
 }
 
 /// The surroundings of a message from another process.
-pub(crate) struct Scope {
+#[doc(hidden)]
+pub struct Scope {
     pub span: Span,
     /// The sender cannot withdraw the message while a handler blocks its thread, so the actor checks the time.
     pub expires: Option<Instant>,
+    /// Dropped when the handler has finished, or will never start.
+    pub guard: Box<dyn Send>,
 }
 
 impl<A, M> Letter<A> for (M, ReplyTo<M>, Scope)
@@ -50,11 +53,11 @@ where
     M: Message<Result: Send> + Send + 'static,
 {
     fn deliver(self: Box<Self>, actor: &mut A, context: &mut Context<A>, delivery: &Delivery) {
-        let (message, reply, Scope { span, expires }) = *self;
+        let (message, reply, Scope { span, expires, guard }) = *self;
         if expires.is_some_and(|expires| expires <= Instant::now()) {
             return delivery.mailbox.count_dropped();
         }
-        span.in_scope(|| handle(message, reply, Some(&span), actor, context, delivery));
+        span.in_scope(|| handle(message, reply, Some((&span, guard)), actor, context, delivery));
     }
 }
 
@@ -62,7 +65,7 @@ where
 fn handle<A, M>(
     message: M,
     reply: ReplyTo<M>,
-    span: Option<&Span>,
+    scope: Option<(&Span, Box<dyn Send>)>,
     actor: &mut A,
     context: &mut Context<A>,
     delivery: &Delivery,
@@ -77,12 +80,13 @@ fn handle<A, M>(
     let mut response = actor.handle(message, context);
     mem::forget(on_panic);
     if is_asynchronous::<A, M>() {
+        let (span, guard) = scope.unzip();
         if let Some(span) = span.filter(|span| !span.is_disabled()) {
             instrument::<A, M::Result>(&mut response, span.clone());
         }
         let (answer, answered) = oneshot::channel();
         response.handle(context, Some(answer));
-        delivery.answers.forward(answered, reply, &delivery.mailbox);
+        delivery.answers.forward(answered, reply, guard, &delivery.mailbox);
     } else {
         response.handle(context, reply);
     }

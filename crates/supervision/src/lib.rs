@@ -64,6 +64,8 @@ pub use exit::{Exit, panic_text};
 pub use fair::Fair;
 pub use future::FutureActor;
 pub use handle::{ChildError, Pending, TreeRef};
+#[doc(hidden)]
+pub use letter::Scope;
 pub use mailbox::MailboxMetrics;
 pub use port::{ActorSlot, AskError, Gone, Port};
 pub use registry::{NoSuchActor, Registry};

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::io::{Read, Seek};
 
+use quorate::sim::handlers::{self, CONNECTIONS, Database, Query, slow_sibling};
 use tokio::task::spawn_local;
 
 use super::*;
@@ -61,6 +62,17 @@ impl World {
         sleep(SECOND).await;
         assert!(process.bridge.status().is_ready);
         process
+    }
+
+    /// Starts a process that provides the name `db` with this kind of handler.
+    async fn database(&self, host: &str, kind: u8, limit: Option<usize>) -> (Process, Database) {
+        let process = self.process(host).await;
+        let database = Database::default();
+        for child in database.children(&process.bridge, "db", kind, limit) {
+            process.tree.start_child(child).await.unwrap();
+        }
+        sleep(SECOND).await;
+        (process, database)
     }
 }
 
@@ -200,19 +212,25 @@ fn a_balanced_handle_uses_new_providers_and_avoids_busy_and_silent_ones() {
     });
 }
 
-#[test]
-fn a_handler_runs_in_a_span_with_the_name_the_message_and_the_caller() {
+/// Runs a test, and returns its log.
+fn log_of(test: impl AsyncFnOnce(World)) -> String {
     let mut file = Arc::new(tempfile::tempfile().unwrap());
     // With a single subscriber, tracing would cache the lack of interest of another test's thread.
     let _other = tracing::Dispatch::new(tracing_subscriber::registry());
     let subscriber = tracing_subscriber::fmt().with_ansi(false).with_writer(file.clone()).finish();
     let _logs = tracing::subscriber::set_default(subscriber);
-    in_world(1, async |world| {
+    in_world(1, test);
+    let mut log = String::new();
+    file.rewind().and_then(|()| file.read_to_string(&mut log)).unwrap();
+    log
+}
+
+#[test]
+fn a_handler_runs_in_a_span_with_the_name_the_message_and_the_caller() {
+    let log = log_of(async |world| {
         let _provider = world.service("a", 1).await;
         world.process("b").await.bridge.remote("0").ask(Slow(10)).await.unwrap();
     });
-    let mut log = String::new();
-    file.rewind().and_then(|()| file.read_to_string(&mut log)).unwrap();
     let line = log.lines().find(|line| line.ends_with("handled")).unwrap();
     assert!(line.contains(r#"remote{name="0" kind="test.slow" caller="b"#), "{line}");
 }
@@ -238,5 +256,160 @@ fn a_balanced_handle_avoids_a_provider_that_refuses_its_messages_or_hangs() {
         (0..400).for_each(|number| busy.tell(Busy(number)).unwrap());
         sleep(SECOND).await;
         assert_eq!(failures().await, 1);
+    });
+}
+
+#[test]
+fn with_a_limit_each_kind_of_handler_recovers_from_overload_within_one_deadline() {
+    for kind in 0..handlers::KINDS {
+        in_world(1, async |world| {
+            let (_provider, database) = world.database("a", kind, Some(CONNECTIONS)).await;
+            let callers = [world.process("b").await, world.process("c").await];
+            let remotes = callers.each_ref().map(|it| it.bridge.remote::<Query>("db").with_deadline(SECOND));
+            for _ in 0..3 {
+                join_all((0..200).map(|number| remotes[number % 2].ask(Query(400)))).await;
+            }
+            assert_eq!(remotes[0].ask(Query(0)).await, Ok(()), "kind {kind}");
+            (0..50).for_each(|_| remotes[0].tell(Query(10)).unwrap());
+            remotes[0].ask(Query(0)).await.unwrap();
+            assert_eq!(database.peak(), if kind < 2 { 1 } else { CONNECTIONS }, "kind {kind}");
+        });
+    }
+}
+
+#[test]
+fn abandoned_handlers_keep_their_places_through_a_restart_of_the_caller_and_cause_a_warning() {
+    for kind in 0..handlers::KINDS {
+        let is_concurrent = kind >= 2;
+        let log = log_of(async |world| {
+            let (_provider, database) = world.database("a", kind, None).await;
+            for _ in 0..2 {
+                let caller = world.process("b").await;
+                let remote = caller.bridge.remote::<Query>("db").with_deadline(SECOND);
+                for _ in 0..2 {
+                    join_all((0..600).map(|_| remote.ask(Query(20_000)))).await;
+                }
+                caller.tree.shutdown().await;
+            }
+            assert_eq!(database.peak(), if is_concurrent { 1024 } else { 1 }, "kind {kind}");
+        });
+        assert_eq!(log.contains("`max_unfinished`"), is_concurrent, "kind {kind}: {log}");
+    }
+}
+
+#[test]
+fn a_singleton_limits_its_handlers() {
+    in_world(1, async |world| {
+        let process = world.process("a").await;
+        let database = Database::default();
+        let actor = database.clone();
+        let singleton = process.bridge.singleton("db", move |_| actor.clone());
+        process.tree.start_child(singleton.accept::<Query<2>>().max_unfinished(3)).await.unwrap();
+        let remote = process.bridge.remote::<Query>("db");
+        join_all((0..20).map(async |_| remote.ask(Query(100)).await.unwrap())).await;
+        assert_eq!(database.peak(), 3);
+    });
+}
+
+#[test]
+fn a_balanced_handle_avoids_a_provider_that_fails_quickly_and_tries_it_again_later() {
+    for kind in [handlers::FAILS, handlers::OUTDATED] {
+        in_world(1, async |world| {
+            let _providers = [world.database("a", kind, None).await, world.database("b", 2, None).await];
+            let caller = world.process("x").await;
+            let remote = caller.bridge.remote::<Query>("db").balanced();
+            for _ in 0..2 {
+                let asks = (0..500).map(async |number| {
+                    sleep(SECOND / 100 * number).await;
+                    remote.ask(Query(50)).await.is_err()
+                });
+                let failures = join_all(asks).await.into_iter().filter(|has_failed| *has_failed).count();
+                assert!((1..=5).contains(&failures), "kind {kind}: {failures}");
+                sleep(11 * SECOND).await;
+            }
+        });
+    }
+}
+
+#[test]
+fn a_singleton_and_the_last_providers_of_a_name_answer_while_later_children_stop() {
+    for hosts in [&["a"][..], &["a", "b"]] {
+        in_world(1, async |world| {
+            let mut stopping = Vec::new();
+            for host in hosts {
+                let process = world.process(host).await;
+                let [actor, exposed] = Database::default().children(&process.bridge, "db", 0, None);
+                let singleton = process.bridge.singleton("one", world.factory::<Fence>(&process));
+                let tree =
+                    Tree::new("service").child(actor).child(exposed).child(singleton.accept::<Request>());
+                process.tree.start_child(tree.child(slow_sibling(14 * SECOND))).await.unwrap();
+                sleep(SECOND).await;
+                stopping.push(process);
+            }
+            let caller = world.candidate("x").await;
+            let database = caller.bridge.remote::<Query>("db").with_deadline(SECOND / 2);
+            let asks = async {
+                for second in 0..16 {
+                    sleep(SECOND).await;
+                    timeout(SECOND / 2, caller.who("one")).await.unwrap().unwrap();
+                    if second < 12 {
+                        database.ask(Query(0)).await.unwrap();
+                    }
+                }
+            };
+            tokio::join!(join_all(stopping.iter().map(|it| it.tree.shutdown())), asks);
+            assert_eq!(caller.who("one").await.unwrap(), "x");
+            assert_eq!(caller.keys("db/{db}/providers/").await, 0);
+        });
+    }
+}
+
+#[test]
+fn busy_names_of_one_tree_wait_for_their_callers_together() {
+    for has_successor in [false, true] {
+        in_world(1, async |world| {
+            let old = world.process("a").await;
+            let caller = world.process("x").await;
+            // Unlike children that are added later, these stop one by one.
+            let mut tree = Tree::new("service");
+            for name in (0..8).map(|name| name.to_string()) {
+                let [actor, exposed] = Database::default().children(&old.bridge, &name, 2, None);
+                tree = tree.child(actor).child(exposed);
+                for second in 0..40 {
+                    let remote = caller.bridge.remote::<Query>(&name);
+                    spawn_local(async move {
+                        sleep(second * SECOND).await;
+                        remote.ask(Query(4000)).await
+                    });
+                }
+            }
+            old.tree.start_child(tree).await.unwrap();
+            sleep(SECOND * 5 / 2).await;
+            let _new = world.service("b", if has_successor { 8 } else { 0 }).await;
+            let limit = if has_successor { 4 * SECOND } else { 6 * SECOND };
+            timeout(limit, old.tree.shutdown()).await.unwrap();
+        });
+    }
+}
+
+#[test]
+fn a_process_serves_from_its_registration_to_its_stop_also_while_the_store_is_away() {
+    in_world(1, async |world| {
+        let process = world.candidate("a").await;
+        world.cut("a", "n1", true);
+        world.expose(&process, "worker").await;
+        assert!(!process.bridge.status().is_serving);
+        world.cut("a", "n1", false);
+        sleep(TTL).await;
+        process.who("worker").await.unwrap();
+        let _stays_connected = process.bridge.remote::<Request>("worker");
+        world.cluster.crash(world.cluster.nodes()[0]);
+        sleep(3 * TTL).await;
+        process.who("worker").await.unwrap();
+        let status = process.bridge.status();
+        assert!(status.is_serving && !status.is_ready, "{status:?}");
+        drop(process.tree.shutdown());
+        sleep(SECOND / 10).await;
+        assert!(!process.bridge.status().is_serving);
     });
 }

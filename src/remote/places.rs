@@ -1,0 +1,81 @@
+//! Bounds the unfinished handlers of a name.
+//!
+//! An asynchronous handler leaves the mailbox when it starts, so the mailbox cannot bound them. Instead, a message
+//! takes a *place* before it enters the mailbox, and keeps it until its handler has finished, even without a caller.
+
+use std::sync::Arc;
+
+use parking_lot::Mutex;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use super::frame::{MAX_OPEN_ASKS, Mode};
+use crate::net::wait::{Piece, Unfinished};
+
+/// The places of one name.
+#[derive(Default)]
+pub(super) struct Places {
+    /// For the messages of all callers, if the program has set a limit.
+    limit: Option<Arc<Semaphore>>,
+    /// The places of closed connections that have left handlers behind. New connections take them over, so that
+    /// callers that restart do not add to a backlog.
+    inherited: Mutex<Vec<Arc<Semaphore>>>,
+    /// Counts the asks that have a place, and those of them whose callers still wait.
+    asks: Unfinished,
+    pub awaited: Unfinished,
+}
+
+impl Places {
+    pub fn limited(limit: usize) -> Places {
+        assert!(limit > 0, "max_unfinished must be at least 1");
+        let limit = Semaphore::new(limit.min(Semaphore::MAX_PERMITS));
+        Places { limit: Some(Arc::new(limit)), ..Places::default() }
+    }
+
+    pub fn for_connection(self: &Arc<Self>) -> Arc<Share> {
+        let inherited = self.inherited.lock().pop();
+        let asks = inherited.unwrap_or_else(|| Arc::new(Semaphore::new(MAX_OPEN_ASKS)));
+        Arc::new(Share { places: self.clone(), asks })
+    }
+
+    /// Returns the number of asks that have a place, but no caller.
+    pub fn abandoned(&self) -> usize {
+        self.asks.count().saturating_sub(self.awaited.count())
+    }
+}
+
+/// The places of one connection.
+pub(super) struct Share {
+    pub places: Arc<Places>,
+    asks: Arc<Semaphore>,
+}
+
+/// Frees a place when it is dropped.
+pub(super) struct Place {
+    _of_connection: Option<OwnedSemaphorePermit>,
+    _of_name: Option<OwnedSemaphorePermit>,
+    _counted: Option<Piece>,
+}
+
+impl Share {
+    /// Waits for a place. Connections get places in the order in which they began to wait.
+    pub async fn take(&self, mode: Mode) -> Place {
+        let is_ask = mode == Mode::Ask;
+        Place {
+            _of_connection: acquire(is_ask.then_some(&self.asks)).await,
+            _of_name: acquire(self.places.limit.as_ref()).await,
+            _counted: is_ask.then(|| self.places.asks.begin()),
+        }
+    }
+}
+
+impl Drop for Share {
+    fn drop(&mut self) {
+        if self.asks.available_permits() < MAX_OPEN_ASKS {
+            self.places.inherited.lock().push(self.asks.clone());
+        }
+    }
+}
+
+async fn acquire(semaphore: Option<&Arc<Semaphore>>) -> Option<OwnedSemaphorePermit> {
+    Some(semaphore?.clone().acquire_owned().await.expect("it is never closed"))
+}
