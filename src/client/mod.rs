@@ -301,6 +301,12 @@ pub struct Client {
 }
 
 impl Client {
+    /// Returns the addresses that the user has named.
+    #[cfg(feature = "server")]
+    pub(crate) fn endpoints(&self) -> &[String] {
+        &self.runtime.options.endpoints
+    }
+
     /// Creates a client with its own background thread, for any program that uses tokio.
     ///
     /// Does not wait for a connection: the first call does.

@@ -9,7 +9,10 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix::prelude::*;
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use tokio::task::JoinHandle;
+use tokio::time::sleep;
 
 pub use self::fetch::{FetchError, Fetcher, Outputs, Wanted};
 use crate::logic::access::Token;
@@ -19,6 +22,7 @@ use crate::messages::mapreduce::MapReduceRequest;
 pub use crate::messages::shuffle::AskWorker;
 use crate::messages::shuffle::ReplyTo;
 use crate::messages::wire::{Hello, Packet};
+use crate::net::connection::Connection;
 use crate::net::faults::LinkFaults;
 use crate::net::handshake::client_hello;
 use crate::net::opening::dial;
@@ -30,6 +34,8 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of unanswered requests of a connection. More wait here, because a worker closes a connection if
 /// the responses do not fit into its send queue.
 const MAX_OPEN: usize = 16;
+/// How long a worker's own address may stay silent before the relays are tried, too.
+const RELAY_DELAY: Duration = Duration::from_millis(250);
 
 /// The dependencies of a shuffle client.
 #[derive(Clone)]
@@ -47,6 +53,7 @@ pub struct ShuffleClientSpec {
 /// Holds the connections to other workers. After a restart of this actor, callers repeat their requests.
 pub struct ShuffleClient {
     spec: ShuffleClientSpec,
+    relays: Vec<String>,
     links: BTreeMap<String, Link>,
     next: u64,
 }
@@ -98,7 +105,12 @@ struct LinkEvent {
 impl ShuffleClient {
     /// Creates a client. It connects when there is a request.
     pub fn new(spec: ShuffleClientSpec) -> Self {
-        ShuffleClient { spec, links: BTreeMap::new(), next: 0 }
+        ShuffleClient { spec, relays: Vec::new(), links: BTreeMap::new(), next: 0 }
+    }
+
+    /// Lets the client reach the workers of nodes through these nodes, as from outside a network of containers.
+    pub(crate) fn with_relays(self, relays: Vec<String>) -> Self {
+        ShuffleClient { relays, ..self }
     }
 
     fn connect(&mut self, address: &str, ctx: &mut Context<Self>) {
@@ -106,12 +118,13 @@ impl ShuffleClient {
         let number = self.next;
         let outbound = Outbound::new(&self.spec.net, true);
         let spec = self.spec.clone();
+        let relays = self.relays.clone();
         let queue = outbound.clone();
         let client = ctx.address();
         let to = address.to_owned();
         let task = tokio::task::spawn_local(async move {
             let tell = |responses| client.do_send(LinkEvent { address: to.clone(), number, responses });
-            let reason = run_link(&spec, &to, &queue, |responses| tell(Some(responses))).await;
+            let reason = run_link(&spec, &to, &relays, &queue, |responses| tell(Some(responses))).await;
             tracing::debug!(address = to, reason, "cannot connect to a worker");
             tell(None);
         });
@@ -122,17 +135,43 @@ impl ShuffleClient {
     }
 }
 
+/// Connects to a worker, directly if possible. The error is that of its own address.
+async fn open(spec: &ShuffleClientSpec, address: &str, relays: &[String]) -> Result<Connection, String> {
+    let hello = Hello { token: spec.token.clone(), ..client_hello(&spec.cluster) };
+    let relayed = Hello { address: address.to_owned(), ..hello.clone() };
+    let through = async |relay: &String| {
+        let (connection, welcome) = dial(&*spec.transport, relay, &relayed, None, &spec.net).await.ok()?;
+        // A node answers itself if it is of an earlier release, or if the worker is not a node.
+        welcome.nodes.contains(&(welcome.node, address.to_owned())).then_some(connection)
+    };
+    let attempts: FuturesUnordered<_> = relays.iter().map(through).collect();
+    let mut successes = attempts.filter_map(std::future::ready);
+    let delayed = async {
+        sleep(RELAY_DELAY).await;
+        successes.next().await
+    };
+    let direct = tokio::select! {
+        biased;
+        direct = dial(&*spec.transport, address, &hello, None, &spec.net) => direct,
+        Some(connection) = delayed => return Ok(connection),
+    };
+    match direct {
+        Ok((connection, _)) => Ok(connection),
+        Err(error) => successes.next().await.ok_or_else(|| error.to_string()),
+    }
+}
+
 /// Returns why the link has ended.
 async fn run_link(
     spec: &ShuffleClientSpec,
     address: &str,
+    relays: &[String],
     outbound: &Outbound,
     tell: impl Fn(Vec<Response>),
 ) -> String {
-    let hello = Hello { token: spec.token.clone(), ..client_hello(&spec.cluster) };
-    let connection = match dial(&*spec.transport, address, &hello, None, &spec.net).await {
-        Ok((connection, _)) => connection,
-        Err(error) => return error.to_string(),
+    let connection = match open(spec, address, relays).await {
+        Ok(connection) => connection,
+        Err(reason) => return reason,
     };
     let sink = |packets: Vec<Packet>| {
         let response = |packet| match packet {

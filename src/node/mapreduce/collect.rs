@@ -88,7 +88,9 @@ pub async fn collect(
     let net = NetSettings::default();
     let token = client.token.clone();
     let spec = ShuffleClientSpec { cluster: String::new(), net, transport, token };
-    let child = Child::new("shuffle-client", move |_| ShuffleClient::new(spec.clone())).slot(&slot);
+    let relays = client.endpoints().to_vec();
+    let build = move |_: &_| ShuffleClient::new(spec.clone()).with_relays(relays.clone());
+    let child = Child::new("shuffle-client", build).slot(&slot);
     // The caller may be another program, which may starve this thread, and whose process must not end.
     let root =
         Tree::new("collect").start_timeout(Duration::MAX).hang_timeout(Duration::MAX).on_give_up(|_| {});
