@@ -1,5 +1,8 @@
 //! user: manages the users of a cluster, their permissions, and whether clients must log in.
 
+mod apply;
+mod plan;
+
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::json;
@@ -110,6 +113,8 @@ To change the token of a user, add a second user, switch the clients to it, and 
         /// Name of the user
         name: String,
     },
+    #[command(hide = true)]
+    Apply(apply::Args),
 }
 
 impl Args {
@@ -182,6 +187,7 @@ impl Args {
                 })?;
                 print(json, format_args!("removed user {}", shown(&name)), &json!({"removed": name}))
             }
+            Action::Apply(args) => args.run(&self.cluster),
             Action::List => list(json, &self.cluster.run(async |client| Ok(visible_users(client).await?))?),
         }
     }
