@@ -1,4 +1,5 @@
 # Three nodes for development, without TLS or users: `docker compose up`. See docs/deployment.md.
+# For a second project beside the first, QUORATE_PORTS=0 lets Docker choose free ports.
 x-config: &config ./contrib/compose.toml:/etc/quorate/cluster.toml:ro,z
 
 x-node: &node
@@ -33,17 +34,26 @@ services:
     <<: *node
     build: {context: ., dockerfile: contrib/Containerfile}
     environment: {QUORATE_NODE: "1"}
-    ports: ["127.0.0.1:7101:7101", "127.0.0.1:7201:7201", "127.0.0.1:2379:2379"]
+    ports:
+      - "127.0.0.1:${QUORATE_PORTS:-7101}:7101"
+      - "127.0.0.1:${QUORATE_PORTS:-7201}:7201"
+      - "127.0.0.1:${QUORATE_PORTS:-2379}:2379"
     volumes: [data-1:/var/lib/quorate, *config]
   quorate-2:
     <<: *node
     environment: {QUORATE_NODE: "2"}
-    ports: ["127.0.0.1:7102:7101", "127.0.0.1:7202:7201", "127.0.0.1:22379:2379"]
+    ports:
+      - "127.0.0.1:${QUORATE_PORTS:-7102}:7101"
+      - "127.0.0.1:${QUORATE_PORTS:-7202}:7201"
+      - "127.0.0.1:${QUORATE_PORTS:-22379}:2379"
     volumes: [data-2:/var/lib/quorate, *config]
   quorate-3:
     <<: *node
     environment: {QUORATE_NODE: "3"}
-    ports: ["127.0.0.1:7103:7101", "127.0.0.1:7203:7201", "127.0.0.1:32379:2379"]
+    ports:
+      - "127.0.0.1:${QUORATE_PORTS:-7103}:7101"
+      - "127.0.0.1:${QUORATE_PORTS:-7203}:7201"
+      - "127.0.0.1:${QUORATE_PORTS:-32379}:2379"
     volumes: [data-3:/var/lib/quorate, *config]
 
 volumes:

@@ -43,6 +43,7 @@ mod etcd;
 mod generate;
 mod group;
 mod habits;
+mod image;
 mod import;
 mod init;
 mod input;

@@ -6,13 +6,13 @@ use serde_json::json;
 
 use super::cluster::{ClusterArgs, each_endpoint, parse_node};
 use super::group::{ChangeArgs, group_name};
-use super::output;
 use super::text::aligned;
+use super::{image, output};
 use crate::client::environment::CERTIFICATES_VARIABLE;
 use crate::logic::cluster::{ClusterChange, ClusterMap, check_zone};
 use crate::logic::features::{Level, NEWEST};
 use crate::logic::ids::NodeId;
-use crate::node::config::{Config, HttpApi, ZONE_VARIABLE, check_address, check_listening};
+use crate::node::config::{Config, HttpApi, WARNED_VARIABLE, ZONE_VARIABLE, check_address, check_listening};
 use crate::node::exit::{self, Failure};
 use crate::node::machine::identity::DataDir;
 use crate::node::monitoring::cluster_status::{NodeResponse, ask_zones, is_learner, is_leaving};
@@ -234,10 +234,23 @@ fn list(args: &ClusterArgs) -> Result<u8, Failure> {
 pub(super) fn load(file: Option<&Path>, data: Option<&Path>) -> Result<(Config, Option<String>), Failure> {
     let (mut config, text) = match file {
         Some(path) => {
+            if matches!(path.try_exists(), Ok(false))
+                && let Some(advice) = image::advice()
+            {
+                let path = path.display();
+                return Err(Failure::usage(format!(
+                    "{path} does not exist; mount your configuration there, or {advice}"
+                )));
+            }
             let text = Config::read(path)?;
             (Config::parse(&text, &path.display().to_string())?, Some(text))
         }
         None => {
+            if let Some(advice) = image::advice().filter(|_| std::env::var_os(WARNED_VARIABLE).is_none()) {
+                output::warn(format_args!(
+                    "the built-in configuration listens only on loopback, which published ports do not reach; {advice}"
+                ));
+            }
             // Not in local.toml, on which existing files and programs are based.
             let mut config = Config::local();
             config.http_api.api = HttpApi::Write;

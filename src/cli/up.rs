@@ -121,9 +121,9 @@ impl Args {
     /// runs.
     fn node_command(&self, program: &Path, node: NodeId) -> Command {
         let mut command = Command::new(program);
-        command.arg("node").arg("--id").arg(node.0.to_string());
+        command.arg("node").arg("--id").arg(node.0.to_string()).env(WARNED_VARIABLE, "1");
         if self.config.is_some() {
-            command.args(["--config", "/dev/stdin"]).env(WARNED_VARIABLE, "1");
+            command.args(["--config", "/dev/stdin"]);
         } else if std::io::IsTerminal::is_terminal(&std::io::stderr())
             && std::env::var_os("QUORATE_LOG").is_none()
         {

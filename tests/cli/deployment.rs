@@ -69,3 +69,31 @@ fn as_process_1_the_program_reaps_orphans_and_passes_on_signals_and_exit_codes()
     assert!(signal(init.trim().parse().expect("one child"), libc::SIGTERM));
     assert_eq!(container.wait().expect("it ends").code(), Some(0));
 }
+
+/// Docker's classic builder refuses an option only when it reaches it, after the whole compilation.
+#[test]
+fn the_containerfile_has_no_option_that_needs_buildkit() {
+    let text = std::fs::read_to_string(project_file("contrib/Containerfile")).expect("the file exists");
+    for line in text.lines().filter(|line| line.starts_with(char::is_uppercase)) {
+        let mut options = line.split(' ').skip(1).take_while(|word| word.starts_with("--"));
+        assert!(options.all(|it| it.starts_with("--from=") || it.starts_with("--chown=")), "{line}");
+    }
+}
+
+#[test]
+fn output_is_collected_from_a_node_whose_own_address_cannot_be_reached() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let reserved = Reserved::addresses(2);
+    let [published, inner] = &reserved.addresses[..] else { unreachable!("there are two") };
+    let config = format!("[[cluster.nodes]]\nid = 1\naddress = {inner:?}\n[mapreduce]\nenabled = true\n");
+    std::fs::write(dir.path().join("one.toml"), config).expect("written");
+    std::fs::write(dir.path().join("in"), "a a\n").expect("written");
+    let mut node = common::quorate(&[], &["node", "--config", "one.toml", "--listen", published]);
+    let mut node = node.current_dir(dir.path()).stderr(Stdio::null()).spawn().expect("it starts");
+    let arguments = ["mr", "run", "wc", "-i", "in", "-o", "-", "--cluster", "--timeout", "60s"];
+    let (_, output, errors) =
+        common::run(common::quorate(&reserved.addresses[..1], &arguments).current_dir(dir.path()));
+    node.kill().expect("it runs");
+    node.wait().expect("it ends");
+    assert_eq!(output, "a\t2\n", "{errors}");
+}

@@ -55,9 +55,14 @@ fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Fail
     let path = path.display().to_string();
     move |error| match error.kind() {
         // Retrying does not help.
-        NotADirectory | NotFound | PermissionDenied | ReadOnlyFilesystem => Failure::usage(format!(
-            "cannot {action} {path}: {error}; set data_dir (or --data) to a directory that this user can write to"
-        )),
+        NotADirectory | NotFound | PermissionDenied | ReadOnlyFilesystem => {
+            // In a container, the operator has not chosen the user.
+            let user = rustix::process::geteuid().as_raw();
+            Failure::usage(format!(
+                "cannot {action} {path}: {error}; set data_dir (or --data) to a directory that user {user} can write \
+                 to, or give that user the directory with `chown -R {user} DIRECTORY`"
+            ))
+        }
         _ => Failure::internal(format!("cannot {action} {path}: {error}")),
     }
 }
