@@ -13,6 +13,7 @@ metadata:
   namespace: "quorate"
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
 spec:
   accessModes: [ReadWriteOnce]
   resources:
@@ -49,13 +50,15 @@ spec:
             fsGroupChangePolicy: OnRootMismatch
             seccompProfile: {type: RuntimeDefault}
           volumes:
-            - name: config
-              configMap: {name: quorate}
-            - name: certificates
-              # 288 is the mode 0440.
-              secret: {secretName: quorate-certificates, defaultMode: 288}
             - name: tmp
               emptyDir: {}
+            - name: certificates
+              secret:
+                defaultMode: 288
+                secretName: quorate-certificates
+            - name: config
+              configMap:
+                name: quorate
             - name: files
               persistentVolumeClaim: {claimName: quorate-backups}
           containers:
@@ -78,7 +81,63 @@ spec:
                 readOnlyRootFilesystem: true
                 capabilities: {drop: [ALL]}
               volumeMounts:
-                - {name: config, mountPath: /etc/quorate/config, readOnly: true}
+                - {name: tmp, mountPath: /tmp}
                 - {name: certificates, mountPath: /etc/quorate/certificates, readOnly: true}
+                - {name: config, mountPath: /etc/quorate/config, readOnly: true}
+                - {name: files, mountPath: /backups}
+---
+# Lists the backups on request: kubectl create job NAME --from=cronjob/quorate-list
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: quorate-list
+  namespace: "quorate"
+spec:
+  # A CronJob needs a schedule. A suspended one could change the health that Argo CD shows.
+  schedule: "@yearly"
+  jobTemplate:
+    spec:
+      ttlSecondsAfterFinished: 600
+      backoffLimit: 6
+      # A run that hangs must not hold up the next one.
+      activeDeadlineSeconds: 3600
+      template:
+        metadata:
+          labels:
+            # With the name of the nodes, their service and their disruption budget would count this pod.
+            app.kubernetes.io/name: quorate-list
+            app.kubernetes.io/part-of: quorate
+        spec:
+          restartPolicy: Never
+          automountServiceAccountToken: false
+          enableServiceLinks: false
+          securityContext:
+            runAsNonRoot: true
+            runAsUser: 999
+            runAsGroup: 999
+            fsGroup: 999
+            fsGroupChangePolicy: OnRootMismatch
+            seccompProfile: {type: RuntimeDefault}
+          volumes:
+            - name: tmp
+              emptyDir: {}
+            - name: files
+              persistentVolumeClaim: {claimName: quorate-backups}
+          containers:
+            - name: list
+              command:
+                - ls
+                - -lh
+                - /backups
+              resources:
+                requests: {cpu: 100m, memory: 128Mi}
+                limits: {"memory":"3Gi"}
+              image: "registry.example.com/quorate:0.6.0"
+              terminationMessagePolicy: FallbackToLogsOnError
+              securityContext:
+                allowPrivilegeEscalation: false
+                readOnlyRootFilesystem: true
+                capabilities: {drop: [ALL]}
+              volumeMounts:
                 - {name: tmp, mountPath: /tmp}
                 - {name: files, mountPath: /backups}

@@ -1,6 +1,6 @@
 # Three nodes on Kubernetes 1.31 or later. To install them:
 #
-#   podman build -f contrib/Containerfile -t REGISTRY/quorate:0.6.0 . && podman push REGISTRY/quorate:0.5.0
+#   podman build -f contrib/Containerfile -t REGISTRY/quorate:0.6.0 . && podman push REGISTRY/quorate:0.6.0
 #   quorate cert certificates
 #   kubectl create namespace quorate
 #   kubectl -n quorate create secret generic quorate-certificates --from-file=certificates/node
@@ -145,13 +145,15 @@ spec:
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
       volumes:
-        - name: config
-          configMap: {name: quorate}
-        - name: certificates
-          # 288 is the mode 0440.
-          secret: {secretName: quorate-certificates, defaultMode: 288}
         - name: tmp
           emptyDir: {}
+        - name: certificates
+          secret:
+            defaultMode: 288
+            secretName: quorate-certificates
+        - name: config
+          configMap:
+            name: quorate
       containers:
         - name: quorate
           args: [node, --config, /etc/quorate/config/cluster.toml]
@@ -194,9 +196,9 @@ spec:
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           volumeMounts:
+            - {name: tmp, mountPath: /tmp}
             - {name: config, mountPath: /etc/quorate/config, readOnly: true}
             - {name: certificates, mountPath: /etc/quorate/certificates, readOnly: true}
-            - {name: tmp, mountPath: /tmp}
             - {name: data, mountPath: /var/lib/quorate}
   volumeClaimTemplates:
     - metadata:

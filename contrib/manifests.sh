@@ -9,7 +9,7 @@ generate() {
     comment=$(sed '/^---$/,$d' "$1")
     version=$(sed -n 's/^appVersion: //p' helm/Chart.yaml)
     objects=$(helm template quorate helm --namespace quorate --kube-version 1.31 --show-only "templates/$2" \
-        --set "image=registry.example.com/quorate:$version,clusterId=kubernetes" \
+        --set "image=registry.example.com/quorate:$version,clusterId=kubernetes,global.quorateManifests=true" \
         --set tls.secret=quorate-certificates,backup.enabled=true | sed '/^# Source: /d; /^ *$/d')
     printf '%s\n%s\n' "$comment" "$objects" >"$1"
 }

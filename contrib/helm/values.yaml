@@ -32,6 +32,26 @@ runAs: 999
 #   http: api = "write"
 config: {}
 
+# The users of applications. Each gets the secret RELEASE-user-NAME, and the notes show how a pod uses it. For example:
+#   shop:
+#     write: [shop/]     # prefixes of the keys that it may read and write; "" stands for all keys
+#     read: [config/]
+#     jobs: false
+#     admin: false
+#     tokenSecret: ""    # your own secret with a `token`, which `helm template` and Argo CD need
+#   old: false           # removes a user; with --reuse-values, Helm ignores null here
+users: {}
+
+# Before anything changes, hooks check that the image starts, that it accepts the configuration, and that the cluster
+# can spare a node.
+checks:
+  enabled: true
+  # Skips the last check, for an upgrade that is the cure. Set it to the number of the new revision, so that
+  # --reuse-values does not skip the check forever, or to true.
+  allowUnhealthy: false
+  # The time for each hook, which includes scheduling its pod and pulling the image.
+  timeoutSeconds: 240
+
 # By default, the chart creates certificates for ten years, and finds them again at each upgrade. Tools that use
 # `helm template`, such as Argo CD, cannot find them, and need one of the other two sources.
 tls:
@@ -43,7 +63,7 @@ tls:
     # If empty, the chart creates an authority. Every certificate of the issuer for node.quorate.internal has the
     # rights of a node, so do not share the issuer.
     issuerRef: {}
-  # Further DNS names of the certificate.
+  # Further DNS names of the certificate. An upgrade can add some.
   hosts: []
   clusterDomain: cluster.local
 
@@ -67,6 +87,7 @@ backup:
 # Fills a new release from a backup file on this claim. The cluster serves no client before that.
 restore:
   claim: ""
+  # A name, or `latest` for the newest scheduled backup.
   file: ""
 
 # After the loss of most volumes: stops all pods, and recovers from the volume of this node. See docs/deployment.md.

@@ -23,9 +23,11 @@ import check_clients
 import check_containers
 import check_coredns
 import check_costs
+import check_deploys
 import check_differential
 import check_etcdctl
 import check_export
+import check_first_try
 import check_import
 import check_kubeadm
 import check_kubernetes
@@ -66,11 +68,14 @@ PARTS: dict[str, Callable[[Context], str]] = {
     "recovery-kubernetes": check_recovery.run,
     "small-kubernetes": check_small.run,
     "patroni": check_patroni.run,
-    "compose": check_containers.run_compose,
+    "image": check_first_try.run_image,
+    "compose": check_first_try.run_compose,
     "containers": check_containers.run_faults,
     "small-containers": check_containers.run_limits,
     "takeover-containers": check_containers.run_takeover,
     "chart": check_chart.run,
+    "deploys": check_deploys.run,
+    "first-chart": check_deploys.run_from_first_chart,
 }
 
 

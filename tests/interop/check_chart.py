@@ -1,24 +1,14 @@
-"""Follows docs/deployment.md with helm, kube-apiserver and kube-controller-manager. The pods run under Docker."""
+"""Follows docs/deployment.md through the life of a release: backups, a recovery, growth and restores."""
 
 import json
 import os
 import shutil
 import textwrap
-from pathlib import Path
 
-from check_kubernetes import ApiServer, create_certificates, start_controllers
-from containers import IMAGE, ROOT, build_image, docker, own_network
-from launcher import Command, wait_for
-from pods import Pods
-from support import Cluster, Context, execute, expect
-
-CHART = ROOT / "contrib/helm"
-NAMESPACE = "shop"
-DEFAULTS = f"image={IMAGE},resources.limits.memory=512Mi"
-
-
-def helm_program(context: Context) -> Path:
-    return context.conda("helm", "kubernetes-helm=4") / "helm"
+from containers import IMAGE, ROOT, docker, manual_block
+from helm import CHART, DEFAULTS, NAMESPACE, Release, helm_program, kubernetes
+from launcher import wait_for
+from support import Context, execute, expect, expect_words
 
 
 def check_rendering(context: Context) -> None:
@@ -32,33 +22,10 @@ def check_rendering(context: Context) -> None:
     monitoring = execute([helm, "template", CHART, values, "--show-only=templates/monitoring.yaml"])
     (copy / "rules.yml").write_text(textwrap.dedent(monitoring.split("\nspec:\n")[-1]))
     execute(["promtool", "check", "rules", copy / "rules.yml"])
-
-
-class Release:
-    def __init__(self, pods: Pods, name: str, values: str) -> None:
-        self.pods = pods
-        self.name = name
-        self.helm("install", f"--set={DEFAULTS},{values}", "--wait", "--wait-for-jobs")
-
-    def helm(self, action: str, *options: str, code: int = 0) -> str:
-        context = self.pods.network.context
-        chart = [] if action == "rollback" else [CHART]
-        command: Command = [helm_program(context), action, self.name, *chart, f"--namespace={NAMESPACE}", *options]
-        return execute([*command, "--kubeconfig=kubeconfig", "--timeout=3m"], code=code, cwd=context.directory)
-
-    def upgrade(self, values: str) -> None:
-        self.helm("upgrade", "--reuse-values", f"--set={values}", "--wait", "--wait-for-jobs")
-
-    def refuses(self, values: str, words: str) -> None:
-        error = self.helm("upgrade", "--reuse-values", f"--set={values}", code=1)
-        expect(words in error, True, f"whether {error!r} says {words!r}")
-
-    def run(self, *command: str) -> str:
-        return docker("exec", self.pods.network.id(f"{self.name}-1"), *command)
-
-    def check(self, tolerated: int) -> None:
-        self.pods.network.wait_for_status(f"{self.name}-1", f"tolerated failures: {tolerated}")
-        expect(self.run("quorate", "get", "app/key"), "kept", "the key")
+    expect_words(execute([helm, "template", CHART, values, "--show-only=templates/backup.yaml"]), "Prune=false")
+    hooks = execute([helm, "template", CHART, values, "--show-only=templates/hooks.yaml"])
+    expect(hooks.count("argocd.argoproj.io/hook: PreSync"), hooks.count("kind: Job"), "the checks that Argo CD runs")
+    expect_words(execute([helm, "template", CHART, values, "--set=users.app.jobs=true"], code=1), "tokenSecret")
 
 
 def use_etcd_port(context: Context, release: Release) -> None:
@@ -84,17 +51,44 @@ def lose_two_volumes(release: Release) -> None:
     release.upgrade("recover.node=0,recover.confirm=false")
 
 
+def restore(copy: Release, backup: str) -> None:
+    values = "size=1,users.shop.write={app/},restore.claim=db-backups"
+    expect_words(copy.refusal("install", f"--set={DEFAULTS},{values},restore.file=typo"), backup)
+    copy.helm("uninstall")
+    copy.install(f"{values},restore.file={backup}")
+    copy.helm("uninstall", "--wait", "--cascade=foreground")
+    copy.install(f"{values},restore.file={backup},tls.hosts={{copy.example.com}}")
+    certificate = copy.run("cat", "/etc/quorate/certificates/tls.crt")
+    expect_words(execute(["openssl", "x509", "-text"], certificate), "DNS:copy.example.com")
+    copy.upgrade("size=3")
+    expect_words(copy.refusal("rollback", "1"), "must-not-shrink")
+    copy.check(1)
+    copy.helm("uninstall")
+
+
+def apply_rendered(release: Release) -> None:
+    """Restores without helm's state, and then changes the specs of all jobs."""
+    token = os.urandom(32).hex()
+    release.operate(["kubectl", "create", "secret", "generic", "own", f"--from-literal=token={token}"])
+    values = f"--set={DEFAULTS},size=1,tls.secret=db-certificates,restore.claim=db-backups,restore.file=latest"
+    values += ",users.shop.write={app/},users.shop.tokenSecret=own"
+    as_user = ["env", f"QUORATE_TOKEN={token}", "QUORATE_CERTIFICATES=/etc/quorate/certificates/ca.crt", "quorate"]
+    for count in ("1", "2"):
+        rendered = release.helm("template", values, f"--set-string=podLabels.round={count}")
+        applied = release.operate(["kubectl", "apply", "--output=name", "-f", "-"], rendered).split()
+        # kubectl starts the checks together with the nodes.
+        jobs = [name for name in applied if name.startswith("job") and "check" not in name]
+        release.operate(["kubectl", "wait", "--for=condition=complete", "--timeout=5m", *jobs])
+        release.operate(["kubectl", "rollout", "status", "--timeout=5m", f"statefulset/{release.name}"])
+        release.check(0)
+        expect(release.run(*as_user, "incr", "app/count"), count, "the counter")
+
+
 def run(context: Context) -> str:
     check_rendering(context)
-    build_image(context)
-    create_certificates(context)
-    tls = 'certificate = "tls.crt"\nkey = "tls.key"\nclient_authority = "ca.crt"\ntrust_certificates = true\n'
-    api = ApiServer(context, "api", list(Cluster(context, etcd=tls).etcd.values()))
-    start_controllers(context, api)
-    labels = {"pod-security.kubernetes.io/enforce": "restricted"}
-    api.call("POST", "/api/v1/namespaces", {"metadata": {"name": NAMESPACE, "labels": labels}})
-    with own_network(context) as network, Pods(api, network, NAMESPACE) as pods:
-        release = Release(pods, "db", "shards=2")
+    with kubernetes(context) as pods:
+        release = Release(pods, "db")
+        release.install("shards=2,users.shop.write={app/}")
         release.run("quorate", "put", "app/key", "kept")
         # This restarts one pod after the other.
         release.upgrade("etcd.enabled=true,backup.enabled=true,config.etcd=keep_revisions = 1000")
@@ -110,11 +104,9 @@ def run(context: Context) -> str:
         release.refuses("tls.certManager.enabled=true", "a new authority")
         release.refuses("restore.claim=db-backups,restore.file=x", "needs a new cluster")
         release.refuses("storage.size=20Gi", "edit their claims")
-        release.refuses("tls.hosts={other}", "fixed hosts")
-        claim = pods.objects("persistentvolumeclaims")["db-backups"]
-        backup = max(pods.directory(claim["metadata"]["uid"]).glob("*.backup"))
-        copy = Release(pods, "copy", f"size=1,restore.claim=db-backups,restore.file={backup.name}")
-        copy.upgrade("size=3")
-        expect("must-not-shrink" in copy.helm("rollback", "1", code=1), True, "whether a rollback is refused")
-        copy.check(1)
+        release.operate(["sh", "-ec", manual_block("--from=cronjob")])
+        backup = release.log("backups").split()[-1]
+        release.helm("uninstall")
+        restore(Release(pods, "copy"), backup)
+        apply_rendered(Release(pods, "plain"))
     return "installed, upgraded, backed up, recovered, grown and restored"

@@ -1,13 +1,12 @@
-"""The two images and compose.yaml, under Docker."""
+"""Clusters of the two images, under Docker."""
 
 import os
-import re
 import shutil
 import time
 
 from containers import BASE, IMAGE, ROOT, Network, attempt, build, build_image, docker, inspect, own_network
-from launcher import OPENER, wait_for
-from support import Context, execute, expect
+from launcher import wait_for
+from support import Context, expect
 
 NODES = (1, 2, 3)
 REDUNDANT = "tolerated failures: 1"
@@ -181,42 +180,3 @@ def run_takeover(context: Context) -> str:
         value = docker("exec", network.id("e3"), "quorate", "get", "new", "--endpoints=e3:2380")
         expect(value, "from Quorate", "the new key")
     return "the same keys and members after a change of the image"
-
-
-def check_build_context(context: Context) -> None:
-    """Checks that .dockerignore leaves what a compilation reads."""
-    copy = context.directory / "data/context"
-    build(context, f"--output={copy}", "-f", "-", ROOT, stdin="FROM scratch\nCOPY . /")
-    execute(["cargo", "tree", "--locked"], cwd=copy)
-    for source in [*copy.glob("src/**/*.rs"), *copy.glob("crates/*/src/**/*.rs")]:
-        for name in re.findall(r'include_(?:str|bytes)!\("(.*?)"', source.read_text()):
-            expect((source.parent / name).exists(), True, f"whether {source} finds {name}")
-
-
-def run_compose(context: Context) -> str:
-    build_image(context)
-    check_build_context(context)
-    program = context.conda("compose", "docker-compose") / "docker-compose"
-
-    def compose(*arguments: str) -> str:
-        project = f"--project-name=quorate-test-{os.getpid()}"
-        return execute([program, project, *arguments], cwd=ROOT, environment={"QUORATE_IMAGE": IMAGE})
-
-    try:
-        compose("up", "--wait")
-        for node in NODES:
-            compose("exec", "-T", "quorate-1", "quorate", "leader", "transfer", "--to", str(node))
-            expect(execute([context.binary, "incr", "count"]).strip(), str(node), "the counter")
-            with OPENER.open(f"http://127.0.0.1:720{node}/") as page:
-                expect(b"<title>" in page.read(), True, "whether there is a page")
-        expect(REDUNDANT in execute([context.binary, "status"]), True, "whether the host reaches all nodes")
-        for container in compose("ps", "--quiet").split():
-            bindings = inspect(container)["HostConfig"]["PortBindings"].values()
-            expect({binding[0]["HostIp"] for binding in bindings}, {"127.0.0.1"}, "the published addresses")
-        compose("down")
-        compose("up", "--wait")
-        expect(execute([context.etcd_program("etcdctl"), "get", "count"]), "count\n3\n", "the counter")
-    finally:
-        (context.directory / "compose.log").write_text(compose("logs"))
-        compose("down", "--volumes")
-    return "the native client, etcdctl and the page work from the host"

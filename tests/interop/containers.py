@@ -29,6 +29,12 @@ def attempt(*arguments: str | Path, stdin: str = "") -> subprocess.CompletedProc
     return subprocess.run(["docker", *arguments], input=stdin, capture_output=True, text=True, timeout=900, check=False)
 
 
+def manual_block(words: str, page: str = "docs/deployment.md") -> str:
+    """Returns the only block of code that contains these words."""
+    [block] = [block for block in (ROOT / page).read_text().split("```")[1::2] if words in block]
+    return block.partition("\n")[2]
+
+
 def inspect(name: str) -> Any:
     return json.loads(docker("inspect", name))[0]
 

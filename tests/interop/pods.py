@@ -14,8 +14,12 @@ from pathlib import Path
 from typing import Any
 
 from check_kubernetes import ApiServer
-from containers import Network, docker, inspect
+from containers import Network, attempt, docker, inspect
 from launcher import Failure
+
+
+def was_ready(pod: Any) -> bool:
+    return any(condition["status"] == "True" for condition in pod["status"].get("conditions", []))
 
 
 class Pods:
@@ -26,6 +30,9 @@ class Pods:
         self.path = f"/api/v1/namespaces/{namespace}"
         # The names of the pods that have a container, by UID.
         self.started: dict[str, str] = {}
+        self.sources: dict[str, dict[str, Any]] = {}
+        # The pods whose machine is down.
+        self.down: set[str] = set()
         self.stopping = threading.Event()
         self.thread = threading.Thread(target=self.run)
         # Like a kubelet, the probes verify no certificate.
@@ -50,16 +57,33 @@ class Pods:
     def run(self) -> None:
         while not self.stopping.wait(0.5):
             pods = {pod["metadata"]["uid"]: pod for pod in self.objects("pods").values()}
-            for uid in self.started.keys() - pods.keys():
+            runnable = {uid for uid, pod in pods.items() if self.is_scheduled(pod)}
+            for uid in self.started.keys() - runnable:
                 docker("stop", self.network.id(self.started[uid]))
                 self.network.remove(self.started.pop(uid))
             claims = self.objects("persistentvolumeclaims")
+            self.sources = {"configMap": self.objects("configmaps"), "secret": self.objects("secrets")}
             for uid, pod in pods.items():
-                volumes = [it for it in pod["spec"]["volumes"] if "persistentVolumeClaim" in it]
-                if uid in self.started:
-                    self.report(pod)
-                elif all(it["persistentVolumeClaim"]["claimName"] in claims for it in volumes):
-                    self.start(pod, claims)
+                if uid not in runnable:
+                    self.set_ready(pod, False)
+                elif pod["status"]["phase"] in ("Pending", "Running"):
+                    self.tend(pod, claims)
+
+    def is_scheduled(self, pod: Any) -> bool:
+        """All pods run on one machine with the label `one-machine`."""
+        name = pod["metadata"]["name"]
+        is_crowded = "one-machine" in str(pod["spec"].get("affinity")) and not name.endswith("-1")
+        return name not in self.down and not is_crowded
+
+    def tend(self, pod: Any, claims: dict[str, Any]) -> None:
+        # As with a kubelet, the files of a running pod follow their objects.
+        volumes = {volume["name"]: self.prepare(pod, volume, claims) for volume in pod["spec"]["volumes"]}
+        if pod["metadata"]["uid"] in self.started:
+            self.report(pod)
+        elif (
+            all(volumes.values()) and not attempt("image", "inspect", pod["spec"]["containers"][0]["image"]).returncode
+        ):
+            self.start(pod, volumes)
 
     def set_status(self, kind: str, item: Any, status: dict[str, Any]) -> None:
         # After a conflict or a deletion, the next round sees the new state.
@@ -70,27 +94,43 @@ class Pods:
     def directory(self, uid: str) -> Path:
         return self.network.context.directory / "data/volumes" / uid
 
-    def prepare(self, pod: Any, volume: Any, claims: dict[str, Any]) -> Path:
-        directory = self.directory(f"{pod['metadata']['uid']}-{volume['name']}")
+    def files(self, volume: Any) -> dict[str, bytes] | None:
+        """Returns the files from config maps and secrets, or None if one that is needed is missing."""
         files = {}
-        if source := volume.get("persistentVolumeClaim"):
-            claim = claims[source["claimName"]]
+        for entry in volume.get("projected", {}).get("sources", [volume]):
+            for kind in entry.keys() & self.sources.keys():
+                source = entry[kind]
+                data = self.sources[kind].get(source.get("secretName") or source["name"], {}).get("data", {})
+                if not data and not source.get("optional"):
+                    return None
+                paths = {item["key"]: item["path"] for item in source.get("items", [])} or {key: key for key in data}
+                for key in paths.keys() & data.keys():
+                    files[paths[key]] = base64.b64decode(data[key]) if kind == "secret" else data[key].encode()
+        return files
+
+    def prepare(self, pod: Any, volume: Any, claims: dict[str, Any]) -> Path | None:
+        directory = self.directory(f"{pod['metadata']['uid']}-{volume['name']}")
+        [source] = [value for key, value in volume.items() if key != "name"]
+        if "claimName" in source:
+            if not (claim := claims.get(source["claimName"])):
+                return None
             directory = self.directory(claim["metadata"]["uid"])
-            self.set_status("persistentvolumeclaims", claim, {"phase": "Bound"})
-        elif source := volume.get("configMap"):
-            files = {name: text.encode() for name, text in self.objects("configmaps")[source["name"]]["data"].items()}
-        elif source := volume.get("secret"):
-            data = self.objects("secrets")[source["secretName"]]["data"]
-            files = {name: base64.b64decode(text) for name, text in data.items()}
+            if claim["status"]["phase"] != "Bound":
+                self.set_status("persistentvolumeclaims", claim, {"phase": "Bound"})
+        if (files := self.files(volume)) is None:
+            return None
         directory.mkdir(parents=True, exist_ok=True)
         os.chown(directory, 0, pod["spec"]["securityContext"]["fsGroup"])
         directory.chmod(0o2775)
         for name, content in files.items():
-            (directory / name).write_bytes(content)
-            (directory / name).chmod(source["defaultMode"])
+            if not (directory / name).exists() or (directory / name).read_bytes() != content:
+                new = directory / ".new"
+                new.write_bytes(content)
+                new.chmod(source["defaultMode"])
+                new.replace(directory / name)
         return directory
 
-    def start(self, pod: Any, claims: dict[str, Any]) -> None:
+    def start(self, pod: Any, volumes: dict[str, Path | None]) -> None:
         name = pod["metadata"]["name"]
         labels = pod["metadata"]["labels"]
         [container] = pod["spec"]["containers"]
@@ -102,10 +142,12 @@ class Pods:
             f"--memory={container['resources']['limits']['memory'].removesuffix('i')}",
             *(f"--cap-drop={capability}" for capability in rights["capabilities"]["drop"]),
         ]
-        volumes = {volume["name"]: self.prepare(pod, volume, claims) for volume in pod["spec"]["volumes"]}
         for mount in container["volumeMounts"]:
             mode = "ro" if mount.get("readOnly") else "rw"
             options.append(f"--volume={volumes[mount['name']]}:{mount['mountPath']}:{mode}")
+        for source in container.get("envFrom", []):
+            variables = self.files({"secret": source["secretRef"]}) or {}
+            options += [f"--env={key}={value.decode()}" for key, value in variables.items()]
         for variable in container.get("env", []):
             value = variable.get("value") or labels[variable["valueFrom"]["fieldRef"]["fieldPath"].split("'")[1]]
             options.append(f"--env={variable['name']}={value}")
@@ -144,10 +186,14 @@ class Pods:
                 if not state["Running"]:
                     self.set_status("pods", pod, {"phase": "Failed" if state["ExitCode"] else "Succeeded"})
             return
-        was_ready = any(condition["status"] == "True" for condition in pod["status"].get("conditions", []))
-        probes = ["readinessProbe"] if was_ready else ["startupProbe", "livenessProbe", "readinessProbe"]
-        is_ready = all(self.passes(pod, kind) for kind in probes)
-        if is_ready != was_ready:
+        probes = ["readinessProbe"] if was_ready(pod) else ["startupProbe", "livenessProbe", "readinessProbe"]
+        self.set_ready(pod, all(self.passes(pod, kind) for kind in probes))
+
+    def ready(self) -> set[str]:
+        return {name for name, pod in self.objects("pods").items() if was_ready(pod)}
+
+    def set_ready(self, pod: Any, is_ready: bool) -> None:
+        if is_ready != was_ready(pod):
             now = time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime())
             ready = {"type": "Ready", "status": str(is_ready), "lastTransitionTime": now}
             self.set_status("pods", pod, {"phase": "Running", "conditions": [ready]})

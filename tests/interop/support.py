@@ -19,6 +19,11 @@ def expect(found: object, wanted: object, what: str) -> None:
         raise Failure(f"{what}: expected {wanted!r}, found {found!r}")
 
 
+def expect_words(text: str, words: str) -> None:
+    if words not in text:
+        raise Failure(f"expected {words!r} in:\n{text}")
+
+
 def get_json(url: str, body: object = None) -> Any:
     data = None if body is None else json.dumps(body).encode()
     with OPENER.open(url, data, timeout=30) as response:

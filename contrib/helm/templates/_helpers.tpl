@@ -7,14 +7,40 @@
 {{ .Values.clusterId | default (include "quorate.name" .) }}
 {{- end }}
 
-{{- define "quorate.secret" -}}
-{{ .Values.tls.secret | default (printf "%s-certificates" (include "quorate.name" .)) }}
+{{/* Not empty if `lookup` works. It does not with `helm template`, which Argo CD uses. */}}
+{{- define "quorate.isOnline" -}}
+{{ if lookup "v1" "Service" .Release.Namespace "" }}true{{ end }}
 {{- end }}
 
-{{/* Who signs the certificates. */}}
-{{- define "quorate.authority" -}}
-{{- with .Values.tls }}
-{{- if .secret }}secret{{ else if .certManager.enabled }}cert-manager/{{ .certManager.issuerRef.name | default "" }}{{ else }}chart{{ end }}
+{{/* The helpers below repeat the defaults of newer values, because --reuse-values leaves those out. */}}
+{{- define "quorate.hasChecks" -}}
+{{ if and (dig "enabled" true (.Values.checks | default dict)) (not .Values.recover.node) }}true{{ end }}
+{{- end }}
+
+{{- define "quorate.needsHealth" -}}
+{{- $allowed := toString (.Values.checks).allowUnhealthy }}
+{{- if not (has $allowed (list "true" (toString .Release.Revision))) }}{{ include "quorate.hasChecks" . }}{{ end }}
+{{- end }}
+
+{{/* The users as JSON, without those that were set to false. */}}
+{{- define "quorate.users" -}}
+{{- $users := dict }}
+{{- range $user, $it := .Values.users }}
+{{- if kindIs "map" $it }}{{ $_ := set $users $user (omit $it "tokenSecret") }}{{ end }}
+{{- end }}
+{{- toJson $users }}
+{{- end }}
+
+{{- define "quorate.members" -}}
+{{- $name := include "quorate.name" . -}}
+[cluster]
+id = "{{ include "quorate.clusterId" . }}"
+shards = {{ .Values.shards }}
+{{- range until (int .Values.size) }}
+
+[[cluster.nodes]]
+id = {{ add1 . }}
+address = "{{ $name }}-{{ add1 . }}.{{ $name }}.{{ $.Release.Namespace }}.svc:7101"
 {{- end }}
 {{- end }}
 
@@ -85,11 +111,6 @@ securityContext:
 {{- end }}
 {{- end }}
 volumes:
-  - name: config
-    configMap: {name: {{ include "quorate.name" . }}}
-  - name: certificates
-    # 288 is the mode 0440.
-    secret: {secretName: {{ include "quorate.secret" . }}, defaultMode: 288}
   - name: tmp
     emptyDir: {}
 {{- end }}
@@ -103,51 +124,5 @@ securityContext:
   readOnlyRootFilesystem: true
   capabilities: {drop: [ALL]}
 volumeMounts:
-  - {name: config, mountPath: /etc/quorate/config, readOnly: true}
-  - {name: certificates, mountPath: /etc/quorate/certificates, readOnly: true}
   - {name: tmp, mountPath: /tmp}
-{{- end }}
-
-{{/* The spec of a job: `root`, `task`, `command`, and optionally `isCheck`, or a `claim` with its `path`. */}}
-{{- define "quorate.job" -}}
-backoffLimit: {{ if .isCheck }}0{{ else }}6{{ end }}
-# A run that hangs must not hold up the next one.
-activeDeadlineSeconds: 3600
-template:
-  metadata:
-    labels:
-      # With the name of the nodes, their service and their disruption budget would count this pod.
-      app.kubernetes.io/name: {{ include "quorate.name" .root }}-{{ .task }}
-      app.kubernetes.io/part-of: {{ include "quorate.name" .root }}
-      {{- with .root.Values.podLabels }}{{ toYaml . | nindent 6 }}{{ end }}
-    {{- with .root.Values.podAnnotations }}
-    annotations: {{ toJson . }}
-    {{- end }}
-  spec:
-    restartPolicy: Never
-    {{- include "quorate.pod" .root | nindent 4 }}
-      {{- with .claim }}
-      - name: files
-        persistentVolumeClaim: {claimName: {{ . }}}
-      {{- end }}
-    containers:
-      - name: {{ .task }}
-        command:
-          {{- toYaml .command | nindent 10 }}
-        resources:
-          requests: {cpu: 100m, memory: 128Mi}
-          {{- with .root.Values.resources.limits }}
-          limits: {{ toJson . }}
-          {{- end }}
-        {{- include "quorate.container" .root | nindent 8 }}
-          {{- if .claim }}
-          - {name: files, mountPath: {{ .path }}}
-          {{- end }}
-{{- end }}
-
-{{- define "quorate.backupJob" -}}
-{{- $options := list "--config" "/etc/quorate/config/cluster.toml" "--timeout" "1m" }}
-{{- $command := concat (list "quorate-backup" "/backups" (toString (int .Values.backup.keep))) $options }}
-{{- $claim := .Values.backup.claim | default (printf "%s-backups" (include "quorate.name" .)) }}
-{{- include "quorate.job" (dict "root" . "task" "backup" "command" $command "claim" $claim "path" "/backups") }}
 {{- end }}

@@ -9,6 +9,7 @@ metadata:
   namespace: {{ .Release.Namespace | quote }}
   annotations:
     helm.sh/resource-policy: keep
+    argocd.argoproj.io/sync-options: Prune=false,Delete=false
 spec:
   accessModes: [ReadWriteOnce]
   {{- with .Values.backup.className }}
@@ -29,4 +30,19 @@ spec:
   jobTemplate:
     spec:
       {{- include "quorate.backupJob" . | nindent 6 }}
+---
+# Lists the backups on request: kubectl create job NAME --from=cronjob/{{ $name }}-list
+apiVersion: batch/v1
+kind: CronJob
+metadata:
+  name: {{ $name }}-list
+  namespace: {{ .Release.Namespace | quote }}
+spec:
+  # A CronJob needs a schedule. A suspended one could change the health that Argo CD shows.
+  schedule: "@yearly"
+  jobTemplate:
+    spec:
+      ttlSecondsAfterFinished: 600
+      {{- $job := dict "root" . "task" "list" "command" (list "ls" "-lh" "/backups") "files" dict }}
+      {{- include "quorate.job" (merge $job (dict "claim" (include "quorate.backupClaim" .) "path" "/backups")) | nindent 6 }}
 {{- end }}

@@ -21,11 +21,9 @@
 {{- $before := dig "data" "ca.crt" "" (lookup "v1" "Secret" .Release.Namespace (get $old "quorate/secret")) | b64dec | nospace }}
 {{- $after := dig "data" "ca.crt" "" (lookup "v1" "Secret" .Release.Namespace .Values.tls.secret) | b64dec | nospace }}
 {{- $isNew = not (or (contains $before $after) (contains $after $before)) }}
-{{- else if and (eq $tls "chart") (ne (get $old "quorate/hosts") (join "," .Values.tls.hosts)) }}
-{{- fail "the chart's certificate has fixed hosts; for others, use a tls.secret that also has the present authority" }}
 {{- end }}
 {{- if and $isNew .Release.IsUpgrade }}
-{{- fail "a new authority would cut off each restarted node; keep `tls`, or use a tls.secret that has both authorities" }}
+{{- fail "a new authority would cut off each restarted node; keep `tls`, or follow \"Change the authority\" in docs/deployment.md" }}
 {{- end }}
 {{- if and .Values.tls.secret .Values.tls.certManager.enabled }}
 {{- fail "set either tls.secret or tls.certManager.enabled" }}
@@ -50,4 +48,38 @@
 {{- $storage := get $old "quorate/storage" }}
 {{- if and .Release.IsUpgrade $storage (ne $storage (toJson .Values.storage)) }}
 {{- fail (printf "Kubernetes has fixed storage at %s; to grow the volumes, edit their claims" $storage) }}
+{{- end }}
+{{- if hasKey (include "quorate.users" . | fromJson) "admin" }}
+{{- fail "the cluster creates the user `admin` itself; choose another name in `users`" }}
+{{- end }}
+{{- range $user, $_ := include "quorate.users" . | fromJson }}
+{{- with (get $.Values.users $user).tokenSecret }}
+{{- if eq . (printf "%s-user-%s" $name $user) }}
+{{- fail (printf "the chart writes the secret %s itself; copy its `token` to a secret with another name" .) }}
+{{- end }}
+{{- /* A parent chart may create the secret in this release. */}}
+{{- if and $.Chart.IsRoot (include "quorate.isOnline" $) (include "quorate.hasChecks" $) }}
+{{- if lt (dig "data" "token" "" (lookup "v1" "Secret" $.Release.Namespace .) | b64dec | trim | len) 32 }}
+{{- fail (printf "the secret %s must exist, and have a `token` of at least 32 random letters and digits" .) }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- end }}
+{{- /* A hook asks the nodes themselves. This answers sooner, and can name the pods. */}}
+{{- if include "quorate.needsHealth" . }}
+{{- $down := list }}
+{{- range until (int $replicas) }}
+{{- $pod := printf "%s-%d" $name (add1 .) }}
+{{- $isReady := false }}
+{{- range dig "status" "conditions" list (lookup "v1" "Pod" $.Release.Namespace $pod) }}
+{{- if and (eq .type "Ready") (eq .status "True") }}{{ $isReady = true }}{{ end }}
+{{- end }}
+{{- if not $isReady }}{{ $down = append $down $pod }}{{ end }}
+{{- end }}
+{{- /* Kubernetes replaces the last pod first, and waits until it is ready. */}}
+{{- $others := without $down (printf "%s-%d" $name (int $replicas)) }}
+{{- if and $others (ge (len $down) (div $replicas 2)) }}
+{{- $pods := join " " $down }}
+{{- fail (printf "the cluster cannot spare a node, because these pods are not ready: %s. Repair them first. If this upgrade is the cure, repeat it with `--set checks.allowUnhealthy=%d`, which may interrupt the service. While it runs, `kubectl -n %s delete pod %s` replaces these pods at once, and keeps their data" $pods .Release.Revision .Release.Namespace $pods) }}
+{{- end }}
 {{- end }}

@@ -15,32 +15,29 @@ spec:
   {{- $job := dict "root" . "task" "recover" "command" $command "claim" $claim "path" "/var/lib/quorate" }}
   {{- include "quorate.job" $job | nindent 2 }}
 {{- else }}
-# Added nodes join as spares. This gives them their replicas, and changes nothing for the others.
-apiVersion: batch/v1
-kind: Job
-metadata:
-  name: {{ $name }}-voters
-  namespace: {{ .Release.Namespace | quote }}
-  annotations:
-    helm.sh/hook: post-install,post-upgrade
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-spec:
-  {{- $groups := ternary "1" "0 1" (eq (int .Values.shards) 1) }}
-  {{- $add := printf "until quorate group add $group --node $node --wait %s; do sleep 2; done" (join " " $options) }}
-  {{- $script := printf "for node in %s; do for group in %s; do %s; done; done" (seq (int .Values.size)) $groups $add }}
-  {{- include "quorate.job" (dict "root" . "task" "voters" "command" (list "sh" "-c" $script)) | nindent 2 }}
+{{- /* Added nodes join as spares. This gives them their replicas, and changes nothing for the others. */}}
+{{- $groups := ternary "1" "0 1" (eq (int .Values.shards) 1) }}
+{{- $add := printf "until quorate group add $group --node $node --wait %s; do sleep 2; done" (join " " $options) }}
+{{- $script := printf "for node in %s; do for group in %s; do %s; done; done" (seq (int .Values.size)) $groups $add }}
+{{- $voters := dict "root" . "task" "voters" "command" (list "sh" "-c" $script) }}
+{{- include "quorate.jobObject" (merge $voters (dict "hook" "post-install,post-upgrade" "phase" "PostSync")) }}
+
+{{- /* This also runs without users, to remove the last one. */}}
+{{- $files := print (include "quorate.files" .) (include "quorate.tokens" (dict "root" .)) | fromYaml }}
+{{- $env := dict "OWNER" $name "USERS" (include "quorate.users" .) }}
+{{- $users := dict "root" . "task" "users" "script" "users" "files" $files "env" $env }}
+{{- if and .Values.users (not .Chart.IsRoot) (include "quorate.isOnline" .) }}
+{{- /* With --wait, the hook follows the readiness of the parent's pods, which may need their users. */}}
+{{- include "quorate.jobObject" $users }}
 {{- end }}
-{{- if and .Values.restore.file .Release.IsInstall }}
----
-apiVersion: batch/v1
-kind: Job
-metadata:
-  name: {{ $name }}-restore
-  namespace: {{ .Release.Namespace | quote }}
-spec:
-  {{- $command := concat (list "quorate" "restore" (printf "/backups/%s" .Values.restore.file)) $options }}
-  {{- $job := dict "root" . "task" "restore" "command" $command "claim" .Values.restore.claim "path" "/backups" }}
-  {{- include "quorate.job" $job | nindent 2 }}
+{{- include "quorate.jobObject" (merge $users (dict "hook" "post-install,post-upgrade,post-rollback" "phase" "Sync")) }}
+
+{{- /* An upgrade must finish the restore of a failed installation. Later, the claim may be gone. */}}
+{{- $hasData := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "data-%s-1" $name) }}
+{{- if and .Values.restore.file (or (not $hasData) (lookup "v1" "PersistentVolumeClaim" .Release.Namespace .Values.restore.claim)) }}
+{{- $restore := dict "root" . "task" "restore" "script" "restore" "env" (dict "FILE" .Values.restore.file) }}
+{{- include "quorate.jobObject" (merge $restore (dict "claim" .Values.restore.claim "path" "/backups")) }}
+{{- end }}
 {{- end }}
 {{- $claim := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (printf "%s-backups" $name) }}
 {{- if and .Values.backup.enabled (not .Values.backup.claim) (ne (dig "status" "phase" "" $claim) "Bound") }}
@@ -54,16 +51,3 @@ metadata:
 spec:
   {{- include "quorate.backupJob" . | nindent 2 }}
 {{- end }}
----
-# A rollback renders no template, so it needs a job to notice that the cluster has grown since this revision.
-apiVersion: batch/v1
-kind: Job
-metadata:
-  name: {{ $name }}-must-not-shrink
-  namespace: {{ .Release.Namespace | quote }}
-  annotations:
-    helm.sh/hook: pre-rollback
-    helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
-spec:
-  {{- $script := printf "! grep -x 'id = %d' /etc/quorate/config/cluster.toml" (add1 .Values.size) }}
-  {{- include "quorate.job" (dict "root" . "task" "check" "command" (list "sh" "-c" $script) "isCheck" true) | nindent 2 }}

@@ -16,16 +16,11 @@ metadata:
     quorate/restore: {{ .Values.restore.file | quote }}
 data:
   cluster.toml: |
-    [cluster]
-    id = "{{ include "quorate.clusterId" . }}"
-    shards = {{ .Values.shards }}
-    {{- range until (int .Values.size) }}
-
-    [[cluster.nodes]]
-    id = {{ add1 . }}
-    address = "{{ $name }}-{{ add1 . }}.{{ $name }}.{{ $.Release.Namespace }}.svc:7101"
-    {{- end }}
+    {{- include "quorate.members" . | nindent 4 }}
 {{ include "quorate.settings" . | nindent 4 }}
+  {{- if .Values.recover.node }}
+  stopped: The nodes are stopped for a recovery.
+  {{- end }}
 ---
 # Gives each pod a stable name.
 apiVersion: v1
@@ -102,14 +97,35 @@ spec:
                   app.kubernetes.io/name: {{ $name }}
       {{- end }}
       {{- include "quorate.pod" . | nindent 6 }}
+        {{- range $volume, $source := include "quorate.files" . | fromYaml }}
+        - name: {{ $volume }}
+          {{- toYaml $source | nindent 10 }}
+        {{- end }}
         {{- with .Values.etcd.clientAuthoritySecret }}
         - name: clients
           secret: {secretName: {{ . }}, items: [{key: ca.crt, path: ca.crt}]}
         {{- end }}
       containers:
         - name: quorate
+          {{- /* In the plain manifests, people edit the ConfigMap. */}}
+          {{- if (.Values.global).quorateManifests }}
           args: [node, --config, /etc/quorate/config/cluster.toml]
           env:
+          {{- else }}
+          # Only the members come from the ConfigMap. So a pod that an upgrade has not replaced yet restarts with the
+          # settings that have worked with its image.
+          command:
+            - sh
+            - -ec
+            - |
+              sed '/^\[listen\]/,$d' /etc/quorate/config/cluster.toml >/tmp/cluster.toml
+              printenv SETTINGS >>/tmp/cluster.toml
+              exec quorate node --config /tmp/cluster.toml
+          env:
+            - name: SETTINGS
+              value: |
+                {{- include "quorate.settings" . | replace "$" "$$" | nindent 16 }}
+          {{- end }}
             - name: QUORATE_NODE
               valueFrom:
                 fieldRef:
@@ -142,6 +158,8 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 4
           {{- include "quorate.container" . | nindent 10 }}
+            - {name: config, mountPath: /etc/quorate/config, readOnly: true}
+            - {name: certificates, mountPath: /etc/quorate/certificates, readOnly: true}
             - {name: data, mountPath: /var/lib/quorate}
             {{- if .Values.etcd.clientAuthoritySecret }}
             - {name: clients, mountPath: /etc/quorate/clients, readOnly: true}
