@@ -92,7 +92,7 @@ struct LaneState {
     unknown: BTreeSet<Bytes>,
     doubt_ticks: u32,
     /// Counts as open asks, of which a provider that fails quickly has the fewest. It doubles with each failure and
-    /// falls by one with each success, so a rare bad message does not move the load.
+    /// falls by one with each success. Its first point is free, so that a rare bad message does not move the load.
     penalty: usize,
     penalty_ticks: u32,
     has_work: Arc<Notify>,
@@ -105,7 +105,8 @@ impl State {
         let best = ready.min_by_key(|(_, lane)| {
             // A provider that refuses messages has the fewest open asks.
             let refuses = next.is_some_and(|it| lane.unknown.contains(&it.envelope.label));
-            let open = lane.written.len() + usize::from(lane.doubt_ticks > 0) + lane.penalty;
+            let open =
+                lane.written.len() + usize::from(lane.doubt_ticks > 0) + lane.penalty.saturating_sub(1);
             (refuses, open, lane.member.is_none(), lane.last_id)
         });
         best.map(|(number, _)| *number)
