@@ -70,7 +70,7 @@ impl Client {
         is_exclusive: bool,
     ) -> Result<Ephemeral, ClerkError> {
         let client = Client { unsettled: None, own_keys: None, ..self.clone() };
-        let lease = client.grant_unique_lease(&key, ttl).await?;
+        let lease = client.grant_lease_for(&key, ttl).await?;
         let own = Arc::new(OwnKey::new(key, value.clone(), lease, is_exclusive));
         let registration = self.own_keys.as_ref().map(|keys| keys.register(&own));
         let (keep, dropped) = oneshot::channel();

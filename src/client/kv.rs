@@ -5,8 +5,10 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::errors::detailed_reply;
-use super::{Client, IntoBytes, unexpected_response};
+use super::{Client, IntoBytes, RequestError, unexpected_response};
+use crate::actors::clerk::random_lease;
 use crate::logic::clerk_error::ClerkError;
+use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{
     Command, Compare, LeaseId, Lifetime, Op, OpResult, Range, Record, Renewal, Reply, Target, Txn, Version,
 };
@@ -258,6 +260,21 @@ impl Client {
     /// See [`ClerkError`]; [`Limit`](ClerkError::Limit) if it is longer than `limits.max_lease_ttl_ms`.
     pub async fn grant_lease(&self, ttl: Duration) -> Result<Lease, ClerkError> {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
+        let is_sharded = self.sharding().await?.all().nth(1).is_some();
+        while let Some(shard) = self.shard.or((!is_sharded).then_some(ShardId(1))) {
+            match self
+                .try_write(Command::GrantWithId { lease: random_lease(shard, self.random()), ttl_ms })
+                .await
+            {
+                // A named request would get the same answer again.
+                granted if self.request_name.is_some() => return lease(granted?),
+                // If the request did grant a lease, it has no keys and expires.
+                Err(RequestError::LeaseExists { .. } | RequestError::Other(ClerkError::Maybe)) => {}
+                // The feature level is too low. With another cause, the next request fails in the same way.
+                Err(RequestError::Other(ClerkError::Invalid(_))) => break,
+                granted => return lease(granted?),
+            }
+        }
         lease(self.write(Command::Grant { ttl_ms, window: 0 }).await?)
     }
 

@@ -10,31 +10,7 @@ use super::{Client, IntoBytes, Lease, RequestError, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Command, LeaseId, LeaseStatus, Lifetime, Op, OpResult, Range, Version};
 
-/// The numbers of random leases. JSON keeps them exact, and a new cluster does not count this far.
-const RANDOM_LEASES: std::ops::Range<u64> = 1_000_000_000_000..10_000_000_000_000;
-
 impl Client {
-    /// Like [`grant_lease_for`](Self::grant_lease_for), with a random ID. A cluster that was emptied or has gone back
-    /// in time counts its leases again, so the owner of a counted ID could renew and revoke another client's lease.
-    pub(crate) async fn grant_unique_lease(&self, key: &[u8], ttl: Duration) -> Result<Lease, ClerkError> {
-        let shard = self.sharding().await?.shard_of(key);
-        let client = self.with_shard(shard);
-        let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
-        loop {
-            let revision = RANDOM_LEASES.start + self.random() % (RANDOM_LEASES.end - RANDOM_LEASES.start);
-            match client.try_write(Command::GrantWithId { lease: LeaseId { shard, revision }, ttl_ms }).await
-            {
-                // A named request would get the same answer again.
-                granted if self.request_name.is_some() => return lease(granted?),
-                // If the request did grant a lease, it has no keys and expires.
-                Err(RequestError::LeaseExists { .. } | RequestError::Other(ClerkError::Maybe)) => {}
-                // The feature level is too low. With another cause, this request fails in the same way.
-                Err(RequestError::Other(ClerkError::Invalid(_))) => return client.grant_lease(ttl).await,
-                granted => return lease(granted?),
-            }
-        }
-    }
-
     /// Sets the value of an existing key, and keeps its time to live or lease. Returns the new version.
     ///
     /// # Errors

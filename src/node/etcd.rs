@@ -200,7 +200,7 @@ pub(super) fn supervisor(
     let shard = &shards[&keys.shard];
     let renewer = ActorSlot::<Renewer>::new("renewer");
     let metrics = shared.etcd_metrics.of_port(&label);
-    let gateway = Gateway::new(GatewaySpec {
+    let spec = GatewaySpec {
         memory: shared.memory.clone(),
         monitor: monitor.port(),
         revisions: monitor.port(),
@@ -229,7 +229,8 @@ pub(super) fn supervisor(
         metrics: metrics.clone(),
         log_writes: shared.timings.log_writes.clone(),
         memory_used: shared.sizing.resources.memory_used,
-    });
+    };
+    let gateway = Gateway::new(seed, spec);
     let port = EtcdPort::new(PortSpec {
         service: gateway.clone(),
         tls,

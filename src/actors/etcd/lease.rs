@@ -5,6 +5,7 @@ mod keep_alive;
 use bytes::Bytes;
 
 use super::CallContext;
+use crate::actors::clerk::random_lease;
 use crate::logic::etcd::keyspace::lease_id;
 use crate::logic::etcd::proto::{
     Done, Lease, LeaseGrantRequest, LeaseLeasesResponse, LeaseResponse, LeaseTimeToLiveRequest,
@@ -23,11 +24,16 @@ impl CallContext<'_> {
             return Err(Status::TTL_TOO_LARGE);
         }
         let ttl_ms = request.ttl.max(MIN_TTL) as u64 * 1000;
-        let command = match request.id {
-            0 => Command::Grant { ttl_ms, window: 0 },
-            id => Command::GrantWithId { lease: self.keys.lease(id), ttl_ms },
+        let Reply { revision, result } = loop {
+            let lease = match request.id {
+                0 => random_lease(self.keys.shard, self.gateway.random.lock().u64(..)),
+                id => self.keys.lease(id),
+            };
+            match self.write(Command::GrantWithId { lease, ttl_ms }).await {
+                Err(status) if request.id == 0 && status == Status::LEASE_EXISTS => {}
+                outcome => break outcome?,
+            }
         };
-        let Reply { revision, result } = self.write(command).await?;
         let OpResult::Lease { lease, ttl_ms, .. } = result else { return Err(Status::UNEXPECTED) };
         Ok(LeaseResponse { header: self.header(revision), id: lease_id(lease), ttl: seconds(ttl_ms) })
     }

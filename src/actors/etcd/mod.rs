@@ -149,6 +149,8 @@ pub(crate) struct Gateway {
     clean_ups: Unfinished,
     /// The highest revision in a reply of the store.
     revision: AtomicU64,
+    /// Draws the IDs of leases.
+    random: parking_lot::Mutex<fastrand::Rng>,
 }
 
 /// The gateway, with the keys and the identity for which it serves a call.
@@ -162,7 +164,7 @@ struct CallContext<'a> {
 }
 
 impl Gateway {
-    pub(crate) fn new(spec: GatewaySpec) -> Arc<Gateway> {
+    pub(crate) fn new(seed: u64, spec: GatewaySpec) -> Arc<Gateway> {
         Arc::new(Gateway {
             spec,
             monitored: MonitorState::default(),
@@ -170,6 +172,7 @@ impl Gateway {
             restores: Restores::default(),
             clean_ups: Unfinished::default(),
             revision: AtomicU64::new(0),
+            random: fastrand::Rng::with_seed(seed).into(),
         })
     }
 

@@ -109,7 +109,7 @@ impl OwnKey {
             return Ok(());
         }
         let client = Client { unsettled: None, ..client.clone() };
-        let lease = client.grant_unique_lease(&self.key, self.ttl).await.map_err(changes_no_key)?;
+        let lease = client.grant_lease_for(&self.key, self.ttl).await.map_err(changes_no_key)?;
         let mut state = self.state.lock();
         if state.has_ended {
             return Err(ClerkError::LeaseExpired);

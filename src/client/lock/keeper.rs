@@ -155,7 +155,7 @@ impl Keeper {
         self.revoke_last().await?;
         loop {
             let sent = self.lock.clock.now();
-            match self.lock.client.grant_unique_lease(&self.prefix, self.lock.ttl).await {
+            match self.lock.client.grant_lease_for(&self.prefix, self.lock.ttl).await {
                 Ok(lease) => {
                     *self.last_lease.lock() = Some(lease.id);
                     let ttl = lease.ttl.min(MAX_TTL);

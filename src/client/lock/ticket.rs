@@ -39,7 +39,7 @@ pub(crate) struct Ticket {
 impl Ticket {
     pub async fn take(lock: Lock) -> Result<Ticket, ClerkError> {
         let queue = lock.prefix().await?;
-        let lease = lock.client.grant_unique_lease(&queue, lock.ttl).await?;
+        let lease = lock.client.grant_lease_for(&queue, lock.ttl).await?;
         let key = [&queue, lease.id.to_string().as_bytes()].concat().into();
         let client = Client { request_name: None, ..lock.client.clone() };
         Ok(Ticket { lock, client, queue, key, lease, is_finished: false })
@@ -138,7 +138,7 @@ impl Ticket {
             pause = self.lease.ttl / 3;
             self.client.renew_lease(self.lease.id).await?;
             if self.is_shared() {
-                self.lock.client.grant_unique_lease(&self.queue, self.lock.ttl).await?;
+                self.lock.client.grant_lease_for(&self.queue, self.lock.ttl).await?;
             }
         }
     }

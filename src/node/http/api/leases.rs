@@ -82,7 +82,7 @@ impl Call {
                 "a lease belongs to one shard; name the key that will have it with key=KEY",
             ));
         }
-        let lease = self.named(&[])?.grant_unique_lease(&key, self.ttl()?).await?;
+        let lease = self.named(&[])?.grant_lease_for(&key, self.ttl()?).await?;
         Ok(Json(json_of(lease)).into_response())
     }
 
