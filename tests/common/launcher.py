@@ -132,6 +132,7 @@ class Nodes:
     """Starts three processes of `quorate node`, without waiting for them. A killed node stays down until `restart`.
 
     `settings` is further TOML. Benchmarks pass `election_timeout_ms=None`, which keeps the default of the program.
+    `proxy` takes a node and the address at which it listens, and returns the address at which all others reach it.
     """
 
     NODES = (1, 2, 3)
@@ -146,11 +147,15 @@ class Nodes:
         cluster_id: str | None = None,
         shards: int = 1,
         election_timeout_ms: int | None = ELECTION_TIMEOUT_MS,
+        proxy: Callable[[int, str], str] | None = None,
     ) -> None:
         self.launcher = launcher
         self.binary = binary
         self.name = name
         self.native = {node: f"127.0.0.1:{launcher.port()}" for node in self.NODES}
+        self.options = {node: [f"--listen={address}"] if proxy else [] for node, address in self.native.items()}
+        if proxy:
+            self.native = {node: proxy(node, address) for node, address in self.native.items()}
         self.endpoints = ",".join(self.native.values())
         text = f'[cluster]\nid = "{cluster_id or name}"\nshards = {shards}\n'
         for node, address in self.native.items():
@@ -166,7 +171,7 @@ class Nodes:
     def restart(self, node: int) -> None:
         data = self.launcher.directory / "data" / self.name
         command: Command = [self.binary, "node", "--config", self.config, "--id", str(node), "--data", data]
-        self.processes[node] = self.launcher.start(f"{self.name}-{node}", command)
+        self.processes[node] = self.launcher.start(f"{self.name}-{node}", [*command, *self.options[node]])
 
     def kill(self, node: int) -> None:
         self.launcher.kill(self.processes[node])

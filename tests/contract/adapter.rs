@@ -1,0 +1,69 @@
+//! The Rust client, behind the lines that `adapters.py` describes.
+
+use std::env::var;
+use std::error::Error;
+use std::time::Duration;
+
+use quorate::client::{Client, ClientOptions, Ephemeral, LockGuard, Watch, WatchOptions};
+
+struct Adapter {
+    client: Client,
+    ttl: Duration,
+    lock: Option<LockGuard>,
+    keys: Vec<Ephemeral>,
+}
+
+impl Adapter {
+    async fn run(&mut self, command: &str, key: &str) -> Result<String, Box<dyn Error>> {
+        let client = &self.client;
+        match command {
+            "incr" => return Ok(client.incr(key, 1).await?.to_string()),
+            "get" => {
+                return Ok(String::from_utf8(client.get(key).await?.ok_or("no such key")?.value.to_vec())?);
+            }
+            "lock" => {
+                let guard = client.lock(key).with_ttl(self.ttl).acquire().await?;
+                return Ok(self.lock.insert(guard).token().to_string());
+            }
+            "fenced" => {
+                client.fenced(self.lock.as_ref().ok_or("no lock")?.fence()).put(key, "written").await?;
+            }
+            "announce" => self.keys.push(client.ephemeral(key, "here", self.ttl).await?),
+            "watch" => drop(tokio::spawn(follow(client.watch(WatchOptions::key(key)).await?))),
+            _ => panic!("there is no command {command}"),
+        }
+        Ok(String::new())
+    }
+}
+
+async fn follow(mut watch: Watch) {
+    while let Some(batch) = watch.next().await {
+        match batch {
+            Ok(batch) => {
+                for event in batch.events {
+                    println!("event {}", String::from_utf8_lossy(&event.record.value));
+                }
+            }
+            Err(error) => return println!("ended {error}"),
+        }
+    }
+}
+
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> Result<(), Box<dyn Error>> {
+    let mut options = ClientOptions::new(var("QUORATE_ENDPOINTS")?.split(','));
+    options.token = var("QUORATE_TOKEN")?.as_str().into();
+    options.deadline = Some(Duration::from_secs(var("PATIENCE")?.parse()?));
+    let ttl = Duration::from_secs(var("TTL")?.parse()?);
+    let mut adapter = Adapter { client: Client::connect(options).await?, ttl, lock: None, keys: Vec::new() };
+    while let Some(line) =
+        tokio::task::spawn_blocking(|| std::io::stdin().lines().next()).await?.transpose()?
+    {
+        let (command, key) = line.split_once(' ').ok_or("a line has a command and a key")?;
+        match adapter.run(command, key).await {
+            Ok(result) => println!("ok {result}"),
+            Err(error) => println!("failed {error}"),
+        }
+    }
+    Ok(())
+}
