@@ -146,7 +146,7 @@ or may still do so.
 With --json, results and errors are printed to standard output as JSON.
 Errors have the form {\"error\": {\"kind\", \"message\", \"code\"}}.";
 
-/// A replicated, linearizable key/value store with locks, watches, etcd's API and MapReduce.
+/// A replicated, linearizable key/value store with locks, watches, HTTP, etcd's API and MapReduce.
 #[derive(Debug, Parser)]
 #[command(name = "quorate", version, after_help = AFTER_HELP, max_term_width = 110)]
 #[command(subcommand_required = true, arg_required_else_help = true)]
