@@ -10,6 +10,7 @@
 //! In reading order:
 //!
 //! * [`plan`], [`input`]: find the input files and objects of a job and cut them into splits.
+//!   `csv_input` cuts CSV files between their rows.
 //! * [`job_files`]: the files of a job, and the working directories of its commands. `archive` unpacks archives.
 //!   `workspace`: the working directories of isolated jobs.
 //! * [`task`]: the environment and the result of a task. [`map`] and [`reduce`] run one.
@@ -21,7 +22,7 @@
 //! * [`run_file`], `block`: the file format of sorted pairs.
 //! * `merge`, `groups`: merge sorted sources and group the pairs by key.
 //! * [`output`]: the output directory. `part_writer`: writes one file in it. [`checksum`]: computes its checksum.
-//!   `encoder`: compresses it.
+//!   `encoder`: compresses it. `csv_output`: makes one table of CSV files.
 //! * [`shared_output`]: an output directory that all workers of a cluster share.
 //! * `scratch`: private directories for temporary files. `disk_reserve`: the space that jobs leave to a store.
 //! * [`local`], `task_pool`: run a whole job on this machine. [`generate`]: test input.
@@ -49,6 +50,6 @@ pub mod logic;
 
 #[cfg(feature = "engine")]
 pub use self::engine::{
-    archive, builtin, cat, checksum, disk_reserve, encoder, function, generate, hadoop_classes, input,
-    job_files, local, map, output, plan, reduce, run_file, scratch, shared_output, task, workspace,
+    archive, builtin, cat, checksum, csv_output, disk_reserve, encoder, function, generate, hadoop_classes,
+    input, job_files, local, map, output, plan, reduce, run_file, scratch, shared_output, task, workspace,
 };

@@ -146,7 +146,9 @@ impl Attempt {
                 output.map_err(|failure| Ending::failed(failure, maps.into_iter()))
             }
         })?;
-        if shared.is_none() {
+        if let Some(shared) = &shared {
+            shared.note_header(attempt, &output.result.counters)?;
+        } else {
             // Keeps it until it is fetched. The commit task moves a file in a shared directory.
             store.commit(self.work, &output.path).map_err(|error| disk_failure(&error))?;
         }

@@ -1,19 +1,18 @@
 //! Lets jobs read standard input and write to standard output. Tasks may run more than once, so both pass through
 //! temporary files.
 
-use std::fs::{self, File};
-use std::io::{self, BufRead, BufReader, Read};
+use std::fs::File;
+use std::io::{self, BufReader, Write};
 use std::path::{Path, PathBuf};
 
 use crate::cli::output::{Output, unwritable};
 use crate::logic::mapreduce::counters::{Counters, TASK};
-use crate::logic::mapreduce::job::SUCCESS;
+use crate::mapreduce::csv_output::{self, FILES_WITH_HEADER};
+use crate::mapreduce::output::parts_in;
 use crate::mapreduce::scratch::ScratchDirectory;
 use crate::node::exit::Failure;
 
 const BUFFER_BYTES: usize = 64 << 10;
-/// The runner of Python jobs counts the CSV files that begin with the names of their columns.
-const FILES_WITH_HEADER: &str = "output files with a header";
 
 pub(super) fn is_stdin(input: &str) -> bool {
     matches!(input, "-" | "/dev/stdin")
@@ -72,29 +71,36 @@ impl PrintedOutput {
     pub(super) fn print(self, counters: &Counters) -> Result<u8, Failure> {
         let unreadable =
             |error| Failure::unavailable(format!("cannot read the output in {}: {error}", self.path));
-        let entries = fs::read_dir(&self.path).map_err(unreadable)?;
-        let paths: io::Result<Vec<PathBuf>> = entries.map(|entry| Ok(entry?.path())).collect();
-        let mut paths = paths.map_err(unreadable)?;
-        paths.retain(|path| !path.ends_with(SUCCESS) && !path.is_dir());
-        // Not all names have leading zeros.
-        paths.sort_by_cached_key(|path| (path.as_os_str().len(), path.clone()));
-        let mut out = Output::new(false);
-        let mut buffer = vec![0; BUFFER_BYTES];
-        let mut header = Vec::new();
-        for path in paths {
-            let mut file = BufReader::new(File::open(&path).map_err(unreadable)?);
-            // Only compressed files have a suffix.
-            if counters.get(TASK, FILES_WITH_HEADER) > 1 && path.extension().is_none() {
-                let mut first = Vec::new();
-                if file.read_until(b'\n', &mut first).map_err(unreadable)? > 0 && first != header {
-                    out.raw(&first)?;
-                    header = first;
-                }
-            }
-            while let read @ 1.. = file.read(&mut buffer).map_err(unreadable)? {
-                out.raw(&buffer[..read])?;
-            }
-        }
-        out.finish()
+        let parts = parts_in(self.path.as_ref()).map_err(unreadable)?;
+        let mut printer = Printer { out: Output::new(false), failure: None };
+        let copied = if counters.get(TASK, FILES_WITH_HEADER) > 0 && parts.len() > 1 {
+            csv_output::concatenate(&parts, &mut printer)
+        } else {
+            parts.iter().try_for_each(|part| {
+                io::copy(&mut BufReader::with_capacity(BUFFER_BYTES, File::open(part)?), &mut printer)
+                    .map(drop)
+            })
+        };
+        copied.map_err(|error| printer.failure.take().unwrap_or_else(|| unreadable(error)))?;
+        printer.out.finish()
+    }
+}
+
+/// Standard output as a writer. It keeps its failure, which has its own exit code.
+struct Printer {
+    out: Output,
+    failure: Option<Failure>,
+}
+
+impl Write for Printer {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.out.raw(bytes).map(|()| bytes.len()).map_err(|failure| {
+            self.failure = Some(failure);
+            io::ErrorKind::Other.into()
+        })
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
     }
 }

@@ -19,11 +19,13 @@ use crate::actors::mapreduce::shuffle_client::{
 use crate::client::Client;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::mapreduce::coordinator::{JobState, JobStatus};
+use crate::logic::mapreduce::counters::TASK;
 use crate::logic::mapreduce::failure::TaskFailure;
 use crate::logic::mapreduce::naming::Naming;
 use crate::logic::mapreduce::record::JobId;
 use crate::logic::mapreduce::report::{OutputPart, Work};
 use crate::mapreduce::checksum::ChecksumWriter;
+use crate::mapreduce::csv_output::{self, FILES_WITH_HEADER};
 use crate::mapreduce::output::OutputDirectory;
 use crate::mapreduce::run_file::cannot_write;
 use crate::mapreduce::task::{CancelOnDrop, Control};
@@ -164,6 +166,11 @@ async fn collect_with(client: &Client, collector: Arc<Collector>) -> Result<Coll
                 continue;
             }
         }
+        // Once the parts are here, the output must not depend on an answer of the cluster.
+        let headers = match parts.len() {
+            0 | 1 => 0,
+            _ => client.job(job).await?.status.counters.get(TASK, FILES_WITH_HEADER),
+        };
         while let Some(part) = parts.get(files.len()) {
             let collector = collector.clone();
             let wanted = part.clone();
@@ -198,6 +205,12 @@ async fn collect_with(client: &Client, collector: Arc<Collector>) -> Result<Coll
             }
         }
         if files.len() == parts.len() {
+            let output = collector.output.clone();
+            let control = collector.control.clone();
+            let align =
+                move || csv_output::align(output.path(), &output.attempts(), headers, &|| control.check());
+            let panicked = |_| Err(TaskFailure::machine("the thread that aligns the columns has panicked"));
+            disk.ask(align).await.unwrap_or_else(panicked).map_err(|failure| local_error(job, &failure))?;
             collector.output.succeed().map_err(|failure| local_error(job, &failure))?;
             // From here on the output must be kept: the cluster may have received the notification and deleted its
             // copy.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use super::csv_output::{self, FILES_WITH_HEADER};
 use super::function::Functions;
 use super::job_files::JobFiles;
 use super::output::OutputDirectory;
@@ -13,6 +14,7 @@ use super::scratch::ScratchDirectory;
 use super::task_pool::TaskPool;
 use super::workspace::Directories;
 use crate::logic::coordinator::JobStatus;
+use crate::logic::counters::TASK;
 use crate::logic::failure::{Cause, TaskFailure};
 use crate::logic::job::{Attempt, Job, Plan};
 use crate::logic::problems::FileProblems;
@@ -135,6 +137,12 @@ pub fn run(
     let skipped = plan.skipped.clone();
     let output = OutputDirectory::create(directory.as_ref()).map_err(JobFailure::Refused)?;
     let finished = run_plan(plan, files, options, slots, &output, cancel, &mut watch).and_then(|finished| {
+        let headers = finished.counters.get(TASK, FILES_WITH_HEADER);
+        let aligned = csv_output::align(output.path(), &output.attempts(), headers, &|| check(cancel));
+        aligned.map_err(|failure| match failure.cause {
+            Cause::Cancelled => JobFailure::Cancelled,
+            _ => JobFailure::Machine(failure.message),
+        })?;
         output.succeed().map_err(|failure| JobFailure::Machine(failure.message))?;
         Ok(finished)
     });
@@ -173,8 +181,7 @@ fn directories(
 ) -> Result<Directories, JobFailure> {
     let options = job.options().map_err(JobFailure::Refused)?;
     if !options.archives.is_empty() {
-        let step = || if cancel.load(Ordering::Relaxed) { Err(TaskFailure::cancelled()) } else { Ok(()) };
-        let unpacked = files.unpack(&options.archives, scratch, &step);
+        let unpacked = files.unpack(&options.archives, scratch, &|| check(cancel));
         unpacked.map_err(|failure| match failure.cause {
             Cause::Cancelled => JobFailure::Cancelled,
             Cause::Machine => JobFailure::Machine(failure.message),
@@ -185,6 +192,10 @@ fn directories(
         .freeze(scratch)
         .map_err(|error| JobFailure::Machine(format!("cannot copy the files of the job: {error}")))?;
     Ok(Directories::local(job, files, job.runs_commands() && options.isolated, scratch))
+}
+
+fn check(cancel: &AtomicBool) -> Result<(), TaskFailure> {
+    if cancel.load(Ordering::Relaxed) { Err(TaskFailure::cancelled()) } else { Ok(()) }
 }
 
 /// Returns an id that is unique on this machine.

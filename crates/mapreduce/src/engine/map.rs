@@ -131,12 +131,12 @@ pub(super) fn run_mapper(
     Ok(damaged)
 }
 
-/// Writes the whole files of a split, until they have `max_bytes`. Returns the number of bytes.
+/// Writes the bytes of the files of a split, until they have `max_bytes`. Returns the number of bytes.
 fn write_files(task: &RunningTask<'_>, split: &Split, max_bytes: u64, to: &mut dyn Write) -> io::Result<u64> {
     let mut bytes = 0;
     for range in split.ranges() {
         let range = range.map_err(|error| io::Error::other(TaskFailure::permanent(error.to_string())))?;
-        bytes += write_file(&range, task.control, to)?;
+        bytes += write_file(&range, task, to)?;
         if bytes >= max_bytes {
             break;
         }

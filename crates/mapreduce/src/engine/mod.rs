@@ -10,6 +10,9 @@ pub mod checksum;
 mod codec_blocks;
 mod collector;
 mod combine;
+mod csv_input;
+#[doc(hidden)]
+pub mod csv_output;
 mod decompress;
 #[doc(hidden)]
 pub mod disk_reserve;

@@ -13,8 +13,10 @@ use std::path::{Path, PathBuf};
 use super::run_file::cannot_write;
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::SUCCESS;
+use crate::logic::naming::Codec;
 
-const ATTEMPTS: &str = "_attempts";
+#[doc(hidden)]
+pub const ATTEMPTS: &str = "_attempts";
 
 /// The output directory of a running job.
 #[derive(Clone, Debug)]
@@ -129,6 +131,29 @@ impl OutputDirectory {
     pub fn remove_incomplete(&self) -> io::Result<()> {
         if self.is_complete() { Ok(()) } else { fs::remove_dir_all(&self.path) }
     }
+}
+
+/// Returns the files that tasks have written to an output directory, in the order of their numbers.
+#[doc(hidden)]
+pub fn parts_in(directory: &Path) -> io::Result<Vec<PathBuf>> {
+    let mut parts = Vec::new();
+    for entry in fs::read_dir(directory)? {
+        let entry = entry?;
+        if entry.file_name() != SUCCESS && !entry.path().is_dir() {
+            parts.push(entry.path());
+        }
+    }
+    // Not all names have leading zeros.
+    parts.sort_by_cached_key(|path| (path.as_os_str().len(), path.clone()));
+    Ok(parts)
+}
+
+/// Returns whether this is a name that Quorate gives to the file of a task.
+#[doc(hidden)]
+pub fn is_part(name: &str) -> bool {
+    let stem = Codec::of_name(name).and(name.rsplit_once('.')).map_or(name, |(stem, _)| stem);
+    let start = stem.trim_end_matches(|c: char| c.is_ascii_digit());
+    start != stem && ["part-r-", "part-m-", "part-", "mr-out-"].contains(&start)
 }
 
 /// Returns the parent directories that change when `path` is created. Unless they are synced, a power failure may

@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, channel};
 use std::time::{Duration, Instant};
 
+use super::csv_input;
 use super::function::Functions;
 use super::input::{Found, find_formats};
 use super::job_files::JobFiles;
@@ -36,7 +37,7 @@ const COMPRESSION_RATIO: u64 = 4;
 /// The maximum time to wait for the end of planning when it is cancelled.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 /// More tasks would not fit into the coordinator's memory.
-const MAX_SPLITS: usize = 1_000_000;
+pub(super) const MAX_SPLITS: usize = 1_000_000;
 /// The files of a job for Hadoop are grouped for at least this many slots, so that its combiners read the same pairs
 /// on any number of processors up to this one.
 const MIN_STREAMING_SLOTS: u32 = 64;
@@ -79,7 +80,9 @@ pub fn plan(
     let splits = match (job.limits.lines_per_task, options.whole_files) {
         (Some(_), true) => return Err("a job cannot both keep files whole and divide them by lines".into()),
         (Some(lines), false) => cut_by_lines(&files, lines, &options, job.limits.max_record_bytes, control)?,
-        (None, _) if whole_bytes => split::combine_whole(&files, split_bytes),
+        (None, _) if whole_bytes => {
+            split::combine_whole(csv_input::ranges(&mut job, &files, split_bytes, control)?, split_bytes)
+        }
         (None, _) if options.has_one_mapper() => split::combine(&files, range_bytes, split_bytes),
         (None, _) => split::group(&files, range_bytes, split_bytes, for_slots),
     };

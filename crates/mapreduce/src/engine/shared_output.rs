@@ -17,9 +17,11 @@ use std::fs::{self, File};
 use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 
+use super::csv_output::{self, FILES_WITH_HEADER};
 use super::output::{OutputDirectory, sync_directory};
 use super::run_file::cannot_write;
 use super::task::Control;
+use crate::logic::counters::{Counters, TASK};
 use crate::logic::failure::{Cause, TaskFailure};
 use crate::logic::job::{Attempt, Output, Phase, SUCCESS, Setup, TaskId};
 use crate::logic::record::WorkerId;
@@ -75,6 +77,20 @@ impl SharedOutput {
         })
     }
 
+    /// Leaves a mark if the file of an attempt begins with a header, because the commit task gets no counters.
+    #[doc(hidden)]
+    pub fn note_header(&self, attempt: Attempt, counters: &Counters) -> Result<(), TaskFailure> {
+        if counters.get(TASK, FILES_WITH_HEADER) == 0 {
+            return Ok(());
+        }
+        let mark = self.header_mark(attempt);
+        File::create(&mark).and_then(|file| file.sync_all()).map_err(|error| cannot_write(&mark, &error))
+    }
+
+    fn header_mark(&self, attempt: Attempt) -> PathBuf {
+        self.attempts.join(format!("header-{attempt}"))
+    }
+
     /// Gives the files of the accepted attempts their final names, and marks the output as complete. `accepted` has the
     /// number of the accepted attempt of each task. Returns the attempts whose files are missing; if there are any, the
     /// output is not complete.
@@ -99,6 +115,7 @@ impl SharedOutput {
         let phase = if setup.is_map_only() { Phase::Map } else { Phase::Reduce };
         let naming = setup.job.naming();
         let mut missing = Vec::new();
+        let mut headers = 0;
         for (number, index) in accepted.iter().zip(0..) {
             control.check()?;
             let attempt = Attempt { task: TaskId { phase, index }, number: *number };
@@ -106,11 +123,17 @@ impl SharedOutput {
             if !self.publish(&setup.attempt_file(attempt), &name)? {
                 missing.push(attempt);
             }
+            headers += u64::from(self.header_mark(attempt).exists());
             control.add_done(1);
         }
         if !missing.is_empty() {
             return Ok(missing);
         }
+        let step = || {
+            control.step();
+            control.check()
+        };
+        csv_output::align(self.directory.path(), &self.attempts, headers, &step)?;
         sync_directory(self.directory.path())?;
         let marker = self.attempts.join(SUCCESS);
         // Another attempt may have completed the output and removed the job's directory.

@@ -10,7 +10,7 @@ use super::record::JobId;
 use super::report::{Report, WorkerReport};
 use super::shipped::Archive;
 use super::split::Split;
-use quorate_logic::features::{FIRST, HADOOP_OPTIONS, JOB_OPTIONS, Level};
+use quorate_logic::features::{FIRST, HADOOP_OPTIONS, JOB_OPTIONS, LINEAGES, Level};
 
 /// The start of the variables that need at least the feature level [`JOB_OPTIONS`]. Commands do not get them.
 const OPTION_PREFIX: &str = "QUORATE_MR_OPTION_";
@@ -32,6 +32,7 @@ const RECORD_DELIMITER: &str = "QUORATE_MR_OPTION_RECORD_DELIMITER";
 const COMBINE_FILES: &str = "QUORATE_MR_OPTION_COMBINE_FILES";
 const FRAMED_INPUT: &str = "QUORATE_MR_OPTION_FRAMED_INPUT";
 const WHOLE_BYTES: &str = "QUORATE_MR_OPTION_WHOLE_BYTES";
+const SPLIT_CSV: &str = "QUORATE_MR_OPTION_SPLIT_CSV";
 const HADOOP_COMBINER: &str = "QUORATE_MR_OPTION_HADOOP_COMBINER";
 const ARCHIVES: &str = "QUORATE_MR_OPTION_ARCHIVES";
 const ISOLATED: &str = "QUORATE_MR_OPTION_ISOLATED";
@@ -40,6 +41,8 @@ const LOG_DIRECTORY: &str = "QUORATE_MR_OPTION_LOG_DIRECTORY";
 
 /// The options that need the feature level `HADOOP_OPTIONS`.
 const OF_LEVEL_7: [&str; 5] = [CODEC_BLOCKS, RECORD_DELIMITER, COMBINE_FILES, HADOOP_COMBINER, ARCHIVES];
+/// The feature level of the first workers that read parts of CSV files.
+const SPLIT_CSV_LEVEL: Level = LINEAGES;
 
 /// The value of a variable for an option that is on.
 const ON: &str = "1";
@@ -57,6 +60,7 @@ impl Job {
         let streaming = value(STREAMING).map(serde_json::from_str).transpose();
         let mappers = value(MAPPERS).map(serde_json::from_str).transpose();
         let mappers = mappers.map_err(|error| format!("the job has invalid numbers of mappers: {error}"))?;
+        let csv_split = value(SPLIT_CSV).map(serde_json::from_str).transpose();
         Ok(JobOptions {
             always_separator: value(ALWAYS_SEPARATOR).is_some(),
             worker_directory: value(WORKER_DIRECTORY).is_some(),
@@ -76,6 +80,8 @@ impl Job {
             combines_files: value(COMBINE_FILES) == Some(ON),
             framed_input: value(FRAMED_INPUT) == Some(ON),
             whole_bytes: value(WHOLE_BYTES) == Some(ON),
+            csv_split: csv_split
+                .map_err(|error| format!("the job has invalid parts of CSV files: {error}"))?,
             hadoop_combiner: value(HADOOP_COMBINER) == Some(ON),
             archives: value(ARCHIVES).map(decode_archives).transpose()?.unwrap_or_default(),
             isolated: value(ISOLATED) == Some(ON),
@@ -106,6 +112,7 @@ impl Job {
             combines_files,
             framed_input,
             whole_bytes,
+            csv_split,
             hadoop_combiner,
             archives,
             isolated,
@@ -134,6 +141,7 @@ impl Job {
             (COMBINE_FILES, flag(combines_files)),
             (FRAMED_INPUT, flag(framed_input)),
             (WHOLE_BYTES, flag(whole_bytes)),
+            (SPLIT_CSV, csv_split.map(|split| serde_json::json!(split).to_string())),
             (HADOOP_COMBINER, flag(hadoop_combiner)),
             (ARCHIVES, archives),
             (ISOLATED, flag(isolated)),
@@ -155,7 +163,11 @@ impl Job {
     /// Returns the names and levels of the options that need one, including those that this release does not know.
     fn option_levels(&self) -> impl Iterator<Item = (&str, Level)> {
         self.environment.iter().filter_map(|(variable, _)| {
-            let level = if OF_LEVEL_7.contains(&variable.as_str()) { HADOOP_OPTIONS } else { JOB_OPTIONS };
+            let level = match variable.as_str() {
+                SPLIT_CSV => SPLIT_CSV_LEVEL,
+                name if OF_LEVEL_7.contains(&name) => HADOOP_OPTIONS,
+                _ => JOB_OPTIONS,
+            };
             Some((variable.strip_prefix(OPTION_PREFIX)?, level))
         })
     }
@@ -311,9 +323,19 @@ mod tests {
         assert_eq!((later.options(), later.level()), (Ok(JobOptions::default()), JOB_OPTIONS));
         later.repeat_header();
         assert!(later.check_level(FIRST).is_err_and(|error| error.contains("(later, header)")));
-        for name in [ENCODING, SORT_KEYS, PARTITION_KEYS, COMPRESS_OUTPUT, STREAMING, ARCHIVES, MAPPERS] {
+        for name in
+            [ENCODING, SORT_KEYS, PARTITION_KEYS, COMPRESS_OUTPUT, STREAMING, ARCHIVES, MAPPERS, SPLIT_CSV]
+        {
             assert!(job(&[(name, "later")]).check().is_err(), "{name}");
         }
+    }
+
+    #[test]
+    fn parts_of_csv_files_need_workers_that_know_them() {
+        let mut job = job(&[]);
+        job.add_options(JobOptions { csv_split: Some(Default::default()), ..JobOptions::default() });
+        assert!(job.check_level(11).is_err_and(|error| error.contains("(split csv)")));
+        assert_eq!(job.check_level(12), Ok(()));
     }
 
     #[test]

@@ -7,7 +7,7 @@
 //! In reading order:
 //!
 //! * `job`: jobs with their functions and limits; tasks and attempts. `options`: their further options.
-//! * `split`: divides inputs into splits, and chooses the number of reducers.
+//! * `split`: divides inputs into splits, and chooses the number of reducers. `csv_split`: where CSV can be cut.
 //! * `reading`: the options of a job for its input. `text`: encodings and line ends.
 //! * `order`: the order of keys. `key_fields`: parts of keys. `partition`: distributes keys over reducers.
 //! * `naming`: the compression and names of output files. `streaming`: the rules for jobs written for Hadoop.
@@ -33,6 +33,8 @@
 mod compat;
 pub mod coordinator;
 pub mod counters;
+#[doc(hidden)]
+pub mod csv_split;
 pub mod extent;
 pub mod failure;
 pub mod job;

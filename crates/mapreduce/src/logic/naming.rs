@@ -24,6 +24,11 @@ pub enum Codec {
 impl Codec {
     const ALL: [Self; 4] = [Self::Gzip, Self::Deflate, Self::Bzip2, Self::Zstd];
 
+    /// Returns the compression of an output file with this name.
+    pub(crate) fn of_name(name: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|codec| name.ends_with(codec.name_and_suffix().1))
+    }
+
     pub(super) fn name_and_suffix(self) -> (&'static str, &'static str) {
         match self {
             Self::Gzip => ("gzip", ".gz"),

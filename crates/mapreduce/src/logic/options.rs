@@ -1,5 +1,6 @@
 //! The options of a job that are not among the fields of `Job`.
 
+use super::csv_split::CsvSplit;
 use super::key_fields::KeyFields;
 use super::naming::Codec;
 use super::shipped::Archive;
@@ -55,6 +56,8 @@ pub struct JobOptions {
     /// With `framed_input`: the frames have the bytes of whole files of any format, instead of lines. Workers of
     /// earlier releases ignore this option, which the mapper must notice.
     pub whole_bytes: bool,
+    /// With `whole_bytes`: large files are CSV, and are divided between their rows.
+    pub csv_split: Option<CsvSplit>,
     /// The lines of a combiner command stay in the partition of its input, and are divided by
     /// `Streaming::cut_combined`.
     pub hadoop_combiner: bool,

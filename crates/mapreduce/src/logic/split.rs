@@ -209,9 +209,9 @@ pub(crate) fn combine(files: &[InputFile], range_bytes: u64, split_bytes: u64) -
     join(files.iter().flat_map(|file| ranges(file, range_bytes.max(1))), &|_, bytes, _| bytes >= split_bytes)
 }
 
-/// Like [`combine`], but divides no file, and keeps the empty ones.
-pub(crate) fn combine_whole(files: &[InputFile], split_bytes: u64) -> Vec<Split> {
-    join(files.iter().cloned().map(FileRange::from), &|_, bytes, _| bytes >= split_bytes)
+/// Like [`combine`], but divides no range, and keeps the empty ones.
+pub(crate) fn combine_whole(ranges: Vec<FileRange>, split_bytes: u64) -> Vec<Split> {
+    join(ranges.into_iter(), &|_, bytes, _| bytes >= split_bytes)
 }
 
 /// Returns whether a split with these ranges and this length ends before the next range.

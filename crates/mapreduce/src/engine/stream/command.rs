@@ -90,8 +90,10 @@ impl Command<'_> {
             variables.extend([(name.to_owned(), value.clone()), (old_name.to_owned(), value)]);
         }
         if self.task.options.framed_input && self.role == Role::Mapper {
-            let content = if self.task.options.whole_bytes { "bytes" } else { "1" };
-            variables.push((frames::VARIABLE.to_owned(), content.to_owned()));
+            variables.push((frames::VARIABLE.to_owned(), frames::content(&self.task.options).to_owned()));
+            if self.task.sample_deadline.is_some() {
+                variables.push((frames::SAMPLE_VARIABLE.to_owned(), "1".to_owned()));
+            }
         }
         variables.extend(job.variables().cloned());
         variables

@@ -8,19 +8,37 @@
 //! do not set it: they start a mapper for each file, and send plain lines.
 //!
 //! If the variable is `bytes`, the frames have the uncompressed bytes of whole files, and an empty frame ends each.
+//!
+//! If it is `parts`, a range of a CSV file consists of up to three such sequences:
+//!
+//! 1. JSON with the range's first `line` and the `malformed` rows of the file, or `null` for a whole file.
+//! 2. The head of the file, unless the range begins at line 1.
+//! 3. The bytes of the range.
 
 use std::io::{self, Read, Write};
 
 use crate::engine::decompress;
 use crate::engine::input::{self, OpenInput};
 use crate::engine::line_reader::{LineReader, cannot_read};
-use crate::engine::task::Control;
+use crate::engine::task::{Control, RunningTask};
 use crate::logic::failure::TaskFailure;
+use crate::logic::options::JobOptions;
 use crate::logic::split::FileRange;
 
 pub(super) const VARIABLE: &str = "quorate_framed_input";
+/// Is set if the keys of the mapper only serve to choose the ranges of the reducers.
+pub(super) const SAMPLE_VARIABLE: &str = "quorate_sample";
 /// A frame ends with the line that reaches this size, in bytes.
 const FRAME_BYTES: usize = 32 << 10;
+
+/// Returns the value of [`VARIABLE`].
+pub(super) fn content(options: &JobOptions) -> &'static str {
+    match (options.whole_bytes, &options.csv_split) {
+        (true, Some(_)) => "parts",
+        (true, None) => "bytes",
+        (false, _) => "1",
+    }
+}
 
 /// Writes the lines of a file or a part of it.
 pub(super) fn write(range: &FileRange, records: &mut LineReader<'_>, to: &mut dyn Write) -> io::Result<()> {
@@ -49,19 +67,51 @@ fn write_frame(path: &str, data: &[u8], to: &mut dyn Write) -> io::Result<()> {
     to.write_all(data)
 }
 
-/// Writes the bytes of a whole file, and returns their number. An error of the input contains a [`TaskFailure`].
-pub(crate) fn write_file(range: &FileRange, control: &Control, to: &mut dyn Write) -> io::Result<u64> {
-    let path = input::absolute(&range.file);
-    let unreadable = |offset, error| io::Error::other(cannot_read(&range.file, offset, &error));
+/// Writes a whole file or a part of a CSV file, and returns its uncompressed length. An error of the input contains a
+/// [`TaskFailure`].
+pub(crate) fn write_file(range: &FileRange, task: &RunningTask<'_>, to: &mut dyn Write) -> io::Result<u64> {
+    let control = task.control;
+    if let Some(split) = &task.options.csv_split {
+        let division = split.files.get(&range.file);
+        let description = division.map(|division| {
+            let start = division.starts.iter().find(|(offset, _)| *offset == range.offset);
+            serde_json::json!({"line": start.map_or(1, |(_, line)| *line), "malformed": division.malformed})
+        });
+        let path = input::absolute(&range.file);
+        write_frame(&path, description.unwrap_or_default().to_string().as_bytes(), to)?;
+        write_frame(&path, &[], to)?;
+        if let Some(division) = division.filter(|_| range.offset > 0) {
+            let head = FileRange { offset: 0, length: division.head_bytes, ..range.clone() };
+            write_bytes(&head, control, &|_| (), to)?;
+        }
+    }
     let done_before = control.progress().bytes;
+    write_bytes(range, control, &|written| control.set_done(done_before + written.min(range.length)), to)
+}
+
+fn write_bytes(
+    range: &FileRange,
+    control: &Control,
+    on_progress: &dyn Fn(u64),
+    to: &mut dyn Write,
+) -> io::Result<u64> {
+    let path = input::absolute(&range.file);
+    let unreadable =
+        |read: u64, error| io::Error::other(cannot_read(&range.file, range.offset + read, &error));
     let mut written = 0;
     if range.length > 0 {
         // Another worker may have the file.
-        let OpenInput { reader, changes } = input::open(range, control).map_err(|error| {
+        let OpenInput { mut reader, changes } = input::open(range, control).map_err(|error| {
             io::Error::other(TaskFailure::machine(cannot_read(&range.file, 0, &error).message))
         })?;
-        let content = decompress::open_any(&range.file, Box::new(reader.take(range.length)));
-        let mut content = content.map_err(|error| unreadable(0, error))?;
+        let mut content = if range.offset == 0 {
+            let content = decompress::open_any(&range.file, Box::new(reader.take(range.length)));
+            content.map_err(|error| unreadable(0, error))?
+        } else {
+            // The reader begins one byte before the range.
+            reader.read_exact(&mut [0]).map_err(|error| unreadable(0, error))?;
+            Box::new(reader.take(range.length))
+        };
         let mut frame = Vec::with_capacity(FRAME_BYTES);
         loop {
             frame.clear();
@@ -72,7 +122,7 @@ pub(crate) fn write_file(range: &FileRange, control: &Control, to: &mut dyn Writ
             write_frame(&path, &frame, to)?;
             written += frame.len() as u64;
             control.step();
-            control.set_done(done_before + written.min(range.length));
+            on_progress(written);
         }
         if let Some(mut changes) = changes {
             changes.check().map_err(|error| unreadable(written, error))?;

@@ -1,0 +1,117 @@
+//! Makes one table of the CSV files of a job's output.
+//!
+//! Each task takes its header from its own first row. So the tasks may order the columns differently, and a task
+//! without rows writes no header.
+
+use std::collections::HashMap;
+use std::fs::{self, File};
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+
+use csv::{ByteRecord, Reader, ReaderBuilder, WriterBuilder};
+
+use super::archive::Step;
+use super::decompress;
+use super::encoder::Encoder;
+use super::output::{is_part, parts_in, sync_directory};
+use super::run_file::cannot_write;
+use crate::logic::failure::TaskFailure;
+use crate::logic::naming::Codec;
+use crate::logic::split::Format;
+
+/// The runner of Python jobs counts the CSV files that begin with the names of their columns.
+pub const FILES_WITH_HEADER: &str = "output files with a header";
+const READ_BYTES: usize = 64 << 10;
+
+type Content = Box<dyn Read + Send>;
+
+/// Returns the uncompressed content of a file of the output.
+pub fn content(part: &Path) -> io::Result<Content> {
+    decompress::content(Format::of_name(&part.to_string_lossy()), Box::new(File::open(part)?), READ_BYTES)
+}
+
+/// Returns the first row of a file, which has no fields if the file is empty, and a reader of the others.
+fn open(part: &Path) -> io::Result<(ByteRecord, Reader<Content>)> {
+    let mut rows = ReaderBuilder::new().flexible(true).from_reader(content(part)?);
+    Ok((rows.byte_headers()?.clone(), rows))
+}
+
+/// Gives the header of the first file with rows to the empty files, and to those with the same columns in another
+/// order. `headers` is the number of tasks that have written one. New files are prepared in `attempts`.
+///
+/// Several processes may do this at once, and repeat it after a crash.
+pub fn align(directory: &Path, attempts: &Path, headers: u64, step: Step<'_>) -> Result<(), TaskFailure> {
+    if headers == 0 {
+        return Ok(());
+    }
+    let mut parts = parts_in(directory).map_err(|error| cannot_write(directory, &error))?;
+    parts.retain(|part| part.file_name().is_some_and(|name| is_part(&name.to_string_lossy())));
+    let header = first_header(&parts, headers, step).map_err(|error| cannot_write(directory, &error))?;
+    let Some(header) = header else { return Ok(()) };
+    for part in &parts {
+        let aligned = align_part(part, &header, attempts, step);
+        step()?;
+        aligned.map_err(|error| cannot_write(part, &error))?;
+    }
+    sync_directory(directory)
+}
+
+/// Returns `None` if some files begin with data, which must not be taken for a header.
+fn first_header(parts: &[PathBuf], headers: u64, step: Step<'_>) -> io::Result<Option<ByteRecord>> {
+    let mut first = None;
+    let mut tables = 0;
+    for part in parts {
+        let (header, mut rows) = open(part)?;
+        // A task writes its header together with a row.
+        if rows.read_byte_record(&mut ByteRecord::new())? {
+            tables += 1;
+            first.get_or_insert(header);
+        }
+        step().map_err(io::Error::other)?;
+    }
+    Ok(first.filter(|_| tables == headers))
+}
+
+/// Returns where each column of `wanted` is in `own`, if both have the same columns.
+fn positions(wanted: &ByteRecord, own: &ByteRecord) -> Option<Vec<usize>> {
+    let mut columns: HashMap<&[u8], usize> = own.iter().zip(0..).collect();
+    let found: Option<Vec<usize>> = wanted.iter().map(|name| columns.remove(name)).collect();
+    found.filter(|found| found.len() == own.len())
+}
+
+fn align_part(part: &Path, header: &ByteRecord, attempts: &Path, step: Step<'_>) -> io::Result<()> {
+    let (own, mut rows) = open(part)?;
+    let order = if own.is_empty() { Some(Vec::new()) } else { positions(header, &own) };
+    let Some(order) = order.filter(|_| own != *header) else { return Ok(()) };
+    let path = attempts.join(format!("aligned-{:016x}", fastrand::u64(..)));
+    let mut file = Encoder::new(File::create(&path)?, Codec::of_name(&part.to_string_lossy()))?;
+    let mut writer = WriterBuilder::new().flexible(true).from_writer(&mut file);
+    writer.write_record(header)?;
+    let mut row = ByteRecord::new();
+    while rows.read_byte_record(&mut row)? {
+        let named = order.iter().map(|at| row.get(*at).unwrap_or_default());
+        writer.write_record(named.chain(row.iter().skip(order.len())))?;
+        step().map_err(io::Error::other)?;
+    }
+    writer.flush()?;
+    drop(writer);
+    file.finish()?.sync_all()?;
+    fs::rename(path, part)
+}
+
+/// Writes the files as one, with their compression. A header that equals the previous one is left out.
+pub fn concatenate(parts: &[PathBuf], to: &mut dyn Write) -> io::Result<()> {
+    let mut to = Encoder::new(to, parts.first().and_then(|part| Codec::of_name(&part.to_string_lossy())))?;
+    let mut previous = ByteRecord::new();
+    for part in parts {
+        let (header, rows) = open(part)?;
+        let mut rest = content(part)?;
+        if header == previous {
+            io::copy(&mut (&mut rest).take(rows.position().byte()), &mut io::sink())?;
+        } else if !header.is_empty() {
+            previous = header;
+        }
+        io::copy(&mut rest, &mut to)?;
+    }
+    to.finish().map(drop)
+}
