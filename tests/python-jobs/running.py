@@ -1,3 +1,4 @@
+import os
 import subprocess
 import sys
 import textwrap
@@ -8,6 +9,15 @@ from quorate.testing import find_program
 PROGRAM = find_program()
 SUM = "\ndef reduce(key, values): yield key, sum(values)\n"
 ECHO = "def map(path, record): yield record"
+
+
+def seeds(count: int) -> list[int]:
+    """Selects seeds as tests/seeds/lib.rs does."""
+    if "QUORATE_SEED" in os.environ:
+        return [int(os.environ["QUORATE_SEED"])]
+    first = int(os.environ.get("QUORATE_FIRST_SEED", "0"))
+    factor = int(os.environ.get("QUORATE_SEED_FACTOR", "1"))
+    return list(range(first, first + count * factor))
 
 
 def command(*options: str) -> list[str]:

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from running import ECHO, SUM, command, error, output, warning
+from running import ECHO, SUM, command, error, output, run, warning
 
 AS_JSON = ["-r0", "--output-format", "jsonl"]
 ROWS = [["id", "name", "note"], ["1", "Zoë €", 'late,\r\n\nbut "good"; ok'], ["2", "", "1,5"], ["3", "a|b", ""]]
@@ -38,7 +38,7 @@ def test_each_ordinary_way_of_saving_gives_the_same_rows() -> None:
             ROWS,
             [["Sales, by region"], *ROWS],
             [["Sales", "", ""], ["Exported", "2024-01-31", ""], ["", "", ""], *ROWS],
-            [[], ROWS[0], [], ROWS[1], ["", "", ""], *ROWS[2:], [], []],
+            [[], ROWS[0], [], ROWS[1], [], *ROWS[2:], [], []],
             [[*row, ""] for row in ROWS],
         ]:
             files.append(saved(rows, delimiter=delimiter).encode())
@@ -83,12 +83,13 @@ def test_unusual_tables(text: str, options: list[str], expected: list[object]) -
     [
         ('a,b\n"1\n",2\n3,"open\n4,5\n', 4, "close each quote"),
         ("a,b\n1,2\n3,4,5\n6,7\n", 3, "repair the row"),
-        ("a,b,c\n1,2,3\n4,5\n", 3, "repair the row"),
         ("a,b\nx,y,z\nu,v,w\n", 2, "--header-line"),
         ("price\n1,5\n2,5\n", 2, "--header-line"),
         ("Region,North\n\nname,count\nann,1\n", 3, "--header-line"),
         ("a;b,c\n1;2,5\n", 1, "--delimiter"),
-        ("a,a\n1,2\n", 1, "columns are named"),
+        (b"PK\x03\x04\x14\0\xff", 1, "a zip archive"),
+        (b"PAR1\x15\xff\n\0", 1, "a Parquet file"),
+        (b"a,b\n1,\0\n", 2, "zero bytes"),
         (b"a,b\n1,2\n3,Zo\xeb\n", 3, "--encoding"),
     ],
 )
@@ -123,6 +124,7 @@ def test_the_memory_does_not_grow_with_the_file(start: str) -> None:
         )
         os.remove("a.csv")
         assert "a.csv, line 2:" in done.stderr if start else f"1\t{megabytes * 1000}\n" in done.stdout
+        assert ("--split-csv" in done.stderr) == (megabytes * 10**6 > 64 << 20 and not start)
         return int(done.stdout.split()[-1])
 
     Path("job.py").write_text("def map(path, row): yield row['id'], 1" + SUM + "combine = reduce")
@@ -148,9 +150,11 @@ def test_csv_output_has_one_header_and_no_formulas() -> None:
     options = ["-r0", "--output-format", "csv", "--lines-per-task", "2"]
     job = "def map(path, line): yield {'text': line, 'n': -1, 'note': 'a\\r\\n\"b\"'}"
     for extra, texts in [([], ["'=1+1", "-2.5", "'@a"]), (["--keep-formulas"], ["=1+1", "-2.5", "@a"])]:
-        rows = list(csv.DictReader(io.StringIO(output(job, "=1+1\n-2.5\n@a\n", *options, *extra), newline="")))
+        _, stdout, stderr = run(job, "=1+1\n-2.5\n@a\n", *options, *extra)
+        assert stderr == "" if extra else "could run them: 2; " in stderr
+        rows = list(csv.DictReader(io.StringIO(stdout, newline="")))
         assert rows == [{"text": text, "n": "-1", "note": 'a\r\n"b"'} for text in texts]
-    assert output(ECHO, '"a",b\nc,=d\n', *options) == '"a",b\nc,\'=d\n'
+    assert run(ECHO, '"a",b\nc,=d\n', *options)[1] == '"a",b\nc,\'=d\n'
 
 
 def test_map_file_gets_whole_files_of_any_format(place: list[str]) -> None:

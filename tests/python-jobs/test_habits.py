@@ -10,7 +10,7 @@ from pathlib import Path
 import pyarrow.parquet
 import pytest
 
-from running import ECHO, PROGRAM, SUM, command, error, output, run, warning
+from running import ECHO, PROGRAM, SUM, command, error, output, run, seeds, warning
 
 NUMBERS = "1\n2\n3\n"
 
@@ -33,6 +33,8 @@ def reducing(expression: str) -> str:
         "(heapq.nlargest(2, values), heapq.nsmallest(2, values))",
         "(np.max(values), np.sum(values))",
         "f'{values}'",
+        "(list(itertools.islice(values, 1)), list(values))",
+        "(rest := iter(values), next(rest), sum(values))[2]",
         "list(zip(values, values))",
         "(next(iter(values)), sum(values))",
         "[any(v == wanted for v in values) for wanted in (2, 1)]",
@@ -49,7 +51,8 @@ def test_taking_the_values_for_a_list_warns_with_the_line(expression: str) -> No
     ("expression", "expected"),
     [
         ("(next(values), sum(v for v in values))", "[1,5]"),
-        ("(list(itertools.islice(values, 1)), list(values))", "[[1],[2,3]]"),
+        ("(list(itertools.islice(rest := iter(values), 1)), list(rest))", "[[1],[2,3]]"),
+        ("[first + sum(rest) for first, *rest in [values]]", "[6]"),
         ("list(iter(lambda: list(itertools.islice(values, 2)), []))", "[[1,2],[3]]"),
         ("(list(zip(rest := iter(values), rest)), list(rest))", "[[[1,2]],[]]"),
         ("values == [1, 2, 3]", "true"),
@@ -161,15 +164,6 @@ REDUCERS = [
     ("len(list(values))", "[len(list(values))]"),
     ("[max(values), sum(values)]", None),
 ]
-
-
-def seeds(count: int) -> list[int]:
-    """Selects seeds as tests/seeds/lib.rs does."""
-    if "QUORATE_SEED" in os.environ:
-        return [int(os.environ["QUORATE_SEED"])]
-    first = int(os.environ.get("QUORATE_FIRST_SEED", "0"))
-    factor = int(os.environ.get("QUORATE_SEED_FACTOR", "1"))
-    return list(range(first, first + count * factor))
 
 
 @pytest.mark.parametrize("seed", seeds(10))

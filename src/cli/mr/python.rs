@@ -9,6 +9,7 @@ use serde::Serialize;
 use serde_json::json;
 
 use super::functions::{Task, command, quote};
+use crate::logic::mapreduce::csv_split::CsvSplit;
 use crate::logic::mapreduce::job::Job;
 use crate::logic::mapreduce::options::{JobOptions, KEY_VARIANT};
 use crate::logic::mapreduce::order::KeyOrder;
@@ -18,15 +19,21 @@ use crate::node::exit::Failure;
 pub(super) const HEADING: &str = "Only for Python files";
 
 /// The runner travels in variables of the job, so workers of any release have the version that the submitter has.
-const RUNNER: [(&str, &str); 9] = [
+const RUNNER: [(&str, &str); 15] = [
     ("QUORATE_RUNNER", include_str!("python/runner.py")),
+    ("QUORATE_RUNNER_batches", include_str!("python/_quorate_job/batches.py")),
+    ("QUORATE_RUNNER_files", include_str!("python/_quorate_job/files.py")),
     ("QUORATE_RUNNER_functions", include_str!("python/_quorate_job/functions.py")),
     ("QUORATE_RUNNER_inputs", include_str!("python/_quorate_job/inputs.py")),
+    ("QUORATE_RUNNER_layout", include_str!("python/_quorate_job/layout.py")),
+    ("QUORATE_RUNNER_neighbours", include_str!("python/_quorate_job/neighbours.py")),
     ("QUORATE_RUNNER_output", include_str!("python/_quorate_job/output.py")),
     ("QUORATE_RUNNER_pairs", include_str!("python/_quorate_job/pairs.py")),
     ("QUORATE_RUNNER_report", include_str!("python/_quorate_job/report.py")),
+    ("QUORATE_RUNNER_state", include_str!("python/_quorate_job/state.py")),
     ("QUORATE_RUNNER_tables", include_str!("python/_quorate_job/tables.py")),
     ("QUORATE_RUNNER_tasks", include_str!("python/_quorate_job/tasks.py")),
+    ("QUORATE_RUNNER_text", include_str!("python/_quorate_job/text.py")),
     ("QUORATE_RUNNER_values", include_str!("python/_quorate_job/values.py")),
 ];
 const START: &str = r#"import os; exec(os.environ["QUORATE_RUNNER"])"#;
@@ -53,6 +60,14 @@ enum OutputFormat {
     Jsonl,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, clap::ValueEnum)]
+#[serde(rename_all = "lowercase")]
+enum Quoting {
+    Strict,
+    Lenient,
+    None,
+}
+
 // Not a doc comment, which would replace the description of the command.
 #[derive(Debug, Default, PartialEq, Eq, clap::Args)]
 pub(super) struct PythonArgs {
@@ -67,6 +82,16 @@ pub(super) struct PythonArgs {
     /// file]
     #[arg(long, value_name = "N", help_heading = HEADING)]
     header_line: Option<u16>,
+    /// Quotes in CSV input: with strict, a field ends at its closing quote; with lenient, text may follow; with none,
+    /// quotes are ordinary characters [default: strict, or none for a file with tabs and stray quotes]
+    #[arg(long, value_name = "RULE", help_heading = HEADING)]
+    quoting: Option<Quoting>,
+    /// Give map also the rows of CSV input whose fields are all blank
+    #[arg(long, help_heading = HEADING)]
+    keep_blank_rows: bool,
+    /// Divide large CSV files among the tasks. Then map must not depend on earlier rows
+    #[arg(long, conflicts_with = "whole_files", help_heading = HEADING)]
+    split_csv: bool,
     /// Format of the output [default: text, with tabs between the fields]
     #[arg(long, value_name = "FORMAT", help_heading = HEADING)]
     output_format: Option<OutputFormat>,
@@ -97,8 +122,8 @@ impl PythonArgs {
             return Ok(());
         }
         Err(Failure::usage(
-            "--format, --delimiter, --header-line, --output-format, --keep-formulas, --python and --inline are only \
-             for Python files; leave them out",
+            "--format, --delimiter, --header-line, --quoting, --keep-blank-rows, --split-csv, --output-format, \
+             --keep-formulas, --python and --inline are only for Python files; leave them out",
         ))
     }
 
@@ -112,6 +137,13 @@ impl PythonArgs {
         let mistakes = [
             (format != Format::Csv && self.delimiter.is_some(), "--delimiter needs --format csv"),
             (format != Format::Csv && self.header_line.is_some(), "--header-line needs --format csv"),
+            (format != Format::Csv && self.quoting.is_some(), "--quoting needs --format csv"),
+            (format != Format::Csv && self.keep_blank_rows, "--keep-blank-rows needs --format csv"),
+            (format != Format::Csv && self.split_csv, "--split-csv needs --format csv"),
+            (
+                self.split_csv && job.limits.lines_per_task.is_some(),
+                "--split-csv divides by size; use --split instead of --lines-per-task",
+            ),
             (
                 self.keep_formulas && self.output_format != Some(OutputFormat::Csv),
                 "--keep-formulas needs --output-format csv",
@@ -130,8 +162,23 @@ impl PythonArgs {
         if let Some((_, text)) = mistakes.into_iter().find(|(is_made, _)| *is_made) {
             return Err(Failure::usage(text));
         }
-        job.add_options(JobOptions { whole_bytes, whole_files: whole_bytes, ..JobOptions::default() });
+        let csv_split = self.split_csv.then(|| CsvSplit {
+            delimiter: self.delimiter,
+            header_line: self.header_line.unwrap_or(0).into(),
+            ignores_quotes: self.quoting == Some(Quoting::None),
+            is_lenient: self.quoting == Some(Quoting::Lenient),
+            ..CsvSplit::default()
+        });
+        job.add_options(JobOptions {
+            whole_bytes,
+            whole_files: whole_bytes,
+            csv_split,
+            ..JobOptions::default()
+        });
+        let named_files = job.files.len();
         source::add_neighbours(path, &mut job.files);
+        let neighbours: Vec<_> =
+            job.files[named_files..].iter().filter_map(|file| file.rsplit('/').next()).collect();
         job.environment.extend(RUNNER.map(|(variable, text)| (variable.to_owned(), text.to_owned())));
         // Otherwise `hash` and the order of a set would differ between tasks.
         if !job.environment.iter().any(|(variable, _)| variable == HASH_SEED) {
@@ -145,6 +192,9 @@ impl PythonArgs {
             "format": format, "delimiter": self.delimiter, "header_line": self.header_line,
             "encoding": options.encoding.unwrap_or_default().name(), "row_limit": job.limits.max_record_bytes,
             "output_format": self.output_format, "keep_formulas": self.keep_formulas, "reverse": job.order.reverse,
+            "quoting": self.quoting, "keep_blank_rows": self.keep_blank_rows, "split_csv": self.split_csv,
+            "whole_files": options.whole_files || self.inline, "neighbours": neighbours,
+            "job_path": path.to_string_lossy(), "caller": std::env::current_dir().unwrap_or_default().to_string_lossy(),
             "terminal": self.inline.then(|| json!({"descriptors": descriptors, "parent": std::process::id()})),
         });
         let interpreter = quote(&self.interpreter()?);

@@ -19,15 +19,30 @@ use crate::messages::mapreduce::JobSummary;
 use crate::node::mapreduce::collect::no_output;
 
 /// A counter whose group begins with this is a warning: the rest of the group is the problem, and its name the remedy.
-/// So nodes of all releases keep it, and keep it once.
+/// So nodes of all releases keep it, and keep it once. A problem that ends with a colon is followed by the count.
 const WARNING: &str = "warning: ";
+/// The counters of this group are named after the columns of the CSV files that the tasks of a Python job have written.
+const COLUMNS: &str = "columns of CSV output";
 
 /// Returns the warnings of a job's commands.
 pub(super) fn warnings(status: &JobStatus) -> Vec<String> {
-    let counters = status.counters.iter();
-    counters
-        .filter_map(|(group, remedy, _)| Some(format!("{}; {remedy}", group.strip_prefix(WARNING)?)))
-        .collect()
+    let reported = status.counters.iter().filter_map(|(group, remedy, count)| {
+        let problem = group.strip_prefix(WARNING)?;
+        Some(if problem.ends_with(':') {
+            format!("{problem} {count}; {remedy}")
+        } else {
+            format!("{problem}; {remedy}")
+        })
+    });
+    let mut columns =
+        status.counters.iter().filter(|(group, ..)| *group == COLUMNS).map(|(_, names, _)| names);
+    let difference = columns.next().zip(columns.next()).map(|(first, second)| {
+        format!(
+            "the columns of the output files differ: one has {first}, and another {second}; for one table, give all \
+             rows the same columns"
+        )
+    });
+    reported.chain(difference).collect()
 }
 
 /// Formats a job for a table.
@@ -165,7 +180,9 @@ pub(super) fn counters(status: &JobStatus) -> BTreeMap<&str, BTreeMap<&str, Valu
 
 fn counter_lines(status: &JobStatus) -> String {
     let mut text = String::new();
-    for (group, names) in counters(status).into_iter().filter(|(group, _)| !group.starts_with(WARNING)) {
+    for (group, names) in
+        counters(status).into_iter().filter(|(group, _)| !group.starts_with(WARNING) && *group != COLUMNS)
+    {
         text.extend(
             names.iter().map(|(name, number)| format!("\n  {}: {} = {number}", field(group), field(name))),
         );

@@ -9,9 +9,10 @@ import math
 import os
 import sys
 from collections import UserDict
+from importlib.machinery import PathFinder
 from importlib.util import module_from_spec, spec_from_file_location
 from numbers import Number
-from types import FunctionType
+from types import CodeType, FunctionType
 
 from .report import fail, shown, warn
 from .values import values_of
@@ -31,6 +32,7 @@ CHECKED_VALUES = 20
 
 # Each stand-in and the function of the user, by the identity of the stand-in.
 originals: dict[int, tuple[Any, Any]] = {}
+kept_modules: list[Any] = []
 
 
 def stand_in(name: str, own: Any) -> Any:
@@ -56,6 +58,22 @@ class TopLevel(UserDict):  # type: ignore[type-arg]
 
     def __setitem__(self, name: str, value: Any) -> None:
         self.data[name] = stand_in(name, value)
+
+    def __missing__(self, name: str) -> Any:
+        # At the top level, `locals()` and `vars()` must return the module's own dict: `eval` accepts no other mapping.
+        if name == "locals":
+            return globals
+        if name == "vars":
+            return lambda *objects: vars(*objects) if objects else self.data
+        raise KeyError(name)
+
+
+def hide_unrelated(neighbours: list[str]) -> None:
+    for path in neighbours:
+        if PathFinder.find_spec(path.partition(".")[0]):
+            from .neighbours import hide_if_unrelated
+
+            hide_if_unrelated(path)
 
 
 def load(file: str) -> dict[str, Any]:
@@ -83,6 +101,19 @@ def load(file: str) -> dict[str, Any]:
         if name in home and home[name] is function:
             home[name] = stand_in(name, function)
     return names
+
+
+def keep_modules_until_exit() -> None:
+    """At its exit, Python clears the modules that still exist. That flushes the open files in their variables."""
+    kept_modules.extend(sys.modules.values())
+
+
+def code_within(code: CodeType) -> Iterator[CodeType]:
+    """Yields some code, and that of the functions, classes and comprehensions in it."""
+    yield code
+    for constant in code.co_consts:
+        if isinstance(constant, CodeType):
+            yield from code_within(constant)
 
 
 def only_yields(function: Any) -> bool:
@@ -137,7 +168,7 @@ def check_combiner(combine: Function, key: Any, values: list[Any]) -> None:
     """Warns if combining numbers in two steps gives another result than in one, as counting and averaging do."""
 
     def combined(values: list[Any]) -> list[Any]:
-        return [value for _, value in combine(key, values_of(values))]
+        return [value for _, value in combine(key, values_of([values]))]
 
     sample = values[:CHECKED_VALUES]
     if not all(numbers_in(value) for value in sample):

@@ -6,7 +6,7 @@ import io
 import json
 import os
 
-from .report import InputError, shown, watch
+from .report import WORKING_DIRECTORY, InputError, shown, watch
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
@@ -21,7 +21,7 @@ BUFFER_BYTES = 64 << 10
 MAX_FILE_IN_MEMORY = 8 << 20
 
 FRAMES = os.environ.pop("quorate_framed_input", None)
-WORKING_DIRECTORY = os.getcwd()
+IS_SAMPLE = os.environ.pop("quorate_sample", None) is not None
 
 
 def read_frames(source: BinaryIO) -> Iterator[tuple[str, bytes]]:
@@ -30,16 +30,17 @@ def read_frames(source: BinaryIO) -> Iterator[tuple[str, bytes]]:
         yield path.decode(errors="surrogateescape"), data
 
 
-def read_blocks(source: BinaryIO, errors: str) -> Iterator[Iterator[str]]:
+def read_blocks(source: BinaryIO, errors: str) -> Iterator[str]:
+    """Yields whole lines, without the end of the last one."""
     while block := source.read(BUFFER_BYTES) + source.readline():
-        yield watch("lines", block[:-1].decode(errors=errors).split("\n"))
+        yield block[:-1].decode(errors=errors)
 
 
 def read_lines(source: BinaryIO) -> Portions:
     # Workers of earlier releases start a mapper for each file, and send plain lines.
     if FRAMES is None:
-        for lines in read_blocks(source, "surrogateescape"):
-            yield os.environ["mapreduce_map_input_file"], lines
+        for block in read_blocks(source, "surrogateescape"):
+            yield os.environ["mapreduce_map_input_file"], watch("lines", block.split("\n"))
         return
     for path, data in read_frames(source):
         yield path, watch("lines", data[:-1].decode(errors="surrogateescape").split("\n"))
@@ -108,7 +109,7 @@ class FileInFrames(io.RawIOBase):
 
 def read_streams(source: BinaryIO) -> Iterator[tuple[str, io.BufferedReader[Any]]]:
     """Yields each file as a stream, which the caller must read to its end."""
-    if FRAMES != "bytes":
+    if FRAMES not in ("bytes", "parts"):
         raise InputError("this worker is too old for --format csv and for map_file; upgrade all workers")
     frames = read_frames(source)
     for path, first in frames:

@@ -2,11 +2,15 @@
 
 from __future__ import annotations
 
+import binascii
+import contextlib
 import csv
 import datetime
 import enum
 import json
 import re
+import sys
+from collections import UserString
 from collections.abc import Iterator, Mapping, Sequence, Set, ValuesView
 
 from .pairs import is_numpy
@@ -18,13 +22,25 @@ if TYPE_CHECKING:
     from typing import Any
 
 FORMULA_STARTS = ("=", "+", "-", "@", "\t", "\r", "\n")
-SIGNED_NUMBER = re.compile(r"[-+](\d+[.,]?\d*|\.\d+)([eE][-+]?\d+)?")
+# Dollar, pound, yen, and the block with the euro. The modules are ASCII, because the locale decodes their variables.
+CURRENCIES = r"$\xa3\xa5\u20a0-\u20bf"
+# Text that begins like a formula, but can name neither a function nor a cell.
+HARMLESS = rf"""(?x)
+    [-+] [ ]? [{CURRENCIES}]? [ ]? [.,]? \d [\d.,'\ \xa0\u202f]* ([eE][-+]?\d+)? [%{CURRENCIES}]?  # an amount
+    | \+ (?=(\D*\d){{7}}) [\d(] [\d\ ()./-]* \d  # a phone number
+    | -+ | \+  # a placeholder
+"""
+# The job warns if the counters of this group have different names.
+COLUMNS = "columns of CSV output"
+SHOWN_COLUMNS_BYTES = 100
 ELLIPSIS = re.compile(r"\.\.\.[,\n]")
 ADDRESS = re.compile(r" at 0x[0-9a-f]+>")
 
 
 def substitute(value: Any) -> Any:
     """Returns what stands in the output for a value that JSON does not have."""
+    if isinstance(value, UserString):
+        return str(value)
     if isinstance(value, (set, frozenset)):
         # The order of a set differs between attempts.
         try:
@@ -62,7 +78,7 @@ def typed_substitute(value: Any) -> Any:
     if isinstance(value, enum.Enum):
         return value.value
     result = value.isoformat() if isinstance(value, datetime.date) else substitute(value)
-    if isinstance(result, str):
+    if isinstance(result, str) and not isinstance(value, UserString):
         warn(
             f"JSON has no {type(value).__name__}; so the output has a string instead", "convert it before you yield it"
         )
@@ -89,7 +105,13 @@ def fields_of(item: Any) -> Sequence[Any]:
         raise TypeError("a function has yielded None")
     if isinstance(item, (tuple, list)):
         return item
-    is_row = hasattr(item, "__iter__") and not isinstance(item, (Mapping, set, frozenset, bytes, bytearray))
+    series: Any = getattr(sys.modules.get("pandas"), "Series", ())
+    if isinstance(item, series) and list(item.index) != list(range(len(item))):
+        warn(
+            "a pandas Series was written without its index",
+            "yield its `.to_dict()` or `.tolist()`, or write `yield from series.items()`",
+        )
+    is_row = hasattr(item, "__iter__") and not isinstance(item, (Mapping, set, frozenset, bytes, bytearray, UserString))
     return list(item) if is_row and getattr(item, "ndim", 1) == 1 else [item]
 
 
@@ -100,6 +122,8 @@ def text_line(item: Any) -> str:
         item = fields_of(item)
     if len(item) == 2:
         key, value = item
+        if type(key) is str and type(value) is int and key.isprintable():
+            return f"{key}\t{value}"
         return text_field(key) if value is None else f"{text_field(key)}\t{text_field(value)}"
     return "\t".join(["" if field is None else text_field(field) for field in item])
 
@@ -116,7 +140,16 @@ def json_line(item: Any) -> str:
 
 
 def is_formula(text: str) -> bool:
-    return text.lstrip(" ").startswith(FORMULA_STARTS) and not SIGNED_NUMBER.fullmatch(text.strip(" "))
+    return text.lstrip(" ").startswith(FORMULA_STARTS) and not re.fullmatch(HARMLESS, text.strip(" "))
+
+
+def report_columns(names: list[str]) -> None:
+    """Reports the columns without their order, which the engine aligns."""
+    text = repr(sorted(names)).encode()
+    if len(text) > SHOWN_COLUMNS_BYTES:
+        text = b"%s... (checksum %08x)" % (text[:SHOWN_COLUMNS_BYTES], binascii.crc32(text))
+    count(text.decode(errors="ignore"), 1, COLUMNS)
+    count("output files with a header", 1)
 
 
 class CsvLines:
@@ -125,6 +158,7 @@ class CsvLines:
         # With its default line end, the writer quotes both CR and LF.
         self.writer = csv.writer(self)
         self.is_first = True
+        self.escaped_cells = 0
         self.columns: dict[Any, None] | None = None
 
     def write(self, line: str) -> str:
@@ -133,7 +167,10 @@ class CsvLines:
 
     def cell(self, value: Any) -> Any:
         if isinstance(value, str):
-            return "'" + value if not self.keeps_formulas and is_formula(value) else value
+            if self.keeps_formulas or not is_formula(value):
+                return value
+            self.escaped_cells += 1
+            return "'" + value
         if value is None or isinstance(value, (int, float)):
             return float(value) if isinstance(value, float) else value
         return to_json(value) if isinstance(value, (tuple, list, dict)) else self.cell(substitute(value))
@@ -145,22 +182,40 @@ class CsvLines:
         is_first = self.is_first
         self.is_first = False
         if isinstance(item, str):
+            if is_first:
+                count("raw lines", 1, COLUMNS)
             rows = [] if self.keeps_formulas else list(csv.reader(item.splitlines(keepends=True)))
             return "\n".join(map(self.row, rows)) if any(is_formula(cell) for row in rows for cell in row) else item
         if hasattr(type(item), "__dataclass_fields__"):
             item = typed_substitute(item)
         if not isinstance(item, Mapping):
-            return self.row(fields_of(item))
+            fields = fields_of(item)
+            if is_first:
+                count(f"{len(fields)} columns without names", 1, COLUMNS)
+            return self.row(fields)
         if is_first:
             self.columns = dict.fromkeys(item)
-            count("output files with a header", 1)
+            report_columns([str(name) for name in item])
             return f"{self.row(item)}\n{self.row(item.values())}"
         if self.columns is None or not item.keys() <= self.columns.keys():
-            raise ValueError(f"the first row names the columns of CSV, and lacks some of {shown(list(item))}")
+            new = [name for name in item if name not in (self.columns or ())]
+            raise ValueError(
+                f"the first row names the columns of CSV, and lacks {shown(new)}; convert all rows to dicts with the"
+                " same keys, or use --output-format jsonl"
+            )
         return self.row(map(item.get, self.columns))
 
+    def finish(self) -> None:
+        if self.escaped_cells:
+            problem = "CSV cells that got a leading ' because a spreadsheet could run them:"
+            warn(problem, "to write them unchanged, use --keep-formulas", self.escaped_cells)
 
-def line_maker(settings: dict[str, Any]) -> Callable[[Any], str]:
+
+@contextlib.contextmanager
+def line_maker(settings: dict[str, Any]) -> Iterator[Callable[[Any], str]]:
     if settings.get("output_format") == "csv":
-        return CsvLines(settings["keep_formulas"])
-    return json_line if settings.get("output_format") == "jsonl" else text_line
+        lines = CsvLines(settings["keep_formulas"])
+        yield lines
+        lines.finish()
+    else:
+        yield json_line if settings.get("output_format") == "jsonl" else text_line

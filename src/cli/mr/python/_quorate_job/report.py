@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import _thread
 import operator
 import os
 import sys
@@ -15,15 +16,17 @@ if TYPE_CHECKING:
 PROGRESS_INTERVAL_S = 0.5
 # An error shows this many characters of a line or key, because only the end of standard error is kept.
 SHOWN_CHARACTERS = 300
-# Warnings are counters, of which a job has a limited number.
+# Warnings are counters, of which a job has a limited number. This is the limit for each kind in a task.
 MAX_WARNINGS = 10
 STANDARD_PATH = list(sys.path)
+WORKING_DIRECTORY = os.getcwd()
 # The functions may get the terminal as their standard error.
 WORKER = os.dup(2)
 
 # The iterators whose positions are the progress of the task.
 watched: dict[str, Iterator[Any]] = {}
-warned: set[str] = set()
+# The problems that were reported, by their remedy.
+warned: dict[str, set[str]] = {}
 
 
 class InputError(Exception):
@@ -35,16 +38,23 @@ def tell(text: str) -> None:
     os.write(WORKER, f"\n{text}\n".encode(errors="backslashreplace"))
 
 
-def count(name: str, amount: int) -> None:
-    tell(f"reporter:counter:task,{name},{amount}")
+def count(name: str, amount: int, group: str = "task") -> None:
+    tell(f"reporter:counter:{group},{name},{amount}")
 
 
-def warn(problem: str, remedy: str) -> None:
-    """Adds a warning to the job, which shows equal ones once. Only 119 bytes of each text are kept."""
-    if problem not in warned and len(warned) < MAX_WARNINGS:
-        warned.add(problem)
-        group = " ".join(problem.replace(",", " ").split())
-        tell(f"reporter:counter:warning: {group},{remedy},1")
+def warn(problem: str, remedy: str, amount: int = 1) -> None:
+    """Adds a warning to the job, which shows equal ones once. Only 119 bytes of each text are kept.
+
+    After a problem that ends with a colon, the job shows the sum of the amounts of all tasks.
+    """
+    problems = warned.setdefault(remedy, set())
+    if problem not in problems and len(problems) < MAX_WARNINGS:
+        problems.add(problem)
+        count(remedy, amount, "warning: " + " ".join(problem.replace(",", " ").split()))
+
+
+def is_file_of_job(path: str | None) -> bool:
+    return path is not None and (not path.startswith(("/", "<")) or path.startswith(WORKING_DIRECTORY))
 
 
 def shown(value: Any) -> str:
@@ -70,6 +80,8 @@ def fail(error: BaseException, place: str) -> NoReturn:
     lines = traceback.format_exception(type(error), error, frames)
     if isinstance(error, ModuleNotFoundError):
         lines.append("ship a module of your own with --file; install other modules on every worker, or use --python\n")
+    elif isinstance(error, FileNotFoundError) and error.filename and is_file_of_job(str(error.filename)):
+        lines.append("each task has a directory of its own; ship the file with --file, or use an absolute path\n")
     elif type(error).__name__ in ("BdbQuit", "SystemExit") and "pdb" in sys.modules and not sys.stdin.isatty():
         lines.append("a debugger needs the terminal; run the job with --inline\n")
     elif isinstance(error, (TypeError, AttributeError)) and "ValuesIterator" in lines[-1]:
@@ -83,8 +95,17 @@ def fail(error: BaseException, place: str) -> NoReturn:
     stop("".join(lines) + place)
 
 
-def report_progress() -> None:
+def start_reporting_progress() -> None:
+    # Some versions of Python crash if they exit before a new thread has begun to run.
+    started = _thread.allocate_lock()
+    started.acquire()
+    _thread.start_new_thread(report_progress, (started,))
+    started.acquire()
+
+
+def report_progress(started: _thread.LockType) -> None:
     """Tells the worker while the functions advance. Buffers hide that if each call takes long."""
+    started.release()
     before = None
     while True:
         time.sleep(PROGRESS_INTERVAL_S)

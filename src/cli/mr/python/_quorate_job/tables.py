@@ -1,242 +1,243 @@
-"""Reads CSV as people save it. The module `csv` parses; this one finds the encoding, the separator and the header.
-
-`csv.Sniffer` would not do: it guesses where a file is ambiguous, and knows nothing of titles.
-"""
+"""Turns CSV files, or parts of them, into the records that map gets."""
 
 from __future__ import annotations
 
-import codecs
-import collections
-import contextlib
 import csv
-import io
 import itertools
-import os
-import re
+import json
 
-from .inputs import read_streams
-from .report import InputError, count, each_is_progress, shown, warn
+from .inputs import BUFFER_BYTES, FRAMES, IS_SAMPLE, read_streams
+from .layout import Layout, width
+from .report import InputError, count, shown, warn, watch
+from .text import Text
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Iterator
+    import io
+    from collections.abc import Callable, Iterator
     from typing import Any, BinaryIO
 
     from .inputs import Portions
 
-    # The number of the line on which a row begins, and its cells.
-    Row = tuple[int, list[str]]
-
-SEPARATORS = ",;\t|"
-# The separator and the header are found in this much of a file.
-SAMPLE_LINES = 200
-SAMPLE_CHARACTERS = 1 << 20
-MARKS = [
-    (codecs.BOM_UTF8, "utf-8-sig"),
-    (codecs.BOM_UTF32_LE, "utf-32"),
-    (codecs.BOM_UTF32_BE, "utf-32"),
-    (codecs.BOM_UTF16_LE, "utf-16"),
-    (codecs.BOM_UTF16_BE, "utf-16"),
-]
-# Stands for bytes that cannot be decoded, until the number of their line is known. No valid text contains it.
-INVALID = "\udfff"
-# A number or a date. Years often name columns.
-DATA = re.compile(r"\s*(?!(19|20)\d\d\s*$)[-+]?\d[\d.,:/-]*\s*")
-NAME_THE_HEADER = "name the line of the header with --header-line N, or use --header-line 0 to get each row as a list"
+# A file of this size keeps a task busy for seconds.
+LARGE_FILE_CHARACTERS = 64 << 20
+# This many rows of each part choose the ranges of the reducers.
+SAMPLED_ROWS = 10_000
 
 
-def replace_invalid(error: UnicodeError) -> tuple[str, int]:
-    assert isinstance(error, UnicodeDecodeError), "the handler is only for decoding"
-    # Latin-1 has the five bytes that Windows-1252 lacks.
-    return chr(error.object[error.start]) if error.encoding == "charmap" else INVALID, error.end
+class Columns:
+    """Gives each column a name of its own, in the style of pandas."""
 
+    def __init__(self, header: list[str], sample: list[list[str]]) -> None:
+        names = [name.strip() for name in header]
+        self.named = width(header)
+        self.taken = set(names)
+        # The first new name that a record has got.
+        self.new_name: str | None = None
+        self.positions: dict[str, int] = {}
+        # Columns without a name that are empty in the sample. A record has them only if it has text there.
+        self.spare: list[int] = []
+        # One column without a name, such as the index of pandas, has the key "".
+        index = max((at for at in range(self.named) if not names[at]), default=-1)
+        names += [""] * (max(map(width, sample), default=0) - len(names))
+        for at, name in enumerate(names):
+            if name in self.positions and name:
+                self.positions[self.unique(name)] = at
+            elif name or at == index:
+                self.positions[name] = at
+            elif any(at < len(cells) and cells[at].strip() for cells in sample):
+                self.positions[self.unique(f"Unnamed: {at}")] = at
+            else:
+                self.spare.append(at)
+                if at < index:
+                    self.positions[""] = index
+        self.length = len(names)
 
-codecs.register_error("quorate", replace_invalid)
+    def unique(self, wanted: str) -> str:
+        names = itertools.chain([wanted], (f"{wanted}.{number}" for number in itertools.count(1)))
+        name = next(name for name in names if name not in self.taken and name not in self.positions)
+        self.new_name = self.new_name or name
+        return name
 
+    def converter(self) -> Callable[[list[Any]], dict[str, Any]]:
+        # A dict display is twice as fast as `dict(zip(names, cells))`. The names stay data, and never become code.
+        names = {f"name{at}": name for name, at in self.positions.items()}
+        items = ", ".join(f"name{at}: cells[{at}]" for at in self.positions.values())
+        return eval(f"lambda cells: {{{items}}}", names)  # type: ignore[no-any-return]
 
-def width(cells: list[str]) -> int:
-    """Returns the number of cells up to the last one that is not blank."""
-    return next((number for number in range(len(cells), 0, -1) if cells[number - 1].strip()), 0)
-
-
-def has_data(cells: list[str]) -> bool:
-    return any(DATA.fullmatch(cell) for cell in cells)
-
-
-def sample_rows(lines: list[str], separator: str) -> list[Row]:
-    """Returns the rows that are not blank, up to the first that is malformed or cut off."""
-    reader = csv.reader(lines, delimiter=separator, skipinitialspace=separator != " ", strict=True)
-    rows = []
-    number = 1
-    with contextlib.suppress(csv.Error):
-        for cells in reader:
-            if width(cells):
-                rows.append((number, cells))
-            number = reader.line_num + 1
-    return rows
-
-
-def usual_length(rows: list[Row]) -> tuple[int, int]:
-    """Returns the usual number of cells below the titles, and by how many rows it outweighs the other numbers."""
-    lengths = list(itertools.dropwhile(lambda length: length == 1, (len(cells) for _, cells in rows))) or [1]
-    most, length = max((most, length) for length, most in collections.Counter(lengths).items())
-    return length, 2 * most - len(lengths[lengths.index(length) :])
+    def further_cells(self, cells: list[str]) -> dict[str, str]:
+        positions = (at for at in (*self.spare, *range(self.length, len(cells))) if at < len(cells))
+        return {self.unique(f"Unnamed: {at}"): cells[at] for at in positions if cells[at].strip()}
 
 
 class Table:
-    def __init__(self, path: str, stream: io.BufferedReader[Any], settings: dict[str, Any]) -> None:
-        self.path = path
-        self.settings = settings
-        start = stream.peek(4)
-        self.encoding = next((name for mark, name in MARKS if start.startswith(mark)), settings["encoding"])
-        self.text = io.TextIOWrapper(stream, self.encoding.replace("latin1", "cp1252"), "quorate", newline="")
-        self.lines_read = 0
-        # The line on which the present row begins, and the characters that were read since.
-        self.number = 1
-        self.row_size = 0
+    def __init__(self, text: Text, settings: dict[str, Any]) -> None:
+        self.text = text
+        self.layout = Layout(text.path, text.lines(), settings)
+        self.keeps_blank_rows = settings["keep_blank_rows"]
+        self.blank_rows = 0
+        self.has_short_rows = False
+        self.start_at(self.layout.first, self.layout.sample[self.layout.first - 1 :])
+        self.header = [] if self.layout.named_line == 0 else self.read_header()
+        sample = [cells for number, cells in self.layout.rows(self.layout.separator) if number >= self.number]
+        self.columns = Columns(self.header, sample if self.header else [])
+        self.as_dict = self.columns.converter()
 
-    def error(self, number: int, problem: str) -> InputError:
-        return InputError(f"{self.path}, line {number}: {problem}")
+    def start_at(self, number: int, sample: list[str]) -> None:
+        self.first = number
+        # The line on which the present row begins.
+        self.number = number
+        self.reader = self.layout.parse(itertools.chain.from_iterable(self.blocks(sample)))
 
-    def lines(self) -> Iterator[str]:
-        limit = self.settings["row_limit"]
-        while line := self.text.readline(limit + 1):
-            self.lines_read += 1
-            self.row_size += len(line)
-            if INVALID in line or "\0" in line:
-                raise self.error(
-                    self.lines_read,
-                    f"this is not text in {self.encoding}; for a file from Windows, try --encoding latin1 or utf-16le",
-                )
-            if self.row_size > limit:
-                problem = f"the row is longer than {limit} characters; close its quote, or increase --max-record"
-                raise self.error(self.number, problem)
-            yield line
-
-    def take_sample(self, lines: Iterator[str]) -> list[str]:
-        sample = []
+    def blocks(self, sample: list[str]) -> Iterator[Iterator[str]]:
+        """Yields the lines for the reader, and stops it if a quote stays open."""
         size = 0
-        for line in lines:
-            self.number = self.lines_read + 1
-            self.row_size = 0
-            sample.append(line if self.lines_read >= (self.settings["header_line"] or 0) else "\n")
-            size += len(sample[-1])
-            if self.lines_read >= (self.settings["header_line"] or 0) + SAMPLE_LINES or size > SAMPLE_CHARACTERS:
-                break
-        return sample
+        for lines in itertools.chain([sample], self.text.blocks()):
+            yield watch("rows", lines)
+            open_lines = self.text.next_line - self.number
+            if open_lines <= len(lines):
+                size = 0
+            if open_lines > 0:
+                size += sum(map(len, lines[-open_lines:]))
+            if size > self.text.limit:
+                raise self.too_long()
+        if size:
+            raise self.malformed(self.number, None)
 
-    def find_separator(self, sample: list[str]) -> str:
-        scores = {}
-        for separator in SEPARATORS:
-            rows = sample_rows(sample, separator)
-            length, score = usual_length(rows)
-            # In a malformed file, the header may be the only row with its number of cells.
-            is_in_first_row = bool(rows) and len(rows[0][1]) > 1
-            if is_in_first_row or (length > 1 and not self.settings["header_line"]):
-                scores[separator] = (length > 1, score)
-        best = [separator for separator, score in scores.items() if score == max(scores.values())]
-        if ".tsv" in os.path.basename(self.path).lower() and ("\t" in best or not best):
-            return "\t"
-        if len(best) > 1:
-            choices = " or ".join(map(repr, best))
-            raise self.error(1, f"the separator could be {choices}; choose one with --delimiter")
-        return best[0] if best else ","
+    def too_long(self) -> InputError:
+        return self.layout.error(
+            self.number,
+            f"the row is longer than {self.text.limit} characters; close its quote, increase --max-record, or keep all"
+            f" quotes as text with `--quoting none {self.layout.options()}`",
+        )
 
-    def find_header(self, rows: list[Row], sample: list[str]) -> int:
-        """Returns the number of the line with the names of the columns."""
-        if not rows:
-            return 1
-        length, _ = usual_length(rows)
-        widest = max(width(cells) for _, cells in rows if len(cells) == length)
-        at = next(at for at, (_, cells) in enumerate(rows) if width(cells) >= widest)
-        number, header = rows[at]
+    def malformed(self, number: int, closed_on: int | None) -> InputError:
+        options = self.layout.options()
+        problem = f"text follows a closing quote on line {closed_on}" if closed_on else "a quote is never closed"
+        remedy = 'close each quote directly before a separator, and write a quote within it as ""; or '
+        # If the quote was closed on a later line, it has probably swallowed rows.
+        if closed_on == number:
+            remedy += f"drop such quotes as pandas does with `--quoting lenient {options}`, or "
+        remedy += f"keep all quotes as text with `--quoting none {options}`"
+        return self.layout.error(number, f"the row is not valid CSV ({problem}); {remedy}")
 
-        def follows_blank(row: Row) -> bool:
-            return not sample[row[0] - 2].strip(SEPARATORS + ' "\r\n')
+    def explain(self, error: csv.Error) -> InputError:
+        # The module has one type for all its errors.
+        if "field limit" in str(error):
+            return self.too_long()
+        return self.malformed(self.number, self.first + self.reader.line_num - 1)
 
-        if at > 0:
-            above = [cells for _, cells in rows[:at] if not cells[0].startswith("#")]
-            is_set_apart = follows_blank(rows[at]) or not above
-            are_titles = all(width(cells) == 1 for cells in above)
-            if has_data(header) or not (is_set_apart or (are_titles and len(above) <= len(rows) - at)):
-                problem = f"the row has more fields than line {rows[0][0]}, and either could be the header"
-                raise self.error(number, f"{problem}; repair the row, or {NAME_THE_HEADER}")
-            looks_like_its_rows = not any(has_data(cells) for _, cells in rows[at + 1 :])
-            if (not is_set_apart and widest == 2) or (looks_like_its_rows and not follows_blank(rows[at])):
-                self.warn(f"line {number} was taken for the header and what is above it for a title")
-        elif has_data(header):
-            self.warn(f"line {number} was taken for the header although it contains a number")
-        # A title can have as many fields as the table.
-        for row, below in zip(rows[at + 1 : at + 5], rows[at + 2 :]):
-            if follows_blank(row) and width(row[1]) == widest and not has_data(row[1]) and has_data(below[1]):
-                raise self.error(row[0], f"either this row or line {number} could be the header; {NAME_THE_HEADER}")
-        return number
+    def read_header(self) -> list[str]:
+        try:
+            for cells in self.reader:
+                self.number = self.first + self.reader.line_num
+                if width(cells):
+                    return cells
+        except csv.Error as error:
+            raise self.explain(error) from None
+        return []
 
-    def warn(self, problem: str) -> None:
-        warn(f"{os.path.basename(self.path)[-40:]}: {problem}", NAME_THE_HEADER)
+    def check_division(self, malformed: list[dict[str, Any]]) -> None:
+        """Fails unless the parts of the file begin with rows of the dialect that was found."""
+        layout = self.layout
+        dialect = {"separator": layout.separator, "is_spaced": layout.is_spaced}
+        for row in malformed:
+            if row["dialect"] != dialect or layout.quoting == "none":
+                continue
+            if row["line"] < layout.first:
+                raise layout.error(row["line"], f"the title has a stray quote; use `{layout.options()}`")
+            raise self.malformed(row["line"], row["closed_on"])
+        if not self.header and layout.named_line != 0:
+            raise layout.error(1, "the start of the file has no header; name its line with --header-line N")
 
-    def rows(self) -> Iterator[list[str]]:
-        """Yields the rows that are not blank, from the header on."""
-        lines = self.lines()
-        sample = self.take_sample(lines)
-        separator = self.settings["delimiter"]
-        # Excel reads such a line, so programs write it.
-        if sample and (declared := re.fullmatch(r'"?sep=(.)"?[\r\n]*', sample[0])):
-            separator = separator or declared[1]
-            sample[0] = "\n"
-        separator = separator or self.find_separator(sample)
-        first = self.settings["header_line"]
-        if first is None:
-            first = self.find_header(sample_rows(sample, separator), sample)
-        elif first > len(sample) > 0:
-            raise self.error(len(sample), f"the file ends before the header, which --header-line expects at {first}")
-        first = max(first, 1)
-        names = "".join(sample[first - 1 : first]).split(separator)[1:]
-        is_spaced = bool(names) and all(name.startswith(" ") for name in names)
-        text = itertools.chain(sample[first - 1 :], lines)
-        reader = csv.reader(text, delimiter=separator, skipinitialspace=is_spaced, strict=True)
-        self.number = first
+    def records(self) -> Iterator[Any]:
+        reader = self.reader
+        first = self.first
+        header = self.header
+        as_dict = self.as_dict
+        usual = len(header) if header and len(header) == self.columns.length and not self.columns.spare else -1
+        first_name = header[0] if header else None
         try:
             for cells in reader:
-                if cells and (cells[0].strip() or width(cells)):
-                    yield cells
+                if len(cells) == usual and cells[0].strip() and cells[0] != first_name:
+                    yield as_dict(cells)
+                elif cells and (self.keeps_blank_rows or any(map(str.strip, cells))):
+                    yield self.unusual_record(cells) if header else cells
+                elif cells:
+                    self.blank_rows += 1
                 self.number = first + reader.line_num
-                self.row_size = 0
         except csv.Error as error:
-            remedy = 'close each quote directly before a separator, and write a quote within it as ""'
-            raise self.error(self.number, f"the row is not valid CSV ({error}); {remedy}") from None
+            raise self.explain(error) from None
 
-    def records(self) -> Iterator[dict[str, str] | list[str]]:
-        rows = self.rows()
-        if self.settings["header_line"] == 0:
-            yield from rows
-        header = next(rows, [])
-        names = [name.strip() for name in header[: width(header)]]
-        for name, times in collections.Counter(names).items():
-            if times > 1 and name:
-                raise self.error(self.number, f"{times} columns are named {shown(name)}; {NAME_THE_HEADER}")
-        # One column without a name, such as the index of pandas, has the key "". Others must be empty.
-        unnamed = [column for column, name in enumerate(names) if not name][:-1]
-        for cells in rows:
-            if len(cells) != len(names) and not width(cells) <= len(names) < len(cells):
-                raise self.error(
-                    self.number,
-                    f"the row has {len(cells)} fields, but the header has {len(names)}: {shown(cells)}; repair the"
-                    f" row, choose another --delimiter, or {NAME_THE_HEADER}",
-                )
-            if unnamed and any(cells[column] for column in unnamed):
-                raise self.error(self.number, f"the row has fields in columns without a name; {NAME_THE_HEADER}")
-            if cells == header:
-                name = os.path.basename(self.path)[-40:]
-                warn(f"{name}: a row repeats the header", "remove it, or give the joined files to the job one by one")
-            yield dict(zip(names, cells))
+    def unusual_record(self, cells: list[str]) -> dict[str, Any]:
+        layout = self.layout
+        columns = self.columns
+        length = len(cells)
+        if length > len(self.header) and layout.named_line is None and width(cells) > len(self.header):
+            raise layout.error(
+                self.number,
+                f"the row has {length} fields, but the header has {len(self.header)}: {shown(cells)}; repair the row,"
+                f" or get the further fields as unnamed columns with `{layout.options()}`",
+            )
+        if cells == self.header:
+            remedy = "remove it, or give the joined files to the job one by one"
+            warn(f"{layout.name}: a row repeats the header", remedy)
+        if length < columns.named:
+            self.has_short_rows = True
+        record = self.as_dict(cells if length >= columns.length else [*cells, *[None] * (columns.length - length)])
+        if length != columns.length or any(map(cells.__getitem__, columns.spare)):
+            record.update(columns.further_cells(cells))
+        return record
+
+
+def skip_rest(stream: io.BufferedReader[Any]) -> None:
+    while stream.read(BUFFER_BYTES):
+        pass
+
+
+def warn_of_shape(new_name: str | None, has_short_rows: bool) -> None:
+    """Names no file, so that a job with many similar files warns once."""
+    problems = ["short rows got None for their missing fields"] if has_short_rows else []
+    if new_name:
+        problems.append(f"unnamed or repeated columns got names such as {new_name[:40]!r}")
+    if problems:
+        warn(" and ".join(problems), "no cell of the CSV input was lost; with --header-line 0, each row is a list")
 
 
 def read_tables(source: BinaryIO, settings: dict[str, Any]) -> Portions:
+    if settings["split_csv"] and FRAMES != "parts":
+        raise InputError("this worker is too old for --split-csv; upgrade all workers")
     csv.field_size_limit(max(csv.field_size_limit(), settings["row_limit"]))
     lines = 0
-    for path, stream in read_streams(source):
-        table = Table(path, stream, settings)
-        yield path, each_is_progress("rows", table.records())
-        lines += table.lines_read
+    blank_rows = 0
+    new_name = None
+    has_short_rows = False
+    streams = read_streams(source)
+    for path, opening in streams:
+        part = json.load(opening) if settings["split_csv"] else None
+        stream = next(streams)[1] if settings["split_csv"] else opening
+        text = Text(path, stream, settings)
+        table = Table(text, settings)
+        first_line = part["line"] if part else 1
+        if part:
+            table.check_division(part["malformed"])
+        if first_line > 1:
+            skip_rest(stream)
+            stream = next(streams)[1]
+            text.continue_with(stream, first_line)
+            table.start_at(first_line, [])
+        yield path, itertools.islice(table.records(), SAMPLED_ROWS) if part and IS_SAMPLE else table.records()
+        skip_rest(stream)
+        lines += text.next_line - first_line
+        blank_rows += table.blank_rows
+        new_name = new_name or table.columns.new_name
+        has_short_rows |= table.has_short_rows
+        if text.characters > LARGE_FILE_CHARACTERS and not part and not settings["whole_files"]:
+            warn(
+                "a large CSV file was read by one task",
+                "use --split-csv if it is not compressed and map needs no earlier rows, or else --whole-files",
+            )
     count("map input records", lines)
+    warn_of_shape(new_name, has_short_rows)
+    if blank_rows:
+        warn("skipped CSV rows with only blank fields:", "to get them, use --keep-blank-rows", blank_rows)

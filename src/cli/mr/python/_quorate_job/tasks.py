@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import _thread
 import functools
 import gc
 import io
@@ -10,12 +9,15 @@ import itertools
 import json
 import operator
 import os
+import pickle
 import sys
 
 from . import inputs
-from .functions import check_combiner, checked, load
-from .pairs import EXACT, decode_key, decode_value, encode_key, encode_value, escape
-from .report import InputError, each_is_progress, fail, report_progress, shown, stop, tell, warn, watch
+from .batches import MAX_BYTES, BatchWriter, decode_values, restore, uncounted_in
+from .files import FileWatch
+from .functions import check_combiner, checked, hide_unrelated, keep_modules_until_exit, load
+from .pairs import EXACT, decode_key, encode_key, encode_value, escape
+from .report import InputError, count, each_is_progress, fail, shown, start_reporting_progress, stop, tell, warn, watch
 from .values import values_of
 
 TYPE_CHECKING = False
@@ -23,6 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
     from typing import Any, BinaryIO, NoReturn, TextIO
 
+    from .batches import Held
     from .functions import Function
     from .inputs import Portions
 
@@ -52,12 +55,18 @@ def check_pair(pair: Any) -> None:
         raise TypeError(f"{shown(pair)} is not a pair")
 
 
-def run_map(function: Function, combine: Function | None, portions: Portions, output: TextIO) -> None:
-    # Keys other than str are encoded at once, because a dict takes 1, 1.0 and True for one key. So are values other
-    # than int, because the function may change them later, and their size is unknown.
-    groups: dict[str | bytes, list[int | str]] = {}
+def held_key(key: Any) -> str | bytes:
+    """Encodes a key other than a str, because a dict takes 1, 1.0 and True for one key."""
+    text = encode_key(key)
+    # NumPy's strings share the list of the plain ones, which keeps the order of the values.
+    return str(decode_key(text)) if text[0] == "s" and EXACT not in text else text.encode(errors="surrogatepass")
+
+
+def run_map(function: Function, combine: Function | None, portions: Portions, output: BatchWriter) -> None:
+    groups: dict[str | bytes, list[Held]] = {}
     room = GROUPS_BYTES
-    has_only_ints = True
+    # The most common value needs no look at its type.
+    one: Any = 1
     for path, records in portions:
         for record in records:
             try:
@@ -66,14 +75,14 @@ def run_map(function: Function, combine: Function | None, portions: Portions, ou
                         check_pair(pair)
                     key, value = pair
                     if type(key) is not str:
-                        key = encode_key(key)
-                        # NumPy's strings share the list of the plain ones, which keeps the order of the values.
-                        is_text = key[0] == "s" and EXACT not in key
-                        key = decode_key(key) if is_text else key.encode(errors="surrogatepass")
-                    if type(value) is not int:
-                        value = encode_value(value)
+                        key = held_key(key)
+                    if value is not one and type(value) is not float and type(value) is not int:
+                        if type(value) is str:
+                            output.has_strings = True
+                        else:
+                            value = pickle.dumps(value, 4)
+                            output.has_pickles = True
                         room -= TEXT_BYTES + len(value)
-                        has_only_ints = False
                     values = groups.get(key)
                     if values is None:
                         groups[key] = [value]
@@ -82,33 +91,36 @@ def run_map(function: Function, combine: Function | None, portions: Portions, ou
                         values.append(value)
                     room -= VALUE_BYTES
                     if room < 0:
-                        write_groups(groups, combine, has_only_ints, output)
+                        write_groups(groups, combine, output)
                         room = GROUPS_BYTES
             except BaseException as error:
                 fail_at_record(error, path, record)
-    write_groups(groups, combine, has_only_ints, output)
+    write_groups(groups, combine, output)
 
 
-def write_groups(
-    groups: dict[str | bytes, list[int | str]], combine: Function | None, has_only_ints: bool, output: TextIO
-) -> None:
+def write_groups(groups: dict[str | bytes, list[Held]], combine: Function | None, output: BatchWriter) -> None:
     """Combines the values that a mapper holds, writes them, and forgets them."""
     checks = CHECKED_KEYS
-    write = output.write
+    write = output.output.write
     # A watched iterator over the values would keep the last ones in memory.
-    for held_key, values in zip(watch("groups", groups), groups.values()):
-        text = "s" + escape(held_key) if type(held_key) is str else held_key.decode(errors="surrogatepass")
-        if combine is None or len(values) == 1:
-            for value in values:
-                write(f"{text}\t{value}\n")
+    for held, values in zip(watch("groups", groups), groups.values()):
+        if type(held) is str:
+            text = "s" + (held if held.isprintable() else escape(held))
+        else:
+            text = held.decode(errors="surrogatepass")
+        if len(values) == 1 and type(value := values[0]) is not bytes:
+            write(f"{text}\t{value if type(value) is int else encode_value(value)}\n")
             continue
-        key = held_key if type(held_key) is str else decode_key(text)
-        decoded = values if has_only_ints else [decode_value(v) if isinstance(v, str) else v for v in values]
+        if combine is None or len(values) == 1:
+            output.write(text, values)
+            continue
+        key = held if type(held) is str else decode_key(text)
+        decoded = list(map(restore, values)) if output.has_pickles else values
         try:
             if checks:
                 checks -= 1
                 check_combiner(combine, key, decoded)
-            for pair in combine(key, values_of(decoded)):
+            for pair in combine(key, values_of((decoded,))):
                 if type(pair) is not tuple:
                     check_pair(pair)
                 new_key, value = pair
@@ -138,7 +150,6 @@ def run_map_only(function: Function, portions: Portions, line_of: Callable[[Any]
 
 
 def run_reduce(function: Function, lines: Iterable[str], line_of: Callable[[Any], str], output: TextIO) -> None:
-    value_of = operator.itemgetter(2)
     previous = ""
     for text, pairs in itertools.groupby(map(str.partition, lines, itertools.repeat("\t")), operator.itemgetter(0)):
         if (EXACT in text or EXACT in previous) and text.partition(EXACT)[0] == previous.partition(EXACT)[0]:
@@ -148,10 +159,19 @@ def run_reduce(function: Function, lines: Iterable[str], line_of: Callable[[Any]
             )
         previous = text
         try:
-            for item in function(decode_key(text), values_of(map(decode_value, map(value_of, pairs)))):
+            key = text[1:] if text[0] == "s" and text.isprintable() else decode_key(text)
+            for item in function(key, values_of(map(decode_values, pairs))):
                 output.write(line_of(item) + "\n")
         except BaseException as error:
             fail(error, f"in reduce, at the key {shown(decode_key(text))}")
+
+
+def read_pairs(source: BinaryIO) -> Iterator[Iterator[str]]:
+    uncounted = 0
+    for block in inputs.read_blocks(source, "surrogatepass"):
+        uncounted += uncounted_in(block)
+        yield watch("lines", block.split("\n"))
+    count("reduce input records", uncounted)
 
 
 def shuffle(pairs: io.StringIO, reverse: bool) -> list[str]:
@@ -207,28 +227,47 @@ def main(role: str, file: str, settings_text: str = "{}") -> None:
     read = reader(settings)
     if role != "map":
         from .output import line_maker
+    if role in ("map", "all"):
+        from .state import watching_variables
+    hide_unrelated(settings.get("neighbours", []))
+    files = FileWatch(settings.get("caller", ""), settings.get("job_path", file))
+    # The modules stay to the end, so the garbage collector need not search them, not even at the exit.
+    gc.freeze()
     names = load(file)
     mapper = find_map(file, names, settings.get("format") == "file")
     if role != "map-only" and not callable(names.get("reduce")):
         stop(f"{file} has no function reduce(key, values); add it, or run the job with --reducers 0")
     combine = None if names.get("combine") is None else checked("combine", names["combine"])
-    _thread.start_new_thread(report_progress, ())
+
+    def map_into(batches: BatchWriter, source: BinaryIO) -> None:
+        with watching_variables(names["map_file" if settings.get("format") == "file" else "map"], names["reduce"]):
+            run_map(mapper, combine, read(source), batches)
+
+    def reduce_into(output: TextIO, lines: Iterable[str]) -> None:
+        with line_maker(settings) as line_of:
+            run_reduce(checked("reduce", names["reduce"]), lines, line_of, output)
+
+    start_reporting_progress()
     errors = "surrogatepass" if role == "map" else "surrogateescape"
     size = inputs.BUFFER_BYTES
     with open(INPUT_DESCRIPTOR, "rb") as source, open(OUTPUT_DESCRIPTOR, "w", size, "utf-8", errors) as output:
         try:
             if role == "map":
-                run_map(mapper, combine, read(source), output)
+                # A sample has no batches, because the ranges depend on how often each key occurs.
+                batches = BatchWriter(output, 0 if inputs.IS_SAMPLE else settings.get("row_limit", MAX_BYTES))
+                map_into(batches, source)
+                count("map output records", batches.uncounted)
             elif role == "map-only":
-                run_map_only(mapper, read(source), line_maker(settings), output)
+                with line_maker(settings) as line_of:
+                    run_map_only(mapper, read(source), line_of, output)
             elif role == "reduce":
-                lines = itertools.chain.from_iterable(inputs.read_blocks(source, "surrogatepass"))
-                run_reduce(checked("reduce", names["reduce"]), lines, line_maker(settings), output)
+                reduce_into(output, itertools.chain.from_iterable(read_pairs(source)))
             else:
                 pairs = io.StringIO()
-                run_map(mapper, combine, read(source), pairs)
-                lines_in_order = shuffle(pairs, settings["reverse"])
-                run_reduce(checked("reduce", names["reduce"]), lines_in_order, line_maker(settings), output)
+                map_into(BatchWriter(pairs, MAX_BYTES), source)
+                reduce_into(output, shuffle(pairs, settings["reverse"]))
         except InputError as error:
             stop(str(error))
+    keep_modules_until_exit()
+    files.warn_of_written_files()
     tell("reporter:status:complete")

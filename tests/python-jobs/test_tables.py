@@ -1,0 +1,179 @@
+"""Irregular tables, parts of large ones, and tables as output."""
+
+import csv
+import gzip
+import io
+import json
+import random
+import re
+import shlex
+from pathlib import Path
+
+import duckdb
+import pandas
+import pytest
+
+from running import ECHO, SUM, error, output, run, seeds, warning
+
+READ = ["--format", "csv", "-r0", "--output-format", "jsonl"]
+COPY = ["--format", "csv", "-r0", "--output-format", "csv"]
+# The lines in which the layout is found are never divided.
+HEAD_ROWS = 200
+
+
+def read(data: object, *options: str) -> tuple[list[object], str]:
+    code, stdout, stderr = run(ECHO, data, *READ, *options)
+    assert code == 0, stderr
+    return [json.loads(line) for line in stdout.splitlines()], stderr
+
+
+@pytest.mark.parametrize(
+    ("text", "expected"),
+    [
+        ("a,a,a.1\n1,2,3\n", [{"a": "1", "a.2": "2", "a.1": "3"}]),
+        (",,a\n1,2,3\n", [{"Unnamed: 0": "1", "": "2", "a": "3"}]),
+        ("a,b,,\n1,2,x,\n3\n", [{"a": "1", "b": "2", "Unnamed: 2": "x"}, {"a": "3", "b": None, "Unnamed: 2": None}]),
+        ("a,b,c\n1,2\n3,4\n", [{"a": "1", "b": "2", "c": None}, {"a": "3", "b": "4", "c": None}]),
+        ('a\tb\n1\t"Go" now\n2\t"x\n', [{"a": "1", "b": '"Go" now'}, {"a": "2", "b": '"x'}]),
+        pytest.param(
+            "a,b,\n" + "1,2,\n" * HEAD_ROWS + "3,4,x\n",
+            [{"a": "1", "b": "2"}] * HEAD_ROWS + [{"a": "3", "b": "4", "Unnamed: 2": "x"}],
+            id="late",
+        ),
+    ],
+)
+def test_an_irregular_table_is_read_with_one_warning(text: str, expected: list[object]) -> None:
+    rows, stderr = read(text)
+    assert (rows, stderr.count("\n")) == (expected, 1), stderr
+
+
+@pytest.mark.parametrize("text", ['answer\nyes\n""\n""\nno\n', "a,b\n1,2\n,\n , \n3,4\n"])
+def test_blank_rows_are_counted_or_kept(text: str) -> None:
+    rows, stderr = read(text)
+    assert len(rows) == 2
+    assert "only blank fields: 2; " in stderr
+    assert output(ECHO, text, *COPY, "--keep-blank-rows") == text
+
+
+def test_a_copy_keeps_numbers_and_escapes_formulas() -> None:
+    kept = ["-1,234.50", "-1.234,50 €", "-$5", "-5%", "-", "--", "+47 22 33 44", "+1 (555) 010-9999", "-.5e-3"]
+    escaped = ["=1", "-2+3", "-2-3", "-A1", "-E5", "@SUM(1)", "+1234567+cmd|' /C calc'!A0", "\t=1", " =1", "-1\n=1"]
+    _, stdout, stderr = run(ECHO, "text\n" + "".join(f'"{cell}"\n' for cell in kept + escaped), *COPY)
+    assert [row["text"] for row in csv.DictReader(io.StringIO(stdout))] == kept + ["'" + cell for cell in escaped]
+    assert f"could run them: {len(escaped)}; " in stderr
+
+
+def random_field(draw: random.Random, separator: str, quoting: str) -> str:
+    bare = "".join(draw.choices('a "é,;|'.replace(separator[0], ""), k=draw.randrange(5)))
+    if quoting == "none":
+        return bare
+    quoted = '"' + "".join(draw.choices([*"a ,;|\t\n\n\r", '""', "\r\n"], k=draw.randrange(7))) + '"'
+    return draw.choice([quoted, quoted + "a" + bare if quoting == "lenient" else "", "a" + bare])
+
+
+@pytest.mark.parametrize("seed", seeds(4))
+def test_a_random_table_has_the_same_rows_for_every_split_size(seed: int) -> None:
+    draw = random.Random(seed)
+    separator = draw.choice([",", ", ", ";", "\t", "|"])
+    end = draw.choice(["\n", "\r\n", "\r"])
+    quoting = ["strict", "strict", "lenient", "none"][seed % 4]
+    rows = [["n", "x", "y"], *[["0", "", ""]] * (HEAD_ROWS - 5)]
+    rows += [[str(n), *(random_field(draw, separator, quoting) for _ in "xy")] for n in range(14)]
+    text = end.join(map(separator.join, rows)) + draw.choice(["", end])
+    dialect = {"delimiter": separator[0], "skipinitialspace": separator == ", "}
+    quotes = csv.QUOTE_NONE if quoting == "none" else csv.QUOTE_MINIMAL
+    expected = list(csv.DictReader(io.StringIO(text, newline=""), quoting=quotes, **dialect))
+    title = draw.choice(["", f"Sales{end}{end}", f"sep={separator[0]}{end}"])
+    data = (title + text).encode(draw.choice(["utf-8", "utf-8-sig", "utf-16"]))
+    # The size 1 divides the file at each place that another size could choose.
+    for size in [1, draw.randrange(60, 200)]:
+        assert read(data, "--quoting", quoting, "--split-csv", "--split", str(size)) == (expected, "")
+
+
+def test_a_divided_file_has_the_same_result_and_counters(place: list[str]) -> None:
+    # With a semicolon for the separator, the first row would open a quote to the end of the file.
+    text = 'key,note\n0,"a\nb;"\n' + "".join(f"{n % 3},x\n" for n in range(1, 3000))
+    options = ["--format", "csv", "--split-csv", "--split", "4K", "-r2", "--total-order", "-o", "out", "--json"]
+    report = json.loads(output("def map(path, row): yield row['key'], 1" + SUM, text, *options, *place))
+    assert "".join(part.read_text() for part in sorted(Path("out").glob("part-*"))) == "0\t1000\n1\t1000\n2\t1000\n"
+    assert report["map"]["tasks"] == 3
+    counters = report["counters"]["task"]
+    names = ["map input bytes", "map input records", "map output records", "reduce input records", "combined records"]
+    assert [counters[name] for name in names] == [len(text), text.count("\n"), 3000, 3000, 0]
+    assert counters["map output bytes"] < 4 * 3000, "the values travel in batches"
+
+
+@pytest.mark.parametrize("row", [b"1,2,3", b'1,"a"b', b'1,"open', b"1,\xff"])
+def test_an_error_in_a_part_has_its_line_in_the_file(row: bytes) -> None:
+    rows = b'1,"a\r\nb"\r\n' * 200
+    text = error(ECHO, b"a,b\r\n" + rows + row + b"\r\n" + rows, *READ, "--split-csv", "--split", "1500")
+    assert "input, line 402:" in text
+
+
+FLAWS = ["long row", "stray quote", "open quote", "title", "wide title", "two separators", "latin1", "utf-16be"]
+
+
+@pytest.mark.parametrize("seed", seeds(len(FLAWS)))
+def test_the_advice_for_a_random_refusal_gives_the_rows(seed: int) -> None:
+    draw = random.Random(seed)
+    flaw = FLAWS[seed % len(FLAWS)]
+    separator = draw.choice(",;" if "quote" in flaw else ",;\t")
+    rows = [[f"row{n}", str(draw.randrange(1000)), "Zoë"] for n in range(draw.choice([3, 2 * HEAD_ROWS]))]
+    flawed = draw.choice(rows)
+    flawed[2] = {"long row": f"a{separator}b", "stray quote": '"Go" now', "open quote": '"Go'}.get(flaw, "é")
+    titles = {"title": [["Sales", "by", "region"], []], "wide title": [["Sales", "by", "region", "and day"]]}
+    end = "|x|y\n" if flaw == "two separators" else "\n"
+    text = "".join(separator.join(row) + end for row in [*titles.get(flaw, []), ["id", "amount", "note"], *rows])
+    data = text.encode(flaw if flaw in ("latin1", "utf-16be") else "utf-8")
+    split = draw.choice([[], ["--split-csv", "--split", "4K"]])
+
+    choices = re.findall(r"`(--.*?)`", error(ECHO, data, *READ, *split))
+    # Each choice is accepted, and one of them is what the author of the file has meant.
+    results = [read(data, *split, *shlex.split(choice))[0] for choice in choices]
+    found = [[[it.get("id"), it.get("amount")] for it in result if isinstance(it, dict)] for result in results]
+    assert [row[:2] for row in rows] in found
+
+
+STATUSES = """
+def map(path, line): yield line, None
+def reduce(city, values):
+    cells = [("city", city), ("ok", 2), ("not\\nok", 'a,"b"\\n')]
+    yield dict(cells[::-1] if city == "Oslo" else cells)
+"""
+
+
+@pytest.mark.parametrize("mode", ["local", "gzip", "cluster", "shared"])
+def test_pandas_and_duckdb_read_the_parts_as_one_table(mode: str, cluster: list[str]) -> None:
+    options = {"local": [], "gzip": ["--compress-output", "gzip"], "cluster": ["--cluster", *cluster]}
+    options["shared"] = [*options["cluster"], "--shared-output"]
+    output(STATUSES, "Bern\nOslo\n", "--output-format", "csv", "-r7", "-o", "out", *options[mode])
+    frames = [pandas.read_csv(part) for part in Path("out").glob("part-*")]
+    assert sorted(map(len, frames)) == [0, 0, 0, 0, 0, 1, 1]
+    assert len({tuple(frame.columns) for frame in frames}) == 1
+    expected = [(city, 2, 'a,"b"\n') for city in ("Bern", "Oslo")]
+    assert sorted(pandas.concat(frames)[["city", "ok", "not\nok"]].itertuples(index=False)) == expected
+    assert (
+        duckdb.sql("""SELECT city, ok::INT, "not\nok" FROM read_csv('out/part-*') ORDER BY 1""").fetchall() == expected
+    )
+
+
+def test_printed_parts_have_one_header() -> None:
+    text = output(STATUSES, "Bern\nOslo\n", "--output-format", "csv", "-r7")
+    assert sorted(row["city"] for row in csv.DictReader(io.StringIO(text))) == ["Bern", "Oslo"]
+    packed = output(STATUSES, None, "--output-format", "csv", "-r7", "--compress-output", "gzip")
+    assert gzip.decompress(packed.encode(errors="surrogateescape")).decode() == text
+
+
+@pytest.mark.parametrize(("rows", "first"), [("[{'a': 1}]", "a\n1\n"), ("[(1,), (2,)]", "1\n2\n")])
+def test_parts_with_different_columns_stay_as_they_are_with_a_warning(rows: str, first: str) -> None:
+    options = ["--output-format", "csv", "-r0", "--lines-per-task", "1", "-o", "out"]
+    text = warning("def map(path, line): yield from eval(line)", rows + "\n[{'b': 2}]\n[]\n", *options)
+    assert "the columns of the output files differ" in text
+    parts = [part.read_text() for part in sorted(Path("out").glob("part-*"))]
+    assert parts == [first, "b\n2\n", "a\n" if "a" in first else ""]
+
+
+def test_the_job_with_pandas_of_the_manual() -> None:
+    page = (Path(__file__).parents[2] / "docs/mapreduce-csv.md").read_text()
+    job = page.split("```python\n")[1].split("```")[0]
+    assert output(job, "city,amount\nOslo,2.5\nNA,1\nOslo,4\n") == "NA\t1.0\nOslo\t6.5\n"

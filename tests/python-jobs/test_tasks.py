@@ -1,0 +1,115 @@
+"""Tasks are processes in directories of their own. A job that expects otherwise is told so."""
+
+from pathlib import Path
+
+import pytest
+
+from running import SUM, output, run, warning
+
+
+@pytest.mark.parametrize(
+    ("setup", "change", "use"),
+    [
+        ("seen = {'a': [0]}", "seen['a'][0] += 1", "seen"),
+        ("seen = 0\ndef total(): return seen", "global seen; seen += 1", "total()"),
+        ("class State:\n seen = 0\n def add(self): self.seen += 1\nstate = State()", "state.add()", "state.seen"),
+        ("import helper", "helper.seen.add(line)", "[len(helper.seen) for _ in values]"),
+    ],
+)
+def test_a_variable_that_map_fills_for_reduce_is_named(setup: str, change: str, use: str) -> None:
+    Path("helper.py").write_text("seen = set()")
+    job = f"{setup}\ndef map(path, line): {change}; yield line, 1\ndef reduce(key, values): yield key, {use}"
+    assert "map changes the variable `seen`" in warning(job, "a\n", *(["--inline"] if use == "seen" else []))
+
+
+def test_caches_constants_and_temporary_files_cause_no_warning() -> None:
+    job = """
+        import configparser, logging, tempfile
+        configparser.ConfigParser().read("optional.ini")
+        log, own, shared, RATES, table = logging.getLogger(), {}, {}, {"A": 2}, None
+        def upper(text):
+            global table
+            table = table or [1]
+            log.debug(text)
+            return shared.setdefault(text, text.upper())
+        def map(path, line):
+            with tempfile.NamedTemporaryFile(dir="."):
+                yield own.setdefault(line, upper(line)), RATES["A"] * table[0]
+        def reduce(key, values):
+            yield upper(key), RATES[key] * sum(values) * table[0]
+    """
+    assert output(job, "a\n") == "A\t4\n"
+
+
+@pytest.mark.parametrize(
+    "found",
+    [
+        "configparser.ConfigParser().read(pathlib.Path(__file__).with_name(line + '.ini'))",
+        "os.path.exists('settings.ini')",
+        "glob.glob('*.ini')",
+        "list(pathlib.Path().glob('*.ini'))",
+    ],
+)
+def test_a_file_beside_the_job_is_named_until_it_is_shipped(found: str) -> None:
+    Path("settings.ini").touch()
+    job = f"import configparser, glob, os, pathlib\ndef map(path, line): yield str(bool({found}))"
+    assert "looks for settings.ini" in warning(job, "settings", "-r0")
+    assert output(job, None, "-r0", "--file", "settings.ini") == "True\n"
+
+
+def test_a_written_file_is_named(place: list[str]) -> None:
+    job = "def map(path, line): print(line, file=open('rejected.txt', 'a'))"
+    assert "has written rejected.txt" in warning(job, "a", "-r0", *place)
+
+
+def test_a_file_that_stays_open_is_flushed(tmp_path: Path) -> None:
+    output(f"log = open({str(tmp_path / 'log')!r}, 'w')\ndef map(path, line): print(line, file=log)", "a", "-r0")
+    assert Path("log").read_text() == "a\n"
+
+
+def test_the_runner_starts_in_an_ascii_locale() -> None:
+    options = ["--format", "csv", "--env", "LC_ALL=C", "--env", "PYTHONUTF8=0"]
+    assert output("def map(path, row): yield row['a'], 1" + SUM, "a\né\n", *options) == "é\t1\n"
+
+
+def test_the_top_level_has_the_variables_of_a_module() -> None:
+    job = "a = 2\nb = eval('a + 1', locals())\nexec('c = b + 1', vars())\ndef map(path, line): yield b, c"
+    assert output(job, "a", "-r0") == "3\t4\n"
+
+
+def test_a_neighbour_hides_a_library_only_if_the_job_uses_its_names() -> None:
+    Path("random.py").write_text("import random\nprint(random.randint(1, 6))")
+    Path("colorsys.py").write_text("OWN = 2")
+    job = "import colorsys, random\ndef map(path, line): yield random.randint(1, 1), colorsys.OWN"
+    assert output(job + SUM, "a") == "1\t2\n"
+
+
+def test_a_user_string_is_text_and_a_series_names_its_loss() -> None:
+    job = "from collections import UserString as S\ndef map(_, line): yield from [(S(line), [S(line)]), S(line)]"
+    assert output(job, "ab", "-r0") == 'ab\t["ab"]\nab\n'
+    _, stdout, stderr = run("import pandas\ndef map(_, line): yield pandas.Series({'a': 1, 'b': 2})", None, "-r0")
+    assert stdout == "1\t2\n"
+    assert "without its index" in stderr
+
+
+def test_the_thread_for_progress_runs_before_the_task_can_end() -> None:
+    job = """
+        import _thread, time
+        start, begun = _thread.start_new_thread, []
+        def late(function, arguments):
+            time.sleep(0.1)
+            begun.append(1)
+            function(*arguments)
+        _thread.start_new_thread = lambda *arguments: start(late, arguments)
+        def map(path, line): yield str(begun)
+    """
+    assert output(job, "a", "-r0") == "[1]\n"
+
+
+def test_batches_keep_the_order_and_the_limit_of_a_record() -> None:
+    job = """
+        VALUES = [*range(5000), "é" * 450, b"bytes", 0.5, "\\udcff\\t", 10**900, None, True, [1]] * 2
+        def map(path, line): yield from (("key", value) for value in VALUES)
+        def reduce(key, values): yield key, repr(list(values)) == repr(VALUES)
+    """
+    assert output(job, "a", "--max-record", "1K") == "key\ttrue\n"
