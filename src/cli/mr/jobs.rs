@@ -7,9 +7,10 @@ use quorate_hadoop::registry::State;
 use serde_json::{Value, json};
 
 use super::hadoop::Found;
+use super::overwrite::Replacement;
 use super::pipes::{self, PrintedOutput};
 use super::reading::warn_about_input;
-use super::{hadoop, problems, show};
+use super::{hadoop, problems, show, submit};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::output::{Output, print, warn};
 use crate::cli::signals::Signals;
@@ -223,7 +224,26 @@ fn cancel(job: JobId, cluster: &ClusterArgs) -> Result<u8, Failure> {
 }
 
 fn collect_job(job: JobId, cluster: &ClusterArgs, output: Option<PathBuf>) -> Result<u8, Failure> {
-    let summary = cluster.run(async |client| Ok(client.job(job).await?))?;
+    let mut summary = cluster.run(async |client| Ok(client.job(job).await?))?;
+    let input_bytes = summary.status.input_bytes;
+    let is_wanted = |it: &Replacement| {
+        output.as_ref().is_none_or(|output| output.canonicalize().is_ok_and(|output| output == it.old))
+    };
+    let replacement = Replacement::resume(&summary.output.directory).filter(is_wanted);
+    if let Some(replacement) = &replacement {
+        let is_being_written = summary.output.shared.is_some() && summary.status.state == JobState::Running;
+        if is_being_written || replacement.is_ready() {
+            let status = if is_being_written {
+                cluster.run(async |client| submit::wait(client, job).await)?.status
+            } else {
+                summary.status
+            };
+            problems::warn_of_commands(&status);
+            warn_about_input(&status.counters, true);
+            return print_collected(job, &replacement.old, &replacement.complete(input_bytes)?, cluster.json);
+        }
+        summary.output.directory = replacement.old.display().to_string();
+    }
     // The directory of a shared output exists, and must not be reported as being in the way.
     if let Some(text) = shared_output(&summary) {
         return Err(Failure::new(exit::REFUSED, text));
@@ -233,9 +253,10 @@ fn collect_job(job: JobId, cluster: &ClusterArgs, output: Option<PathBuf>) -> Re
         return Err(Failure::usage("with --json, the output cannot go to standard output; name a directory"));
     }
     let printed = is_printed.then(|| PrintedOutput::create(None)).transpose()?;
-    let directory = match &printed {
-        Some(printed) => printed.path.clone().into(),
-        None => output.unwrap_or_else(|| summary.output.directory.into()),
+    let directory = match (&printed, &replacement) {
+        (Some(printed), _) => printed.path.clone().into(),
+        (None, Some(replacement)) => replacement.new.clone().into(),
+        (None, None) => output.unwrap_or_else(|| summary.output.directory.into()),
     };
     let mut counters = summary.status.counters;
     let files = with_output_directory(cluster, &directory, &Cell::new(Some(job)), async |client, output| {
@@ -251,10 +272,17 @@ fn collect_job(job: JobId, cluster: &ClusterArgs, output: Option<PathBuf>) -> Re
     if let Some(printed) = printed {
         return printed.print(&counters);
     }
+    match replacement {
+        Some(it) => print_collected(job, &it.old, &it.complete(input_bytes)?, cluster.json),
+        None => print_collected(job, &directory, &files, cluster.json),
+    }
+}
+
+fn print_collected(job: JobId, directory: &Path, files: &[PathBuf], is_json: bool) -> Result<u8, Failure> {
     let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
     let directory = show::field(&directory.to_string_lossy());
     let text = format!("job {job}: {} in {directory}", counted(files.len() as u64, "file"));
-    print(cluster.json, text, &json!({"job": job.0, "files": names}))
+    print(is_json, text, &json!({"job": job.0, "files": names}))
 }
 
 /// Creates an output directory and runs `work` to fill it. Removes incomplete output if `work` fails or is interrupted

@@ -1,15 +1,22 @@
-//! --overwrite: a job writes beside the output of an earlier one, and takes its place when it has succeeded.
+//! --overwrite: a job writes to a directory within the output of an earlier one, and replaces the earlier files when it
+//! has succeeded. The output directory itself stays, so it keeps its owner and permissions, and can be a mount point.
 
-use std::fs;
-use std::io;
+use std::fs::{self, File};
+use std::io::{self, Read};
+use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
+use crate::cli::output::warn;
 use crate::logic::mapreduce::job::{Job, SUCCESS};
-use crate::mapreduce::input;
+use crate::mapreduce::output::{ATTEMPTS, is_part, parts_in};
+use crate::mapreduce::{csv_output, input};
 use crate::node::exit::{self, Failure};
 
+/// Begins the name of the new output. Jobs do not read such names, and `mr collect` recognizes it.
+const NEW: &str = "_overwrite-";
+
 pub(super) struct Replacement {
-    old: PathBuf,
+    pub(super) old: PathBuf,
     /// The output directory of the running job.
     pub(super) new: String,
 }
@@ -35,26 +42,102 @@ impl Replacement {
                 return Err(Failure::new(exit::REFUSED, text));
             }
         }
-        let new = format!("{}.new-{:08x}", old.display(), fastrand::u32(..));
+        let new = format!("{}/{NEW}{:08x}", old.display(), fastrand::u32(..));
         Ok(Some(Self { old, new }))
     }
 
-    pub(super) fn complete(&self) -> Result<(), Failure> {
+    /// Returns the replacement that a job with this output directory has begun, if any.
+    pub(super) fn resume(directory: &str) -> Option<Self> {
+        let (old, name) = directory.rsplit_once('/')?;
+        is_new_output(name).then(|| Self { old: old.into(), new: directory.to_owned() })
+    }
+
+    /// Returns whether the new output is complete.
+    pub(super) fn is_ready(&self) -> bool {
+        Path::new(&self.new).join(SUCCESS).exists()
+    }
+
+    /// Replaces the earlier files by those of a job with this much input, and returns their paths.
+    pub(super) fn complete(&self, input_bytes: u64) -> Result<Vec<PathBuf>, Failure> {
         let Self { old, new } = self;
+        let shown = old.display();
         let kept =
             |problem: String| Failure::new(exit::REFUSED, format!("{problem}; the new output is in {new}"));
+        let failed = |error: io::Error| kept(format!("cannot replace {shown}: {error}"));
+        let directory = File::open(old).map_err(failed)?;
+        // Two jobs must not mix their files. Where directories have no locks, removing `_SUCCESS` stops the second.
+        let _ = directory.lock();
         // The user may have put files there while the job ran.
         check_is_output(old).map_err(|failure| kept(failure.message))?;
-        let aside = format!("{new}.replaced");
-        let swapped = fs::rename(old, &aside).and_then(|()| fs::rename(new, old));
-        swapped.map_err(|error| kept(format!("cannot replace {}: {error}", old.display())))?;
-        // The old files go only when a power failure can no longer bring their directory back.
-        let synced = fs::File::open(old.join("..")).and_then(|parent| parent.sync_all());
-        if let Err(error) = synced.and_then(|()| fs::remove_dir_all(&aside)) {
-            crate::cli::output::warn(format_args!("cannot remove the earlier output in {aside}: {error}"));
+        let earlier = parts_in(old).map_err(failed)?;
+        let parts = parts_in(new.as_ref()).map_err(failed)?;
+        if are_empty(&parts) && !are_empty(&earlier) {
+            if input_bytes == 0 {
+                fs::remove_dir_all(new).map_err(failed)?;
+                let text =
+                    format!("the input is empty, so {shown} was kept; check --input, or remove the output");
+                return Err(Failure::new(exit::REFUSED, text));
+            }
+            warn(format_args!("the job has written nothing, so the files in {shown} are now empty"));
+        }
+        if let Some(Err(error)) = earlier.first().map(|model| copy_access(model, &parts)) {
+            warn(format_args!("the files in {shown} cannot keep their permissions and their group: {error}"));
+        }
+        self.move_files(&directory, &earlier).and_then(|()| parts_in(old)).map_err(failed)
+    }
+
+    /// Even after a power failure, the directory has `_SUCCESS` only with all files of one job.
+    fn move_files(&self, directory: &File, earlier: &[PathBuf]) -> io::Result<()> {
+        // Commands may have added files and directories of their own.
+        let written: io::Result<Vec<_>> = fs::read_dir(&self.new)?.map(|entry| Ok(entry?.path())).collect();
+        let mut written = written?;
+        written.retain(|path| !path.ends_with(SUCCESS) && !path.ends_with(ATTEMPTS));
+        let success = self.old.join(SUCCESS);
+        if !earlier.is_empty() || success.exists() {
+            fs::remove_file(&success)?;
+            directory.sync_all()?;
+        }
+        // Deleting large files takes long, so that waits until the output is complete again.
+        let replaced = Path::new(&self.new).join(ATTEMPTS);
+        fs::create_dir_all(&replaced)?;
+        for (files, target) in [(earlier, &replaced), (written.as_slice(), &self.old)] {
+            for file in files {
+                fs::rename(file, target.join(file.file_name().unwrap_or_default()))?;
+            }
+        }
+        directory.sync_all()?;
+        fs::rename(Path::new(&self.new).join(SUCCESS), success)?;
+        directory.sync_all()?;
+        if let Err(error) = fs::remove_dir_all(&self.new) {
+            warn(format_args!("cannot remove the earlier output in {}: {error}", self.new));
         }
         Ok(())
     }
+}
+
+fn is_new_output(name: &str) -> bool {
+    name.strip_prefix(NEW).is_some_and(|number| number.len() == 8 && u32::from_str_radix(number, 16).is_ok())
+}
+
+fn are_empty(parts: &[PathBuf]) -> bool {
+    parts.iter().all(|part| matches!(csv_output::content(part).and_then(|mut it| it.read(&mut [0])), Ok(0)))
+}
+
+/// Gives files the permissions and the group of `model`.
+fn copy_access(model: &Path, files: &[PathBuf]) -> io::Result<()> {
+    let model = model.metadata()?;
+    let mut result = Ok(());
+    for file in files {
+        // Workers may own the file, so even a call that changes nothing could fail.
+        let found = file.metadata()?;
+        if found.mode() != model.mode() {
+            result = result.and(fs::set_permissions(file, model.permissions()));
+        }
+        if found.gid() != model.gid() {
+            result = result.and(chown(file, None, Some(model.gid())));
+        }
+    }
+    result
 }
 
 /// Checks that a directory is empty, or contains the complete output of a job and nothing else.
@@ -67,10 +150,14 @@ fn check_is_output(directory: &Path) -> Result<(), Failure> {
         Failure::new(exit::REFUSED, text)
     };
     let entries: io::Result<Vec<_>> = fs::read_dir(directory).and_then(Iterator::collect);
-    let entries = entries.map_err(|error| refusal(format!("cannot be listed ({error})")))?;
+    let mut entries = entries.map_err(|error| refusal(format!("cannot be listed ({error})")))?;
+    // The root of a file system has `lost+found`.
+    entries.retain(|entry| {
+        entry.file_name() != "lost+found" && !is_new_output(&entry.file_name().to_string_lossy())
+    });
     for entry in &entries {
         let name = entry.file_name().to_string_lossy().into_owned();
-        if name != SUCCESS && name != "_attempts" && !(is_part(&name) && entry.path().is_file()) {
+        if name != SUCCESS && name != ATTEMPTS && !(is_part(&name) && entry.path().is_file()) {
             return Err(refusal(format!("contains {name:?}")));
         }
     }
@@ -78,11 +165,4 @@ fn check_is_output(directory: &Path) -> Result<(), Failure> {
         return Err(refusal(format!("has no {SUCCESS}, so a job may still write there")));
     }
     Ok(())
-}
-
-fn is_part(name: &str) -> bool {
-    let stem =
-        [".gz", ".deflate", ".bz2", ".zst"].iter().find_map(|it| name.strip_suffix(it)).unwrap_or(name);
-    let start = stem.trim_end_matches(|c: char| c.is_ascii_digit());
-    start != stem && ["part-r-", "part-m-", "part-", "mr-out-"].contains(&start)
 }

@@ -23,7 +23,7 @@ use crate::logic::mapreduce::partition::Partitioning;
 use crate::logic::mapreduce::split::is_url;
 use crate::mapreduce::builtin;
 use crate::mapreduce::local::LocalOptions;
-use crate::node::exit::Failure;
+use crate::node::exit::{self, Failure};
 
 /// The headings of options that apply only to some jobs, which [`restrict`] enforces.
 const COMMANDS: &str = "Your own commands";
@@ -57,6 +57,7 @@ mapreduce_job_name, mapreduce_job_maps, mapreduce_job_reduces.
 Examples:
   quorate mr run job.py --input books --output counts
   quorate mr run job.py --format csv --input sales.csv --output totals --output-format csv --overwrite
+  quorate mr run job.py --format csv --split-csv --input large.csv --output totals
   quorate mr run job.py --inline --input sample.txt --output -
   quorate mr run wc --input 'books/*.txt' --output counts
   quorate mr run grep 'err(or)?' --input /var/log/app --output found
@@ -245,8 +246,13 @@ impl Args {
             if self.detach {
                 return submit::submit_detached(job, &self.cluster);
             }
-            let (finished, report) =
-                submit::run_on_cluster(job, Path::new(output), &self.cluster, &mut |_| ())?;
+            let ended = submit::run_on_cluster(job, Path::new(output), &self.cluster, &mut |_| ());
+            let (finished, report) = ended.map_err(|mut failure| {
+                if replacement.is_some() && failure.code == exit::INTERRUPTED {
+                    failure.message += "; the earlier output stays until `quorate mr collect` replaces it";
+                }
+                failure
+            })?;
             (Some(finished), report)
         } else {
             let report = local::run_locally(job, &self.local_options(), !self.python.inline, &mut |_| true)?;
@@ -254,7 +260,7 @@ impl Args {
             (None, report)
         };
         if let Some(replacement) = &replacement {
-            replacement.complete()?;
+            replacement.complete(report.status.input_bytes)?;
             report.output = self.output.clone().into();
             for file in finished.iter_mut().flat_map(|finished| finished.files.iter_mut().flatten()) {
                 *file = report.output.join(file.file_name().unwrap_or_default());

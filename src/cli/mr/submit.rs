@@ -193,7 +193,7 @@ fn plan_with_files(job: Job, slots: u32, control: &Control) -> Result<(Plan, Byt
 }
 
 /// Waits until the job has succeeded, and shows its progress. Returns its final status.
-async fn wait(client: &Client, job: JobId) -> Result<JobSummary, Failure> {
+pub(super) async fn wait(client: &Client, job: JobId) -> Result<JobSummary, Failure> {
     let progress = Progress::bar(format!("job {job}"), 1000);
     let started = Instant::now();
     loop {
