@@ -1,7 +1,8 @@
 """Compares the CPU time of MapReduce jobs with that of their alternatives, in alternating rounds.
 
 CPU time is user and system time, with all child processes. The exit code is 1 if two outputs differ or a median ratio
-exceeds its limit. The comparison `keys` needs DuckDB: pip install duckdb
+exceeds its limit. The comparison `split` measures elapsed time instead, so it needs two idle CPUs.
+The comparison `keys` needs DuckDB: pip install duckdb
 """
 
 import argparse
@@ -15,10 +16,12 @@ import string
 import subprocess
 import sys
 import tempfile
+import time
 from dataclasses import dataclass
 from pathlib import Path
 
-JOB = Path(__file__).resolve().parents[2] / "examples/word_count.py"
+ROOT = Path(__file__).resolve().parents[2]
+JOB = ROOT / "examples/word_count.py"
 MEMORY_MIB = 256
 TINY_FILES = 500
 LINES_PER_TINY_FILE = 20
@@ -27,6 +30,8 @@ VOCABULARY = 4_800_000
 WORD_LETTERS = 8
 WORDS_PER_LINE = 10
 LINES = 1_150_000
+TABLE_BYTES = 200_000_000
+CITIES = 1000
 
 MAPPER = """
 import sys
@@ -64,6 +69,18 @@ def main(map, reduce):
                 out.write(f"{{key}}\\t{{value}}\\n")
 main(job["map"], job["reduce"])
 """
+TABLE_LOOP = """
+import collections, csv, os
+def main():
+    groups = collections.defaultdict(list)
+    for row in csv.DictReader(open("sales.csv", newline="")):
+        groups[row["city"]].append(float(row["amount"]))
+    os.mkdir("out")
+    with open("out/part-0", "w") as out:
+        for city in sorted(groups):
+            out.write(f"{city}\\t{sum(groups[city])}\\n")
+main()
+"""
 # DuckDB need not sort its output, and may split at spaces instead of looking for letters.
 DUCKDB = f"""
 import duckdb, os
@@ -87,6 +104,7 @@ class Comparison:
     second: list[str]
     # The highest acceptable ratio of the first time to the second.
     limit: float
+    is_elapsed_time: bool = False
 
 
 def job(binary: str, source: str, *arguments: str) -> list[str]:
@@ -140,15 +158,48 @@ def keys(binary: str) -> Comparison:
     return Comparison("wc with many keys / DuckDB", job(binary, "keys.txt", "wc"), [sys.executable, "-c", DUCKDB], 1)
 
 
-COMPARISONS = {prepare.__name__: prepare for prepare in (scripts, loop, files, keys)}
+def table_job(binary: str) -> list[str]:
+    """Writes the job of README.md and its input, and returns its command."""
+    section = (ROOT / "README.md").read_text().split("## Run a MapReduce job")[1]
+    Path("sales.py").write_text(section.split("```python\n")[1].split("```")[0])
+    draw = random.Random(1).randrange
+    notes = ["", "", "paid by card", "gift", '"late, but complete"']
+    rows = "".join(
+        f"{draw(10**7)},2024-{draw(1, 13):02}-{draw(1, 29):02},City {draw(CITIES)},{draw(10**5) / 100},{note}\n"
+        for note in notes * 10_000
+    )
+    with open("sales.csv", "w") as file:
+        file.write("order,date,city,amount,note\n")
+        file.writelines([rows] * round(TABLE_BYTES / len(rows)))
+    return job(binary, "sales.csv", "sales.py", "--format", "csv")
 
 
-def cpu_seconds(command: list[str]) -> float:
+def table(binary: str) -> Comparison:
+    # This option only turns off the hint at --split-csv.
+    command = [*table_job(binary), "--whole-files"]
+    return Comparison("README's job / a plain loop", command, [sys.executable, "-c", TABLE_LOOP], 1.3)
+
+
+def split(binary: str) -> Comparison:
+    title = "elapsed time of README's job with --split-csv / a plain loop"
+    command = [*table_job(binary), "--split-csv", "--slots", "2"]
+    return Comparison(title, command, [sys.executable, "-c", TABLE_LOOP], 1, is_elapsed_time=True)
+
+
+COMPARISONS = {prepare.__name__: prepare for prepare in (scripts, loop, files, keys, table, split)}
+
+
+def cpu_time_of_children() -> float:
+    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
+    return usage.ru_utime + usage.ru_stime
+
+
+def seconds(command: list[str], is_elapsed_time: bool) -> float:
     shutil.rmtree("out", ignore_errors=True)
-    before = resource.getrusage(resource.RUSAGE_CHILDREN)
+    clock = time.monotonic if is_elapsed_time else cpu_time_of_children
+    before = clock()
     subprocess.run(command, check=True, stdout=subprocess.DEVNULL)
-    after = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
+    return clock() - before
 
 
 def summarize_output() -> tuple[int, bytes]:
@@ -165,7 +216,7 @@ def compare(comparison: Comparison, rounds: int) -> bool:
     for number in range(rounds):
         sides = list(zip((comparison.first, comparison.second), times, strict=True))
         for command, measured in reversed(sides) if number % 2 else sides:
-            measured.append(cpu_seconds(command))
+            measured.append(seconds(command, comparison.is_elapsed_time))
             if number == 0:
                 outputs.add(summarize_output())
         if len(outputs) != 1:
