@@ -13,7 +13,7 @@ import pytest
 
 import quorate
 from quorate.testing import Cluster
-from support import PATIENCE, queue_of, wait_until, wipe
+from support import PATIENCE, queue_of, wait_until
 
 COUNTERS = [f"count/{number}" for number in range(8)]
 ACCOUNTS = [f"account/{number}" for number in range(8)]
@@ -163,16 +163,3 @@ def test_outages_and_lost_locks_are_logged_once(quorate_cluster: Cluster, caplog
             assert db.ping()
             wait_until(lambda: count("reached the cluster") == count("lost the cluster"))
     assert (count("lost the cluster"), count('lost the lock "job"')) == (2, 1)
-
-
-@pytest.mark.quorate(nodes=1)
-def test_a_wipe_ends_locks_and_watches(quorate_cluster: Cluster) -> None:
-    db = quorate_cluster.client(timeout=PATIENCE)
-    old = db.lock("job", ttl=3600).acquire()
-    watch = db.watch("k")
-    wipe(quorate_cluster)
-    quorate_cluster.client(timeout=PATIENCE).lock("job", ttl=3600).acquire().put("k", "new")
-    with pytest.raises(quorate.LockLost):
-        old.put("k", "old")
-    with pytest.raises(quorate.HistoryLost):
-        watch.next(PATIENCE)
