@@ -13,11 +13,11 @@ until quorate status --json --config "$config" | grep -q 'serves no clients unti
     sleep 1
 done
 
-file=/backups/$FILE
-if [ "$FILE" = latest ] && [ ! -e "$file" ]; then
+backup=/backups/$FILE
+if [ "$FILE" = latest ] && [ ! -e "$backup" ]; then
     # The names sort by time.
-    for file in /backups/quorate-*.backup; do :; done
+    for backup in /backups/quorate-*.backup; do :; done
 fi
 ls -lh /backups
-echo "Restoring $file."
-exec quorate restore "$file" --config "$config" --timeout 1m
+echo "Restoring $backup."
+exec quorate restore "$backup" --config "$config" --timeout 1m
