@@ -20,6 +20,8 @@ if TYPE_CHECKING:
 
     # A value as a mapper holds it. Other types are pickled at once, because the function may change them later.
     Held = int | float | str | bytes
+    # The text of a key, and some of its values.
+    Batch = tuple[str, Iterable[Any]]
 
 MAX_VALUES = 2048
 MAX_BYTES = 32 << 10
@@ -74,12 +76,24 @@ def uncounted_in(lines: str) -> int:
     return sum(map(int, sizes)) - len(sizes)
 
 
-def decode_values(parts: tuple[str, str, str]) -> Iterable[Any]:
-    """Returns the values in a line that was divided at its tab."""
-    text = parts[2]
+def decode_lines(lines: str) -> Iterator[Batch]:
+    """Returns the batches in a text that lacks the end of its last line."""
+    fields = lines.replace("\n", "\t").split("\t")
+    keys = watch("lines", fields[::2])
+    try:
+        # Counts are the most common values, and need no call of a Python function.
+        return zip(keys, zip(list(map(int, fields[1::2]))))
+    except ValueError:
+        return zip(keys, map(decode_values, fields[1::2]))
+
+
+def decode_values(text: str) -> Iterable[Any]:
     tag = text[0]
     if tag <= "9":
         return (int(text),)
+    if tag == "p":
+        # The user's objects are made only when reduce asks for them, so that an error names the key.
+        return map(decode_value, (text,))
     if tag >= "a":
         return (decode_value(text),)
     values: Iterator[Any] = watch("values", unpickled(text.partition(" ")[2]))

@@ -13,7 +13,7 @@ import pickle
 import sys
 
 from . import inputs
-from .batches import MAX_BYTES, BatchWriter, decode_values, restore, uncounted_in
+from .batches import MAX_BYTES, BatchWriter, decode_lines, restore, uncounted_in
 from .files import FileWatch
 from .functions import check_combiner, checked, hide_unrelated, keep_modules_until_exit, load
 from .pairs import EXACT, decode_key, encode_key, encode_value, escape
@@ -25,7 +25,7 @@ if TYPE_CHECKING:
     from collections.abc import Callable, Iterable, Iterator
     from typing import Any, BinaryIO, NoReturn, TextIO
 
-    from .batches import Held
+    from .batches import Batch, Held
     from .functions import Function
     from .inputs import Portions
 
@@ -149,9 +149,10 @@ def run_map_only(function: Function, portions: Portions, line_of: Callable[[Any]
                 fail_at_record(error, path, record)
 
 
-def run_reduce(function: Function, lines: Iterable[str], line_of: Callable[[Any], str], output: TextIO) -> None:
+def run_reduce(function: Function, batches: Iterable[Batch], line_of: Callable[[Any], str], output: TextIO) -> None:
+    values_in = operator.itemgetter(1)
     previous = ""
-    for text, pairs in itertools.groupby(map(str.partition, lines, itertools.repeat("\t")), operator.itemgetter(0)):
+    for text, group in itertools.groupby(batches, operator.itemgetter(0)):
         if (EXACT in text or EXACT in previous) and text.partition(EXACT)[0] == previous.partition(EXACT)[0]:
             warn(
                 "keys that are equal but differ in their types (like 5 and 5.0 or 1 and True) were reduced separately",
@@ -160,17 +161,17 @@ def run_reduce(function: Function, lines: Iterable[str], line_of: Callable[[Any]
         previous = text
         try:
             key = text[1:] if text[0] == "s" and text.isprintable() else decode_key(text)
-            for item in function(key, values_of(map(decode_values, pairs))):
+            for item in function(key, values_of(map(values_in, group))):
                 output.write(line_of(item) + "\n")
         except BaseException as error:
             fail(error, f"in reduce, at the key {shown(decode_key(text))}")
 
 
-def read_pairs(source: BinaryIO) -> Iterator[Iterator[str]]:
+def read_pairs(source: BinaryIO) -> Iterator[Iterator[Batch]]:
     uncounted = 0
     for block in inputs.read_blocks(source, "surrogatepass"):
         uncounted += uncounted_in(block)
-        yield watch("lines", block.split("\n"))
+        yield decode_lines(block)
     count("reduce input records", uncounted)
 
 
@@ -243,9 +244,9 @@ def main(role: str, file: str, settings_text: str = "{}") -> None:
         with watching_variables(names["map_file" if settings.get("format") == "file" else "map"], names["reduce"]):
             run_map(mapper, combine, read(source), batches)
 
-    def reduce_into(output: TextIO, lines: Iterable[str]) -> None:
+    def reduce_into(output: TextIO, batches: Iterable[Batch]) -> None:
         with line_maker(settings) as line_of:
-            run_reduce(checked("reduce", names["reduce"]), lines, line_of, output)
+            run_reduce(checked("reduce", names["reduce"]), batches, line_of, output)
 
     start_reporting_progress()
     errors = "surrogatepass" if role == "map" else "surrogateescape"
@@ -265,7 +266,7 @@ def main(role: str, file: str, settings_text: str = "{}") -> None:
             else:
                 pairs = io.StringIO()
                 map_into(BatchWriter(pairs, MAX_BYTES), source)
-                reduce_into(output, shuffle(pairs, settings["reverse"]))
+                reduce_into(output, decode_lines("\n".join(shuffle(pairs, settings["reverse"]))))
         except InputError as error:
             stop(str(error))
     keep_modules_until_exit()
