@@ -285,3 +285,16 @@ def test_pandas_and_arrow_keep_their_data() -> None:
     pyarrow.parquet.write_table(pyarrow.table({"name": ["a"] * 100, "n": range(100)}), "input")
     numbers = ",".join(map(str, range(100)))
     assert output(job, None, "-r1") == f"dicts\t[{numbers}]\ntuples\t[{numbers}]\n"
+
+
+def test_a_while_loop_over_batches_warns_only_after_another_pass() -> None:
+    job = """
+        from itertools import islice
+        def map(path, line): yield "a", int(line)
+        def reduce(key, values):
+            {}
+            while batch := list(islice(values, 2)):
+                yield key, sum(batch)
+    """
+    assert output(job.format(""), "1\n2\n4\n") == "a\t3\na\t4\n"
+    assert "again" in warning(job.format("max(values)"), None)

@@ -177,3 +177,23 @@ def test_the_job_with_pandas_of_the_manual() -> None:
     page = (Path(__file__).parents[2] / "docs/mapreduce-csv.md").read_text()
     job = page.split("```python\n")[1].split("```")[0]
     assert output(job, "city,amount\nOslo,2.5\nNA,1\nOslo,4\n") == "NA\t1.0\nOslo\t6.5\n"
+
+
+def test_stray_quotes_that_pair_up_cause_a_warning() -> None:
+    text = 'a\tb\n1\t"\n2\t"\n3\tx\n'
+    assert "--quoting none" in read(text)[1]
+    assert len(read(text, "--quoting", "none")[0]) == 3
+    assert read('a\tb\n1\t"x\ny"\n') == ([{"a": "1", "b": "x\ny"}], "")
+
+
+def test_the_warning_of_a_long_row_names_shifted_fields() -> None:
+    assert "shifted" in read("a,b\nx,y,z\n", "--header-line", "1")[1]
+
+
+def test_parts_without_a_header_are_one_table_with_given_names() -> None:
+    output("def map(path, line): yield line, 1" + SUM, "Bern\nOslo\n", "--output-format", "csv", "-r7", "-o", "out")
+    frames = [pandas.read_csv(part, names=["city", "count"]) for part in Path("out").glob("part-*")]
+    expected = [("Bern", 1), ("Oslo", 1)]
+    assert sorted(pandas.concat(frames).itertuples(index=False)) == expected
+    query = "FROM read_csv('out/part-*', auto_detect = false, columns = {city: 'text', count: 'int'}) ORDER BY 1"
+    assert duckdb.sql(query).fetchall() == expected

@@ -89,6 +89,10 @@ class Layout:
         if not settings["quoting"] and self.separator == "\t" and self.has_stray_quotes():
             self.quoting = "none"
             warn("a file with tabs has stray quotes; so all its quotes were kept as text", "say so with --quoting none")
+        elif not settings["quoting"] and self.separator == "\t" and self.do_quotes_join_rows():
+            warn(
+                "quotes in a file with tabs join lines that look like rows", "choose --quoting none or --quoting strict"
+            )
         # The line on which the table begins.
         self.first = max(self.header_line(self.separator), 1)
         names = "".join(self.sample[self.first - 1 : self.first]).split(self.separator)[1:]
@@ -136,6 +140,14 @@ class Layout:
             except csv.Error:
                 if reader.line_num == len(self.sample) and not self.is_whole_file:
                     return False
+        return self.is_regular_without_quotes()
+
+    def do_quotes_join_rows(self) -> bool:
+        """Stray quotes can pair up, and so be valid."""
+        cells = (cell for _, cells in self.rows("\t") for cell in cells)
+        return any("\t" in cell and re.search("[\r\n]", cell) for cell in cells) and self.is_regular_without_quotes()
+
+    def is_regular_without_quotes(self) -> bool:
         lengths = (len(cells) for _, cells in self.rows("\t", "none"))
         return len(set(itertools.dropwhile(lambda length: length == 1, lengths))) == 1
 

@@ -77,6 +77,7 @@ class Table:
         self.keeps_blank_rows = settings["keep_blank_rows"]
         self.blank_rows = 0
         self.has_short_rows = False
+        self.has_long_rows = False
         self.start_at(self.layout.first, self.layout.sample[self.layout.first - 1 :])
         self.header = [] if self.layout.named_line == 0 else self.read_header()
         sample = [cells for number, cells in self.layout.rows(self.layout.separator) if number >= self.number]
@@ -173,7 +174,8 @@ class Table:
         layout = self.layout
         columns = self.columns
         length = len(cells)
-        if length > len(self.header) and layout.named_line is None and width(cells) > len(self.header):
+        self.has_long_rows |= length > len(self.header) and width(cells) > len(self.header)
+        if self.has_long_rows and layout.named_line is None:
             raise layout.error(
                 self.number,
                 f"the row has {length} fields, but the header has {len(self.header)}: {shown(cells)}; repair the row,"
@@ -195,12 +197,14 @@ def skip_rest(stream: io.BufferedReader[Any]) -> None:
         pass
 
 
-def warn_of_shape(new_name: str | None, has_short_rows: bool) -> None:
+def warn_of_shape(new_name: str | None, has_short_rows: bool, has_long_rows: bool) -> None:
     """Names no file, so that a job with many similar files warns once."""
     problems = ["short rows got None for their missing fields"] if has_short_rows else []
     if new_name:
         problems.append(f"unnamed or repeated columns got names such as {new_name[:40]!r}")
-    if problems:
+    if has_long_rows:
+        warn(" and ".join(problems), "rows were longer than the header, so check that their fields have not shifted")
+    elif problems:
         warn(" and ".join(problems), "no cell of the CSV input was lost; with --header-line 0, each row is a list")
 
 
@@ -212,6 +216,7 @@ def read_tables(source: BinaryIO, settings: dict[str, Any]) -> Portions:
     blank_rows = 0
     new_name = None
     has_short_rows = False
+    has_long_rows = False
     streams = read_streams(source)
     for path, opening in streams:
         part = json.load(opening) if settings["split_csv"] else None
@@ -232,12 +237,13 @@ def read_tables(source: BinaryIO, settings: dict[str, Any]) -> Portions:
         blank_rows += table.blank_rows
         new_name = new_name or table.columns.new_name
         has_short_rows |= table.has_short_rows
+        has_long_rows |= table.has_long_rows
         if text.characters > LARGE_FILE_CHARACTERS and not part and not settings["whole_files"]:
             warn(
                 "a large CSV file was read by one task",
                 "use --split-csv if it is not compressed and map needs no earlier rows, or else --whole-files",
             )
     count("map input records", lines)
-    warn_of_shape(new_name, has_short_rows)
+    warn_of_shape(new_name, has_short_rows, has_long_rows)
     if blank_rows:
         warn("skipped CSV rows with only blank fields:", "to get them, use --keep-blank-rows", blank_rows)

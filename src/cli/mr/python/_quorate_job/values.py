@@ -23,6 +23,8 @@ else:
 # This is how the module `statistics` and others find out that they need a list.
 TESTS_FOR_ITERATOR = rb"iter\(\w+\) is |is (not )?iter\("
 TAKES_A_BATCH = rb"islice|takewhile"
+# Python compiles such a condition twice, so its negated line stands for the instruction.
+LOOPS_OVER_BATCHES = rb"\bwhile .*(islice|takewhile)"
 
 
 class ValuesIterator(Chain):
@@ -75,6 +77,8 @@ class WatchedValuesIterator(ValuesIterator):
             return self.items
         if frame.f_lineno in lines_with(TESTS_FOR_ITERATOR, file):
             return self
+        if frame.f_lineno in lines_with(LOOPS_OVER_BATCHES, file):
+            place = (file, -frame.f_lineno)
         # With a list, a loop over batches would never end. So it continues on purpose.
         if place == self.place and frame.f_lineno in lines_with(TAKES_A_BATCH, file):
             return self.items
@@ -108,7 +112,9 @@ def lines_with(pattern: bytes, file: str | None) -> set[int]:
 @functools.lru_cache(maxsize=None)
 def reads_what_it_asks_for(file: str | None) -> bool:
     """Whether each `iter(values)` in this file can count as a pass at once, which is faster."""
-    return is_file_of_job(file) and not lines_with(TESTS_FOR_ITERATOR, file)
+    return (
+        is_file_of_job(file) and not lines_with(TESTS_FOR_ITERATOR, file) and not lines_with(LOOPS_OVER_BATCHES, file)
+    )
 
 
 def values_of(batches: Iterable[Iterable[Any]]) -> ValuesIterator:
