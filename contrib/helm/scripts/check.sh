@@ -48,10 +48,10 @@ can_proceed() {
 # An election, or a network policy that does not know this pod yet, must not refuse an upgrade.
 if ! { can_proceed || { sleep 3 && can_proceed; }; }; then
     printf '%s\n\n' "$status" >&2
-    cure="If this change is the cure, $OVERRIDE, which may interrupt the service, and delete the pods that are not ready."
+    cure="If this change is the cure, $OVERRIDE, which may interrupt the service, and delete the unready pods."
     if says '^tolerated failures:'; then refuse "the cluster cannot spare a node; repair it first. $cure"; fi
-    refuse "the nodes are down, or they and the new certificates do not trust each other; for new certificates, follow" \
-        "'Change the authority' in docs/deployment.md. $cure"
+    refuse "the nodes are down, or they and the new certificates do not trust each other; for new certificates," \
+        "follow 'Change the authority' in docs/deployment.md. $cure"
 fi
 if [ "$USERS" != '{}' ] && says '^tolerated failures:' && ! says 'has no leader'; then
     printenv USERS | quorate user apply - --check --owner "$OWNER" --tokens /etc/quorate/tokens \
