@@ -3,10 +3,14 @@
 CPU time is user and system time, with all child processes. The exit code is 1 if two outputs differ or a median ratio
 exceeds its limit. The comparison `split` measures elapsed time instead, so it needs two idle CPUs.
 The comparison `keys` needs DuckDB: pip install duckdb
+
+With --memory, it instead runs README's job on ten times the input, and fails if the command and its Python processes
+together exceed the job's --memory. That needs 3 GB of disk.
 """
 
 import argparse
 import hashlib
+import json
 import os
 import random
 import resource
@@ -19,6 +23,8 @@ import tempfile
 import time
 from dataclasses import dataclass
 from pathlib import Path
+
+from peak import peak_mib
 
 ROOT = Path(__file__).resolve().parents[2]
 JOB = ROOT / "examples/word_count.py"
@@ -158,19 +164,19 @@ def keys(binary: str) -> Comparison:
     return Comparison("wc with many keys / DuckDB", job(binary, "keys.txt", "wc"), [sys.executable, "-c", DUCKDB], 1)
 
 
-def table_job(binary: str) -> list[str]:
+def table_job(binary: str, size: int = TABLE_BYTES, cities: int = CITIES) -> list[str]:
     """Writes the job of README.md and its input, and returns its command."""
     section = (ROOT / "README.md").read_text().split("## Run a MapReduce job")[1]
     Path("sales.py").write_text(section.split("```python\n")[1].split("```")[0])
     draw = random.Random(1).randrange
     notes = ["", "", "paid by card", "gift", '"late, but complete"']
     rows = "".join(
-        f"{draw(10**7)},2024-{draw(1, 13):02}-{draw(1, 29):02},City {draw(CITIES)},{draw(10**5) / 100},{note}\n"
+        f"{draw(10**7)},2024-{draw(1, 13):02}-{draw(1, 29):02},City {draw(cities)},{draw(10**5) / 100},{note}\n"
         for note in notes * 10_000
     )
     with open("sales.csv", "w") as file:
         file.write("order,date,city,amount,note\n")
-        file.writelines([rows] * round(TABLE_BYTES / len(rows)))
+        file.writelines([rows] * round(size / len(rows)))
     return job(binary, "sales.csv", "sales.py", "--format", "csv")
 
 
@@ -209,8 +215,8 @@ def summarize_output() -> tuple[int, bytes]:
     return lines.count(b"\n"), hashlib.sha256(lines).digest()
 
 
-def compare(comparison: Comparison, rounds: int) -> bool:
-    """Prints the result. Returns whether the ratio is within its limit."""
+def measure(comparison: Comparison, rounds: int) -> tuple[list[float], list[float]]:
+    """Returns the times of the first command, and those of the second."""
     times: tuple[list[float], list[float]] = ([], [])
     outputs = set()
     for number in range(rounds):
@@ -219,17 +225,31 @@ def compare(comparison: Comparison, rounds: int) -> bool:
             measured.append(seconds(command, comparison.is_elapsed_time))
             if number == 0:
                 outputs.add(summarize_output())
-        if len(outputs) != 1:
-            sys.exit(f"{comparison.title}: the outputs differ")
+        if len(outputs) != 1 or any(lines == 0 for lines, _ in outputs):
+            sys.exit(f"{comparison.title}: the outputs differ, or are empty")
+    return times
+
+
+def compare(comparison: Comparison, rounds: int) -> bool:
+    """Prints the result. Returns whether the ratio is within its limit."""
+    times = measure(comparison, rounds)
     ratios = [first / second for first, second in zip(*times, strict=True)]
     ratio = statistics.median(ratios)
     print(
         f"{comparison.title}: {statistics.median(times[0]):.2f} s / {statistics.median(times[1]):.2f} s, "
-        f"ratio {ratio:.2f} ({min(ratios):.2f} to {max(ratios):.2f}), limit {comparison.limit}, "
-        f"{outputs.pop()[0]} keys",
+        f"ratio {ratio:.2f} ({min(ratios):.2f} to {max(ratios):.2f}), limit {comparison.limit}",
         flush=True,
     )
     return ratio <= comparison.limit
+
+
+def stays_within_memory(binary: str, cities: int) -> bool:
+    shutil.rmtree("out", ignore_errors=True)
+    peak = peak_mib([*table_job(binary, 10 * TABLE_BYTES, cities), "--split-csv", "--slots", "2"])
+    if summarize_output()[0] != cities:
+        sys.exit(f"the output does not have {cities} keys")
+    print(f"README's job on ten times the input, keys: {cities}: {peak:.0f} MiB, limit {MEMORY_MIB}", flush=True)
+    return peak <= MEMORY_MIB
 
 
 def main() -> None:
@@ -237,13 +257,22 @@ def main() -> None:
     parser.add_argument("binary", type=os.path.abspath, help="the program quorate")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--only", choices=COMPARISONS, action="append", help="run only this comparison")
-    parser.add_argument("--against", type=os.path.abspath, help="also compare job.py with this other version")
+    mode = parser.add_mutually_exclusive_group()
+    mode.add_argument("--against", type=os.path.abspath, help="also compare job.py with this other version")
+    mode.add_argument("--json", action="store_true", help="print the times of every round, and check no limit")
+    mode.add_argument("--memory", action="store_true", help="measure the memory of a large job instead")
     arguments = parser.parse_args()
     # A version manager's wrapper for python3 would add its own CPU time to each process.
     os.environ["PATH"] = os.pathsep.join([os.path.dirname(sys.executable), os.environ["PATH"]])
     with tempfile.TemporaryDirectory() as directory:
         os.chdir(directory)
         names = arguments.only or COMPARISONS
+        if arguments.memory:
+            passed = [stays_within_memory(arguments.binary, cities) for cities in (CITIES, 1)]
+            sys.exit(0 if all(passed) else 1)
+        if arguments.json:
+            print(json.dumps({name: measure(COMPARISONS[name](arguments.binary), arguments.rounds) for name in names}))
+            return
         passed = [compare(COMPARISONS[name](arguments.binary), arguments.rounds) for name in names]
         if arguments.against:
             passed.append(compare(versions(arguments.binary, arguments.against), arguments.rounds))
