@@ -1,6 +1,7 @@
 """Irregular tables, parts of large ones, and tables as output."""
 
 import csv
+import glob
 import gzip
 import io
 import json
@@ -173,9 +174,44 @@ def test_parts_with_different_columns_stay_as_they_are_with_a_warning(rows: str,
     assert parts == [first, "b\n2\n", "a\n" if "a" in first else ""]
 
 
-def test_the_job_with_pandas_of_the_manual() -> None:
+def code_of_manual(words: str) -> str:
     page = (Path(__file__).parents[2] / "docs/mapreduce-csv.md").read_text()
-    job = page.split("```python\n")[1].split("```")[0]
+    [code] = [block.removeprefix("python\n") for block in page.split("```")[1::2] if words in block]
+    return code
+
+
+@pytest.mark.parametrize("reducers", ["2", "3", "7"])
+def test_the_calls_of_the_manual_read_quotes_numbers_and_numeric_names(reducers: str) -> None:
+    job = "def map(_, line): yield line, 1\ndef reduce(city, ones): yield {'city': city, 2020: sum(ones)}"
+    output(job, 'A\nB\na "x"\n', "--output-format", "csv", "-r", reducers, "-o", "totals")
+    modules = {"duckdb": duckdb, "glob": glob, "pandas": pandas}
+    frame, relation = (eval(line, modules) for line in code_of_manual("duckdb.read_csv").splitlines())
+    expected = [("A", 1), ("B", 1), ('a "x"', 1)]
+    assert sorted(frame.itertuples(index=False)) == expected
+    assert list(frame.select_dtypes("number")) == ["2020"]
+    assert sorted(relation.fetchall()) == expected
+
+
+@pytest.mark.parametrize("text", ["name,,\nann,,\nbob,blue,n/a\ncy,red,3\n", "tags\na|b|c\nd|e|007\nf|g|h\n"])
+def test_a_title_that_could_be_the_header_causes_a_warning(text: str) -> None:
+    assert "taken for the header" in read(text)[1]
+    assert len(read(text, "--header-line", "1")[0]) == 3
+
+
+def test_the_advice_for_quotes_with_backslashes_gives_the_rows() -> None:
+    call = re.findall("`(.*?)`", error(ECHO, 'a;b\n1;"x \\"q\\"; y"\n', *READ))[0]
+    job = f"import csv, io\ndef map_file(path, file): yield from {call}"
+    assert json.loads(output(job, None, "-r0")) == {"a": "1", "b": 'x "q"; y'}
+
+
+def test_the_advice_for_a_copy_with_a_late_unnamed_cell_gives_the_rows() -> None:
+    text = "a,b,\n" + "1,2,\n" * HEAD_ROWS + "3,4,x\n"
+    option = re.findall("`(--.*?)`", error(ECHO, text, *COPY))[-1]
+    assert output(ECHO, None, *COPY, *option.split()) == text
+
+
+def test_the_job_with_pandas_of_the_manual() -> None:
+    job = code_of_manual("map_file")
     assert output(job, "city,amount\nOslo,2.5\nNA,1\nOslo,4\n") == "NA\t1.0\nOslo\t6.5\n"
 
 

@@ -216,8 +216,9 @@ class Layout:
         if has_data(header) or not (is_set_apart or (are_titles and len(above) <= len(rows) - at)):
             return False
         looks_like_its_rows = not has_data(*rows[at + 1 :]) and not self.follows_blank(header)
+        could_be_names = widest == 2 or any(len(cells[0].split()) == 1 for cells in above)
         may_lose_rows = len(above) > USUAL_TITLE_ROWS or any(filled(cells) > filled(header[1]) for cells in above)
-        if (not is_set_apart and widest == 2) or looks_like_its_rows or may_lose_rows:
+        if (not is_set_apart and could_be_names) or looks_like_its_rows or may_lose_rows:
             self.warn(f"line {header[0]} was taken for the header and what is above it for a title")
         return True
 

@@ -199,10 +199,10 @@ class CsvLines:
             return f"{self.row(item)}\n{self.row(item.values())}"
         if self.columns is None or not item.keys() <= self.columns.keys():
             new = [name for name in item if name not in (self.columns or ())]
-            raise ValueError(
-                f"the first row names the columns of CSV, and lacks {shown(new)}; convert all rows to dicts with the"
-                " same keys, or use --output-format jsonl"
-            )
+            remedy = "convert all rows to dicts with the same keys, or use --output-format jsonl"
+            if any(str(name).startswith("Unnamed: ") for name in new):
+                remedy += "; to copy rows with further cells, read them as lists with `--header-line 0`"
+            raise ValueError(f"the first row names the columns of CSV, and lacks {shown(new)}; {remedy}")
         return self.row(map(item.get, self.columns))
 
     def finish(self) -> None:

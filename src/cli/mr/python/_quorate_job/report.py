@@ -92,7 +92,9 @@ def fail(error: BaseException, place: str) -> NoReturn:
         lines.append("a dict is written as JSON; convert its keys with str()\n")
     elif frames is None and isinstance(error, (TypeError, ValueError)) and "; convert" not in lines[-1]:
         lines.append("each function takes two arguments, and yields pairs: `yield key, value`\n")
-    stop("".join(lines) + place)
+    # A failed attempt has no counters, but a warning often names the cause of the failure.
+    earlier = [f"warning: {min(problems)}; {remedy}\n" for remedy, problems in warned.items()]
+    stop("".join(earlier + lines) + place)
 
 
 def start_reporting_progress() -> None:

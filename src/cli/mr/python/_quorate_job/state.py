@@ -1,4 +1,4 @@
-"""Notices variables that map changes and reduce uses. Each task has its own, unlike the two halves of a plain loop."""
+"""Notices variables that a job takes for shared. Each task has its own, unlike the parts of a plain loop."""
 
 from __future__ import annotations
 
@@ -9,9 +9,11 @@ import datetime
 import dis
 import functools
 import itertools
+import operator
+import os
 import sys
 from numbers import Number
-from types import CellType, FunctionType, MethodType, ModuleType, SimpleNamespace
+from types import CellType, FunctionType, MemberDescriptorType, MethodType, ModuleType, SimpleNamespace
 
 from .functions import code_within
 from .report import is_file_of_job, warn
@@ -46,6 +48,8 @@ def value_of(holder: Any, name: str) -> Any:
     for owner in (holder, *(holder if isinstance(holder, type) else type(holder)).__mro__):
         if name in getattr(owner, "__dict__", ()):
             value = vars(owner)[name]
+            if isinstance(value, MemberDescriptorType):
+                return getattr(holder, name, None)
             return MethodType(value, holder) if owner is not holder and isinstance(value, FunctionType) else value
     return None
 
@@ -88,10 +92,18 @@ class Uses:
                 yield value
 
 
+def attributes_of(instance: Any) -> Iterator[Any]:
+    yield from getattr(instance, "__dict__", {}).values()
+    for owner in type(instance).__mro__:
+        slots = (name for name, value in vars(owner).items() if isinstance(value, MemberDescriptorType))
+        yield from (getattr(instance, name, None) for name in slots if is_of_job(owner))
+
+
 def fingerprint(start: Any) -> int:
     """Returns a number that changes with the data in a value. Objects of libraries, such as loggers, have no data."""
     objects = [start]
     marks: list[Any] = []
+    pandas = sys.modules.get("pandas")
     for value in objects:
         inner: Any = ()
         if isinstance(value, (str, bytes, int, float, Number, datetime.date)):
@@ -100,11 +112,19 @@ def fingerprint(start: Any) -> int:
         elif isinstance(value, (dict, list, tuple, set, frozenset, collections.deque)):
             marks.append(len(value))
             inner = itertools.chain.from_iterable(value.items()) if isinstance(value, dict) else value
+            if 2 * len(value) > MAX_OBJECTS - len(objects):
+                # This quick pass notices the items beyond the limit if they are replaced or grow.
+                items = value.values() if isinstance(value, dict) else value
+                marks.append((sum(map(id, items)), sum(map(operator.length_hint, items))))
+        elif pandas and isinstance(value, (pandas.Series, pandas.DataFrame)):
+            marks.append(value.shape)
+            with contextlib.suppress(TypeError):
+                marks.append(pandas.util.hash_pandas_object(value.head(MAX_OBJECTS)).sum())
         else:
             marks.append(id(value))
             # The attributes of the first object are variables of their own.
             if value is not start and is_of_job(value) and not isinstance(value, ModuleType):
-                inner = getattr(value, "__dict__", {}).values()
+                inner = attributes_of(value)
             with contextlib.suppress(TypeError, ValueError):
                 marks.append(binascii.crc32(memoryview(value).cast("B")[: 8 * MAX_OBJECTS]))
         objects.extend(itertools.islice(inner, MAX_OBJECTS - len(objects)))
@@ -139,3 +159,19 @@ def watching_variables(mapper: Any, reducer: Any) -> Iterator[None]:
                     f"map changes the variable `{name[:40]}` but reduce sees that only with --inline",
                     "tasks are separate processes, so yield what reduce needs as a part of the values",
                 )
+
+
+@contextlib.contextmanager
+def watching_counters(reducer: Any) -> Iterator[None]:
+    """Notices a number, such as a rank or a running total, that reduce carries from key to key."""
+    before = []
+    if os.environ.get("mapreduce_job_reduces", "1") != "1":
+        with contextlib.suppress(Exception):
+            before = [(holder, name, value_of(holder, name)) for holder, name in Uses(reducer).variables.values()]
+    yield
+    for holder, name, old in before:
+        if type(old) in (int, float) and repr(value_of(holder, name)) != repr(old):
+            warn(
+                f"reduce changes the number `{name[:40]}` but each reducer has its own",
+                "if the output depends on it, run the job with --reducers 1",
+            )

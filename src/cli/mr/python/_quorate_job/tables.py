@@ -76,6 +76,8 @@ class Table:
         self.layout = Layout(text.path, text.lines(), settings)
         self.keeps_blank_rows = settings["keep_blank_rows"]
         self.blank_rows = 0
+        # The lines that the reader got last.
+        self.block: list[str] = []
         self.has_short_rows = False
         self.has_long_rows = False
         self.start_at(self.layout.first, self.layout.sample[self.layout.first - 1 :])
@@ -94,6 +96,7 @@ class Table:
         """Yields the lines for the reader, and stops it if a quote stays open."""
         size = 0
         for lines in itertools.chain([sample], self.text.blocks()):
+            self.block = lines
             yield watch("rows", lines)
             open_lines = self.text.next_line - self.number
             if open_lines <= len(lines):
@@ -120,6 +123,12 @@ class Table:
         if closed_on == number:
             remedy += f"drop such quotes as pandas does with `--quoting lenient {options}`, or "
         remedy += f"keep all quotes as text with `--quoting none {options}`"
+        if any('\\"' in line for line in (*self.layout.sample, *self.block)):
+            remedy = (
+                'if the file writes a quote as \\", as Spark does, read it in map_file with'
+                f" `csv.DictReader(io.TextIOWrapper(file, newline=''), delimiter={self.layout.separator!r},"
+                f" escapechar='\\\\')`; otherwise {remedy}"
+            )
         return self.layout.error(number, f"the row is not valid CSV ({problem}); {remedy}")
 
     def explain(self, error: csv.Error) -> InputError:

@@ -228,8 +228,8 @@ def main(role: str, file: str, settings_text: str = "{}") -> None:
     read = reader(settings)
     if role != "map":
         from .output import line_maker
-    if role in ("map", "all"):
-        from .state import watching_variables
+    if role != "map-only":
+        from .state import watching_counters, watching_variables
     hide_unrelated(settings.get("neighbours", []))
     files = FileWatch(settings.get("caller", ""), settings.get("job_path", file))
     # The modules stay to the end, so the garbage collector need not search them, not even at the exit.
@@ -262,7 +262,8 @@ def main(role: str, file: str, settings_text: str = "{}") -> None:
                 with line_maker(settings) as line_of:
                     run_map_only(mapper, read(source), line_of, output)
             elif role == "reduce":
-                reduce_into(output, itertools.chain.from_iterable(read_pairs(source)))
+                with watching_counters(names["reduce"]):
+                    reduce_into(output, itertools.chain.from_iterable(read_pairs(source)))
             else:
                 pairs = io.StringIO()
                 map_into(BatchWriter(pairs, MAX_BYTES), source)
