@@ -24,6 +24,11 @@ tolerations: []
 priorityClassName: ""
 podLabels: {}
 podAnnotations: {}
+# These override the two above for the pods of jobs. Turn sidecars off here if they keep a job from ending, for example
+# with the label sidecar.istio.io/inject: "false".
+jobPods:
+  labels: {}
+  annotations: {}
 # The user and group of all pods. On OpenShift, set it to null.
 runAs: 999
 
@@ -32,7 +37,8 @@ runAs: 999
 #   http: api = "write"
 config: {}
 
-# The users of applications. Each gets the secret RELEASE-user-NAME, and the notes show how a pod uses it. For example:
+# The users of applications. Each gets the secret RELEASE-user-NAME, and the notes show how a pod uses it. A name has
+# lower-case letters, digits and dashes. For example:
 #   shop:
 #     write: [shop/]     # prefixes of the keys that it may read and write; "" stands for all keys
 #     read: [config/]

@@ -25,6 +25,11 @@ def check_rendering(context: Context) -> None:
     expect_words(execute([helm, "template", CHART, values, "--show-only=templates/backup.yaml"]), "Prune=false")
     hooks = execute([helm, "template", CHART, values, "--show-only=templates/hooks.yaml"])
     expect(hooks.count("argocd.argoproj.io/hook: PreSync"), hooks.count("kind: Job"), "the checks that Argo CD runs")
+    sidecars = (
+        "podLabels.inject=all,podAnnotations.inject=all,jobPods.labels.inject=none,jobPods.annotations.inject=none"
+    )
+    rendered = execute([helm, "template", CHART, values, f"--set={sidecars}"]).replace('"', "").replace(": ", ":")
+    expect((rendered.count("inject:all"), "inject:none" in rendered), (2, True), "the pods with sidecars")
     expect_words(execute([helm, "template", CHART, values, "--set=users.app.jobs=true"], code=1), "tokenSecret")
 
 

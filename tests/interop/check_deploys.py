@@ -82,20 +82,30 @@ def correct_first_installation(release: Release) -> str:
         return upgrade.result()
 
 
+def refusal_in_argo(release: Release, values: str) -> str:
+    """Runs the hooks that Argo CD runs first, and returns the log of the check."""
+    hooks = release.helm("template", f"--set={DEFAULTS},{values}", "--show-only=templates/hooks.yaml")
+    jobs = release.operate(["kubectl", "create", "--output=name", "-f", "-"], hooks).split()
+    [check] = [job for job in jobs if "check" in job]
+    release.operate(["kubectl", "wait", "--for=condition=failed", "--timeout=3m", check])
+    log = release.log(check.partition("/")[2])
+    release.operate(["kubectl", "delete", *jobs])
+    return log
+
+
 def with_a_pod_down(release: Release) -> None:
     pods = release.pods
     pods.down.add("db-1")
     wait_for("db-1 to fail", lambda: "db-1" not in pods.ready())
     release.refuses("podLabels.new=label", "not ready: db-1.")
-    expect_words(release.refusal("rollback", "3"), "cannot spare a node")
+    expect_words(release.refusal("rollback", "2"), "cannot spare a node")
     # As the refusal says, this ends helm's state pending-rollback.
     release.helm("rollback", "3", "--no-hooks")
-    # This is what Argo CD runs first.
-    hooks = release.helm("template", f"--set={DEFAULTS}", "--show-only=templates/hooks.yaml")
-    jobs = release.operate(["kubectl", "create", "--output=name", "-f", "-"], hooks).split()
-    [check] = [job for job in jobs if "check" in job]
-    release.operate(["kubectl", "wait", "--for=condition=failed", "--timeout=3m", check])
-    expect_words(release.log(check.partition("/")[2]), "checks.allowUnhealthy=true")
+    # This is what --atomic does after a refusal. It changes no node.
+    release.helm("rollback", "3")
+    expect_words(refusal_in_argo(release, "size=3"), "checks.allowUnhealthy=true")
+    expect_words(refusal_in_argo(release, "checks.allowUnhealthy=true,size=1"), "cannot shrink")
+    expect_words(refusal_in_argo(release, "checks.allowUnhealthy=true,shards=2"), "created with shards = 1")
     pods.down.clear()
     wait_for("db-1", lambda: pods.ready() == NODES)
 
@@ -120,7 +130,7 @@ def change_users(release: Release) -> None:
 
     read = ["exec", release.pods.network.id("writer"), "quorate", "range", "--prefix", "config/"]
     release.run("quorate", "user", "add", "manual")
-    release.refuses("users.manual.admin=true", "added in another way")
+    release.refuses("users.manual.admin=true,checks.allowUnhealthy=true", "added in another way")
     release.refuses("users.shop.tokenSecret=missing", "must exist")
     release.refuses("users.shop.tokenSecret=db-user-shop", "another name")
     expect_words(attempt(*read).stderr, "may not")

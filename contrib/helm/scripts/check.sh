@@ -1,7 +1,7 @@
 #!/bin/sh
 # Runs in the new image, before a release changes anything. That image may be of 0.5.0.
 #
-# CONFIG is the new configuration. MODE is `upgrade`, `rollback`, or `files` to leave the cluster out.
+# CONFIG is the new configuration. MODE is `upgrade`, `rollback`, or `unhealthy` to accept nodes that are down.
 set -eu
 
 refuse() {
@@ -9,6 +9,10 @@ refuse() {
     if [ "$MODE" = rollback ]; then echo "$PENDING" >&2; fi
     exit 1
 }
+
+present=/etc/quorate/config
+# After a refused upgrade, a rollback changes nothing, and so needs no healthy cluster.
+if [ "$MODE" = rollback ] && grep -qsx "$VALUES" "$present/values-checksum"; then exit 0; fi
 
 printenv CONFIG >/tmp/cluster.toml
 if ! report=$(quorate config check /tmp/cluster.toml 2>&1); then
@@ -23,19 +27,34 @@ if [ -n "${FILE-}" ] && [ ! -f "/backups/$FILE" ]; then
     fi
 fi
 
-present=/etc/quorate/config
-if [ ! -e "$present/cluster.toml" ] || [ -e "$present/stopped" ]; then exit 0; fi
-case $report in
-    *'no node can start'*) refuse "a secret is missing or incomplete; check the values 'tls' and 'etcd'. $report" ;;
-esac
-if [ "$MODE" = files ]; then exit 0; fi
+if [ ! -e "$present/cluster.toml" ]; then exit 0; fi
 
+# Under Argo CD, the templates cannot compare these values with those of the cluster.
+new_cluster="restore a backup into a new release. If the cluster and its volumes are gone, delete the ConfigMap $OWNER."
 size=$(grep -c '^id = [0-9]' "$present/cluster.toml")
+if [ "$(grep -c '^id = [0-9]' /tmp/cluster.toml)" -lt "$size" ]; then
+    refuse "the cluster has $size voters, and cannot shrink; keep its size, or $new_cluster"
+fi
+for setting in '^id = "' '^shards = '; do
+    fixed=$(grep -m 1 "$setting" "$present/cluster.toml")
+    if [ "$(grep -m 1 "$setting" /tmp/cluster.toml)" != "$fixed" ]; then
+        refuse "the cluster was created with $fixed; keep the values 'clusterId' and 'shards', or $new_cluster"
+    fi
+done
+
+if [ -e "$present/stopped" ]; then exit 0; fi
+case $report in
+    *'no node can start'*)
+        refuse "a secret is missing or incomplete; check the values 'tls' and 'etcd'. If this release creates the" \
+            "secret, create it first, or set checks.enabled=false. $report"
+        ;;
+esac
+
 says() { printf '%s\n' "$status" | grep -Eq "$1"; }
 
 can_proceed() {
     status=$(quorate status --config /tmp/cluster.toml 2>&1) || true
-    if says '^tolerated failures: [1-9]'; then return 0; fi
+    if [ "$MODE" = unhealthy ] || says '^tolerated failures: [1-9]'; then return 0; fi
     if says '^tolerated failures:'; then
         # Kubernetes replaces the last pod first, and waits until it is ready. A single node can never be spared.
         [ "$size" = 1 ] || says "^n$size +[^ ]+ +down "
@@ -51,7 +70,8 @@ if ! { can_proceed || { sleep 3 && can_proceed; }; }; then
     cure="If this change is the cure, $OVERRIDE, which may interrupt the service, and delete the unready pods."
     if says '^tolerated failures:'; then refuse "the cluster cannot spare a node; repair it first. $cure"; fi
     refuse "the nodes are down, or they and the new certificates do not trust each other; for new certificates," \
-        "follow 'Change the authority' in docs/deployment.md. $cure"
+        "follow 'Change the authority' in docs/deployment.md. $cure" \
+        "To install again on the volumes of a deleted release, also $OVERRIDE."
 fi
 if [ "$USERS" != '{}' ] && says '^tolerated failures:' && ! says 'has no leader'; then
     printenv USERS | quorate user apply - --check --owner "$OWNER" --tokens /etc/quorate/tokens \

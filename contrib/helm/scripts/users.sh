@@ -10,4 +10,5 @@ if [ "$USERS" = '{}' ] && ! quorate user apply --help >/dev/null 2>&1; then exit
 if [ "$USERS" != '{}' ]; then
     until quorate range --limit 1 --keys-only --config "$config" >/dev/null; do sleep 1; done
 fi
-printenv USERS | quorate user apply - --owner "$OWNER" --tokens /etc/quorate/tokens --config "$config" --timeout 1m
+printenv USERS | quorate user apply - --owner "$OWNER" --tokens /etc/quorate/tokens --config "$config" --timeout 1m ||
+    { echo 'Check the value users, and that each tokenSecret exists and has the key "token".' >&2 && exit 1; }

@@ -22,6 +22,11 @@
 {{- if not (has $allowed (list "true" (toString .Release.Revision))) }}{{ include "quorate.hasChecks" . }}{{ end }}
 {{- end }}
 
+{{/* Is equal for two revisions that give the nodes the same objects. */}}
+{{- define "quorate.valuesChecksum" -}}
+{{ list .Chart.Version (omit .Values "checks" "users") | toJson | sha256sum }}
+{{- end }}
+
 {{/* The users as JSON, without those that were set to false. */}}
 {{- define "quorate.users" -}}
 {{- $users := dict }}

@@ -38,8 +38,10 @@ template:
       # With the name of the nodes, their service and their disruption budget would count this pod.
       app.kubernetes.io/name: {{ include "quorate.name" .root }}-{{ .task }}
       app.kubernetes.io/part-of: {{ include "quorate.name" .root }}
-      {{- with .root.Values.podLabels }}{{ toYaml . | nindent 6 }}{{ end }}
-    {{- with .root.Values.podAnnotations }}
+      {{- with merge dict ((.root.Values.jobPods).labels | default dict) (.root.Values.podLabels | default dict) }}
+      {{- toYaml . | nindent 6 }}
+      {{- end }}
+    {{- with merge dict ((.root.Values.jobPods).annotations | default dict) (.root.Values.podAnnotations | default dict) }}
     annotations: {{ toJson . }}
     {{- end }}
   spec:

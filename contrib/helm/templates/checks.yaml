@@ -42,8 +42,9 @@
 {{- if not (and (regexMatch "^[a-z][-a-z0-9]{0,44}$" $name) (kindIs "string" (fromYaml (print "it: " $name)).it)) }}
 {{- fail "the name must be up to 45 letters, digits and dashes, begin with a letter, and not be a word such as `no`" }}
 {{- end }}
-{{- if pick (.Values.podLabels | default dict) "app.kubernetes.io/name" "app.kubernetes.io/part-of" }}
-{{- fail "podLabels must not set app.kubernetes.io/name or part-of, by which the chart selects its pods" }}
+{{- $labels := merge dict (.Values.podLabels | default dict) ((.Values.jobPods).labels | default dict) }}
+{{- if pick $labels "app.kubernetes.io/name" "app.kubernetes.io/part-of" }}
+{{- fail "podLabels and jobPods.labels must not set app.kubernetes.io/name or part-of, by which the chart selects its pods" }}
 {{- end }}
 {{- $storage := get $old "quorate/storage" }}
 {{- if and .Release.IsUpgrade $storage (ne $storage (toJson .Values.storage)) }}

@@ -22,7 +22,7 @@
 {{- $config := printf "%s\n%s" (include "quorate.members" .) (include "quorate.settings" .) }}
 {{- $env := dict "CONFIG" $config "OWNER" $name "USERS" (include "quorate.users" .) }}
 {{- $override := printf "set checks.allowUnhealthy=%v" (ternary (add1 .Release.Revision) true (not (empty $isOnline))) }}
-{{- $upgrade := dict "OVERRIDE" $override "MODE" (ternary "files" "upgrade" (empty (include "quorate.needsHealth" .))) }}
+{{- $upgrade := dict "OVERRIDE" $override "MODE" (ternary "unhealthy" "upgrade" (empty (include "quorate.needsHealth" .))) }}
 {{- $job := dict "root" . "task" "check" "script" "check" "isCheck" true "hook" $before "phase" "PreSync" }}
 {{- $_ = set $job "files" $files }}
 {{- if and $isOnline (not (lookup "apps/v1" "StatefulSet" .Release.Namespace $name)) }}
@@ -37,6 +37,7 @@
 
 {{- if $isOnline }}
 {{- $rollback := dict "root" . "task" "rollback-check" "script" "check" "isCheck" true "hook" "pre-rollback" }}
+{{- $_ = set $env "VALUES" (include "quorate.valuesChecksum" .) }}
 {{- $env = merge (dict "OVERRIDE" "add --no-hooks" "MODE" "rollback" "PENDING" $pending) $env }}
 {{- include "quorate.jobObject" (merge $rollback (dict "files" $files "env" $env)) }}
 {{- end }}

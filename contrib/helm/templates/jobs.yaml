@@ -28,7 +28,8 @@ spec:
 {{- $users := dict "root" . "task" "users" "script" "users" "files" $files "env" $env }}
 {{- if and .Values.users (not .Chart.IsRoot) (include "quorate.isOnline" .) }}
 {{- /* With --wait, the hook follows the readiness of the parent's pods, which may need their users. */}}
-{{- include "quorate.jobObject" $users }}
+{{- /* The revision makes the job run again, because a token may be new. */}}
+{{- include "quorate.jobObject" (merge (dict "env" (dict "REVISION" .Release.Revision)) $users) }}
 {{- end }}
 {{- include "quorate.jobObject" (merge $users (dict "hook" "post-install,post-upgrade,post-rollback" "phase" "Sync")) }}
 

@@ -18,6 +18,9 @@ data:
   cluster.toml: |
     {{- include "quorate.members" . | nindent 4 }}
 {{ include "quorate.settings" . | nindent 4 }}
+  {{- if include "quorate.isOnline" . }}
+  values-checksum: {{ include "quorate.valuesChecksum" . | quote }}
+  {{- end }}
   {{- if .Values.recover.node }}
   stopped: The nodes are stopped for a recovery.
   {{- end }}
