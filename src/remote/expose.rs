@@ -2,6 +2,7 @@
 
 use std::fmt;
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix::{Actor, Context, Handler};
 use actix_supervision::{Address, AnyChild};
@@ -16,8 +17,8 @@ use super::status::Readiness;
 use super::task::{Stop, Task};
 use super::{Reason, RemoteMessage};
 
-/// A name counts as busy if it has open asks at this many checks in a row.
-const BUSY_CHECKS: u32 = 4;
+/// A name closes before its turn only for an ask that has been open this long. Shorter ones hardly delay a stop.
+const LONG_ASK: Duration = Duration::from_secs(1);
 
 /// An actor under a name; see [`Bridge::expose`](super::Bridge::expose). Add it to a supervision tree.
 #[must_use = "a name is provided only while this is a child of a running tree"]
@@ -61,8 +62,9 @@ impl<A: Actor<Context = Context<A>>> Exposed<A> {
 impl<A: Actor<Context = Context<A>>> From<Exposed<A>> for AnyChild {
     fn from(Exposed { shared, name, address, routes }: Exposed<A>) -> AnyChild {
         let target = routes.to(address);
+        let readiness = Readiness::for_child(&shared, &name);
         Task::forewarned(name.child("expose"), move |stop| {
-            run(shared.clone(), name.clone(), target.clone(), Readiness::new(&shared, &name), stop)
+            run(shared.clone(), name.clone(), target.clone(), readiness(), stop)
         })
     }
 }
@@ -108,12 +110,12 @@ async fn successor(registration: &Registration) {
     }
 }
 
-/// Waits until this name stays busy while another waits for its callers. In turn, their waits would add up.
+/// Waits until this name has a long ask while another waits for its callers. In turn, their waits would add up.
 async fn long_wait(shared: &Shared, places: &Places) {
-    let mut busy_checks = 0;
-    while busy_checks < BUSY_CHECKS {
-        sleep(RETRY_DELAY).await;
-        let is_busy = shared.drains.count() > 0 && places.awaited.count() > 0;
-        busy_checks = if is_busy { busy_checks + 1 } else { 0 };
+    let mut earlier_asks = Vec::new();
+    while earlier_asks.is_empty() || shared.drains.count() == 0 {
+        earlier_asks.push(places.take_recent_asks());
+        sleep(LONG_ASK).await;
+        earlier_asks.retain(|asks| asks.count() > 0);
     }
 }

@@ -44,10 +44,7 @@ impl<M: RemoteMessage> Remote<M> {
     /// [`Error`] says whether the message may have been handled.
     pub async fn ask(&self, message: M) -> Result<M::Result, Error> {
         let envelope = envelope(Mode::Ask, message)?;
-        let reply = self.outbox.call(envelope, self.deadline).await?;
-        value::decode(&reply).map_err(|problem| {
-            Error::Maybe(Reason::BadReply(format!("the reply to {:?} cannot be decoded: {problem}", M::NAME)))
-        })
+        self.outbox.call(envelope, self.deadline, decode_reply::<M>).await
     }
 
     /// Sends a message, and waits until it is in the mailbox of the actor.
@@ -55,7 +52,7 @@ impl<M: RemoteMessage> Remote<M> {
     /// # Errors
     /// As for [`ask`](Self::ask).
     pub async fn send(&self, message: M) -> Result<(), Error> {
-        self.outbox.call(envelope(Mode::Send, message)?, self.deadline).await.map(drop)
+        self.outbox.call(envelope(Mode::Send, message)?, self.deadline, |_| Ok(())).await
     }
 
     /// Queues a message without waiting. Success means only that it is queued in this process. The message is lost if
@@ -102,6 +99,12 @@ fn envelope<M: RemoteMessage>(mode: Mode, message: M) -> Result<Envelope, Error>
         Error::NotDelivered(Reason::BadMessage(format!("{:?} cannot be sent: {problem}", M::NAME)))
     })?;
     Ok(Envelope { id: 0, mode, label: Bytes::from_static(M::NAME.as_bytes()), body })
+}
+
+fn decode_reply<M: RemoteMessage>(reply: &Bytes) -> Result<M::Result, Error> {
+    value::decode(reply).map_err(|problem| {
+        Error::Maybe(Reason::BadReply(format!("the reply to {:?} cannot be decoded: {problem}", M::NAME)))
+    })
 }
 
 impl<M> Clone for Remote<M> {

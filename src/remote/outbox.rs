@@ -45,7 +45,8 @@ pub(super) struct Destination {
     pub is_balanced: bool,
 }
 
-type Outcome = Result<Bytes, Error>;
+/// A reply and the number of its lane, or why there is none.
+type Outcome = Result<(Bytes, u64), Error>;
 
 #[derive(Debug)]
 pub(super) struct Outbox {
@@ -96,6 +97,13 @@ struct LaneState {
     penalty: usize,
     penalty_ticks: u32,
     has_work: Arc<Notify>,
+}
+
+impl LaneState {
+    fn penalize(&mut self) {
+        self.penalty = (2 * self.penalty + 1).min(MAX_OPEN_ASKS);
+        self.penalty_ticks = PENALTY_TICKS;
+    }
 }
 
 impl State {
@@ -189,8 +197,13 @@ impl Outbox {
         Ok(())
     }
 
-    /// Queues a message when there is room, and waits for its reply.
-    pub async fn call(&self, envelope: Envelope, deadline: Duration) -> Outcome {
+    /// Queues a message when there is room, waits for its reply, and decodes it.
+    pub async fn call<T>(
+        &self,
+        envelope: Envelope,
+        deadline: Duration,
+        decode: fn(&Bytes) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let mut ticket = Ticket { outbox: self, id: None };
         let expires = Instant::now().checked_add(deadline);
         let call = async {
@@ -208,7 +221,13 @@ impl Outbox {
         let outcome = timeout(deadline, call).await;
         let id = ticket.id.take();
         let error = match outcome {
-            Ok(Ok(reply)) => return Ok(reply),
+            Ok(Ok((reply, lane))) => {
+                let decoded = decode(&reply);
+                if self.destination.is_balanced {
+                    self.note_reply(lane, decoded.is_ok());
+                }
+                return decoded;
+            }
             // The provider drops an expired ask, and its notice may arrive before the timer fires.
             Ok(Err(Error::Maybe(Reason::ActorEnded))) if expires.is_some_and(|at| at <= Instant::now()) => {
                 Error::Maybe(Reason::Timeout)
@@ -225,6 +244,17 @@ impl Outbox {
         };
         count(&self.counters.failed, 1);
         Err(error)
+    }
+
+    /// Only the caller knows whether a reply can be decoded, and so whether its provider has succeeded.
+    fn note_reply(&self, lane: u64, is_valid: bool) {
+        let mut state = self.state.lock();
+        match state.lanes.get_mut(&lane) {
+            Some(lane) if is_valid => lane.penalty = lane.penalty.saturating_sub(1),
+            Some(lane) => lane.penalize(),
+            None => {}
+        }
+        state.wake_next_lane();
     }
 
     fn push(&self, mut message: Waiting) -> u64 {
@@ -453,29 +483,23 @@ impl Lane<'_> {
     }
 
     /// Passes the outcome of a written message to its caller.
-    pub fn settle(&self, id: u64, outcome: Outcome) {
+    pub fn settle(&self, id: u64, outcome: Result<Bytes, Error>) {
         let mut state = self.outbox.state.lock();
         let lane = state.lane(self.number);
         match &outcome {
-            Ok(_) => {
-                lane.doubt_ticks = 0;
-                lane.penalty = lane.penalty.saturating_sub(1);
-            }
+            Ok(_) => lane.doubt_ticks = 0,
             Err(Error::NotDelivered(Reason::UnknownMessage(name))) if lane.unknown.len() < MAX_UNKNOWN => {
                 lane.unknown.insert(name.clone().into());
             }
             // This ask has expired, which was no quick failure.
             Err(Error::Maybe(_)) if !lane.written.contains_key(&id) => {}
-            Err(_) => {
-                lane.penalty = (2 * lane.penalty + 1).min(MAX_OPEN_ASKS);
-                lane.penalty_ticks = PENALTY_TICKS;
-            }
+            Err(_) => lane.penalize(),
         }
         let reply = lane.written.remove(&id);
         drop(state);
         match (reply, outcome) {
             // The caller may give up at any time.
-            (Some(reply), outcome) => drop(reply.send(outcome)),
+            (Some(reply), outcome) => drop(reply.send(outcome.map(|bytes| (bytes, self.number)))),
             (None, Err(Error::NotDelivered(reason))) => self.outbox.report_loss(1, &reason),
             (None, _) => {}
         }

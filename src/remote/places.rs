@@ -15,26 +15,39 @@ use crate::net::wait::{Piece, Unfinished};
 #[derive(Default)]
 pub(super) struct Places {
     /// For the messages of all callers, if the program has set a limit.
-    limit: Option<Arc<Semaphore>>,
+    limited: Option<Arc<Semaphore>>,
+    pub limit: Option<usize>,
     /// The places of closed connections that have left handlers behind. New connections take them over, so that
     /// callers that restart do not add to a backlog.
     inherited: Mutex<Vec<Arc<Semaphore>>>,
     /// Counts the asks that have a place, and those of them whose callers still wait.
     asks: Unfinished,
-    pub awaited: Unfinished,
+    awaited: Unfinished,
+    /// Counts the awaited asks that have begun since it was last taken.
+    recent: Mutex<Unfinished>,
 }
 
 impl Places {
     pub fn limited(limit: usize) -> Places {
         assert!(limit > 0, "max_unfinished must be at least 1");
-        let limit = Semaphore::new(limit.min(Semaphore::MAX_PERMITS));
-        Places { limit: Some(Arc::new(limit)), ..Places::default() }
+        let limited = Semaphore::new(limit.min(Semaphore::MAX_PERMITS));
+        Places { limited: Some(Arc::new(limited)), limit: Some(limit), ..Places::default() }
     }
 
     pub fn for_connection(self: &Arc<Self>) -> Arc<Share> {
         let inherited = self.inherited.lock().pop();
         let asks = inherited.unwrap_or_else(|| Arc::new(Semaphore::new(MAX_OPEN_ASKS)));
         Arc::new(Share { places: self.clone(), asks })
+    }
+
+    /// Counts an ask as awaited by its caller, until the result is dropped.
+    pub fn await_ask(&self) -> [Piece; 2] {
+        [self.awaited.begin(), self.recent.lock().begin()]
+    }
+
+    /// Returns a count of the awaited asks that have begun since the last call. It falls as they end.
+    pub fn take_recent_asks(&self) -> Unfinished {
+        std::mem::take(&mut self.recent.lock())
     }
 
     /// Returns the number of asks that have a place, but no caller.
@@ -62,7 +75,7 @@ impl Share {
         let is_ask = mode == Mode::Ask;
         Place {
             _of_connection: acquire(is_ask.then_some(&self.asks)).await,
-            _of_name: acquire(self.places.limit.as_ref()).await,
+            _of_name: acquire(self.places.limited.as_ref()).await,
             _counted: is_ask.then(|| self.places.asks.begin()),
         }
     }

@@ -123,7 +123,7 @@ where
                 .map_err(|_| Failure::Closed);
         }
         let (reply, result) = oneshot::channel();
-        let awaited = share.places.awaited.begin();
+        let awaited = share.places.await_ask();
         address
             .send_in(Scope { span, expires, guard }, message, Some(reply))
             .await

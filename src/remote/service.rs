@@ -200,13 +200,17 @@ impl Service {
         loop {
             sleep(CHECK_INTERVAL).await;
             // Abandoned asks that are still in the mailbox will not start.
-            let handlers = self.target.places().abandoned().saturating_sub(self.target.queued());
-            if handlers >= MANY_ABANDONED && log.admit("backlog").is_some() {
-                tracing::warn!(
-                    name = &*self.name.0,
-                    handlers,
-                    "handlers whose callers have gone are piling up; set or lower `max_unfinished` for this name"
-                );
+            let places = self.target.places();
+            let handlers = places.abandoned().saturating_sub(self.target.queued());
+            let problem = if places.limit.is_some_and(|limit| handlers >= limit) {
+                "take all places of `max_unfinished`; if this lasts, give them a timeout"
+            } else if handlers >= MANY_ABANDONED {
+                "are piling up; set or lower `max_unfinished` for this name"
+            } else {
+                continue;
+            };
+            if log.admit("backlog").is_some() {
+                tracing::warn!(name = &*self.name.0, handlers, "handlers whose callers have gone {problem}");
             }
         }
     }

@@ -99,11 +99,10 @@ impl<A: Actor<Context = Context<A>>> From<Singleton<A>> for AnyChild {
             (child.into(), target)
         });
         let tree = Tree::new(name.child("singleton"));
+        let readiness = Readiness::for_child(&shared, &name);
         let candidate = Arc::new(Candidate { shared, name, build, supervisor: tree.handle() });
-        tree.child(Task::forewarned("campaign", move |stop| {
-            candidate.clone().campaign(Readiness::new(&candidate.shared, &candidate.name), stop)
-        }))
-        .into()
+        tree.child(Task::forewarned("campaign", move |stop| candidate.clone().campaign(readiness(), stop)))
+            .into()
     }
 }
 

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use super::bridge::Shared;
@@ -67,6 +68,19 @@ impl Readiness {
             Readiness { shared: shared.clone(), key: (name.clone(), shared.next_number()), start };
         readiness.set(false);
         readiness
+    }
+
+    /// Returns what creates the readiness of each incarnation of a child. The name counts as starting from now on,
+    /// because the children before it may take long to start.
+    pub fn for_child(shared: &Arc<Shared>, name: &Name) -> impl Fn() -> Readiness + Send + Sync + use<> {
+        let before_start = Mutex::new(Some(shared.starts.begin()));
+        let shared = shared.clone();
+        let name = name.clone();
+        move || {
+            let readiness = Readiness::new(&shared, &name);
+            *before_start.lock() = None;
+            readiness
+        }
     }
 
     pub fn end_start(&self) {

@@ -22,8 +22,10 @@ use crate::remote::{Bridge, RemoteMessage};
 pub const KINDS: u8 = 6;
 /// The kind of handler that ends its actor.
 pub const FAILS: u8 = KINDS;
+/// The kind of provider whose reply the caller cannot decode.
+pub const OTHER_REPLY: u8 = KINDS + 1;
 /// The kind of provider that cannot decode the message.
-pub const OUTDATED: u8 = KINDS + 1;
+pub const OUTDATED: u8 = KINDS + 2;
 /// The number of handlers that can make progress at once.
 pub const CONNECTIONS: usize = 10;
 
@@ -44,6 +46,14 @@ impl<const KIND: u8> RemoteMessage for Query<KIND> {
 struct OldQuery(String);
 
 impl RemoteMessage for OldQuery {
+    const NAME: &str = "query";
+}
+
+#[derive(Message, Serialize, Deserialize)]
+#[rtype(result = "String")]
+struct OtherQuery(u64);
+
+impl RemoteMessage for OtherQuery {
     const NAME: &str = "query";
 }
 
@@ -91,6 +101,7 @@ impl Database {
             4 => exposed.accept::<Query<4>>(),
             5 => exposed.accept::<Query<5>>(),
             FAILS => exposed.accept::<Query<FAILS>>(),
+            OTHER_REPLY => exposed.accept::<OtherQuery>(),
             OUTDATED => exposed.accept::<OldQuery>(),
             _ => panic!("there is no handler of kind {kind}"),
         };
@@ -171,6 +182,14 @@ impl Handler<OldQuery> for Database {
     type Result = ();
 
     fn handle(&mut self, _: OldQuery, _: &mut Context<Database>) {}
+}
+
+impl Handler<OtherQuery> for Database {
+    type Result = String;
+
+    fn handle(&mut self, OtherQuery(ms): OtherQuery, _: &mut Context<Database>) -> String {
+        ms.to_string()
+    }
 }
 
 /// Returns a child that takes this long to stop.

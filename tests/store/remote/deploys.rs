@@ -313,7 +313,7 @@ fn a_singleton_limits_its_handlers() {
 
 #[test]
 fn a_balanced_handle_avoids_a_provider_that_fails_quickly_and_tries_it_again_later() {
-    for kind in [handlers::FAILS, handlers::OUTDATED] {
+    for kind in [handlers::FAILS, handlers::OTHER_REPLY, handlers::OUTDATED] {
         in_world(1, async |world| {
             let _providers = [world.database("a", kind, None).await, world.database("b", 2, None).await];
             let caller = world.process("x").await;
@@ -412,4 +412,67 @@ fn a_process_serves_from_its_registration_to_its_stop_also_while_the_store_is_aw
         sleep(SECOND / 10).await;
         assert!(!process.bridge.status().is_serving);
     });
+}
+
+#[test]
+fn a_process_does_not_serve_while_the_children_before_a_name_start() {
+    for is_singleton in [false, true] {
+        in_world(1, async |world| {
+            let process = world.process("a").await;
+            let actor = Child::prepared("slow", |_| async {
+                sleep(4 * SECOND).await;
+                Ok::<_, String>(Database::default())
+            });
+            let name: AnyChild = if is_singleton {
+                process.bridge.singleton("db", |_| Database::default()).accept::<Query>().into()
+            } else {
+                process.bridge.expose("db", &actor.address()).accept::<Query>().into()
+            };
+            drop(process.tree.start_child(Tree::new("service").child(actor).child(name)));
+            sleep(3 * SECOND).await;
+            assert!(!process.bridge.status().is_serving);
+            sleep(3 * SECOND).await;
+            assert!(process.bridge.status().is_serving);
+        });
+    }
+}
+
+#[test]
+fn the_last_provider_answers_a_stream_of_short_asks_while_a_later_name_waits_for_a_long_one() {
+    in_world(1, async |world| {
+        let old = world.process("a").await;
+        let caller = world.process("x").await;
+        let mut tree = Tree::new("service");
+        for name in ["short", "long"] {
+            let [actor, exposed] = Database::default().children(&old.bridge, name, 2, None);
+            tree = tree.child(actor).child(exposed);
+        }
+        old.tree.start_child(tree).await.unwrap();
+        let long = caller.bridge.remote::<Query>("long");
+        let short = caller.bridge.remote::<Query>("short").with_deadline(SECOND);
+        join_all([long.ask(Query(0)), short.ask(Query(0))]).await;
+        let stop = async {
+            sleep(SECOND / 10).await;
+            old.tree.shutdown().await
+        };
+        let streams = (0..3).map(async |number| {
+            sleep(SECOND / 15 * number).await;
+            for _ in 0..18 {
+                short.ask(Query(200)).await.unwrap();
+            }
+        });
+        tokio::join!(long.ask(Query(4900)), stop, join_all(streams)).0.unwrap();
+    });
+}
+
+#[test]
+fn handlers_that_hang_in_all_places_cause_a_warning() {
+    let log = log_of(async |world| {
+        let _provider = world.database("a", 2, Some(2)).await;
+        let caller = world.process("b").await;
+        let remote = caller.bridge.remote::<Query>("db").with_deadline(SECOND);
+        join_all((0..2).map(|_| remote.ask(Query(60_000)))).await;
+        sleep(3 * SECOND).await;
+    });
+    assert!(log.contains("take all places of `max_unfinished`"), "{log}");
 }
