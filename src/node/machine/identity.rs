@@ -55,7 +55,10 @@ fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Fail
     let path = path.display().to_string();
     move |error| match error.kind() {
         // Retrying does not help.
-        NotADirectory | NotFound | PermissionDenied | ReadOnlyFilesystem => {
+        NotADirectory | NotFound | ReadOnlyFilesystem => Failure::usage(format!(
+            "cannot {action} {path}: {error}; set data_dir (or --data) to a directory that this user can write to"
+        )),
+        PermissionDenied => {
             // In a container, the operator has not chosen the user.
             let user = rustix::process::geteuid().as_raw();
             Failure::usage(format!(
