@@ -23,7 +23,7 @@ use tokio::time::Instant;
 use self::core::{Call, CallId, Clerk, ClerkOptions, EndpointId, Input, Output};
 use crate::logic::access::{Principal, Token};
 use crate::logic::features::{Level, RIGHTS, VISITORS};
-use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::ids::NodeId;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::LeaseId;
 use crate::messages::call::{Action, Outcome};
@@ -383,14 +383,6 @@ impl ClerkActor {
         });
         self.timer = Some((at, handle));
     }
-}
-
-/// Makes the ID of a new lease from a random number. A cluster that was emptied or has gone back in time counts its
-/// leases again, so the owner of a counted ID could renew and revoke another client's lease.
-pub(crate) fn random_lease(shard: ShardId, random: u64) -> LeaseId {
-    // JSON keeps these numbers exact, and a new cluster does not count this far.
-    const NUMBERS: std::ops::Range<u64> = 1_000_000_000_000..10_000_000_000_000;
-    LeaseId { shard, revision: NUMBERS.start + random % (NUMBERS.end - NUMBERS.start) }
 }
 
 /// Opens and runs a connection. Returns [`LinkUpdate::Down`] when it has ended.

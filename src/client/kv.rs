@@ -6,7 +6,6 @@ use tokio::sync::oneshot;
 
 use super::errors::detailed_reply;
 use super::{Client, IntoBytes, RequestError, unexpected_response};
-use crate::actors::clerk::random_lease;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{
@@ -262,10 +261,8 @@ impl Client {
         let ttl_ms = u64::try_from(ttl.as_millis()).unwrap_or(u64::MAX);
         let is_sharded = self.sharding().await?.all().nth(1).is_some();
         while let Some(shard) = self.shard.or((!is_sharded).then_some(ShardId(1))) {
-            match self
-                .try_write(Command::GrantWithId { lease: random_lease(shard, self.random()), ttl_ms })
-                .await
-            {
+            let id = LeaseId::from_random(shard, self.random());
+            match self.try_write(Command::GrantWithId { lease: id, ttl_ms }).await {
                 // A named request would get the same answer again.
                 granted if self.request_name.is_some() => return lease(granted?),
                 // If the request did grant a lease, it has no keys and expires.

@@ -5,7 +5,6 @@ mod keep_alive;
 use bytes::Bytes;
 
 use super::CallContext;
-use crate::actors::clerk::random_lease;
 use crate::logic::etcd::keyspace::lease_id;
 use crate::logic::etcd::proto::{
     Done, Lease, LeaseGrantRequest, LeaseLeasesResponse, LeaseResponse, LeaseTimeToLiveRequest,
@@ -26,7 +25,7 @@ impl CallContext<'_> {
         let ttl_ms = request.ttl.max(MIN_TTL) as u64 * 1000;
         let Reply { revision, result } = loop {
             let lease = match request.id {
-                0 => random_lease(self.keys.shard, self.gateway.random.lock().u64(..)),
+                0 => LeaseId::from_random(self.keys.shard, self.gateway.random.lock().u64(..)),
                 id => self.keys.lease(id),
             };
             match self.write(Command::GrantWithId { lease, ttl_ms }).await {

@@ -50,6 +50,17 @@ pub struct LeaseId {
     pub revision: Revision,
 }
 
+impl LeaseId {
+    /// Makes the ID of a new lease from a random number. A cluster that was emptied or has gone back in time counts its
+    /// leases again, so the owner of a counted ID could renew and revoke another client's lease.
+    #[doc(hidden)]
+    pub fn from_random(shard: ShardId, random: u64) -> LeaseId {
+        // JSON keeps these numbers exact, and a new cluster does not count this far.
+        const NUMBERS: std::ops::Range<u64> = 1_000_000_000_000..10_000_000_000_000;
+        LeaseId { shard, revision: NUMBERS.start + random % (NUMBERS.end - NUMBERS.start) }
+    }
+}
+
 impl std::fmt::Display for LeaseId {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         write!(f, "{}:{}", self.shard.0, self.revision)
