@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{Actor, Context, Handler};
-use actix_supervision::{Address, Events, Scope};
+use actix_supervision::{Address, Events, RemoteScope};
 use bytes::Bytes;
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::oneshot;
@@ -117,7 +117,7 @@ where
         let guard = Box::new(share.take(mode).await);
         if mode != Mode::Ask {
             return address
-                .send_in(Scope { span, expires: None, guard }, message, None)
+                .send_in(RemoteScope { span, expires: None, guard }, message, None)
                 .await
                 .map(|()| None)
                 .map_err(|_| Failure::Closed);
@@ -125,7 +125,7 @@ where
         let (reply, result) = oneshot::channel();
         let awaited = share.places.await_ask();
         address
-            .send_in(Scope { span, expires, guard }, message, Some(reply))
+            .send_in(RemoteScope { span, expires, guard }, message, Some(reply))
             .await
             .map_err(|_| Failure::Closed)?;
         let answer: Answer = Box::pin(async move {

@@ -8,7 +8,7 @@ use actix::{Actor, Context, Handler, Message, Recipient};
 use tokio::sync::oneshot;
 
 use super::event::Events;
-use super::letter::Scope;
+use super::letter::RemoteScope;
 use super::mailbox::{Mailbox, MailboxMetrics};
 use super::port::Gone;
 
@@ -88,7 +88,7 @@ impl<A: Actor<Context = Context<A>>> Address<A> {
     #[doc(hidden)]
     pub async fn send_in<M>(
         &self,
-        scope: Scope,
+        scope: RemoteScope,
         message: M,
         reply: Option<oneshot::Sender<M::Result>>,
     ) -> Result<(), Closed<M>>

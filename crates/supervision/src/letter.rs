@@ -39,7 +39,7 @@ where
 
 /// The surroundings of a message from another process.
 #[doc(hidden)]
-pub struct Scope {
+pub struct RemoteScope {
     pub span: Span,
     /// The sender cannot withdraw the message while a handler blocks its thread, so the actor checks the time.
     pub expires: Option<Instant>,
@@ -47,13 +47,13 @@ pub struct Scope {
     pub guard: Box<dyn Send>,
 }
 
-impl<A, M> Letter<A> for (M, ReplyTo<M>, Scope)
+impl<A, M> Letter<A> for (M, ReplyTo<M>, RemoteScope)
 where
     A: Actor<Context = Context<A>> + Handler<M>,
     M: Message<Result: Send> + Send + 'static,
 {
     fn deliver(self: Box<Self>, actor: &mut A, context: &mut Context<A>, delivery: &Delivery) {
-        let (message, reply, Scope { span, expires, guard }) = *self;
+        let (message, reply, RemoteScope { span, expires, guard }) = *self;
         if expires.is_some_and(|expires| expires <= Instant::now()) {
             return delivery.mailbox.count_dropped();
         }

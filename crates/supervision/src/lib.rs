@@ -65,7 +65,7 @@ pub use fair::Fair;
 pub use future::FutureActor;
 pub use handle::{ChildError, Pending, TreeRef};
 #[doc(hidden)]
-pub use letter::Scope;
+pub use letter::RemoteScope;
 pub use mailbox::MailboxMetrics;
 pub use port::{ActorSlot, AskError, Gone, Port};
 pub use registry::{NoSuchActor, Registry};

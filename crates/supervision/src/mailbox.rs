@@ -15,7 +15,7 @@ use tokio::sync::Notify;
 use super::address::TellError;
 use super::current;
 use super::event::{self, Events, Subscribers};
-use super::letter::{Letter, ReplyTo, Scope};
+use super::letter::{Letter, RemoteScope, ReplyTo};
 use super::port::Gone;
 use super::queue::{Letters, Queue};
 use super::relay::Relay;
@@ -204,7 +204,7 @@ impl<A: Actor<Context = Context<A>>> Mailbox<A> {
     }
 
     /// Waits for room. Returns the message if the mailbox is closed.
-    pub async fn push<M>(&self, message: M, reply: ReplyTo<M>, scope: Option<Scope>) -> Result<(), M>
+    pub async fn push<M>(&self, message: M, reply: ReplyTo<M>, scope: Option<RemoteScope>) -> Result<(), M>
     where
         A: Handler<M>,
         M: Message<Result: Send> + Send + 'static,
@@ -237,7 +237,7 @@ impl<A: Actor<Context = Context<A>>> Mailbox<A> {
         mut inner: Locked<'_, Letters<A>>,
         message: M,
         reply: ReplyTo<M>,
-        scope: Option<Scope>,
+        scope: Option<RemoteScope>,
     ) -> Result<(), M>
     where
         A: Handler<M>,
