@@ -1,6 +1,7 @@
 """Runs the benchmarks. Each part takes the path of the program."""
 
 import hashlib
+import importlib.metadata
 import json
 import os
 import shlex
@@ -47,16 +48,33 @@ def compare(options: str, binary: str) -> Part:
     return part
 
 
-def sweep(binary: str) -> Part:
-    figures = json.loads(output(sys.executable, "benches/sweep", "--json", binary, shutil.which("etcd") or "etcd"))
-    models = [line for line in Path("/proc/cpuinfo").read_text().splitlines() if line.startswith("model name")]
-    part = Part()
-    part.facts["command"] = "python3 benches/sweep QUORATE ETCD"
-    part.facts["etcd"] = output("etcd", "--version").splitlines()[0]
-    part.facts["processor"] = f"{models[0].split(': ')[1] if models else 'unknown'}, {os.cpu_count()} logical"
-    for name, systems in figures.items():
+def sweep(options: str, binary: str) -> Part:
+    command = [sys.executable, "benches/sweep", binary, shutil.which("etcd") or "etcd", "--json", *options.split()]
+    part = Part(facts={"command": f"python3 benches/sweep QUORATE ETCD {options}".strip()})
+    for name, systems in json.loads(output(*command)).items():
         for system, rounds in systems.items():
-            part.add(name, system, *rounds)
+            # A system that has kept failing has no time.
+            part.add(name, system, *([] if None in rounds else rounds))
+    return part
+
+
+def python_jobs(binary: str) -> Part:
+    part = Part(facts={"command": "python3 benches/jobs QUORATE", "duckdb": importlib.metadata.version("duckdb")})
+    for name, (first, second) in json.loads(output(sys.executable, "benches/jobs", binary, "--json")).items():
+        part.add(name, "first", *first)
+        part.add(name, "second", *second)
+    return part
+
+
+def shards(binary: str) -> Part:
+    """Records the tables of the script, each of which has a title."""
+    part = Part(facts={"command": "benches/shard-cost.sh BINARY"})
+    for section in output("benches/shard-cost.sh", binary).split("\n\n"):
+        title, head, *rows = section.splitlines()
+        for _, count, *values in map(str.split, rows):
+            for column, value in zip(head.split()[2:], values, strict=True):
+                if column != "RATIO":
+                    part.add(f"{title}: {column}", count, float(value))
     return part
 
 
@@ -111,8 +129,11 @@ PARTS: dict[str, Callable[[str], Part]] = {
         compare,
         "--only quorate-etcd,etcd --rows 'memory restart rates' --keys 200000 --value-size 5000 --cases put:64:4",
     ),
-    "sweep": sweep,
+    "sweep": partial(sweep, ""),
+    "faults": partial(sweep, "--faults --settle 20 --seconds 10"),
+    "shards": shards,
     "transactions": partial(script, "benches/transactions.sh", 5),
     "memory": partial(script, "benches/memory.sh", 10),
     "jobs": jobs,
+    "python-jobs": python_jobs,
 }

@@ -15,6 +15,8 @@ MEMORY = "memory of a member, MiB"
 WATCHERS = "put to the events of 1000 watchers, ms"
 PAUSE = "pause after kill -9 of the leader, ms"
 SILENCE = "pause after SIGSTOP of the leader, ms"
+MEDIAN_PUT = "median, ms"
+LONGEST_PUT = "longest pause, ms"
 SETUPS = {"plain": "plain", "secure": "TLS, a user, 256 MiB", "distant": "the same, 10 ms apart"}
 
 
@@ -52,7 +54,9 @@ def etcd_version() -> str:
 def machine() -> str:
     facts = load("small-values").facts
     text = (
-        f"Measured on {facts['date'][:10]} with etcd {etcd_version()} and {facts['redis'].replace('server v=', '')}. "
+        f"Measured on {facts['date'][:10]} with one build of Quorate {facts['quorate'].split(',')[0]}, "
+        f"etcd {etcd_version()}, {facts['redis'].replace('server v=', '')} "
+        f"and DuckDB {load('python-jobs').facts['duckdb']}. "
         f"Processors: {facts['processor']}. Memory: {facts['memory']}. "
         f"Synced writes of 4 KiB: {facts['synced writes of 4 KiB'].replace(' /s', ' a second')}."
     )
@@ -77,6 +81,61 @@ def jobs() -> str:
     titles = {"wc": "word count of 128 MiB, against `mawk`", "sort": "sort of 512 MiB, against `LC_ALL=C sort`"}
     rows = ([title, *map(number, medians("jobs", job, "quorate", "rival"))] for job, title in titles.items())
     return table(["", "`quorate mr run`, s", "the other program, s"], rows)
+
+
+def python_jobs() -> str:
+    titles = {
+        "table": ("the README's job on one CSV file of 200 MB", "a plain loop over `csv.DictReader`"),
+        "split": ("the same with `--split-csv`, in elapsed time", "the same loop"),
+        "loop": ("word count in `job.py` with `combine`, 16 MiB", "a plain loop over a dict of lists"),
+        "scripts": ("the same word count", "the same as streaming scripts"),
+        "files": ("the same on 500 files of 20 lines", "the same lines in one file"),
+        "keys": ("built-in word count, 100 MB with 4.4 million distinct words", "DuckDB, which does not sort"),
+    }
+    rows = []
+    for name, (job, rival) in titles.items():
+        first, second = (load("python-jobs").figures[name][side] for side in ("first", "second"))
+        ratio = median(ours / theirs for ours, theirs in zip(first, second, strict=True))
+        rows.append([job, number(median(first)), rival, number(median(second)), f"{ratio:.2f}"])
+    return table(["job", "time, s", "compared with", "time, s", "median ratio"], rows)
+
+
+def shards() -> str:
+    titles = {
+        "idle: CPU_MS/S": "idle: CPU time per second, ms",
+        "puts of 64 clients on 64 connections: CPU_US/PUT": "a connection each: CPU time per put, µs",
+        "puts of 64 clients on 64 connections: PUTS/S": "a connection each: puts/s",
+        "puts of 64 clients on 4 connections: CPU_US/PUT": "4 shared connections: CPU time per put, µs",
+        "puts of 64 clients on 4 connections: PUTS/S": "4 shared connections: puts/s",
+    }
+    figures = load("shards").figures
+    rows = (
+        [title, *(number(median(figures[name][it])) if it in figures[name] else "" for it in ("1", "16", "256"))]
+        for name, title in titles.items()
+    )
+    return table(["", "1 shard", "16 shards", "256 shards"], rows)
+
+
+def pair(figure: dict[str, list[float]]) -> list[str]:
+    """Returns the cells of Quorate and of etcd."""
+    return [number(median(figure[it])) if figure[it] else "fails" for it in ("quorate-etcd", "etcd")]
+
+
+def faults() -> str:
+    figures = load("faults").figures
+    titles = dict.fromkeys(name.split(": ")[0] for name in figures)
+    rows = ([it, *pair(figures[f"{it}: {MEDIAN_PUT}"]), *pair(figures[f"{it}: {LONGEST_PUT}"])] for it in titles)
+    return table(["fault at the leader", "median put, ms: Quorate", "etcd", "longest put, ms: Quorate", "etcd"], rows)
+
+
+def sick_leader() -> list[Row]:
+    figures = load("faults").figures
+    return [
+        ("pause after the leader's disk stalls, ms", figures[f"stalled syncs: {LONGEST_PUT}"]),
+        ("pause after the leader's peer port is blocked, ms", figures[f"peer port blocked inward: {LONGEST_PUT}"]),
+        ("median put after the leader's disk slows to 200 ms a sync, ms", figures[f"syncs of 200 ms: {MEDIAN_PUT}"]),
+        ("median put after the leader's links slow by 100 ms, ms", figures[f"links 100 ms slower: {MEDIAN_PUT}"]),
+    ]
 
 
 def lead(name: str) -> float:
@@ -104,7 +163,7 @@ def worst() -> Row:
     setup, call = name.split(": ")
     where = " with members 10 ms apart" if setup == "distant" else ""
     unit = "" if name.endswith("ms") else ", calls/s"
-    return f"Quorate's [worst row](docs/performance.md#other-calls): {call}{where}{unit}", load("sweep").figures[name]
+    return f"Quorate's [worst call](docs/performance.md#other-calls): {call}{where}{unit}", load("sweep").figures[name]
 
 
 def headline() -> str:
@@ -114,10 +173,10 @@ def headline() -> str:
         (WATCHERS, load("small-values").figures[WATCHERS]),
         (PAUSE, load("small-values").figures[PAUSE]),
         silence(),
+        *sick_leader(),
         worst(),
     ]
-    body = ([title, *(number(median(figure[it])) for it in ("quorate-etcd", "etcd"))] for title, figure in rows)
-    return table(["", "Quorate", f"etcd {etcd_version()}"], body)
+    return table(["", "Quorate", f"etcd {etcd_version()}"], ([title, *pair(figure)] for title, figure in rows))
 
 
 def fill(page: Path, blocks: dict[str, str]) -> str:
@@ -149,6 +208,9 @@ def render() -> dict[Path, str]:
         "large-values": comparison(rates("put:64:4", "large-values") + others("large-values")),
         "sweep": sweep(),
         "silence": comparison([silence()]),
+        "faults": faults(),
+        "shards": shards(),
+        "python-jobs": python_jobs(),
         "transactions": transactions(),
         "memory": memory(),
         "jobs": jobs(),

@@ -86,9 +86,10 @@ def main() -> None:
     args = parser.parse_args()
     programs = [("quorate-etcd", [str(args.quorate.resolve()), "etcd"]), ("etcd", [str(args.etcd.resolve())])]
     if args.faults is not None:
-        if args.json or args.only:
-            parser.error("--json and --only do not apply to --faults")
-        faults.compare(programs, args.faults or list(faults.FAULTS), args.rounds or 1, args.settle, args.seconds)
+        if args.only:
+            parser.error("--only does not apply to --faults")
+        show = faults.print_json if args.json else faults.print_table
+        show(faults.measure(programs, args.faults or list(faults.FAULTS), args.rounds or 1, args.settle, args.seconds))
         return
     args.rounds = args.rounds or 3
     subprocess.run(["cargo", "build", "--release", "--locked", "--target-dir=target"], cwd=PACKAGE, check=True)

@@ -5,11 +5,13 @@ fault began. The failures are the attempts that were refused or timed out. Of se
 """
 
 import errno
+import json
 import math
 import signal
 import subprocess
 import time
 from collections import defaultdict
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import dataclass
 from http.client import HTTPException
@@ -26,6 +28,11 @@ WARM_UP_S = 2
 # etcd takes seven seconds to give up a put that it has forwarded, which would hide how soon it has a new leader.
 OUTAGE_TIMEOUT_S = 0.2
 SLOWDOWN_TIMEOUT_S = 10
+# The figures of a trial, and the decimals with which they are shown.
+COLUMNS = {"median, ms": 1, "longest pause, ms": 0, "failures": 0}
+
+# The rounds of each column, by system.
+Results = dict[str, dict[str, list[float]]]
 
 
 @dataclass(frozen=True)
@@ -141,28 +148,44 @@ def trial(name: str, program: list[str], settle: float, seconds: float) -> dict[
             injection.result()
 
 
+def measure(
+    programs: list[tuple[str, list[str]]], names: list[str], rounds: int, settle: float, seconds: float
+) -> Iterator[tuple[str, Results]]:
+    """Yields the title of each fault, and its results."""
+    for name in names:
+        results: Results = {column: defaultdict(list) for column in COLUMNS}
+        for _ in range(rounds):
+            for system, program in programs:
+                for column, figure in trial(name, program, settle, seconds).items():
+                    results[column][system].append(figure)
+            programs = programs[::-1]
+        yield FAULTS[name].title, results
+
+
 def cells(ours: float, theirs: float, decimals: int) -> str:
     figures = [f"{it:.{decimals}f}" if math.isfinite(it) else "fails" for it in (ours, theirs)]
     ratio = f"{ours / theirs:.2f}" if theirs and math.isfinite(ours + theirs) else "-"
     return f"{figures[0]:>11}{figures[1]:>8}{ratio:>7}"
 
 
-def compare(
-    programs: list[tuple[str, list[str]]], names: list[str], rounds: int, settle: float, seconds: float
-) -> None:
+def print_table(rows: Iterator[tuple[str, Results]]) -> None:
     """Prints each row as soon as it is measured."""
-    columns = {"median, ms": 1, "longest pause, ms": 0, "failures": 0}
-    print(" " * 26 + "".join(f"{column:>26}" for column in columns))
-    print(f"{'fault at the leader':26}" + f"{'Quorate':>11}{'etcd':>8}{'ratio':>7}" * len(columns), flush=True)
-    for name in names:
-        results = defaultdict(list)
-        for _ in range(rounds):
-            for system, program in programs:
-                results[system].append(trial(name, program, settle, seconds))
-            programs = programs[::-1]
-        row = f"{FAULTS[name].title:26}"
-        for column, decimals in columns.items():
-            ours = median(it[column] for it in results["quorate-etcd"])
-            theirs = median(it[column] for it in results["etcd"])
-            row += cells(ours, theirs, decimals)
+    print(" " * 26 + "".join(f"{column:>26}" for column in COLUMNS))
+    print(f"{'fault at the leader':26}" + f"{'Quorate':>11}{'etcd':>8}{'ratio':>7}" * len(COLUMNS), flush=True)
+    for title, results in rows:
+        row = f"{title:26}"
+        for column, decimals in COLUMNS.items():
+            row += cells(median(results[column]["quorate-etcd"]), median(results[column]["etcd"]), decimals)
         print(row, flush=True)
+
+
+def print_json(rows: Iterator[tuple[str, Results]]) -> None:
+    """A time is null if the puts have kept failing."""
+    figures = {
+        f"{title}: {column}": {
+            system: [it if math.isfinite(it) else None for it in rounds] for system, rounds in systems.items()
+        }
+        for title, results in rows
+        for column, systems in results.items()
+    }
+    print(json.dumps(figures))
