@@ -294,7 +294,8 @@ async fn every_command_prints_what_the_pages_show() {
         } else if step.command.starts_with("quorate node --join") {
             stage.join(&step.command);
         } else if step.command.contains("--example embed") && common::example("embed").is_none() {
-            // The step has been reported as skipped.
+            // The step has been reported as skipped. A later step counts the key that it would have written.
+            assert_eq!(shell(&stage, "quorate incr examples/embed/runs"), ["1"]);
         } else if step.command.starts_with("python3") && !python {
             common::skip::skip_without("python3 with the package msgpack");
         } else {
