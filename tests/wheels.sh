@@ -18,7 +18,7 @@ cd "$dir"
 
 check() {
     python3 -m venv --clear venv
-    venv/bin/pip install --quiet --no-cache-dir "$1" "$wheels"/quorate_server-*.whl pytest pytest-timeout
+    venv/bin/pip install --quiet --no-cache-dir "$1" "$wheels"/quorate_server-*.whl pytest pytest-timeout gunicorn
     venv/bin/pytest --quiet "$root/python/tests/test_manual.py"
 }
 
