@@ -291,6 +291,10 @@ impl Client {
     /// # Errors
     /// See [`ClerkError`]; [`LeaseExpired`](ClerkError::LeaseExpired) if it has already expired.
     pub async fn renew_lease(&self, id: LeaseId) -> Result<Lease, ClerkError> {
+        self.bypassing(|client| async move { client.send_renewal(id).await }).await
+    }
+
+    async fn send_renewal(&self, id: LeaseId) -> Result<Lease, ClerkError> {
         let (reply, renewed) = oneshot::channel();
         // If the renewer is restarting, the channel closes.
         let _ = self.runtime.renewals.tell(Renew {

@@ -89,6 +89,7 @@
 //! | `transaction` | closures that run as one transaction |
 //! | `moment` | reads of several shards at one moment |
 //! | `lifetimes` | the lifetimes of keys, and the state of leases |
+//! | `bypass` | second connections for renewals that are late |
 //! | `ephemeral` | keys that exist while their program runs |
 //! | `lock` | locks, fencing and elections |
 //! | `pages` | ranges of keys, page by page |
@@ -108,6 +109,7 @@
 //! | `into_bytes` | the types that can be keys and values |
 
 mod admin;
+mod bypass;
 mod cache;
 #[doc(hidden)]
 pub mod environment;

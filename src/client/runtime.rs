@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::pin::Pin;
 use std::sync::atomic::AtomicBool;
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
 use actix_supervision::{ActorSlot, Child, Exit, Port, Registry, Tree};
@@ -59,6 +59,8 @@ pub(super) struct ClerkRuntime {
     pub(super) retries: OnceLock<RetryQueues>,
     /// The connections on which watches and locks wait.
     pub(super) lanes: Lanes,
+    /// The clerk that repeats late renewals, while there are any.
+    pub(super) bypass: tokio::sync::Mutex<Weak<ClerkRuntime>>,
     pub(super) options: ClientOptions,
     /// Runs the copies of replicated machines.
     pub(super) host: OnceCell<Host>,
@@ -102,6 +104,11 @@ impl ClerkRuntime {
         spawned
             .map(drop)
             .map_err(|error| unavailable(format!("the thread {name} could not be started: {error}")))
+    }
+
+    /// Whether a node passes the answers on to its own clients.
+    pub(super) fn is_relay(&self) -> bool {
+        self.relay.is_some()
     }
 
     /// Returns how keys are distributed over shards, if already known.
@@ -179,6 +186,7 @@ impl ClerkRuntime {
             reports,
             retries: OnceLock::new(),
             lanes: Lanes::new(max_in_flight),
+            bypass: Weak::new().into(),
             options,
             host: OnceCell::new(),
             simulated: OnceLock::new(),

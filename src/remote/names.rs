@@ -145,7 +145,7 @@ impl Registration {
     /// Returns false if the lease no longer has the key.
     async fn renew(&self, lease: LeaseId) -> Result<bool, ClerkError> {
         // In a cluster that has replaced the old one, the ID may be that of another process's lease.
-        let record = self.client.get(self.folder.key(lease)).await?;
+        let record = self.client.get_promptly(&self.folder.key(lease)).await?;
         if !record.is_some_and(|record| self.folder.is_intact(&record, &self.value)) {
             return Ok(false);
         }

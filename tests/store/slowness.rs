@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use quorate::Client;
 use quorate::logic::features::HEALING;
 use quorate::logic::ids::{NodeId, ShardId};
@@ -175,5 +176,32 @@ fn a_snapshot_crosses_a_slow_link_without_being_sent_again() {
         // Six values take 4.8 s.
         cluster.run_for(9 * SECOND).await;
         assert!(cluster.watch().replica(follower, |replica| replica.applied) >= Some(status.snapshot));
+    });
+}
+
+#[test]
+fn a_lock_and_an_ephemeral_key_outlast_their_clients_own_large_values() {
+    simulate(async || {
+        let (cluster, ..) = start(|_| {}).await;
+        let client = cluster.client("laptop", |options| options.deadline = Some(120 * SECOND)).await;
+        let client = client.expect("the client starts");
+        let other = cluster.client("other", |_| {}).await.expect("the client starts");
+        let guard = client.lock("lock").acquire().await.expect("the lock is free");
+        let _key = client.ephemeral("alive", "", 10 * SECOND).await.expect("the key is put");
+        let before = other.get("alive").await.expect("a majority runs");
+        assert!(before.is_some());
+        for node in cluster.nodes() {
+            cluster.network().set_bandwidth("laptop", &node.to_string(), Some(500_000));
+            cluster.network().set_bandwidth(&node.to_string(), "laptop", Some(500_000));
+        }
+
+        // Each direction takes more than twice the time to live.
+        let keys = || (0..12).map(|number| format!("key{number}"));
+        try_join_all(keys().map(|key| client.put(key, vec![7; 1_000_000]))).await.expect("the puts succeed");
+        assert!(guard.is_held());
+        try_join_all(keys().map(|key| client.get(key))).await.expect("the gets succeed");
+        assert!(guard.is_held());
+        assert_eq!(other.get("alive").await, Ok(before));
+        guard.release().await.expect("the lock was held");
     });
 }

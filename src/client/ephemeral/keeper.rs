@@ -219,7 +219,7 @@ impl OwnKey {
             Lifetime::Lease(other) => self.is_exclusive && other != self.lease(),
             Lifetime::Forever | Lifetime::Ttl(_) => true,
         };
-        match client.get(&self.key).await? {
+        match client.get_promptly(&self.key).await? {
             Some(record) if is_taken(&record) => {
                 return Err(ClerkError::VersionMismatch {
                     key: record.key,
