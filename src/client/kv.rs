@@ -12,7 +12,7 @@ use crate::logic::kv::op::{
     Command, Compare, LeaseId, Lifetime, Op, OpResult, Range, Record, Renewal, Reply, Target, Txn, Version,
 };
 use crate::messages::call::Action;
-use crate::messages::clerk::Renew;
+use crate::messages::clerk::{Invoke, Renew};
 
 /// A lease. Its keys are deleted when it is not renewed in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -319,6 +319,22 @@ impl Client {
     /// See [`ClerkError`]; [`LeaseExpired`](ClerkError::LeaseExpired) if it has already ended.
     pub async fn revoke_lease(&self, id: LeaseId) -> Result<(), ClerkError> {
         self.write(Command::Revoke { lease: id }).await.map(drop)
+    }
+
+    /// Like [`revoke_lease`](Self::revoke_lease), for a lease that the caller cannot revoke again. After a timeout, the
+    /// clerk keeps trying while it runs. Otherwise the keys would outlast an outage by their whole time to live.
+    pub(crate) async fn abandon_lease(&self, id: LeaseId) -> Result<(), ClerkError> {
+        debug_assert!(self.principal.is_none(), "the repetition has the rights of the connection");
+        let outcome = self.revoke_lease(id).await;
+        if matches!(outcome, Err(ClerkError::Timeout { .. })) {
+            let (reply, revoked) = oneshot::channel();
+            let action = Action::Write(Command::Revoke { lease: id });
+            let invoke = Invoke { shard: Some(id.shard), action, deadline: None, fail_fast: false, reply };
+            // If the clerk is gone, the lease expires. The task holds no client, so it does not keep the clerk running.
+            let _ = self.runtime.calls.tell(invoke);
+            let _ = self.runtime.run(async { drop(revoked.await) });
+        }
+        outcome
     }
 
     /// Sends a command unchanged, without the fence of this client, and returns the whole reply.

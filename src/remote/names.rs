@@ -173,7 +173,7 @@ impl Registration {
     /// Deletes the key. If that fails, the key expires.
     pub async fn withdraw(&self) {
         if let Some(lease) = self.lease.take() {
-            let _ = self.client.revoke_lease(lease).await;
+            let _ = self.client.abandon_lease(lease).await;
         }
     }
 }

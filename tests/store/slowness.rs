@@ -6,6 +6,7 @@ use futures_util::future::try_join_all;
 use quorate::Client;
 use quorate::logic::features::HEALING;
 use quorate::logic::ids::{NodeId, ShardId};
+use quorate::logic::kv::op::Range;
 use quorate::node::config::Config;
 use quorate::sim::cluster::address;
 use quorate::sim::{Cluster, ClusterOptions, simulate};
@@ -203,5 +204,42 @@ fn a_lock_and_an_ephemeral_key_outlast_their_clients_own_large_values() {
         assert!(guard.is_held());
         assert_eq!(other.get("alive").await, Ok(before));
         guard.release().await.expect("the lock was held");
+    });
+}
+
+#[test]
+fn calls_that_fail_in_an_outage_leave_no_lock_and_no_key_after_it() {
+    simulate(async || {
+        let (cluster, ..) = start(|_| {}).await;
+        let client = cluster.client("laptop", |options| options.deadline = Some(2 * SECOND)).await;
+        let client = client.expect("the client starts");
+        let other = cluster.client("other", |_| {}).await.expect("the client starts");
+        let nodes: Vec<String> = cluster.nodes().iter().map(NodeId::to_string).collect();
+        let nodes: Vec<&str> = nodes.iter().map(String::as_str).collect();
+        for node in &nodes {
+            cluster.network().set_delay(node, "laptop", 100 * MILLISECOND..=100 * MILLISECOND);
+        }
+        let keys = async || other.range(Range::prefix("")).await.expect("a majority runs").records.len();
+        let ttl = 600 * SECOND;
+        let mut orphans = 0;
+        // The outage begins before, between and after the replies. After them, it makes the release fail.
+        for step in 0..8 {
+            let outage = async {
+                cluster.run_for(step * 50 * MILLISECOND).await;
+                cluster.network().partition(&["laptop"], &nodes, true);
+            };
+            let lock = client.lock("lock").with_ttl(ttl);
+            client.delete("opens a session").await.expect("the cluster is reachable");
+            drop(tokio::join!(lock.try_acquire(), client.ephemeral("alive", "", ttl), outage));
+            cluster.run_for(20 * SECOND).await;
+            orphans += keys().await;
+            for node in &nodes {
+                cluster.network().break_connections("laptop", node);
+            }
+            cluster.network().partition(&["laptop"], &nodes, false);
+            cluster.run_for(10 * SECOND).await;
+            assert_eq!(keys().await, 0, "step {step}");
+        }
+        assert!(orphans > 0);
     });
 }

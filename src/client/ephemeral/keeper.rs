@@ -173,7 +173,7 @@ impl OwnKey {
             never = self.keep(&patient) => match never {},
         }
         self.state.lock().has_ended = true;
-        client.revoke_lease(self.lease()).await
+        client.abandon_lease(self.lease()).await
     }
 
     async fn keep(&self, client: &Client) -> Infallible {

@@ -145,7 +145,7 @@ impl Keeper {
     /// one that was given up.
     async fn revoke_last(&self) -> Result<(), ClerkError> {
         let Some(lease) = *self.last_lease.lock() else { return Ok(()) };
-        match self.lock.client.revoke_lease(lease).await {
+        match self.lock.client.abandon_lease(lease).await {
             Err(ClerkError::Timeout { cause, .. }) => Err(ClerkError::Timeout { maybe: false, cause }),
             _ => Ok(()),
         }
@@ -289,7 +289,7 @@ impl Keeper {
 
     /// Leaves the queue and releases the lock.
     async fn leave(&self, entry: &Entry) -> Outcome {
-        let outcome = self.lock.client.revoke_lease(entry.lease).await;
+        let outcome = self.lock.client.abandon_lease(entry.lease).await;
         let was_held = entry.fence.is_some() && self.lock.clock.now() < entry.until;
         match outcome {
             // Revoking a lease uses no session, so an earlier attempt may have succeeded.
