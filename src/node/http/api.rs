@@ -140,7 +140,7 @@ async fn serve(
     let Some(principal) = principal.filter(|principal| is_known(&state, principal)) else {
         return Err(Error::refused(
             StatusCode::UNAUTHORIZED,
-            "give a bearer token, or the name and password of a user",
+            "the credentials are missing or not valid; give a bearer token, or the name and password of a user",
         ));
     };
     let mut parameters = Parameters::of(head.uri.query().unwrap_or_default())?;
