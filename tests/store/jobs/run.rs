@@ -256,7 +256,14 @@ struct Report {
 /// Submits a job, waits for it, and collects its output.
 async fn run_job(pool: Rc<WorkerPool>, plan: Plan) -> Result<Report, Box<dyn Error>> {
     let client = pool.cluster().client("user", |options| options.deadline = Some(RECOVERY)).await?;
-    let job = client.submit_job(pool.draw(), plan).await?;
+    let nonce = pool.draw();
+    let job = loop {
+        match client.submit_job(nonce, plan.clone()).await {
+            // While disks are full, the store refuses new jobs, and the user tries again.
+            Err(quorate::Error::Limit { .. }) => sleep(POLL_INTERVAL).await,
+            submitted => break submitted?,
+        }
+    };
     let parts = collect(&pool, &client, job).await?;
     client.job_collected(job).await?;
     let ended = pool.cluster().watch().now();
