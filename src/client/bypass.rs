@@ -4,11 +4,10 @@
 //! values until its lease has expired. So a call that is late is repeated by a second clerk, which has connections of
 //! its own, and ends with the last such call.
 
-use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
 use super::Client;
 use crate::logic::clerk_error::ClerkError;
@@ -20,15 +19,16 @@ impl Client {
     where
         F: Future<Output = Result<T, ClerkError>>,
     {
-        let mut first = pin!(call(self.clone()));
+        let first = call(self.clone());
         // A node shares its links with Raft, which the same values delay.
         if self.runtime.is_relay() {
             return first.await;
         }
-        if let Ok(outcome) = timeout(self.runtime.options.attempt_timeout, &mut first).await {
-            return outcome;
-        }
-        let second = Box::pin(async { call(self.bypass().await?).await });
+        let delay = self.runtime.options.attempt_timeout;
+        let second = async {
+            self.runtime.with_timer(async move { sleep(delay).await }).await;
+            Box::pin(async { call(self.bypass().await?).await }).await
+        };
         // Only the first clerk reports errors: it knows which cluster this client has talked to.
         tokio::select! {
             biased;

@@ -91,6 +91,24 @@ impl ClerkRuntime {
         self.tasks.send(Box::pin(task)).map_err(|_| unavailable("the client's thread has ended"))
     }
 
+    /// Runs a future that needs a timer on the thread of the clerk, because the caller's runtime may have none. The
+    /// future is dropped when the caller gives up. Returns `None` if the thread has ended.
+    pub(super) async fn with_timer<T: Send + 'static>(
+        &self,
+        future: impl Future<Output = T> + Send + 'static,
+    ) -> Option<T> {
+        let (mut reply, output) = oneshot::channel();
+        let task = async move {
+            tokio::select! {
+                biased;
+                () = reply.closed() => {}
+                output = future => drop(reply.send(output)),
+            }
+        };
+        self.run(task).ok()?;
+        output.await.ok()
+    }
+
     /// Runs code of the user on a new thread with this name, or beside the clerk if that has no thread of its own.
     pub(super) fn run_beside(
         &self,
@@ -113,7 +131,7 @@ impl ClerkRuntime {
 
     /// Returns how keys are distributed over shards, if already known.
     pub(super) async fn sharding(&self) -> Option<Sharding> {
-        self.clerk.port().ask(KnownSharding, QUERY_TIMEOUT).await.ok().flatten()
+        self.with_timer(self.clerk.port().ask(KnownSharding, QUERY_TIMEOUT)).await?.ok().flatten()
     }
 
     /// Starts a clerk, on a thread of its own or on the current one.
@@ -200,8 +218,8 @@ impl ClerkRuntime {
     pub(super) async fn start_another(&self, token: Token) -> Result<ClerkRuntime, ClerkError> {
         let mut options = ClientOptions { token, ..self.options.clone() };
         // The nodes that the user has named may be gone by now.
-        let known = self.clerk.port().ask(KnownAddresses, QUERY_TIMEOUT).await;
-        options.endpoints.extend(known.unwrap_or_default());
+        let known = self.with_timer(self.clerk.port().ask(KnownAddresses, QUERY_TIMEOUT)).await;
+        options.endpoints.extend(known.and_then(Result::ok).unwrap_or_default());
         let (reply, started) = oneshot::channel();
         let relay = self.relay.clone();
         let start =

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use futures_util::future::try_join_all;
 use tokio::task::LocalSet;
 
 use super::*;
@@ -156,6 +157,70 @@ fn a_client_with_its_own_thread_over_tcp() {
         }
         assert_eq!(client.close().await, Ok(()));
         assert_eq!(cluster.sessions(), 0);
+    });
+}
+
+#[test]
+fn leases_need_no_timer_on_the_callers_thread() {
+    run(false, async {
+        let cluster = FakeCluster::new();
+        let transport: Arc<dyn Transport> = TcpTransport::shared();
+        let address = cluster.serve(1, "127.0.0.1:0", &transport, Vec::new()).await;
+        let (granted, is_granted) = oneshot::channel();
+        let (silenced, is_silenced) = oneshot::channel();
+        let program = async move {
+            let client = Client::connect(ClientOptions::new([address])).await?;
+            let client = client.with_deadline(Duration::from_secs(60));
+            let lease = client.grant_lease(Duration::from_secs(600)).await?;
+            client.renew_lease(lease.id).await?;
+            granted.send(client.clone()).expect("the test waits");
+            is_silenced.await.expect("the test runs");
+            client.renew_lease(lease.id).await?;
+            client.revoke_lease(lease.id).await
+        };
+        let caller = tokio::task::spawn_blocking(|| {
+            tokio::runtime::Builder::new_current_thread().build().expect("a runtime").block_on(program)
+        });
+        let client = is_granted.await.expect("the lease is granted and renewed");
+        cluster.silent.set(1);
+        silenced.send(()).expect("the caller waits");
+        while !caller.is_finished() && client.runtime.bypass.lock().await.strong_count() == 0 {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        cluster.silent.set(0);
+        assert_eq!(caller.await.expect("no panic"), Ok(()));
+    });
+}
+
+#[test]
+fn late_renewals_share_second_connections_that_close_with_the_last() {
+    run(true, async {
+        let (client, cluster) = local().await;
+        let client = client.with_deadline(Duration::from_secs(60));
+        let lease = client.grant_lease(Duration::from_secs(600)).await.expect("the lease is granted");
+        let pause = || tokio::time::sleep(Duration::from_secs(5));
+        for node in [1, 2, 3].map(NodeId) {
+            client.status(node).await.expect("the node answers");
+        }
+        assert_eq!(cluster.connections.get(), 3);
+
+        for is_given_up in [false, true] {
+            cluster.silent.set(1);
+            let mut renewals = Box::pin(try_join_all((0..100).map(|_| client.renew_lease(lease.id))));
+            tokio::select! {
+                _ = &mut renewals => panic!("the leader is silent"),
+                () = pause() => {}
+            }
+            assert!((4..=6).contains(&cluster.connections.get()), "{}", cluster.connections.get());
+            if is_given_up {
+                drop(renewals);
+            } else {
+                cluster.silent.set(0);
+                renewals.await.expect("the leader answers");
+            }
+            pause().await;
+            assert_eq!(cluster.connections.get(), 3, "given up: {is_given_up}");
+        }
     });
 }
 

@@ -26,14 +26,21 @@ pub(crate) struct FakeCluster {
     pub silent: Cell<u64>,
     /// The number of requests that reached the leader.
     pub asked: Cell<u64>,
+    /// The number of open connections, at all nodes.
+    pub connections: Cell<u64>,
     store: RefCell<StoreModel>,
 }
 
 impl FakeCluster {
     /// Creates a cluster led by node 1.
     pub fn new() -> Rc<Self> {
-        let store = RefCell::new(StoreModel::new(ShardId(1)));
-        Rc::new(FakeCluster { leader: Cell::new(1), silent: Cell::new(0), asked: Cell::new(0), store })
+        Rc::new(FakeCluster {
+            leader: Cell::new(1),
+            silent: Cell::new(0),
+            asked: Cell::new(0),
+            connections: Cell::new(0),
+            store: RefCell::new(StoreModel::new(ShardId(1))),
+        })
     }
 
     /// Returns the number of open sessions.
@@ -72,7 +79,9 @@ impl FakeCluster {
                     }
                     Ok(())
                 };
+                cluster.connections.set(cluster.connections.get() + 1);
                 connection.run(&outbound, &LinkFaults::new(0), answer).await;
+                cluster.connections.set(cluster.connections.get() - 1);
             });
         }));
         address
