@@ -317,6 +317,26 @@ fn a_monitor_tells_an_unreachable_provider_from_one_whose_lease_has_ended() {
 }
 
 #[test]
+fn a_provider_stays_registered_behind_its_clients_own_large_values() {
+    in_world(1, async |world| {
+        let caller = world.process("b").await;
+        let mut monitor = caller.bridge.remote::<Request>("worker").monitor();
+        assert_eq!(next(&mut monitor).await, Presence::Gone);
+        let provider = world.provider("a").await;
+        assert!(matches!(next(&mut monitor).await, Presence::Connected(_)));
+        world.cluster.network().set_bandwidth("a", "n1", Some(500_000));
+
+        // The values take more than twice the time to live.
+        let client = provider.client.with_deadline(12 * TTL);
+        let puts = join_all((0..12).map(|number| client.put(format!("key{number}"), vec![7; 1_000_000])));
+        tokio::select! {
+            outcomes = puts => assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}"),
+            presence = monitor.next() => panic!("the provider is now {presence:?}"),
+        }
+    });
+}
+
+#[test]
 fn members_are_listed_and_called_one_by_one() {
     in_world(1, async |world| {
         let first = world.provider("a").await;
