@@ -446,6 +446,13 @@ fn a_removed_member_is_not_ready_while_it_still_runs() {
 }
 
 #[test]
+fn a_member_is_not_ready_while_its_removal_waits() {
+    for plan in seeds::draw(3).map(members_plan) {
+        assert_eq!(MemberScript::ProbeDuringRemoval.run(&plan).violations, [], "seed {}", plan.seed);
+    }
+}
+
+#[test]
 fn writes_are_acknowledged_or_refused_under_shrinking_limits() {
     let outcomes = run_seeds(Scenario::Limits, 6);
     let runs = outcomes.len() as u64;

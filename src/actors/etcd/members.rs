@@ -40,6 +40,11 @@ impl CallContext<'_> {
         timeout(REQUEST_TIMEOUT, arrival).await.map(drop).map_err(|_| Status::TIMED_OUT)
     }
 
+    /// Waits until this node knows every change of the map that was made before the call.
+    pub(super) async fn await_newest_map(self) -> Result<(), Status> {
+        self.configure(AdminRequest::ClusterAt { number: u64::MAX }).await
+    }
+
     async fn change_member(self, change: MemberChange) -> Result<(), Status> {
         self.change_catalog(CatalogChange::Member(change)).await
     }
@@ -94,7 +99,7 @@ impl CallContext<'_> {
     pub(super) async fn members(self, request: MemberListRequest) -> Result<MemberListResponse, Status> {
         // Without a leader, the list is what operators need most. Earlier releases have answered then, too.
         if request.linearizable && !self.gateway.monitored.is_leaderless() {
-            self.gateway.own().configure(AdminRequest::ClusterAt { number: u64::MAX }).await?;
+            self.gateway.own().await_newest_map().await?;
             self.verify()?;
         }
         let membership = self.gateway.membership().await;

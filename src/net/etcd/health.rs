@@ -44,6 +44,8 @@ pub(crate) enum Unhealthy {
     Learner,
     #[error("this member was removed from the cluster")]
     Removed,
+    #[error("this member is being removed from the cluster")]
+    Leaving,
     #[error("ALARM NOSPACE")]
     Full,
     #[error("this member {0}")]

@@ -121,13 +121,24 @@ pub(super) async fn change(
 
 async fn add(shared: &Shared, asked: &Site, members: &[Listed<'_>]) {
     let Some(site) = shared.sites.iter().find(|site| site.is_spare()) else { return };
-    let others = members.iter().map(|listed| (listed.site.name.clone(), listed.member.peer_urls.clone()));
-    let members = others.chain([(site.name.clone(), site.peer_urls())]).collect();
-    site.install(Bootstrap { members, cluster_exists: true, ..Bootstrap::default() });
     if shared.kinds.contains(&Fault::Partition) && shared.chance(0.4) {
         block(shared, site);
     }
-    let request = MemberAddRequest { peer_urls: site.peer_urls(), is_learner: shared.chance(0.3) };
+    add_site(shared, asked, members, site, shared.chance(0.3)).await;
+}
+
+/// Adds a member on a spare machine, and starts it.
+pub(super) async fn add_site(
+    shared: &Shared,
+    asked: &Site,
+    members: &[Listed<'_>],
+    site: &Site,
+    is_learner: bool,
+) {
+    let others = members.iter().map(|listed| (listed.site.name.clone(), listed.member.peer_urls.clone()));
+    let members = others.chain([(site.name.clone(), site.peer_urls())]).collect();
+    site.install(Bootstrap { members, cluster_exists: true, ..Bootstrap::default() });
+    let request = MemberAddRequest { peer_urls: site.peer_urls(), is_learner };
     let call = format!("MemberAdd {} (learner: {}) at {}", site.name, request.is_learner, asked.name);
     let outcome = shared.call::<MemberAddResponse>(asked, Method::MemberAdd, &request, PATIENCE).await;
     report(shared, call, &outcome);

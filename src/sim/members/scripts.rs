@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use super::site::Site;
 use super::{Shared, eventually, found, operator, run_steps, survey};
 use crate::logic::etcd::method::Method;
 use crate::sim::panics::PanicCollector;
@@ -18,6 +19,8 @@ pub enum MemberScript {
     OthersMove,
     /// A removed member is asked whether it is ready, until it exits.
     ProbeAfterRemoval,
+    /// A member is asked whether it is ready, while its removal waits for a new member that cannot get the data.
+    ProbeDuringRemoval,
 }
 
 impl MemberScript {
@@ -30,6 +33,7 @@ impl MemberScript {
                 match self {
                     MemberScript::OthersMove => move_others(shared).await,
                     MemberScript::ProbeAfterRemoval => probe_after_removal(shared).await,
+                    MemberScript::ProbeDuringRemoval => probe_during_removal(shared).await,
                 }
             })
         })
@@ -74,12 +78,40 @@ async fn probe_after_removal(shared: &Shared) -> Result<(), Broken> {
     eventually("the member is not removed", remove).await?;
     // The new map needs a moment to reach the member.
     sleep(Duration::from_millis(20)).await;
-    assert!(listed.site.is_up(), "the member must be asked before it exits");
+    probe_until_exit(shared, listed.site).await
+}
+
+async fn probe_during_removal(shared: &Shared) -> Result<(), Broken> {
+    let founders = members(shared, 0).await?;
+    let asked = &shared.sites[0];
+    let new = &shared.sites[founders.len()];
+    operator::block(shared, new);
+    operator::add_site(shared, asked, &founders, new, false).await;
+    let has_started = async || {
+        let members = survey::list(shared, asked).await?;
+        (!members.get(founders.len())?.member.name.is_empty()).then_some(())
+    };
+    eventually("the new member has not started", has_started).await?;
+
+    let leaving = &founders[2];
+    let is_removed = operator::change(shared, asked, Method::MemberRemove, leaving, Vec::new()).await;
+    assert!(!is_removed, "the removal must wait for the new member");
+    expect_unready(shared, leaving.site).await;
+    operator::heal(shared);
+    probe_until_exit(shared, leaving.site).await
+}
+
+async fn expect_unready(shared: &Shared, site: &Site) {
+    if survey::is_ready(shared, site).await {
+        shared.watch.violation("a removed member is not ready", format!("{} is ready", site.name));
+    }
+}
+
+async fn probe_until_exit(shared: &Shared, site: &Site) -> Result<(), Broken> {
+    assert!(site.is_up(), "the member must be asked before it exits");
     let has_exited = async || {
-        if survey::is_ready(shared, listed.site).await {
-            shared.watch.violation("a removed member is not ready", format!("{} is ready", listed.site.name));
-        }
-        (!listed.site.is_up()).then_some(())
+        expect_unready(shared, site).await;
+        (!site.is_up()).then_some(())
     };
     eventually("the removed member has not exited", has_exited).await
 }

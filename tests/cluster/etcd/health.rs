@@ -4,8 +4,9 @@ use common::Cluster;
 use common::wait::{wait_for, wait_until};
 use futures_util::future::join_all;
 use quorate::Client;
+use quorate::logic::cluster::ClusterChange;
 use quorate::logic::features::{NEWEST, PROGRESS};
-use quorate::logic::ids::NodeId;
+use quorate::logic::ids::{GroupId, NodeId};
 use quorate::messages::admin::Chaos;
 use serde_json::{Value, json};
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
@@ -106,6 +107,35 @@ async fn one_full_disk_fails_the_status_and_only_its_own_member() {
         test.inject(NodeId(3), Chaos::DiskFull { after_bytes: None }).await;
         test.wait_for_status(0, true, 1).await;
     }
+}
+
+#[tokio::test]
+async fn a_node_without_a_group_is_ready_unless_it_is_being_removed() {
+    let port = Port::reserve();
+    // n1 has the system shard.
+    let mut cluster = Cluster::start_sharded(4, &[0, 1, 2], &port.config("name = \"main\"")).await;
+    let client = cluster.client().await;
+    let probe = async |node: u64| get(&port.of(node), "/health").await;
+    client.change_cluster(ClusterChange::Leave { groups: [GroupId(2)].into() }).await.expect("a group stays");
+    wait_until("n3 only forwards", async || {
+        client.status(NodeId(3)).await.is_ok_and(|status| status.shards.is_empty()) && probe(3).await.0 == 200
+    })
+    .await;
+    wait_until("n2 is ready", async || probe(2).await.0 == 200).await;
+
+    // The new node never starts, so n2 is never removed.
+    let absent = Port::reserve();
+    let replace = ClusterChange::Admit { store: 7, address: absent.of(1), replace: Some(NodeId(2)) };
+    client.change_cluster(replace).await.expect("the node is admitted");
+    wait_until("n2 is not ready", async || {
+        let (status, body) = probe(2).await;
+        status == 503 && body.contains("is being removed")
+    })
+    .await;
+    assert_eq!(probe(3).await.0, 200);
+
+    cluster.kill_node(NodeId(1));
+    assert_eq!(probe(3).await.0, 200, "the port does not need the system shard");
 }
 
 #[tokio::test]
