@@ -58,6 +58,22 @@ struct Sample {
     usage: Option<Usage>,
     /// See [`Room::available`].
     available: u64,
+    /// The size of the snapshot and the log at the time.
+    used: u64,
+}
+
+impl Sample {
+    /// Returns the available space for a state of this size. The sample may have allowed for chunks of a next snapshot
+    /// as large as an estimate of the state, which a trial can lower by much.
+    fn available_for(&self, state: u64) -> u64 {
+        let most = self.usage.as_ref().map_or(u64::MAX, |usage| beside(usage, self.used + state));
+        self.available.min(most)
+    }
+}
+
+/// Returns the limit of the store, less all but `own` bytes of its contents.
+fn beside(usage: &Usage, own: u64) -> u64 {
+    usage.max_bytes.saturating_sub(usage.bytes.saturating_sub(own))
 }
 
 impl<M: StateMachine> Copy<M> {
@@ -65,7 +81,7 @@ impl<M: StateMachine> Copy<M> {
         let manifest = &self.marks.manifest;
         let sample = self.writes.sample.as_ref().filter(|_| !mutant!(KeepsNoRoom));
         Room {
-            available: sample.map_or(u64::MAX, |sample| sample.available),
+            available: sample.map_or(u64::MAX, |sample| sample.available_for(self.state().bytes)),
             snapshot: manifest.bytes,
             log: self.state().progress.log_bytes.saturating_sub(manifest.progress.log_bytes),
             state: self.state().bytes,
@@ -222,14 +238,13 @@ impl<M: StateMachine> Copy<M> {
             }
             let usage = usage.ok();
             let available = usage.as_ref().map_or(u64::MAX, |usage| {
-                let beside = |own| usage.max_bytes.saturating_sub(usage.bytes.saturating_sub(own));
                 if copy.marks.segment == segment && !copy.snapshots.is_in_progress() {
-                    return beside(before.used());
+                    return beside(usage, before.used());
                 }
                 // The sample may count a part of the next snapshot, or come after its commit.
-                before.available.clamp(beside(0), beside(before.used() + before.state))
+                before.available.clamp(beside(usage, 0), beside(usage, before.used() + before.state))
             });
-            copy.writes.sample = Some(Sample { at: Instant::now(), usage, available });
+            copy.writes.sample = Some(Sample { at: Instant::now(), usage, available, used: before.used() });
             copy.writes.is_sampling = false;
             copy.advance(ctx);
         }));

@@ -5,6 +5,7 @@ use std::sync::mpsc;
 use std::time::UNIX_EPOCH;
 
 use quorate::ClientOptions;
+use quorate::client::Lifetime;
 
 use super::*;
 
@@ -47,6 +48,35 @@ fn a_full_queue_leaves_room_for_other_keys_and_can_be_emptied() {
             assert_eq!(queue.submit(None).await, Ok(left));
         }
         assert_eq!(queue.submit(Some("j".repeat(10_000))).await, Ok(1));
+    });
+}
+
+#[test]
+fn a_copy_that_opens_behind_a_dead_writer_of_a_snapshot_leaves_room_for_the_next() {
+    simulate(async || {
+        let mut options = ClusterOptions::new(1, 1);
+        options.config.limits.max_store_bytes = 100_000;
+        let cluster = Cluster::start(options);
+        let client = cluster.client("c", |options| options.deadline = Some(60 * SECOND)).await;
+        let client = client.expect("the client starts");
+        client.put("other", vec![0; 40_000]).await.expect("the store has room");
+        let first = open::<Sum>(&client).await;
+        force_snapshot(&first).await;
+
+        // Two processes in a row have claimed the next snapshot, and have died.
+        client.put_for("m/{m}/writing", "", Lifetime::Ttl(10_000)).await.expect("the store has room");
+        client.incr("m/{m}/segment", 2).await.expect("the store has room");
+        for _ in 0..170 {
+            first.submit(1).await.expect("the log has room");
+        }
+        assert!(first.status().log_bytes > 35_000, "{:?}", first.status());
+        let before = total(&first).await.expect("the store serves");
+
+        // This copy overestimates the state at first, and so the chunks that the store may hold.
+        let second = open::<Sum>(&client).await;
+        for count in 1..=300 {
+            assert_eq!(second.submit(1).await, Ok(before + count));
+        }
     });
 }
 
