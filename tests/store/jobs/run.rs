@@ -259,8 +259,9 @@ async fn run_job(pool: Rc<WorkerPool>, plan: Plan) -> Result<Report, Box<dyn Err
     let nonce = pool.draw();
     let job = loop {
         match client.submit_job(nonce, plan.clone()).await {
-            // While disks are full, the store refuses new jobs, and the user tries again.
-            Err(quorate::Error::Limit { .. }) => sleep(POLL_INTERVAL).await,
+            // While disks are full, the store refuses new jobs, and the user tries again. If the answer to an earlier
+            // attempt was lost, that refusal leaves the outcome open.
+            Err(quorate::Error::Limit { .. } | quorate::Error::Maybe) => sleep(POLL_INTERVAL).await,
             submitted => break submitted?,
         }
     };
