@@ -114,7 +114,6 @@ async fn run_steps(
     random: fastrand::Rng,
     steps: impl AsyncFnOnce(&Rc<Shared>) -> Result<(), Broken>,
 ) -> Outcome {
-    fastrand::seed(plan.seed);
     let shared = Rc::new(prepare(plan, random));
     let watch = &shared.watch;
     if let Err((rule, what)) = steps(&shared).await

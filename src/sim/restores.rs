@@ -46,8 +46,6 @@ struct Run {
 }
 
 pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
-    // Backups and restores draw their IDs from the generator of the thread.
-    fastrand::seed(plan.seed);
     let shards = plan.shards.unwrap_or_else(|| [1, 1, 1, 2, 4, 8][random.usize(..6)]);
     let settings = Settings::draw(shards, plan.nodes, &mut random);
     let old = Site::start(plan, settings, false, random.u64(..)).await;

@@ -124,8 +124,6 @@ impl Shared {
 }
 
 pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
-    // Backups, restores and the HTTP port draw their IDs from the generator of the thread.
-    fastrand::seed(plan.seed);
     let mut options = options(plan, &mut random);
     let kinds = kinds(&plan.faults, options.nodes, &mut random);
     options.config.raft.lease_reads = !kinds.contains(&Fault::ClockLeap) && random.bool();

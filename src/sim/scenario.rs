@@ -67,6 +67,8 @@ impl Scenario {
 
     fn simulate(self, plan: &RunPlan) -> Outcome {
         let _collector = PanicCollector::start();
+        // Backups, restores and the clients of the HTTP port draw from the generator of the thread.
+        fastrand::seed(plan.seed);
         let random = fastrand::Rng::with_seed(plan.seed);
         simulate(|| match self {
             Scenario::Store => run_store(plan, random).boxed_local(),

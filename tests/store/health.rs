@@ -11,5 +11,8 @@ fn green_means_that_a_write_commits_and_good_members_are_ready() {
     }
     let had_outage = outcomes.iter().any(|outcome| outcome.acknowledged < outcome.calls);
     assert!(had_outage || seeds::chosen().is_some(), "no run had an outage");
-    assert_eq!(Scenario::Health.run(&plan(outcomes[0].seed)).hash, outcomes[0].hash);
+    // The delays of the nodes' own clients matter only in some runs.
+    for outcome in outcomes.iter().take(6) {
+        assert_eq!(Scenario::Health.run(&plan(outcome.seed)).hash, outcome.hash, "seed {}", outcome.seed);
+    }
 }

@@ -20,6 +20,8 @@ struct World {
 
 impl World {
     async fn start(seed: u64) -> World {
+        // The clients of the HTTP port draw their delays from the generator of the thread.
+        fastrand::seed(seed);
         let mut options = ClusterOptions::new(seed, 3);
         options.config.cluster.shards = 4;
         options.config.http.address = "n{id}:80".to_owned();

@@ -90,8 +90,8 @@ impl Gateway {
         }
     }
 
-    /// Fails if the removal of this node has begun. The map does not distinguish such a node from one that only forwards
-    /// calls, but operators would count it as a voter, and take its outdated replica for a recovery.
+    /// Fails if the removal of this node has begun. The map does not distinguish such a node from one that only
+    /// forwards calls, but operators would count it as a voter, and take its outdated replica for a recovery.
     async fn check_not_leaving(&self) -> Result<(), Unhealthy> {
         let router = &self.spec.router;
         let Some(map) = router.map().filter(|map| map.groups_of(router.me().node).next().is_none()) else {

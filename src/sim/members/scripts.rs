@@ -27,6 +27,8 @@ impl MemberScript {
     /// Executes the steps.
     pub fn run(self, plan: &RunPlan) -> Outcome {
         let _collector = PanicCollector::start();
+        // As in `Scenario::run`.
+        fastrand::seed(plan.seed);
         simulate(|| {
             run_steps(plan, fastrand::Rng::with_seed(plan.seed), async move |shared| {
                 found(shared, 3).await?;
