@@ -234,6 +234,12 @@ impl Clerk {
             let shard = self.shards.entry(pending.shard).or_default();
             let view = (&self.endpoints, self.now);
             shard.route.not_leader(from, serial, None, view, &mut self.rng);
+            if pending.action.destination() == Destination::Any {
+                // Nothing has failed, and each node is asked at most once, so the next one needs no pause.
+                pending.overdue = 0;
+                shard.route.ended(serial);
+                return self.enqueue(serial, out);
+            }
             return self.retry(serial, out);
         }
         let error = ClerkError::Unavailable(format!("no reachable node hosts {}", pending.shard));

@@ -249,6 +249,22 @@ fn a_shard_without_a_host_is_an_error() {
 }
 
 #[test]
+fn a_stale_read_passes_the_nodes_without_its_shard_at_once() {
+    let mut rig = Rig::stateless();
+    let op = Op::Get { key: "k".into() };
+    rig.call(1, Action::Read { op, consistency: Consistency::Stale, wait_ms: 0, node: None }, None);
+    let mut asked = Vec::new();
+    for _ in 0..3 {
+        let request = rig.sent1();
+        asked.push(request.0);
+        rig.answer(&request, Err(ServerError::NoSuchShard));
+    }
+    asked.sort_unstable();
+    assert_eq!(asked, [1, 2, 3]);
+    assert_eq!(rig.result(), Err(ClerkError::Unavailable("no reachable node hosts s1".into())));
+}
+
+#[test]
 fn timeouts_say_whether_the_change_may_have_taken_effect() {
     let timeout = |maybe, cause: &str| Err(ClerkError::Timeout { maybe, cause: cause.into() });
     let mut rig = Rig::new(ClerkOptions { stateless: true, ..Default::default() });
