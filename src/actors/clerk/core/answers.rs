@@ -204,7 +204,7 @@ impl Clerk {
                 }
                 let view = (&self.endpoints, self.now);
                 shard.route.not_leader(from, serial, leader, view, &mut self.rng);
-                self.retry(serial, out);
+                self.retry_elsewhere(serial, out);
             }
             ServerError::Busy { limit } => {
                 pending.last_error = format!("the server is at its limit of {limit}");
@@ -234,16 +234,22 @@ impl Clerk {
             let shard = self.shards.entry(pending.shard).or_default();
             let view = (&self.endpoints, self.now);
             shard.route.not_leader(from, serial, None, view, &mut self.rng);
-            if pending.action.destination() == Destination::Any {
-                // Nothing has failed, and each node is asked at most once, so the next one needs no pause.
-                pending.overdue = 0;
-                shard.route.ended(serial);
-                return self.enqueue(serial, out);
-            }
-            return self.retry(serial, out);
+            return self.retry_elsewhere(serial, out);
         }
         let error = ClerkError::Unavailable(format!("no reachable node hosts {}", pending.shard));
         self.on_final_error(serial, error, out);
+    }
+
+    /// Retries a call for which the last node was the wrong one. That is normal for a stale read in a cluster with
+    /// several replica groups, so such a call pauses only after it has been to all nodes.
+    fn retry_elsewhere(&mut self, serial: u64, out: &mut Output) {
+        let Some(pending) = self.pending.get_mut(&serial) else { return };
+        let has_tried_all = pending.attempts as usize >= self.endpoints.up().count();
+        if pending.action.destination() != Destination::Any || has_tried_all {
+            return self.retry(serial, out);
+        }
+        pending.overdue = 0;
+        self.enqueue(serial, out);
     }
 
     /// Retries a call whose newest attempt was definitely not executed.

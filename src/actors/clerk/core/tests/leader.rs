@@ -254,14 +254,17 @@ fn a_stale_read_passes_the_nodes_without_its_shard_at_once() {
     let op = Op::Get { key: "k".into() };
     rig.call(1, Action::Read { op, consistency: Consistency::Stale, wait_ms: 0, node: None }, None);
     let mut asked = Vec::new();
-    for _ in 0..3 {
+    let redirect = ServerError::NotLeader { leader: None };
+    for refusal in [redirect.clone(), ServerError::NoSuchShard, redirect] {
         let request = rig.sent1();
         asked.push(request.0);
-        rig.answer(&request, Err(ServerError::NoSuchShard));
+        rig.answer(&request, Err(refusal));
     }
     asked.sort_unstable();
     assert_eq!(asked, [1, 2, 3]);
-    assert_eq!(rig.result(), Err(ClerkError::Unavailable("no reachable node hosts s1".into())));
+    assert_eq!(rig.sent(), [], "the second round waits");
+    rig.wait(ms(50));
+    assert_eq!(rig.sent().len(), 1);
 }
 
 #[test]
