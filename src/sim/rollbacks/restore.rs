@@ -228,9 +228,17 @@ impl Rollbacks {
             outage.restored.iter().filter_map(voters_of).any(|old| outage.voters[&shard].is_subset(old));
         let stores = || Vec::from_iter(outage.restored.iter().map(|node| cluster.machine(*node).store()));
         let first_stores = stores();
+        let knows_placement = |node: &NodeId| {
+            let map = cluster.router(*node).and_then(|router| router.map());
+            map.is_some_and(|map| map.placement(shard) == outage.map.placement(shard))
+        };
         while has_no_newcomer && newer.iter().all(|node| !cluster.is_up(*node)) {
             // After a heal among the restored nodes, their membership is the newer one.
             if stores() != first_stores {
+                return Ok(());
+            }
+            // A node without a replica may bring them the newer map. They then reach the same membership.
+            if outage.restored.iter().any(knows_placement) {
                 return Ok(());
             }
             sleep(SECOND / 20).await;
