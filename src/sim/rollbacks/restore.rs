@@ -335,8 +335,8 @@ impl Rollbacks {
 
     async fn clear_alarms(&self, outage: &Outage) -> Result<(), Broken> {
         let survey = self.check_redundant(outage).await?;
-        let is_silent =
-            survey.asked.iter().any(|it| it.answer.is_err() && outage.disks.contains_key(&it.node));
+        let should_answer = |node: NodeId| outage.disks.contains_key(&node) && !self.has_left(outage, node);
+        let is_silent = survey.asked.iter().any(|it| it.answer.is_err() && should_answer(it.node));
         if !is_silent && survey.integrity.values().all(|integrity| integrity.alarms.is_empty()) {
             return Ok(());
         }
@@ -345,6 +345,12 @@ impl Rollbacks {
         // An alarm whose cause remains is raised again.
         sleep(SECOND).await;
         Err((CARRIES_ON, format!("after {:?}, the status says {:?}", cleared.map(drop), survey.problems())))
+    }
+
+    /// Whether an intact node knows that `node` was removed. A replaced node may leave only after the outage began.
+    fn has_left(&self, outage: &Outage, node: NodeId) -> bool {
+        let mut maps = outage.intact.iter().filter_map(|other| self.cluster.machine(*other).files.map());
+        maps.any(|map| map.is_removed(node))
     }
 }
 
