@@ -134,14 +134,14 @@ async fn submit(client: &Client, job: Job) -> Result<JobId, Failure> {
     })
 }
 
-/// Returns the error if submitting failed. After a timeout, submitting again could run the job twice.
+/// Returns the error if submitting failed. After a lost reply, submitting again could run the job twice.
 fn submit_error(error: ClerkError) -> Failure {
     let failure = Failure::from(error);
     if failure.code != exit::MAYBE {
         return failure;
     }
-    let text = "timed out, but the job may have been submitted: check `quorate mr list` before submitting it again, \
-                and fetch its output with `quorate mr collect`";
+    let text = "no answer came, but the job may have been submitted: check `quorate mr list` before submitting it \
+                again, and fetch its output with `quorate mr collect`";
     Failure::new(exit::MAYBE, text)
 }
 
