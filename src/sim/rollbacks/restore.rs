@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::try_join_all;
 use tokio::time::sleep;
 
-use super::stored::{Stored, StoredReplica};
+use super::stored::{State, Stored, StoredReplica};
 use super::{Rollbacks, SECOND};
 use crate::logic::cluster::{CatalogChange, ClusterMap};
 use crate::logic::ids::{NodeId, ShardId};
@@ -66,6 +66,12 @@ impl Outage {
             })
         };
         with.into_iter().filter(is_newer).map(|(node, _)| node).collect()
+    }
+
+    /// For each restored replica of a shard, returns the voters that its membership lacks.
+    fn newcomers(&self, shard: ShardId) -> Vec<BTreeSet<NodeId>> {
+        let restored = self.replicas(shard).filter(|(node, _)| self.restored.contains(node));
+        restored.map(|(_, replica)| &self.voters[&shard] - &replica.logged.membership.voters).collect()
     }
 
     /// Returns the keys that must be kept.
@@ -223,24 +229,23 @@ impl Rollbacks {
         if newer.is_empty() {
             return Ok(());
         }
-        let voters_of = |node: &NodeId| outage.disks[node].get(&shard).map(|it| &it.logged.membership.voters);
-        let has_no_newcomer =
-            outage.restored.iter().filter_map(voters_of).any(|old| outage.voters[&shard].is_subset(old));
+        let newcomers = outage.newcomers(shard);
+        let has_no_newcomer = newcomers.iter().any(BTreeSet::is_empty);
+        let needs_no_intact_node = newcomers.iter().any(|nodes| nodes.is_subset(&outage.restored));
         let stores = || Vec::from_iter(outage.restored.iter().map(|node| cluster.machine(*node).store()));
         let first_stores = stores();
         let knows_placement = |node: &NodeId| {
             let map = cluster.router(*node).and_then(|router| router.map());
             map.is_some_and(|map| map.placement(shard) == outage.map.placement(shard))
         };
-        while has_no_newcomer && newer.iter().all(|node| !cluster.is_up(*node)) {
+        let mut may_repeat_change = false;
+        while needs_no_intact_node && newer.iter().all(|node| !cluster.is_up(*node)) {
             // After a heal among the restored nodes, their membership is the newer one.
-            if stores() != first_stores {
+            if has_no_newcomer && stores() != first_stores {
                 return Ok(());
             }
-            // A node without a replica may bring them the newer map. They then reach the same membership.
-            if outage.restored.iter().any(knows_placement) {
-                return Ok(());
-            }
+            // A snapshot may have the newer map already, or a node without a replica may bring it.
+            may_repeat_change |= outage.restored.iter().any(knows_placement);
             sleep(SECOND / 20).await;
         }
         let op = Op::Get { key: outage.markers[&shard].clone().into() };
@@ -256,10 +261,24 @@ impl Rollbacks {
                 && let Some(response) = cluster.ask(node, node, shard, read.clone()).await
                 && let Ok(Answer::Kv(Reply { result: OpResult::Record(None), .. })) = response.result
             {
+                if may_repeat_change && self.has_repeated_change(outage, shard) {
+                    return Ok(());
+                }
                 return Err((FRESH, format!("{node} lacks a key of {shard} that {newer:?} have")));
             }
             self.pause(1000).await;
         }
+    }
+
+    /// Whether the restored nodes have followed the last placement in their own history. The other side is then no
+    /// longer newer, and the majority of the voters carries on.
+    fn has_repeated_change(&self, outage: &Outage, shard: ShardId) -> bool {
+        let placement = outage.map.placement(shard).number;
+        let mut replicas = outage.restored.iter().filter_map(|node| self.read_disk(*node).remove(&shard));
+        replicas.any(|replica| {
+            let State { keys, membership } = replica.logged;
+            membership.placement >= placement && !keys.contains(&outage.markers[&shard])
+        })
     }
 
     /// Empties the directories for which the status advises that. The operator keeps their files.
