@@ -366,7 +366,7 @@ impl Rollbacks {
         Err((CARRIES_ON, format!("after {:?}, the status says {:?}", cleared.map(drop), survey.problems())))
     }
 
-    /// Whether an intact node knows that `node` was removed. A replaced node may leave only after the outage began.
+    /// Whether an intact node knows that `node` was removed. A removal can complete during the outage.
     fn has_left(&self, outage: &Outage, node: NodeId) -> bool {
         let mut maps = outage.intact.iter().filter_map(|other| self.cluster.machine(*other).files.map());
         maps.any(|map| map.is_removed(node))
