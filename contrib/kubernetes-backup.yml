@@ -74,7 +74,7 @@ spec:
               resources:
                 requests: {cpu: 100m, memory: 128Mi}
                 limits: {"memory":"3Gi"}
-              image: "registry.example.com/quorate:0.6.0"
+              image: "registry.example.com/quorate:0.7.0"
               terminationMessagePolicy: FallbackToLogsOnError
               securityContext:
                 allowPrivilegeEscalation: false
@@ -132,7 +132,7 @@ spec:
               resources:
                 requests: {cpu: 100m, memory: 128Mi}
                 limits: {"memory":"3Gi"}
-              image: "registry.example.com/quorate:0.6.0"
+              image: "registry.example.com/quorate:0.7.0"
               terminationMessagePolicy: FallbackToLogsOnError
               securityContext:
                 allowPrivilegeEscalation: false

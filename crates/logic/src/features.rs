@@ -86,5 +86,8 @@ pub const ZONES: Level = LINEAGES;
 /// Lets a stamp open a session under a name.
 #[doc(hidden)]
 pub const NAMED_SESSIONS: Level = LINEAGES;
+/// Lets nodes tell each other who should lead: their uplinks, and the transfers of operators.
+#[doc(hidden)]
+pub const LEADERSHIP: Level = 13;
 /// The highest level that this program supports.
-pub const NEWEST: Level = LINEAGES;
+pub const NEWEST: Level = LEADERSHIP;
