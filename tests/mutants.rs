@@ -67,6 +67,8 @@ const OPERATIONS: Suite =
 const LIMITS: Suite = suite("simulated limits", "store", "simulation::writes_are_acknowledged");
 const DAMAGE: Suite = suite("simulated damage", "store", "simulation::damaged_nodes").times(3);
 const ROLLBACKS: Suite = suite("simulated rollbacks", "store", "simulation::rollbacks_across").times(3);
+const STALE_READS: Suite =
+    suite("simulated reads after rollbacks", "store", "simulation::rollbacks_serve_no_stale_read").times(6);
 const SLOWNESS: Suite = suite("simulated slowness", "store", "simulation::slow_nodes_keep");
 const MACHINES: Suite = suite("simulated machines", "store", "simulation::copies_of").times(7);
 const UPKEEP: Suite = suite("short-lived copies", "store", "rsm::upkeep::copies_that_end");
@@ -190,6 +192,7 @@ fn suites(mutant: Mutant) -> &'static [Suite] {
         TakesTransferForSilence => &[SLOWNESS],
         RelaysWithNodeRights => &[RIGHTS],
         DeletesWithoutProof => &[ROLLBACKS],
+        ServesOutdatedHistory => &[STALE_READS],
         LeavesQueueForOthers => &[ETCD],
         KeepsUnreadPages => &[LIMITS],
         UnstartedReducersHoldSlots => &[SCHEDULER, JOBS],

@@ -13,7 +13,7 @@ use super::output;
 use super::progress::Progress;
 use super::text::parse_duration;
 use crate::node::exit::{self, Failure};
-use crate::sim::{Faults, Outcome, RunPlan, Scenario, timeline};
+use crate::sim::{Coverage, Faults, Outcome, RunPlan, Scenario, timeline};
 
 /// The number of failing seeds that are listed. Further ones are only counted.
 const MAX_LISTED: usize = 20;
@@ -22,7 +22,8 @@ const MAX_LISTED: usize = 20;
 ///
 /// A run executes the real nodes and clients of this program on one thread, in virtual time, with a simulated network
 /// and disks. All events follow from the seed: the same seed gives the same run. The exit code is 1 if a run violates a
-/// guarantee; the output says how to reproduce it.
+/// guarantee; the output says how to reproduce it. It is also 1 if 200 or more runs have never reached one of the checks
+/// that their scenario counts.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   quorate sim                                     a single run
@@ -113,6 +114,7 @@ struct Totals {
     kinds: BTreeMap<String, u64>,
     /// For each fault or step, the number of runs in which it has overlapped with each other one.
     meetings: BTreeMap<String, BTreeMap<String, u64>>,
+    coverage: Coverage,
     /// The failure of each seed that failed.
     failed: BTreeMap<u64, String>,
 }
@@ -126,6 +128,7 @@ impl Totals {
         self.acknowledged += outcome.acknowledged;
         self.transactions += outcome.transactions;
         self.faults += outcome.faults;
+        self.coverage.add(&outcome.coverage);
         for kind in &outcome.kinds {
             *self.kinds.entry(kind.name()).or_default() += 1;
         }
@@ -166,7 +169,8 @@ impl Args {
         };
         let wall_s = began.elapsed().as_secs_f64();
         output::print(self.json, self.text(&totals, summary, wall_s), &self.value(&totals, wall_s))?;
-        Ok(if totals.failed.is_empty() { exit::OK } else { exit::REFUSED })
+        let has_passed = totals.failed.is_empty() && totals.coverage.gaps().is_empty();
+        Ok(if has_passed { exit::OK } else { exit::REFUSED })
     }
 
     fn plan(&self, seed: u64, timeline: bool) -> RunPlan {
@@ -226,6 +230,7 @@ impl Args {
         if !totals.meetings.is_empty() {
             summary += &format!("\n{}", totals.describe_meetings());
         }
+        summary += &totals.coverage.to_string();
         Ok((totals, summary))
     }
 
@@ -274,6 +279,9 @@ impl Args {
         if totals.failed.len() > MAX_LISTED {
             text += &format!("\n... and {} more", totals.failed.len() - MAX_LISTED);
         }
+        for check in totals.coverage.gaps() {
+            text += &format!("\nno run has reached this check, so it has proved nothing: {check}");
+        }
         text
     }
 
@@ -294,6 +302,8 @@ impl Args {
             "wall_s": wall_s,
             "kinds": totals.kinds,
             "meetings": totals.meetings,
+            "reached": totals.coverage.reached,
+            "excused": totals.coverage.excused,
             "hash": totals.hash.map(|hash| format!("{hash:016x}")),
         })
     }

@@ -177,7 +177,6 @@ impl Run {
         self.nemesis.dismiss();
         let lost: BTreeSet<NodeId> = self.nemesis.lost();
         if lost.is_empty() && self.rollbacks.can_recover() && random.bool() {
-            watch.stop_checking_replicas();
             watch.happened("recovery", watch.now()..watch.now());
             self.rollbacks.recover().await?;
         }

@@ -30,7 +30,8 @@
 //!   disk latency.
 //! * [`cluster`]: [`Cluster`], with everything that a test can do to it.
 //! * [`watch`]: hashes and checks everything that happens. [`shard_view`]: the observed state of all replicas.
-//!   [`invariants`]: the rules. [`trace`]: the hash and the lines of the timeline.
+//!   [`invariants`]: the rules. [`trace`]: the hash and the lines of the timeline. `coverage`: counts the runs that
+//!   reach each check.
 //! * [`faults`]: the kinds of faults. `nemesis`: injects them. [`workload`]: the clients. [`panics`]: collects
 //!   unexpected panics.
 //! * `watchers`, `past`: clients that watch keys and read the past. `etcd`: clients of etcd's API. `oracle`: what they
@@ -61,6 +62,7 @@
 #[doc(hidden)]
 pub mod chain;
 pub mod cluster;
+mod coverage;
 mod damage;
 mod deploy;
 pub mod disk;
@@ -108,6 +110,8 @@ mod zones;
 use tokio::task::LocalSet;
 
 pub use cluster::{Cluster, ClusterOptions};
+#[doc(hidden)]
+pub use coverage::Coverage;
 pub use faults::{Fault, Faults};
 #[doc(hidden)]
 pub use members::scripts::MemberScript;

@@ -57,8 +57,8 @@ pub(super) async fn run(plan: &RunPlan, mut random: Rng) -> Outcome {
     config.raft.election_timeout_ms = [300, 600][random.usize(..2)];
     config.storage.snapshot_after_log_bytes = [1 << 10, 1 << 20][random.usize(..2)];
     let cluster = Cluster::start(options);
-    // The invariants of the replicas hold neither after a recovery nor after a rollback.
-    cluster.watch().stop_checking_replicas();
+    cluster.watch().coverage().declare(&[steps::ORDINARY], &[steps::RECOVERED]);
+    cluster.watch().coverage().declare(restore::CHECKS, restore::EXEMPTIONS);
     let run = Rollbacks::new(&cluster);
     let result = async {
         run.change_cluster().await?;
@@ -92,6 +92,14 @@ impl Rollbacks {
         let volumes = nodes.into_iter().map(|node| (node, cluster.machine(node).copy_volume())).collect();
         let snapshot = Snapshot { at: cluster.watch().now(), map: ClusterMap::clone(&map), volumes };
         self.snapshots.borrow_mut().push(snapshot);
+    }
+
+    fn reach(&self, check: &'static str) {
+        self.cluster.watch().coverage().reach(check);
+    }
+
+    fn excuse(&self, exemption: &'static str) {
+        self.cluster.watch().coverage().excuse(exemption);
     }
 
     fn draw(&self, below: u64) -> u64 {

@@ -9,6 +9,7 @@ use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::cluster::{Cluster, ClusterOptions};
+use super::coverage::Coverage;
 use super::etcd::{self, EtcdClients};
 use super::faults::{Fault, Faults};
 use super::liveness::{check_service, check_under_commands};
@@ -125,6 +126,9 @@ pub struct Outcome {
     /// The pairs of faults and steps that have overlapped, in the scenario `mixed`. Each is also paired with itself.
     #[doc(hidden)]
     pub meetings: BTreeSet<(String, String)>,
+    /// The checks that the run has reached, and the exemptions that it has needed.
+    #[doc(hidden)]
+    pub coverage: Coverage,
 }
 
 impl Outcome {
@@ -134,6 +138,7 @@ impl Outcome {
             watch.violation("no unexpected panics", text);
         }
         let Counts { calls, acknowledged, faults } = *watch.counts();
+        let coverage = watch.coverage().clone();
         Outcome {
             violations: watch.violations(),
             hash: watch.hash(),
@@ -144,6 +149,7 @@ impl Outcome {
             faults,
             kinds,
             timeline: watch.take_timeline(),
+            coverage,
             ..Outcome::default()
         }
     }

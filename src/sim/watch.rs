@@ -9,6 +9,7 @@ use std::time::Duration;
 use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 use tokio::time::Instant;
 
+use super::coverage::Coverage;
 use super::invariants::{self, Invariant, Rule, Step};
 use super::oracle::Oracle;
 use super::run::Broken;
@@ -55,6 +56,7 @@ struct State {
     hash: DefaultHasher,
     steps: u64,
     counts: Counts,
+    coverage: Coverage,
     /// The observed state of each shard, with its invariants.
     shards: BTreeMap<ShardId, (ShardView, Vec<Rule>)>,
     /// The number of begins and ends of calls.
@@ -80,6 +82,7 @@ impl Watch {
             hash: DefaultHasher::new(),
             steps: 0,
             counts: Counts::default(),
+            coverage: Coverage::default(),
             shards: BTreeMap::new(),
             events: 0,
             calls: Vec::new(),
@@ -136,6 +139,11 @@ impl Watch {
     /// Returns the counts, to read or raise them. The monitor is locked until they are dropped.
     pub(super) fn counts(&self) -> MappedMutexGuard<'_, Counts> {
         MutexGuard::map(self.state(), |state| &mut state.counts)
+    }
+
+    /// Returns which checks this run has reached, to read or mark them. The monitor is locked until it is dropped.
+    pub(super) fn coverage(&self) -> MappedMutexGuard<'_, Coverage> {
+        MutexGuard::map(self.state(), |state| &mut state.coverage)
     }
 
     /// Adds an event to the timeline and the hash.

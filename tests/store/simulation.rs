@@ -5,7 +5,8 @@ use std::time::Duration;
 use quorate::ClientOptions;
 use quorate::logic::kv::op::{Lifetime, Range};
 use quorate::sim::{
-    Cluster, ClusterOptions, Fault, Faults, MemberScript, Outcome, RunPlan, Scenario, run, simulate, timeline,
+    Cluster, ClusterOptions, Coverage, Fault, Faults, MemberScript, Outcome, RunPlan, Scenario, run,
+    simulate, timeline,
 };
 
 /// Runs a cluster whose leader loses power while a client writes. Returns the hash and the number of steps of the run.
@@ -140,6 +141,14 @@ fn many_shards_share_a_small_disk() {
 #[track_caller]
 fn assert_totals(are_enough: bool, totals: String) {
     assert!(are_enough || seeds::chosen().is_some(), "{totals}");
+}
+
+/// Asserts that each check which the scenario counts was reached by some run.
+#[track_caller]
+fn assert_all_checks_reached(outcomes: &[Outcome]) {
+    let mut coverage = Coverage::default();
+    outcomes.iter().for_each(|outcome| coverage.add(&outcome.coverage));
+    assert_totals(!coverage.reached.is_empty() && coverage.unreached().is_empty(), coverage.to_string());
 }
 
 /// Runs a plan.
@@ -402,6 +411,17 @@ fn rollbacks_across_the_steps_of_an_operator_erase_nothing() {
     let outcomes = run_seeds(Scenario::Rollbacks, 40);
     let written: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
     assert_totals(written > 20 * outcomes.len() as u64, format!("{written} writes"));
+    assert_all_checks_reached(&outcomes);
+}
+
+/// Ignores the other rules, so that a mutant which fails here shows that this check works.
+#[test]
+fn rollbacks_serve_no_stale_read() {
+    for plan in seeds::draw(8).map(members_plan) {
+        let mut violations = Scenario::Rollbacks.run(&plan).violations;
+        violations.retain(|violation| violation.rule.ends_with("serves no stale read"));
+        assert_eq!(violations, [], "{}", Scenario::Rollbacks.command(&plan));
+    }
 }
 
 #[test]

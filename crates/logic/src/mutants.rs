@@ -165,6 +165,7 @@ mutants! {
     HealingReplicaVotes: "a node that has lost its data keeps its vote, with an empty replica";
     ComparesNoHashes: "replicas ignore the hashes of each other";
     DeletesWithoutProof: "a replica takes the messages of another history";
+    ServesOutdatedHistory: "a replica keeps serving after it has met a newer history of its shard";
     TakesTransferForSilence: "a follower campaigns while a long message of its leader is arriving";
     RelaysWithNodeRights: "a relay connects with the rights of its node instead of those of the user";
     ForgetsWatermarks: "a node accepts a peer whose data directory went back in time";

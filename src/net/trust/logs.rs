@@ -134,7 +134,7 @@ impl Trust {
 
     /// Whether this node's replica of a shard has given way to another history, and must serve nothing.
     pub(crate) fn is_outdated(&self, shard: ShardId) -> bool {
-        self.withdrawal.read().outdated.contains(&shard)
+        self.withdrawal.read().outdated.contains(&shard) && !mutant!(ServesOutdatedHistory)
     }
 
     fn store_meeting(&self, logs: &mut Logs, shard: ShardId) {

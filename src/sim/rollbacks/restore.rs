@@ -21,8 +21,16 @@ use crate::sim::run::{Broken, RECOVERY};
 use crate::sim::trace::{Kind, Who};
 
 const KEPT: &str = "no write disappears that an intact majority had, or that a disk records as committed";
-const FRESH: &str = "a node that has met a newer membership serves no stale read";
+const FRESH: &str = "an intact node that has met a newer membership serves no stale read";
+const FRESH_WHEN_RESTORED: &str = "a restored node that has met a newer membership serves no stale read";
 const CARRIES_ON: &str = "an intact majority carries on, and redundancy returns";
+pub(super) const CHECKS: &[&str] = &[KEPT, FRESH, FRESH_WHEN_RESTORED, CARRIES_ON];
+
+const NONE_NEWER: &str = "reads of a shard are not checked, because no node has a newer membership";
+const HEALED_FIRST: &str = "reads of a shard are not checked, because a restored node has healed first";
+const REPEATED: &str = "a stale read is accepted, because restored nodes have repeated the change of members";
+const NO_MAJORITY: &str = "redundancy need not return, because a shard has no intact majority";
+pub(super) const EXEMPTIONS: &[&str] = &[NONE_NEWER, HEALED_FIRST, REPEATED, NO_MAJORITY];
 
 /// How long machines are off while their volumes are restored.
 const RESTORE_TIME: Duration = Duration::from_secs(12);
@@ -119,8 +127,11 @@ impl Rollbacks {
         }
         let is_survivable = outage.map.all_shards().all(|shard| outage.has_intact_majority(shard));
         if is_survivable {
+            self.reach(CARRIES_ON);
             self.follow_advice(&outage, &mut required).await;
             self.eventually(async || self.check_redundant(&outage).await.map(drop)).await?;
+        } else {
+            self.excuse(NO_MAJORITY);
         }
         self.check_served(&outage).await?;
         self.eventually(async || self.check_kept(&outage, required.clone()).await).await?;
@@ -148,7 +159,6 @@ impl Rollbacks {
             _ => {}
         }
         restored.retain(|node| !lost.contains(node) || !map.is_member(*node));
-        cluster.watch().stop_checking_replicas();
         if self.draw(4) > 0 {
             cluster.crash_all();
         }
@@ -159,6 +169,8 @@ impl Rollbacks {
             cluster.watch().fault(Who::Node(*node), format!("its volume goes back to {:?}", snapshot.at));
             cluster.watch().happened("rollback", snapshot.at..Duration::MAX);
             cluster.crash(*node);
+            // The node forgets entries and votes that it has acknowledged.
+            cluster.watch().stop_checking_replicas();
             cluster.machine(*node).restore_volume(&snapshot.volumes[node]);
         }
         sleep(RESTORE_TIME).await;
@@ -227,6 +239,7 @@ impl Rollbacks {
         let cluster = &self.cluster;
         let newer = outage.newer_nodes(shard);
         if newer.is_empty() {
+            self.excuse(NONE_NEWER);
             return Ok(());
         }
         let newcomers = outage.newcomers(shard);
@@ -242,6 +255,7 @@ impl Rollbacks {
         while needs_no_intact_node && newer.iter().all(|node| !cluster.is_up(*node)) {
             // After a heal among the restored nodes, their membership is the newer one.
             if has_no_newcomer && stores() != first_stores {
+                self.excuse(HEALED_FIRST);
                 return Ok(());
             }
             // A snapshot may have the newer map already, or a node without a replica may bring it.
@@ -257,14 +271,18 @@ impl Rollbacks {
                 let greeting = RequestBody::Admin(AdminRequest::Integrity);
                 has_met = has_met || cluster.ask(*other, node, shard, greeting).await.is_some();
             }
-            if has_met
-                && let Some(response) = cluster.ask(node, node, shard, read.clone()).await
-                && let Ok(Answer::Kv(Reply { result: OpResult::Record(None), .. })) = response.result
-            {
-                if may_repeat_change && self.has_repeated_change(outage, shard) {
+            if has_met && let Some(response) = cluster.ask(node, node, shard, read.clone()).await {
+                let is_stale =
+                    matches!(response.result, Ok(Answer::Kv(Reply { result: OpResult::Record(None), .. })));
+                if is_stale && may_repeat_change && self.has_repeated_change(outage, shard) {
+                    self.excuse(REPEATED);
                     return Ok(());
                 }
-                return Err((FRESH, format!("{node} lacks a key of {shard} that {newer:?} have")));
+                let rule = if outage.restored.contains(&node) { FRESH_WHEN_RESTORED } else { FRESH };
+                self.reach(rule);
+                if is_stale {
+                    return Err((rule, format!("{node} lacks a key of {shard} that {newer:?} have")));
+                }
             }
             self.pause(1000).await;
         }
@@ -327,6 +345,9 @@ impl Rollbacks {
     }
 
     async fn check_kept(&self, outage: &Outage, mut missing: BTreeSet<String>) -> Result<(), Broken> {
+        if !missing.is_empty() {
+            self.reach(KEPT);
+        }
         let survey = self.status(&outage.map).await;
         let problems = survey.problems();
         for node in outage.disks.keys() {

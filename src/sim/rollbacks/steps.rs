@@ -15,7 +15,8 @@ use crate::sim::returns::recover;
 use crate::sim::run::{Broken, PROGRESS, RECOVERY};
 use crate::sim::trace::Who;
 
-const ORDINARY: &str = "an ordinary step deletes the old replicas, and raises no alarm";
+pub(super) const ORDINARY: &str = "an ordinary step deletes the old replicas, and raises no alarm";
+pub(super) const RECOVERED: &str = "the invariants of the replicas end before the rollback, with a recovery";
 
 #[derive(Clone, Copy, Debug)]
 enum Step {
@@ -123,6 +124,9 @@ impl Rollbacks {
         let nodes = cluster.replicas(ShardId(1));
         let survivor = *self.choose(&nodes);
         cluster.crash_all();
+        // The survivor may lack committed entries, and begins a new history.
+        cluster.watch().stop_checking_replicas();
+        self.excuse(RECOVERED);
         recover(cluster, cluster.machine(survivor), survivor)?;
         cluster.start_node(survivor);
         for node in nodes.into_iter().filter(|node| *node != survivor) {
@@ -150,6 +154,7 @@ impl Rollbacks {
     }
 
     async fn check_settled(&self) -> Result<(), Broken> {
+        self.reach(ORDINARY);
         let map = self.map();
         let survey = self.status(&map).await;
         if let Some(problem) = survey.problems().pop() {
