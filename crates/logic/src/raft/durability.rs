@@ -120,10 +120,16 @@ impl Raft {
         }
     }
 
-    /// Whether the disk has completed no write for the time `disk_stall`. If so, the time starts again.
-    pub(super) fn disk_is_stuck(&mut self) -> bool {
+    /// Whether the disk has completed no write for the time `disk_stall`.
+    #[doc(hidden)]
+    pub fn is_disk_stalled(&self) -> bool {
         let has_stalled = |since| self.now.saturating_sub(since) >= self.config.timeouts.disk_stall;
-        let is_stuck = self.disk.busy_since.is_some_and(has_stalled);
+        self.disk.busy_since.is_some_and(has_stalled)
+    }
+
+    /// Like `is_disk_stalled`, but the time then starts again.
+    pub(super) fn disk_is_stuck(&mut self) -> bool {
+        let is_stuck = self.is_disk_stalled();
         if is_stuck {
             self.disk.busy_since = Some(self.now);
         }

@@ -270,6 +270,7 @@ impl Raft {
         if round > newest {
             return;
         }
+        let matched_before = progress.matched;
         match outcome {
             AppendOutcome::Accepted { matched } if matched > last => return,
             AppendOutcome::Accepted { matched } => {
@@ -302,6 +303,10 @@ impl Raft {
         // A rejection counts as well: the follower has accepted this replica as the leader of the term.
         progress.heard(self.now);
         progress.round = progress.round.max(round);
+        if let Some(transfer) = &mut leading.transfer {
+            let deadline = self.now.saturating_add(self.config.timeouts.leadership_transfer);
+            transfer.note_reply(from, progress.matched > matched_before, round, deadline);
+        }
     }
 
     /// Sends entries that were read back from disk to a follower that lags behind.
@@ -372,7 +377,9 @@ impl Raft {
         let has_lost_quorum = silence >= timeouts.quorum_contact + idle_grace;
         // If only the new members of an uncommitted change are missing, it reverts the change and remains leader.
         if has_lost_quorum && !self.revert_change() && !mutant!(NeverStepsDown) {
-            return self.become_follower(self.hard_state.term, None);
+            // If only the answers are lost, the followers still hear this leader, and would wait for their timeout.
+            self.resign();
+            return;
         }
         if is_heartbeat {
             self.continue_compaction();
@@ -437,7 +444,7 @@ impl Raft {
     }
 
     /// Leaves a joint configuration once it is committed. A leader that is no longer a voter steps down and asks the
-    /// most up-to-date voter to take over (paper, section 6).
+    /// best voter to take over (paper, section 6).
     fn conclude_change(&mut self) {
         let State::Leader(leading) = &self.state else { return };
         let commit = self.log.commit();
@@ -451,11 +458,7 @@ impl Raft {
             let membership = leave_joint(membership);
             self.append_membership(membership);
         } else if !is_voter(membership, self.config.id) {
-            self.output.successor = self.best_successor();
-            if let Some(successor) = self.output.successor {
-                self.send(successor, Message::TimeoutNow);
-            }
-            self.become_follower(self.hard_state.term, None);
+            self.output.successor = self.resign();
         }
     }
 

@@ -85,6 +85,8 @@ pub struct Raft {
     pub(super) has_stopped: bool,
     /// Whether the replica has given way to another history of its shard.
     pub(super) has_withdrawn: bool,
+    /// The order in which the caller wants the other members to succeed this replica, if it has given one.
+    pub(super) successors: Option<Vec<NodeId>>,
     pub(super) output: Output,
     pub(super) reported: RoleChange,
 }

@@ -91,6 +91,7 @@ impl Raft {
             sender_births: BTreeMap::new(),
             has_stopped: false,
             has_withdrawn: false,
+            successors: None,
             output: Output::default(),
             reported: RoleChange { role: Role::Follower, term: hard_state.term, leader: None },
             config,

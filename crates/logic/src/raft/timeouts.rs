@@ -40,13 +40,14 @@ pub struct Timeouts {
     /// `2t`: snapshot chunks that are not acknowledged within this time are sent again. It is also the first pause
     /// before another attempt to send a snapshot that the follower cannot store.
     pub snapshot_retry: Duration,
-    /// `2t`: the time limit of a leadership transfer.
+    /// `2t`: a leadership transfer fails if its target has made no progress for this time.
     pub leadership_transfer: Duration,
     /// `20t`: a new learner that has not answered for this time is added again. It may have been added by an earlier
     /// leader whose entry was lost, and then ignores messages for an older incarnation. It is also how long new members
     /// that have caught up wait for one that does not answer.
     pub learner_contact: Duration,
     /// `40t`: log and snapshot are kept for a follower that is catching up until it has made no progress for this time.
+    /// It also limits a leadership transfer whose target makes progress.
     pub catch_up: Duration,
     /// `200t`: how long new members that have caught up wait for one that answers, but is still catching up.
     pub placement: Duration,

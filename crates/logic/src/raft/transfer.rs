@@ -1,6 +1,10 @@
 //! Leadership transfer (dissertation, section 3.10). The leader stops accepting proposals, brings the target up to
 //! date, and sends it TimeoutNow. If the target does not take over before the deadline, the leader resumes.
+//!
+//! On a narrow link, all that waits in front of TimeoutNow may take much longer than an election. So the deadline moves
+//! while the target keeps receiving, up to a limit.
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use super::leader::MAX_PROMOTION_LAG;
@@ -19,8 +23,22 @@ pub(super) struct LeadershipTransfer {
     to: NodeId,
     /// When the transfer is aborted.
     pub deadline: Duration,
+    /// The latest deadline.
+    limit: Duration,
+    /// The newest heartbeat round when the transfer began, or when TimeoutNow was sent.
+    round: u64,
     /// Whether TimeoutNow was sent.
     timeout_now_sent: bool,
+}
+
+impl LeadershipTransfer {
+    /// Moves the deadline if a reply shows that the target is working through a backlog: it has stored further entries,
+    /// or has only now got to an older heartbeat. A target with a stalled disk does neither.
+    pub fn note_reply(&mut self, from: NodeId, has_advanced: bool, round: u64, deadline: Duration) {
+        if from == self.to && (has_advanced || round <= self.round) {
+            self.deadline = deadline.min(self.limit);
+        }
+    }
 }
 
 impl Raft {
@@ -39,14 +57,25 @@ impl Raft {
             return Err(Refusal::NoSuchSuccessor);
         }
         let deadline = self.now.saturating_add(self.config.timeouts.leadership_transfer);
-        self.leading()?.transfer = Some(LeadershipTransfer { id, to, deadline, timeout_now_sent: false });
+        let limit = deadline.max(self.now.saturating_add(self.config.timeouts.catch_up));
+        let leading = self.leading()?;
+        let round = leading.reads.round();
+        leading.transfer =
+            Some(LeadershipTransfer { id, to, deadline, limit, round, timeout_now_sent: false });
         Ok(())
+    }
+
+    /// Sets the order in which the other members should succeed this replica. A caller that does so also decides by
+    /// itself when a leader with a [stalled disk](Self::is_disk_stalled) hands over.
+    #[doc(hidden)]
+    pub fn rank_successors(&mut self, ranking: Vec<NodeId>) {
+        self.successors = Some(ranking);
     }
 
     /// Transfers leadership if the disk has stalled. Without another voter this replica remains the leader. If the
     /// transfer fails, it tries again later.
     pub(super) fn transfer_if_disk_is_stuck(&mut self) {
-        if self.disk_is_stuck() && !mutant!(LeadsWithStuckDisk) {
+        if self.successors.is_none() && self.disk_is_stuck() && !mutant!(LeadsWithStuckDisk) {
             // This fails without another voter, or while another transfer is in progress.
             let _ = self.begin_leadership_transfer(None, None);
         }
@@ -80,7 +109,9 @@ impl Raft {
         let State::Leader(leading) = &self.state else { return false };
         let current = self.history.current();
         let is_ready = |progress: &Progress| {
-            !self.is_unreachable(node) && self.log.last().index - progress.matched <= MAX_PROMOTION_LAG
+            // Entries that are not committed show a backlog of the leader, not of the follower.
+            let lag = self.log.commit().saturating_sub(progress.matched);
+            !self.is_unreachable(node) && lag <= MAX_PROMOTION_LAG
         };
         leading.transfer.is_none()
             && !current.is_joint()
@@ -98,14 +129,29 @@ impl Raft {
         })
     }
 
-    /// Returns the other voter with the highest match index and, among equals, the most recent contact. One whose
-    /// process seems to have ended comes last.
-    pub(super) fn best_successor(&self) -> Option<NodeId> {
+    /// Returns the first voter of the caller's ranking that has all committed entries. Without a ranking, that is the
+    /// one with the highest match index and, among equals, the most recent contact. One whose process seems to have
+    /// ended comes last.
+    fn best_successor(&self) -> Option<NodeId> {
         let State::Leader(leading) = &self.state else { return None };
+        let place = |node: &NodeId| self.successors.iter().flatten().position(|ranked| ranked == node);
         let voters = leading.progress.iter().filter(|(node, _)| is_voter(self.history.current(), **node));
         voters
-            .max_by_key(|(_, progress)| (!progress.is_suspected, progress.matched, progress.contact))
+            .max_by_key(|(node, progress)| {
+                let place = place(node).filter(|_| progress.matched >= self.log.commit());
+                (!progress.is_suspected, place.map(Reverse), progress.matched, progress.contact)
+            })
             .map(|(node, _)| *node)
+    }
+
+    /// Steps down, and asks the best voter to campaign without waiting for a timeout. Returns that voter.
+    pub(super) fn resign(&mut self) -> Option<NodeId> {
+        let successor = self.best_successor();
+        if let Some(successor) = successor {
+            self.send(successor, Message::TimeoutNow);
+        }
+        self.become_follower(self.hard_state.term, None);
+        successor
     }
 
     pub(super) fn continue_leadership_transfer(&mut self) {
@@ -118,6 +164,7 @@ impl Raft {
             self.log.commit() == last && leading.progress.get(&to).is_some_and(|p| p.matched == last);
         if is_ready && !transfer.timeout_now_sent {
             transfer.timeout_now_sent = true;
+            transfer.round = leading.reads.round();
             // Voters grant the vote of a transfer in spite of their promise, on which the lease relies.
             leading.lease_revoked = !mutant!(LeaseSurvivesTransfer);
             self.send(to, Message::TimeoutNow);
