@@ -70,10 +70,10 @@ enum LeaderAction {
     ///
     /// With --to, returns when that node leads; otherwise immediately. `quorate status` shows the current leader.
     #[command(after_help = "Examples:
-  quorate leader transfer             to the most up-to-date node
+  quorate leader transfer             to the best other node
   quorate leader transfer --to 2")]
     Transfer {
-        /// New leader [default: the most up-to-date node]
+        /// New leader [default: the best other node]
         #[arg(long, value_name = "ID", value_parser = parse_node)]
         to: Option<NodeId>,
     },
@@ -377,7 +377,7 @@ impl LeaderArgs {
                 None => Ok(()),
             }
         })?;
-        let new_leader = to.map_or("the most up-to-date node".into(), |node| node.to_string());
+        let new_leader = to.map_or("the best other node".into(), |node| node.to_string());
         let text = format!("started leadership transfer to {new_leader}");
         output::print(self.cluster.json, text, &json!({"begun": true, "to": to}))
     }

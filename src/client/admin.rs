@@ -42,7 +42,7 @@ impl Client {
         }
     }
 
-    /// Asks the leader of the shard to transfer leadership to another voter; `None` for the most up-to-date one.
+    /// Asks the leader of the shard to transfer leadership to another voter; `None` for the best one.
     /// Returns once the transfer has started.
     ///
     /// # Errors

@@ -24,7 +24,7 @@ pub enum AdminRequest {
     Tree,
     /// Transfer leadership of the request's shard to another voter.
     TransferLeader {
-        /// The new leader; `None`: the most up-to-date voter.
+        /// The new leader; `None`: the best voter.
         to: Option<NodeId>,
     },
     /// The cluster map, as the node knows it.

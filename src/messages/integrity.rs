@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use super::wire::Packet;
 use crate::logic::cluster::{Catalog, ClusterMap, HealError, HealRequest};
 use crate::logic::comparison::Digest;
-use crate::logic::fitness::Report;
 use crate::logic::ids::{Index, NodeId, ShardId};
+use crate::logic::leadership::Report;
 use crate::logic::raft::lineage::LogSummary;
 use crate::logic::watermark::Watermark;
 

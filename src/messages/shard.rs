@@ -56,7 +56,7 @@ pub enum PeerMessage {
     },
     /// From the node: transfer the leadership.
     TransferLeader {
-        /// The new leader; `None`: the most up-to-date voter.
+        /// The new leader; `None`: the best voter.
         to: Option<NodeId>,
     },
     /// From another thread or the applier: work for the Raft peer has ended.

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::{Buf, BufMut, BytesMut};
@@ -64,6 +64,8 @@ pub struct Connection {
     pub(super) translator: Option<Box<dyn Translator>>,
     /// Where to count the traffic with a node.
     pub(super) traffic: Option<Arc<Traffic>>,
+    /// Where to count the bytes that a node sends over all its connections.
+    pub(super) load: Option<Arc<AtomicU64>>,
     /// Whether several shards send over it, so that a write should wait for the others that are ready to run.
     pub(super) is_shared: bool,
     /// The connection to the node that this client has asked to be relayed to.
@@ -139,6 +141,7 @@ impl Connection {
             budget: None,
             translator: None,
             traffic: None,
+            load: None,
             is_shared: false,
             relayed_to: None,
         }
@@ -172,13 +175,16 @@ impl Connection {
         faults: &LinkFaults,
         mut sink: impl FnMut(Vec<Packet>) -> Result<(), String>,
     ) -> Disconnect {
-        let Connection { peer, stream, buffer, settings, translator, budget, traffic, is_shared, .. } = self;
+        let Connection {
+            peer, stream, buffer, settings, translator, budget, traffic, load, is_shared, ..
+        } = self;
         let shared = &Shared {
             codec: Codec::new(settings.max_frame),
             settings,
             outbound,
             translator,
             traffic,
+            load,
             is_shared,
             last_seen: Cell::new(Instant::now()),
             open_ping: Cell::new(None),
@@ -217,6 +223,7 @@ pub(super) struct Shared<'a> {
     pub(super) outbound: &'a Outbound,
     pub(super) translator: Option<Box<dyn Translator>>,
     pub(super) traffic: Option<Arc<Traffic>>,
+    pub(super) load: Option<Arc<AtomicU64>>,
     pub(super) is_shared: bool,
     last_seen: Cell<Instant>,
     /// When the oldest ping that has no answer yet was sent.

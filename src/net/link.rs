@@ -151,6 +151,7 @@ impl Link {
             match dialled {
                 Ok(mut connection) => {
                     connection.traffic = self.router.traffic(self.to);
+                    connection.load = Some(self.router.probes.sent_bytes.clone());
                     connection.is_shared = self.router.me().shards > 1;
                     let since = Instant::now();
                     let Peer::Node { store, level, .. } = connection.peer() else {

@@ -1,13 +1,15 @@
-//! Measures the round trips to the other nodes, for `logic::fitness`.
+//! Measures the round trips to the other nodes, and the load of this one, for `logic::leadership`.
 #![cfg_attr(not(feature = "server"), allow(dead_code, reason = "only nodes send probes"))]
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::logic::fitness::{RoundTrips, Slowness};
 use crate::logic::ids::NodeId;
+use crate::logic::leadership::{Measurements, Slowness};
 use crate::messages::integrity::IntegrityMessage;
 
 /// The status shows a slowness for this time after a replica has last reported it.
@@ -15,7 +17,9 @@ const SHOWN_FOR: Duration = Duration::from_secs(10);
 
 pub(crate) struct Probes {
     started: Instant,
-    round_trips: Mutex<RoundTrips>,
+    /// The bytes sent to nodes and to native clients, which is the traffic that moves with the leadership.
+    pub(super) sent_bytes: Arc<AtomicU64>,
+    measurements: Mutex<Measurements>,
     slowness: Mutex<Option<(Slowness, Instant)>>,
 }
 
@@ -23,28 +27,44 @@ impl Probes {
     pub(super) fn new(me: NodeId) -> Self {
         Probes {
             started: Instant::now(),
-            round_trips: Mutex::new(RoundTrips::new(me)),
+            sent_bytes: Arc::default(),
+            measurements: Mutex::new(Measurements::new(me)),
             slowness: Mutex::default(),
         }
     }
 
-    /// Calls a function with the round trips, and the time by their clock.
-    pub(crate) fn with<T>(&self, work: impl FnOnce(&mut RoundTrips, Duration) -> T) -> T {
-        work(&mut self.round_trips.lock(), self.started.elapsed())
+    /// Calls a function with the measurements, and the time by their clock.
+    pub(crate) fn with<T>(&self, work: impl FnOnce(&mut Measurements, Duration) -> T) -> T {
+        work(&mut self.measurements.lock(), self.started.elapsed())
     }
 
-    /// Returns a probe whose round trip counts from the time at which it was due.
-    pub(crate) fn next_probe(&self, lateness: Duration) -> IntegrityMessage {
-        self.with(|trips, now| IntegrityMessage::Probe {
-            sent_us: now.saturating_sub(lateness).as_micros() as u64,
-            report: trips.report(now),
+    /// Returns the probes of this second. Their round trips count from the time at which they were due.
+    pub(crate) fn next_probes(
+        &self,
+        connected: &[NodeId],
+        lateness: Duration,
+    ) -> Vec<(NodeId, IntegrityMessage)> {
+        let sent_bytes = self.sent_bytes.load(Ordering::Relaxed);
+        self.with(|nodes, now| {
+            let sent_us = now.saturating_sub(lateness).as_micros() as u64;
+            let reports = nodes.probes(connected, sent_bytes, Duration::from_micros(sent_us));
+            reports
+                .into_iter()
+                .map(|(node, report)| (node, IntegrityMessage::Probe { sent_us, report }))
+                .collect()
+        })
+    }
+
+    /// Returns a probe for news that cannot wait until the next second.
+    pub(crate) fn extra_probe(&self) -> IntegrityMessage {
+        self.with(|nodes, now| IntegrityMessage::Probe {
+            sent_us: now.as_micros() as u64,
+            report: nodes.report(now),
         })
     }
 
     pub(super) fn receive_echo(&self, from: NodeId, sent_us: u64) {
-        self.with(|trips, now| {
-            trips.add_sample(from, now.saturating_sub(Duration::from_micros(sent_us)), now)
-        });
+        self.with(|nodes, now| nodes.receive_echo(from, Duration::from_micros(sent_us), now));
     }
 
     pub(crate) fn note_slowness(&self, slowness: Slowness) {

@@ -58,6 +58,7 @@ pub(crate) async fn serve_connection(
     let remote = connection.remote().to_owned();
     let login = connection.login.take();
     connection.translator = if peer == Peer::Client { translator } else { None };
+    connection.load = Some(router.probes.sent_bytes.clone());
     let outbound = Outbound::new(settings, true);
     let mut watermarks = None;
     if let Peer::Node { node, store, level } = peer {

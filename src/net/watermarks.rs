@@ -91,7 +91,7 @@ impl<'a> WatermarkCheck<'a> {
                 IntegrityMessage::Probe { sent_us, report } if self.state == State::Accepted => {
                     // A lost sample does no harm.
                     let _ = self.outbound.try_send(IntegrityMessage::Echo(sent_us));
-                    self.router.probes.with(|trips, now| trips.receive(self.node, report, now));
+                    self.router.probes.with(|nodes, now| nodes.receive(self.node, report, now));
                 }
                 message if self.state == State::Accepted => self.router.deliver_integrity(self.node, message),
                 _ => {}

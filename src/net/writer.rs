@@ -145,7 +145,10 @@ impl<'a> Writer<'a> {
 
     /// Writes the whole buffer and flushes the sink.
     async fn flush(&mut self) -> Result<(), Disconnect> {
-        let Shared { settings, traffic, .. } = self.shared;
+        let Shared { settings, traffic, load, .. } = self.shared;
+        if let Some(load) = load {
+            load.fetch_add(self.buffer.len() as u64, Ordering::Relaxed);
+        }
         if let Some(traffic) = traffic {
             traffic.sent_bytes.fetch_add(self.buffer.len() as u64, Ordering::Relaxed);
         }

@@ -527,7 +527,7 @@ fn leadership_transfers(shell: &Shell<'_>) {
     // The command can be repeated.
     assert_eq!(shell.run(&["leader", "transfer", "--to", &to.to_string()]).code, Some(0));
     assert_eq!(leader(shell), Some(to));
-    shell.prints(&["leader", "transfer"], "started leadership transfer to the most up-to-date node\n");
+    shell.prints(&["leader", "transfer"], "started leadership transfer to the best other node\n");
     block_until(format!("n{to} to hand over"), || is_healthy() && leader(shell) != Some(to));
     let found = shell.json(&["leader", "transfer", "--to", &to.to_string()], 0);
     assert_eq!(found, [json!({"begun": true, "to": to})]);

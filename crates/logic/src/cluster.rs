@@ -354,10 +354,18 @@ impl ClusterMap {
     /// Returns the preferred leader of a shard, which spreads the leaders evenly over the nodes of a group. `None`
     /// means that any node may lead.
     pub fn preferred_leader(&self, shard: ShardId) -> Option<NodeId> {
-        if self.shards == 1 {
-            return None;
+        self.preferred_leaders(shard).first().copied()
+    }
+
+    /// Returns the preferred leader of a shard, followed by its substitutes. The shards of a node that cannot lead have
+    /// each of the other nodes as their first substitute equally often.
+    #[doc(hidden)]
+    pub fn preferred_leaders(&self, shard: ShardId) -> Vec<NodeId> {
+        let mut nodes: Vec<NodeId> = self.replicas(shard).collect();
+        let count = nodes.len();
+        if self.shards == 1 || count == 0 {
+            return Vec::new();
         }
-        let nodes = &self.groups.get(&self.owner(shard)?.0)?.nodes;
         // The system shard counts as the one after the last.
         let before = (shard.0 as usize).checked_sub(1).unwrap_or(self.owners.len());
         let group = self.group_of(shard).filter(is_data_group);
@@ -365,7 +373,9 @@ impl ClusterMap {
             .iter()
             .filter(|owner| group.is_none_or(|group| owner.group == group))
             .count();
-        nodes.iter().nth(rank % nodes.len().max(1)).copied()
+        nodes.rotate_left(rank % count);
+        nodes[1..].rotate_left(rank / count % (count - 1).max(1));
+        nodes
     }
 
     /// Returns the first voters of a shard: the nodes of its initial replica group.

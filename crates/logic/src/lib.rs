@@ -22,7 +22,7 @@
 //! * `health`: whether nodes can serve, and shards can commit.
 //! * `integrity`: the alarms of a node, damage to its files, and its healing.
 //! * `divergence`: whether data may be deleted, and which of two histories of a shard gives way.
-//! * `fitness`: whether a leader is so slow that another voter should lead.
+//! * `leadership`: whether a node should lead a shard, and which other node should.
 //! * [`verify`]: the linearizability checker.
 //!
 //! Invariants:
@@ -63,8 +63,6 @@ pub mod comparison;
 #[doc(hidden)]
 pub mod divergence;
 pub mod features;
-#[doc(hidden)]
-pub mod fitness;
 pub mod founding;
 #[doc(hidden)]
 pub mod health;
@@ -73,6 +71,8 @@ pub mod ids;
 #[doc(hidden)]
 pub mod integrity;
 pub mod kv;
+#[doc(hidden)]
+pub mod leadership;
 pub mod messagepack;
 #[cfg(feature = "mutants")]
 pub mod mutants;

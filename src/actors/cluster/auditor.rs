@@ -60,9 +60,9 @@ impl Auditor {
         if router.level() >= FITNESS {
             // The pauses of this process count, too. Two nodes that are throttled in step would otherwise seem fast.
             let lateness_us = started.elapsed().as_micros() % PROBE_INTERVAL.as_micros();
-            let probe = router.probes.next_probe(Duration::from_micros(lateness_us as u64));
-            for node in router.connected() {
-                router.send_integrity(node, probe.clone());
+            let lateness = Duration::from_micros(lateness_us as u64);
+            for (node, probe) in router.probes.next_probes(&router.connected(), lateness) {
+                router.send_integrity(node, probe);
             }
             let slowness = router.probes.describe_slowness();
             router.update_integrity(|integrity| integrity.slowness = slowness);

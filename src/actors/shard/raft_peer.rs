@@ -6,11 +6,11 @@
 //! * `observing`: the status.
 //! * `timing`: timers.
 //! * `comparing`: the start of a comparison of the replicas.
-//! * `fitness`: the hand-over of a slow or avoided leader.
+//! * `handing_over`: transfers of the leadership.
 //! * `rollbacks`: the guards against restored disks.
 
 mod comparing;
-mod fitness;
+mod handing_over;
 mod limits;
 mod membership;
 mod observing;
@@ -33,8 +33,8 @@ use super::snapshots::SnapshotIo;
 use crate::logic::capacity::{Allowance, StoreLimit, Stored};
 use crate::logic::cluster::Distrust;
 use crate::logic::comparison::DISPUTE;
-use crate::logic::fitness::Fitness;
 use crate::logic::ids::{Index, LogPosition, NodeId};
+use crate::logic::leadership::Policy;
 use crate::logic::raft::entry::{Entry, SnapshotMark};
 use crate::logic::raft::message::Message as RaftMessage;
 use crate::logic::raft::{self, DataLoss, EntriesWanted, Input, Output, Persist, Raft, Role};
@@ -118,10 +118,6 @@ pub struct RaftPeer {
     removed: Option<LogPosition>,
     /// The node that this replica asked to take over when it left its shard, until it hears from a leader.
     successor: Option<NodeId>,
-    /// When this leader may next transfer leadership to the preferred node.
-    rebalance_at: Duration,
-    /// The number of the last placement without this node for which it has tried to hand over leadership.
-    handed_over: u64,
     /// The number of the last map whose placement the core has.
     checked_map: u64,
     /// How large the store may grow on other members, and when they reported it.
@@ -137,10 +133,7 @@ pub struct RaftPeer {
     /// Whether this replica has given way to another history of its shard.
     has_withdrawn: bool,
     witness: CurrentWitness,
-    hands_over_when_slow: bool,
-    fitness: Fitness,
-    /// When this leader may next try to hand over because its node is avoided.
-    leave_at: Duration,
+    policy: Policy,
     /// The connections with the other members, and how much of their backlog the core knows.
     backlogs: BTreeMap<NodeId, (Arc<Traffic>, Duration)>,
 }
@@ -159,9 +152,12 @@ impl RaftPeer {
         mut core: Raft,
         newest_snapshot: Option<SnapshotMark>,
         schedule: Schedule,
+        policy: Policy,
     ) -> Self {
         let last_tick = replica.clock.now();
         core.announce_commits(ANNOUNCE_DELAY);
+        // From now on, Raft leaves all decisions to hand over to the policy.
+        core.rank_successors(Vec::new());
         core.align_idle_heartbeats(last_tick);
         spec.snapshots.set_in_use(None);
         if let Some(newest) = &newest_snapshot {
@@ -191,8 +187,6 @@ impl RaftPeer {
             unreadable: None,
             removed: None,
             successor: None,
-            rebalance_at: Duration::ZERO,
-            handed_over: 0,
             checked_map: 0,
             store_limits: BTreeMap::new(),
             full_since: None,
@@ -201,9 +195,7 @@ impl RaftPeer {
             published: Default::default(),
             has_withdrawn: false,
             witness: CurrentWitness::default(),
-            hands_over_when_slow: false,
-            fitness: Fitness::default(),
-            leave_at: Duration::ZERO,
+            policy,
             backlogs: BTreeMap::new(),
         };
         peer.publish_log();
@@ -344,9 +336,9 @@ impl RaftPeer {
             });
             let leadership = Leadership { leads, term: change.term, leader, takeover };
             self.unsent_leadership = Some(leadership);
-            self.delay_rebalancing();
             self.watch_backlogs();
-            self.fitness.note_new_role();
+            let probes = &self.replica.router.probes;
+            probes.with(|nodes, now| self.policy.note_leader(nodes, change.term, change.leader, now));
         }
         if let Some(loss) = loss {
             self.stop_after_loss(loss);
@@ -546,7 +538,8 @@ impl Handler<PeerMessage> for RaftPeer {
             }
             PeerMessage::ReadBarrier { id, lease } => self.feed(Input::Read { id, lease }, ctx),
             PeerMessage::TransferLeader { to } => {
-                self.feed(Input::TransferLeader { id: INTERNAL_REQUEST, to }, ctx);
+                self.join_batch(ctx);
+                self.transfer_on_request(to);
             }
             // Results for an earlier incarnation are ignored: it may have had entries that were lost when the actor
             // restarted from the log.

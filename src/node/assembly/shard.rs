@@ -29,6 +29,7 @@ use crate::logic::capacity::BUSY_SHARDS;
 use crate::logic::cluster::system_shard;
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
 use crate::logic::kv::Sharding;
+use crate::logic::leadership::Policy;
 use crate::logic::raft::entry::Incarnation;
 use crate::logic::raft::lineage::Lineage;
 use crate::logic::raft::membership::Membership;
@@ -317,15 +318,15 @@ impl Factory {
         });
         let mut core = Raft::new(config, restored).map_err(|error| error.to_string())?;
         core.inherit_lineage(self.lineage.lock().clone());
-        let mut peer = RaftPeer::new(self.replica.clone(), spec, generation, core, snapshot, schedule);
+        let policy = Policy::new(self.replica.shard, shared.config.leaders.hand_over_when_slow);
+        let mut peer =
+            RaftPeer::new(self.replica.clone(), spec, generation, core, snapshot, schedule, policy);
         if hard_state.vote == Some(me) {
             // This node was the leader or a candidate before it stopped. It may campaign immediately: the pre-vote
             // makes this harmless if there is another leader, and the core respects the leases of others.
             peer.campaign();
         }
-        Ok(peer
-            .with_witness(self.witness.clone())
-            .handing_over_when_slow(shared.config.leaders.hand_over_when_slow))
+        Ok(peer.with_witness(self.witness.clone()))
     }
 }
 

@@ -316,6 +316,19 @@ fn preferred_leaders_are_spread_evenly() {
     }
 }
 
+#[test]
+fn the_shards_of_a_lost_node_are_spread_evenly() {
+    for nodes in [3, 5] {
+        let map = sharded(50, &vec![1; nodes]);
+        for (lost, _) in map.members() {
+            let leader = |shard| map.preferred_leaders(shard).into_iter().find(|node| *node != lost);
+            let led = |node| map.all_shards().filter(|shard| leader(*shard) == Some(node)).count();
+            let counts: Vec<usize> = map.members().filter(|it| it.0 != lost).map(|it| led(it.0)).collect();
+            assert!(counts.iter().all(|one| counts.iter().all(|other| *one <= other + 2)), "{counts:?}");
+        }
+    }
+}
+
 /// Maps are read from disk and received from other nodes.
 #[test]
 fn an_inconsistent_map_does_not_panic() {

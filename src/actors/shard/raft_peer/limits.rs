@@ -4,18 +4,15 @@
 
 use std::time::Duration;
 
-use super::{INTERNAL_REQUEST, RaftPeer};
+use super::RaftPeer;
 use crate::logic::capacity::{Allowance, StoreLimit};
 use crate::logic::ids::NodeId;
+use crate::logic::raft::Role;
 use crate::logic::raft::message::{Births, Envelope, Message};
-use crate::logic::raft::{Input, Role};
 use crate::messages::shard::{ServerMessage, StoreLimits};
 
 /// Reports of other members expire after this time.
 const LIMIT_TTL: Duration = Duration::from_secs(5);
-
-/// If the disks of other members have filled up at the same time, they have reported it after this time.
-const NOTICING: Duration = Duration::from_millis(1500);
 
 impl RaftPeer {
     pub(super) fn allowance(&self) -> Allowance {
@@ -41,27 +38,6 @@ impl RaftPeer {
             self.full_since = is_disk_full.then_some(self.last_tick);
             self.report_limits();
         }
-    }
-
-    /// Lets a node with space lead instead of this one. If there is none, a transfer would only use up more of the log.
-    pub(super) fn leave_full_disk(&mut self) {
-        if self.full_since.is_some_and(|since| self.last_tick >= since + NOTICING)
-            && let Some(successor) = self.successor_with_space()
-        {
-            self.core.step(Input::TransferLeader { id: INTERNAL_REQUEST, to: Some(successor) });
-        }
-    }
-
-    /// Returns a node that can lead instead of this one.
-    pub(super) fn successor_with_space(&self) -> Option<NodeId> {
-        self.core.membership().voters.iter().copied().find(|node| self.can_lead(*node))
-    }
-
-    /// Whether this node is the leader, and `node` could take over now and has space for the data.
-    pub(super) fn can_lead(&self, node: NodeId) -> bool {
-        let stored = self.replica.size.stored().shard;
-        let has_space = |(limit, _): &(StoreLimit, Duration)| !limit.is_far_below(stored);
-        self.core.can_transfer_leadership_to(node) && self.store_limits.get(&node).is_some_and(has_space)
     }
 
     /// Records how large the store may grow on another member.

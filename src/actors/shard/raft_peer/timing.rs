@@ -28,8 +28,8 @@ impl RaftPeer {
 
     fn do_housekeeping(&mut self, ctx: &mut Context<Self>) {
         self.report_limits();
-        self.leave_full_disk();
-        self.check_fitness();
+        self.compare_voters();
+        self.hand_over_if_due();
         self.check_membership();
         self.publish_log();
         self.watch_backlogs();

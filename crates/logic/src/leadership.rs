@@ -1,0 +1,376 @@
+//! Decides whether a node should lead a shard, and which other node should.
+//!
+//! There is one rule: **a leader hands over to the first voter of the ranking, if that voter ranks above the leader.**
+//! Voters are ranked by their `Standing`, and equal ones by the order that spreads the leaders over the nodes. Raft uses
+//! the same ranking when it must give up the leadership by itself.
+//!
+//! * `measurements`: the probes, and what they tell about each node.
+//! * `slowness`: which voter would do much better than another.
+//! * `back_off`: how long a node that was sick ranks below the healthy ones.
+
+mod back_off;
+mod measurements;
+mod slowness;
+#[cfg(test)]
+mod tests;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+use std::time::Duration;
+
+use self::measurements::is_much_longer;
+pub use self::measurements::{Measurements, Report};
+use self::slowness::Comparison;
+pub use self::slowness::Slowness;
+use crate::ids::{Index, NodeId, ShardId, Term};
+
+/// A node counts as slow when it has been at this many more checks than not. One pause, however long, spoils the samples
+/// for fewer checks.
+const EVIDENCE: u32 = 10;
+
+/// A new leader stays for this time, unless something is wrong with it. Slowness that begins within this time may come
+/// from leading.
+const SETTLING: Duration = Duration::from_secs(10);
+
+/// The pause after an attempt that has failed, because each attempt briefly blocks writes.
+const SICK_RETRY: Duration = Duration::from_secs(5);
+const HEALTHY_RETRY: Duration = Duration::from_secs(60);
+
+/// If the disks of other members have filled up at the same time, they have reported it after this time.
+const NOTICING: Duration = Duration::from_millis(1500);
+
+/// What a replica knows about its shard.
+#[derive(Clone, Debug, Default)]
+pub struct Facts {
+    /// The voters.
+    pub voters: BTreeSet<NodeId>,
+    /// The commit index.
+    pub commit: Index,
+    /// The other members, if this replica leads.
+    pub followers: BTreeMap<NodeId, Follower>,
+    /// The nodes that an operator keeps from leading.
+    pub avoided: BTreeSet<NodeId>,
+    /// The members that the shard is moving away from.
+    pub leaving: BTreeSet<NodeId>,
+    /// The order that spreads the leaders of the shards over the nodes; empty if any node may lead.
+    pub preferred: Vec<NodeId>,
+    /// For how long the disk of this node has been full.
+    pub full_for: Option<Duration>,
+    /// Whether the log of this replica has used up its space.
+    pub is_log_full: bool,
+    /// Whether the disk of this node has stopped completing writes.
+    pub is_disk_stalled: bool,
+}
+
+/// What a leader knows about another member.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct Follower {
+    /// The last entry that it has stored.
+    pub matched: Index,
+    /// Whether it answers.
+    pub is_reachable: bool,
+    /// Whether Raft would begin a transfer to it now.
+    pub is_ready: bool,
+    /// Whether it has room for the data of the shard.
+    pub has_space: bool,
+}
+
+/// What speaks against a node as the leader, the most serious first. The smaller standing is the better one.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+struct Standing {
+    is_unreachable: bool,
+    is_stopping: bool,
+    has_bad_disk: bool,
+    /// A transfer to such a node would block writes until it has caught up.
+    is_behind: bool,
+    is_avoided: bool,
+    is_slow: bool,
+    /// It is in its back-off. A leader never counts this against itself: while it is healthy, it has no reason to go.
+    is_recovering: bool,
+    is_leaving: bool,
+}
+
+/// Why a leader hands over.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reason {
+    /// Its disk is full or has stalled.
+    Disk,
+    /// An operator avoids its node.
+    Avoided,
+    /// Another voter would do much better.
+    Slow(Slowness),
+    /// The shard is moving away from its node.
+    Leaving,
+    /// The other node leads too few shards.
+    Balance,
+}
+
+impl fmt::Display for Reason {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Reason::Disk => f.write_str("the disk of this node is full or has stalled"),
+            Reason::Avoided => f.write_str("this node is avoided"),
+            Reason::Slow(why) => why.fmt(f),
+            Reason::Leaving => f.write_str("the shard is leaving this node"),
+            Reason::Balance => f.write_str("the other node is preferred for this shard"),
+        }
+    }
+}
+
+/// The present leadership of this replica.
+#[derive(Debug)]
+struct Tenure {
+    term: Term,
+    since: Duration,
+    /// Whether an operator has transferred the leadership to this node.
+    is_chosen: bool,
+    /// The round trip that the node had then, which the operator has accepted.
+    accepted: Option<Duration>,
+    /// The round trip that leading seems to cause, if the node has been slow ever since it took over.
+    caused: Option<Duration>,
+    /// The last attempt to hand over, which has failed unless it is still running: its target, and its time.
+    attempt: Option<(NodeId, Duration)>,
+}
+
+/// The decisions of one replica.
+#[derive(Debug)]
+pub struct Policy {
+    shard: ShardId,
+    /// The setting `leaders.hand_over_when_slow`.
+    minds_slowness: bool,
+    comparison: Comparison,
+    evidence: u32,
+    /// When the evidence last began to grow.
+    onset: Duration,
+    /// The commit index at the last check, and at the one before it.
+    commits: [Index; 2],
+    /// The last term in which this replica has known a leader.
+    led_term: Term,
+    tenure: Option<Tenure>,
+}
+
+impl Policy {
+    /// Begins as a follower.
+    pub fn new(shard: ShardId, minds_slowness: bool) -> Self {
+        Policy {
+            shard,
+            minds_slowness,
+            comparison: Comparison::default(),
+            evidence: 0,
+            onset: Duration::ZERO,
+            commits: [0; 2],
+            led_term: 0,
+            tenure: None,
+        }
+    }
+
+    /// Notes that the term or its leader has changed.
+    pub fn note_leader(&mut self, nodes: &Measurements, term: Term, leader: Option<NodeId>, now: Duration) {
+        self.tenure = None;
+        if leader == Some(nodes.me) {
+            let is_chosen = nodes.is_chosen(self.shard, self.led_term);
+            if is_chosen {
+                self.evidence = 0;
+            }
+            self.tenure =
+                Some(Tenure { term, since: now, is_chosen, accepted: None, caused: None, attempt: None });
+        }
+        if leader.is_some() {
+            self.led_term = term;
+        }
+    }
+
+    /// Compares the voters. Call it once a second. Returns why this node is slow, if it has been for a while.
+    pub fn check(&mut self, nodes: &mut Measurements, facts: &Facts, now: Duration) -> Option<Slowness> {
+        self.commits = [facts.commit, self.commits[0]];
+        if facts.is_disk_stalled {
+            nodes.back_off.note_symptom(now);
+        }
+        if !self.minds_slowness {
+            return None;
+        }
+        let me = nodes.me;
+        if let Some(tenure) = self.tenure.as_mut().filter(|tenure| tenure.is_chosen) {
+            tenure.accepted = tenure.accepted.or_else(|| nodes.to_majority(me, &facts.voters));
+        }
+        let accepted = self.tenure.as_ref().and_then(|tenure| tenure.accepted);
+        self.comparison = Comparison::of(nodes, &facts.voters, accepted.unwrap_or_default());
+        if let Some(&own) = self.comparison.round_trips.get(&me) {
+            for (&node, &round_trip) in &self.comparison.round_trips {
+                if is_much_longer(round_trip, own) {
+                    nodes.test_uplink_for(node, round_trip, now);
+                }
+            }
+        }
+        self.weigh_evidence(me, now);
+        // A link is also missing for a moment after each start, so that needs evidence.
+        let has_long_round_trip = self.comparison.slowness(me).is_some_and(|why| why.round_trip().is_some());
+        if has_long_round_trip || self.slowness(me).is_some() {
+            nodes.back_off.note_symptom(now);
+        }
+        self.slowness(me)
+    }
+
+    /// The evidence grows while another node still tests its uplink, so that the test delays no hand-over.
+    fn weigh_evidence(&mut self, me: NodeId, now: Duration) {
+        if self.evidence == 0 {
+            self.onset = now;
+        }
+        self.evidence = if self.comparison.suspects.contains(&me) {
+            EVIDENCE.min(self.evidence + 1)
+        } else {
+            self.evidence.saturating_sub(1)
+        };
+        let round_trip = self.slowness(me).and_then(|why| why.round_trip());
+        if let Some(tenure) = &mut self.tenure {
+            let follows_takeover = (tenure.since..tenure.since + SETTLING).contains(&self.onset);
+            tenure.caused = tenure.caused.or(round_trip).filter(|_| follows_takeover);
+        }
+    }
+
+    fn slowness(&self, me: NodeId) -> Option<Slowness> {
+        self.comparison.slowness(me).filter(|_| self.evidence == EVIDENCE)
+    }
+
+    fn own_standing(&self, nodes: &Measurements, facts: &Facts) -> Standing {
+        let is_full = facts.full_for.is_some_and(|time| time >= NOTICING || facts.is_log_full);
+        Standing {
+            has_bad_disk: is_full || facts.is_disk_stalled,
+            is_avoided: facts.avoided.contains(&nodes.me),
+            is_slow: self.slowness(nodes.me).is_some(),
+            is_leaving: facts.leaving.contains(&nodes.me),
+            ..Standing::default()
+        }
+    }
+
+    fn standing_of(&self, node: NodeId, nodes: &Measurements, facts: &Facts) -> Standing {
+        let follower = facts.followers[&node];
+        let is_no_remedy = self.slowness(nodes.me).is_some() && !self.would_do_better(node, nodes);
+        Standing {
+            is_unreachable: !follower.is_reachable,
+            is_stopping: nodes.is_stopping(node),
+            has_bad_disk: !follower.has_space,
+            is_behind: follower.matched < self.commits[1],
+            is_avoided: facts.avoided.contains(&node),
+            is_slow: self.comparison.slowness(node).is_some() || is_no_remedy,
+            is_recovering: nodes.is_recovering(node),
+            is_leaving: facts.leaving.contains(&node),
+        }
+    }
+
+    fn would_do_better(&self, node: NodeId, nodes: &Measurements) -> bool {
+        let Some(why) = self.comparison.against(nodes.me, node) else { return false };
+        // If this node became slow by taking over, and the other has just given up, too, then any leader is slow.
+        let caused = self.tenure.as_ref().and_then(|tenure| tenure.caused);
+        let is_load = why.round_trip().zip(caused).is_some_and(|(own, caused)| !is_much_longer(own, caused));
+        !(is_load && nodes.is_recovering(node))
+    }
+
+    /// Returns the other members of a shard that this replica leads, the best successor first.
+    pub fn ranking(&self, nodes: &Measurements, facts: &Facts) -> Vec<NodeId> {
+        // A leader that has to go tries the next of equal nodes after a failure.
+        let has_to_go = self.own_standing(nodes, facts) != Standing::default();
+        let attempt = self.tenure.as_ref().and_then(|tenure| tenure.attempt);
+        let failed = attempt.filter(|_| has_to_go).map(|(to, _)| to);
+        let mut ranking: Vec<NodeId> = facts.followers.keys().copied().collect();
+        ranking.sort_by_cached_key(|node| {
+            let lag = facts.commit.saturating_sub(facts.followers[node].matched);
+            let round_trip = self.comparison.round_trips.get(node).copied().unwrap_or(Duration::MAX);
+            (
+                self.standing_of(*node, nodes, facts),
+                failed == Some(*node),
+                place(facts, *node),
+                round_trip,
+                lag,
+            )
+        });
+        ranking
+    }
+
+    /// Decides whether this replica hands over now. Returns its successor, and why.
+    pub fn hand_over(
+        &mut self,
+        nodes: &mut Measurements,
+        facts: &Facts,
+        now: Duration,
+    ) -> Option<(NodeId, Reason)> {
+        let tenure = self.tenure.as_ref()?;
+        let to = self.ranking(nodes, facts).into_iter().find(|node| facts.followers[node].is_ready)?;
+        let own = self.own_standing(nodes, facts);
+        let other = self.standing_of(to, nodes, facts);
+        // Without space at the successor, a transfer would only use up more of the log.
+        if other > own || other.has_bad_disk {
+            return None;
+        }
+        let reason = if other < own {
+            self.reason(own, other, nodes.me, to)
+        } else if own == Standing::default() && self.should_balance(tenure, to, nodes, facts, now) {
+            Reason::Balance
+        } else {
+            return None;
+        };
+        let pause =
+            if matches!(reason, Reason::Leaving | Reason::Balance) { HEALTHY_RETRY } else { SICK_RETRY };
+        if tenure.attempt.is_some_and(|(_, at)| now < at + pause) {
+            return None;
+        }
+        if own.has_bad_disk || own.is_slow {
+            nodes.back_off.note_hand_over(now);
+        }
+        self.tenure.as_mut()?.attempt = Some((to, now));
+        Some((to, reason))
+    }
+
+    /// Returns the most serious thing that speaks against this node, and not against its successor.
+    fn reason(&self, own: Standing, other: Standing, me: NodeId, to: NodeId) -> Reason {
+        assert!(other < own, "a leader must hand over only to a better node");
+        if own.has_bad_disk {
+            Reason::Disk
+        } else if own.is_avoided && !other.is_avoided {
+            Reason::Avoided
+        } else if own.is_slow && !other.is_slow {
+            Reason::Slow(self.comparison.against(me, to).expect("any other successor counts as slow"))
+        } else {
+            Reason::Leaving
+        }
+    }
+
+    /// Without the balancer, the nodes that have run longest would end up leading most shards.
+    fn should_balance(
+        &self,
+        tenure: &Tenure,
+        to: NodeId,
+        nodes: &Measurements,
+        facts: &Facts,
+        now: Duration,
+    ) -> bool {
+        // A node does not hand over all its shards at once.
+        let turn = Duration::from_millis(100) * (self.shard.0 % 32);
+        // An operator who has moved the leadership away to restart a node expects it back afterwards.
+        let is_held = tenure.is_chosen && !nodes.has_started_since(to, tenure.since);
+        place(facts, to) < place(facts, nodes.me) && now >= tenure.since + SETTLING + turn && !is_held
+    }
+
+    /// Returns the target of a transfer that was requested: `to`, or else the best voter. Unless this node is stopping,
+    /// an operator has asked for it. The next report then tells the target to keep the leadership.
+    pub fn request_transfer(
+        &self,
+        nodes: &mut Measurements,
+        facts: &Facts,
+        to: Option<NodeId>,
+        now: Duration,
+    ) -> Option<NodeId> {
+        let tenure = self.tenure.as_ref()?;
+        let to =
+            to.or_else(|| self.ranking(nodes, facts).into_iter().find(|node| facts.voters.contains(node)))?;
+        if !nodes.is_stopping(nodes.me) {
+            nodes.note_choice(self.shard, tenure.term, to, now);
+        }
+        Some(to)
+    }
+}
+
+/// Returns the place of a node in the order that spreads the leaders.
+fn place(facts: &Facts, node: NodeId) -> usize {
+    facts.preferred.iter().position(|preferred| *preferred == node).unwrap_or(usize::MAX)
+}

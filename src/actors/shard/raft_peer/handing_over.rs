@@ -1,0 +1,88 @@
+//! Transfers the leadership when `logic::leadership` decides so, or when an operator or a shutdown asks for it.
+
+use super::{INTERNAL_REQUEST, LOG, RaftPeer};
+use crate::logic::features::FITNESS;
+use crate::logic::ids::NodeId;
+use crate::logic::leadership::{Facts, Follower, Reason};
+use crate::logic::raft::{Input, PeerStatus, Role};
+
+impl RaftPeer {
+    fn facts(&self) -> Facts {
+        let router = &self.replica.router;
+        let shard = self.replica.shard;
+        let status = self.core.status();
+        let stored = self.replica.size.stored().shard;
+        let connected = router.connected();
+        let follower = |&PeerStatus { node, matched, .. }| {
+            let is_reachable = connected.contains(&node) && !self.core.is_unreachable(node);
+            let has_space =
+                self.store_limits.get(&node).is_some_and(|(limit, _)| !limit.is_far_below(stored));
+            (
+                node,
+                Follower {
+                    matched,
+                    is_reachable,
+                    is_ready: self.core.can_transfer_leadership_to(node),
+                    has_space,
+                },
+            )
+        };
+        let map = router.map();
+        let placement = map.as_ref().map(|map| map.placement(shard));
+        let placement = placement.filter(|placement| placement.number >= status.membership.placement);
+        Facts {
+            commit: status.commit,
+            followers: status.peers.iter().map(follower).collect(),
+            avoided: router.catalog().avoided.clone(),
+            leaving: placement.map(|it| &status.membership.voters - &it.nodes).unwrap_or_default(),
+            preferred: map.map(|map| map.preferred_leaders(shard)).unwrap_or_default(),
+            full_for: self.full_since.map(|since| self.last_tick.saturating_sub(since)),
+            is_log_full: self.replica.log_space.free() == 0,
+            is_disk_stalled: self.core.is_disk_stalled(),
+            voters: status.membership.voters,
+        }
+    }
+
+    /// Runs once a second.
+    pub(super) fn compare_voters(&mut self) {
+        // The time of an idle follower may be old, and the deadline of a transfer counts from now.
+        self.tick();
+        let facts = self.facts();
+        let probes = &self.replica.router.probes;
+        if let Some(slowness) = probes.with(|nodes, now| self.policy.check(nodes, &facts, now)) {
+            probes.note_slowness(slowness);
+        }
+    }
+
+    pub(super) fn hand_over_if_due(&mut self) {
+        if self.core.role() != Role::Leader {
+            return;
+        }
+        let facts = self.facts();
+        let router = &self.replica.router;
+        let shard = self.replica.shard;
+        self.core.rank_successors(router.probes.with(|nodes, _| self.policy.ranking(nodes, &facts)));
+        let Some((to, why)) = router.probes.with(|nodes, now| self.policy.hand_over(nodes, &facts, now))
+        else {
+            return;
+        };
+        if let Reason::Slow(_) = why {
+            tracing::warn!(target: LOG, %shard, %to, %why, "handing over leadership, because this node is slow");
+            router.update_integrity(|integrity| integrity.slow_hand_overs += 1);
+        } else {
+            tracing::info!(target: LOG, %shard, %to, %why, "handing over leadership");
+        }
+        self.core.step(Input::TransferLeader { id: INTERNAL_REQUEST, to: Some(to) });
+    }
+
+    pub(super) fn transfer_on_request(&mut self, to: Option<NodeId>) {
+        let facts = self.facts();
+        let router = &self.replica.router;
+        let to = router.probes.with(|nodes, now| self.policy.request_transfer(nodes, &facts, to, now)).or(to);
+        if let Some(to) = to.filter(|_| router.level() >= FITNESS) {
+            // The target must know why it leads before it does.
+            router.send_integrity(to, router.probes.extra_probe());
+        }
+        self.core.step(Input::TransferLeader { id: INTERNAL_REQUEST, to });
+    }
+}
