@@ -27,6 +27,11 @@ const CAPACITY: usize = 256 << 10;
 /// With a limited bandwidth, data arrives in pieces of this size, like the records of TLS.
 const PIECE: usize = 16 << 10;
 
+/// A connection may fill the queue of an uplink for this time, in pieces that take the shorter time each. So the
+/// connections of a host delay each other, but none is silent for long.
+const UPLINK_QUEUE: Duration = Duration::from_millis(60);
+const UPLINK_PIECE: Duration = Duration::from_millis(20);
+
 /// An in-memory network. Clones share the same network.
 #[derive(Clone)]
 pub struct MemoryNetwork {
@@ -43,6 +48,7 @@ struct State {
     rules: BTreeMap<(String, String), Rule>,
     /// The pipes by direction. A test may have thousands.
     pipes: BTreeMap<(String, String), Vec<Weak<Mutex<Pipe>>>>,
+    uplinks: BTreeMap<String, Arc<Mutex<Uplink>>>,
     random: fastrand::Rng,
     next_port: u32,
 }
@@ -62,8 +68,17 @@ struct Rule {
     bytes_per_s: Option<u64>,
 }
 
+/// The link over which a host sends to all other hosts.
+#[derive(Default)]
+struct Uplink {
+    bytes_per_s: Option<u64>,
+    /// When all data written so far has left.
+    free_at: Option<Instant>,
+}
+
 /// One direction of a connection.
 struct Pipe {
+    uplink: Arc<Mutex<Uplink>>,
     rule: Rule,
     random: fastrand::Rng,
     chunks: VecDeque<(Instant, Bytes)>,
@@ -88,6 +103,7 @@ impl MemoryNetwork {
             names: BTreeMap::new(),
             rules: BTreeMap::new(),
             pipes: BTreeMap::new(),
+            uplinks: BTreeMap::new(),
             random: fastrand::Rng::with_seed(seed),
             next_port: 40_000,
         };
@@ -129,6 +145,12 @@ impl MemoryNetwork {
     #[doc(hidden)]
     pub fn set_bandwidth(&self, from: &str, to: &str, bytes_per_s: Option<u64>) {
         self.change(from, to, |rule| rule.bytes_per_s = bytes_per_s);
+    }
+
+    /// Limits the bandwidth that all connections from a host share.
+    #[doc(hidden)]
+    pub fn set_uplink(&self, host: &str, bytes_per_s: Option<u64>) {
+        self.state.lock().uplink(host).lock().bytes_per_s = bytes_per_s;
     }
 
     /// Resets all connections between two hosts: both sides get an error, and data in flight is lost.
@@ -182,8 +204,13 @@ impl State {
         self.rules.get(&(from.to_owned(), to.to_owned())).cloned().unwrap_or_default()
     }
 
+    fn uplink(&mut self, host: &str) -> Arc<Mutex<Uplink>> {
+        self.uplinks.entry(host.to_owned()).or_default().clone()
+    }
+
     fn pipe(&mut self, from: &str, to: &str) -> Arc<Mutex<Pipe>> {
         let pipe = Arc::new(Mutex::new(Pipe {
+            uplink: if from == to { Arc::default() } else { self.uplink(from) },
             rule: self.rule(from, to),
             random: fastrand::Rng::with_seed(self.random.u64(..)),
             chunks: VecDeque::new(),
@@ -235,7 +262,7 @@ impl Host {
 fn stream(from: Arc<Mutex<Pipe>>, to: Arc<Mutex<Pipe>>, remote: &str) -> Stream {
     Stream {
         reader: Box::new(PipeReader { pipe: from, timer: None }),
-        writer: Box::new(PipeWriter { pipe: to }),
+        writer: Box::new(PipeWriter { pipe: to, timer: None }),
         remote: remote.to_owned(),
         security: Security::Plain,
     }
@@ -311,6 +338,14 @@ impl Pipe {
         if let Some(rate) = self.rule.bytes_per_s {
             self.sent_at += Duration::from_secs_f64(bytes as f64 / rate as f64);
         }
+        let mut uplink = self.uplink.lock();
+        if let Some(rate) = uplink.bytes_per_s {
+            let now = Instant::now();
+            let free_at =
+                uplink.free_at.unwrap_or(now).max(now) + Duration::from_secs_f64(bytes as f64 / rate as f64);
+            uplink.free_at = Some(free_at);
+            self.sent_at = self.sent_at.max(free_at);
+        }
         let spread = self.rule.max_delay.saturating_sub(self.rule.min_delay);
         let due = self.sent_at + self.rule.min_delay + spread.mul_f64(self.random.f64());
         self.chunks.back().map_or(due, |(last, _)| due.max(*last))
@@ -368,11 +403,13 @@ impl Drop for PipeReader {
 
 struct PipeWriter {
     pipe: Arc<Mutex<Pipe>>,
+    timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl AsyncWrite for PipeWriter {
     fn poll_write(self: Pin<&mut Self>, context: &mut Context<'_>, data: &[u8]) -> Poll<io::Result<usize>> {
-        let mut pipe = self.pipe.lock();
+        let this = self.get_mut();
+        let mut pipe = this.pipe.lock();
         if pipe.broken || pipe.finished || (pipe.abandoned && !pipe.rule.cut) {
             return Poll::Ready(Err(io::ErrorKind::BrokenPipe.into()));
         }
@@ -381,7 +418,15 @@ impl AsyncWrite for PipeWriter {
             pipe.writer = Some(context.waker().clone());
             return Poll::Pending;
         }
-        let count = free.min(data.len()).min(pipe.rule.bytes_per_s.map_or(CAPACITY, |_| PIECE));
+        let mut count = free.min(data.len()).min(pipe.rule.bytes_per_s.map_or(CAPACITY, |_| PIECE));
+        let uplink = pipe.uplink.lock().bytes_per_s;
+        if let Some(rate) = uplink {
+            if pipe.sent_at > Instant::now() + UPLINK_QUEUE {
+                let timer = this.timer.insert(Box::pin(sleep_until(pipe.sent_at - UPLINK_QUEUE)));
+                std::task::ready!(timer.as_mut().poll(context));
+            }
+            count = count.min((rate as f64 * UPLINK_PIECE.as_secs_f64()).ceil() as usize);
+        }
         let due = pipe.due(count);
         pipe.chunks.push_back((due, Bytes::copy_from_slice(&data[..count])));
         pipe.bytes += count;

@@ -1,8 +1,11 @@
-//! The scenario `slowness`: nodes with the default timeouts are slow or half connected, but none fails.
+//! The scenario `slowness`: nodes with the default timeouts are slow or half connected, but none fails. Each node sends
+//! over one uplink.
 //!
-//! With an even seed, all nodes are equally slow. With an odd one, one node after the other is sick. `load` has the
-//! clients, whose calls must all succeed, and `sickness` the faults of single nodes.
+//! * `load`: the clients, whose calls must all succeed.
+//! * `equals`: with an even seed, all nodes are equally slow.
+//! * `sickness`: with an odd one, single nodes are sick.
 
+mod equals;
 mod load;
 mod sickness;
 
@@ -11,19 +14,18 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use fastrand::Rng;
-use futures_util::future::join_all;
 use tokio::time::sleep;
 
 use super::cluster::Cluster;
 use super::run::{Broken, Outcome, PROGRESS, RECOVERY, RunPlan};
-use super::trace::Who;
 use crate::logic::ids::{NodeId, ShardId, Term};
 use crate::node::config::Config;
 
-const STAYS: &str = "no leader is deposed without need";
-
 const SECOND: Duration = Duration::from_secs(1);
 const MILLISECOND: Duration = Duration::from_millis(1);
+
+/// One Mbit/s, in bytes a second.
+const MEGABIT: u64 = 125_000;
 
 /// The host of the clients that reach all nodes.
 const CLIENTS: &str = "clients";
@@ -39,17 +41,27 @@ pub(super) async fn run(plan: &RunPlan, mut random: Rng) -> Outcome {
     // Simulated files are in memory.
     options.config.storage.segment_bytes = 2 << 20;
     options.config.storage.snapshot_rate_bytes_per_s = 0;
-    options.config.cluster.shards = plan.shards.unwrap_or_else(|| [1, 1, 3][random.usize(..3)]);
+    options.config.storage.snapshot_after_log_bytes = 1 << 20;
+    options.config.history.max_bytes = 64 << 10;
+    options.config.cluster.shards = plan.shards.unwrap_or_else(|| [1, 3][random.usize(..2)]);
     let run = Run { cluster: Cluster::start(options), random: RefCell::new(random) };
+    let watch = run.cluster.watch();
+    watch.coverage().declare(load::CHECKS, &[]);
+    watch.coverage().declare(equals::CHECKS, &[]);
+    watch.coverage().declare(&sickness::checks(plan.shards), sickness::EXEMPTIONS);
     let result = async {
+        run.set_uplinks(100 * MEGABIT);
         run.wait_until_balanced().await?;
-        if plan.seed.is_multiple_of(2) {
-            run.under_load(run.slow_down_all(plan.duration)).await
-        } else {
-            run.under_load(run.sicken_in_turn(plan.duration)).await
+        let time = plan.duration;
+        match plan.seed % 8 {
+            0 | 4 => run.under_load(run.slow_down_all(time)).await,
+            2 => run.under_load(run.fill_uplink(time)).await,
+            6 => run.under_load(run.send_snapshot()).await,
+            3 => run.under_load(run.while_writing(run.narrow_for_good(time))).await,
+            _ => run.under_load(run.while_writing(run.sicken_in_turn(time))).await,
         }
     };
-    run.cluster.watch().check(result.await);
+    watch.check(result.await);
     Outcome::finish(&run.cluster, Vec::new())
 }
 
@@ -62,6 +74,18 @@ impl Run {
     fn time_up_to(&self, limit_ms: u32) -> Duration {
         let any = self.random.borrow_mut().u32(..limit_ms);
         MILLISECOND * self.choose([0, any, limit_ms])
+    }
+
+    /// Counts that a rule was checked, and fails unless it holds.
+    fn check(&self, rule: &'static str, holds: bool, what: impl FnOnce() -> String) -> Result<(), Broken> {
+        self.cluster.watch().coverage().reach(rule);
+        if holds { Ok(()) } else { Err((rule, what())) }
+    }
+
+    fn set_uplinks(&self, bytes_per_s: u64) {
+        for node in self.cluster.nodes() {
+            self.cluster.network().set_uplink(&node.to_string(), Some(bytes_per_s));
+        }
     }
 
     async fn wait_until_balanced(&self) -> Result<(), Broken> {
@@ -78,6 +102,15 @@ impl Run {
         self.cluster.shards().filter_map(leader_of).collect()
     }
 
+    fn leads(&self, node: NodeId) -> bool {
+        self.cluster.shards().any(|shard| self.cluster.leader_of(shard) == Some(node))
+    }
+
+    /// Returns how often a node has begun to hand over because it was slow.
+    fn hand_overs_of(&self, node: NodeId) -> u64 {
+        self.cluster.router(node).map_or(0, |router| router.integrity().slow_hand_overs)
+    }
+
     /// Lets a process run for 10 ms in every 100. The caller must resume it afterwards.
     async fn crawl(&self, node: NodeId) -> Infallible {
         sleep(self.time_up_to(100)).await;
@@ -86,40 +119,6 @@ impl Run {
             sleep(90 * MILLISECOND).await;
             self.cluster.freeze(node, false);
             sleep(10 * MILLISECOND).await;
-        }
-    }
-
-    async fn slow_down_all(&self, time: Duration) -> Result<(), Broken> {
-        let cluster = &self.cluster;
-        let before = self.leaders();
-        let megabits = self.choose([10, 10, 20, 100]);
-        let round_trip = self.time_up_to(150);
-        let sync_time = self.time_up_to(2000);
-        let crawls = self.choose([false, false, false, true]);
-        let text = format!(
-            "{megabits} Mbit/s, round trips of {round_trip:?}, syncs of {sync_time:?}, crawling: {crawls}"
-        );
-        cluster.watch().fault(Who::World, text);
-        let hosts: Vec<String> =
-            cluster.nodes().iter().map(NodeId::to_string).chain([CLIENTS.to_owned()]).collect();
-        for from in &hosts {
-            for to in &hosts {
-                cluster.network().set_bandwidth(from, to, Some(megabits * 125_000));
-                cluster.network().set_delay(from, to, round_trip / 2..=round_trip / 2);
-            }
-        }
-        cluster.nodes().into_iter().for_each(|node| cluster.machine(node).latency.set_sync_time(sync_time));
-        tokio::select! {
-            biased;
-            moved = self.move_large_values(time) => moved?,
-            _ = join_all(cluster.nodes().into_iter().map(|node| self.crawl(node))), if crawls => {}
-        }
-        cluster.nodes().into_iter().for_each(|node| cluster.freeze(node, false));
-        let after = self.leaders();
-        if after == before {
-            Ok(())
-        } else {
-            Err((STAYS, format!("the leaders {before:?} have become {after:?}")))
         }
     }
 }

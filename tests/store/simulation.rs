@@ -438,6 +438,7 @@ fn slow_nodes_keep_their_leases_and_only_a_sick_leader_hands_over() {
     let outcomes = run_seeds(Scenario::Slowness, 32);
     let served: u64 = outcomes.iter().map(|outcome| outcome.acknowledged).sum();
     assert_totals(served > 100 * outcomes.len() as u64, format!("{served} calls"));
+    assert_all_checks_reached(&outcomes);
 }
 
 #[test]
@@ -446,9 +447,10 @@ fn the_loss_of_a_zone_stops_a_shard_only_if_the_status_has_named_it() {
 }
 
 #[test]
-fn an_hour_of_changing_sickness_moves_a_leader_at_most_once_a_minute() {
-    let plan = RunPlan { shards: Some(1), duration: Duration::from_secs(3600), ..members_plan(1) };
-    assert!(run_scenario(Scenario::Slowness, &plan).faults > 100);
+fn in_an_hour_on_three_shards_a_node_that_is_slow_only_as_leader_leads_a_tenth_at_most() {
+    let plan = RunPlan { shards: Some(3), duration: Duration::from_secs(3600), ..members_plan(3) };
+    let reached = run_scenario(Scenario::Slowness, &plan).coverage.reached;
+    assert!(reached.iter().any(|(rule, runs)| rule.contains("small share") && *runs == 1), "{reached:?}");
 }
 
 #[test]

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use quorate::Client;
+use quorate::logic::cluster::CatalogChange;
 use quorate::logic::features::HEALING;
 use quorate::logic::ids::{NodeId, ShardId};
 use quorate::logic::kv::op::Range;
@@ -115,16 +116,114 @@ fn the_balancer_gives_a_slow_node_nothing_back_until_it_has_recovered() {
         let shard = ShardId(3);
         assert_eq!(cluster.leader_of(shard), Some(NodeId(3)));
         delay_links_of(&cluster, NodeId(3), 50 * MILLISECOND);
-        let operator = cluster.client("operator", |_| {}).await.expect("the client starts");
-        operator.with_shard(shard).transfer_leader(NodeId(1)).await.expect("the transfer begins");
+        cluster.run_for(15 * SECOND).await;
+        let successor = cluster.leader_of(shard);
+        assert!(successor.is_some_and(|node| node != NodeId(3)));
         for _ in 0..90 {
             cluster.run_for(SECOND).await;
-            assert_eq!(cluster.leader_of(shard), Some(NodeId(1)));
+            assert_eq!(cluster.leader_of(shard), successor);
         }
         delay_links_of(&cluster, NodeId(3), Duration::ZERO);
         cluster.run_for(45 * SECOND).await;
         assert_eq!(cluster.leader_of(shard), Some(NodeId(3)));
     });
+}
+
+#[test]
+fn the_transfer_of_an_operator_holds_until_the_preferred_node_has_restarted() {
+    simulate(async || {
+        let (cluster, ..) = start(|config| config.cluster.shards = 3).await;
+        cluster.run_for(15 * SECOND).await;
+        let shard = ShardId(3);
+        delay_links_of(&cluster, NodeId(1), 50 * MILLISECOND);
+        cluster.run_for(30 * SECOND).await;
+        let operator = cluster.client("operator", |_| {}).await.expect("the client starts");
+        operator.with_shard(shard).transfer_leader(NodeId(1)).await.expect("the transfer begins");
+        for _ in 0..120 {
+            cluster.run_for(SECOND).await;
+            assert_eq!(cluster.leader_of(shard), Some(NodeId(1)));
+        }
+        delay_links_of(&cluster, NodeId(1), Duration::ZERO);
+        cluster.stop(NodeId(3)).await;
+        cluster.start_node(NodeId(3));
+        cluster.run_for(20 * SECOND).await;
+        assert_eq!(cluster.leader_of(shard), Some(NodeId(3)));
+    });
+}
+
+/// Seconds of entries wait in the uplink of the leader, so a transfer takes several times its timeout.
+#[test]
+fn a_leader_with_a_narrow_uplink_hands_over_by_itself_and_on_request() {
+    for is_requested in [false, true] {
+        simulate(async || {
+            let (cluster, leader, follower) = start(|config| {
+                config.internal = Config::default().internal;
+                config.storage.segment_bytes = 2 << 20;
+                config.leaders.hand_over_when_slow = !is_requested;
+            })
+            .await;
+            let client = cluster.client("writer", |options| options.deadline = Some(60 * SECOND)).await;
+            let client = client.expect("the client starts");
+            cluster.network().set_uplink(&leader.to_string(), Some(500_000));
+            let write = async |number| {
+                while cluster.leader().is_none_or(|node| node == leader) {
+                    client.put(format!("key{number}"), vec![7; 200_000]).await.expect("the put succeeds");
+                }
+            };
+            let watch = async {
+                cluster.run_for(10 * SECOND).await;
+                assert_eq!(cluster.leader(), Some(leader));
+                if is_requested {
+                    client.transfer_leader(follower).await.expect("the transfer begins");
+                }
+                cluster.run_for(20 * SECOND).await;
+                assert!(cluster.leader().is_some_and(|node| node != leader), "requested: {is_requested}");
+            };
+            tokio::join!(biased; watch, join_all((0..5).map(write)));
+        });
+    }
+}
+
+#[test]
+fn a_leader_that_gets_no_answers_names_a_successor_when_it_steps_down() {
+    simulate(async || {
+        let (cluster, leader, _) = start(|config| config.raft.election_timeout_ms = 1000).await;
+        cluster.run_for(2 * SECOND).await;
+        for other in cluster.nodes().into_iter().filter(|other| *other != leader) {
+            cluster.cut(other, leader, true);
+        }
+        // It steps down after two timeouts. The followers would wait for most of a third.
+        cluster.run_for(2300 * MILLISECOND).await;
+        assert!(cluster.leader().is_some_and(|node| node != leader));
+    });
+}
+
+#[test]
+fn the_leaders_of_a_dead_node_are_spread_evenly() {
+    simulate(async || {
+        let (cluster, ..) = start(|config| config.cluster.shards = 23).await;
+        cluster.run_for(15 * SECOND).await;
+        cluster.crash(NodeId(1));
+        cluster.run_for(20 * SECOND).await;
+        let led = |node| cluster.shards().filter(|shard| cluster.leader_of(*shard) == Some(node)).count();
+        assert_eq!((led(NodeId(2)), led(NodeId(3))), (12, 12));
+    });
+}
+
+#[test]
+fn a_node_that_stops_hands_over_to_no_avoided_node() {
+    for avoided in [1, 2] {
+        simulate(async || {
+            let (cluster, leader, _) = start(|_| {}).await;
+            let node = NodeId((leader.0 + avoided - 1) % 3 + 1);
+            let operator = cluster.client("operator", |_| {}).await.expect("the client starts");
+            let avoid = CatalogChange::AvoidLeader { node, is_avoided: true };
+            operator.change_catalog(0, avoid).await.expect("a majority runs");
+            cluster.run_for(3 * SECOND).await;
+            cluster.stop(leader).await;
+            assert!(cluster.leader().is_some_and(|next| next != leader && next != node));
+        });
+    }
 }
 
 #[test]

@@ -1,6 +1,7 @@
 //! The clients, which have the default timeouts. Some reach only one node.
 
 use std::cell::Cell;
+use std::convert::Infallible;
 use std::time::Duration;
 
 use futures_util::future::try_join_all;
@@ -9,17 +10,23 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::{CLIENTS, MILLISECOND, Run, SECOND};
 use crate::client::{Client, ClientOptions};
 use crate::logic::clerk_error::ClerkError;
-use crate::logic::ids::NodeId;
+use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::kv::Sharding;
 use crate::logic::kv::op::LeaseId;
 use crate::sim::run::{Broken, PROGRESS};
 
 const RENEWED: &str = "no lease ends while it is renewed";
 const ONCE: &str = "each increment counts once";
+pub(super) const CHECKS: &[&str] = &[RENEWED, ONCE];
 
 const TTL: Duration = Duration::from_secs(15);
 const LEASES: u32 = 20;
 const DEADLINE: Duration = Duration::from_secs(20);
 const LARGE_VALUE: usize = 1_000_000;
+
+/// The sustained load on each shard: a value of this size, and the pause after it.
+const STEADY_VALUE: usize = 6_000;
+const STEADY_PAUSE: Duration = Duration::from_millis(200);
 
 impl Run {
     pub(super) async fn client(&self, host: &str, stateless: bool) -> Client {
@@ -68,6 +75,7 @@ impl Run {
         while !has_ended.get() {
             let next = Instant::now() + TTL / 3;
             self.served(client.renew_lease(lease).await, "a renewal").map_err(|(_, what)| (RENEWED, what))?;
+            self.cluster.watch().coverage().reach(RENEWED);
             sleep_until(next).await;
         }
         Ok(())
@@ -78,12 +86,39 @@ impl Run {
         while !has_ended.get() {
             expected += 1;
             let found = self.served(client.incr(key, 1).await, "an increment")?;
-            if found != expected {
-                return Err((ONCE, format!("increment {expected} gives {found}")));
-            }
+            self.check(ONCE, found == expected, || format!("increment {expected} gives {found}"))?;
             sleep(SECOND).await;
         }
         Ok(())
+    }
+
+    /// Returns keys that belong to a shard.
+    pub(super) fn keys_of(&self, shard: ShardId) -> impl Iterator<Item = String> {
+        let sharding = Sharding::new(self.cluster.config().cluster.shards);
+        (0..)
+            .map(|number| format!("load{number}"))
+            .filter(move |key| sharding.shard_of(key.as_bytes()) == shard)
+    }
+
+    /// Keeps writing to each data shard until the faults have ended.
+    pub(super) async fn while_writing(
+        &self,
+        faults: impl Future<Output = Result<(), Broken>>,
+    ) -> Result<(), Broken> {
+        let client = self.client(CLIENTS, false).await;
+        let write = async |shard| -> Result<Infallible, Broken> {
+            let key = self.keys_of(shard).next().expect("each shard has keys");
+            loop {
+                self.served(client.put(key.clone(), vec![7; STEADY_VALUE]).await, "a steady put")?;
+                sleep(STEADY_PAUSE).await;
+            }
+        };
+        let shards = Sharding::new(self.cluster.config().cluster.shards).all();
+        tokio::select! {
+            biased;
+            Err(broken) = try_join_all(shards.map(write)) => Err(broken),
+            result = faults => result,
+        }
     }
 
     /// Writes and reads values that take longer than an election timeout on a slow link.

@@ -1,99 +1,138 @@
-//! One node after the other is slow, half connected, or avoided by the operator.
+//! Single nodes are slow, half connected, or avoided by the operator.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-use super::{CLIENTS, MILLISECOND, Run, SECOND, STAYS};
+use super::{CLIENTS, MEGABIT, MILLISECOND, Run, SECOND};
 use crate::logic::cluster::CatalogChange;
 use crate::logic::ids::{NodeId, ShardId};
-use crate::sim::run::Broken;
+use crate::sim::run::{Broken, PROGRESS};
 use crate::sim::trace::Who;
 
-const HANDS_OVER: &str = "a slow or avoided node leads nothing, and clients hardly notice it";
-const BACKS_OFF: &str = "slowness moves the leader of a shard at most once a minute";
+const HANDS_OVER: &str = "a sick or avoided node leads nothing, and clients hardly notice it";
+const HANDS_OVER_AGAIN: &str = "a sick node also hands over within a minute of another hand-over";
+const SMALL_SHARE: &str = "a node that is slow only while it leads does so for a small share of the time";
+const BACKS_OFF: &str = "a node that was slow gets no shard back within a minute from a healthy leader";
+const STAYS: &str = "a sick follower costs no leader its leadership";
+const HOLDS: &str = "an operator's transfer to a distant node holds";
 const LAST_RESORT: &str = "an avoided node leads if no other can";
 
-/// How long a sickness lasts before it is checked.
+const HARMLESS: &str = "a sick node may lead, because a majority commits without its disk";
+pub(super) const EXEMPTIONS: &[&str] = &[HARMLESS];
+
+/// How long a sickness lasts before it is checked, and for how long the node must then lead nothing.
 const ONSET: Duration = Duration::from_secs(25);
+const AFTERMATH: Duration = Duration::from_secs(12);
+
+/// The fewest sicknesses in a run, so that each can meet the back-offs of two others.
+const MIN_SICKNESSES: u32 = 3;
+
+/// An uplink that is wide enough to follow, but not for the writes to one shard.
+const NARROW_UPLINK: u64 = MEGABIT / 4;
+
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Sickness {
     Crawling,
     Distant,
+    Narrow,
     Avoided,
     SlowDisk,
+    StalledDisk,
     BlockedInward,
     BlockedOutward,
     /// Only the link to one other node loses all packets.
     CutLink,
 }
 
+/// Returns the checks that runs with this number of shards, or with any, can reach.
+pub(super) fn checks(shards: Option<u32>) -> Vec<&'static str> {
+    let mut checks = vec![HANDS_OVER, HANDS_OVER_AGAIN, SMALL_SHARE, HOLDS, LAST_RESORT];
+    if shards.is_none_or(|shards| shards == 1) {
+        checks.push(STAYS);
+    }
+    // One shard has no balancer.
+    if shards != Some(1) {
+        checks.push(BACKS_OFF);
+    }
+    checks
+}
+
 impl Run {
     pub(super) async fn sicken_in_turn(&self, time: Duration) -> Result<(), Broken> {
         let end = Instant::now() + time;
-        let sicken = async {
-            while Instant::now() < end {
-                self.sicken().await?;
-            }
-            self.avoid_all().await
-        };
-        tokio::select! {
-            biased;
-            broken = self.count_hand_overs() => Err(broken),
-            result = sicken => result,
+        let mut last = None;
+        let mut count = 0;
+        while count < MIN_SICKNESSES || Instant::now() < end {
+            last = Some(self.sicken(last).await?);
+            count += 1;
         }
+        if self.choose([false, true]) { self.choose_distant_node().await } else { self.avoid_all().await }
     }
 
-    async fn sicken(&self) -> Result<(), Broken> {
-        use Sickness::{Avoided, BlockedInward, BlockedOutward, Crawling, CutLink, Distant, SlowDisk};
+    /// Gets and returns the sick node, its sickness, and whether it has led.
+    async fn sicken(
+        &self,
+        last: Option<(NodeId, Sickness, bool)>,
+    ) -> Result<(NodeId, Sickness, bool), Broken> {
+        use Sickness::*;
         let cluster = &self.cluster;
         let before = self.leaders();
         let leaders = before.iter().map(|(_, node, _)| *node);
-        let node = self.choose(leaders.cycle().take(6).chain(cluster.nodes()));
+        let new = (
+            self.choose(leaders.cycle().take(6).chain(cluster.nodes())),
+            self.choose([
+                Crawling,
+                Distant,
+                Distant,
+                Narrow,
+                Narrow,
+                Avoided,
+                SlowDisk,
+                StalledDisk,
+                BlockedInward,
+                BlockedOutward,
+                CutLink,
+            ]),
+        );
+        let (node, sickness) = self.choose([new, new, new].into_iter().chain(last.map(|it| (it.0, it.1))));
         let healthy = self.choose(cluster.nodes().into_iter().filter(|other| *other != node));
-        let sickness = self.choose([
-            Crawling,
-            Crawling,
-            Distant,
-            Distant,
-            Avoided,
-            SlowDisk,
-            BlockedInward,
-            BlockedOutward,
-            CutLink,
-        ]);
-        // After an earlier hand-over, the next one may have to wait.
-        let is_first = cluster.nodes().into_iter().all(|node| self.hand_overs_of(node) == 0);
+        let has_led = self.leads(node);
+        let follows_hand_over = has_led && last.is_some_and(|(.., has_led)| has_led);
         cluster.watch().fault(Who::Node(node), format!("is {sickness:?}, and clients use {healthy}"));
         self.switch(sickness, node, healthy, true).await?;
         let check = async {
             sleep(ONSET).await;
-            let leads = self.leaders().iter().any(|(_, leader, _)| *leader == node);
+            let led = self.time_led(node, AFTERMATH, sickness).await;
             if sickness == CutLink {
                 // This is the way of the requests to a port of that node.
                 self.median_put_from(&healthy.to_string()).await?;
-                if is_first && leads {
-                    return Err((HANDS_OVER, format!("{node} leads without a link to {healthy}")));
-                }
-                return if is_first { self.median_put_at(healthy).await.map(drop) } else { Ok(()) };
             }
             let median = self.median_put_at(healthy).await?;
-            let must_hand_over = sickness == Avoided || (is_first && matches!(sickness, Crawling | Distant));
-            if must_hand_over && (leads || median > 20 * MILLISECOND) {
-                return Err((
-                    HANDS_OVER,
-                    format!("a put takes {median:?}, with the leaders {:?}", self.leaders()),
-                ));
+            if sickness == SlowDisk {
+                cluster.watch().coverage().excuse(HARMLESS);
+            } else if has_led || !led.is_zero() {
+                let rule = if follows_hand_over { HANDS_OVER_AGAIN } else { HANDS_OVER };
+                // A node with a narrow uplink may get its next try.
+                let is_gone = led.is_zero() && median <= 20 * MILLISECOND;
+                self.check(rule, is_gone || (sickness == Narrow && !has_led), || {
+                    format!(
+                        "{node} has led for {led:?} more, a put takes {median:?}, {:?} lead",
+                        self.leaders()
+                    )
+                })?;
             }
+            // A node that has lost its link to the leader is as good as that leader.
             if let [(_, leader, _)] = before[..]
                 && cluster.shards().count() == 1
                 && leader != node
-                && is_first
-                && self.leaders() != before
+                && !(sickness == CutLink && leader == healthy)
             {
-                return Err((STAYS, format!("the follower {node} has cost {leader} its leadership")));
+                let stays = self.leaders() == before;
+                self.check(STAYS, stays, || format!("the follower {node} has cost {leader} its leadership"))?;
             }
             Ok(())
         };
@@ -103,8 +142,80 @@ impl Run {
             never = self.crawl(node), if sickness == Crawling => match never {},
         }
         self.switch(sickness, node, healthy, false).await?;
-        sleep(3 * SECOND).await;
-        Ok(())
+        // The round trips must forget the sickness, or the next one would meet it.
+        sleep(8 * SECOND).await;
+        Ok((node, sickness, has_led))
+    }
+
+    /// Returns for how much of the next `time` a node leads a shard. A narrow uplink suffices for the system shard.
+    async fn time_led(&self, node: NodeId, time: Duration, sickness: Sickness) -> Duration {
+        let counts = |shard: &ShardId| sickness != Sickness::Narrow || *shard != ShardId::SYSTEM;
+        let end = Instant::now() + time;
+        let mut led = Duration::ZERO;
+        while Instant::now() < end {
+            sleep(SAMPLE_INTERVAL).await;
+            if self.cluster.shards().filter(counts).any(|shard| self.cluster.leader_of(shard) == Some(node)) {
+                led += SAMPLE_INTERVAL;
+            }
+        }
+        led
+    }
+
+    /// Narrows the uplink of a leader for the whole run. As a follower, the node looks healthy.
+    pub(super) async fn narrow_for_good(&self, time: Duration) -> Result<(), Broken> {
+        let time = time.max(150 * SECOND);
+        let data_shards = self.leaders().into_iter().filter(|(shard, ..)| *shard != ShardId::SYSTEM);
+        let (_, node, _) = self.choose(data_shards);
+        self.cluster.watch().fault(Who::Node(node), "has a narrow uplink from now on".to_owned());
+        self.cluster.network().set_uplink(&node.to_string(), Some(NARROW_UPLINK));
+        let led = tokio::select! {
+            biased;
+            broken = self.check_returns(node) => return Err(broken),
+            led = self.time_led(node, time, Sickness::Narrow) => led,
+        };
+        // In an hour, this is a tenth.
+        let limit = 60 * SECOND + time / 12;
+        self.check(SMALL_SHARE, led <= limit, || format!("{node} has led for {led:?} of {time:?}"))
+    }
+
+    /// Returns only if a node gets a shard back too soon after it has handed it over.
+    async fn check_returns(&self, node: NodeId) -> Broken {
+        let mut left: BTreeMap<ShardId, Instant> = BTreeMap::new();
+        let led = || self.cluster.shards().filter(|shard| self.cluster.leader_of(*shard) == Some(node));
+        loop {
+            let before: Vec<ShardId> = led().collect();
+            sleep(SAMPLE_INTERVAL).await;
+            for shard in led().filter(|shard| !before.contains(shard)) {
+                if let Some(away) = left.get(&shard).map(Instant::elapsed)
+                    && let Err(broken) = self.check(BACKS_OFF, away >= 60 * SECOND, || {
+                        format!("{node} has {shard} after {away:?}")
+                    })
+                {
+                    return broken;
+                }
+            }
+            left.extend(led().map(|shard| (shard, Instant::now())));
+        }
+    }
+
+    /// Transfers a shard to a distant follower. Neither its round trips nor the balancer may undo that.
+    async fn choose_distant_node(&self) -> Result<(), Broken> {
+        let cluster = &self.cluster;
+        let (shard, leader, _) = self.choose(self.leaders());
+        let node = self.choose(cluster.nodes().into_iter().filter(|node| *node != leader));
+        cluster.watch().fault(Who::Node(node), format!("is distant, and the operator gives it {shard}"));
+        self.switch(Sickness::Distant, node, leader, true).await?;
+        sleep(15 * SECOND).await;
+        let operator = self.client(CLIENTS, false).await.with_shard(shard);
+        // A transfer is ignored while the balancer makes another.
+        for _ in 0..3 {
+            self.served(operator.transfer_leader(node).await, "a transfer")?;
+            sleep(SECOND).await;
+        }
+        let before = cluster.watch().replica_of(shard, node, |replica| replica.term);
+        sleep(25 * SECOND).await;
+        let holds = self.leaders().iter().any(|it| (it.0, it.1, Some(it.2)) == (shard, node, before));
+        self.check(HOLDS, holds, || format!("{node} was given {shard}, but {:?} lead", self.leaders()))
     }
 
     async fn switch(
@@ -120,6 +231,8 @@ impl Run {
             cluster.network().reject(&from.to_string(), &to.to_string(), is_on);
             cluster.network().break_connections(&from.to_string(), &to.to_string());
         };
+        let set_sync_time =
+            |time: Duration| cluster.machine(node).latency.set_sync_time(time * u32::from(is_on));
         match sickness {
             Sickness::Crawling => cluster.freeze(node, false),
             Sickness::Distant => {
@@ -129,17 +242,16 @@ impl Run {
                     cluster.delay(other, node, delay..=delay);
                 }
             }
-            Sickness::Avoided => self.avoid(node, is_on).await?,
-            Sickness::SlowDisk => {
-                cluster.machine(node).latency.set_sync_time(self.choose([2, 8]) * SECOND * u32::from(is_on))
+            Sickness::Narrow => {
+                let uplink = if is_on { NARROW_UPLINK } else { 100 * MEGABIT };
+                cluster.network().set_uplink(&node.to_string(), Some(uplink));
             }
+            Sickness::Avoided => self.avoid(node, is_on).await?,
+            Sickness::SlowDisk => set_sync_time(2 * SECOND),
+            Sickness::StalledDisk => set_sync_time(8 * SECOND),
             Sickness::BlockedInward => others.for_each(|other| block(other, node)),
             Sickness::BlockedOutward => others.for_each(|other| block(node, other)),
             Sickness::CutLink => cluster.partition(&[node], &[healthy], is_on),
-        }
-        if sickness == Sickness::SlowDisk && !is_on {
-            // The last slow sync must end before another node gets sick.
-            sleep(8 * SECOND).await;
         }
         Ok(())
     }
@@ -147,7 +259,7 @@ impl Run {
     async fn avoid(&self, node: NodeId, is_avoided: bool) -> Result<(), Broken> {
         let operator = self.client(CLIENTS, false).await;
         let changed = operator.change_catalog(0, CatalogChange::AvoidLeader { node, is_avoided }).await;
-        changed.map(drop).map_err(|error| (HANDS_OVER, format!("the command fails: {error}")))
+        changed.map(drop).map_err(|error| (PROGRESS, format!("the command fails: {error}")))
     }
 
     async fn avoid_all(&self) -> Result<(), Broken> {
@@ -157,39 +269,7 @@ impl Run {
         sleep(2 * SECOND).await;
         let before = self.leaders();
         sleep(2 * SECOND).await;
-        if before.len() < self.cluster.shards().count() || self.leaders() != before {
-            return Err((LAST_RESORT, format!("the leaders {before:?} have become {:?}", self.leaders())));
-        }
-        Ok(())
-    }
-
-    fn hand_overs_of(&self, node: NodeId) -> u64 {
-        self.cluster.router(node).map_or(0, |router| router.integrity().slow_hand_overs)
-    }
-
-    /// Returns only if slow leaders hand a shard over too often.
-    async fn count_hand_overs(&self) -> Broken {
-        let mut last_moves: BTreeMap<ShardId, Instant> = BTreeMap::new();
-        loop {
-            let before: Vec<_> = self
-                .leaders()
-                .into_iter()
-                .map(|(shard, node, _)| (shard, node, self.hand_overs_of(node)))
-                .collect();
-            sleep(SECOND / 2).await;
-            let mut leaving = before;
-            leaving.retain(|(_, node, count)| self.hand_overs_of(*node) > *count);
-            if !leaving.is_empty() {
-                sleep(SECOND / 2).await;
-            }
-            for (shard, node, _) in leaving {
-                if self.cluster.leader_of(shard) != Some(node)
-                    && let Some(last) = last_moves.insert(shard, Instant::now())
-                    && last.elapsed() < 60 * SECOND
-                {
-                    return (BACKS_OFF, format!("{node} hands {shard} over after {:?}", last.elapsed()));
-                }
-            }
-        }
+        let stay = before.len() == self.cluster.shards().count() && self.leaders() == before;
+        self.check(LAST_RESORT, stay, || format!("the leaders {before:?} have become {:?}", self.leaders()))
     }
 }
