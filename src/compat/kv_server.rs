@@ -33,6 +33,7 @@ impl KvServer {
             max_uncommitted_bytes: spec.max_uncommitted_bytes,
             timings: spec.timings,
             watches: None,
+            watch_counts: Default::default(),
             scans: None,
             commits: None,
             witnessed: None,

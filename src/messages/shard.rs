@@ -291,10 +291,17 @@ pub(crate) struct Suspect(pub NodeId);
 #[rtype(result = "()")]
 pub(crate) struct ProposeBatch;
 
-/// To the KV server: send what the replica knows about the leader, now and whenever it changes.
+/// What a replica knows about the leader, and whether it keeps up with that leader.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct ReplicaView {
+    pub(crate) leadership: Leadership,
+    pub(crate) is_behind: bool,
+}
+
+/// To the KV server: send its view, now and whenever that changes.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub(crate) struct FollowLeader(pub(crate) UnboundedSender<Leadership>);
+pub(crate) struct FollowLeader(pub(crate) UnboundedSender<ReplicaView>);
 
 /// A message of the watch server to the applier.
 #[derive(Message)]

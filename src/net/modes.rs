@@ -14,6 +14,8 @@ pub(crate) struct Modes {
     /// The stores that are not writable.
     modes: RwLock<BTreeMap<ShardId, StoreMode>>,
     changed: Notify,
+    /// How often the etcd port of each shard has left its replica or returned to it. The simulation reads this.
+    source_changes: RwLock<BTreeMap<ShardId, u64>>,
 }
 
 impl Modes {
@@ -37,6 +39,15 @@ impl Modes {
             mode => self.modes.write().insert(shard, mode),
         };
         self.changed.notify_waiters();
+    }
+
+    pub(crate) fn count_source_change(&self, shard: ShardId) {
+        *self.source_changes.write().entry(shard).or_default() += 1;
+    }
+
+    /// Returns an odd number while the etcd port of a shard uses no replica on this node.
+    pub(crate) fn source_changes(&self, shard: ShardId) -> u64 {
+        self.source_changes.read().get(&shard).copied().unwrap_or(0)
     }
 
     /// Waits until a store has another mode than this one.

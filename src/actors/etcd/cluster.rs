@@ -121,8 +121,8 @@ impl CallContext<'_> {
         let (sender, mut roles) = unbounded_channel();
         // Without a replica on this node, the channel ends at once.
         let _ = self.gateway.spec.replica.tell(FollowLeader(sender));
-        while let Some(role) = roles.recv().await {
-            if role.leader == Some(target) {
+        while let Some(view) = roles.recv().await {
+            if view.leadership.leader == Some(target) {
                 return;
             }
         }

@@ -1,7 +1,8 @@
-//! The feed: on a node without a replica of the shard, it stands in for the applier of a watch server. It polls another
-//! node for all changes, once for all watchers, and keeps the newest in a [`Mirror`].
+//! The feed: on a node whose replica of the shard is missing or behind, it stands in for the applier of a watch server.
+//! It polls the leader for all changes, once for all watchers, and keeps the newest in a [`Mirror`].
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -103,7 +104,11 @@ impl Gateway {
             let op = Op::Changes(Box::new(changes.clone()));
             let consistency = Consistency::Linearizable;
             match self.own().call(Action::Read { op, consistency, wait_ms, node: None }).await {
-                Ok(Answer::Kv(reply)) => return Ok(reply),
+                Ok(Answer::Kv(reply)) => {
+                    // A serializable read must not be older than the events that its client has seen.
+                    self.revision.fetch_max(reply.revision, Ordering::Relaxed);
+                    return Ok(reply);
+                }
                 Ok(Answer::Rejected(error @ KvError::Compacted { .. })) => return Err(error),
                 _ => sleep(RETRY_DELAY).await,
             }

@@ -72,8 +72,10 @@ impl<'a> Pages<'a> {
     async fn next_within(&mut self, limit: fn(&Op) -> Op) -> Result<Option<(Page, Revision)>, Status> {
         let Some(op) = self.next.take() else { return Ok(None) };
         let local = match self.local_from {
-            Some(least) => Box::pin(self.client.read_locally(limit(&op), least)).await,
-            None => None,
+            Some(least) if !self.client.gateway.bypasses_replica() => {
+                Box::pin(self.client.read_locally(limit(&op), least)).await
+            }
+            _ => None,
         };
         self.is_remote |= self.local_from.is_some() && local.is_none();
         let Reply { revision, result } = match local {

@@ -3,7 +3,8 @@
 //!
 //! Calls run within the actors of their connections. They share the [`Gateway`], which has the ports of the actors that
 //! they send to: the clerks, the watch server of the replica, and the actors of this module. `monitor` follows the
-//! leader and the users. `feed` polls the changes, if the node has no replica.
+//! leader and the users. `feed` polls the changes, if the replica is missing or behind, and `source` moves the
+//! watchers between the two.
 //!
 //! The calls: `kv`, `lease`, `watch`, `concurrency` (locks and elections), `cluster` (status), `members`,
 //! `alarms`, `snapshot`. `subscriber` gives them the changes of the store. `restores` notices when the shard is
@@ -26,6 +27,7 @@ mod monitor;
 mod readiness;
 mod restores;
 mod snapshot;
+mod source;
 mod stopped;
 mod subscriber;
 mod watch;
@@ -502,7 +504,11 @@ impl<'a> CallContext<'a> {
     }
 
     async fn execute(self, action: Action) -> Result<Reply, Status> {
+        let needs_leader = !matches!(action, Action::Read { consistency: Consistency::Stale, .. });
         let reply = reply_of(self.call(action).await?)?;
+        if needs_leader {
+            self.gateway.monitored.note_answer();
+        }
         self.note_revision(reply.revision).await;
         Ok(reply)
     }
@@ -526,8 +532,7 @@ impl<'a> CallContext<'a> {
 
     /// Executes a linearizable read, at the replica of this node if it has one that is up to date.
     async fn read(self, op: Op) -> Result<Reply, Status> {
-        let spec = &self.gateway.spec;
-        let node = spec.peer.is_up().then_some(spec.router.me().node);
+        let node = self.gateway.uses_replica().then_some(self.gateway.spec.router.me().node);
         let consistency = if node.is_some() { Consistency::Replica } else { Consistency::Linearizable };
         self.execute(Action::Read { op, consistency, wait_ms: 0, node }).await
     }

@@ -1,5 +1,6 @@
 //! The monitor: follows the leader and the users, for the headers of responses and for calls that must end when they
-//! change. It also reads the revision for new watchers, and runs what calls leave behind when they end.
+//! change. It chooses between the replica of this node and the leader. It also reads the revision for new watchers, and
+//! runs what calls leave behind when they end.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -9,7 +10,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use futures_util::StreamExt;
-use futures_util::future::BoxFuture;
+use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::{Notify, oneshot};
@@ -17,24 +18,31 @@ use tokio::time::{sleep, timeout};
 
 use super::{Gateway, REQUEST_TIMEOUT};
 use crate::logic::requests::batching::should_send_batch;
+use crate::logic::requests::lag::{Contact, Source, Standing};
 use crate::messages::monitor::{AskRevision, Current, Detach};
-use crate::messages::shard::FollowLeader;
-use crate::messages::shard::Leadership;
+use crate::messages::shard::{FollowLeader, Leadership, ReplicaView};
 
 /// The time without a leader after which clients are told. They do not notice an ordinary election.
 const ELECTION_GRACE: Duration = Duration::from_secs(3);
 
-/// How often a node without a replica asks the leader for a sign of life, and how long it waits for one.
+/// How often a node whose replica is missing or behind asks the leader for a sign of life, and how long it waits for
+/// one.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The pause before the first of these probes. After most elections, the replica is current again by then.
+const FIRST_PROBE_DELAY: Duration = Duration::from_millis(500);
 
 /// How long new watchers wait for the leader before they start at the revision of this node.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What the monitor has found. Only the monitor writes it, and every call reads it.
+/// What the monitor has found. Every call reads it.
 #[derive(Default)]
 pub(super) struct MonitorState {
     term: AtomicU64,
-    is_leaderless: AtomicBool,
+    /// Whether the leader is silent, and whether it has been for longer than an election takes.
+    is_silent: AtomicBool,
+    is_silent_for_long: AtomicBool,
+    bypasses_replica: AtomicBool,
     /// The last term in which the replica has known a leader, and the number of such terms.
     led_term: AtomicU64,
     leader_changes: AtomicU64,
@@ -52,12 +60,45 @@ impl MonitorState {
         self.leader_changes.load(Ordering::Relaxed)
     }
 
+    pub(super) fn contact(&self) -> Contact {
+        match self.is_silent.load(Ordering::SeqCst) {
+            false => Contact::Answers,
+            true if self.is_silent_for_long.load(Ordering::SeqCst) => Contact::Lost,
+            true => Contact::Silent,
+        }
+    }
+
     pub(super) fn is_leaderless(&self) -> bool {
-        self.is_leaderless.load(Ordering::Relaxed)
+        self.contact() == Contact::Lost
+    }
+
+    /// Notes a sign of life of the leader. Each call does this, so that the read after a put knows of the leader.
+    pub(super) fn note_answer(&self) {
+        if self.is_silent.load(Ordering::SeqCst) {
+            self.is_silent.store(false, Ordering::SeqCst);
+        }
+    }
+
+    pub(super) fn source(&self) -> Source {
+        if self.bypasses_replica.load(Ordering::SeqCst) { Source::Leader } else { Source::Replica }
+    }
+
+    pub(super) fn set_source(&self, source: Source) {
+        self.bypasses_replica.store(source == Source::Leader, Ordering::SeqCst);
     }
 }
 
 impl Gateway {
+    /// Returns whether the leader answers.
+    async fn probe_leader(&self) -> bool {
+        let Ok(Ok(mode)) = timeout(PROBE_INTERVAL, self.current_mode()).await else { return false };
+        // A replica that keeps up reports the mode itself.
+        if !self.uses_replica() {
+            self.spec.router.modes.note_store_mode(self.spec.keys.shard, mode);
+        }
+        true
+    }
+
     /// Without a leader, a node still serves what it has.
     async fn current(self: Arc<Self>) -> Option<Current> {
         if !self.monitored.is_leaderless()
@@ -79,6 +120,9 @@ pub(crate) struct Monitor {
     gateway: Arc<Gateway>,
     /// The timer that was started when the leader was lost.
     grace: Option<SpawnHandle>,
+    standing: Standing,
+    /// The probe or the change of the source that is under way.
+    steering: Option<SpawnHandle>,
     detached: FuturesUnordered<BoxFuture<'static, ()>>,
     /// Those that wait for the next read of the revision. A running one may have begun too early for them.
     asking: Vec<oneshot::Sender<Current>>,
@@ -110,6 +154,8 @@ impl Monitor {
         Monitor {
             gateway,
             grace: None,
+            standing: Standing::Absent,
+            steering: None,
             detached: FuturesUnordered::new(),
             asking: Vec::new(),
             reading: 0,
@@ -135,54 +181,99 @@ impl Monitor {
         }));
     }
 
-    fn note_leader(&mut self, is_known: bool, ctx: &mut Context<Self>) {
-        if is_known {
-            self.gateway.monitored.is_leaderless.store(false, Ordering::Relaxed);
-            if let Some(grace) = self.grace.take() {
-                ctx.cancel_future(grace);
+    fn note_silence(&mut self, ctx: &mut Context<Self>) {
+        let monitored = &self.gateway.monitored;
+        if monitored.contact() != Contact::Answers {
+            return;
+        }
+        monitored.is_silent_for_long.store(false, Ordering::SeqCst);
+        monitored.is_silent.store(true, Ordering::SeqCst);
+        let grace = ctx.run_later(ELECTION_GRACE, |monitor, ctx| {
+            let monitored = &monitor.gateway.monitored;
+            monitored.is_silent_for_long.store(true, Ordering::SeqCst);
+            if monitored.is_leaderless() {
+                monitored.changed.notify_waiters();
+                monitor.steer(Contact::Lost, ctx);
             }
-        } else if self.grace.is_none() {
-            self.grace = Some(ctx.run_later(ELECTION_GRACE, |monitor, _| {
-                monitor.gateway.monitored.is_leaderless.store(true, Ordering::Relaxed);
-                monitor.gateway.monitored.changed.notify_waiters();
-            }));
+        });
+        if let Some(earlier) = self.grace.replace(grace) {
+            ctx.cancel_future(earlier);
         }
     }
 
-    /// Follows the replica of this node, or else probes the leader until the node has one.
-    fn follow_leader(&mut self, ctx: &mut Context<Self>) {
-        let (sender, roles) = unbounded_channel();
-        if self.gateway.spec.replica.tell(FollowLeader(sender)).is_ok() {
-            return self.receive_role(roles, ctx);
+    fn note_standing(&mut self, standing: Standing, ctx: &mut Context<Self>) {
+        let before = std::mem::replace(&mut self.standing, standing);
+        if standing.knows_leader() {
+            self.gateway.monitored.note_answer();
+        } else if standing == Standing::Leaderless && before != standing {
+            self.note_silence(ctx);
         }
+        match (before == Standing::Current, standing == Standing::Current) {
+            (false, true) => self.steer(Contact::Answers, ctx),
+            (true, false) => self.probe_after(FIRST_PROBE_DELAY, ctx),
+            _ => {}
+        }
+    }
+
+    fn replace_steering(
+        &mut self,
+        step: impl ActorFuture<Self, Output = ()> + 'static,
+        ctx: &mut Context<Self>,
+    ) {
+        if let Some(earlier) = self.steering.replace(ctx.spawn(step)) {
+            ctx.cancel_future(earlier);
+        }
+    }
+
+    /// Changes the source if that is due, and goes on probing unless the replica is current.
+    fn steer(&mut self, contact: Contact, ctx: &mut Context<Self>) {
+        let change = self.standing.source(contact).map(|source| self.gateway.clone().use_source(source));
+        let step = OptionFuture::from(change).into_actor(self).map(|_, monitor, ctx| {
+            if monitor.standing != Standing::Current {
+                monitor.probe_after(PROBE_INTERVAL, ctx);
+            }
+        });
+        self.replace_steering(step, ctx);
+    }
+
+    fn probe_after(&mut self, pause: Duration, ctx: &mut Context<Self>) {
         let gateway = self.gateway.clone();
         let probe = async move {
-            let _ = timeout(PROBE_INTERVAL, gateway.spec.replica.up()).await;
-            if gateway.spec.replica.is_up() {
-                return None;
-            }
-            let Ok(Ok(mode)) = timeout(PROBE_INTERVAL, gateway.current_mode()).await else {
-                return Some(false);
-            };
-            // A replica that has started meanwhile reports the mode itself.
-            if !gateway.spec.replica.is_up() {
-                gateway.spec.router.modes.note_store_mode(gateway.spec.keys.shard, mode);
-            }
-            Some(true)
+            sleep(pause).await;
+            gateway.probe_leader().await
         };
-        ctx.spawn(probe.into_actor(self).map(|has_answered, monitor, ctx| {
-            if let Some(has_answered) = has_answered {
-                monitor.note_leader(has_answered, ctx);
+        let step = probe.into_actor(self).map(|has_answered, monitor, ctx| {
+            if !has_answered && !monitor.standing.knows_leader() {
+                monitor.note_silence(ctx);
             }
-            monitor.follow_leader(ctx);
-        }));
+            let contact = match monitor.gateway.monitored.contact() {
+                // The mirror needs more than a leader that only the replica hears from.
+                Contact::Answers if !has_answered => Contact::Silent,
+                contact => contact,
+            };
+            monitor.steer(contact, ctx);
+        });
+        self.replace_steering(step, ctx);
     }
 
-    fn receive_role(&mut self, mut roles: UnboundedReceiver<Leadership>, ctx: &mut Context<Self>) {
-        let next = async { (roles.recv().await, roles) }.into_actor(self);
-        ctx.spawn(next.map(|(role, roles), monitor, ctx| {
-            let Some(Leadership { leads, term, leader, .. }) = role else {
-                return monitor.follow_leader(ctx);
+    /// Follows the replica of this node, as soon as there is one.
+    fn follow_replica(&mut self, ctx: &mut Context<Self>) {
+        let (sender, views) = unbounded_channel();
+        if self.gateway.spec.replica.tell(FollowLeader(sender)).is_ok() {
+            return self.receive_view(views, ctx);
+        }
+        self.note_standing(Standing::Absent, ctx);
+        let replica = self.gateway.spec.replica.clone();
+        let started = async move { replica.up().await }.into_actor(self);
+        ctx.spawn(started.map(|_, monitor, ctx| monitor.follow_replica(ctx)));
+    }
+
+    fn receive_view(&mut self, mut views: UnboundedReceiver<ReplicaView>, ctx: &mut Context<Self>) {
+        let next = async { (views.recv().await, views) }.into_actor(self);
+        ctx.spawn(next.map(|(view, views), monitor, ctx| {
+            let Some(ReplicaView { leadership: Leadership { leads, term, leader, .. }, is_behind }) = view
+            else {
+                return monitor.follow_replica(ctx);
             };
             let monitored = &monitor.gateway.monitored;
             let is_known = leads || leader.is_some();
@@ -190,8 +281,13 @@ impl Monitor {
             if is_known && monitored.led_term.fetch_max(term, Ordering::Relaxed) < term {
                 monitored.leader_changes.fetch_add(1, Ordering::Relaxed);
             }
-            monitor.note_leader(is_known, ctx);
-            monitor.receive_role(roles, ctx);
+            let standing = match (is_known, is_behind) {
+                (false, _) => Standing::Leaderless,
+                (true, true) => Standing::Behind,
+                (true, false) => Standing::Current,
+            };
+            monitor.note_standing(standing, ctx);
+            monitor.receive_view(views, ctx);
         }));
     }
 
@@ -231,8 +327,9 @@ impl Actor for Monitor {
 
     fn started(&mut self, ctx: &mut Context<Self>) {
         // An earlier incarnation may have found otherwise, and has not seen what happened since.
-        self.note_leader(true, ctx);
-        self.follow_leader(ctx);
+        self.gateway.monitored.note_answer();
+        self.probe_after(PROBE_INTERVAL, ctx);
+        self.follow_replica(ctx);
         self.follow_users(ctx);
         ctx.spawn(RunDetached);
     }

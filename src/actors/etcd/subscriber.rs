@@ -11,6 +11,7 @@ use tokio::time::timeout;
 use super::{CallContext, Gateway};
 use crate::actors::shard::watching::{Delivery, Inbox, Origin, Subscribe, WatchMessage};
 use crate::logic::kv::op::{Changes, Range, Revision};
+use crate::logic::watch::Notice;
 use crate::net::etcd::Responses;
 
 /// How long a call waits for the replica of this node to start or restart before it uses another node.
@@ -33,17 +34,29 @@ pub(super) struct Subscriber {
 }
 
 impl Gateway {
-    /// Subscribes at the replica of this node, or else at the mirror.
+    /// Subscribes at the replica of this node, or at the mirror if that replica is missing or behind.
     pub(super) async fn subscribe(&self) -> Subscriber {
         let spec = &self.spec;
-        let me = self.spec.router.me().node;
-        let expects_replica = spec.router.should_vote(spec.keys.shard, me);
-        if expects_replica && !spec.watches.is_up() {
+        let expects_replica = spec.router.should_vote(spec.keys.shard, spec.router.me().node);
+        if expects_replica && !spec.watches.is_up() && !self.bypasses_replica() {
             let _ = timeout(START_TIMEOUT, spec.watches.up()).await;
         }
-        // A replica that the map no longer has follows the log until it is deleted, which ends its subscriptions.
-        let server = if spec.watches.is_up() { &spec.watches } else { &spec.mirror };
-        server.up().await;
+        loop {
+            let bypasses = self.bypasses_replica();
+            // A replica that the map no longer has follows the log until it is deleted, which ends its subscriptions.
+            let server = if spec.watches.is_up() && !bypasses { &spec.watches } else { &spec.mirror };
+            server.up().await;
+            let subscriber = Subscriber::open(server);
+            // Otherwise the server may have dismissed its subscribers just before this one.
+            if self.bypasses_replica() == bypasses {
+                return subscriber;
+            }
+        }
+    }
+}
+
+impl Subscriber {
+    pub(super) fn open(server: &Port<WatchMessage>) -> Subscriber {
         let (sender, deliveries) = unbounded_channel();
         let subscriber = Subscriber {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
@@ -54,9 +67,16 @@ impl Gateway {
         subscriber.tell(Subscribe::Open(Inbox { deliveries: sender, unread: Default::default() }));
         subscriber
     }
-}
 
-impl Subscriber {
+    /// Returns the revision that the watch server has reached; `None` if it has ended. There must be no watcher.
+    pub(super) async fn revision(&mut self) -> Option<Revision> {
+        self.tell(Subscribe::Progress { least: 0, tag: 0 });
+        match self.next().await? {
+            Delivery::Notice(Notice::Progress { revision, .. }) => Some(revision),
+            _ => None,
+        }
+    }
+
     /// Returns the next delivery; `None` if the watch server has ended. Cancel-safe.
     pub(super) async fn next(&mut self) -> Option<Delivery> {
         if self.earlier.is_empty() { self.deliveries.recv().await } else { self.earlier.pop_front() }

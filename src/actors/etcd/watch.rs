@@ -24,6 +24,7 @@ use crate::logic::etcd::proto::{
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::etcd::watch::{self, Heads, NO_WATCHER, Watchers};
 use crate::logic::kv::op::{Changes, KvError, Op, Revision};
+use crate::logic::requests::lag::Contact;
 use crate::logic::watch::Notice;
 use crate::messages::monitor::{AskRevision, Current};
 use crate::net::budget::Share;
@@ -136,7 +137,10 @@ impl CallContext<'_> {
                 }
                 Turn::Report => {
                     report.as_mut().reset(Instant::now() + spec.progress_interval);
-                    stream.watchers.request_report();
+                    // A report tells the client that its watch is current, which only a leader can vouch for.
+                    if self.gateway.monitored.contact() == Contact::Answers {
+                        stream.watchers.request_report(self.gateway.revision.load(Ordering::Relaxed));
+                    }
                 }
                 Turn::Memory => {
                     is_paused = false;
@@ -167,7 +171,7 @@ impl CallContext<'_> {
 
     /// Returns the newest revision that this node knows without asking another.
     async fn known_revision(self) -> Revision {
-        if self.gateway.spec.peer.is_up() {
+        if self.gateway.uses_replica() {
             // The gateway notes the revision of each reply.
             let _ = timeout(REPLICA_TIMEOUT, self.local_revision()).await;
         }
@@ -354,6 +358,7 @@ impl Stream<'_> {
                         watcher.reach(revision);
                     }
                 }
+                Box::pin(self.subscribe_again()).await;
             }
         }
         Ok(())
@@ -383,10 +388,11 @@ impl Stream<'_> {
         }
     }
 
-    /// Continues the watchers after their watch server has ended: it has restarted, or the shard has moved.
+    /// Continues the watchers at another watch server: theirs has ended, or is no longer the one to use.
     async fn subscribe_again(&mut self) {
         self.subscriber = self.client.gateway.subscribe().await;
         self.asked = None;
+        self.watchers.note_move();
         for (count, (number, cursor)) in self.watchers.cursors().enumerate() {
             self.subscriber.follow(number, cursor.clone());
             if (count + 1) % REQUESTS_PER_TURN == 0 {

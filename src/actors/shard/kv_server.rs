@@ -2,9 +2,10 @@
 //! `following` those at a follower, `waiting` those that wait for a key to be deleted, `redirect` requests that arrive
 //! at the wrong node, `quota` the size limit of the store, and `history` that of its history. `coordinating` and
 //! `participating` handle transactions over several shards. `stopped` refuses requests to a store that is read-only or
-//! replaced. `batches` decides when writes are proposed.
+//! replaced. `batches` decides when writes are proposed. `checking` finds out whether the replica is behind.
 
 mod batches;
+mod checking;
 mod coordinating;
 mod following;
 mod history;
@@ -23,11 +24,10 @@ use std::time::Duration;
 use actix::prelude::*;
 use actix_supervision::Port;
 use parking_lot::Mutex;
-use tokio::sync::mpsc::UnboundedSender;
 
 use super::replica::Replica;
 use super::store_size::TotalLimit;
-use super::watching::WatchMessage;
+use super::watching::{WatchCounts, WatchMessage};
 use crate::actors::common::caller::{Caller, Incoming, Kind};
 use crate::actors::common::clock::WallClock;
 use crate::actors::common::timings::Timings;
@@ -52,6 +52,7 @@ use crate::net::LogLimiter;
 use crate::net::admission;
 use crate::net::router::Ask;
 pub(crate) use batches::Neighbors;
+use checking::Checking;
 use coordinating::Coordinating;
 use following::Following;
 use participating::Parked;
@@ -85,6 +86,7 @@ pub(crate) struct KvSpec {
     pub(crate) timings: Timings,
     /// The watch server, which gets the polls that wait for changes. Without it, polls do not wait.
     pub(crate) watches: Option<Port<WatchMessage>>,
+    pub(crate) watch_counts: Arc<WatchCounts>,
     /// The applier, which answers scans itself. Without this port, scans are executed like other reads.
     pub(crate) scans: Option<Port<Scans<Caller>>>,
     /// The Raft peer. Without this port, reads at a follower may wait for a heartbeat.
@@ -125,8 +127,7 @@ pub struct KvServer {
     following: Following,
     /// Callers that wait for the deletion of a key.
     waits: Waits<Caller>,
-    /// The actors of this node that are told when the leadership changes.
-    leadership_subscribers: Vec<UnboundedSender<Leadership>>,
+    checking: Checking,
     /// The transactions over several shards, as the applier has last reported them.
     transactions: Transactions,
     coordinating: Coordinating,
@@ -192,7 +193,7 @@ impl KvServer {
             reads: Reads::default(),
             following: Following::default(),
             waits: Waits::default(),
-            leadership_subscribers: Vec::new(),
+            checking: Checking::default(),
             transactions: Transactions::default(),
             coordinating: Coordinating::default(),
             redirects: Redirects::default(),
@@ -344,7 +345,7 @@ impl KvServer {
         let led = self.leadership.leads;
         let is_same_role = (led, self.leadership.term) == (now.leads, now.term);
         self.leadership = now;
-        self.leadership_subscribers.retain(|subscriber| subscriber.send(now).is_ok());
+        self.check_with_new_leader();
         self.expiry.abandon_advance();
         self.propose_all();
         self.leave_leader();
@@ -407,6 +408,7 @@ impl KvServer {
         self.stats = applied.stats;
         self.retention.observe(self.stats, self.replica.clock.now());
         self.catch_up(applied.upto.index);
+        self.end_check_if_applied();
         self.note_deleted(&applied.deleted, self.stats.revision);
         self.note_begins_applied(applied.upto.index);
         // One entry does not remove everything that has expired.
@@ -502,7 +504,10 @@ impl Handler<ServerMessage> for KvServer {
         match message {
             ServerMessage::Results(results) => self.handle_replies(results),
             ServerMessage::Role(now) => self.change_role(now),
-            ServerMessage::Limits(limits) => self.set_limits(limits),
+            ServerMessage::Limits(limits) => {
+                self.set_limits(limits);
+                self.check_lag();
+            }
             ServerMessage::Applied(applied) => self.note_applied(applied, ctx),
             ServerMessage::Answers { id, outcomes } => self.answer_reads(id, outcomes),
         }

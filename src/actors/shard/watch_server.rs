@@ -308,6 +308,7 @@ impl Handler<WatchMessage> for WatchServer {
                 let ended = self.end_clients_if(|watcher| watcher.needs_leader);
                 self.end(ended);
             }
+            WatchMessage::Dismiss => self.send_cursors(),
             WatchMessage::Subscriber(id, request) => self.serve_subscriber(id, request, ctx),
             WatchMessage::Journal { journal, written } if let Some((interval, _)) = self.ticks => {
                 self.take_journal(journal, written);

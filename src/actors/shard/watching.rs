@@ -30,8 +30,10 @@ use crate::net::budget::Share;
 pub(crate) enum WatchMessage {
     /// From the KV server: a poll that it has checked, and how long it may wait.
     Poll(Changes, Duration, Watcher),
-    /// From the KV server: this replica no longer leads.
+    /// From the KV server: this replica no longer leads, or may be behind.
     Deposed,
+    /// From the etcd port: have all subscribers continue at another watch server.
+    Dismiss,
     /// From a subscriber, with its ID.
     Subscriber(u64, Subscribe),
     /// From the applier: its journal has changed. `written` counts the bytes that it has added to the store.
@@ -115,7 +117,7 @@ pub(crate) enum Delivery {
         error: Box<KvError>,
     },
     Notice(Notice),
-    /// The watch server ends. Its watchers have reached these revisions.
+    /// The subscriber must subscribe again, and ignore later deliveries. Its watchers have reached these revisions.
     Cursors(Vec<(u64, Revision)>),
 }
 

@@ -218,6 +218,7 @@ impl Shard {
             max_uncommitted_bytes: self.config.max_uncommitted_bytes / 4 * 3,
             timings: self.shared.timings.clone(),
             watches: Some(self.watches.port()),
+            watch_counts: self.shared.host_state.watches(replica.shard),
             scans: Some(self.applier.port()),
             commits: Some(self.peer.port()),
             witnessed: Some(self.peer.port()),

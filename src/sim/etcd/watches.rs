@@ -1,6 +1,6 @@
 //! Watches all keys of the clients, and resumes at another node when a stream fails or is silent. The watcher must get
 //! each committed event once, in order and in whole revisions, and progress must not pass an event that it lacks. It
-//! may be cancelled only if it resumes below a compaction, or its node has no replica that has applied every entry.
+//! may be cancelled only if it resumes below a compaction, or its node uses no replica that has applied every entry.
 
 use std::cell::Cell;
 use std::rc::Rc;
@@ -37,12 +37,14 @@ fn revision(event: &Event) -> Revision {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision as Revision)
 }
 
-/// Returns a number that changes when the replica of a node restarts or installs a snapshot. Returns `None` unless the
-/// node is known to be a voter, because the replica of any other node may be missing.
-fn replica(shared: &Shared, node: NodeId) -> Option<u64> {
+/// Returns numbers that change when the replica of a node restarts, installs a snapshot, or is left because it is
+/// behind. Returns `None` unless the node is known to be a voter that uses its replica.
+fn replica(shared: &Shared, node: NodeId) -> Option<(u64, u64)> {
     let shard = shared.keys.shard;
     let is_voter = shared.cluster.members(shard).first().is_some_and(|voters| voters.contains(&node));
-    is_voter.then(|| shared.oracle(|oracle| oracle.loads(shard, node)))
+    let changes = shared.cluster.router(node)?.modes.source_changes(shard);
+    (is_voter && changes.is_multiple_of(2))
+        .then(|| (shared.oracle(|oracle| oracle.loads(shard, node)), changes))
 }
 
 /// Whether a watcher at this position has all events that are committed.
@@ -93,7 +95,7 @@ impl Watcher {
         let mut requested = None;
         // The replica of the node, from the moment at which the watcher needs nothing that is compacted.
         let mut follows = None;
-        // A stream that has begun without a replica goes on polling another node.
+        // A stream that has begun while the replica was starting may go on polling another node.
         let began_with_replica = replica(&shared, stream.node).is_some();
         while let Some(response) = stream.next::<WatchResponse>().await {
             let at = revision_of(&response.header);

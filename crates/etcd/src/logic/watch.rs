@@ -201,7 +201,8 @@ pub struct Watchers {
     latest_start: Revision,
     /// For each request for progress, the revision of the store at that time.
     progress_requests: VecDeque<Revision>,
-    is_report_due: bool,
+    /// The least revision of the periodic report that is due.
+    due_report: Option<Revision>,
 }
 
 /// Returns the cursor for a new watcher, given the current revision.
@@ -292,9 +293,18 @@ impl Watchers {
         self.wanting_progress > 0
     }
 
-    /// Notes that the time for a periodic report has come.
-    pub fn request_report(&mut self) {
-        self.is_report_due = true;
+    /// Notes that the time for a periodic report has come, given the newest revision that the node has seen.
+    pub fn request_report(&mut self, newest: Revision) {
+        self.due_report = Some(newest);
+    }
+
+    /// Notes that the watchers start again at another watch server, which may be behind their cursors.
+    pub fn note_move(&mut self) {
+        self.latest_start = self.latest_cursor();
+    }
+
+    fn latest_cursor(&self) -> Revision {
+        self.cursors().map(|(_, cursor)| cursor.after).max().unwrap_or(0)
     }
 
     /// Notes a request for progress, given the current revision.
@@ -308,21 +318,21 @@ impl Watchers {
     fn requested(&mut self) -> Option<Revision> {
         let asked = *self.progress_requests.front()?;
         if self.latest_start > asked {
-            self.latest_start = self.cursors().map(|(_, cursor)| cursor.after).max().unwrap_or(0);
+            self.latest_start = self.latest_cursor();
         }
         Some(asked.max(self.latest_start))
     }
 
     /// Returns the least revision and the tag with which to ask the watch server for progress, if there is a reason.
     pub fn wanted_progress(&mut self) -> Option<(Revision, u64)> {
-        let least = if self.is_report_due { Some(0) } else { self.requested() };
+        let least = self.requested().into_iter().chain(self.due_report).min();
         least.map(|least| (least, self.next_number))
     }
 
     /// Takes the answer of the watch server. Returns the ID for each notification of this revision.
     pub fn progress(&mut self, revision: Revision, tag: u64) -> Vec<i64> {
         let mut due = Vec::new();
-        if std::mem::take(&mut self.is_report_due) {
+        if self.due_report.take_if(|least| *least <= revision).is_some() {
             for watcher in self.by_number.range_mut(..tag).map(|(_, watcher)| watcher) {
                 let was_quiet = std::mem::replace(&mut watcher.is_quiet, true);
                 if watcher.wants_progress && was_quiet && watcher.cursor.after <= revision {
@@ -343,6 +353,32 @@ impl Watchers {
 mod tests {
     use super::*;
     use crate::logic::proto::WatchResponse;
+
+    fn one_watcher() -> Watchers {
+        let request = WatchCreateRequest { key: "k".into(), progress_notify: true, ..Default::default() };
+        let mut watchers = Watchers::default();
+        watchers.create(&request, cursor(&Keyspace::plain(), &request, 5)).expect("it is valid");
+        watchers
+    }
+
+    #[test]
+    fn a_periodic_report_waits_for_the_newest_revision_of_the_node() {
+        let mut watchers = one_watcher();
+        watchers.request_report(9);
+        assert_eq!(watchers.wanted_progress(), Some((9, 1)));
+        assert_eq!(watchers.progress(8, 1), [0; 0]);
+        assert_eq!(watchers.progress(9, 1), [0]);
+    }
+
+    #[test]
+    fn progress_does_not_go_back_after_a_move() {
+        let mut watchers = one_watcher();
+        watchers.request_progress(6);
+        watchers.get(0).expect("it exists").reach(9);
+        watchers.note_move();
+        assert_eq!(watchers.progress(7, 1), [0; 0]);
+        assert_eq!(watchers.progress(9, 1), [NO_WATCHER]);
+    }
 
     #[test]
     fn heads_are_encoded_like_whole_responses() {

@@ -4,6 +4,7 @@
 //! * [`batching`]: when waiting requests are sent on, and the throttling of writes. `pacing`: how many of them.
 //!   `batcher`: how long writes wait for others.
 //! * [`clock`]: the log clock. `expiry`: when the leader writes its time into the log.
+//! * `lag`: whether the replica is behind.
 //! * [`retention`]: when the history of the store is started and shortened.
 //! * [`waits`]: clients that wait until a key is deleted.
 //!
@@ -21,6 +22,8 @@ pub mod batching;
 pub mod clock;
 #[doc(hidden)]
 pub mod expiry;
+#[doc(hidden)]
+pub mod lag;
 #[doc(hidden)]
 pub mod pacing;
 pub mod pending;

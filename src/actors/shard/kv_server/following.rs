@@ -38,7 +38,7 @@ pub(super) struct Following {
     pub(super) applied: Index,
     /// A read index that was not applied in time. Until it is, reads are redirected at once.
     missed: Index,
-    current_until: Duration,
+    pub(super) current_until: Duration,
     /// The latest log time that the present leader has reported.
     pub(super) leader_time_ms: u64,
 }
@@ -53,31 +53,42 @@ impl KvServer {
     /// Whether this follower can try to serve a read. Only the leader keeps reads that wait for a deletion.
     pub(super) fn can_follow(&self, caller: &Caller, op: &Op) -> bool {
         self.leadership.leader.is_some()
-            && self.following.applied >= self.following.missed
+            && !self.has_missed_a_read()
             && (caller.kind() == Kind::Read || matches!(op, Op::Changes(_)))
             && self.check_history(op).is_ok()
+    }
+
+    pub(super) fn has_missed_a_read(&self) -> bool {
+        self.following.applied < self.following.missed
     }
 
     pub(super) fn was_current_lately(&self) -> bool {
         self.replica.clock.now() < self.following.current_until
     }
 
+    /// Asks the leader for a read index. Returns the ID of the request, if it was sent.
+    pub(super) fn request_read_index(&self) -> Option<u64> {
+        let router = &self.replica.router;
+        let is_confirmed = !router.trust.is_unconfirmed(self.replica.shard);
+        let witness = self.spec.witness.lock().filter(|_| is_confirmed && router.level() >= WITNESSES);
+        let request = witness.map_or(RequestBody::ReadIndex, RequestBody::WitnessedReadIndex);
+        router.ask(
+            self.leadership.leader?,
+            None,
+            self.replica.shard,
+            request,
+            self.following.answers.as_ref()?,
+        )
+    }
+
     /// Asks the leader for the read index of a batch.
     pub(super) fn ask_leader(&mut self, batch: ReadBatch) {
         let router = &self.replica.router;
         // A batch from the time when this replica led may have requests that only a leader can answer.
-        let asked = match (self.leadership.leader, &self.following.answers) {
-            (Some(leader), Some(answers))
-                if batch.followers.is_empty()
-                    && router.level() >= REPLICA_READS
-                    && !router.trust.is_unconfirmed(self.replica.shard) =>
-            {
-                let witness = self.spec.witness.lock().filter(|_| router.level() >= WITNESSES);
-                let request = witness.map_or(RequestBody::ReadIndex, RequestBody::WitnessedReadIndex);
-                router.ask(leader, None, self.replica.shard, request, answers)
-            }
-            _ => None,
-        };
+        let may_ask = batch.followers.is_empty()
+            && router.level() >= REPLICA_READS
+            && !router.trust.is_unconfirmed(self.replica.shard);
+        let asked = if may_ask { self.request_read_index() } else { None };
         let Some(id) = asked else { return self.refuse_reads(batch, ProposalError::NotLeader) };
         self.reads.confirming += batch.len();
         self.following.asking.insert(id, (self.replica.clock.now() + ANSWER_TIMEOUT, batch));
@@ -91,6 +102,11 @@ impl KvServer {
     }
 
     fn handle_answer(&mut self, Response { id, result }: Response) {
+        if self.checking.request == Some(id)
+            && let Ok(Answer::ReadIndex { commit, .. }) = result
+        {
+            return self.continue_check(commit.index);
+        }
         let Some(batch) = self.stop_asking(id) else { return };
         let Ok(Answer::ReadIndex { commit, time_ms }) = result else {
             return self.refuse_reads(batch, ProposalError::NotLeader);

@@ -3,12 +3,9 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
-use actix::Handler;
-
 use super::KvServer;
 use crate::actors::common::caller::Caller;
 use crate::messages::client::ServerError;
-use crate::messages::shard::FollowLeader;
 
 /// How long a request waits for the result of an election, which usually takes less. After that, clients look for the
 /// leader themselves.
@@ -57,17 +54,6 @@ impl KvServer {
         let now = self.replica.clock.now();
         while let Some((_, caller)) = self.redirects.waiting.pop_front_if(|(due, _)| *due <= now) {
             caller.answer(Err(ServerError::NotLeader { leader: None }));
-        }
-    }
-}
-
-impl Handler<FollowLeader> for KvServer {
-    type Result = ();
-
-    fn handle(&mut self, FollowLeader(subscriber): FollowLeader, _: &mut Self::Context) {
-        self.leadership_subscribers.retain(|subscriber| !subscriber.is_closed());
-        if subscriber.send(self.leadership).is_ok() {
-            self.leadership_subscribers.push(subscriber);
         }
     }
 }

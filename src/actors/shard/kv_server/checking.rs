@@ -1,0 +1,87 @@
+//! Checks whether this replica is behind, and tells those that depend on it. [`Lag`] makes the decisions.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use actix::Handler;
+use tokio::sync::mpsc::UnboundedSender;
+
+use super::KvServer;
+use crate::logic::features::REPLICA_READS;
+use crate::logic::ids::Index;
+use crate::logic::requests::lag::Lag;
+use crate::messages::shard::{FollowLeader, ReplicaView};
+
+#[derive(Default)]
+pub(super) struct Checking {
+    lag: Lag,
+    /// The ID of the unanswered request for a read index.
+    pub(super) request: Option<u64>,
+    /// The actors of this node that follow the view, and what they were last told.
+    subscribers: Vec<UnboundedSender<ReplicaView>>,
+    view: ReplicaView,
+}
+
+impl KvServer {
+    /// Runs about once a second, and after each change of the leader.
+    pub(super) fn check_lag(&mut self) {
+        let now = self.replica.clock.now();
+        let has_watchers = self.spec.watch_counts.waiting.load(Ordering::Relaxed) > 0;
+        let is_in_use = has_watchers || self.has_missed_a_read();
+        if self.leadership.leads || self.replica.router.level() < REPLICA_READS {
+            self.checking.lag = Lag::none();
+        } else if self.leadership.leader.is_some() && self.checking.lag.tick(now, is_in_use) {
+            self.forget_check();
+            self.checking.request = self.request_read_index();
+        }
+        if self.checking.lag.is_overdue(now) {
+            // The next poll of each client needs a read index, and so goes to the leader.
+            self.following.current_until = Duration::ZERO;
+            self.end_polls();
+        }
+        self.publish_view();
+    }
+
+    fn forget_check(&mut self) {
+        if let Some(id) = self.checking.request.take() {
+            self.replica.router.forget(id);
+        }
+    }
+
+    pub(super) fn check_with_new_leader(&mut self) {
+        self.forget_check();
+        self.checking.lag.leave_leader();
+        self.check_lag();
+    }
+
+    /// Takes the read index of a check.
+    pub(super) fn continue_check(&mut self, index: Index) {
+        self.checking.request = None;
+        self.checking.lag.note_index(index);
+        self.end_check_if_applied();
+    }
+
+    pub(super) fn end_check_if_applied(&mut self) {
+        self.checking.lag.note_applied(self.following.applied, self.replica.clock.now());
+        self.publish_view();
+    }
+
+    fn publish_view(&mut self) {
+        let is_behind = self.checking.lag.is_behind(self.replica.clock.now());
+        let view = ReplicaView { leadership: self.leadership, is_behind };
+        if std::mem::replace(&mut self.checking.view, view) != view {
+            self.checking.subscribers.retain(|subscriber| subscriber.send(view).is_ok());
+        }
+    }
+}
+
+impl Handler<FollowLeader> for KvServer {
+    type Result = ();
+
+    fn handle(&mut self, FollowLeader(subscriber): FollowLeader, _: &mut Self::Context) {
+        self.checking.subscribers.retain(|subscriber| !subscriber.is_closed());
+        if subscriber.send(self.checking.view).is_ok() {
+            self.checking.subscribers.push(subscriber);
+        }
+    }
+}
