@@ -3,6 +3,8 @@
 //!
 //! * If a probe or the status is green, a write commits, and the cluster has the good voters that it claims.
 //! * A good member of a working cluster is ready, and the status of a cluster without faults has no problem.
+//!
+//! While a majority commits, watches must also get their changes at the nodes whose disks are full or hang.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,6 +18,7 @@ use super::etcd;
 use super::faults::Fault;
 use super::run::{Broken, LIVENESS, Outcome, RECOVERY, RunPlan};
 use super::trace::{Kind, Who};
+use super::watch_delay::WatchDelays;
 use crate::client::Client;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::health::DELAY;
@@ -36,6 +39,10 @@ const FAULTY_TIME: Duration = Duration::from_secs(30);
 
 /// The time limit of a write and of a probe.
 const PATIENCE: Duration = Duration::from_secs(4);
+
+/// The changes that watches must get in each check, which use up the rest of a full disk, and the time for each.
+const WATCHED_CHANGES: usize = 40;
+const WATCH_DELAY: Duration = Duration::from_secs(4);
 
 const HTTP_PORT: u16 = 80;
 
@@ -87,6 +94,7 @@ impl Run {
     ) -> Result<(), Broken> {
         self.cluster.wait_for_leader(RECOVERY).await.map_err(|what| (LIVENESS, what))?;
         self.write_to_all().await;
+        let mut watches = WatchDelays::start(&self.cluster).await;
         for _ in 0..duration.as_millis().div_ceil(FAULTY_TIME.as_millis()) {
             sleep(Duration::from_millis(random.u64(1000..4000))).await;
             let load = [Load::Idle, Load::Probes, Load::Writes][random.usize(..3)];
@@ -106,12 +114,14 @@ impl Run {
                 }
             }
             self.check_after_delay(load).await?;
+            self.check_watches(&mut watches).await?;
             end.await;
             self.cluster.watch().note(Who::World, Kind::Heal, "all faults end".to_owned());
             for (node, kind) in std::mem::take(&mut self.faults) {
                 self.switch(node, kind, false);
             }
             self.check_after_delay(load).await?;
+            self.check_watches(&mut watches).await?;
         }
         Ok(())
     }
@@ -153,6 +163,23 @@ impl Run {
         result.map_err(|(rule, what)| {
             (rule, format!("{what}; faults: {:?}; status: {:?}", self.faults, survey.problems()))
         })
+    }
+
+    async fn check_watches(&self, watches: &mut WatchDelays) -> Result<(), Broken> {
+        let shard = etcd::keyspace(self.cluster.config()).shard;
+        let is_reached = self.cluster.replicas(shard).iter().any(|voter| !self.faults.contains_key(voter));
+        if self.spare(shard, None).is_none() || !is_reached {
+            return Ok(());
+        }
+        let mut nodes = self.cluster.nodes();
+        nodes.retain(|node| matches!(self.faults.get(node), None | Some(Fault::SlowDisk | Fault::FullDisk)));
+        for _ in 0..WATCHED_CHANGES {
+            let outcome = watches.check(&nodes, WATCH_DELAY).await;
+            if !outcome.map_err(|(rule, what)| (rule, format!("{what}; faults: {:?}", self.faults)))? {
+                break;
+            }
+        }
+        Ok(())
     }
 
     /// Returns how many good voters a shard has beyond a majority; `None` if it has too few.

@@ -36,6 +36,7 @@
 //!   unexpected panics.
 //! * `watchers`, `past`: clients that watch keys and read the past. `etcd`: clients of etcd's API. `oracle`: what they
 //!   must see. `transactors`: clients of transactions over several shards. `ledger`: the rules of these.
+//!   `watch_delay`: watches that must get each change in time.
 //! * [`run`]: a complete run from a [`RunPlan`]. `liveness`: checks that clients are served in time. [`timeline`]: the
 //!   events of a run as text or HTML.
 //! * `rights`: a run in which users, roles and logins change. `members`: one in which an operator changes the
@@ -103,6 +104,8 @@ pub mod timeline;
 pub mod trace;
 mod transactors;
 pub mod watch;
+#[doc(hidden)]
+pub mod watch_delay;
 mod watchers;
 pub mod workload;
 mod zones;

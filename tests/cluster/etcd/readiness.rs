@@ -118,12 +118,11 @@ async fn a_voter_that_the_leader_cannot_reach_uses_up_the_margin_but_reads_its_o
     three.start(&[&one, &two], "new");
     tolerates(&[&one, &two], 0.0).await;
     let third = three.etcd().await;
-    let hurried = third.with_header("grpc-metadata-hasleader", "true");
-    wait_until("the replica knows that it has no leader", async || {
-        hurried.try_call("kv/range", range("key", "")).await.is_err()
-    })
-    .await;
-    let revision = number(&third.call("kv/put", put("key", "new")).await["header"]["revision"]);
+    // Its own connections still reach the leader.
+    let led = third.with_header("grpc-metadata-hasleader", "true");
+    let mut watch = led.watch(range("key", "")).await;
+    let revision = number(&led.call("kv/put", put("key", "new")).await["header"]["revision"]);
+    assert_eq!(text(&watch.events(1).await[0]["kv"]["value"]), "new");
     let read = third.call("kv/range", with(range("key", ""), json!({"serializable": true}))).await;
     assert_eq!(text(&read["kvs"][0]["value"]), "new");
     // Without a leader, a restarted replica does not learn which entries of its log are committed.

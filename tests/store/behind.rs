@@ -1,0 +1,267 @@
+//! A node whose replica is behind acts like a node without one, in virtual time.
+
+use std::time::Duration;
+
+use quorate::Client;
+use quorate::logic::ids::NodeId;
+use quorate::messages::admin::ShardStatus;
+use quorate::sim::etcd::{EtcdClient, address, open_port};
+use quorate::sim::watch_delay::WatchDelays;
+use quorate::sim::{Cluster, ClusterOptions, simulate};
+use quorate_etcd::logic::method::Method;
+use quorate_etcd::logic::proto::*;
+use tokio::time::timeout;
+
+const SECOND: Duration = Duration::from_secs(1);
+
+/// How long a write hangs. One that has begun to hang does so until the end of this time.
+const STALL: Duration = Duration::from_secs(30);
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Sickness {
+    FullDisk,
+    StalledDisk,
+    /// The leader's messages do not arrive, although the connections stay.
+    DeafToLeader,
+    /// No packet passes between the two, so calls need a relay.
+    CutFromLeader,
+}
+
+const SICKNESSES: [Sickness; 4] =
+    [Sickness::FullDisk, Sickness::StalledDisk, Sickness::DeafToLeader, Sickness::CutFromLeader];
+
+struct Rig {
+    cluster: Cluster,
+    leader: NodeId,
+    sick: NodeId,
+    at_leader: EtcdClient,
+    at_sick: EtcdClient,
+    native: Client,
+}
+
+impl Rig {
+    async fn start(seed: u64) -> Rig {
+        let mut options = ClusterOptions::new(seed, 3);
+        open_port(&mut options.config);
+        // A leader that has lost a link would hand over, which ends the sickness.
+        options.config.leaders.hand_over_when_slow = false;
+        let cluster = Cluster::start(options);
+        cluster.run_for(5 * SECOND).await;
+        let leader = cluster.wait_for_leader(10 * SECOND).await.expect("a leader");
+        let sick = NodeId(leader.0 % 3 + 1);
+        let host = cluster.network().host("client");
+        let connect = async |node| EtcdClient::dial(&*host, &address(node)).await.expect("the port is open");
+        let native = cluster.client("native", |_| {}).await.expect("the client starts");
+        Rig { native, at_leader: connect(leader).await, at_sick: connect(sick).await, cluster, leader, sick }
+    }
+
+    fn switch(&self, sickness: Sickness, is_on: bool) {
+        let Rig { cluster, leader, sick, .. } = self;
+        let machine = cluster.machine(*sick);
+        match sickness {
+            Sickness::FullDisk => {
+                machine.disks().iter().for_each(|disk| disk.limit_space(if is_on { 0 } else { u64::MAX }));
+            }
+            Sickness::StalledDisk => machine.latency.stall(if is_on { STALL } else { Duration::ZERO }),
+            Sickness::DeafToLeader => {
+                let faults = cluster.link_faults(*leader, *sick).expect("a link");
+                faults.set_drop_permille(if is_on { 1000 } else { 0 });
+            }
+            Sickness::CutFromLeader => cluster.partition(&[*leader], &[*sick], is_on),
+        }
+    }
+
+    /// Returns when the replica of the sick node takes no more entries.
+    async fn freeze(&self, sickness: Sickness) {
+        self.switch(sickness, true);
+        for _ in 0..50 {
+            for _ in 0..20 {
+                put(&self.at_leader, "filler", vec![0; 4 << 10]).await;
+            }
+            if self.is_behind().await {
+                return;
+            }
+        }
+        panic!("{sickness:?} has not stopped the replica");
+    }
+
+    async fn status(&self, node: NodeId) -> ShardStatus {
+        self.native.status(node).await.expect("it answers").shards.swap_remove(0)
+    }
+
+    async fn is_behind(&self) -> bool {
+        let newest = self.status(self.leader).await.revision;
+        self.cluster.run_for(SECOND / 10).await;
+        self.status(self.sick).await.revision < newest
+    }
+}
+
+async fn put(client: &EtcdClient, key: &'static str, value: Vec<u8>) -> i64 {
+    let request = PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() };
+    let done: Done = client.call(Method::Put, &request).await.expect("it is written");
+    done.header.expect("a header").revision
+}
+
+fn create(progress_notify: bool) -> WatchRequest {
+    WatchAction::Create(WatchCreateRequest { key: "key".into(), progress_notify, ..Default::default() })
+        .into()
+}
+
+#[test]
+fn watches_get_each_change_in_time_while_a_replica_falls_behind_and_catches_up() {
+    for seed in seeds::draw(1) {
+        for sickness in SICKNESSES {
+            simulate(async || {
+                let rig = Rig::start(seed).await;
+                let mut delays = WatchDelays::start(&rig.cluster).await;
+                // The node's own client must first give up its connection to the leader.
+                let limit = if sickness == Sickness::CutFromLeader { 10 * SECOND } else { 4 * SECOND };
+                let mut check = async |rounds| {
+                    for _ in 0..rounds {
+                        let outcome = delays.check(&rig.cluster.nodes(), limit).await;
+                        assert_eq!(outcome, Ok(true), "seed {seed}, {sickness:?}");
+                        rig.cluster.run_for(SECOND / 2).await;
+                    }
+                };
+                tokio::join!(rig.freeze(sickness), check(20));
+                assert!(rig.is_behind().await, "seed {seed}, {sickness:?}");
+                rig.switch(sickness, false);
+                check(60).await;
+                assert!(!rig.is_behind().await, "seed {seed}, {sickness:?}");
+                assert_eq!(delays.ended(), 0, "seed {seed}, {sickness:?}");
+                assert_eq!(rig.cluster.watch().violations(), [], "seed {seed}, {sickness:?}");
+            });
+        }
+    }
+}
+
+#[test]
+fn a_serializable_read_sees_the_put_before_it() {
+    for sickness in SICKNESSES {
+        simulate(async || {
+            let rig = Rig::start(1).await;
+            rig.freeze(sickness).await;
+            let get = RangeRequest { key: "key".into(), serializable: true, ..RangeRequest::default() };
+            let request = PutRequest { key: "key".into(), ..PutRequest::default() };
+            let mut acknowledged = 0;
+            for _ in 0..60 {
+                if let Ok(Done { header: Some(header) }) = rig.at_sick.call(Method::Put, &request).await {
+                    let read: RangeResponse =
+                        rig.at_sick.call(Method::Range, &get).await.expect("it is read");
+                    assert_eq!(
+                        read.kvs.first().map(|kv| kv.mod_revision),
+                        Some(header.revision),
+                        "{sickness:?}"
+                    );
+                    acknowledged += 1;
+                }
+                rig.cluster.run_for(SECOND / 4).await;
+            }
+            assert!(acknowledged >= 58, "{sickness:?}: {acknowledged}");
+        });
+    }
+}
+
+#[test]
+fn a_lock_passes_to_a_waiter_at_the_node() {
+    for sickness in SICKNESSES {
+        simulate(async || {
+            let rig = Rig::start(1).await;
+            let lock = CampaignRequest { name: "lock".into(), ..CampaignRequest::default() };
+            let held: LockResponse = rig.at_leader.call(Method::Lock, &lock).await.expect("it is free");
+            let waiter = async {
+                let mut stream = rig.at_sick.stream(Method::Lock, &lock).await.expect("it is called");
+                stream.next::<LockResponse>().await
+            };
+            let holder = async {
+                rig.cluster.run_for(SECOND).await;
+                rig.freeze(sickness).await;
+                let unlock = UnlockRequest { key: held.key.clone() };
+                rig.at_leader.call::<Done>(Method::Unlock, &unlock).await.expect("it is released");
+                rig.cluster.run_for(10 * SECOND).await;
+            };
+            tokio::select! {
+                biased;
+                granted = waiter => assert!(matches!(granted, Ok(Some(_))), "{sickness:?}: {granted:?}"),
+                () = holder => panic!("{sickness:?}: the waiter does not get the lock"),
+            }
+        });
+    }
+}
+
+#[test]
+fn progress_is_not_older_than_a_put_through_the_node_and_ends_without_a_leader() {
+    simulate(async || {
+        let rig = Rig::start(1).await;
+        let mut stream = rig.at_sick.stream(Method::Watch, &create(true)).await.expect("it starts");
+        let mut next = async |wait| {
+            let response = timeout(wait, stream.next::<WatchResponse>()).await.ok()?;
+            Some(response.expect("no error").expect("a response").header.expect("a header").revision)
+        };
+        rig.freeze(Sickness::FullDisk).await;
+        let written = put(&rig.at_sick, "other", Vec::new()).await;
+        while next(SECOND / 10).await.is_some() {}
+        assert_eq!(next(5 * SECOND).await, Some(written));
+
+        rig.cluster.isolate(rig.sick, true);
+        rig.cluster.run_for(5 * SECOND).await;
+        while next(SECOND / 10).await.is_some() {}
+        assert_eq!(next(20 * SECOND).await, None);
+    });
+}
+
+#[test]
+fn the_replica_serves_what_it_has_when_the_majority_is_lost_too() {
+    simulate(async || {
+        let rig = Rig::start(1).await;
+        let old = put(&rig.at_sick, "key", Vec::new()).await;
+        let _in_use = rig.at_sick.stream(Method::Watch, &create(false)).await.expect("it starts");
+        rig.freeze(Sickness::FullDisk).await;
+        put(&rig.at_sick, "key", Vec::new()).await;
+        rig.cluster.run_for(5 * SECOND).await;
+        rig.cluster.isolate(rig.sick, true);
+
+        let get = RangeRequest { key: "key".into(), serializable: true, ..RangeRequest::default() };
+        let read: RangeResponse = rig.at_sick.call(Method::Range, &get).await.expect("it is read");
+        assert_eq!(read.kvs[0].mod_revision, old);
+        let past = WatchCreateRequest { key: "key".into(), start_revision: old, ..Default::default() };
+        let request = WatchRequest::from(WatchAction::Create(past));
+        let mut stream = rig.at_sick.stream(Method::Watch, &request).await.expect("it starts");
+        assert!(stream.next::<WatchResponse>().await.expect("no error").expect("a response").created);
+        let events = stream.next::<WatchResponse>().await.expect("no error").expect("a response").events;
+        assert_eq!(events[0].kv.as_ref().expect("a key").mod_revision, old);
+    });
+}
+
+#[test]
+fn compactions_overtake_no_watcher_while_it_moves() {
+    simulate(async || {
+        let rig = Rig::start(1).await;
+        let mut stream = rig.at_sick.stream(Method::Watch, &create(false)).await.expect("it starts");
+        assert!(stream.next::<WatchResponse>().await.expect("no error").expect("a response").created);
+        let link = rig.cluster.link_faults(rig.leader, rig.sick).expect("a link");
+        let mut written = Vec::new();
+        // The delay grows slowly, because a pause would cause an election.
+        for step in 0..600 {
+            link.set_delay_ms(if step < 300 { (step * 10).min(1500) } else { 0 });
+            let revision = put(&rig.at_leader, "key", Vec::new()).await;
+            rig.at_leader
+                .call::<Done>(Method::Compact, &RevisionRequest { revision })
+                .await
+                .expect("compacted");
+            written.push(revision);
+            if step == 299 {
+                assert_eq!(rig.status(rig.sick).await.watchers, 0, "the watcher has left the replica");
+            }
+            rig.cluster.run_for(SECOND / 25).await;
+        }
+        let mut seen = Vec::new();
+        while seen.len() < written.len() {
+            let response = stream.next::<WatchResponse>().await.expect("no error").expect("a response");
+            assert!(!response.canceled, "after {} events", seen.len());
+            seen.extend(response.events.iter().flat_map(|event| &event.kv).map(|kv| kv.mod_revision));
+        }
+        assert_eq!(seen, written);
+        assert_eq!(rig.status(rig.sick).await.watchers, 1, "the watcher has returned");
+    });
+}
