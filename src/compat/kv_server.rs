@@ -43,6 +43,7 @@ impl KvServer {
             starts_closed: false,
             neighbors: Neighbors::default(),
             wall_clock: None,
+            numbers_terms: false,
             total_limit: None,
         };
         KvServer::from_spec(replica, spec)

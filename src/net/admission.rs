@@ -23,6 +23,8 @@ pub(crate) enum Refusal {
     Denied { principal: Principal, denial: Denial },
     #[error("only the leader may advance the log time")]
     Advance,
+    #[error("only the leader may number its term")]
+    NumberTerm,
     #[error("only nodes may send the steps of a transaction; send the transaction itself")]
     Step,
     #[error("only the shard controller may send this command")]
@@ -47,6 +49,7 @@ impl From<Refusal> for ServerError {
             )),
             Refusal::ReservedKeys
             | Refusal::Advance
+            | Refusal::NumberTerm
             | Refusal::Step
             | Refusal::RequireRights
             | Refusal::WrongShard { .. }

@@ -312,7 +312,8 @@ impl Cluster {
     }
 
     /// Like [`start_node`](Self::start_node), with changed settings.
-    pub(super) fn start_node_with(&self, node: NodeId, adjust: &dyn Fn(&mut Config)) {
+    #[doc(hidden)]
+    pub fn start_node_with(&self, node: NodeId, adjust: &dyn Fn(&mut Config)) {
         let server = self.server(node);
         if server.process.borrow().is_some() || !server.is_node.get() {
             return;

@@ -127,7 +127,8 @@ impl Machine {
     }
 
     /// Sets the wall clock to this Unix time.
-    pub(super) fn set_wall_clock(&self, now: Duration) {
+    #[doc(hidden)]
+    pub fn set_wall_clock(&self, now: Duration) {
         let at_start = now.as_millis() as i64 - self.started_at.elapsed().as_millis() as i64;
         self.started_at_ms.store(at_start, Ordering::Relaxed);
     }

@@ -222,6 +222,7 @@ pub fn command(rng: &mut Rng) -> Command {
         10 => Command::Load { attempt: number(rng), step: Box::new(load_step(rng)) },
         11 if rng.bool() => Command::UseLevel { level: number(rng) as u32, closed: rng.bool() },
         11 if rng.bool() => Command::RequireRights { map: number(rng) },
+        11 if rng.bool() => Command::NumberTerm { term: number(rng), unix_ms: number(rng) },
         11 if rng.bool() => Command::SetReadOnly { on: rng.bool() },
         11 if rng.bool() => {
             let successor = quorate::logic::kv::Successor {

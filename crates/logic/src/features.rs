@@ -89,5 +89,8 @@ pub const NAMED_SESSIONS: Level = LINEAGES;
 /// Lets nodes tell each other who should lead: their uplinks, and the transfers of operators.
 #[doc(hidden)]
 pub const LEADERSHIP: Level = 13;
+/// Lets leaders write the number that the etcd port reports as their term.
+#[doc(hidden)]
+pub const TERM_NUMBERS: Level = LEADERSHIP;
 /// The highest level that this program supports.
 pub const NEWEST: Level = LEADERSHIP;

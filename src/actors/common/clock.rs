@@ -6,7 +6,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Returns the Unix time in milliseconds. For display only; no decision depends on it.
+/// Returns the Unix time in milliseconds. For display only; no decision of a node depends on it.
 pub type WallClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// Monotonic time since the node started. It uses tokio's clock, so tests can pause it.

@@ -71,7 +71,7 @@ impl CallContext<'_> {
             db_size,
             leader: shard.leader.map_or(0, |leader| catalog.member_id(leader)),
             raft_index: shard.commit,
-            raft_term: shard.term,
+            raft_term: self.gateway.reported_term().max(shard.term),
             raft_applied_index: shard.applied,
             errors,
             db_size_in_use: db_size,

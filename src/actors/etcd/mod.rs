@@ -11,6 +11,7 @@
 //! restored. `isolated` has the reads that need no majority. `compaction` compacts the history automatically.
 //! `accounts` has the calls for users and roles, and `logins` finds out who a client is. `readiness` checks whether
 //! the replica on this node has caught up and votes. `stopped` refuses calls to a read-only or replaced store.
+//! `term` has the term in the headers.
 
 mod accounts;
 mod alarms;
@@ -30,6 +31,7 @@ mod snapshot;
 mod source;
 mod stopped;
 mod subscriber;
+mod term;
 mod watch;
 
 use std::future::poll_fn;
@@ -51,6 +53,7 @@ pub(crate) use self::feed::Feed;
 pub(crate) use self::monitor::Monitor;
 use self::monitor::MonitorState;
 use self::restores::Restores;
+use self::term::ReportedTerm;
 use crate::actors::shard::watching::WatchMessage;
 use crate::logic::access::{AccountChange, Principal};
 use crate::logic::clerk_error::ClerkError;
@@ -148,6 +151,7 @@ pub(crate) struct Gateway {
     /// The IDs of the cluster and of this member.
     ids: OnceLock<(u64, u64)>,
     restores: Restores,
+    term: ReportedTerm,
     clean_ups: Unfinished,
     /// The highest revision in a reply of the store.
     revision: AtomicU64,
@@ -172,6 +176,7 @@ impl Gateway {
             monitored: MonitorState::default(),
             ids: OnceLock::new(),
             restores: Restores::default(),
+            term: ReportedTerm::default(),
             clean_ups: Unfinished::default(),
             revision: AtomicU64::new(0),
             random: fastrand::Rng::with_seed(seed).into(),
@@ -205,7 +210,7 @@ impl Gateway {
 
     fn header(&self, revision: Revision) -> ResponseHeader {
         let (cluster_id, member_id) = self.ids();
-        let raft_term = self.monitored.term();
+        let raft_term = self.reported_term();
         ResponseHeader {
             cluster_id: cluster_id ^ self.restores.last(),
             member_id,
@@ -218,6 +223,13 @@ impl Gateway {
     /// Returns a header for an answer that needs no request to the store.
     fn last_header(&self) -> Option<ResponseHeader> {
         Some(self.header(self.revision.load(Ordering::Relaxed)))
+    }
+
+    /// Returns a linearizable read, for the replica of this node if it has one that is up to date.
+    fn linearizable(&self, op: Op) -> Action {
+        let node = self.uses_replica().then_some(self.spec.router.me().node);
+        let consistency = if node.is_some() { Consistency::Replica } else { Consistency::Linearizable };
+        Action::Read { op, consistency, wait_ms: 0, node }
     }
 
     /// Whether the cluster exists, this node knows its users, and all nodes have the operations that the gateway uses.
@@ -508,6 +520,9 @@ impl<'a> CallContext<'a> {
         let reply = reply_of(self.call(action).await?)?;
         if needs_leader {
             self.gateway.monitored.note_answer();
+            if self.gateway.lacks_term_number() {
+                Box::pin(self.gateway.await_term_number()).await;
+            }
         }
         self.note_revision(reply.revision).await;
         Ok(reply)
@@ -530,11 +545,8 @@ impl<'a> CallContext<'a> {
         outcome
     }
 
-    /// Executes a linearizable read, at the replica of this node if it has one that is up to date.
     async fn read(self, op: Op) -> Result<Reply, Status> {
-        let node = self.gateway.uses_replica().then_some(self.gateway.spec.router.me().node);
-        let consistency = if node.is_some() { Consistency::Replica } else { Consistency::Linearizable };
-        self.execute(Action::Read { op, consistency, wait_ms: 0, node }).await
+        self.execute(self.gateway.linearizable(op)).await
     }
 
     /// Reads from the replica of this node. Returns `None` if that lacks the revision `least`, or cannot answer.

@@ -56,6 +56,10 @@ impl MonitorState {
         self.term.load(Ordering::Relaxed)
     }
 
+    pub(super) fn led_term(&self) -> u64 {
+        self.led_term.load(Ordering::Relaxed)
+    }
+
     pub(super) fn leader_changes(&self) -> u64 {
         self.leader_changes.load(Ordering::Relaxed)
     }
@@ -123,6 +127,8 @@ pub(crate) struct Monitor {
     standing: Standing,
     /// The probe or the change of the source that is under way.
     steering: Option<SpawnHandle>,
+    /// The read of the number of the newest term.
+    numbering: Option<SpawnHandle>,
     detached: FuturesUnordered<BoxFuture<'static, ()>>,
     /// Those that wait for the next read of the revision. A running one may have begun too early for them.
     asking: Vec<oneshot::Sender<Current>>,
@@ -156,6 +162,7 @@ impl Monitor {
             grace: None,
             standing: Standing::Absent,
             steering: None,
+            numbering: None,
             detached: FuturesUnordered::new(),
             asking: Vec::new(),
             reading: 0,
@@ -280,6 +287,7 @@ impl Monitor {
             monitored.term.fetch_max(term, Ordering::Relaxed);
             if is_known && monitored.led_term.fetch_max(term, Ordering::Relaxed) < term {
                 monitored.leader_changes.fetch_add(1, Ordering::Relaxed);
+                monitor.read_term_number(ctx);
             }
             let standing = match (is_known, is_behind) {
                 (false, _) => Standing::Leaderless,
@@ -289,6 +297,15 @@ impl Monitor {
             monitor.note_standing(standing, ctx);
             monitor.receive_view(views, ctx);
         }));
+    }
+
+    fn read_term_number(&mut self, ctx: &mut Context<Self>) {
+        if self.gateway.lacks_term_number() {
+            let read = ctx.spawn(self.gateway.clone().read_term_number().into_actor(self));
+            if let Some(earlier) = self.numbering.replace(read) {
+                ctx.cancel_future(earlier);
+            }
+        }
     }
 
     fn retire_clerks(&mut self, ctx: &mut Context<Self>) {
@@ -309,6 +326,7 @@ impl Monitor {
         let mode = gateway.spec.router.modes.store_mode(gateway.spec.keys.shard);
         gateway.monitored.changed.notify_waiters();
         self.retire_clerks(ctx);
+        self.read_term_number(ctx);
         let change = async move {
             let router = &gateway.spec.router;
             let has_changed = || router.rights().differ_from(&seen) || router.level() != level;

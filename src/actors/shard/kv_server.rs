@@ -3,12 +3,14 @@
 //! at the wrong node, `quota` the size limit of the store, and `history` that of its history. `coordinating` and
 //! `participating` handle transactions over several shards. `stopped` refuses requests to a store that is read-only or
 //! replaced. `batches` decides when writes are proposed. `checking` finds out whether the replica is behind.
+//! `numbering` writes the term for the etcd port.
 
 mod batches;
 mod checking;
 mod coordinating;
 mod following;
 mod history;
+mod numbering;
 mod participating;
 mod quota;
 mod reading;
@@ -104,6 +106,8 @@ pub(crate) struct KvSpec {
     pub(crate) neighbors: Neighbors,
     /// The clock that the leader reports with the usage of its store.
     pub(crate) wall_clock: Option<WallClock>,
+    /// Whether the leader numbers its term by that clock, because an etcd port serves the shard.
+    pub(crate) numbers_terms: bool,
     /// The limit of all stores of the node together.
     pub(crate) total_limit: Option<TotalLimit>,
 }
@@ -139,6 +143,8 @@ pub struct KvServer {
     /// carry the keys that its user may write.
     checks_sessions: bool,
     flushing: bool,
+    /// The term that this server has last proposed to number, and when.
+    numbering: (Term, Duration),
     /// The time of the next check for requests that have waited too long; `None`: no request waits.
     next_check: Option<Duration>,
 }
@@ -200,6 +206,7 @@ impl KvServer {
             rejections: LogLimiter::default(),
             checks_sessions: false,
             flushing: false,
+            numbering: Default::default(),
             next_check: None,
         };
         // The node may still have the status of the previous incarnation.
@@ -513,6 +520,7 @@ impl Handler<ServerMessage> for KvServer {
         }
         self.review_if_due(ctx);
         self.limit_history(ctx);
+        self.number_term(ctx);
         self.schedule_check(ctx);
     }
 }

@@ -228,6 +228,7 @@ impl Shard {
             starts_closed: config.restore.start_closed && replica.shard != ShardId::SYSTEM,
             neighbors: if has_neighbors { self.neighbors.clone() } else { Neighbors::default() },
             wall_clock: Some(self.shared.wall_clock.clone()),
+            numbers_terms: crate::node::etcd::has_port(config, replica.shard),
             total_limit: Some(self.shared.total_limit.clone()),
         };
         let build = move |_: &_| KvServer::from_spec(replica.clone(), spec.clone());

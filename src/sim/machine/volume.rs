@@ -25,7 +25,7 @@ const WORKS: &str = "no fault is planned for the disk";
 
 /// All data of a machine at one instant, like the snapshot of a volume.
 #[derive(Clone, PartialEq)]
-pub(in crate::sim) struct Volume {
+pub struct Volume {
     disks: [BTreeMap<String, Vec<u8>>; 2],
     store: u64,
     map: Option<Arc<ClusterMap>>,
@@ -35,7 +35,8 @@ pub(in crate::sim) struct Volume {
 }
 
 impl Machine {
-    pub(in crate::sim) fn copy_volume(&self) -> Volume {
+    #[doc(hidden)]
+    pub fn copy_volume(&self) -> Volume {
         let copy = |disk: &SimDisk| {
             // This cancels the planned faults, which are meant for the node.
             disk.process_crash();
@@ -58,7 +59,8 @@ impl Machine {
 
     /// Replaces all data. The node must be down. The monitor does not see it until it has healed, because it would
     /// report what the replicas have forgotten.
-    pub(in crate::sim) fn restore_volume(&self, volume: &Volume) {
+    #[doc(hidden)]
+    pub fn restore_volume(&self, volume: &Volume) {
         self.wipe();
         for (disk, files) in self.disks().into_iter().zip(&volume.disks) {
             for (name, bytes) in files {

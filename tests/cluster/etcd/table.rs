@@ -120,6 +120,7 @@ fn name_of(body: &RequestBody) -> &'static str {
             Command::RequireRights { .. } => "RequireRights",
             Command::SetReadOnly { .. } => "SetReadOnly",
             Command::Succession(_) => "Succession",
+            Command::NumberTerm { .. } => "NumberTerm",
         },
         RequestBody::Admin(request) => match request {
             AdminRequest::Status => "Status",
@@ -183,6 +184,7 @@ fn native_requests() -> Vec<RequestBody> {
         Command::Load { attempt: 1, step: Box::new(LoadStep::Read(keys())) },
         Command::UseLevel { level: 7, closed: false },
         Command::Advance,
+        Command::NumberTerm { term: 1, unix_ms: 0 },
         Command::Txn(txn()).restricted(Restrictions { no_growth: true, ..Restrictions::default() }),
         Command::Step(Box::new(Step::Defer { reason: String::new() })),
         Command::RequireRights { map: u64::MAX },
@@ -302,7 +304,8 @@ async fn try_main(address: &str, token: &Token, body: RequestBody) -> bool {
     let (mut connection, Some(Packet::Welcome(_))) = RawConnection::handshake(address, hello).await else {
         return false;
     };
-    let is_of_nodes = ["Advance", "Restricted", "Step", "RequireRights"].contains(&name_of(&body));
+    let is_of_nodes =
+        ["Advance", "NumberTerm", "Restricted", "Step", "RequireRights"].contains(&name_of(&body));
     match connection.call(Request { id: 1, shard: SHARD, body }).await {
         Err(ServerError::PermissionDenied(_)) => false,
         Err(error) if is_of_nodes => !error.to_string().contains("only "),

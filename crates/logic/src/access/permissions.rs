@@ -84,6 +84,7 @@ impl Permissions {
             | Command::Step(_)
             | Command::SetReadOnly { .. }
             | Command::Succession(_)
+            | Command::NumberTerm { .. }
             | Command::RequireRights { .. } => Err(Missing::Administer),
         }
     }

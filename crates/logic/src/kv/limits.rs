@@ -219,7 +219,7 @@ impl Limits {
                     "its addresses exceed {ADDRESS_BYTES} bytes; send fewer"
                 )));
             }
-            Command::SetReadOnly { .. } | Command::Succession(_) => 0,
+            Command::SetReadOnly { .. } | Command::Succession(_) | Command::NumberTerm { .. } => 0,
             Command::Compact { .. } | Command::LimitHistory { .. } | Command::UseLevel { .. } => 0,
         };
         let asked = stats.bytes.saturating_add(growth);

@@ -20,6 +20,7 @@ use super::op::{Command, KvError, LeaseId, Op, OpResult, Range, Record, Revision
 use super::read::read_range;
 use super::row::{RECORD_OVERHEAD, Row};
 use super::succession::Successor;
+use super::term::NumberedTerm;
 use crate::features::SUCCESSORS;
 
 /// The attempt of a store that has started closed. The first restore or import replaces it.
@@ -103,6 +104,10 @@ pub struct LoadStatus {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub successor: Option<Successor>,
+    /// What the etcd port reports as the term.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "crate::is_default")]
+    pub numbered_term: NumberedTerm,
 }
 
 impl LoadStatus {
@@ -175,6 +180,7 @@ impl Command {
             }
             Command::Load { .. } | Command::RaiseRevision { .. } | Command::LimitHistory { .. } => true,
             Command::UseLevel { .. } | Command::RequireRights { .. } | Command::Succession(_) => true,
+            Command::NumberTerm { .. } => true,
             Command::Grant { .. } | Command::GrantWithId { .. } | Command::Compact { .. } => false,
             Command::Renew { .. } | Command::Revoke { .. } | Command::Advance => false,
             Command::RenewMany { .. } | Command::SetReadOnly { .. } => false,
@@ -198,6 +204,7 @@ impl Machine {
             read_only: self.state.is_read_only,
             unused: self.state.last_load.is_unused,
             successor: self.successor.clone(),
+            numbered_term: self.state.numbered_term,
         }
     }
 

@@ -18,6 +18,7 @@ use super::row::RECORD_OVERHEAD;
 use super::rows::Rows;
 use super::state_hash::StateHash;
 use super::succession::Successor;
+use super::term::NumberedTerm;
 use super::two_phase::{Transactions, TxnEvent};
 use crate::features;
 use crate::ids::{Index, ShardId};
@@ -83,6 +84,7 @@ pub(super) struct Scalars {
     pub(super) last_load: LastLoad,
     /// Whether the last [`Command::SetReadOnly`] has stopped all changes.
     pub(super) is_read_only: bool,
+    pub(super) numbered_term: NumberedTerm,
 }
 
 /// Statistics of a store, for limits, status and metrics.
@@ -121,6 +123,10 @@ pub struct Stats {
     /// Whether the store is read-only.
     #[serde(default)]
     pub is_read_only: bool,
+    /// The term of the last [`Command::NumberTerm`].
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub numbered_term: u64,
 }
 
 /// A lock that is held.
@@ -268,7 +274,7 @@ impl Machine {
             Command::UseLevel { level, .. } => {
                 self.ends_reserved_history(*level) && self.history.journal().changes.len() > QUICK_REMOVALS
             }
-            Command::RequireRights { .. } => false,
+            Command::RequireRights { .. } | Command::NumberTerm { .. } => false,
             Command::Succession(_) => true,
             Command::SetReadOnly { .. } => self.leases.table().len() > QUICK_REMOVALS,
             Command::LimitHistory { bytes } => self.history.limit_forgets_more_than(*bytes, QUICK_REMOVALS),
@@ -311,6 +317,7 @@ impl Machine {
             sessions: self.leases.sessions(),
             rights: self.state.rights,
             is_read_only: self.state.is_read_only,
+            numbered_term: self.state.numbered_term.term,
         }
     }
 
@@ -577,6 +584,14 @@ impl Machine {
             }
             Command::RequireRights { map } => {
                 self.state.rights = self.state.rights.max(map);
+                OpResult::Done
+            }
+            // Snapshots keep the number beside the level.
+            Command::NumberTerm { .. } if self.state.level < features::TERM_NUMBERS => {
+                return Err(KvError::Deferred("requests before the shard has their level".to_owned()));
+            }
+            Command::NumberTerm { term, unix_ms } => {
+                self.state.numbered_term = self.state.numbered_term.next(term, unix_ms);
                 OpResult::Done
             }
             Command::LimitHistory { bytes } => {

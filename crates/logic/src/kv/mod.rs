@@ -81,6 +81,7 @@ pub mod snapshot;
 mod sorting;
 pub mod state_hash;
 mod succession;
+mod term;
 mod tree;
 #[doc(hidden)]
 pub mod two_phase;
@@ -111,6 +112,8 @@ pub use sorting::Sortings;
 pub use state_hash::StateHash;
 #[doc(hidden)]
 pub use succession::{Succession, Successor};
+#[doc(hidden)]
+pub use term::NumberedTerm;
 #[doc(hidden)]
 pub use tree::PREFETCH_KEYS;
 #[doc(inline)]

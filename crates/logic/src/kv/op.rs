@@ -673,6 +673,9 @@ pub enum Command {
     /// Executes a step that hands the role of a cluster over to its copy, or back.
     #[doc(hidden)]
     Succession(Box<Succession>),
+    /// Gives the term of a leader the number that the etcd port reports, from the wall clock of that leader.
+    #[doc(hidden)]
+    NumberTerm { term: u64, unix_ms: u64 },
 }
 
 impl Command {
@@ -702,6 +705,7 @@ impl Command {
             Command::Step(step) => step.level(),
             Command::SetReadOnly { .. } => features::PROGRESS,
             Command::Succession(_) => features::SUCCESSORS,
+            Command::NumberTerm { .. } => features::TERM_NUMBERS,
         }
     }
 
@@ -748,6 +752,7 @@ impl Command {
             Command::Compact { .. } | Command::LimitHistory { .. } | Command::Load { .. } => (&[], &[]),
             Command::UseLevel { .. } | Command::RequireRights { .. } | Command::Succession(_) => (&[], &[]),
             Command::RenewMany { .. } | Command::Step(_) | Command::SetReadOnly { .. } => (&[], &[]),
+            Command::NumberTerm { .. } => (&[], &[]),
             Command::Restricted { command, .. } => return command.nested(),
         };
         Nested::new(first, second)
@@ -773,7 +778,7 @@ impl Command {
             Command::Advance | Command::RaiseRevision { .. } | Command::GrantWithId { .. } => 0,
             Command::Compact { .. } | Command::LimitHistory { .. } | Command::UseLevel { .. } => 0,
             Command::Load { step, .. } => step.payload(),
-            Command::RequireRights { .. } | Command::SetReadOnly { .. } => 0,
+            Command::RequireRights { .. } | Command::SetReadOnly { .. } | Command::NumberTerm { .. } => 0,
             Command::Step(step) => step.payload(),
             Command::Succession(step) => step.payload(),
             Command::RenewMany { leases } => leases.len() * LEASE_ID_BYTES,

@@ -91,7 +91,7 @@ impl Sharding {
             Command::Compact { .. } | Command::LimitHistory { .. } | Command::UseLevel { .. } => {
                 return Ok(None);
             }
-            Command::Succession(_) => return Ok(None),
+            Command::Succession(_) | Command::NumberTerm { .. } => return Ok(None),
             Command::Load { step, .. } => return self.shard_of_load(step),
             Command::Do(_) if self.is_single() => return Ok(Some(ShardId(1))),
             // Each shard can be asked to delete its own keys of a range.

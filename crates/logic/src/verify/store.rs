@@ -504,6 +504,11 @@ impl StoreModel {
                 self.rights = self.rights.max(*map);
                 OpResult::Done
             }
+            Command::NumberTerm { .. } if self.level < crate::features::TERM_NUMBERS => {
+                return Err(KvError::Deferred("requests before the shard has their level".to_owned()));
+            }
+            // No operation of a client depends on the number.
+            Command::NumberTerm { .. } => OpResult::Done,
             // The model does not know sizes.
             Command::LimitHistory { .. } => OpResult::Done,
         };

@@ -40,6 +40,7 @@ pub(super) fn is_retryable(action: &Action) -> bool {
             | Command::RequireRights { .. }
             | Command::SetReadOnly { .. }
             | Command::Succession(_)
+            | Command::NumberTerm { .. }
             | Command::LimitHistory { .. },
         ) => true,
         // A retry could grant it again after its end.

@@ -28,6 +28,9 @@ impl KvServer {
         if matches!(command, Command::Advance) {
             return caller.answer(Err(Refusal::Advance.into()));
         }
+        if matches!(command, Command::NumberTerm { .. }) {
+            return caller.answer(Err(Refusal::NumberTerm.into()));
+        }
         if let Err(error) = self.check_writable(&command) {
             return caller.answer(Err(error));
         }

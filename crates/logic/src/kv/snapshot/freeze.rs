@@ -22,6 +22,7 @@ use crate::kv::select::{Source, Stop};
 use crate::kv::sorting::Sortings;
 use crate::kv::state_hash::StateHash;
 use crate::kv::succession::Successor;
+use crate::kv::term::NumberedTerm;
 use crate::kv::tree::Tree;
 use crate::kv::two_phase::Transactions;
 use crate::raft::lineage::Lineage;
@@ -290,11 +291,15 @@ fn put_header(out: &mut Vec<u8>, frozen: &Frozen) {
 
 fn put_level(out: &mut Vec<u8>, frozen: &Frozen) {
     out.extend_from_slice(&frozen.state.level.to_le_bytes());
-    if frozen.state.rights > 0 || frozen.state.is_read_only {
+    let NumberedTerm { term, number } = frozen.state.numbered_term;
+    if frozen.state.rights > 0 || frozen.state.is_read_only || number > 0 {
         out.extend_from_slice(&frozen.state.rights.to_le_bytes());
     }
-    if frozen.state.is_read_only {
-        out.extend_from_slice(&1_u32.to_le_bytes());
+    if frozen.state.is_read_only || number > 0 {
+        out.extend_from_slice(&u32::from(frozen.state.is_read_only).to_le_bytes());
+    }
+    if number > 0 {
+        out.extend_from_slice([term, number].map(u64::to_le_bytes).as_flattened());
     }
 }
 

@@ -10,7 +10,8 @@
 //! 11 LINEAGE := the lineage of the log (MessagePack)             once, from level 12 on; not part of the hash
 //! 6 HISTORY := last lease(u64) floor(u64) oldest(u64)                      once, if the shard keeps a history
 //!             [attempt(u64) backup(u64) next write(u64)]                                    if a load has begun
-//! 8 LEVEL  := feature level(u32) [required map(u64) [read-only(u32)]]              once, from level 7 on
+//! 8 LEVEL  := feature level(u32) [required map(u64) [read-only(u32) [term(u64) its number(u64)]]]
+//!                                                                                  once, from level 7 on
 //! 10 SUCCESSION := is unused, successor (MessagePack)                          once, if either is set
 //! 9 TXN    := kind(u8) contents(MessagePack): see `two_phase/state.rs`           transactions over several shards
 //! 2 LEASE  := shard(u32) revision(u64) ttl_ms(u64) renewed_ms(u64) window(u32) acked_below(u64)

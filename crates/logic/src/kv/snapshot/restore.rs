@@ -19,6 +19,7 @@ use crate::kv::machine::Machine;
 use crate::kv::op::LeaseId;
 use crate::kv::row::Row;
 use crate::kv::state_hash::StateHash;
+use crate::kv::term::NumberedTerm;
 use crate::messagepack;
 
 /// Why a snapshot cannot be restored. Fetch it again, or use another one.
@@ -231,6 +232,9 @@ impl Restorer {
                 }
                 if !body.0.is_empty() {
                     machine.state.is_read_only = body.u32()? != 0;
+                }
+                if !body.0.is_empty() {
+                    machine.state.numbered_term = NumberedTerm { term: body.u64()?, number: body.u64()? };
                 }
                 Previous::History
             }

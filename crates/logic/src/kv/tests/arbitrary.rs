@@ -132,6 +132,10 @@ fn any_command() -> impl Strategy<Value = Command> {
             proptest::bool::weighted(0.4).prop_map(|on| Command::SetReadOnly { on }),
         ],
         1 => (0..8000u64).prop_map(|bytes| Command::LimitHistory { bytes }),
+        1 => prop_oneof![
+            Just(Command::use_level(crate::features::TERM_NUMBERS)),
+            (1..4u64, 0..9u64).prop_map(|(term, unix_ms)| Command::NumberTerm { term, unix_ms }),
+        ],
         1 => renewals(),
         8 => (prop_oneof![8 => command(), 1 => renewals()], restrictions())
             .prop_map(|(command, restrictions)| command.restricted(restrictions)),

@@ -1,0 +1,87 @@
+//! The term in the headers of responses, which is the number that the store has for Raft's term.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::{sleep, timeout};
+
+use super::Gateway;
+use crate::logic::features::TERM_NUMBERS;
+use crate::logic::ids::Term;
+use crate::logic::kv::NumberedTerm;
+use crate::logic::kv::op::{Op, OpResult, Reply};
+use crate::messages::client::Answer;
+use crate::net::wait::wait_until;
+
+/// A call is answered with the last number if the next takes longer.
+const TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The first and the longest pause between two reads. A leader without an etcd port never numbers its term.
+const FIRST_PAUSE: Duration = Duration::from_millis(2);
+const LONGEST_PAUSE: Duration = Duration::from_secs(5);
+
+#[derive(Default)]
+pub(super) struct ReportedTerm {
+    number: AtomicU64,
+    /// Calls do not wait for the number of this term, or of an earlier one.
+    settled: AtomicU64,
+    changed: Notify,
+}
+
+impl ReportedTerm {
+    /// Takes the number of a replica that may be behind.
+    pub(super) fn note(&self, numbered: NumberedTerm) {
+        self.number.fetch_max(numbered.number, Ordering::Relaxed);
+    }
+
+    fn settle(&self, term: Term) {
+        if self.settled.fetch_max(term, Ordering::AcqRel) < term {
+            self.changed.notify_waiters();
+        }
+    }
+}
+
+impl Gateway {
+    /// Below their feature level there are no numbers, so members of all versions report Raft's term.
+    pub(super) fn reported_term(&self) -> u64 {
+        self.term.number.load(Ordering::Relaxed).max(self.monitored.term())
+    }
+
+    /// Returns the term whose number the headers should have. Without a replica, any that the leader confirms will do.
+    fn wanted_term(&self) -> Term {
+        self.monitored.led_term().max(1)
+    }
+
+    pub(super) fn lacks_term_number(&self) -> bool {
+        self.term.settled.load(Ordering::Acquire) < self.wanted_term()
+            && self.spec.router.level() >= TERM_NUMBERS
+    }
+
+    /// Waits for [`read_term_number`](Self::read_term_number), so that no answer of a leader has an earlier term.
+    pub(super) async fn await_term_number(&self) {
+        let wanted = self.wanted_term();
+        let found = wait_until(&self.term.changed, || (!self.lacks_term_number()).then_some(()));
+        if timeout(TIMEOUT, found).await.is_err() {
+            self.term.settle(wanted);
+        }
+    }
+
+    /// Reads the number until the leader has numbered its term.
+    pub(super) async fn read_term_number(self: Arc<Self>) {
+        let wanted = self.wanted_term();
+        let mut pause = FIRST_PAUSE;
+        loop {
+            let answer = self.own().call(self.linearizable(Op::LoadStatus)).await;
+            if let Ok(Answer::Kv(Reply { result: OpResult::LoadStatus(status), .. })) = answer {
+                self.term.note(status.numbered_term);
+                if status.numbered_term.term >= wanted {
+                    return self.term.settle(status.numbered_term.term);
+                }
+                pause = LONGEST_PAUSE.min(pause * 2);
+            }
+            sleep(pause).await;
+        }
+    }
+}
