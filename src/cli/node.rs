@@ -85,8 +85,8 @@ enum Action {
     /// Move all replicas away from a node, so that it can be shut down.
     ///
     /// The replicas move to a node that has none and answers, if possible in a zone that their group lacks. With
-    /// --wait, the node can be shut down afterwards. Until it is shut down or removed, it is a spare that a later drain
-    /// may choose. The command can be interrupted and repeated.
+    /// --wait, the node can be shut down afterwards. No later drain chooses it, but `quorate group replace` and
+    /// `quorate group add` can give it replicas again. The command can be interrupted and repeated.
     #[command(after_help = "Examples:
   quorate node drain 3 --wait")]
     Drain {
@@ -183,7 +183,7 @@ impl Args {
     }
 }
 
-/// Names the nodes with replicas, because one that was drained earlier may be among them again.
+/// Names the nodes with replicas, because a former spare is now among them.
 fn describe_drain(node: NodeId, map: &ClusterMap) -> String {
     let needed = map.members().filter(|(other, _)| map.groups_of(*other).next().is_some());
     let needed: Vec<String> = needed.map(|(other, _)| other.to_string()).collect();

@@ -38,7 +38,7 @@ pub(crate) struct TrustSpec {
     pub record: Box<dyn Fn(Distrust) + Send + Sync>,
     /// What earlier processes have stored.
     pub recorded: Distrust,
-    /// Stores the meetings for later starts.
+    /// Has the meetings stored for later starts, without waiting for the disk.
     pub record_meetings: Box<dyn Fn(Meetings) + Send + Sync>,
     /// The meetings that earlier processes have stored.
     pub meetings: Meetings,

@@ -165,8 +165,16 @@ impl Node {
         let public_registry = compat::supervision::Registry::wrap(&registry);
         let watchdog = environment.start_watchdog(&config, &public_registry).map_err(no_thread)?;
         let process = environment.random();
-        let trust =
-            auditor::trust_spec(&config, storage.wal.clone(), files.clone(), fatal_errors.clone(), process);
+        let thread = |name| environment.background(name).map_err(no_thread);
+        let disk_watch = thread("disk-use")?;
+        let trust = auditor::trust_spec(
+            &config,
+            storage.wal.clone(),
+            files.clone(),
+            fatal_errors.clone(),
+            process,
+            disk_watch.clone(),
+        );
         let router = router(&config, id, store, map, files.read_catalog()?, trust);
         #[cfg(feature = "simulation")]
         if environment.has_virtual_time() {
@@ -174,8 +182,6 @@ impl Node {
         }
         let host_state = host_state(&config, &router, &recovered)?;
         let clock = environment.clock();
-        let thread = |name| environment.background(name).map_err(no_thread);
-        let disk_watch = thread("disk-use")?;
         let listen = config.listen_address(id).unwrap_or_else(|| address.clone());
         router.listening.get_or_init(|| config.further_addresses(id).chain([listen.clone()]).collect());
         let others = config.member.founders.iter().filter(|profile| profile.name != config.member.name);
@@ -314,6 +320,8 @@ impl Node {
         // This fails only if the log is closed already.
         let _ = self.close_log.take().map(|close| close.send(report));
         let _ = closed.await;
+        // A record that was written later could end up in the directory of a heal.
+        let _ = self.shared.disk_watch.ask(|| ()).await;
     }
 }
 

@@ -34,6 +34,11 @@ use crate::storage::{Disk, DiskFaults, Fatal, Load, LogOptions, SimDisk, Stepped
 /// The maximum time that a background job waits before it runs.
 const MAX_JOB_DELAY: Duration = Duration::from_millis(4);
 
+thread_local! {
+    /// Whether the running code would be on a thread that may block.
+    static IS_BACKGROUND: Cell<bool> = const { Cell::new(false) };
+}
+
 /// A simulated machine.
 pub struct Machine {
     /// The disk with the log.
@@ -245,7 +250,9 @@ impl Environment for Machine {
             while let Some(job) = queue.recv().await {
                 let longest = MAX_JOB_DELAY.as_millis() as u64;
                 tokio::time::sleep(Duration::from_millis(random.u64(0..=longest))).await;
+                IS_BACKGROUND.set(true);
                 perform(job);
+                IS_BACKGROUND.set(false);
             }
         });
         // Sending fails only while the machine goes off.
@@ -286,6 +293,9 @@ impl NodeFiles for SimFiles {
     }
 
     fn write_meetings(&self, meetings: &Meetings) -> Result<(), Failure> {
+        // A recovery clears the record while its node is stopped.
+        let may_block = IS_BACKGROUND.get() || meetings.is_empty();
+        assert!(may_block, "a real disk would block the replicas and the network here");
         self.meetings.lock().clone_from(meetings);
         Ok(())
     }

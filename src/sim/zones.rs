@@ -18,6 +18,7 @@ use crate::node::monitoring::cluster_status::ask_statuses;
 use crate::node::monitoring::survey::Survey;
 
 const SPREADS: &str = "a drain keeps majorities out of single zones if it can";
+const RESTS: &str = "a drained node gets replicas only from a change that names it";
 const NAMED: &str = "the status names exactly the zones whose loss stops a shard";
 
 const ZONES: [&str; 3] = ["east", "north", "west"];
@@ -33,6 +34,7 @@ struct Run {
     random: Rng,
     zones: BTreeMap<NodeId, &'static str>,
     dead: Option<NodeId>,
+    drained: BTreeSet<NodeId>,
 }
 
 pub(super) async fn run(plan: &RunPlan, mut random: Rng) -> Outcome {
@@ -49,7 +51,8 @@ pub(super) async fn run(plan: &RunPlan, mut random: Rng) -> Outcome {
     options.config.cluster.shards = shards;
     let cluster = Cluster::start(options);
     let operator = cluster.client_with_deadline("operator", RECOVERY).await;
-    let mut run = Run { cluster, operator, random, zones: BTreeMap::new(), dead: None };
+    let mut run =
+        Run { cluster, operator, random, zones: BTreeMap::new(), dead: None, drained: BTreeSet::new() };
     let result = run.execute().await;
     run.cluster.watch().check(result);
     Outcome::finish(&run.cluster, Vec::new())
@@ -106,6 +109,7 @@ impl Run {
             0 => {
                 let with = self.choose(self.candidates(map, group));
                 self.change(ClusterChange::Replace { group, node, with }).await?;
+                self.drained.remove(&with);
             }
             1 => {
                 let zone = self.choose(ZONES);
@@ -136,18 +140,28 @@ impl Run {
             .all(|zone| 2 * nodes.iter().filter(|node| self.zones[node] == *zone).count() < nodes.len())
     }
 
-    async fn drain(&self, before: &ClusterMap, node: NodeId) -> Result<(), Broken> {
+    async fn drain(&mut self, before: &ClusterMap, node: NodeId) -> Result<(), Broken> {
+        let is_fresh = |other: &NodeId| !self.drained.contains(other);
+        if before.groups_of(node).any(|group| !self.candidates(before, group).iter().any(is_fresh)) {
+            return Ok(());
+        }
         let after = self.change(ClusterChange::Drain { node, shrink: false }).await?;
+        if let Some(chosen) = self.drained.iter().find(|drained| after.groups_of(**drained).next().is_some())
+        {
+            return Err((RESTS, format!("the drain of {node} has chosen {chosen}")));
+        }
         for group in before.groups_of(node).filter(|group| !self.is_spread(&after.groups[group].nodes)) {
             let is_better =
                 |other: &NodeId| self.is_spread(&(&before.groups[&group].nodes ^ &[node, *other].into()));
-            if let Some(better) = self.candidates(before, group).into_iter().find(is_better) {
+            if let Some(better) = self.candidates(before, group).into_iter().filter(is_fresh).find(is_better)
+            {
                 return Err((
                     SPREADS,
                     format!("{group} does not get {better}; the zones are {:?}", self.zones),
                 ));
             }
         }
+        self.drained.insert(node);
         Ok(())
     }
 

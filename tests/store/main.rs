@@ -7,6 +7,7 @@ mod coordinator;
 mod embedded;
 mod etcd_distance;
 mod etcd_locks;
+mod etcd_members;
 mod etcd_terms;
 mod failover;
 mod health;

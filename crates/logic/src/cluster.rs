@@ -415,7 +415,7 @@ impl ClusterMap {
         change: &ClusterChange,
         down: &BTreeSet<NodeId>,
     ) -> Result<ClusterMap, String> {
-        self.apply(change, down, &Replaced::new(), &Zones::default()).map_err(|error| error.to_string())
+        self.apply(change, down, &Replaced::new(), &Catalog::default()).map_err(|error| error.to_string())
     }
 
     fn apply(
@@ -423,17 +423,17 @@ impl ClusterMap {
         change: &ClusterChange,
         down: &BTreeSet<NodeId>,
         replaced: &Replaced,
-        zones: &Zones,
+        catalog: &Catalog,
     ) -> Result<ClusterMap, CatalogError> {
         let mut next = self.clone();
         match change {
             ClusterChange::Admit { store, address, replace } => next.admit(*store, address, *replace)?,
             ClusterChange::Join { groups } => next.join(groups)?,
-            ClusterChange::Leave { groups } => next.leave(groups, down, zones)?,
+            ClusterChange::Leave { groups } => next.leave(groups, down, &catalog.zones)?,
             ClusterChange::Move { shard, to } => next.move_shard(*shard, *to)?,
             ClusterChange::Replace { group, node, with } => next.replace(*group, *node, *with)?,
             ClusterChange::Extend { group, node } => next.extend(*group, *node)?,
-            ClusterChange::Drain { node, shrink } => next.drain(*node, *shrink, down, replaced, zones)?,
+            ClusterChange::Drain { node, shrink } => next.drain(*node, *shrink, down, replaced, catalog)?,
             ClusterChange::Raise { level } => next.level = next.level.max(*level),
             ClusterChange::Remove { node } => next.remove(*node)?,
             ClusterChange::AddUser { name, user } => next.add_user(name, user)?,
@@ -685,9 +685,10 @@ impl ClusterMap {
         shrink: bool,
         down: &BTreeSet<NodeId>,
         replaced: &Replaced,
-        zones: &Zones,
+        catalog: &Catalog,
     ) -> Result<(), CatalogError> {
         self.member(node)?;
+        let Catalog { zones, drained, .. } = catalog;
         let mut chosen_zone = None;
         // The system shard comes last: it is small, so any node can take it, and it must not occupy a node that could
         // take data.
@@ -703,7 +704,9 @@ impl ClusterMap {
                 let is_elsewhere = zones.of(*other) != chosen_zone;
                 (down.contains(other), zones.crowding(*other, &rest), is_elsewhere, !is_free(other), *other)
             };
-            let best = staying.filter(can_take).min_by_key(rank);
+            let (resting, candidates): (Vec<NodeId>, Vec<NodeId>) =
+                staying.filter(can_take).partition(|other| drained.contains(other));
+            let best = candidates.into_iter().min_by_key(rank);
             let spare = best.filter(|other| !down.contains(other) || mutant!(DrainsToDeadNode));
             let left = nodes.len() - 1;
             if let (Some(best), None) = (best, spare)
@@ -713,6 +716,16 @@ impl ClusterMap {
                 return Err(invalid(format!(
                     "{best} could take the replicas of {node}, but does not answer; start it, or add another node \
                      with `quorate node --join`{or_shrink}"
+                )));
+            }
+            if let (Some(resting), None) = (resting.into_iter().min_by_key(rank), spare)
+                && (!shrink || left == 0)
+            {
+                let or_shrink = if left == 0 { "" } else { ", or use --shrink" };
+                return Err(invalid(format!(
+                    "{resting} could take the replicas of {node}, but was drained itself; if it stays, run `quorate \
+                     group replace {} --node {} --with {}`. Otherwise add a node with `quorate node --join`{or_shrink}",
+                    group.0, node.0, resting.0
                 )));
             }
             if spare.is_none() && left == 0 {

@@ -92,5 +92,8 @@ pub const LEADERSHIP: Level = 13;
 /// Lets leaders write the number that the etcd port reports as their term.
 #[doc(hidden)]
 pub const TERM_NUMBERS: Level = LEADERSHIP;
+/// Lets the catalog keep the nodes that are drained, and those that await their removal.
+#[doc(hidden)]
+pub const DEPARTURES: Level = LEADERSHIP;
 /// The highest level that this program supports.
 pub const NEWEST: Level = LEADERSHIP;

@@ -3,6 +3,7 @@
 mod keep_alive;
 
 use bytes::Bytes;
+use tokio::time::Instant;
 
 use super::CallContext;
 use crate::logic::etcd::keyspace::lease_id;
@@ -80,18 +81,26 @@ impl CallContext<'_> {
         let reader = if is_plain { self.gateway.own() } else { self };
         let mut all = Vec::new();
         let mut after = None;
+        let began = Instant::now();
         loop {
             let Reply { revision, result } = reader.read_newest(Op::Leases { after }).await?;
             let OpResult::Leases { leases, more } = result else { return Err(Status::UNEXPECTED) };
+            // Each page counts the time that is left from when it was read.
+            let read_ms = began.elapsed().as_millis() as u64;
             self.verify()?;
             if is_plain && self.check(&Op::Range(self.keys.all())).is_err() {
                 for status in &leases {
                     self.keys_of(status.lease).await?;
                 }
             }
-            all.extend(leases.iter().map(|status| Lease { id: lease_id(status.lease) }));
+            all.extend(
+                leases.iter().map(|status| (status.left_ms.saturating_add(read_ms), lease_id(status.lease))),
+            );
             if !more {
-                return Ok(LeaseLeasesResponse { header: self.header(revision), leases: all });
+                // As in etcd, the lease that expires first comes first.
+                all.sort_unstable();
+                let leases = all.into_iter().map(|(_, id)| Lease { id }).collect();
+                return Ok(LeaseLeasesResponse { header: self.header(revision), leases });
             }
             after = leases.last().map(|status| status.lease);
         }

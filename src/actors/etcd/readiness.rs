@@ -5,17 +5,11 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::{CallContext, Gateway, reply_of};
-use crate::logic::cluster::{REPLACED_KEY, Replaced};
-use crate::logic::etcd::keyspace::Keyspace;
-use crate::logic::etcd::status::Status;
+use super::Gateway;
 use crate::logic::health::{Commits, Unready};
-use crate::logic::ids::{NodeId, ShardId};
-use crate::logic::kv::op::{Op, OpResult, Revision};
-use crate::logic::messagepack;
+use crate::logic::ids::NodeId;
+use crate::logic::kv::op::Revision;
 use crate::logic::raft::membership::Membership;
-use crate::messages::call::Action;
-use crate::messages::client::Consistency;
 use crate::net::etcd::{Check, Unhealthy};
 use crate::net::health::probe_health;
 
@@ -56,6 +50,12 @@ impl Gateway {
         self.spec.router.map().is_some_and(|map| map.is_removed(self.spec.router.me().node))
     }
 
+    /// Whether the removal of this node has begun. The map does not distinguish such a node from one that only forwards
+    /// calls, but operators would count it as a voter, and take its outdated replica for a recovery.
+    fn is_leaving(&self) -> bool {
+        self.spec.router.catalog().leaving.contains(&self.spec.router.me().node)
+    }
+
     /// Waits a limited time until the replica on this node has a revision. Returns whether it has.
     pub(super) async fn reaches(&self, revision: Revision) -> bool {
         let wait = async {
@@ -71,6 +71,7 @@ impl Gateway {
             Check::Alive if !self.own().is_alive().await => Err(Unhealthy::Silent),
             // A removed node keeps running for a moment, and forwards calls.
             Check::Voter | Check::Copy | Check::Put if self.is_removed() => Err(Unhealthy::Removed),
+            Check::Copy | Check::Put if self.is_leaving() => Err(Unhealthy::Leaving),
             Check::Voter if self.is_learner_itself().await => Err(Unhealthy::Learner),
             Check::Alive | Check::Voter => Ok(()),
             Check::Leader | Check::Copy | Check::Put if self.check_not_replaced().is_err() => {
@@ -79,47 +80,12 @@ impl Gateway {
             Check::Leader => self.leader_revision().await.map(drop),
             Check::Copy | Check::Put => {
                 let revision = self.leader_revision().await?;
-                if !self.should_have_replica() {
-                    self.check_not_leaving().await?;
-                }
                 if self.should_have_replica() && !mutant!(ReadyWithoutCopy) && !self.reaches(revision).await {
                     return Err(Unhealthy::Behind);
                 }
                 self.check_health(check).await
             }
         }
-    }
-
-    /// Fails if the removal of this node has begun. The map does not distinguish such a node from one that only
-    /// forwards calls, but operators would count it as a voter, and take its outdated replica for a recovery.
-    async fn check_not_leaving(&self) -> Result<(), Unhealthy> {
-        let router = &self.spec.router;
-        let Some(map) = router.map().filter(|map| map.groups_of(router.me().node).next().is_none()) else {
-            return Ok(());
-        };
-        let system = map.system_shard();
-        match timeout(CATCH_UP_TIMEOUT, self.is_leaving(system)).await {
-            _ if self.is_removed() => Err(Unhealthy::Removed),
-            Ok(Ok(true)) => Err(Unhealthy::Leaving),
-            Ok(Ok(false)) => Ok(()),
-            // The calls of this port do not need a separate system shard.
-            _ if system != self.spec.keys.shard => Ok(()),
-            _ => Err(Unhealthy::NoLeader),
-        }
-    }
-
-    /// Asks the system shard whether this node awaits its removal. Afterwards, the map of this node is current.
-    async fn is_leaving(&self, system: ShardId) -> Result<bool, Status> {
-        let mut keys = Keyspace::plain();
-        keys.shard = system;
-        let op = Op::Get { key: REPLACED_KEY.into() };
-        let read = Action::Read { op, consistency: Consistency::Linearizable, wait_ms: 0, node: None };
-        let reply = reply_of(CallContext { keys: &keys, ..self.own() }.call(read).await?)?;
-        // The change that completes a removal also takes the node off that list.
-        self.own().await_newest_map().await?;
-        let OpResult::Record(Some(record)) = reply.result else { return Ok(false) };
-        let leaving: Replaced = messagepack::from_slice(&record.value).unwrap_or_default();
-        Ok(leaving.contains(&self.spec.router.me().node))
     }
 
     async fn check_health(&self, check: Check) -> Result<(), Unhealthy> {

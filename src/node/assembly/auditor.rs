@@ -11,6 +11,7 @@ use super::shard::Shard;
 use super::shared::Shared;
 use crate::actors::cluster::auditor::{AuditedPeer, Auditor, AuditorSpec};
 use crate::actors::cluster::host_state::Presence;
+use crate::actors::common::background::Background;
 use crate::logic::cluster::Distrust;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::messages::integrity::{DigestTaken, IntegrityMessage, TakeDigest};
@@ -31,14 +32,19 @@ pub(super) fn trust_spec(
     files: Arc<dyn NodeFiles>,
     failures: UnboundedSender<Failure>,
     process: u64,
+    thread: Background,
 ) -> TrustSpec {
     let recorded = files.read_distrust().unwrap_or_default();
     let meetings = files.read_meetings();
     let meeting_files = files.clone();
+    // The caller is a thread of Raft or of the network, and holds a lock that all replicas take.
     let record_meetings = move |meetings| {
-        if let Err(error) = meeting_files.write_meetings(&meetings) {
-            tracing::warn!(target: LOG, %error, "cannot record which nodes have a newer membership");
-        }
+        let files = meeting_files.clone();
+        thread.run(move || {
+            if let Err(error) = files.write_meetings(&meetings) {
+                tracing::warn!(target: LOG, %error, "cannot record which nodes have a newer membership");
+            }
+        });
     };
     let record = move |distrust: Distrust| {
         // The files look intact, so after a restart only this record keeps the node from voting.

@@ -50,7 +50,7 @@ pub(crate) struct Shared {
     /// `snapshot_writer`, which writes slowly to spare the disk.
     pub background: Background,
     pub snapshot_writer: Background,
-    /// The thread that checks the disk.
+    /// The thread that checks the disk, and writes the record of newer memberships.
     pub disk_watch: Background,
     pub sizing: Sizing,
     /// Returns how much a shard may use on this node.

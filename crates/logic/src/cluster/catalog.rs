@@ -12,7 +12,7 @@ use super::healing::{HealError, HealRequest, Heals};
 use super::profiles::{MemberChange, MemberError, Profile};
 use super::{ClusterChange, ClusterMap, Replaced, Vacancies, Zones};
 use crate::access::{AccountChange, AccountError, Accounts, ROOT};
-use crate::features::{CATALOG, FITNESS, HEALING, RIGHTS};
+use crate::features::{CATALOG, DEPARTURES, FITNESS, HEALING, RIGHTS};
 use crate::ids::{LogPosition, NodeId, ShardId};
 use crate::is_default;
 
@@ -62,6 +62,12 @@ pub struct Catalog {
     /// The zones of the nodes.
     #[serde(skip_serializing_if = "Zones::is_empty")]
     pub zones: Zones,
+    /// The nodes that were drained, and have got no replicas since. Their operator may be about to switch them off.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub drained: BTreeSet<NodeId>,
+    /// A copy of [`Configuration::replaced`], so that each node knows whether it is among them.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub leaving: BTreeSet<NodeId>,
 }
 
 impl Catalog {
@@ -147,12 +153,16 @@ impl Configuration {
     /// # Errors
     /// See [`ClusterMap::change`].
     pub fn change_map(&self, change: &ClusterChange, down: &BTreeSet<NodeId>) -> Result<Self, CatalogError> {
-        let (map, replaced) =
-            self.map.change_with_replaced(change, down, &self.replaced, &self.catalog.zones)?;
+        let (map, replaced) = self.map.change_with_replaced(change, down, &self.replaced, &self.catalog)?;
         let mut next = Configuration { map, catalog: self.catalog.clone(), replaced };
         next.map.number = self.map.number;
         next.follow_map_change(change)?;
         next.change_vacancies(&self.map, change);
+        if let ClusterChange::Drain { node, .. } = change
+            && self.map.level >= DEPARTURES
+        {
+            next.catalog.drained.insert(*node);
+        }
         if let ClusterChange::RemoveUser { name } = change {
             if name == ROOT && self.catalog.accounts.is_enabled {
                 return Err(AccountError::RootIsNeeded.into());
@@ -227,6 +237,10 @@ impl Configuration {
     /// Completes a changed configuration, which still has the numbers of this one.
     fn succeed_with(&self, mut next: Configuration) -> Configuration {
         next.replaced.retain(|node| next.map.is_unassigned(*node));
+        if next.map.level >= DEPARTURES {
+            next.catalog.leaving.clone_from(&next.replaced);
+        }
+        next.catalog.drained.retain(|node| next.map.is_unassigned(*node));
         next.catalog.avoided.retain(|node| next.map.is_member(*node));
         next.catalog.zones.retain_members(&next.map);
         next.reconcile_profiles(&self.catalog);

@@ -6,8 +6,8 @@
 
 use std::collections::BTreeSet;
 
-use super::catalog::{CatalogError, invalid};
-use super::{ClusterChange, ClusterMap, Zones};
+use super::catalog::{Catalog, CatalogError, invalid};
+use super::{ClusterChange, ClusterMap};
 use crate::ids::{NodeId, ShardId};
 
 /// The key of the [`Replaced`] nodes in the system shard. They are not part of the map, because older versions would
@@ -63,9 +63,9 @@ impl ClusterMap {
         change: &ClusterChange,
         down: &BTreeSet<NodeId>,
         replaced: &Replaced,
-        zones: &Zones,
+        catalog: &Catalog,
     ) -> Result<(ClusterMap, Replaced), CatalogError> {
-        let next = self.apply(change, down, replaced, zones)?;
+        let next = self.apply(change, down, replaced, catalog)?;
         let mut replaced = replaced.clone();
         if let ClusterChange::Admit { store, address, replace: Some(old) } = change
             && self.node_of(*store).is_none()

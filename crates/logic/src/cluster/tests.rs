@@ -84,7 +84,7 @@ fn a_node_that_is_running_cannot_be_replaced_at_its_address() {
             &admit(200, "n3:1", Some(3)),
             &nodes(down),
             &nodes(&[]),
-            &Zones::default(),
+            &Catalog::default(),
         )
     };
     assert!(replace(&[2]).expect_err("n3 answers").to_string().contains("n3 is still running at n3:1"));
@@ -96,9 +96,9 @@ fn a_node_that_is_running_cannot_be_replaced_at_its_address() {
 fn a_replaced_node_stays_a_member_until_it_is_removed_or_gets_replicas_again() {
     let (none, first) = (nodes(&[]), admit(200, "n4:1", Some(3)));
     let (map, replaced) =
-        map(3).change_with_replaced(&first, &none, &none, &Zones::default()).expect("n3 is a member");
+        map(3).change_with_replaced(&first, &none, &none, &Catalog::default()).expect("n3 is a member");
     assert_eq!((replicas(&map, 1), map.is_member(NodeId(3)), &replaced), (vec![1, 2, 4], true, &nodes(&[3])));
-    let next = |change| map.change_with_replaced(&change, &none, &replaced, &Zones::default());
+    let next = |change| map.change_with_replaced(&change, &none, &replaced, &Catalog::default());
     assert_eq!(next(first), Ok((map.clone(), replaced.clone())), "the change is idempotent");
     let error = next(admit(201, "n5:1", Some(3))).expect_err("n4 replaces it");
     assert!(error.to_string().contains("already being replaced"));
@@ -395,6 +395,48 @@ fn a_drain_takes_the_answering_spare_that_spreads_the_group_best() {
         let map = cluster.change_map(&drain, &nodes(down)).expect("a spare answers").map;
         assert_eq!([replicas(&map, 0), replicas(&map, 1)], [[1, 2, spare]; 2]);
     }
+}
+
+fn drain(cluster: &Configuration, node: u64, shrink: bool) -> Result<Configuration, CatalogError> {
+    cluster.change_map(&ClusterChange::Drain { node: NodeId(node), shrink }, &nodes(&[]))
+}
+
+#[test]
+fn a_drained_node_gets_replicas_only_by_name() {
+    let mut cluster = in_zones(with_more(sharded(2, &[1, 1, 1]), 2), "");
+    cluster.map.level = crate::features::DEPARTURES;
+    for node in [1, 2] {
+        cluster = drain(&cluster, node, false).expect("there is a spare");
+    }
+    assert_eq!([replicas(&cluster.map, 0), replicas(&cluster.map, 1)], [[3, 4, 5]; 2]);
+    assert_eq!(drain(&cluster, 2, false).as_ref(), Ok(&cluster), "a repetition changes nothing");
+    assert_eq!(replicas(&drain(&cluster, 3, true).expect("it may shrink").map, 1), [4, 5]);
+    let refusal = drain(&cluster, 3, false).expect_err("both spares were drained").to_string();
+    assert!(refusal.contains("`quorate group replace 1 --node 3 --with 1`"), "{refusal}");
+
+    let remedy = ClusterChange::Replace { group: GroupId(1), node: NodeId(3), with: NodeId(1) };
+    cluster = cluster.change_map(&remedy, &nodes(&[])).expect("the node is named");
+    assert_eq!([replicas(&cluster.map, 0), replicas(&cluster.map, 1)], [[1, 4, 5]; 2]);
+    assert_eq!(cluster.catalog.drained, nodes(&[2]));
+}
+
+#[test]
+fn the_catalog_names_departures_from_their_feature_level_on() {
+    let level = crate::features::DEPARTURES;
+    let mut cluster = in_zones(with_more(map(3), 1), "");
+    cluster.map.level = level - 1;
+    let mut apply = |change| {
+        cluster = cluster.change_map(&change, &nodes(&[])).expect("it is possible");
+        (cluster.catalog.drained.clone(), cluster.catalog.leaving.clone())
+    };
+    let none = (nodes(&[]), nodes(&[]));
+    assert_eq!(apply(ClusterChange::Drain { node: NodeId(1), shrink: false }), none);
+    assert_eq!(
+        apply(ClusterChange::Admit { store: 9, address: "new:1".into(), replace: Some(NodeId(2)) }),
+        none
+    );
+    assert_eq!(apply(ClusterChange::Raise { level }).1, nodes(&[2]));
+    assert_eq!(apply(ClusterChange::Remove { node: NodeId(2) }), none);
 }
 
 #[test]
