@@ -17,6 +17,7 @@ use fastrand::Rng;
 use tokio::time::sleep;
 
 use super::cluster::Cluster;
+use super::etcd;
 use super::run::{Broken, Outcome, PROGRESS, RECOVERY, RunPlan};
 use crate::logic::ids::{NodeId, ShardId, Term};
 use crate::node::config::Config;
@@ -44,6 +45,7 @@ pub(super) async fn run(plan: &RunPlan, mut random: Rng) -> Outcome {
     options.config.storage.snapshot_after_log_bytes = 1 << 20;
     options.config.history.max_bytes = 64 << 10;
     options.config.cluster.shards = plan.shards.unwrap_or_else(|| [1, 3][random.usize(..2)]);
+    etcd::open_port(&mut options.config);
     let run = Run { cluster: Cluster::start(options), random: RefCell::new(random) };
     let watch = run.cluster.watch();
     watch.coverage().declare(load::CHECKS, &[]);

@@ -19,7 +19,7 @@ use crate::logic::etcd::proto::{WatchAction, WatchCreateRequest, WatchRequest, W
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::Version;
 
-const RULE: &str = "a watch that stays open gets each change once and in time";
+pub(super) const RULE: &str = "a watch that stays open gets each change once and in time";
 
 const KEY: &str = "~watched";
 

@@ -86,14 +86,11 @@ pub const ZONES: Level = LINEAGES;
 /// Lets a stamp open a session under a name.
 #[doc(hidden)]
 pub const NAMED_SESSIONS: Level = LINEAGES;
-/// Lets nodes tell each other who should lead: their uplinks, and the transfers of operators.
-#[doc(hidden)]
-pub const LEADERSHIP: Level = 13;
 /// Lets leaders write the number that the etcd port reports as their term.
 #[doc(hidden)]
-pub const TERM_NUMBERS: Level = LEADERSHIP;
+pub const TERM_NUMBERS: Level = 13;
 /// Lets the catalog keep the nodes that are drained, and those that await their removal.
 #[doc(hidden)]
-pub const DEPARTURES: Level = LEADERSHIP;
+pub const DEPARTURES: Level = TERM_NUMBERS;
 /// The highest level that this program supports.
-pub const NEWEST: Level = LEADERSHIP;
+pub const NEWEST: Level = TERM_NUMBERS;

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{CLIENTS, MEGABIT, MILLISECOND, Run, SECOND};
 use crate::logic::cluster::CatalogChange;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::sim::run::{Broken, PROGRESS};
 use crate::sim::trace::Who;
+use crate::sim::watch_delay::{self, WatchDelays};
 
 const HANDS_OVER: &str = "a sick or avoided node leads nothing, and clients hardly notice it";
 const HANDS_OVER_AGAIN: &str = "a sick node also hands over within a minute of another hand-over";
@@ -25,6 +26,9 @@ pub(super) const EXEMPTIONS: &[&str] = &[HARMLESS];
 /// How long a sickness lasts before it is checked, and for how long the node must then lead nothing.
 const ONSET: Duration = Duration::from_secs(25);
 const AFTERMATH: Duration = Duration::from_secs(12);
+
+/// The longest delay of a watch while a node is sick.
+const WATCH_DELAY: Duration = Duration::from_secs(5);
 
 /// The fewest sicknesses in a run, so that each can meet the back-offs of two others.
 const MIN_SICKNESSES: u32 = 3;
@@ -50,7 +54,7 @@ enum Sickness {
 
 /// Returns the checks that runs with this number of shards, or with any, can reach.
 pub(super) fn checks(shards: Option<u32>) -> Vec<&'static str> {
-    let mut checks = vec![HANDS_OVER, HANDS_OVER_AGAIN, SMALL_SHARE, HOLDS, LAST_RESORT];
+    let mut checks = vec![HANDS_OVER, HANDS_OVER_AGAIN, SMALL_SHARE, HOLDS, LAST_RESORT, watch_delay::RULE];
     if shards.is_none_or(|shards| shards == 1) {
         checks.push(STAYS);
     }
@@ -64,10 +68,11 @@ pub(super) fn checks(shards: Option<u32>) -> Vec<&'static str> {
 impl Run {
     pub(super) async fn sicken_in_turn(&self, time: Duration) -> Result<(), Broken> {
         let end = Instant::now() + time;
+        let mut watches = WatchDelays::start(&self.cluster).await;
         let mut last = None;
         let mut count = 0;
         while count < MIN_SICKNESSES || Instant::now() < end {
-            last = Some(self.sicken(last).await?);
+            last = Some(self.sicken(last, &mut watches).await?);
             count += 1;
         }
         if self.choose([false, true]) { self.choose_distant_node().await } else { self.avoid_all().await }
@@ -77,6 +82,7 @@ impl Run {
     async fn sicken(
         &self,
         last: Option<(NodeId, Sickness, bool)>,
+        watches: &mut WatchDelays,
     ) -> Result<(NodeId, Sickness, bool), Broken> {
         use Sickness::*;
         let cluster = &self.cluster;
@@ -105,7 +111,17 @@ impl Run {
         cluster.watch().fault(Who::Node(node), format!("is {sickness:?}, and clients use {healthy}"));
         self.switch(sickness, node, healthy, true).await?;
         let check = async {
-            sleep(ONSET).await;
+            let onset_ends = Instant::now() + ONSET;
+            // A node that can connect to no other serves stale reads, like one without a majority.
+            let mut ports = cluster.nodes();
+            ports.retain(|port| *port != node || sickness != BlockedOutward);
+            for _ in 0..3 {
+                sleep(3 * SECOND).await;
+                if watches.check(&ports, WATCH_DELAY).await? {
+                    cluster.watch().coverage().reach(watch_delay::RULE);
+                }
+            }
+            sleep_until(onset_ends).await;
             let led = self.time_led(node, AFTERMATH, sickness).await;
             if sickness == CutLink {
                 // This is the way of the requests to a port of that node.
