@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate::logic::features::{LEADERSHIP, Level, NEWEST};
+use quorate::logic::features::{Level, NEWEST, TERM_NUMBERS};
 use quorate::logic::ids::NodeId;
 use quorate::sim::etcd::{EtcdClient, address, open_port};
 use quorate::sim::{Cluster, ClusterOptions, simulate};
@@ -136,7 +136,7 @@ fn the_term_rises_with_each_leader_whatever_the_clocks_say() {
 #[test]
 fn members_agree_on_a_term_that_does_not_fall_during_an_upgrade() {
     simulate(async || {
-        let mut rig = Rig::start(1, LEADERSHIP - 1);
+        let mut rig = Rig::start(1, TERM_NUMBERS - 1);
         let cluster = rig.cluster.clone();
         rig.check("start").await;
         // This makes Raft's term jump.
