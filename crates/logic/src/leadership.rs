@@ -58,7 +58,7 @@ pub struct Facts {
     pub full_for: Option<Duration>,
     /// Whether the log of this replica has used up its space.
     pub is_log_full: bool,
-    /// Whether the disk of this node has stopped completing writes.
+    /// Whether a write of this replica has been waiting too long for the disk.
     pub is_disk_stalled: bool,
 }
 
@@ -81,10 +81,11 @@ struct Standing {
     is_unreachable: bool,
     is_stopping: bool,
     has_bad_disk: bool,
-    /// A transfer to such a node would block writes until it has caught up.
-    is_behind: bool,
     is_avoided: bool,
     is_slow: bool,
+    /// A transfer to such a node blocks writes until it has caught up. A slow leader accepts that, because its own
+    /// uplink may be the cause.
+    is_behind: bool,
     /// It is in its back-off. A leader never counts this against itself: while it is healthy, it has no reason to go.
     is_recovering: bool,
     is_leaving: bool,
@@ -184,7 +185,7 @@ impl Policy {
     pub fn check(&mut self, nodes: &mut Measurements, facts: &Facts, now: Duration) -> Option<Slowness> {
         self.commits = [facts.commit, self.commits[0]];
         if facts.is_disk_stalled {
-            nodes.back_off.note_symptom(now);
+            nodes.note_stalled_disk(now);
         }
         if !self.minds_slowness {
             return None;
@@ -235,7 +236,7 @@ impl Policy {
     fn own_standing(&self, nodes: &Measurements, facts: &Facts) -> Standing {
         let is_full = facts.full_for.is_some_and(|time| time >= NOTICING || facts.is_log_full);
         Standing {
-            has_bad_disk: is_full || facts.is_disk_stalled,
+            has_bad_disk: is_full || nodes.has_stalled_disk(nodes.me),
             is_avoided: facts.avoided.contains(&nodes.me),
             is_slow: self.slowness(nodes.me).is_some(),
             is_leaving: facts.leaving.contains(&nodes.me),
@@ -249,7 +250,7 @@ impl Policy {
         Standing {
             is_unreachable: !follower.is_reachable,
             is_stopping: nodes.is_stopping(node),
-            has_bad_disk: !follower.has_space,
+            has_bad_disk: !follower.has_space || nodes.has_stalled_disk(node),
             is_behind: follower.matched < self.commits[1],
             is_avoided: facts.avoided.contains(&node),
             is_slow: self.comparison.slowness(node).is_some() || is_no_remedy,
@@ -361,8 +362,11 @@ impl Policy {
         now: Duration,
     ) -> Option<NodeId> {
         let tenure = self.tenure.as_ref()?;
-        let to =
-            to.or_else(|| self.ranking(nodes, facts).into_iter().find(|node| facts.voters.contains(node)))?;
+        let mut voters = self.ranking(nodes, facts);
+        voters.retain(|node| facts.voters.contains(node));
+        // No voter is ready during a change of the members, which must not hold up a shutdown.
+        let best = voters.iter().find(|node| facts.followers[node].is_ready).or(voters.first());
+        let to = to.or(best.copied())?;
         if !nodes.is_stopping(nodes.me) {
             nodes.note_choice(self.shard, tenure.term, to, now);
         }

@@ -39,6 +39,9 @@ const MAX_PADDING: u64 = 256 << 10;
 const TEST_INTERVAL: Duration = Duration::from_secs(10);
 const TEST_TTL: Duration = Duration::from_secs(60);
 
+/// A disk counts as stalled for this time after a write was last seen waiting. It may be completing one now and then.
+const STALL_TTL: Duration = Duration::from_secs(10);
+
 /// A transfer of an operator is reported for this time, which exceeds that of any transfer.
 const CHOICE_TTL: Duration = Duration::from_secs(30);
 
@@ -51,6 +54,7 @@ pub struct Report {
     /// 0 if it has not been tested lately. `None` from 0.6.0, which never tests it.
     uplink_bytes_per_s: Option<u64>,
     pub(super) uptime_ms: Option<u64>,
+    has_stalled_disk: bool,
     is_recovering: bool,
     is_stopping: bool,
     /// The transfers of operators: the term in which each has begun, and its target.
@@ -74,6 +78,8 @@ pub struct Measurements {
     pub(super) me: NodeId,
     pub(super) back_off: BackOff,
     is_stopping: bool,
+    /// When a replica last found the disk stalled. An idle replica cannot tell.
+    stalled_at: Option<Duration>,
     samples: BTreeMap<NodeId, VecDeque<Duration>>,
     /// The bytes that this node has sent in each of the last seconds.
     loads: VecDeque<u64>,
@@ -105,6 +111,7 @@ impl Measurements {
             me,
             back_off: BackOff::default(),
             is_stopping: false,
+            stalled_at: None,
             samples: BTreeMap::new(),
             loads: VecDeque::new(),
             sent: (0, Duration::ZERO),
@@ -129,6 +136,7 @@ impl Measurements {
         self.reports.retain(|_, (_, at)| sent_at < *at + REPORT_TTL);
         self.choices.retain(|_, (.., at)| sent_at < *at + CHOICE_TTL);
         self.uplink.take_if(|(_, at)| sent_at >= *at + TEST_TTL);
+        self.stalled_at.take_if(|at| sent_at >= *at + STALL_TTL);
         self.count_load(sent_bytes, sent_at);
         let report = self.report(sent_at);
         self.reports.insert(self.me, (report.clone(), sent_at));
@@ -160,6 +168,7 @@ impl Measurements {
             load_bytes_per_s: self.loads.iter().copied().max().unwrap_or(0),
             uplink_bytes_per_s: Some(self.uplink.map_or(0, |(rate, _)| rate)),
             uptime_ms: Some(now.as_millis() as u64),
+            has_stalled_disk: self.stalled_at.is_some(),
             is_recovering: self.back_off.is_on(now),
             is_stopping: self.is_stopping,
             choices: self.choices.iter().map(|(shard, (term, to, _))| (*shard, (*term, *to))).collect(),
@@ -192,6 +201,11 @@ impl Measurements {
         self.is_stopping = true;
     }
 
+    pub(super) fn note_stalled_disk(&mut self, now: Duration) {
+        self.stalled_at = Some(now);
+        self.back_off.note_symptom(now);
+    }
+
     /// Notes that an operator has asked this node, which leads a shard in `term`, to hand it to another.
     pub(super) fn note_choice(&mut self, shard: ShardId, term: Term, to: NodeId, now: Duration) {
         self.choices.insert(shard, (term, to, now));
@@ -203,8 +217,11 @@ impl Measurements {
         if !is_due || self.could_carry(self.me, node, round_trip) {
             return;
         }
-        let Some(own) = self.of(self.me) else { return };
-        let Some((&to, _)) = own.round_trips_ms.iter().min_by_key(|(_, time_ms)| **time_ms) else { return };
+        // The answer of the slow node would be late, and spoil the result.
+        let others = self.of(self.me).into_iter().flat_map(|own| &own.round_trips_ms);
+        let Some((&to, _)) = others.min_by_key(|(other, time_ms)| (**other == node, **time_ms)) else {
+            return;
+        };
         let bytes = self.load_of(node).clamp(MIN_PADDING, MAX_PADDING);
         self.wanted_test = Some((to, bytes));
     }
@@ -247,6 +264,14 @@ impl Measurements {
         // A full uplink needs a second for the load of a second, however long its queue has become.
         let time = round_trip.min(SECOND) / FACTOR;
         load <= IDLE_LOAD || load as f64 <= uplink as f64 * time.as_secs_f64()
+    }
+
+    pub(super) fn has_stalled_disk(&self, node: NodeId) -> bool {
+        if node == self.me {
+            self.stalled_at.is_some()
+        } else {
+            self.of(node).is_some_and(|report| report.has_stalled_disk)
+        }
     }
 
     pub(super) fn is_recovering(&self, node: NodeId) -> bool {

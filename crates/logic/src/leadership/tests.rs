@@ -295,6 +295,30 @@ fn every_kind_of_hand_over_skips_an_avoided_a_slow_and_a_lagging_node() {
 }
 
 #[test]
+fn an_idle_shard_leaves_a_stalled_disk_unless_all_disks_have_stalled() {
+    for (stalled, successors) in [(&NODES[..], &[][..]), (&[N1, N2], &[N3])] {
+        let mut rig = Rig::new();
+        let now = rig.now();
+        // Another replica of each node has noticed it.
+        for node in stalled {
+            rig.nodes.entry(*node).and_modify(|(nodes, ..)| nodes.note_stalled_disk(now));
+        }
+        assert_eq!(rig.successors(5), successors);
+    }
+}
+
+#[test]
+fn a_slow_leader_hands_over_to_a_node_that_it_has_left_behind() {
+    let mut rig = Rig::new();
+    rig.facts.avoided.insert(N2);
+    rig.facts
+        .followers
+        .insert(N3, Follower { matched: 0, is_reachable: true, is_ready: true, has_space: true });
+    rig.at(N1).delay_ms = 100;
+    assert_eq!(rig.run(13), [(13, N3)]);
+}
+
+#[test]
 fn a_sick_leader_tries_another_node_soon_and_the_balancer_waits() {
     let mut rig = Rig::new();
     rig.deaf.insert(N2);
