@@ -9,6 +9,7 @@ use quorate::client::{Client, ClientOptions, Ephemeral, LockGuard, Watch, WatchO
 struct Adapter {
     client: Client,
     ttl: Duration,
+    has_default_ttl: bool,
     lock: Option<LockGuard>,
     keys: Vec<Ephemeral>,
 }
@@ -22,14 +23,16 @@ impl Adapter {
                 return Ok(String::from_utf8(client.get(key).await?.ok_or("no such key")?.value.to_vec())?);
             }
             "lock" => {
-                let guard = client.lock(key).with_ttl(self.ttl).acquire().await?;
+                let lock = client.lock(key);
+                let lock = if self.has_default_ttl { lock } else { lock.with_ttl(self.ttl) };
+                let guard = lock.acquire().await?;
                 return Ok(self.lock.insert(guard).token().to_string());
             }
             "fenced" => {
                 client.fenced(self.lock.as_ref().ok_or("no lock")?.fence()).put(key, "written").await?;
             }
             "announce" => self.keys.push(client.ephemeral(key, "here", self.ttl).await?),
-            "watch" => drop(tokio::spawn(follow(client.watch(WatchOptions::key(key)).await?))),
+            "watch" => drop(tokio::spawn(follow(client.watch(WatchOptions::prefix(key)).await?))),
             _ => panic!("there is no command {command}"),
         }
         Ok(String::new())
@@ -55,7 +58,9 @@ async fn main() -> Result<(), Box<dyn Error>> {
     options.token = var("QUORATE_TOKEN")?.as_str().into();
     options.deadline = Some(Duration::from_secs(var("PATIENCE")?.parse()?));
     let ttl = Duration::from_secs(var("TTL")?.parse()?);
-    let mut adapter = Adapter { client: Client::connect(options).await?, ttl, lock: None, keys: Vec::new() };
+    let has_default_ttl = var("TTL")? == var("DEFAULT_TTL")?;
+    let client = Client::connect(options).await?;
+    let mut adapter = Adapter { client, ttl, has_default_ttl, lock: None, keys: Vec::new() };
     while let Some(line) =
         tokio::task::spawn_blocking(|| std::io::stdin().lines().next()).await?.transpose()?
     {

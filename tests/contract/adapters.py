@@ -18,10 +18,12 @@ from typing import Any, Protocol, TypeVar
 
 T = TypeVar("T")
 TTL = int(os.environ["TTL"])
+# An interface is not told the time to live where its default is meant.
+HAS_DEFAULT_TTL = os.environ["TTL"] == os.environ["DEFAULT_TTL"]
 PATIENCE = int(os.environ["PATIENCE"])
 TOKEN = os.environ["QUORATE_TOKEN"]
-# A renewal must get past a node that does not answer.
-RENEWAL_TIMEOUT_S = 2
+# A renewal must get past a node that does not answer. With slow disks, it must also wait for two syncs.
+RENEWAL_TIMEOUT_S = 2 if HAS_DEFAULT_TTL else TTL / 3
 
 
 class Adapter(Protocol):
@@ -36,7 +38,7 @@ class Adapter(Protocol):
     def announce(self, key: str) -> None:
         """Puts a key that lives with this process."""
 
-    def watch(self, key: str) -> Iterator[str]:
+    def watch(self, prefix: str) -> Iterator[str]:
         """Returns when the watch has begun."""
 
 
@@ -89,6 +91,7 @@ class Python:
 
         self.db = quorate.Client(timeout=PATIENCE)
         self.kept = contextlib.ExitStack()
+        self.ttl: dict[str, Any] = {} if HAS_DEFAULT_TTL else {"ttl": TTL}
 
     def incr(self, key: str) -> object:
         return self.db.incr(key)
@@ -98,7 +101,7 @@ class Python:
         return found and found.text
 
     def lock(self, name: str) -> object:
-        self.held = self.db.lock(name, ttl=TTL).acquire()
+        self.held = self.db.lock(name, **self.ttl).acquire()
         return self.held.token
 
     def fenced(self, key: str) -> None:
@@ -106,10 +109,10 @@ class Python:
         self.db.fenced(self.held.fence).put(key, "written")
 
     def announce(self, key: str) -> None:
-        self.kept.enter_context(self.db.ephemeral(key, "here", ttl=TTL))
+        self.kept.enter_context(self.db.ephemeral(key, "here", **self.ttl))
 
-    def watch(self, key: str) -> Iterator[str]:
-        watch = self.kept.enter_context(self.db.watch(key))
+    def watch(self, prefix: str) -> Iterator[str]:
+        watch = self.kept.enter_context(self.db.watch(prefix=prefix))
         return (event.record.text for update in watch for event in update.events if event.record)
 
 
@@ -121,7 +124,7 @@ class Commands:
             yield from map(str.strip, process.stdout or [])
             errors = process.communicate()[1]
         if process.returncode:
-            raise Refused(errors)
+            raise Refused(f"{process.returncode} {errors}")
 
     def run(self, *words: str) -> str:
         return "".join(self.lines(*words))
@@ -134,7 +137,8 @@ class Commands:
 
     def lock(self, name: str) -> object:
         script = 'echo "$QUORATE_FENCING_TOKEN $QUORATE_FENCE" && exec cat'
-        self.holder = self.lines("lock", name, f"--ttl={TTL}s", "--", "sh", "-c", script)
+        ttl = [] if HAS_DEFAULT_TTL else [f"--ttl={TTL}s"]
+        self.holder = self.lines("lock", name, *ttl, "--", "sh", "-c", script)
         token, self.fence = next(self.holder).split()
         return token
 
@@ -146,8 +150,8 @@ class Commands:
         keep_renewing(lambda: self.run("lease", "renew", lease))
         self.run("put", key, "here", "--lease", lease)
 
-    def watch(self, key: str) -> Iterator[str]:
-        lines = begun(self.lines("watch", key, "--progress=1s"))
+    def watch(self, prefix: str) -> Iterator[str]:
+        lines = begun(self.lines("watch", "--prefix", prefix, "--progress=1s"))
         return (line.split()[-1] for line in lines if not line.startswith("progress"))
 
 
@@ -167,7 +171,7 @@ class Http:
             response = connection.getresponse()
             if response.status != 200:
                 kind = ConnectionError if response.status in (503, 504) else Refused
-                raise kind(f"{response.status} {response.read().decode()}")
+                raise kind(f"{response.status} {json.load(response)['error']['message']}")
             return response
 
         return self.nodes.retry(attempt)
@@ -176,7 +180,7 @@ class Http:
         return json.load(self.open(request, body, {}))
 
     def renewed(self, request: str) -> Any:
-        granted = self.call(request)
+        granted = self.call(request if HAS_DEFAULT_TTL else f"{request}&ttl={TTL}s")
         keep_renewing(lambda: self.open(f"PUT leases/{granted['lease']}", "", {}, RENEWAL_TIMEOUT_S).read())
         return granted
 
@@ -185,20 +189,20 @@ class Http:
         return reply["results"][0]["record"]["value"]
 
     def get(self, key: str) -> object:
-        return self.call(f"GET kv/{key}")
+        return self.open(f"GET kv/{key}", "", {}).read().decode()
 
     def lock(self, name: str) -> object:
-        self.held = self.renewed(f"POST locks/{name}?ttl={TTL}s&wait={PATIENCE}s")
+        self.held = self.renewed(f"POST locks/{name}?wait={PATIENCE}s")
         return self.held["token"]
 
     def fenced(self, key: str) -> None:
         self.open(f"PUT kv/{key}", "written", {"Quorate-Fence": self.held["fence"]}).read()
 
     def announce(self, key: str) -> None:
-        lease = self.renewed(f"POST leases?ttl={TTL}s&key={key}")["lease"]
+        lease = self.renewed(f"POST leases?key={key}")["lease"]
         self.call(f"PUT kv/{key}?lease={lease}", "here")
 
-    def watch(self, key: str) -> Iterator[str]:
+    def watch(self, prefix: str) -> Iterator[str]:
         def values(stream: HTTPResponse) -> Iterator[str]:
             headers = {}
             while True:
@@ -209,9 +213,9 @@ class Http:
                             headers["Last-Event-ID"] = text
                         elif field == "data" and json.loads(text)["type"] == "put":
                             yield json.loads(text)["value"]
-                stream = self.open(f"GET watch?key={key}", "", headers)
+                stream = self.open(f"GET watch?prefix={prefix}", "", headers)
 
-        return values(self.open(f"GET watch?key={key}", "", {}))
+        return values(self.open(f"GET watch?prefix={prefix}", "", {}))
 
 
 class Etcd:
@@ -243,7 +247,7 @@ class Etcd:
                 return next(stream), stream
             except self.grpc.RpcError as error:
                 kind = ConnectionError if error.code().name in ("UNAVAILABLE", "DEADLINE_EXCEEDED") else Refused
-                raise kind(error.details()) from None
+                raise kind(f"{error.code().name} {error.details()}") from None
 
         return self.nodes.retry(attempt)
 
@@ -289,11 +293,12 @@ class Etcd:
     def announce(self, key: str) -> None:
         self.put_if(None, key, "here", self.renewed())
 
-    def watch(self, key: str) -> Iterator[str]:
+    def watch(self, prefix: str) -> Iterator[str]:
         def values() -> Iterator[str]:
+            keys = {"key": prefix.encode(), "range_end": f"{prefix.removesuffix('/')}0".encode()}
             start = 0
             while True:
-                create = self.rpc.WatchRequest(create_request={"key": key.encode(), "start_revision": start})
+                create = self.rpc.WatchRequest(create_request={**keys, "start_revision": start})
                 reply, stream = self.call("Watch", "Watch", [create], None)
                 if not start:
                     start = reply.header.revision + 1
@@ -316,12 +321,16 @@ def say(kind: str, text: object) -> None:
     os.write(1, f"{kind} {' '.join(str(text).split())}\n".encode())
 
 
+def described(error: Exception) -> str:
+    return str(error) if isinstance(error, Refused) else f"{type(error).__name__}: {error}"
+
+
 def follow(values: Iterator[str]) -> None:
     try:
         for value in values:
             say("event", value)
     except Exception as error:  # noqa: BLE001
-        say("ended", repr(error))
+        say("ended", described(error))
 
 
 def main() -> None:
@@ -330,7 +339,7 @@ def main() -> None:
         try:
             result = getattr(adapter, method)(key)
         except Exception as error:  # noqa: BLE001
-            say("failed", repr(error))
+            say("failed", described(error))
             continue
         if method == "watch":
             threading.Thread(target=follow, args=[result], daemon=True).start()

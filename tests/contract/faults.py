@@ -1,26 +1,31 @@
 """The faults, and the checks of each guarantee."""
 
-import re
+import contextlib
+import json
 import signal
-import time
-from collections.abc import Callable
+import threading
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
 from functools import partial
+from itertools import cycle
+from typing import NamedTuple
 
-from launcher import Failure, Nodes, wait_for
-from stage import FEED, PATIENCE_S, Client, Stage, expect, for_all, result_of
+from launcher import ELECTION_TIMEOUT_MS, Nodes, wait_for
+from refusals import LOCK_LOST, NO_ACCESS, NO_HISTORY, Refusal, expect_refusal
+from stage import DEFAULT_TTL_S, ETCD_NAME, PATIENCE_S, TAGS, Client, Stage, expect, for_all, result_of
 from table import Guarantee
 
-# For leases that must outlast a fault, and for those whose end is awaited.
-LONG_TTL_S = 20
-SHORT_TTL_S = 8
-# How the interfaces give these reasons. Any other failure, such as a timeout, is no refusal.
-LOCK_LOST = "LockLost|no longer held|condition is false"
-NO_ACCESS = "PermissionDenied|401|authentication|token"
-NO_HISTORY = "HistoryLost|410|compacted|history|was replaced"
+# What "Slow links and disks" in docs/slowness.md promises to tolerate, and the time to live that it names for that.
+SLOW_BITS_PER_S = 10_000_000
+SLOW_ROUND_TRIP_S = 0.15
+SLOW_SYNC = "2s"
+SLOW_TTL_S = 15
+LARGE_VALUE_BYTES = 1_000_000
 
 
 def counts(stage: Stage, client: Client) -> None:
-    expect(client.call("get", FEED), str(stage.published[-1]), "the feed")
+    for key in client.feed:
+        expect(client.call("get", key), f"{key}={stage.published[-1]}", "the feed")
     client.count += 1
     expect(client.call("incr", "count"), str(client.count), "the counter")
 
@@ -28,16 +33,25 @@ def counts(stage: Stage, client: Client) -> None:
 def follows(stage: Stage, client: Client) -> None:
     client.result("watch")
     last = stage.published[-1]
-    wait_for(f"change {last} in the watch", lambda: client.end_of_watch or last in client.events, PATIENCE_S)
-    expect((client.events, client.end_of_watch), (stage.published, ""), "the changes, and the end of the watch")
+
+    def is_decided() -> bool:
+        return bool(client.end_of_watch) or all(last in numbers for numbers in client.events.values())
+
+    wait_for(f"change {last} in the watch", is_decided, PATIENCE_S)
+    expect(client.end_of_watch, "", "the end of the watch")
+    expect(client.events, dict.fromkeys(client.feed, stage.published), "the changes")
 
 
-def watch_ends(reason: str, client: Client) -> None:
-    """Checks that the watch has ended after the first change."""
-    wait_for("the end of the watch", lambda: client.end_of_watch or client.events[1:], PATIENCE_S)
-    expect(client.events, [1], "the changes")
-    if not re.search(reason, client.end_of_watch):
-        raise Failure(f"the watch has ended for another reason: {client.end_of_watch}")
+def watch_ends(reason: Refusal, client: Client) -> None:
+    """Checks that the watch has ended after the first change of each key."""
+    first = {key: [1] for key in client.feed}
+    wait_for("the end of the watch", lambda: client.end_of_watch or client.events != first, PATIENCE_S)
+    expect(client.events, first, "the changes")
+    expect_refusal(client.interface, client.end_of_watch, reason)
+
+
+def is_refused(method: str, name: str, reason: Refusal, client: Client) -> None:
+    expect_refusal(client.interface, client.failure(method, name), reason)
 
 
 def publish_for(stage: Stage, guarantee: Guarantee, clients: list[Client]) -> None:
@@ -45,33 +59,34 @@ def publish_for(stage: Stage, guarantee: Guarantee, clients: list[Client]) -> No
     stage.check(guarantee, clients, partial(follows, stage))
 
 
-def keeping(stage: Stage, clients: list[Client], ttl_s: int) -> Callable[[Client], None]:
-    """Returns a check that the locks and keys have lasted, for longer than they would without a renewal."""
-    before = {client: stage.read(client.key("alive")) for client in clients}
-    end = time.monotonic() + ttl_s + 1
+def keeping(stage: Stage, clients: list[Client], ttl_s: int = DEFAULT_TTL_S) -> Callable[[Client], None]:
+    """Returns a check that the locks and keys of now still exist."""
+    before = {client: stage.read(client.stored("alive")) for client in clients}
+    # A longer time to live, such as a new default, would let the check pass without a renewal.
+    leases = json.loads(stage.quorate("lease", "list", "--json"))["leases"]
+    expect(max(lease["ttl_ms"] for lease in leases), 1000 * ttl_s, "the longest time to live")
 
     def keeps(client: Client) -> None:
         client.result("lock")
         client.result("announce")
-        time.sleep(max(0, end - time.monotonic()))
         client.call("fenced", "report")
         # A key that was put back has another ETag.
-        expect(stage.read(client.key("alive")) or "missing", before[client], "the key")
+        expect(stage.read(client.stored("alive")) or "missing", before[client], "the key")
 
     return keeps
 
 
 def key_ends(stage: Stage, client: Client) -> None:
-    wait_for("the end of the key", lambda: not stage.read(client.key("alive")), PATIENCE_S)
+    wait_for("the end of the key", lambda: not stage.read(client.stored("alive")), PATIENCE_S)
 
 
 def has_key(stage: Stage, client: Client) -> None:
-    wait_for("the key", lambda: stage.read(client.key("alive")), PATIENCE_S)
+    wait_for("the key", lambda: stage.read(client.stored("alive")), PATIENCE_S)
 
 
 def is_fenced_off(stage: Stage, client: Client) -> None:
-    client.is_refused("fenced", "late", LOCK_LOST)
-    expect(stage.read(client.key("late")), None, "the write of the old holder")
+    is_refused("fenced", "late", LOCK_LOST, client)
+    expect(stage.read(client.stored("late")), None, "the write of the old holder")
 
 
 def take_over(stage: Stage, guarantee: Guarantee, clients: list[Client]) -> None:
@@ -82,27 +97,53 @@ def take_over(stage: Stage, guarantee: Guarantee, clients: list[Client]) -> None
         expect(token > int(holders[successor.interface].result("lock")), True, f"whether token {token} is higher")
         successor.call("fenced", "report")
 
-    stage.check(guarantee, stage.spawn(LONG_TTL_S), succeeds)
+    stage.check(guarantee, stage.spawn(), succeeds)
 
 
-def all_work(stage: Stage, guarantee: Guarantee, clients: list[Client], ttl_s: int) -> None:
+def all_work(stage: Stage, guarantee: Guarantee, clients: list[Client], ttl_s: int = DEFAULT_TTL_S) -> None:
     keeps = keeping(stage, clients, ttl_s)
-    for _ in range(3):
+    with stage.outlasting(ttl_s):
         publish_for(stage, guarantee, clients)
         stage.check(guarantee, clients, partial(counts, stage))
     stage.check(guarantee, clients, keeps)
+    publish_for(stage, guarantee, clients)
+
+
+def slow_down_links(stage: Stage) -> None:
+    stage.network.delay_s = SLOW_ROUND_TRIP_S / 2
+    stage.network.bits_per_s = SLOW_BITS_PER_S
+
+
+@contextlib.contextmanager
+def large_writes(stage: Stage) -> Iterator[None]:
+    """Writes one large value after the other, without which the bandwidth of a link would not matter."""
+    has_ended = threading.Event()
+
+    def write() -> None:
+        for tag in cycle(TAGS):
+            if has_ended.is_set():
+                return
+            stage.request("PUT", f"kv/large/{tag}", bytes(LARGE_VALUE_BYTES))
+
+    with ThreadPoolExecutor() as pool:
+        writer = pool.submit(write)
+        try:
+            yield
+        finally:
+            has_ended.set()
+        writer.result()
 
 
 def lost_reply(stage: Stage) -> None:
     def send(client: Client) -> None:
         client.send("incr", "unanswered")
-        wait_for("the write", lambda: stage.read(client.key("unanswered")), PATIENCE_S)
+        wait_for("the write", lambda: stage.read(client.stored("unanswered")), PATIENCE_S)
 
     def is_once(client: Client) -> None:
         expect(result_of(client.reply()), "1", "the result")
         expect(client.call("get", "unanswered"), "1", "the counter")
 
-    clients = stage.start(LONG_TTL_S)
+    clients = stage.start()
     stage.network.unanswered = b"unanswered"
     stage.check(Guarantee.ONCE, clients, send)
     stage.check(Guarantee.ONCE, clients, lambda client: expect(client.replies.qsize(), 0, "the replies so far"))
@@ -111,34 +152,50 @@ def lost_reply(stage: Stage) -> None:
 
 
 def cut_off(stage: Stage) -> None:
-    """Cuts off each node in turn, so that every watch loses its node, and the cluster its leader."""
-    clients = stage.start(LONG_TTL_S)
-    keeps = keeping(stage, clients, LONG_TTL_S)
+    """Cuts off each node in turn, so that every watch loses its node, and every shard its leader."""
+    clients = stage.start()
+    keeps = keeping(stage, clients)
     publish_for(stage, Guarantee.WATCH_MOVES, clients)
     for node in Nodes.NODES:
         stage.network.isolated = node
-        stage.publish()
-        stage.check(Guarantee.CURRENT, clients, partial(counts, stage))
-        publish_for(stage, Guarantee.WATCH_MOVES, clients)
+        with stage.outlasting():
+            stage.publish()
+            stage.check(Guarantee.CURRENT, clients, partial(counts, stage))
+            publish_for(stage, Guarantee.WATCH_MOVES, clients)
+        stage.check(Guarantee.LOCK_STAYS, clients, keeps)
         stage.network.heal()
         stage.wait_until_ready()
-    stage.check(Guarantee.LOCK_STAYS, clients, keeps)
 
 
 def one_node(stage: Stage) -> None:
-    stage.quorate("leader", "transfer", "--to", "2")
-    stage.network.hidden = {2, 3}
-    all_work(stage, Guarantee.ONE_NODE, stage.start(SHORT_TTL_S), SHORT_TTL_S)
+    """The reachable node leads no shard, so it must relay each write."""
+    with stage.led_by(2, 3):
+        stage.network.hidden = {2, 3}
+        all_work(stage, Guarantee.ONE_NODE, stage.start())
 
 
 def slow_links(stage: Stage) -> None:
-    clients = stage.start(LONG_TTL_S)
-    stage.network.delay_s = 0.15
-    all_work(stage, Guarantee.SLOW, clients, LONG_TTL_S)
+    clients = stage.start()
+    slow_down_links(stage)
+    with large_writes(stage):
+        all_work(stage, Guarantee.SLOW, clients)
+
+
+def slow_disks(stage: Stage) -> None:
+    def delay_syncs(delay: str) -> None:
+        for_all(Nodes.NODES, lambda node: stage.quorate("chaos", "disk-delay", delay, f"--node={node}"))
+
+    # On such disks, an election can take longer than the time to live. The balancer must not cause one.
+    with stage.led_by(1):
+        clients = stage.start(TTL=str(SLOW_TTL_S))
+        delay_syncs(SLOW_SYNC)
+        slow_down_links(stage)
+        all_work(stage, Guarantee.SLOW_DISKS, clients, SLOW_TTL_S)
+        delay_syncs("0ms")
 
 
 def pause(stage: Stage) -> None:
-    clients = stage.start(SHORT_TTL_S)
+    clients = stage.start()
     stage.check(Guarantee.FENCED, clients, lambda client: client.call("fenced", "report"))
     stage.check(Guarantee.KEY_ENDS, clients, partial(has_key, stage))
     for_all(clients, lambda client: client.signal(signal.SIGSTOP))
@@ -154,16 +211,16 @@ def pause(stage: Stage) -> None:
 
 def revoked_user(stage: Stage) -> None:
     root = stage.quorate("user", "add", "root", "--admin")
-    token = stage.quorate("user", "add", "app", "--write", "app/")
+    token = stage.quorate("user", "add", "app", "--write", "app/", "--write", f"{{{ETCD_NAME}}}app/")
     stage.quorate("user", "logins", "on")
     stage.variables |= {"USER": "root", "QUORATE_TOKEN": root}
-    clients = stage.start(SHORT_TTL_S, USER="app", QUORATE_TOKEN=token)
+    clients = stage.start(USER="app", QUORATE_TOKEN=token)
     publish_for(stage, Guarantee.DENIED, clients)
     stage.check(Guarantee.RELEASED, clients, partial(has_key, stage))
     stage.quorate("user", "remove", "app")
     stage.publish()
-    stage.check(Guarantee.DENIED, clients, lambda client: client.is_refused("get", FEED, NO_ACCESS))
-    stage.check(Guarantee.DENIED, clients, lambda client: client.is_refused("incr", "count", NO_ACCESS))
+    stage.check(Guarantee.DENIED, clients, partial(is_refused, "get", "alive", NO_ACCESS))
+    stage.check(Guarantee.DENIED, clients, partial(is_refused, "incr", "count", NO_ACCESS))
     stage.check(Guarantee.DENIED, clients, partial(watch_ends, NO_ACCESS))
     take_over(stage, Guarantee.RELEASED, clients)
     stage.check(Guarantee.RELEASED, clients, partial(key_ends, stage))
@@ -173,7 +230,7 @@ def revoked_user(stage: Stage) -> None:
 
 def restore(stage: Stage) -> None:
     stage.quorate("backup", "saved")
-    clients = stage.start(LONG_TTL_S)
+    clients = stage.start()
     publish_for(stage, Guarantee.GAP_AFTER_RESTORE, clients)
     stage.wipe("[restore]\nstart_closed = true\n")
     stage.quorate("restore", "saved")
@@ -189,7 +246,7 @@ def wipe(stage: Stage) -> None:
     def fill(key: str) -> list[Client]:
         stage.wipe()
         stage.wait_until_ready()
-        clients = stage.spawn(SHORT_TTL_S)
+        clients = stage.spawn()
         for client in clients:
             client.begin("lock")
             client.call("announce", key)
@@ -215,4 +272,16 @@ def wipe(stage: Stage) -> None:
     stage.check(Guarantee.OLD_LEASE, new, partial(key_ends, stage))
 
 
-FAULTS = {it.__name__: it for it in (lost_reply, cut_off, one_node, slow_links, pause, revoked_user, restore, wipe)}
+class Cluster(NamedTuple):
+    election_timeout_ms: int
+    faults: list[Callable[[Stage], None]]
+
+
+# The faults spend most of their time waiting, so they are spread over clusters that run at the same time.
+CLUSTERS = {
+    # With the usual timeout of tests, an election would take most of the time that a holder has for a renewal.
+    "cuts": Cluster(1000, [lost_reply, cut_off, one_node]),
+    "slow": Cluster(ELECTION_TIMEOUT_MS, [slow_disks]),
+    "losses": Cluster(ELECTION_TIMEOUT_MS, [slow_links, pause, revoked_user, restore, wipe]),
+}
+FAULTS = {fault.__name__: fault for cluster in CLUSTERS.values() for fault in cluster.faults}

@@ -1,27 +1,46 @@
 """The cluster, a client for each interface, and the results of their checks."""
 
+import binascii
 import contextlib
+import itertools
+import json
 import os
 import queue
-import re
 import shutil
 import signal
 import subprocess
 import sys
 import threading
+import time
 import urllib.error
+import urllib.parse
 import urllib.request
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from typing import TypeVar
 
 from launcher import OPENER, Command, Failure, Launcher, Nodes, wait_for, wait_for_url
 from network import Network
-from table import INTERFACES, Guarantee
+from table import INTERFACES, Guarantee, Results
+
+T = TypeVar("T")
 
 PATIENCE_S = 60
-# All clients watch this key, and only the stage writes it.
-FEED = "app/feed"
+DEFAULT_TTL_S = 10
+SHARDS = 4
+# The etcd port stores its keys with this hash tag before them, so they are all in one shard.
+ETCD_NAME = "etcd"
+# All clients watch this prefix, and only the stage writes to it.
+FEED = "app/feed/"
+
+
+def shard_of(tag: str) -> int:
+    return 1 + binascii.crc_hqx(tag.encode(), 0) % 16384 * SHARDS // 16384
+
+
+# A hash tag for each shard.
+TAGS = [next(f"{{{n}}}" for n in itertools.count() if shard_of(str(n)) == shard + 1) for shard in range(SHARDS)]
 
 
 def expect(found: object, wanted: object, what: str) -> None:
@@ -30,11 +49,16 @@ def expect(found: object, wanted: object, what: str) -> None:
 
 
 class Client:
-    """The process of an adapter. Its keys are below `app/FAULT/INTERFACE/`."""
+    """The process of an adapter. Its keys are below `app/FAULT/INTERFACE/`.
+
+    Except at the etcd port, its lock is in another shard than its other keys, and its feed has a key in each shard.
+    """
 
     def __init__(self, stage: "Stage", interface: str, variables: dict[str, str]) -> None:
         self.interface = interface
         self.folder = f"app/{stage.fault}/{interface}"
+        self.namespace = f"{{{ETCD_NAME}}}" if interface == "etcd" else ""
+        self.feed = [FEED + tag for tag in (TAGS[:1] if self.namespace else TAGS)]
         python: Command = [sys.executable, Path(__file__).with_name("adapters.py"), interface]
         with (stage.launcher.directory / f"{interface}.log").open("a") as log:
             self.process = subprocess.Popen(
@@ -47,7 +71,7 @@ class Client:
                 start_new_session=True,
             )
         self.replies: queue.Queue[str] = queue.Queue()
-        self.events: list[int] = []
+        self.events: dict[str, list[int]] = {key: [] for key in self.feed}
         self.end_of_watch = ""
         # The replies that have begun the workloads. If one has failed, only the checks that need it fail.
         self.begun: dict[str, str] = {}
@@ -58,14 +82,22 @@ class Client:
         for line in self.process.stdout or []:
             kind, _, text = line.strip().partition(" ")
             if kind == "event":
-                self.events.append(int(text))
+                key, _, number = text.partition("=")
+                self.events[key].append(int(number))
             elif kind == "ended":
                 self.end_of_watch = text
             else:
                 self.replies.put(line.strip())
 
     def key(self, name: str) -> str:
-        return name if name == FEED else f"{self.folder}/{name}"
+        if name.startswith(FEED):
+            return name
+        position = list(INTERFACES).index(self.interface) + (name == "lock")
+        return f"{self.folder}/{TAGS[position % SHARDS]}{name}"
+
+    def stored(self, name: str) -> str:
+        """Returns the key under which the other interfaces see a key of this client."""
+        return self.namespace + self.key(name)
 
     def send(self, method: str, name: str) -> None:
         print(method, self.key(name), file=self.process.stdin, flush=True)
@@ -80,11 +112,12 @@ class Client:
         self.send(method, name)
         return result_of(self.reply())
 
-    def is_refused(self, method: str, name: str, reason: str) -> None:
+    def failure(self, method: str, name: str) -> str:
+        """Makes a call that must fail, and returns its error."""
         self.send(method, name)
-        reply = self.reply()
-        if not re.match(f"failed .*({reason})", reply):
-            raise Failure(f"{method} should fail with {reason!r}, but has returned {reply!r}")
+        kind, _, text = self.reply().partition(" ")
+        expect(kind, "failed", f"the outcome of {method} ({text})")
+        return text
 
     def begin(self, *methods: str) -> None:
         for method in methods:
@@ -106,32 +139,43 @@ def result_of(reply: str) -> str:
     return text
 
 
-def for_all(clients: Iterable[Client], work: Callable[[Client], object]) -> None:
+def for_all(items: Iterable[T], work: Callable[[T], object]) -> None:
     with ThreadPoolExecutor(len(INTERFACES)) as pool:
-        list(pool.map(work, clients))
+        list(pool.map(work, items))
 
 
 class Stage:
-    def __init__(self, launcher: Launcher, server: Path, binary: Path, rust: Path) -> None:
+    def __init__(
+        self, launcher: Launcher, name: str, election_timeout_ms: int, server: Path, binary: Path, rust: Path
+    ) -> None:
         self.launcher = launcher
         self.binary = binary
         self.rust = rust
         self.network = Network()
         self.http = f"127.0.0.{{id}}:{launcher.port()}"
         etcd = f"127.0.0.{{id}}:{launcher.port()}"
-        settings = f'[http]\naddress = "{self.http}"\napi = "write"\n[etcd]\naddress = "{etcd}"\n'
-        self.nodes = Nodes(launcher, server, "node", settings, proxy=self.network.proxy)
+        settings = f'[http]\naddress = "{self.http}"\napi = "write"\n'
+        settings += f'[etcd]\naddress = "{etcd}"\nname = "{ETCD_NAME}"\n[chaos]\nenabled = true\n'
+        self.nodes = Nodes(
+            launcher,
+            server,
+            name,
+            settings,
+            shards=SHARDS,
+            election_timeout_ms=election_timeout_ms,
+            proxy=self.network.proxy,
+        )
         self.network.nodes = lambda: {node: process.pid for node, process in self.nodes.processes.items()}
         self.config = self.nodes.config.read_text()
         self.variables = {"QUORATE_ENDPOINTS": self.nodes.endpoints, "QUORATE_BINARY": str(binary)}
         self.variables |= {"PATIENCE": str(PATIENCE_S), "QUORATE_TOKEN": ""}
-        for name, address in ("HTTP", self.http), ("ETCD", etcd):
-            self.variables[name] = ",".join(self.network.proxy(node, address.format(id=node)) for node in Nodes.NODES)
+        self.variables |= {"TTL": str(DEFAULT_TTL_S), "DEFAULT_TTL": str(DEFAULT_TTL_S)}
+        for port, address in ("HTTP", self.http), ("ETCD", etcd):
+            self.variables[port] = ",".join(self.network.proxy(node, address.format(id=node)) for node in Nodes.NODES)
         self.fault = ""
         self.clients: list[Client] = []
         self.published: list[int] = []
-        # The first error of each cell that was checked, or an empty one.
-        self.results: dict[tuple[Guarantee, str], str] = {}
+        self.results: Results = {}
 
     def play(self, fault: Callable[["Stage"], None]) -> None:
         self.fault = fault.__name__
@@ -150,14 +194,14 @@ class Stage:
         for node in Nodes.NODES:
             wait_for_url(f"http://{self.http.format(id=node)}/health/ready")
 
-    def spawn(self, ttl_s: int, **variables: str) -> list[Client]:
-        clients = [Client(self, interface, {"TTL": str(ttl_s), **variables}) for interface in INTERFACES]
+    def spawn(self, **variables: str) -> list[Client]:
+        clients = [Client(self, interface, variables) for interface in INTERFACES]
         self.clients += clients
         return clients
 
-    def start(self, ttl_s: int, **variables: str) -> list[Client]:
+    def start(self, **variables: str) -> list[Client]:
         """Starts a client for each interface, which watches the feed, holds a lock, and keeps a key alive."""
-        clients = self.spawn(ttl_s, **variables)
+        clients = self.spawn(**variables)
         for_all(clients, lambda client: client.begin("watch", "lock", "announce"))
         return clients
 
@@ -182,30 +226,72 @@ class Stage:
         expect(done.returncode, 0, f"the exit code of {words} ({done.stderr})")
         return done.stdout.strip()
 
-    def request(self, method: str, key: str, body: bytes | None = None) -> tuple[str, str] | None:
-        """Asks a healthy node directly, and returns the body and the ETag. None means that the key does not exist."""
+    def leaders(self) -> set[int | None]:
+        """Returns the nodes that lead a shard, with None if a shard has no leader."""
+        return {row["leader"] for row in json.loads(self.quorate("shard", "list", "--json"))["shards"]}
+
+    @contextlib.contextmanager
+    def led_by(self, *leaders: int) -> Iterator[None]:
+        """Keeps the leadership of all shards at these nodes."""
+        others = [str(node) for node in Nodes.NODES if node not in leaders]
+        for node in others:
+            self.quorate("leader", "avoid", node)
+        wait_for("the hand-overs", lambda: self.leaders() <= {*leaders}, PATIENCE_S)
+        yield
+        for node in others:
+            self.quorate("leader", "allow", node)
+
+    def request(self, method: str, path: str, body: bytes | None = None, **headers: str) -> tuple[str, str] | None:
+        """Asks a healthy node directly until it answers, and returns the body and the ETag.
+
+        None means that the key does not exist, or that the condition is false.
+        """
         node = 2 if self.network.isolated == 3 else 3
-        token = self.variables["QUORATE_TOKEN"]
-        headers = {"Authorization": f"Bearer {token}"} if token else {}
-        request = urllib.request.Request(
-            f"http://{self.http.format(id=node)}/v1/kv/{key}", body, headers, method=method
-        )
-        try:
-            with OPENER.open(request, timeout=PATIENCE_S) as response:
-                return response.read().decode(), response.headers["ETag"]
-        except urllib.error.HTTPError as error:
-            if error.code == 404:
-                return None
-            raise
+        url = f"http://{self.http.format(id=node)}/v1/{urllib.parse.quote(path, safe='/?=')}"
+        headers = {name.replace("_", "-"): value for name, value in headers.items()}
+        if token := self.variables["QUORATE_TOKEN"]:
+            headers["Authorization"] = f"Bearer {token}"
+        request = urllib.request.Request(url, body, headers, method=method)
+
+        def attempt() -> list[tuple[str, str] | None]:
+            try:
+                with OPENER.open(request, timeout=PATIENCE_S) as response:
+                    return [(response.read().decode(), response.headers["ETag"])]
+            except urllib.error.HTTPError as error:
+                if error.code in (404, 412):
+                    return [None]
+                raise
+
+        return wait_for(f"an answer to {method} {path}", attempt, PATIENCE_S)[0]
 
     def read(self, key: str) -> tuple[str, str] | None:
-        return wait_for(f"a read of {key}", lambda: [self.request("GET", key)])[0]
+        return self.request("GET", f"kv/{key}")
 
     def publish(self) -> None:
-        # This waits for an election.
-        self.read(FEED)
+        """Writes the next number to each key of the feed."""
+
+        def write(place: tuple[str, str]) -> None:
+            namespace, key = place
+            # The condition keeps a repeated request from taking effect twice.
+            before = self.read(namespace + key)
+            condition = {"If_Match": before[1]} if before else {"If_None_Match": "*"}
+            self.request("PUT", f"kv/{namespace}{key}", f"{key}={self.published[-1]}".encode(), **condition)
+
         self.published.append(len(self.published) + 1)
-        self.request("PUT", FEED, str(self.published[-1]).encode())
+        for_all({(client.namespace, key) for client in self.clients for key in client.feed}, write)
+
+    @contextlib.contextmanager
+    def outlasting(self, ttl_s: int = DEFAULT_TTL_S) -> Iterator[None]:
+        """Ends when each lease that is not renewed from now on has expired.
+
+        A sleep alone would not do, because elections extend leases. So this waits for a key in each shard to expire.
+        """
+        keys = [f"timer/{tag}" for tag in TAGS]
+        for_all(keys, lambda key: self.request("PUT", f"kv/{key}?ttl={ttl_s}s", b""))
+        earliest = time.monotonic() + ttl_s
+        yield
+        time.sleep(max(0, earliest - time.monotonic()))
+        wait_for("the end of a time to live", lambda: not any(map(self.read, keys)), PATIENCE_S)
 
     def wipe(self, settings: str = "") -> None:
         for node in Nodes.NODES:

@@ -14,6 +14,7 @@ class Guarantee(Enum):
     LOCK_STAYS = "a node is cut off", "a process keeps its lock and its key"
     ONE_NODE = "only one node is reachable", "reads, writes, watches, locks and keys work"
     SLOW = "all links are slow", "calls and watches continue, and a process keeps its lock and its key"
+    SLOW_DISKS = "all links and disks are slow", "the same, if the time to live is 15 s"
     FENCED = "a process is paused", "its lock passes on with a higher token, and its fenced writes are refused"
     KEY_ENDS = "a process is paused", "its key disappears"
     KEY_RETURNS = "a process is paused", "its key returns when it continues", "commands", "http", "etcd"
@@ -32,7 +33,11 @@ class Guarantee(Enum):
         self.not_offered = not_offered
 
 
-def render(results: dict[tuple[Guarantee, str], str]) -> str:
+# For each guarantee and interface that was checked: the first error, or an empty one.
+Results = dict[tuple[Guarantee, str], str]
+
+
+def render(results: Results) -> str:
     """Only a check that has run and passed gives "yes"."""
 
     def cell(guarantee: Guarantee, interface: str) -> str:

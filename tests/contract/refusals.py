@@ -1,0 +1,47 @@
+"""The whole text with which each interface gives each reason. Any other failure, such as a timeout, is no refusal."""
+
+import re
+
+from launcher import Failure
+
+NOT_HELD = 'the lock "[^"]+" is no longer held under this fence'
+BAD_TOKEN = (
+    "refused by the other side: invalid token or password: its user may have been removed, or may belong to another "
+    "cluster"
+)
+COMPACTED = r"the watch needs revision \d+, but the history begins at revision \d+"
+REPLACED = "the data of the cluster was replaced since the watch began"
+
+# A regular expression for each interface. That of a command begins with the exit code.
+Refusal = dict[str, str]
+
+LOCK_LOST = {
+    "rust": NOT_HELD,
+    "python": f"LockLost: {NOT_HELD}; stop the work that it protects",
+    "commands": f"1 quorate: {NOT_HELD}; nothing was changed",
+    "http": f"409 {NOT_HELD}; nothing was changed",
+    "etcd": "the condition is false",
+}
+NO_ACCESS = {
+    "rust": BAD_TOKEN,
+    "python": f"PermissionDenied: {BAD_TOKEN}",
+    "commands": f"1 quorate: {BAD_TOKEN}",
+    "http": "401 the credentials are missing or not valid; give a bearer token, or the name and password of a user",
+    "etcd": "UNAUTHENTICATED etcdserver: invalid auth token",
+}
+# The watch of a native client notices either the new history or the new cluster first.
+NO_HISTORY = {
+    "rust": rf"{REPLACED}|revision \d+ has been compacted; the history begins at revision \d+\. "
+    "Read the current keys, and continue from their revision",
+    "python": rf"HistoryLost: ({REPLACED}|the history begins at revision \d+, and no longer has \d+); "
+    "watch with initial=True, which lists the keys again; progress= keeps a saved cursor current",
+    "commands": f"1 quorate: ({REPLACED}|{COMPACTED}); "
+    "use --initial to start over from the current keys(, or raise history.max_bytes)?",
+    "http": f"410 {COMPACTED}; start over with initial=true, and without a cursor",
+    "etcd": "compacted",
+}
+
+
+def expect_refusal(interface: str, error: str, reason: Refusal) -> None:
+    if not re.fullmatch(reason[interface], error):
+        raise Failure(f"the error should match {reason[interface]!r}, but is {error!r}")
