@@ -34,10 +34,12 @@ fn defaults(chart: &Path) -> Value {
     next_node(&mut events).expect("the file has values")
 }
 
-/// Returns the path of each value in a schema, such as `/tls/secret`, with the schema of that value.
+/// Returns the path of each value in a schema, such as `/tls/secret`, with the schema of that value. A `*` stands for
+/// a name that the user chooses, as in `/users/*/admin`.
 fn properties<'a>(schema: &'a Value, path: &str) -> Vec<(String, &'a Value)> {
     let mut found = Vec::new();
-    for (name, inner) in schema["properties"].as_object().into_iter().flatten() {
+    let named = schema["properties"].as_object().into_iter().flatten().map(|(name, inner)| (&**name, inner));
+    for (name, inner) in named.chain(schema.get("additionalProperties").map(|inner| ("*", inner))) {
         let path = format!("{path}/{name}");
         found.extend(properties(inner, &path));
         found.push((path, inner));
@@ -82,8 +84,11 @@ fn templates_still_read_each_value() {
     let texts = files.map(|file| fs::read_to_string(file?.path()));
     let templates = texts.collect::<Result<String, _>>().expect("the files are readable");
     let is_read = |path: &str| {
-        let name = path[1..].replace('/', r"\.");
-        let pattern = format!(r#"\.Values\.{name}\b|pick \.Values .*"{name}""#);
+        // Templates write `(.Values.a).b` where `a` may be missing.
+        let name = path[1..].replace('/', r"\)?\.");
+        let (parent, last) = path[1..].rsplit_once('/').unwrap_or(("", &path[1..]));
+        let dig = format!(r#"dig "{last}" \w+ \(\.Values\.{parent} "#);
+        let pattern = format!(r#"\.Values\.{name}\b|pick \.Values .*"{name}"|{dig}"#);
         regex::Regex::new(&pattern).expect("it is valid").is_match(&templates)
     };
     check(|old| {

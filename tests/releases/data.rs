@@ -127,6 +127,26 @@ async fn a_recovered_cluster_remembers_its_lost_nodes_and_takes_them_back() {
 }
 
 #[tokio::test]
+async fn a_restored_node_remembers_the_newer_members_that_it_has_met() {
+    replay_from_level(12, "restored").await;
+}
+
+#[tokio::test]
+async fn outdated_nodes_give_way_to_the_lineages_in_snapshots() {
+    replay_from_level(12, "diverged").await;
+}
+
+#[tokio::test]
+async fn nodes_keep_their_zones_and_stay_avoided() {
+    replay_from_level(12, "zones").await;
+}
+
+#[tokio::test]
+async fn the_chart_finds_the_users_that_it_has_created() {
+    replay_from_level(12, "chart-users").await;
+}
+
+#[tokio::test]
 async fn python_jobs_have_the_same_output() {
     if !Command::new("python3").arg("--version").output().is_ok_and(|done| done.status.success()) {
         return skip_without("python3");

@@ -30,6 +30,11 @@ macro_rules! test_each_release {
             }
 
             #[tokio::test]
+            async fn release_c3af60e() {
+                crate::replay::replay_release("c3af60e", $recording).await;
+            }
+
+            #[tokio::test]
             async fn release_d425237() {
                 crate::replay::replay_release("d425237", $recording).await;
             }

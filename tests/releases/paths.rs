@@ -21,5 +21,9 @@ mod release_64dbc58;
 mod release_b8324ef;
 
 #[rustfmt::skip]
+#[path = "c3af60e/paths.rs"]
+mod release_c3af60e;
+
+#[rustfmt::skip]
 #[path = "d425237/paths.rs"]
 mod release_d425237;

@@ -4,10 +4,11 @@ use std::path::{Path, PathBuf};
 
 use common::project_file;
 use serde::de::DeserializeOwned;
+use serde_json::Value;
 
 /// The releases that lack some recordings, from the first to the last, with their feature levels.
-const EARLY_RELEASES: [(&str, u32); 5] =
-    [("d425237", 5), ("5d6c033", 6), ("64dbc58", 8), ("b8324ef", 10), ("2bb2aa3", 11)];
+const EARLY_RELEASES: [(&str, u32); 6] =
+    [("d425237", 5), ("5d6c033", 6), ("64dbc58", 8), ("b8324ef", 10), ("2bb2aa3", 11), ("32633a6", 11)];
 
 /// Returns the directory of each recorded release.
 pub fn releases() -> Vec<PathBuf> {
@@ -34,6 +35,16 @@ pub fn releases_after(commit: &str) -> Vec<PathBuf> {
     later.retain(|release| !EARLY_RELEASES[..=last].iter().any(|(name, _)| release.ends_with(name)));
     assert!(!later.is_empty(), "no release is later than {commit}");
     later
+}
+
+/// Leaves out each release that has omitted this recording, because an earlier release has recorded its formats.
+pub fn with_recording(name: &str, mut releases: Vec<PathBuf>) -> Vec<PathBuf> {
+    releases.retain(|release| {
+        let description: Value = read_json(&release.join("release.json"));
+        !description["omitted"].as_array().is_some_and(|omitted| omitted.contains(&name.into()))
+    });
+    assert!(!releases.is_empty(), "each release has omitted the recording {name}");
+    releases
 }
 
 pub fn read_json<T: DeserializeOwned>(path: &Path) -> T {

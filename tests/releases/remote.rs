@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use crate::echo;
 use crate::messagepack::{from_hex, to_json};
-use crate::recorded::{read_json, releases_after, releases_from_level};
+use crate::recorded::{read_json, releases_after, releases_from_level, with_recording};
 use crate::relay::{self, HEADER_BYTES};
 
 const FAILURE: u8 = 8;
@@ -47,17 +47,17 @@ fn replace(frame: &[u8], recorded: &mut Vec<String>, path: &Path) -> Vec<u8> {
 
 #[actix::test]
 async fn remote_actors_understand_and_send_the_same_frames() {
-    replay(1, "remote-frames.json", releases_from_level(11)).await;
+    replay(1, "remote-frames", releases_from_level(11)).await;
 }
 
 #[actix::test]
 async fn deadlines_credits_and_receipts_have_the_same_frames() {
-    replay(2, "remote-frames-2.json", releases_after("2bb2aa3")).await;
+    replay(2, "remote-frames-2", releases_after("2bb2aa3")).await;
 }
 
-async fn replay(version: u8, file: &str, releases: Vec<PathBuf>) {
-    for release in releases {
-        let path = release.join(file);
+async fn replay(version: u8, name: &str, releases: Vec<PathBuf>) {
+    for release in with_recording(name, releases) {
+        let path = release.join(name).with_extension("json");
         let Frames { mut caller, mut provider } = read_json(&path);
         let cluster = Cluster::start(1, "");
         relay::run(

@@ -21,7 +21,7 @@ use tokio::time::{sleep, timeout};
 use crate::archive::unpack;
 use crate::compare::Compare;
 use crate::messagepack::{from_hex, to_json};
-use crate::recorded::{read_json, releases_after, releases_from_level};
+use crate::recorded::{read_json, releases_after, releases_from_level, with_recording};
 
 /// The time limit of a step, with its repetitions.
 const DEADLINE: Duration = Duration::from_secs(120);
@@ -151,7 +151,7 @@ pub async fn replay_after(commit: &str, name: &str) {
 
 /// Repeats a recording of these releases. Then calls `inspect` with the addresses of the nodes, which still run.
 pub async fn replay_and_inspect(name: &str, releases: Vec<PathBuf>, inspect: impl AsyncFn(&[String])) {
-    for release in releases {
+    for release in with_recording(name, releases) {
         let path = release.join(name).with_extension("json");
         let mut recording: Recording = read_json(&path);
         for line in recording.steps.iter_mut().flat_map(|step| &mut step.output) {

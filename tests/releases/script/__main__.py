@@ -14,6 +14,7 @@ from pathlib import Path
 
 import beside
 import build
+import chart_users
 import commands
 import etcd
 import fixtures
@@ -27,6 +28,7 @@ import python_api
 import remote
 import takeover
 import tour
+import zones
 from cluster import Failure, Program
 from recording import write_json
 
@@ -62,7 +64,7 @@ def write_tests() -> None:
     (RELEASES / "each_release.rs").write_text(EACH_RELEASE.replace("TESTS", "".join(tests)))
 
 
-def record(commit: str, binary: Path | None) -> None:
+def record(commit: str, binary: Path | None, omitted: list[str]) -> None:
     program = build.release(commit, binary, exact=True)
     libraries = build.Libraries(program.source)
     with tempfile.TemporaryDirectory() as temporary:
@@ -76,6 +78,8 @@ def record(commit: str, binary: Path | None) -> None:
         fixtures.record_all(program, directory)
         healing.record_healed(program, directory)
         healing.record_recovered(program, directory)
+        healing.record_restored(program, directory)
+        zones.record_zones(program, directory)
         http_api.record_routes(program, directory)
         etcd.record_ports(program, directory)
         jobs.record_waiting_jobs(program, directory)
@@ -86,14 +90,18 @@ def record(commit: str, binary: Path | None) -> None:
         remote.record_frames(program, directory / "remote-frames.json", libraries, version=1)
         remote.record_frames(program, directory / "remote-frames-2.json", libraries, version=2)
         logins.record_logins(program, directory)
+        chart_users.record_chart_users(program, directory)
         takeover.record_takeover(program, directory)
         tour.record_tour(program, directory, with_json)
         tour.record_wire(program, directory)
         earlier = [name for name in recorded() if build.position(name) < build.position(commit)]
         held = [file for name in earlier for file in (RELEASES / name).glob("paths.rs")]
         paths.record(program.name, libraries.describe(), directory / "paths.rs", held)
+        for name in omitted:
+            (directory / f"{name}.json").unlink()
+            (directory / f"{name}.tar.gz").unlink(missing_ok=True)
         # The tests take a directory with this file for a release.
-        write_json(directory / "release.json", {"commit": build.resolve(commit)})
+        write_json(directory / "release.json", {"commit": build.resolve(commit), "omitted": sorted(omitted)})
         shutil.copytree(directory, RELEASES / program.name, dirs_exist_ok=True)
     paths.write_index(RELEASES)
     write_tests()
@@ -136,6 +144,9 @@ def main() -> None:
     mode = modes.add_parser("record", help="write the data and the interfaces of a release to tests/releases/COMMIT")
     mode.add_argument("commit", metavar="COMMIT")
     mode.add_argument("--binary", type=Path, metavar="FILE", help="use this binary instead of building the commit")
+    mode.add_argument(
+        "--omit", nargs="+", default=[], metavar="NAME", help="recordings whose formats an earlier release has recorded"
+    )
     for name, purpose in [
         ("build", "compile all that `check` needs, and run nothing"),
         ("check", "run releases beside the present program"),
@@ -156,7 +167,7 @@ def main() -> None:
     options = parser.parse_args()
     try:
         if options.mode == "record":
-            record(options.commit, options.binary)
+            record(options.commit, options.binary, options.omit)
         else:
             commits = recorded()[-1:] if options.last else recorded()[:-1] if options.older else options.commits
             releases, new = build_all(commits, dict(options.binary))

@@ -1,4 +1,4 @@
-"""Makes nodes of a release heal or recover, and records what the cluster knows about that after a restart."""
+"""Makes nodes of a release heal, recover or diverge, and records what the cluster knows about that after a restart."""
 
 import shutil
 from pathlib import Path
@@ -8,6 +8,7 @@ from fixtures import expect_greater_token, list_keys, take_snapshots
 from recording import TIMEOUT, Recording, list_all, record
 
 SHARDS = 2
+NODE = "exec quorate node --config cluster.toml --data data --id"
 
 
 def wait_for_heals(r: Recording, counts: str) -> None:
@@ -69,10 +70,9 @@ def record_healed(program: Program, directory: Path) -> None:
 def record_recovered(program: Program, directory: Path) -> None:
     """The cluster is recovered from n1, and remembers the places of n2 and n3."""
     with record(program, directory / "recovered", 24, groups=[1, 1, 1], shards=SHARDS) as r:
-        node = "exec quorate node --config cluster.toml --data data --id"
 
         def start_survivor() -> None:
-            r.start_member(1, f"{node} 1")
+            r.start_member(1, f"{NODE} 1")
             for field in ('"missing_replicas":2', '"lost_nodes":[2,3]'):
                 r.shell(f"quorate status --json | grep -qF '{field}'", wait=True)
             r.shell("quorate status", "nothing", code=1, wait=True)
@@ -95,7 +95,53 @@ def record_recovered(program: Program, directory: Path) -> None:
         expect(list_keys(r), records, "the keys after the restart")
         expect_greater_token(r, "{after}", records)
         for lost in (2, 3):
-            r.start_member(lost, f"{node} {lost}")
+            r.start_member(lost, f"{NODE} {lost}")
         r.shell("quorate status", "nothing", wait=True)
         write(r, "later")
+        read_each_node(r)
+
+
+def record_restored(program: Program, directory: Path) -> None:
+    """n1 and n2 boot from copies that are older than the growth of their group from three nodes to five.
+
+    In `restored`, n1 has met the newer members, but its history has not diverged yet. In `diverged`, it has.
+    """
+    with record(program, directory / "diverged", 26, groups=[1, 1, 1, 0, 0]) as r:
+
+        def start(*nodes: int) -> None:
+            for node in nodes:
+                r.start_member(node, f"{NODE} {node}")
+
+        r.start()
+        write(r, "before")
+        r.cluster.expect_equal_replicas(program)
+        r.kill()
+        r.shell("mkdir copies && cp -a data/node-1 data/node-2 copies")
+        r.start()
+        for node in (4, 5):
+            r.quorate(f"group add 1 --node {node} --wait")
+        write(r, "newer")
+        # Afterwards only the lineages in the snapshots tell of the growth.
+        take_snapshots(r, 1)
+        records = list_keys(r)
+        r.kill()
+        r.shell("rm -r data/node-1 data/node-2 && mv copies/* data")
+        start(1, 4)
+        r.shell("test -s data/node-1/newer-members", wait=True)
+        r.kill()
+
+        r.begin_with(r.cluster.directory, "data")
+        r.shell("test -s data/node-1/newer-members && ! test -e data/node-1/distrusted")
+        # These two elect a leader. Only the file tells n1 that it must then give way.
+        start(1, 2)
+        r.shell("grep -q outdated data/node-1/distrusted", wait=True)
+        r.kill()
+        r.save(directory / "restored")
+
+        r.begin_with(r.cluster.directory, "data")
+        r.start(is_healthy=False)
+        r.shell("test -s data/node-1/set-aside/diverged-*/cause", wait=True)
+        r.quorate("alarm clear", "nothing", wait=True)
+        r.shell("quorate status", "nothing", wait=True)
+        expect(list_keys(r), records, "the keys of the newer side")
         read_each_node(r)

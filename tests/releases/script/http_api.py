@@ -5,6 +5,7 @@ from pathlib import Path
 from typing import Any
 
 from cluster import Program, expect
+from fixtures import take_snapshots
 from recording import TIMEOUT, Compare, Login, Recording, list_all, record
 
 # The cluster's own writes also take revisions, so those of new writes may differ between runs.
@@ -16,7 +17,7 @@ def reads(r: Recording, etag: str) -> None:
         r.http(f"GET /v1/kv{path}")
     r.http("GET /v1/kv/ttl", compare="types")
     r.http("GET /v1/kv/{c}/color", f"If-None-Match: {etag}", code=304)
-    for query in ("", "&separator=/", "&keys_only=true", "&limit=1", "&after={c}/color"):
+    for query in ("", "&separator=/", "&keys_only=true", "&limit=1", "&after={c}/color", "&count=true"):
         r.http(f"GET /v1/kv?prefix={{c}}/{query}")
     for prefix in ("ttl", "leased", "%00"):
         r.http(f"GET /v1/kv?prefix={prefix}")
@@ -81,6 +82,36 @@ def transactions(r: Recording) -> None:
     commit({"then": [{"get": {"key": "a"}}]}, compare="types")
 
 
+def idempotent_writes(r: Recording, name: str) -> None:
+    """Writes to both shards. The cluster remembers the replies, so a repetition changes nothing."""
+    for key in "ab":
+        r.http(f"PUT /v1/kv/{{{key}}}{name}", f"Idempotency-Key: {name}-{key}", body="once", wait=True)
+    increments = {"then": [{"incr": {"key": f"{{{key}}}count", "by": 1}} for key in "ab"]}
+    headers = "Content-Type: application/json", f'Idempotency-Key: "{name}"'
+    r.http("POST /v1/txn", *headers, body=json.dumps(increments), wait=True)
+
+
+def locks_and_leases(r: Recording, held: dict[str, Any], lease: str) -> None:
+    """`held` and `lease` are from before the restart. The IDs of new leases are random."""
+    r.http("GET /v1/locks/cron")
+    r.http("POST /v1/locks/cron", code=423)
+    r.http("POST /v1/locks/cron?wait=100ms", code=423)
+    for code in (200, 409):
+        r.http("PUT /v1/kv/report", f"Quorate-Fence: {held['fence']}", body="done", code=code, without=REVISIONS)
+        r.http(f"PUT /v1/kv/worker?lease={lease}", body="here", code=code, without=REVISIONS)
+        for method in ("PUT", "DELETE"):
+            for each in (held["lease"], lease):
+                r.http(f"{method} /v1/leases/{each}", code=code)
+    r.http("GET /v1/locks/cron", code=404)
+    r.http("GET /v1/kv/worker", code=404)
+    r.http("POST /v1/locks/cron?ttl=1h&wait=1m", body="host-b", compare="types")
+    r.http("GET /v1/locks/cron", without=("lease", "token"))
+    r.http("POST /v1/locks/default", without=("lease", "token", "fence", "valid_ms"))
+    r.http("POST /v1/leases?key=default", without=("lease",))
+    r.http("POST /v1/leases?key=long&ttl=1h", compare="types")
+    r.http("POST /v1/leases", code=400)
+
+
 def errors(r: Recording) -> None:
     r.http("GET /v1/kv/nothing", code=404)
     r.http("GET /v1/kv/nothing", code=404, compare="types")
@@ -112,16 +143,26 @@ def record_routes(program: Program, directory: Path) -> None:
         ]:
             r.quorate(words)
         etag = r.http("GET /v1/kv/{c}/color")[0]["etag"]
+        held = r.http("POST /v1/locks/cron?ttl=15h", body="host-a")[1]
+        granted = r.http("POST /v1/leases?ttl=15h&key=worker")[1]["lease"]
+        idempotent_writes(r, "in-snapshot")
+        take_snapshots(r, 2)
+        idempotent_writes(r, "in-log")
         r.kill()
 
         r.begin_with(r.cluster.directory, "data")
         r.start()
+        # These come first, because the cluster forgets the replies after 75 s.
+        for name in ("in-snapshot", "in-log"):
+            idempotent_writes(r, name)
+        r.http("PUT /v1/kv/{a}in-log", "Idempotency-Key: in-log-a", body="other", code=422)
         described = r.http("GET /v1/openapi.json", compare="nothing", wait=True)[1]["paths"]
         reads(r, etag)
         watches(r, first_id)
         writes(r, etag)
         transactions(r)
         r.shell(list_all())
+        locks_and_leases(r, held, granted)
         errors(r)
         routes = [
             f"{method.upper()} {path}" for path in described for method in described[path].keys() - {"parameters"}

@@ -88,6 +88,7 @@ TABLE_JOBS = [
     f"rows.py {REPORT} --delimiter ';' --header-line 2 --output-format csv --keep-formulas --reducers 0",
     f"rows.py -i {INPUT}/payments.csv --format csv --header-line 0 --output-format jsonl --reducers 0",
     f"sums.py -i {INPUT}/rows.jsonl --format jsonl --reducers 1",
+    f"rows.py {REPORT} --split-csv --split 20 --output-format jsonl --reducers 0",
     f"sizes.py -i {INPUT}/report.csv --reducers 0",
 ]
 

@@ -154,6 +154,8 @@ def administration(r: Recording) -> None:
     r.quorate("user remove ann")
     accounts(r)
     r.quorate("alarm clear")
+    r.quorate("leader avoid 3")
+    r.quorate("leader allow 3")
     r.quorate("leader transfer --to 2 --shard 1", "types", wait=True)
     for fault in ["hang node/admin 1ms", "link-delay 2 0ms", "link-drop 2 0", "disk-delay 0ms", "disk-hang 1ms"]:
         r.quorate(f"chaos {fault} --node 1")
