@@ -5,6 +5,7 @@ watch prints `event VALUE` for each change, and `ended ERROR` if the interface s
 """
 
 import contextlib
+import itertools
 import json
 import os
 import subprocess
@@ -67,7 +68,10 @@ class Addresses:
 
     def __init__(self, variable: str) -> None:
         self.all = os.environ[variable].split(",")
-        self.current = 0
+        self.current = int(os.environ.get("FIRST_NODE", "1")) - 1
+
+    def move_on(self) -> None:
+        self.current = (self.current + 1) % len(self.all)
 
     def retry(self, attempt: Callable[[str], T]) -> T:
         end = time.monotonic() + PATIENCE
@@ -213,6 +217,7 @@ class Http:
                             headers["Last-Event-ID"] = text
                         elif field == "data" and json.loads(text)["type"] == "put":
                             yield json.loads(text)["value"]
+                self.nodes.move_on()
                 stream = self.open(f"GET watch?prefix={prefix}", "", headers)
 
         return values(self.open(f"GET watch?prefix={prefix}", "", {}))
@@ -230,7 +235,7 @@ class Etcd:
         self.nodes = Addresses("ETCD")
         options = [("grpc.enable_http_proxy", 0), ("grpc.max_reconnect_backoff_ms", 1000)]
         self.channels = {address: grpc.insecure_channel(address, options) for address in self.nodes.all}
-        self.metadata = [("hasleader", "true")]
+        self.metadata = [] if os.environ.get("WITHOUT_HASLEADER") else [("hasleader", "true")]
         if TOKEN:
             login = rpc.AuthenticateRequest(name=os.environ["USER"], password=TOKEN)
             self.metadata.append(("token", self.call("Auth", "Authenticate", login).token))
@@ -252,7 +257,7 @@ class Etcd:
         return self.nodes.retry(attempt)
 
     def read(self, key: str, **options: object) -> Any:
-        return self.call("KV", "Range", self.rpc.RangeRequest(key=key.encode(), **options)).kvs
+        return self.call("KV", "Range", self.rpc.RangeRequest(key=key.encode(), **options))
 
     def put_if(self, condition: Any, key: str, value: str, lease: int = 0) -> int:
         """Returns the revision of the put."""
@@ -269,21 +274,22 @@ class Etcd:
         return lease
 
     def incr(self, key: str) -> object:
-        found = self.read(key)
+        found = self.read(key).kvs
         count = int(found[0].value) + 1 if found else 1
         revision = found[0].mod_revision if found else 0
         self.put_if({"key": key.encode(), "target": "MOD", "mod_revision": revision}, key, str(count))
         return count
 
     def get(self, key: str) -> object:
-        return self.read(key)[0].value.decode()
+        return self.read(key).kvs[0].value.decode()
 
     def lock(self, name: str) -> object:
         lease = self.renewed()
         place = f"{name}/{lease:x}"
         token = self.put_if(None, place, "", lease)
-        while self.read(f"{name}/", range_end=f"{name}0".encode(), max_create_revision=token - 1):
-            time.sleep(0.1)
+        while (ahead := self.read(f"{name}/", range_end=f"{name}0".encode(), max_create_revision=token - 1)).kvs:
+            # The only change of a key in the queue is its deletion.
+            next(self.changes({"key": ahead.kvs[-1].key}, ahead.header.revision + 1))
         self.fence = {"key": place.encode(), "target": "CREATE", "create_revision": token}
         return token
 
@@ -294,14 +300,16 @@ class Etcd:
         self.put_if(None, key, "here", self.renewed())
 
     def watch(self, prefix: str) -> Iterator[str]:
+        return self.changes({"key": prefix.encode(), "range_end": f"{prefix.removesuffix('/')}0".encode()}, 0)
+
+    def changes(self, keys: dict[str, bytes], first_revision: int) -> Iterator[str]:
         def values() -> Iterator[str]:
-            keys = {"key": prefix.encode(), "range_end": f"{prefix.removesuffix('/')}0".encode()}
-            start = 0
-            while True:
+            start = first_revision
+            for attempt in itertools.count():
                 create = self.rpc.WatchRequest(create_request={**keys, "start_revision": start})
                 reply, stream = self.call("Watch", "Watch", [create], None)
-                if not start:
-                    start = reply.header.revision + 1
+                start = start or reply.header.revision + 1
+                if not attempt:
                     yield ""
                 with contextlib.suppress(self.grpc.RpcError):
                     while not reply.canceled:
@@ -310,6 +318,7 @@ class Etcd:
                             start = event.kv.mod_revision + 1
                             yield event.kv.value.decode()
                     raise Refused("compacted" if reply.compact_revision else reply.cancel_reason)
+                self.nodes.move_on()
 
         return begun(values())
 

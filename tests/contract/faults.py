@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from itertools import cycle
+from itertools import cycle, islice
 from typing import NamedTuple
 
 from launcher import ELECTION_TIMEOUT_MS, Nodes, wait_for
@@ -21,6 +21,10 @@ SLOW_ROUND_TRIP_S = 0.15
 SLOW_SYNC = "2s"
 SLOW_TTL_S = 15
 LARGE_VALUE_BYTES = 1_000_000
+# More than the files of a young log can take.
+RESERVED_LOG_BYTES = 12_000_000
+# The node whose replicas fall behind.
+BEHIND = 2
 
 
 def counts(stage: Stage, client: Client) -> None:
@@ -167,6 +171,58 @@ def cut_off(stage: Stage) -> None:
         stage.wait_until_ready()
 
 
+def left_behind(stage: Stage, watch: Guarantee, lock: Guarantee, stop_replicas: Callable[[], None]) -> None:
+    """n1 leads, and the replicas of n2 stop. The watchers and waiters begin at n2, which still answers."""
+
+    def is_queued(client: Client) -> bool:
+        queue = stage.request("GET", f"kv?prefix={client.stored('lock')}/")
+        return queue is not None and len(json.loads(queue[0])["keys"]) == 2
+
+    def wait_in_queue(client: Client) -> None:
+        client.begin("watch")
+        client.send("lock", "lock")
+        wait_for("a waiter", partial(is_queued, client), PATIENCE_S)
+
+    def succeeds(client: Client) -> None:
+        token = int(result_of(client.reply()))
+        expect(token > int(holders[waiters.index(client)].result("lock")), True, f"whether token {token} is higher")
+        client.call("fenced", "report")
+
+    with stage.led_by(1):
+        holders = stage.spawn()
+        for_all(holders, lambda client: client.begin("lock"))
+        # Patroni and `etcdctl lock` do not require a leader, and their streams must not fall silent either.
+        waiters = stage.spawn(FIRST_NODE=str(BEHIND), WITHOUT_HASLEADER="1")
+        for_all(waiters, wait_in_queue)
+        publish_for(stage, watch, waiters)
+        stop_replicas()
+        for_all(holders, lambda client: client.signal(signal.SIGKILL))
+        before = stage.applied(1)
+        publish_for(stage, watch, waiters)
+        stage.check(lock, waiters, succeeds)
+        publish_for(stage, watch, waiters)
+        current = [shard for shard, index in stage.applied(BEHIND).items() if index > before[shard]]
+        expect(current, [], "the shards whose replicas the fault has not stopped")
+
+
+def full_disk(stage: Stage) -> None:
+    def fill() -> None:
+        stage.quorate("chaos", "disk-full", "0", f"--node={BEHIND}")
+        # The log first uses up the files that it has.
+        for tag in islice(cycle(TAGS), RESERVED_LOG_BYTES // LARGE_VALUE_BYTES):
+            stage.request("PUT", f"kv/large/{tag}", bytes(LARGE_VALUE_BYTES))
+
+    left_behind(stage, Guarantee.FULL_WATCH, Guarantee.FULL_LOCK, fill)
+    stage.quorate("chaos", "disk-full", "heal", f"--node={BEHIND}")
+
+
+def lost_link(stage: Stage) -> None:
+    def cut() -> None:
+        stage.network.separated = {1, BEHIND}
+
+    left_behind(stage, Guarantee.LINK_WATCH, Guarantee.LINK_LOCK, cut)
+
+
 def one_node(stage: Stage) -> None:
     """The reachable node leads no shard, so it must relay each write."""
     with stage.led_by(2, 3):
@@ -281,7 +337,7 @@ class Cluster(NamedTuple):
 CLUSTERS = {
     # With the usual timeout of tests, an election would take most of the time that a holder has for a renewal.
     "cuts": Cluster(1000, [lost_reply, cut_off, one_node]),
-    "slow": Cluster(ELECTION_TIMEOUT_MS, [slow_disks]),
-    "losses": Cluster(ELECTION_TIMEOUT_MS, [slow_links, pause, revoked_user, restore, wipe]),
+    "slow": Cluster(ELECTION_TIMEOUT_MS, [lost_link, revoked_user, slow_disks]),
+    "losses": Cluster(ELECTION_TIMEOUT_MS, [full_disk, slow_links, pause, restore, wipe]),
 }
 FAULTS = {fault.__name__: fault for cluster in CLUSTERS.values() for fault in cluster.faults}

@@ -49,6 +49,8 @@ class Network:
         self.nodes: Callable[[], dict[int, int]] = dict
         # This node exchanges no packet with the other nodes. Clients still reach it.
         self.isolated: int | None = None
+        # These two nodes exchange no packet with each other.
+        self.separated: set[int] = set()
         # These nodes refuse clients.
         self.hidden: set[int] = set()
         # These apply to each direction between two nodes, and between a node and all clients.
@@ -64,6 +66,7 @@ class Network:
 
     def heal(self) -> None:
         self.isolated = None
+        self.separated = set()
         self.hidden = set()
         self.delay_s = 0
         self.bits_per_s = math.inf
@@ -86,6 +89,9 @@ class Network:
                         return node
         return CLIENT
 
+    def is_cut(self, caller: int, node: int) -> bool:
+        return caller not in (CLIENT, node) and (self.isolated in (caller, node) or self.separated == {caller, node})
+
     async def transmit(self, link: tuple[int, int], size: int) -> None:
         """Waits until a link has sent the earlier bytes of all its connections, and then these."""
         self.busy_until[link] = max(self.busy_until[link], time.monotonic()) + 8 * size / self.bits_per_s
@@ -107,7 +113,7 @@ class Network:
             while True:
                 due, data = await chunks.get()
                 await sleep_until(due)
-                while caller not in (CLIENT, node) and self.isolated in (caller, node):
+                while self.is_cut(caller, node):
                     await self.healing.wait()
                 if is_muted and sink is near:
                     while self.unanswered:

@@ -230,6 +230,12 @@ class Stage:
         """Returns the nodes that lead a shard, with None if a shard has no leader."""
         return {row["leader"] for row in json.loads(self.quorate("shard", "list", "--json"))["shards"]}
 
+    def applied(self, node: int) -> dict[int, int]:
+        """Returns the index that the replica of each shard with keys has applied on this node."""
+        with OPENER.open(f"http://{self.http.format(id=node)}/status", timeout=PATIENCE_S) as response:
+            status = next(it["status"] for it in json.load(response)["nodes"] if it["node"] == node)
+        return {replica["shard"]: replica["applied"] for replica in status["shards"] if replica["shard"]}
+
     @contextlib.contextmanager
     def led_by(self, *leaders: int) -> Iterator[None]:
         """Keeps the leadership of all shards at these nodes."""

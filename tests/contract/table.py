@@ -12,6 +12,13 @@ class Guarantee(Enum):
     CURRENT = "a node is cut off", "no read returns old data, and writes continue"
     WATCH_MOVES = "a node is cut off", "a watch continues, with each change once and in order"
     LOCK_STAYS = "a node is cut off", "a process keeps its lock and its key"
+    FULL_WATCH = "a node's disk is full", "a watch there continues, or ends and resumes at another node"
+    FULL_LOCK = "a node's disk is full", "a lock passes to its waiter there"
+    LINK_WATCH = (
+        "a node has lost only its link to the leader",
+        "a watch there continues, or ends and resumes at another node",
+    )
+    LINK_LOCK = "a node has lost only its link to the leader", "a lock passes to its waiter there"
     ONE_NODE = "only one node is reachable", "reads, writes, watches, locks and keys work"
     SLOW = "all links are slow", "calls and watches continue, and a process keeps its lock and its key"
     SLOW_DISKS = "all links and disks are slow", "the same, if the time to live is 15 s"
