@@ -22,8 +22,8 @@ const MAX_LISTED: usize = 20;
 ///
 /// A run executes the real nodes and clients of this program on one thread, in virtual time, with a simulated network
 /// and disks. All events follow from the seed: the same seed gives the same run. The exit code is 1 if a run violates a
-/// guarantee; the output says how to reproduce it. It is also 1 if 200 or more runs have never reached one of the checks
-/// that their scenario counts.
+/// guarantee; the output says how to reproduce it. It is also 1 if 200 or more runs have never reached one of the
+/// checks that their scenario counts.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   quorate sim                                     a single run

@@ -1,8 +1,8 @@
 //! Decides whether a node should lead a shard, and which other node should.
 //!
 //! There is one rule: **a leader hands over to the first voter of the ranking, if that voter ranks above the leader.**
-//! Voters are ranked by their `Standing`, and equal ones by the order that spreads the leaders over the nodes. Raft uses
-//! the same ranking when it must give up the leadership by itself.
+//! Voters are ranked by their `Standing`, and equal ones by the order that spreads the leaders over the nodes. Raft
+//! uses the same ranking when it must give up the leadership by itself.
 //!
 //! * `measurements`: the probes, and what they tell about each node.
 //! * `slowness`: which voter would do much better than another.
@@ -24,8 +24,8 @@ use self::slowness::Comparison;
 pub use self::slowness::Slowness;
 use crate::ids::{Index, NodeId, ShardId, Term};
 
-/// A node counts as slow when it has been at this many more checks than not. One pause, however long, spoils the samples
-/// for fewer checks.
+/// A node counts as slow when it has been at this many more checks than not. One pause, however long, spoils the
+/// samples for fewer checks.
 const EVIDENCE: u32 = 10;
 
 /// A new leader stays for this time, unless something is wrong with it. Slowness that begins within this time may come
