@@ -46,6 +46,8 @@ pub struct Facts {
     pub voters: BTreeSet<NodeId>,
     /// The commit index.
     pub commit: Index,
+    /// The last index of the log.
+    pub last: Index,
     /// The other members, if this replica leads.
     pub followers: BTreeMap<NodeId, Follower>,
     /// The nodes that an operator keeps from leading.
@@ -145,6 +147,10 @@ pub struct Policy {
     onset: Duration,
     /// The commit index at the last check, and at the one before it.
     commits: [Index; 2],
+    /// The last index of the log at the last check.
+    last: Index,
+    /// When an entry last took more than a second to commit.
+    late_at: Duration,
     /// The last term in which this replica has known a leader.
     led_term: Term,
     tenure: Option<Tenure>,
@@ -160,6 +166,8 @@ impl Policy {
             evidence: 0,
             onset: Duration::ZERO,
             commits: [0; 2],
+            last: 0,
+            late_at: Duration::ZERO,
             led_term: 0,
             tenure: None,
         }
@@ -184,6 +192,9 @@ impl Policy {
     /// Compares the voters. Call it once a second. Returns why this node is slow, if it has been for a while.
     pub fn check(&mut self, nodes: &mut Measurements, facts: &Facts, now: Duration) -> Option<Slowness> {
         self.commits = [facts.commit, self.commits[0]];
+        if facts.commit < std::mem::replace(&mut self.last, facts.last) {
+            self.late_at = now;
+        }
         if facts.is_disk_stalled {
             nodes.note_stalled_disk(now);
         }
@@ -349,7 +360,9 @@ impl Policy {
         let turn = Duration::from_millis(100) * (self.shard.0 % 32);
         // An operator who has moved the leadership away to restart a node expects it back afterwards.
         let is_held = tenure.is_chosen && !nodes.has_started_since(to, tenure.since);
-        place(facts, to) < place(facts, nodes.me) && now >= tenure.since + SETTLING + turn && !is_held
+        // A transfer takes as long as several commits, so slow commits make it an outage.
+        let is_calm = now >= tenure.since.max(self.late_at) + SETTLING + turn;
+        place(facts, to) < place(facts, nodes.me) && is_calm && !is_held
     }
 
     /// Returns the target of a transfer that was requested: `to`, or else the best voter. Unless this node is stopping,

@@ -329,6 +329,16 @@ fn a_sick_leader_tries_another_node_soon_and_the_balancer_waits() {
 }
 
 #[test]
+fn the_balancer_waits_while_commits_are_slow() {
+    let mut rig = Rig::new();
+    rig.facts.last = rig.facts.commit + 100;
+    assert_eq!(rig.run(2), []);
+    rig.facts.preferred = vec![N2, N3, N1];
+    assert_eq!(rig.run(100), []);
+    assert_eq!(rig.successors(10), [N2]);
+}
+
+#[test]
 fn a_substitute_leads_while_the_preferred_node_is_down() {
     let mut rig = Rig::new();
     rig.facts.preferred = vec![N3, N2, N1];

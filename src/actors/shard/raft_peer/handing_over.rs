@@ -32,6 +32,7 @@ impl RaftPeer {
         let placement = placement.filter(|placement| placement.number >= status.membership.placement);
         Facts {
             commit: status.commit,
+            last: status.last.index,
             followers: status.peers.iter().map(follower).collect(),
             avoided: router.catalog().avoided.clone(),
             leaving: placement.map(|it| &status.membership.voters - &it.nodes).unwrap_or_default(),
