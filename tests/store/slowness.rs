@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use quorate::Client;
-use quorate::logic::cluster::CatalogChange;
 use quorate::logic::features::HEALING;
 use quorate::logic::ids::{NodeId, ShardId};
 use quorate::logic::kv::op::Range;
@@ -211,15 +210,13 @@ fn the_leaders_of_a_dead_node_are_spread_evenly() {
 }
 
 #[test]
-fn a_node_that_stops_hands_over_to_no_avoided_node() {
-    for avoided in [1, 2] {
+fn a_node_that_stops_hands_over_to_no_slow_node() {
+    for slow in [1, 2] {
         simulate(async || {
             let (cluster, leader, _) = start(|_| {}).await;
-            let node = NodeId((leader.0 + avoided - 1) % 3 + 1);
-            let operator = cluster.client("operator", |_| {}).await.expect("the client starts");
-            let avoid = CatalogChange::AvoidLeader { node, is_avoided: true };
-            operator.change_catalog(0, avoid).await.expect("a majority runs");
-            cluster.run_for(3 * SECOND).await;
+            let node = NodeId((leader.0 + slow - 1) % 3 + 1);
+            delay_links_of(&cluster, node, 50 * MILLISECOND);
+            cluster.run_for(10 * SECOND).await;
             cluster.stop(leader).await;
             assert!(cluster.leader().is_some_and(|next| next != leader && next != node));
         });
