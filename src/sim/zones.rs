@@ -122,9 +122,23 @@ impl Run {
                 self.cluster.crash(victim);
                 self.dead = Some(victim);
             }
-            _ => self.drain(map, node).await?,
+            _ => {
+                let map = self.provide_spare(map, node).await?;
+                self.drain(&map, node).await?;
+            }
         }
         Ok(())
+    }
+
+    /// Adds a node if only drained ones could take the replicas of `node`, as the refusal of such a drain advises.
+    async fn provide_spare(&mut self, map: &ClusterMap, node: NodeId) -> Result<ClusterMap, Broken> {
+        let has_spare = |group| self.candidates(map, group).iter().any(|other| !self.drained.contains(other));
+        if map.groups_of(node).all(has_spare) {
+            return Ok(map.clone());
+        }
+        let zone = self.choose(ZONES);
+        self.join(zone, None).await?;
+        self.settle().await
     }
 
     /// Returns the running nodes that can join a group.
@@ -142,9 +156,6 @@ impl Run {
 
     async fn drain(&mut self, before: &ClusterMap, node: NodeId) -> Result<(), Broken> {
         let is_fresh = |other: &NodeId| !self.drained.contains(other);
-        if before.groups_of(node).any(|group| !self.candidates(before, group).iter().any(is_fresh)) {
-            return Ok(());
-        }
         let after = self.change(ClusterChange::Drain { node, shrink: false }).await?;
         if let Some(chosen) = self.drained.iter().find(|drained| after.groups_of(**drained).next().is_some())
         {

@@ -56,7 +56,8 @@ fn one_node_relays_all_calls_and_increments_count_once_through_kills() {
         }
         let _held = client.lock("job").acquire().await.expect("the lock is free");
         let count = async {
-            for round in 0..2000 {
+            // Each node is killed within 4 s.
+            for round in (0..).take_while(|round| *round < 2000 || cluster.watch().now() <= 4 * SECOND) {
                 assert_eq!(client.incr(format!("key{}", round % 8), 1).await, Ok(round / 8 + 1));
             }
         };
@@ -70,7 +71,7 @@ fn one_node_relays_all_calls_and_increments_count_once_through_kills() {
         };
         tokio::select! {
             biased;
-            () = count => assert!(cluster.watch().now() > 4 * SECOND, "each node was killed"),
+            () = count => {}
             () = kill => unreachable!(),
         }
         assert_eq!(cluster.watch().violations(), []);
