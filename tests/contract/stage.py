@@ -18,7 +18,7 @@ import urllib.request
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
-from typing import TypeVar
+from typing import Any, TypeVar
 
 from launcher import OPENER, Command, Failure, Launcher, Nodes, wait_for, wait_for_url
 from network import Network
@@ -232,8 +232,13 @@ class Stage:
 
     def applied(self, node: int) -> dict[int, int]:
         """Returns the index that the replica of each shard with keys has applied on this node."""
-        with OPENER.open(f"http://{self.http.format(id=node)}/status", timeout=PATIENCE_S) as response:
-            status = next(it["status"] for it in json.load(response)["nodes"] if it["node"] == node)
+
+        def ask() -> list[dict[str, Any]]:
+            with OPENER.open(f"http://{self.http.format(id=node)}/status", timeout=PATIENCE_S) as response:
+                return [it["status"] for it in json.load(response)["nodes"] if it["node"] == node]
+
+        # Until a connection that was just cut has timed out, the node may ask for the cluster map over it.
+        status = wait_for(f"the status of node {node}", ask, PATIENCE_S)[0]
         return {replica["shard"]: replica["applied"] for replica in status["shards"] if replica["shard"]}
 
     @contextlib.contextmanager
