@@ -256,7 +256,9 @@ async fn poll(
     loop {
         let op = Op::Changes(Box::new(changes.clone()));
         let read = seat.client.read_action(op, wait.as_millis() as u32);
-        match seat.call(read, wait).await.map_err(RequestError::from).and_then(detailed_reply) {
+        let outcome = seat.call(read, wait).await.map_err(RequestError::from).and_then(detailed_reply);
+        seat.await_certainty().await;
+        match outcome {
             Err(error) if may_pass(&error) => tokio::time::sleep(RETRY_DELAY).await,
             Ok(_) if seat.is_replaced() => return Err(RequestError::HistoryReplaced),
             Ok(reply)

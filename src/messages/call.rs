@@ -54,6 +54,9 @@ pub(crate) struct Continuity {
     pub gaps: u64,
     /// The number of the last gap after which another cluster has answered.
     pub replaced_in: u64,
+    /// The gap after which a node has returned with other data, until the other nodes show whether the whole cluster
+    /// has; otherwise 0.
+    pub doubted_in: u64,
 }
 
 /// Something that a client has noticed in the background, where no call can return it.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use quorate::client::{Error, RequestError, Update, WatchOptions};
+use quorate::logic::ids::NodeId;
 use quorate::sim::{Cluster, ClusterOptions, simulate};
 use tokio::time::{sleep, timeout};
 
@@ -71,4 +72,33 @@ fn watches_notice_a_new_cluster_whether_or_not_it_has_reached_their_revision() {
             assert!(timeout(MINUTE, listing.next()).await.is_err());
         });
     }
+}
+
+#[test]
+fn a_watch_takes_no_change_from_the_first_node_of_a_new_cluster() {
+    simulate(async || {
+        let cluster = Cluster::start(ClusterOptions::new(2, 3));
+        let writer = cluster.client("writer", |_| {}).await.unwrap();
+        writer.put("k/old", "").await.unwrap();
+        let client = cluster.client("client", |_| {}).await.unwrap();
+        let mut watch = client.watch(WatchOptions::prefix("k/")).await.unwrap();
+        sleep(Duration::from_secs(1)).await;
+        let hide = |node: NodeId, is_hidden| {
+            cluster.network().partition(&["client"], &[&node.to_string()], is_hidden)
+        };
+        cluster.nodes().into_iter().for_each(|node| hide(node, true));
+        wipe(&cluster).await;
+        for _ in 0..10 {
+            writer.put("k/new", "").await.unwrap();
+        }
+        sleep(Duration::from_secs(5)).await;
+
+        hide(cluster.leader().unwrap(), false);
+        let show_others = async {
+            sleep(Duration::from_secs(2)).await;
+            cluster.nodes().into_iter().for_each(|node| hide(node, false));
+        };
+        let (next, ()) = tokio::join!(biased; timeout(MINUTE, watch.next()), show_others);
+        assert_eq!(next, Ok(Some(Err(RequestError::HistoryReplaced))));
+    });
 }

@@ -25,6 +25,10 @@ use crate::messages::client::Answer;
 /// After this time beyond its wait, a poll is started again. So the clerk forgets a watch that is not read.
 const PATIENCE: Duration = Duration::from_secs(30);
 
+/// How long an answer waits for the connections that show which cluster it came from, and how often they are checked.
+const DOUBT_TIMEOUT: Duration = Duration::from_secs(3);
+const DOUBT_INTERVAL: Duration = Duration::from_millis(20);
+
 /// The lanes of a client.
 #[derive(Debug)]
 pub(in crate::client) struct Lanes {
@@ -110,6 +114,8 @@ pub(in crate::client) struct Seat {
     pub client: Client,
     /// The gaps in the contact of its clerk when the position of the watch was read.
     gaps: AtomicU64,
+    /// The last gap whose doubt it has waited for.
+    doubted_in: AtomicU64,
     lane: Arc<Lane>,
     /// Keeps the thread of the lane running.
     _owner: Arc<ClerkRuntime>,
@@ -125,8 +131,14 @@ impl Client {
         let mut seats = Vec::new();
         for &shard in shards {
             let client = self.with_shard(shard).with_deadline(PATIENCE);
-            let mut seat =
-                Seat { shard, client, gaps: 0.into(), lane: lanes.take_seat(), _owner: self.runtime.clone() };
+            let mut seat = Seat {
+                shard,
+                client,
+                gaps: 0.into(),
+                doubted_in: 0.into(),
+                lane: lanes.take_seat(),
+                _owner: self.runtime.clone(),
+            };
             if !Arc::ptr_eq(&seat.lane, &lanes.first) {
                 let start = || async { self.runtime.start_another(self.token.clone()).await.map(Arc::new) };
                 seat.client.runtime = seat.lane.runtime.get_or_try_init(start).await?.clone();
@@ -152,6 +164,21 @@ impl Seat {
     /// Whether another cluster has answered since [`begin`](Self::begin).
     pub(super) fn is_replaced(&self) -> bool {
         self.client.runtime.reports.continuity.lock().replaced_in > self.gaps.load(Ordering::Relaxed)
+    }
+
+    /// Waits while it is open whether another cluster has answered. The first node may answer before the clerk has
+    /// reached a second one. If no other can be reached, this node may only have healed, so the wait has a limit.
+    pub(super) async fn await_certainty(&self) {
+        let doubted_in = || self.client.runtime.reports.continuity.lock().doubted_in;
+        let gap = doubted_in();
+        if gap <= self.gaps.load(Ordering::Relaxed) || gap == self.doubted_in.load(Ordering::Relaxed) {
+            return;
+        }
+        let end = Instant::now() + DOUBT_TIMEOUT;
+        while doubted_in() == gap && Instant::now() < end {
+            tokio::time::sleep(DOUBT_INTERVAL).await;
+        }
+        self.doubted_in.store(gap, Ordering::Relaxed);
     }
 
     /// Makes a call that may wait at the server for this time.

@@ -64,6 +64,8 @@ impl Contact {
         } else if known.is_some() && !emptied.contains(&welcome.node) {
             self.emptied = None;
         }
+        let doubt = self.emptied.as_ref().filter(|(_, emptied)| !emptied.is_empty());
+        self.continuity.doubted_in = doubt.map_or(0, |(gap, _)| *gap);
     }
 
     /// No node can be reached.
