@@ -39,8 +39,8 @@ def play(cluster: str, faults: list[str], programs: list[Path]) -> Results | Non
                         print(f"FAILED at {interface}: when {guarantee.fault}, {guarantee.text}: {error}", flush=True)
             if any(stage.results.values()):
                 raise Failure("a guarantee does not hold")
-    except Exception:
-        # The pool cannot pass every exception on, and would hide its cause.
+    except (Failure, OSError):
+        # The pool cannot pass an HTTP error on, and would hide its cause.
         traceback.print_exc()
         return None
     return stage.results
