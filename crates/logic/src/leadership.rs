@@ -28,7 +28,7 @@ use crate::ids::{Index, NodeId, ShardId, Term};
 /// samples for fewer checks.
 const EVIDENCE: u32 = 10;
 
-/// A new leader stays for this time, unless something is wrong with it. Slowness that begins within this time may come
+/// How long a new leader stays, unless something is wrong with it. Slowness that begins within this period may come
 /// from leading.
 const SETTLING: Duration = Duration::from_secs(10);
 
@@ -36,7 +36,7 @@ const SETTLING: Duration = Duration::from_secs(10);
 const SICK_RETRY: Duration = Duration::from_secs(5);
 const HEALTHY_RETRY: Duration = Duration::from_secs(60);
 
-/// If the disks of other members have filled up at the same time, they have reported it after this time.
+/// How long a leader with a full disk waits for the other members to report whether their disks are full, too.
 const NOTICING: Duration = Duration::from_millis(1500);
 
 /// What a replica knows about its shard.

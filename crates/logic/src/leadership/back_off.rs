@@ -11,7 +11,7 @@ const LONGEST: Duration = Duration::from_secs(1024);
 /// A sickness that returns later than this after the end of its back-off counts as a new one.
 const MEMORY: Duration = Duration::from_secs(3600);
 
-/// A sickness that shows without leading needs no try. The back-off then ends this time after it was last seen.
+/// How long the back-off lasts after a symptom. A node that shows its sickness as a follower needs no try as leader.
 const AFTER_SYMPTOM: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]

@@ -21,7 +21,7 @@ const OUTLIERS: usize = 2;
 const FACTOR: u32 = 3;
 const MARGIN: Duration = Duration::from_millis(25);
 
-/// A report is used for this time. The next one may wait for several seconds behind the load of its sender.
+/// How long a report is used. The next one may wait for several seconds behind the load of its sender.
 const REPORT_TTL: Duration = Duration::from_secs(30);
 
 /// The load of a node is the most that it has sent in one of this many seconds. Round trips show a load for up to
@@ -39,10 +39,10 @@ const MAX_PADDING: u64 = 256 << 10;
 const TEST_INTERVAL: Duration = Duration::from_secs(10);
 const TEST_TTL: Duration = Duration::from_secs(60);
 
-/// A disk counts as stalled for this time after a write was last seen waiting. It may be completing one now and then.
+/// How long a disk counts as stalled after a write was seen waiting. Such a disk may complete a write now and then.
 const STALL_TTL: Duration = Duration::from_secs(10);
 
-/// A transfer of an operator is reported for this time, which exceeds that of any transfer.
+/// How long an operator's transfer is reported. The target needs the report when it takes over.
 const CHOICE_TTL: Duration = Duration::from_secs(30);
 
 /// What a node tells its peers with each probe.
@@ -286,7 +286,7 @@ impl Measurements {
         }
     }
 
-    /// Whether the process of a node has started after this time.
+    /// Whether the process of a node has started after `time`.
     pub(super) fn has_started_since(&self, node: NodeId, time: Duration) -> bool {
         let Some((Report { uptime_ms: Some(uptime_ms), .. }, at)) = self.reports.get(&node) else {
             return false;
