@@ -454,6 +454,13 @@ fn in_an_hour_on_three_shards_a_node_that_is_slow_only_as_leader_leads_a_tenth_a
 }
 
 #[test]
+fn an_hour_of_changing_sickness_keeps_no_sick_leader() {
+    let plan = RunPlan { shards: Some(1), duration: Duration::from_secs(3600), ..members_plan(1) };
+    // A sickness and the pause after it take about 47 s.
+    assert!(run_scenario(Scenario::Slowness, &plan).faults > 60);
+}
+
+#[test]
 fn a_member_returns_after_all_others_have_moved() {
     for plan in seeds::draw(3).map(members_plan) {
         assert_eq!(MemberScript::OthersMove.run(&plan).violations, [], "seed {}", plan.seed);

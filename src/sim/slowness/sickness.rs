@@ -21,7 +21,8 @@ const HOLDS: &str = "an operator's transfer to a distant node holds";
 const LAST_RESORT: &str = "an avoided node leads if no other can";
 
 const HARMLESS: &str = "a sick node may lead, because a majority commits without its disk";
-pub(super) const EXEMPTIONS: &[&str] = &[HARMLESS];
+const ON_TRIAL: &str = "a follower with a narrow uplink may get a shard, because it looks healthy";
+pub(super) const EXEMPTIONS: &[&str] = &[HARMLESS, ON_TRIAL];
 
 /// How long a sickness lasts before it is checked, and for how long the node must then lead nothing.
 const ONSET: Duration = Duration::from_secs(25);
@@ -130,11 +131,12 @@ impl Run {
             let median = self.median_put_at(healthy).await?;
             if sickness == SlowDisk {
                 cluster.watch().coverage().excuse(HARMLESS);
+            } else if sickness == Narrow && !has_led && !led.is_zero() {
+                cluster.watch().coverage().excuse(ON_TRIAL);
             } else if has_led || !led.is_zero() {
                 let rule = if follows_hand_over { HANDS_OVER_AGAIN } else { HANDS_OVER };
-                // A node with a narrow uplink may get its next try.
                 let is_gone = led.is_zero() && median <= 20 * MILLISECOND;
-                self.check(rule, is_gone || (sickness == Narrow && !has_led), || {
+                self.check(rule, is_gone, || {
                     format!(
                         "{node} has led for {led:?} more, a put takes {median:?}, {:?} lead",
                         self.leaders()
