@@ -45,6 +45,7 @@ enum Polled {
 
 impl Feed {
     pub(crate) fn new(gateway: Arc<Gateway>) -> Feed {
+        gateway.monitored.note_mirrored(0);
         Feed { gateway, mirror: None, poll: None }
     }
 
@@ -71,6 +72,7 @@ impl Feed {
                 (Polled::Events(_, upto) | Polled::Gap(upto), mirror) => mirror.insert(Mirror::after(upto)),
             };
             let journal = mirror.journal().clone();
+            feed.gateway.monitored.note_mirrored(journal.revision());
             feed.tell_server(WatchMessage::Journal { journal, written: 0 });
             feed.poll(ctx);
         })));
@@ -158,6 +160,7 @@ impl Handler<FeedMessage> for Feed {
         match message {
             FeedMessage::Follow(is_wanted) => {
                 self.mirror = None;
+                self.gateway.monitored.note_mirrored(0);
                 if let Some(poll) = self.poll.take() {
                     ctx.cancel_future(poll);
                 }

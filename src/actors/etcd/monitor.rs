@@ -17,8 +17,9 @@ use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
 
 use super::{Gateway, REQUEST_TIMEOUT};
+use crate::logic::kv::op::Revision;
 use crate::logic::requests::batching::should_send_batch;
-use crate::logic::requests::lag::{Contact, Source, Standing};
+use crate::logic::requests::lag::{Contact, Race, Source, Standing};
 use crate::messages::monitor::{AskRevision, Current, Detach};
 use crate::messages::shard::{FollowLeader, Leadership, ReplicaView};
 
@@ -43,6 +44,8 @@ pub(super) struct MonitorState {
     is_silent: AtomicBool,
     is_silent_for_long: AtomicBool,
     bypasses_replica: AtomicBool,
+    /// The revision that the mirror has reached; 0 while there is none.
+    mirrored: AtomicU64,
     /// The last term in which the replica has known a leader, and the number of such terms.
     led_term: AtomicU64,
     leader_changes: AtomicU64,
@@ -87,6 +90,14 @@ impl MonitorState {
         if self.bypasses_replica.load(Ordering::SeqCst) { Source::Leader } else { Source::Replica }
     }
 
+    pub(super) fn note_mirrored(&self, revision: Revision) {
+        self.mirrored.store(revision, Ordering::Relaxed);
+    }
+
+    fn mirrored(&self) -> Option<Revision> {
+        Some(self.mirrored.load(Ordering::Relaxed)).filter(|revision| *revision > 0)
+    }
+
     pub(super) fn set_source(&self, source: Source) {
         self.bypasses_replica.store(source == Source::Leader, Ordering::SeqCst);
     }
@@ -125,6 +136,7 @@ pub(crate) struct Monitor {
     /// The timer that was started when the leader was lost.
     grace: Option<SpawnHandle>,
     standing: Standing,
+    race: Race,
     /// The probe or the change of the source that is under way.
     steering: Option<SpawnHandle>,
     /// The read of the number of the newest term.
@@ -161,6 +173,7 @@ impl Monitor {
             gateway,
             grace: None,
             standing: Standing::Absent,
+            race: Race::default(),
             steering: None,
             numbering: None,
             detached: FuturesUnordered::new(),
@@ -232,9 +245,13 @@ impl Monitor {
         }
     }
 
-    /// Changes the source if that is due, and goes on probing unless the replica is current.
     fn steer(&mut self, contact: Contact, ctx: &mut Context<Self>) {
-        let change = self.standing.source(contact).map(|source| self.gateway.clone().use_source(source));
+        self.steer_to(self.standing.source(contact), ctx);
+    }
+
+    /// Changes the source if that is due, and goes on probing unless the replica is current.
+    fn steer_to(&mut self, source: Option<Source>, ctx: &mut Context<Self>) {
+        let change = source.map(|source| self.gateway.clone().use_source(source));
         let step = OptionFuture::from(change).into_actor(self).map(|_, monitor, ctx| {
             if monitor.standing != Standing::Current {
                 monitor.probe_after(PROBE_INTERVAL, ctx);
@@ -247,11 +264,15 @@ impl Monitor {
         let gateway = self.gateway.clone();
         let probe = async move {
             sleep(pause).await;
-            gateway.probe_leader().await
+            (gateway.probe_leader().await, gateway.revision_of_replica().await)
         };
-        let step = probe.into_actor(self).map(|has_answered, monitor, ctx| {
+        let step = probe.into_actor(self).map(|(has_answered, replica), monitor, ctx| {
             if !has_answered && !monitor.standing.knows_leader() {
                 monitor.note_silence(ctx);
+            }
+            let mirror = monitor.gateway.monitored.mirrored();
+            if replica.is_some_and(|replica| monitor.race.favours_replica(replica, mirror)) {
+                return monitor.steer_to(Some(Source::Replica), ctx);
             }
             let contact = match monitor.gateway.monitored.contact() {
                 // The mirror needs more than a leader that only the replica hears from.

@@ -9,6 +9,7 @@ use tokio::time::{sleep, timeout};
 use super::Gateway;
 use super::subscriber::Subscriber;
 use crate::actors::shard::watching::WatchMessage;
+use crate::logic::kv::op::Revision;
 use crate::logic::requests::lag::Source;
 
 /// The longest time for which watchers stay with a watch server that is on its way to where the other one begins.
@@ -26,6 +27,11 @@ impl Gateway {
     /// Whether this node has a replica, and serves its clients from it.
     pub(super) fn uses_replica(&self) -> bool {
         self.spec.peer.is_up() && !self.bypasses_replica()
+    }
+
+    /// Returns the revision that watchers of the replica would see, if there is one that answers.
+    pub(super) async fn revision_of_replica(&self) -> Option<Revision> {
+        timeout(STEP, Subscriber::open(&self.spec.watches).revision()).await.ok()?
     }
 
     /// Sends all later reads to a source, and has the watchers continue there. Cancel-safe.

@@ -7,12 +7,16 @@
 use std::time::Duration;
 
 use crate::ids::Index;
+use crate::kv::op::Revision;
 
 /// A check fails after this time. It is a little less than the second between two checks.
 const MAX_LAG: Duration = Duration::from_millis(900);
 
 /// The checks in a row that a late replica must pass, so that watchers do not move back and forth.
 const PASSES_AFTER_LAG: u8 = 3;
+
+/// The rounds for which a replica that has overtaken the mirror serves, before the mirror gets another chance.
+const ROUNDS_AFTER_OVERTAKING: u8 = 15;
 
 /// The checks of a replica.
 #[derive(Debug)]
@@ -133,6 +137,28 @@ impl Standing {
     }
 }
 
+/// Compares a replica that is behind with the mirror that stands in for it. If the leader is the cause, for example by
+/// a narrow uplink, the mirror is later still, and its polls take bandwidth from the replicas.
+#[derive(Debug, Default)]
+pub struct Race {
+    replica: Revision,
+    rounds: u8,
+}
+
+impl Race {
+    /// Takes the revisions that both have reached; the mirror has none unless it is in use. Returns whether the replica
+    /// should serve: it has overtaken the mirror lately, and still advances.
+    pub fn favours_replica(&mut self, replica: Revision, mirror: Option<Revision>) -> bool {
+        let advances = replica > std::mem::replace(&mut self.replica, replica);
+        self.rounds = match mirror {
+            Some(mirror) if mirror < replica => ROUNDS_AFTER_OVERTAKING,
+            _ if advances => self.rounds.saturating_sub(1),
+            _ => 0,
+        };
+        self.rounds > 0
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -182,6 +208,19 @@ mod tests {
         assert!(lag.is_behind(at(1)));
         lag.leave_leader();
         assert!(!lag.is_behind(at(1)));
+    }
+
+    #[test]
+    fn a_replica_that_overtakes_the_mirror_serves_for_a_while_unless_it_stops() {
+        let mut race = Race::default();
+        assert!(!race.favours_replica(5, None));
+        assert!(!race.favours_replica(6, Some(6)));
+        assert!(race.favours_replica(8, Some(7)));
+        assert!(race.favours_replica(9, None));
+        assert!(!race.favours_replica(9, None));
+        assert!(race.favours_replica(11, Some(10)));
+        let rounds = (12..100).take_while(|replica| race.favours_replica(*replica, None)).count();
+        assert_eq!(rounds + 1, usize::from(ROUNDS_AFTER_OVERTAKING));
     }
 
     #[test]
