@@ -12,6 +12,11 @@ const MAX_SMALL_BYTES: usize = 8 << 10;
 
 pub struct BySize;
 
+/// Returns the pages of the calling thread that have no more blocks to the system.
+pub fn collect() {
+    mimalloc::collect(true);
+}
+
 fn is_small(size: usize) -> bool {
     size <= MAX_SMALL_BYTES
 }

@@ -30,5 +30,6 @@ fn main() -> ExitCode {
     if cfg!(target_feature = "crt-static") {
         use_built_in_name_services();
     }
+    quorate::node::assembly::set_collector(allocator::collect);
     quorate::cli::main()
 }

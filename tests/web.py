@@ -192,6 +192,7 @@ def check_alerts(directory: pathlib.Path, names: set[str]) -> None:
         "DamageFound": {"damage_found_total": "0x30", "heals_total": "0x9 1x20", "uptime_seconds": "0+60x30"},
         "HealingIsSlow": {"ready": "0x30", "healing": "1x30"},
         "NoScrub": {"scrubs_total": "3x30", "uptime_seconds": "200000x30"},
+        "SharedLimitNear": {"shared_limit_used_ratio": "0.8x30"},
         "LeaderChanges": {"shard_term": "1+1x30"},
         "RequestsFail": {"request_failures_total": "0+9x30", "request_duration_seconds_count": "5x30"},
     }
@@ -247,6 +248,8 @@ def check_page(cluster, screenshots):
             wait_for("the cluster is healthy", lambda: browser.run("document.getElementById('health').innerText") == "healthy")
             browser.run("document.querySelector('#choice button').click()")
             wait_for("the page shows the actors", lambda: browser.run("document.querySelectorAll('.tree li').length") > 10)
+            leases = "[...document.querySelectorAll('#clients tbody tr')].map(row => row.cells[9].textContent)"
+            wait_for("the page shows who holds the lease of the lock", lambda: "1" in browser.run(leases))
             check_keys(cluster, browser)
             lines = "[...document.querySelectorAll('#charts path:not(.failures)')].filter(path => path.getBBox().height).length"
             wait_for("the charts show the load", lambda: browser.run(lines) == 6)

@@ -121,7 +121,18 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: Shard {{ $labels.shard }} on {{ $labels.instance }} is {{ $value | humanizePercentage }} full
-          description: When it is full, writes are refused. Delete keys, or give the node more memory or disk space.
+          description: >-
+            When it is full, writes are refused. `quorate du` shows which keys take the space. Delete keys, or give the
+            node more memory or disk space.
+      - alert: QuorateSharedLimitNear
+        expr: quorate_shared_limit_used_ratio >= 0.8
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: >-
+            The clients of {{ $labels.instance }} use {{ $value | humanizePercentage }} of its {{ $labels.limit }}
+            ({{ $labels.scope }})
+          description: "At the limit, clients are refused. `quorate status` names the largest holder."
       - alert: QuorateWritesSlowed
         expr: quorate_shard_writes_slowed == 1
         for: 1m

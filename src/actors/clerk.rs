@@ -22,15 +22,16 @@ use tokio::time::Instant;
 
 use self::core::{Call, CallId, Clerk, ClerkOptions, EndpointId, Input, Output};
 use crate::logic::access::{Principal, Token};
-use crate::logic::features::{Level, RIGHTS, VISITORS};
+use crate::logic::clients::ClientName;
+use crate::logic::features::{CLIENTS, Level, RIGHTS, VISITORS};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::LeaseId;
 use crate::messages::call::{Action, Outcome};
-pub use crate::messages::clerk::{Invoke, KnownSharding, OpenSessions};
 use crate::messages::clerk::{
-    InvokeAs, InvokeStamped, InvokeWithReceipt, KnownAddresses, Reports, Unsettled,
+    Asker, InvokeAs, InvokeStamped, InvokeWithReceipt, KnownAddresses, Reports, Unsettled,
 };
+pub use crate::messages::clerk::{Invoke, KnownSharding, OpenSessions};
 use crate::messages::client::{Request, Response, ServerError};
 use crate::messages::wire::{Hello, Packet, Visitor, Welcome};
 use crate::net::faults::LinkFaults;
@@ -88,6 +89,8 @@ struct Link {
     level: Level,
     /// The map and the principal of the last [`Packet::Within`].
     told: Option<(u64, Principal)>,
+    /// The host of the last [`Packet::From`].
+    told_host: String,
     task: JoinHandle<()>,
 }
 
@@ -150,19 +153,27 @@ fn visitor(principal: &Principal, level: Level) -> Result<Option<Visitor>, Serve
 #[derive(Default)]
 struct Callers {
     slots: Vec<Option<oneshot::Sender<Outcome>>>,
+    /// For each slot, the client of the node for which the call is made.
+    names: Vec<Option<Arc<ClientName>>>,
     free: Vec<usize>,
     /// Where to note the receipts of the callers that want one.
     unsettled: BTreeMap<CallId, Unsettled>,
 }
 
 impl Callers {
-    fn insert(&mut self, reply: oneshot::Sender<Outcome>) -> CallId {
+    fn insert(&mut self, reply: oneshot::Sender<Outcome>, name: Option<Arc<ClientName>>) -> CallId {
         let slot = self.free.pop().unwrap_or_else(|| {
             self.slots.push(None);
+            self.names.push(None);
             self.slots.len() - 1
         });
         self.slots[slot] = Some(reply);
+        self.names[slot] = name;
         CallId(slot as u64)
+    }
+
+    fn host_of(&self, call: CallId) -> Option<&str> {
+        Some(&self.names.get(usize::try_from(call.0).ok()?)?.as_ref()?.host)
     }
 
     fn remove(&mut self, call: CallId) -> Option<oneshot::Sender<Outcome>> {
@@ -330,6 +341,12 @@ impl ClerkActor {
                 }
                 link.told = Some((map, principal.clone()));
             }
+            let host =
+                self.clerk.call_of(&request).and_then(|call| self.callers.host_of(call)).unwrap_or_default();
+            if link.level >= CLIENTS && link.told_host != host {
+                outbound.try_send(Packet::From { host: host.to_owned() })?;
+                host.clone_into(&mut link.told_host);
+            }
         }
         Ok(outbound.try_send(request)?)
     }
@@ -353,7 +370,10 @@ impl ClerkActor {
             let tell = |update| clerk.do_send(FromLink { endpoint, number, update });
             tell(run_link(&settings, &address, beyond, node, relay, tell).await);
         });
-        self.links.insert(endpoint, Link { number, outbound: None, level: 0, told: None, task });
+        self.links.insert(
+            endpoint,
+            Link { number, outbound: None, level: 0, told: None, told_host: String::new(), task },
+        );
     }
 
     fn set_timer(&mut self, ctx: &mut Context<Self>) {
@@ -449,20 +469,20 @@ impl Handler<Invoke> for ClerkActor {
     type Result = ();
 
     fn handle(&mut self, invoke: Invoke, ctx: &mut Context<Self>) {
-        self.handle(InvokeAs(invoke, Principal::Node), ctx);
+        self.handle(InvokeAs(invoke, Principal::Node.into()), ctx);
     }
 }
 
 impl Handler<InvokeAs> for ClerkActor {
     type Result = ();
 
-    fn handle(&mut self, InvokeAs(invoke, principal): InvokeAs, ctx: &mut Context<Self>) {
+    fn handle(&mut self, InvokeAs(invoke, Asker { principal, name }): InvokeAs, ctx: &mut Context<Self>) {
         assert!(self.relay.is_some() || principal == Principal::Node, "only a node may ask for others");
         let Invoke { shard, action, deadline, fail_fast, reply } = invoke;
         if matches!(action, Action::Read { .. }) && reply.is_closed() {
             return;
         }
-        let call = Call { id: self.callers.insert(reply), shard, action, deadline, fail_fast };
+        let call = Call { id: self.callers.insert(reply, name), shard, action, deadline, fail_fast };
         self.clerk.call_as(self.started.elapsed(), call, principal, &mut self.out);
         self.carry_out(ctx);
         self.fair.handled(ctx);
@@ -472,10 +492,11 @@ impl Handler<InvokeAs> for ClerkActor {
 impl Handler<InvokeStamped> for ClerkActor {
     type Result = ();
 
-    fn handle(&mut self, InvokeStamped(invoke, stamp, principal): InvokeStamped, ctx: &mut Context<Self>) {
+    fn handle(&mut self, InvokeStamped(invoke, stamp, asker): InvokeStamped, ctx: &mut Context<Self>) {
+        let Asker { principal, name } = asker;
         assert!(self.relay.is_some() || principal == Principal::Node, "only a node may ask for others");
         let Invoke { shard, action, deadline, fail_fast, reply } = invoke;
-        let call = Call { id: self.callers.insert(reply), shard, action, deadline, fail_fast };
+        let call = Call { id: self.callers.insert(reply, name), shard, action, deadline, fail_fast };
         self.clerk.call_stamped(self.started.elapsed(), call, stamp, principal, &mut self.out);
         self.carry_out(ctx);
         self.fair.handled(ctx);
@@ -487,7 +508,7 @@ impl Handler<InvokeWithReceipt> for ClerkActor {
 
     fn handle(&mut self, InvokeWithReceipt(invoke, unsettled): InvokeWithReceipt, ctx: &mut Context<Self>) {
         let Invoke { shard, action, deadline, fail_fast, reply } = invoke;
-        let call = Call { id: self.callers.insert(reply), shard, action, deadline, fail_fast };
+        let call = Call { id: self.callers.insert(reply, None), shard, action, deadline, fail_fast };
         self.callers.unsettled.insert(call.id, unsettled);
         self.clerk.call_with_receipt(self.started.elapsed(), call, &mut self.out);
         self.carry_out(ctx);

@@ -277,7 +277,8 @@ fn replica_table(asked: &[NodeResponse<NodeStatus>]) -> String {
     let mut table = vec![header.map(str::to_owned)];
     for (node, shard) in shards(asked) {
         // The hash is missing if the state machine did not answer in time.
-        let applied = |text: String| if shard.hash.is_empty() { "-".to_owned() } else { text };
+        let applied =
+            |text: String| if shard.knows_store() && !text.is_empty() { text } else { "-".to_owned() };
         table.push([
             shard.shard.to_string(),
             node.to_string(),

@@ -2,7 +2,8 @@
 //!
 //! * `kv.rs`: commands for a single key; `range.rs`: range; `batch.rs`: batch and its input format; `lease.rs`:
 //!   lease; `lock.rs`: lock; `watch.rs`: watch. `entries.rs` divides the input of batch and verify.
-//! * `admin.rs`: status, tree, leader; `chaos.rs`: chaos; `bench/`: bench; `sim.rs`: sim.
+//! * `admin.rs`: status, tree, leader; `chaos.rs`: chaos; `bench/`: bench; `sim.rs`: sim; `top.rs`: top;
+//!   `du.rs`: du.
 //! * `mr/`: mr and hadoop. `etcd/`: etcd.
 //! * `up.rs`: up; `node.rs`: node; `group.rs`: group, and `--wait` for replicas that move; `shard.rs`: shard;
 //!   `config.rs`: config; `verify.rs`: verify; `cert.rs`: cert; `user.rs`, `password.rs`: user; `role.rs`: role;
@@ -38,6 +39,7 @@ mod chaos;
 mod cluster;
 mod compact;
 mod config;
+mod du;
 mod entries;
 mod etcd;
 mod generate;
@@ -70,6 +72,7 @@ mod shard;
 mod signals;
 mod sim;
 mod text;
+mod top;
 mod up;
 mod user;
 mod verify;
@@ -167,6 +170,7 @@ enum Command {
     #[command(flatten)]
     Change(kv::ChangeCommand<kv::OnCluster>),
     Ls(ls::Args),
+    Du(du::Args),
     Range(range::Args),
     Watch(watch::Args),
     Batch(batch::Args),
@@ -178,6 +182,7 @@ enum Command {
     Machine(machine::Args),
     Actor(actor::Args),
     Status(admin::StatusArgs),
+    Top(top::Args),
     Tree(admin::TreeArgs),
     Leader(admin::LeaderArgs),
     Chaos(chaos::Args),
@@ -331,6 +336,7 @@ impl Command {
             Self::Get(args) => args.run(),
             Self::Change(args) => args.run(),
             Self::Ls(args) => args.run(),
+            Self::Du(args) => args.run(),
             Self::Range(args) => args.run(),
             Self::Watch(args) => args.run(),
             Self::Batch(args) => args.run(),
@@ -342,6 +348,7 @@ impl Command {
             Self::Machine(args) => args.run(),
             Self::Actor(args) => args.run(),
             Self::Status(args) => args.run(),
+            Self::Top(args) => args.run(),
             Self::Tree(args) => args.run(),
             Self::Leader(args) => args.run(),
             Self::Chaos(args) => args.run(),

@@ -6,7 +6,7 @@ use clap::Command;
 
 /// The everyday commands come first.
 pub const GROUPS: [(&str, &[&str]); 8] = [
-    ("Everyday", &["up", "put", "get", "del", "ls", "range", "watch", "status"]),
+    ("Everyday", &["up", "put", "get", "del", "ls", "range", "watch", "status", "top", "du"]),
     (
         "Data",
         &[

@@ -4,14 +4,16 @@ mod apply;
 mod plan;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use serde_json::json;
 
 use super::cluster::ClusterArgs;
-use super::output::print;
+use super::lease;
+use super::output::{print, warn};
 use super::password;
 use super::role::shown;
-use super::text::aligned;
+use super::text::{aligned, counted};
 use crate::client::Client;
 use crate::logic::access::{Access, AccountChange, ROOT, Roster, Secret, Token, User};
 use crate::logic::clerk_error::ClerkError;
@@ -22,6 +24,9 @@ use crate::messages::client::Consistency;
 use crate::net::passwords::rehash;
 use crate::net::tls::random_secret;
 use crate::node::exit::{self, Failure};
+
+/// How long the removal of a user waits for the list of leases.
+const LIST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Manage users and their permissions.
 ///
@@ -177,11 +182,20 @@ impl Args {
                         let text = format!("no such user: {}; `quorate user list` shows all", shown(&name));
                         return Err(Failure::new(exit::REFUSED, text));
                     };
+                    // The user may remove itself, and the removal must not depend on the data shards.
+                    let leases = client.with_deadline(LIST_TIMEOUT).leases().await.unwrap_or_default();
                     // Only the answer to this kind of change can name the shards that have not confirmed it.
                     if user.access.etcd_rules || map.level >= RIGHTS {
                         client.change_accounts(AccountChange::RemoveUser { user: name.clone() }).await?;
                     } else {
                         client.change_cluster(ClusterChange::RemoveUser { name: name.clone() }).await?;
+                    }
+                    if let count @ 1.. = leases.iter().filter(|lease| lease::belongs_to(lease, &name)).count() {
+                        warn(format!(
+                            "the user has left {}, which stay until they expire; `quorate lease revoke --owner NAME` \
+                             ends them now",
+                            counted(count as u64, "lease")
+                        ));
                     }
                     Ok(())
                 })?;

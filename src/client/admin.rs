@@ -3,6 +3,7 @@
 use super::{Client, unexpected_response};
 use crate::logic::access::{AccountChange, Roster};
 use crate::logic::clerk_error::ClerkError;
+use crate::logic::clients::Top;
 use crate::logic::cluster::{CatalogChange, CatalogError, ClusterChange, ClusterMap};
 use crate::logic::features::RIGHTS;
 use crate::logic::ids::NodeId;
@@ -38,6 +39,15 @@ impl Client {
     pub(crate) async fn latencies(&self, node: NodeId) -> Result<Latencies, ClerkError> {
         match self.admin(Some(node), AdminRequest::Latencies).await? {
             AdminReply::Latencies(latencies) => Ok(latencies),
+            _ => Err(unexpected_response()),
+        }
+    }
+
+    /// Returns the busiest clients of a node.
+    #[doc(hidden)]
+    pub async fn clients(&self, node: NodeId) -> Result<Top, ClerkError> {
+        match self.admin(Some(node), AdminRequest::Clients).await? {
+            AdminReply::Clients(top) => Ok(*top),
             _ => Err(unexpected_response()),
         }
     }

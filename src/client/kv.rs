@@ -298,7 +298,7 @@ impl Client {
         let (reply, renewed) = oneshot::channel();
         // If the renewer is restarting, the channel closes.
         let _ = self.runtime.renewals.tell(Renew {
-            principal: self.principal(),
+            principal: self.asker().principal,
             clerk: self.runtime.clerk.port(),
             shard: self.shard.unwrap_or(id.shard),
             leases: vec![id],
@@ -324,7 +324,7 @@ impl Client {
     /// Like [`revoke_lease`](Self::revoke_lease), for a lease that the caller cannot revoke again. After a timeout, the
     /// clerk keeps trying while it runs. Otherwise the keys would outlast an outage by their whole time to live.
     pub(crate) async fn abandon_lease(&self, id: LeaseId) -> Result<(), ClerkError> {
-        debug_assert!(self.principal.is_none(), "the repetition has the rights of the connection");
+        debug_assert!(self.asker.is_none(), "the repetition has the rights of the connection");
         let outcome = self.revoke_lease(id).await;
         if matches!(outcome, Err(ClerkError::Timeout { .. })) {
             let (reply, revoked) = oneshot::channel();

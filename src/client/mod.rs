@@ -94,6 +94,7 @@
 //! | `lock` | locks, fencing and elections |
 //! | `pages` | ranges of keys, page by page |
 //! | `select` | reads of the past; counting and sorting |
+//! | `sizes` | the space that folders and keys take |
 //! | `removal` | deleting ranges, and compacting the history |
 //! | `watch` | the changes of keys as a stream |
 //! | `cache` | a live copy of a prefix |
@@ -133,6 +134,8 @@ mod receipt;
 mod removal;
 mod runtime;
 mod select;
+#[cfg(feature = "server")]
+pub(crate) mod sizes;
 #[cfg(test)]
 mod tests;
 mod transaction;
@@ -181,7 +184,7 @@ use crate::logic::notation::parse_endpoint;
 use crate::messages::call::Action;
 #[doc(hidden)]
 pub use crate::messages::call::Notice;
-use crate::messages::clerk::{Invoke, InvokeAs, InvokeStamped, InvokeWithReceipt, Unsettled};
+use crate::messages::clerk::{Asker, Invoke, InvokeAs, InvokeStamped, InvokeWithReceipt, Unsettled};
 use crate::messages::client::Answer;
 use crate::net::NetSettings;
 use crate::net::transport::{TcpTransport, Transport};
@@ -297,7 +300,7 @@ pub struct Client {
     own_keys: Option<Arc<OwnKeys>>,
     request_name: Option<named::RequestName>,
     /// For whom a relaying client asks.
-    principal: Option<Principal>,
+    asker: Option<Asker>,
     pub(crate) transport: Arc<dyn Transport>,
     pub(crate) token: Token,
 }
@@ -343,15 +346,15 @@ impl Client {
         Ok(Client { runtime, token, ..self.clone() })
     }
 
-    /// Returns a clone of a relaying client whose requests are decided with the rights of this principal.
+    /// Returns a clone of a relaying client whose requests are decided with the rights of this asker.
     #[cfg(feature = "server")]
-    pub(crate) fn on_behalf_of(&self, principal: Principal) -> Client {
-        Client { principal: Some(principal), ..self.clone() }
+    pub(crate) fn on_behalf_of(&self, asker: Asker) -> Client {
+        Client { asker: Some(asker), ..self.clone() }
     }
 
     /// Returns for whom this client asks. [`Principal::Node`] stands for the rights of its own connections.
-    fn principal(&self) -> Principal {
-        self.principal.clone().unwrap_or(Principal::Node)
+    fn asker(&self) -> Asker {
+        self.asker.clone().unwrap_or(Principal::Node.into())
     }
 
     fn new(runtime: ClerkRuntime) -> Client {
@@ -367,7 +370,7 @@ impl Client {
             unsettled: None,
             own_keys: Some(Arc::default()),
             request_name: None,
-            principal: None,
+            asker: None,
             transport: runtime.options.transport.clone(),
             token: runtime.options.token.clone(),
             runtime: Arc::new(runtime),
@@ -480,11 +483,11 @@ impl Client {
         let Client { shard, deadline, fail_fast, .. } = *self;
         let invoke = Invoke { shard, action, deadline, fail_fast, reply };
         let is_sent = match (stamp, &self.unsettled) {
-            (None, _) if let Some(principal) = &self.principal => {
-                self.runtime.clerk.port().tell(InvokeAs(invoke, principal.clone())).is_ok()
+            (None, _) if let Some(asker) = &self.asker => {
+                self.runtime.clerk.port().tell(InvokeAs(invoke, asker.clone())).is_ok()
             }
             (Some(stamp), _) => {
-                self.runtime.clerk.port().tell(InvokeStamped(invoke, stamp, self.principal())).is_ok()
+                self.runtime.clerk.port().tell(InvokeStamped(invoke, stamp, self.asker())).is_ok()
             }
             (None, Some(unsettled)) if effect => {
                 self.runtime.calls_with_receipts.tell(InvokeWithReceipt(invoke, unsettled.clone())).is_ok()

@@ -45,7 +45,7 @@ impl Client {
     /// Returns a clone whose first write to each shard is executed once, whichever clients send it for this user. Each
     /// further write to that shard gets the reply of the first. `request` must have all that makes requests differ.
     pub(crate) fn named<'a>(&self, name: &str, request: impl IntoIterator<Item = &'a [u8]>) -> Client {
-        let user = self.principal.as_ref().and_then(|it| it.login()).map_or("", |login| &login.name);
+        let user = self.asker.as_ref().and_then(|it| it.principal.login()).map_or("", |login| &login.name);
         let name = RequestName { name: hash([user, name].map(str::as_bytes)), request: hash(request) };
         Client { request_name: Some(name), ..self.clone() }
     }
@@ -71,10 +71,20 @@ impl Client {
             Some(shard) => shard,
             None => sharding.shard_of_command(&command)?.unwrap_or(registry),
         };
-        if shard != registry {
-            self.reserve_name(name.stamp(registry)).await?;
+        let revocation = matches!(command, Command::Revoke { .. }).then(|| command.clone());
+        let named = async {
+            if shard != registry {
+                self.reserve_name(name.stamp(registry)).await?;
+            }
+            self.send_named(name.stamp(shard), command).await
+        };
+        match (named.await, revocation) {
+            // A release must work at every limit. Without its name, a repetition only finds that the lease has ended.
+            (Err(ClerkError::Limit { limit, .. }), Some(command)) if limit == named::LIMIT => {
+                self.call_with(Action::Write(command), None).await
+            }
+            (outcome, _) => outcome,
         }
-        self.send_named(name.stamp(shard), command).await
     }
 
     async fn send_named(&self, stamp: Stamp, command: Command) -> Result<Answer, ClerkError> {

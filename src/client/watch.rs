@@ -1,7 +1,8 @@
 //! Watches: the changes of a range of keys as a stream. `cursor` has their position, `listing` a watch that begins with
-//! the current keys, and `lanes` the connections on which they wait.
+//! the current keys, `follower` their polls, and `lanes` the connections on which those wait.
 
 mod cursor;
+mod follower;
 mod lanes;
 mod listing;
 
@@ -15,11 +16,11 @@ use futures_util::future::try_join_all;
 use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
 
 pub use self::cursor::{Cursor, CursorError};
+use self::follower::Follower;
 pub(super) use self::lanes::{Lanes, Seat};
 pub(super) use self::listing::apply_events;
 pub use self::listing::{ListAndWatch, Update};
-use super::errors::detailed_reply;
-use super::{Client, Consistency, RequestError, unexpected_response};
+use super::{Client, RequestError, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Changes, Event, Op, OpResult, Range, Reply, Revision};
@@ -29,8 +30,6 @@ use crate::logic::kv::op::{Changes, Event, Op, OpResult, Range, Reply, Revision}
 const WAIT: Duration = Duration::from_secs(5);
 /// No server lets a poll wait longer.
 const LONGEST_WAIT: Duration = Duration::from_secs(10);
-/// How long a watch waits for the leader to name its revision. A stale watch must go on without a leader.
-const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 /// The delay after a request that has failed for a reason that may pass.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -132,14 +131,19 @@ impl Client {
     /// See [`RequestError`]. [`Invalid`](ClerkError::Invalid) if the cursor lacks a shard of the range.
     pub async fn watch(&self, options: impl Into<WatchOptions>) -> Result<Watch, RequestError> {
         let options: WatchOptions = options.into();
+        let (seats, cursor) = self.prepare_watch(&options).await?;
+        Ok(Watch::new(options, cursor).start(&seats))
+    }
+
+    /// Returns the seats of a watch, and its first position.
+    async fn prepare_watch(&self, options: &WatchOptions) -> Result<(Vec<Arc<Seat>>, Cursor), RequestError> {
         let shards = self.shards_of_range(&Op::Range(options.range.clone())).await?;
         let now = self.current_cursor(&options.range, &shards).await?;
         let cursor = match &options.after {
             Some(cursor) => resume(cursor, &now, options.allows_future)?,
             None => now,
         };
-        let seats = self.take_seats(&shards).await?;
-        Ok(Watch::new(options, seats, cursor))
+        Ok((self.take_seats(&shards).await?, cursor))
     }
 
     /// Returns the current revision of each shard. This also checks that the range can be watched.
@@ -181,28 +185,26 @@ pub(super) fn may_pass(error: &RequestError) -> bool {
 /// A request in progress, which does not depend on what has started it.
 type Running<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// The outcome of a poll, and the place for the next one.
-type Polled = (Arc<Seat>, Result<Reply, RequestError>);
+/// The outcome of a poll, and the source of the next one.
+type Polled = (Follower, Result<Reply, RequestError>);
 
 /// The changes of a range of keys; see [`Client::watch`].
 ///
-/// It has no queue: it asks for the next batch of a shard only when it is polled. So a watch that is not read holds at
-/// most one batch for each shard. The stream ends only after an error: [`RequestError::Compacted`] if it has fallen
+/// It has no queue. While it is not read, it follows each shard until one batch with events waits, so changes of other
+/// keys do not make it fall behind. The stream ends only after an error: [`RequestError::Compacted`] if it has fallen
 /// behind the history, [`RequestError::HistoryReplaced`], or [`PermissionDenied`](ClerkError::PermissionDenied).
-#[must_use = "a watch does nothing unless it is read"]
+#[must_use = "a watch ends when it is dropped"]
 pub struct Watch {
     options: WatchOptions,
     cursor: Cursor,
-    /// The shards whose next poll has not started.
-    idle: Vec<Arc<Seat>>,
     polls: FuturesUnordered<Running<Polled>>,
     /// The shard whose error has ended the stream.
     failed_shard: Option<ShardId>,
 }
 
 impl Watch {
-    fn new(options: WatchOptions, seats: Vec<Arc<Seat>>, cursor: Cursor) -> Watch {
-        Watch { options, cursor, idle: seats, polls: FuturesUnordered::new(), failed_shard: None }
+    fn new(options: WatchOptions, cursor: Cursor) -> Watch {
+        Watch { options, cursor, polls: FuturesUnordered::new(), failed_shard: None }
     }
 
     /// Returns the position after all events so far. [`WatchOptions::after`] continues from it, also in another
@@ -216,19 +218,24 @@ impl Watch {
         StreamExt::next(self).await
     }
 
-    fn start_poll(&self, seat: Arc<Seat>) {
-        let WatchOptions { range, previous, progress, .. } = &self.options;
-        let (after, skip) = self.cursor.position(seat.shard).expect("the cursor has each shard of the watch");
-        let changes =
-            Changes { skip, previous: *previous, max_bytes: range.max_bytes, ..Changes::of(range, after) };
-        let wait = progress.unwrap_or(WAIT);
-        let is_future =
-            |cursor: &Cursor| self.options.allows_future && cursor.revision(seat.shard) >= Some(after);
-        let was_reached = !self.options.after.as_ref().is_some_and(is_future);
-        self.polls.push(Box::pin(async move {
-            let outcome = poll(&seat, changes, wait, was_reached).await;
-            (seat, outcome)
-        }));
+    /// Starts the polls of all shards.
+    fn start(self, seats: &[Arc<Seat>]) -> Watch {
+        let WatchOptions { range, previous, progress, after: first, allows_future } = &self.options;
+        for seat in seats {
+            let (after, skip) =
+                self.cursor.position(seat.shard).expect("the cursor has each shard of the watch");
+            let changes = Changes {
+                skip,
+                previous: *previous,
+                max_bytes: range.max_bytes,
+                ..Changes::of(range, after)
+            };
+            let future =
+                first.as_ref().filter(|_| *allows_future).and_then(|first| first.revision(seat.shard));
+            let follower = Follower::start(seat.clone(), changes, progress.unwrap_or(WAIT), future);
+            self.polls.push(Box::pin(follower.next()));
+        }
+        self
     }
 
     /// Advances the cursor by a reply. Returns its batch, unless that is of no interest.
@@ -243,63 +250,24 @@ impl Watch {
     }
 }
 
-/// Repeats a poll until it has an answer, or an error that will not pass. `was_reached`: the shard has once had the
-/// revision of the poll.
-async fn poll(
-    seat: &Seat,
-    changes: Changes,
-    wait: Duration,
-    was_reached: bool,
-) -> Result<Reply, RequestError> {
-    // A poll within a revision does not wait, not even at a replica that has not reached that revision.
-    let is_ahead = |reply: &Reply| changes.skip > 0 && reply.revision <= changes.after;
-    loop {
-        let op = Op::Changes(Box::new(changes.clone()));
-        let read = seat.client.read_action(op, wait.as_millis() as u32);
-        let outcome = seat.call(read, wait).await.map_err(RequestError::from).and_then(detailed_reply);
-        seat.await_certainty().await;
-        match outcome {
-            Err(error) if may_pass(&error) => tokio::time::sleep(RETRY_DELAY).await,
-            Ok(_) if seat.is_replaced() => return Err(RequestError::HistoryReplaced),
-            Ok(reply)
-                if was_reached && reply.revision < changes.after && has_gone_back(seat, &changes).await =>
-            {
-                return Err(RequestError::HistoryReplaced);
-            }
-            Ok(reply) if is_ahead(&reply) => tokio::time::sleep(RETRY_DELAY).await,
-            outcome => return outcome,
-        }
-    }
-}
-
-/// Whether the shard as a whole is behind the position of a poll, and not only the replica that has answered.
-async fn has_gone_back(seat: &Seat, changes: &Changes) -> bool {
-    let leader = seat.client.with_consistency(Consistency::Linearizable).with_deadline(CHECK_TIMEOUT);
-    let none = Op::Changes(Box::new(Changes { after: Revision::MAX, skip: 0, ..changes.clone() }));
-    seat.has_gap() && leader.read(none).await.is_ok_and(|reply| reply.revision < changes.after)
-}
-
 impl Stream for Watch {
     type Item = Result<Batch, RequestError>;
 
     fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         loop {
-            while let Some(seat) = self.idle.pop() {
-                self.start_poll(seat);
-            }
-            let Some((seat, outcome)) = ready!(self.polls.poll_next_unpin(context)) else {
+            let Some((follower, outcome)) = ready!(self.polls.poll_next_unpin(context)) else {
                 return Poll::Ready(None);
             };
-            match outcome.and_then(|reply| self.accept(seat.shard, reply)) {
+            match outcome.and_then(|reply| self.accept(follower.shard, reply)) {
                 Ok(batch) => {
-                    self.idle.push(seat);
+                    self.polls.push(Box::pin(follower.next()));
                     if let Some(batch) = batch {
                         return Poll::Ready(Some(Ok(batch)));
                     }
                 }
                 Err(error) => {
                     self.polls.clear();
-                    self.failed_shard = Some(seat.shard);
+                    self.failed_shard = Some(follower.shard);
                     return Poll::Ready(Some(Err(error)));
                 }
             }

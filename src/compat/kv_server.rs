@@ -45,6 +45,7 @@ impl KvServer {
             wall_clock: None,
             numbers_terms: false,
             total_limit: None,
+            history_share: None,
         };
         KvServer::from_spec(replica, spec)
     }

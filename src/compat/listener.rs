@@ -24,7 +24,7 @@ pub struct Accepted {
 }
 
 impl Accepted {
-    pub(super) fn wrap(NewConnection { arrival, over_limit, permit }: NewConnection) -> Accepted {
+    pub(super) fn wrap(NewConnection { arrival, over_limit, permit, .. }: NewConnection) -> Accepted {
         Accepted { stream: arrival.into(), over_limit, permit }
     }
 }
@@ -64,6 +64,6 @@ pub async fn serve(
     log: &LogLimiter,
 ) -> Result<Disconnect, OpenError> {
     let Accepted { stream, over_limit, permit } = accepted;
-    let connection = NewConnection { arrival: stream.into(), over_limit, permit };
+    let connection = NewConnection { arrival: stream.into(), over_limit, is_in_reserve: false, permit };
     serve_connection(connection, router, settings, log, None, None).await
 }

@@ -24,7 +24,7 @@ pub use quorate_logic::{
     verify,
 };
 #[doc(hidden)]
-pub use quorate_logic::{comparison, health, integrity, notation, terminal, watch, watermark};
+pub use quorate_logic::{clients, comparison, health, integrity, notation, terminal, watch, watermark};
 pub(crate) use quorate_logic::{divergence, is_default, leadership, until_multiple};
 #[doc(inline)]
 pub use quorate_mapreduce::logic as mapreduce;

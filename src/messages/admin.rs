@@ -6,6 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::logic::access::Roster;
 use crate::logic::capacity::{Capacity, StoreLimit};
+use crate::logic::clients::Top;
 use crate::logic::cluster::{CatalogChange, CatalogError, ClusterChange, ClusterMap, CommittedMembers};
 use crate::logic::features::Level;
 use crate::logic::health::{self, Disk, Leading, Report};
@@ -106,6 +107,9 @@ pub enum AdminRequest {
     /// The size and the limit of the store of the request's shard, and the clock of its leader. Needs feature level 11.
     #[doc(hidden)]
     Usage,
+    /// The busiest clients of the node, with what they hold in the shards that it leads. Needs feature level 13.
+    #[doc(hidden)]
+    Clients,
 }
 
 /// A fault that can be injected into a running node.
@@ -194,6 +198,9 @@ pub enum AdminReply {
     /// To `Usage`.
     #[doc(hidden)]
     Usage(Usage),
+    /// To `Clients`.
+    #[doc(hidden)]
+    Clients(Box<Top>),
 }
 
 /// How full the store of a shard is, as its leader sees it.
@@ -427,6 +434,11 @@ impl ShardStatus {
     /// Returns the role; `None` for one that a later release has added.
     pub(crate) fn known_role(&self) -> Option<ReplicaRole> {
         ReplicaRole::NAMES.iter().find(|(_, name)| *name == self.role).map(|(role, _)| *role)
+    }
+
+    /// Whether the store has reported. If not, the numbers that describe it are 0.
+    pub(crate) fn knows_store(&self) -> bool {
+        self.applied > 0 || !self.hash.is_empty()
     }
 
     pub(crate) fn is_leader(&self) -> bool {

@@ -12,6 +12,7 @@ use tokio::sync::{mpsc, oneshot};
 use super::call::{Action, Continuity, Notice, Outcome, Renewed};
 use crate::logic::access::Principal;
 use crate::logic::clerk_error::ClerkError;
+use crate::logic::clients::ClientName;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{LeaseId, Stamp};
@@ -33,15 +34,30 @@ pub struct Invoke {
     pub reply: oneshot::Sender<Outcome>,
 }
 
-/// Like [`Invoke`], for a client of the clerk's node, whose rights apply to the call.
+/// A client of the clerk's node.
+#[derive(Clone, Debug)]
+pub(crate) struct Asker {
+    /// Its rights apply to the call.
+    pub(crate) principal: Principal,
+    /// `None` for the node itself, and for a request of several clients.
+    pub(crate) name: Option<Arc<ClientName>>,
+}
+
+impl From<Principal> for Asker {
+    fn from(principal: Principal) -> Asker {
+        Asker { principal, name: None }
+    }
+}
+
+/// Like [`Invoke`], for a client of the clerk's node.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub(crate) struct InvokeAs(pub(crate) Invoke, pub(crate) Principal);
+pub(crate) struct InvokeAs(pub(crate) Invoke, pub(crate) Asker);
 
 /// Like [`InvokeAs`], for a write with a stamp of a session that the caller has opened.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub(crate) struct InvokeStamped(pub(crate) Invoke, pub(crate) Stamp, pub(crate) Principal);
+pub(crate) struct InvokeStamped(pub(crate) Invoke, pub(crate) Stamp, pub(crate) Asker);
 
 /// Like [`Invoke`]. If the outcome of a change stays unknown, the clerk notes its stamp before it replies.
 #[derive(Debug, Message)]

@@ -275,7 +275,7 @@ pub struct ApplierStatus {
     pub applied: Index,
     /// The size of the store, and its log time.
     pub stats: Stats,
-    /// Hash of the state, in hexadecimal.
+    /// Hash of the state, in hexadecimal; empty if it has taken too long.
     pub hash: String,
     /// Held locks by name.
     pub locks: BTreeMap<String, HeldLock>,

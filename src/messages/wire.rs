@@ -87,6 +87,13 @@ pub enum Packet {
     /// Between nodes that support feature level 11: a check of their data, or a step of a heal.
     #[doc(hidden)]
     Integrity(Box<IntegrityMessage>),
+    /// From a client within a node, or from a relay, to a node that supports feature level 13. It holds for the
+    /// requests that follow.
+    #[doc(hidden)]
+    From {
+        /// The host of the client for which the requests are made; empty for the node itself.
+        host: String,
+    },
 }
 
 /// A client of an etcd port.

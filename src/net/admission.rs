@@ -91,7 +91,9 @@ pub(crate) fn need_of<'a>(body: &'a RequestBody, rights: &Rights) -> Need<'a> {
             | AdminRequest::HoldCopies { .. }
             | AdminRequest::AwaitMap { .. }
             | AdminRequest::Chaos(_) => Need::Operate,
-            AdminRequest::ChangeCluster(_) | AdminRequest::Roster { .. } => Need::Administer,
+            AdminRequest::ChangeCluster(_) | AdminRequest::Roster { .. } | AdminRequest::Clients => {
+                Need::Administer
+            }
             AdminRequest::ChangeCatalog { request, change } => need_of_change(*request, change, rights),
         },
     }

@@ -110,6 +110,10 @@ impl Budget {
         (work / 4).saturating_add(more.saturating_mul(2)).max(self.least)
     }
 
+    pub(crate) fn used(&self) -> usize {
+        self.state.lock().used
+    }
+
     pub(crate) fn is_overdrawn(&self) -> bool {
         let limit = self.limit();
         let mut state = self.state.lock();
@@ -216,6 +220,13 @@ impl Share {
             0..=SMALL_BYTES => limit,
             _ => limit / 4 * 3,
         };
+        if self.change(bytes, most) { Ok(()) } else { Err(self.budget.refusal) }
+    }
+
+    /// Like [`resize`](Self::resize), for a client that holds little. It may exceed the limit by a further eighth.
+    pub(crate) fn resize_from_reserve(&mut self, bytes: usize) -> Result<(), Exhausted> {
+        let limit = self.budget.limit();
+        let most = limit.saturating_add(limit / 8 + if self.is_urgent { limit / 4 } else { 0 });
         if self.change(bytes, most) { Ok(()) } else { Err(self.budget.refusal) }
     }
 

@@ -68,6 +68,8 @@ pub struct Connection {
     pub(super) load: Option<Arc<AtomicU64>>,
     /// Whether several shards send over it, so that a write should wait for the others that are ready to run.
     pub(super) is_shared: bool,
+    /// Whether the other side has the rights of a node, and has restricted itself to those of a user.
+    pub(super) is_on_behalf: bool,
     /// The connection to the node that this client has asked to be relayed to.
     pub(super) relayed_to: Option<Box<Connection>>,
 }
@@ -143,6 +145,7 @@ impl Connection {
             traffic: None,
             load: None,
             is_shared: false,
+            is_on_behalf: false,
             relayed_to: None,
         }
     }

@@ -1,11 +1,13 @@
 //! Checks every packet that arrives on an accepted connection before it reaches an actor.
 
-use std::sync::Arc;
+use std::marker::PhantomData;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use tokio::sync::watch;
 
 use super::authentication::Authentication;
+use super::clients::{Account, Ticket, Visit};
 use super::handshake::{HandshakeError, Peer};
 use super::log_limiter::LogLimiter;
 use super::outbound::Outbound;
@@ -19,6 +21,9 @@ use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Request, RequestBody, Response, ServerError, URGENT_REQUESTS};
 use crate::messages::wire::{Packet, Visitor};
 use crate::net::admission::{Refusal, admit, need_of};
+
+/// Longer than the path of any Unix socket.
+const MAX_HOST_BYTES: usize = 255;
 
 /// Checks the packets of one accepted connection and passes them to the router.
 #[derive(Debug)]
@@ -35,7 +40,15 @@ pub struct Gate<'a> {
     limited_to: Option<Arc<str>>,
     /// Whether the client has asked for a change of the catalog.
     pub(super) has_asked_for_change: Arc<AtomicBool>,
-    log: &'a LogLimiter,
+    /// The connection, if it has come over the network.
+    visit: Option<Arc<Visit>>,
+    /// The host for which a node asks; see [`Packet::From`].
+    host: Option<String>,
+    /// Whether a node has opened the connection for a user, and has not named the host of that user yet.
+    is_relayed: bool,
+    /// The account of the client that makes the present requests, once there was one. `None` for a node itself.
+    account: OnceLock<Option<Arc<Account>>>,
+    log: PhantomData<&'a LogLimiter>,
     /// It has the grounds on which requests are allowed at present.
     outbound: Outbound,
     max_in_flight: usize,
@@ -46,15 +59,15 @@ pub struct Gate<'a> {
 }
 
 impl<'a> Gate<'a> {
-    /// Creates a gate for a connection to `peer`. Responses go to `outbound`, and denied requests are reported to
-    /// `log`. `user` is the name of the client's user, or `None` for unrestricted access.
+    /// Creates a gate for a connection to `peer`. Responses go to `outbound`. `user` is the name of the client's user,
+    /// or `None` for unrestricted access. The router logs denied requests, so `_log` is unused.
     pub fn new(
         router: Arc<Router>,
         peer: Peer,
         user: Option<String>,
         outbound: Outbound,
         max_in_flight: usize,
-        log: &'a LogLimiter,
+        _log: &'a LogLimiter,
     ) -> Self {
         let changes = router.follow_rights();
         let rights = router.rights();
@@ -69,7 +82,11 @@ impl<'a> Gate<'a> {
             changes,
             limited_to: None,
             has_asked_for_change: Arc::default(),
-            log,
+            visit: None,
+            host: None,
+            is_relayed: false,
+            account: OnceLock::new(),
+            log: PhantomData,
             outbound,
             max_in_flight,
             in_flight: Arc::default(),
@@ -87,6 +104,34 @@ impl<'a> Gate<'a> {
         self
     }
 
+    /// Counts the requests for this connection.
+    pub(super) fn visited(self, visit: Arc<Visit>, is_relayed: bool) -> Self {
+        Gate { visit: Some(visit), is_relayed, ..self }
+    }
+
+    /// Notes for which host a node asks. Nothing that a user sends can hide its own host.
+    fn set_host(&mut self, host: String) {
+        if self.login.is_none() || std::mem::take(&mut self.is_relayed) {
+            self.visit.take().inspect(|visit| visit.discount());
+            self.host = Some(host);
+            self.account.take();
+        }
+    }
+
+    fn ticket(&self, request: &Request) -> Option<Ticket> {
+        let account = self.account.get_or_init(|| {
+            let principal = &self.outbound.grounds().expect("a gate has grounds").principal;
+            let host = self.host.as_deref().unwrap_or_default();
+            match &self.visit {
+                _ if self.peer != Peer::Client => None,
+                Some(visit) => Some(visit.account(principal)),
+                None if host.is_empty() && *principal == Principal::Node => None,
+                None => Some(self.router.clients.account(principal, host)),
+            }
+        });
+        Some(Ticket::of_request(account.clone()?, request, self.within.is_some() && self.visit.is_none()))
+    }
+
     /// Returns the newest rights, after making them the grounds for the following requests.
     fn newest_rights(&mut self) -> Arc<Rights> {
         let newest = self.changes.borrow_and_update();
@@ -100,6 +145,7 @@ impl<'a> Gate<'a> {
     }
 
     fn refresh(&mut self, rights: &Rights) {
+        self.account.take();
         let principal = self.principal();
         let is_unlimited = rights.decide(&principal, Need::Operate).is_ok();
         // No user has the empty name, so the answers show nothing that only users may see.
@@ -151,9 +197,16 @@ impl<'a> Gate<'a> {
                 Packet::Request(request) => asks.extend(self.admit(request, &rights)?),
                 Packet::Relay { to, request } => self.relay(to, *request, &rights)?,
                 Packet::Within { map, visitor } => {
+                    if self.host.is_none() {
+                        self.set_host(String::new());
+                    }
                     self.within = Some((map, visitor));
                     self.refresh(&rights);
                 }
+                Packet::From { host } if host.len() > MAX_HOST_BYTES => {
+                    return Err("the name of the host is too long".to_owned());
+                }
+                Packet::From { host } => self.set_host(host),
                 Packet::Cancel(id) => {
                     self.last_cancelled = self.last_cancelled.max(Some(id));
                     self.outbound.cancel(id, self.max_in_flight);
@@ -214,13 +267,14 @@ impl<'a> Gate<'a> {
         if Some(id) <= self.last_cancelled {
             self.outbound.reuse(id);
         }
+        let outbound = self.outbound.with_ticket(self.ticket(&request));
         let error = match self.check(&mut request, rights) {
             Ok(()) => {
                 if matches!(request.body, RequestBody::Admin(AdminRequest::ChangeCatalog { .. })) {
                     self.has_asked_for_change.store(true, Ordering::Relaxed);
                 }
                 let reply = Responder::Remote {
-                    outbound: self.outbound.clone(),
+                    outbound,
                     open: self.in_flight.clone(),
                     user: self.limited_to.clone(),
                 };
@@ -230,7 +284,7 @@ impl<'a> Gate<'a> {
             Err(Rejection::Close(reason)) => return Err(reason),
         };
         // If the queue is full of unread responses, the connection closes itself.
-        let _ = self.outbound.try_send(Response { id, result: Err(error) });
+        let _ = outbound.try_send(Response { id, result: Err(error) });
         Ok(None)
     }
 
@@ -285,10 +339,6 @@ impl<'a> Gate<'a> {
         let there = self.map_within().unwrap_or(here);
         if there > here || there < self.router.required_map() {
             return Err(Rejection::Answer(ServerError::rights_have_changed()));
-        }
-        if let Some(repeats) = self.log.admit(&refusal.to_string()) {
-            let user = principal.login().map_or("", |login| &login.name);
-            tracing::warn!(user = %user.escape_debug(), repeats, "rejected request: {refusal}");
         }
         Err(Rejection::Answer(refusal.into()))
     }

@@ -67,7 +67,11 @@ impl Evidence {
 pub(super) fn note_requests(router: &Router, mut asks: Vec<Ask>) -> Vec<Ask> {
     asks.retain(|ask| match ask.request.body {
         RequestBody::Admin(AdminRequest::Integrity) => {
-            let answer = Answer::Admin(Box::new(AdminReply::Integrity(Box::new(router.integrity()))));
+            let mut integrity = router.integrity();
+            if ask.reply.user().is_some() {
+                integrity.hide_clients();
+            }
+            let answer = Answer::Admin(Box::new(AdminReply::Integrity(Box::new(integrity))));
             // The client may have disconnected.
             let _ = ask.reply.tell(Response { id: ask.request.id, result: Ok(answer) });
             false

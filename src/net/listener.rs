@@ -8,13 +8,18 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
+use super::clients::{SharedLimits, Visit};
 use super::log_limiter::LogLimiter;
 use super::settings::NetSettings;
 use super::transport::{Acceptor, Arrival, Transport};
 pub use crate::compat::listener::Accepted;
+use crate::logic::clients::{Resource, Scope};
 
 /// The number of connections accepted beyond the limit, only to refuse them with a reason.
 const REFUSAL_SLOTS: usize = 64;
+
+/// The part of those that hosts with few connections may use instead.
+const RESERVE_SLOTS: usize = 32;
 
 /// The pause after an error of `accept`, for example because too many files are open.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -65,6 +70,11 @@ impl Slots {
         self.open.load(Ordering::Relaxed) >= self.limit - self.limit / 4
     }
 
+    /// Returns the number of open connections, and the limit.
+    pub(crate) fn usage(&self) -> (u64, u64) {
+        (self.open.load(Ordering::Relaxed) as u64, self.limit as u64)
+    }
+
     /// Counts a connection. Returns the limit and the number of earlier connections beyond it, if it is reached.
     fn take(&self) -> Option<(usize, usize)> {
         Some((self.limit, self.open.fetch_add(1, Ordering::Relaxed).checked_sub(self.limit)?))
@@ -76,8 +86,17 @@ pub(crate) struct NewConnection {
     pub(crate) arrival: Arrival,
     /// The connection limit if it is exceeded, so that this connection must be refused.
     pub(crate) over_limit: Option<usize>,
+    /// Whether it is one of the first connections beyond that limit.
+    pub(crate) is_in_reserve: bool,
     /// Counts the connection as open until it is dropped.
     pub(crate) permit: Permit,
+}
+
+impl NewConnection {
+    /// Returns the limit for which the connection must be refused, unless its host may use the reserve.
+    pub(crate) fn limit_for(&self, visit: &Visit) -> Option<usize> {
+        self.over_limit.filter(|limit| !(self.is_in_reserve && visit.has_few_connections(*limit)))
+    }
 }
 
 /// A slot among the open connections; released on drop.
@@ -117,6 +136,16 @@ impl Listener {
         Listener { shared, ..self }
     }
 
+    /// Reports the limit of its connections, which is its own or the shared one, whichever is nearer.
+    #[cfg(feature = "server")]
+    pub(crate) fn reporting(self, limits: &SharedLimits, port: &str) -> Listener {
+        let all = [self.own.clone(), self.shared.clone()];
+        let measure =
+            move || all.iter().map(Slots::usage).min_by_key(|(open, limit)| limit.saturating_sub(*open));
+        limits.add(Resource::Connections, Scope::Port(port.to_owned()), measure);
+        self
+    }
+
     /// Returns the address that it listens on, with the actual port.
     pub fn local_address(&self) -> String {
         self.acceptor.local_address()
@@ -152,7 +181,9 @@ impl Listener {
         let reached = self.own.take().into_iter().chain(self.shared.take()).max_by_key(|(_, excess)| *excess);
         let permit = Permit([self.own.open.clone(), self.shared.open.clone()]);
         let Some((limit, REFUSAL_SLOTS..)) = reached else {
-            return Some(NewConnection { arrival, over_limit: reached.map(|(limit, _)| limit), permit });
+            let over_limit = reached.map(|(limit, _)| limit);
+            let is_in_reserve = reached.is_some_and(|(_, excess)| excess < RESERVE_SLOTS);
+            return Some(NewConnection { arrival, over_limit, is_in_reserve, permit });
         };
         if let Some(repeats) = log.admit_as("limit", "") {
             tracing::warn!(

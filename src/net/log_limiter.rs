@@ -12,6 +12,8 @@ use tokio::time::Instant;
 #[derive(Debug)]
 pub struct LogLimiter {
     every: Duration,
+    /// The maximum number of distinct messages of a kind per interval.
+    most_lines: usize,
     /// By the hash of the kind.
     kinds: Mutex<BTreeMap<u64, Kind>>,
 }
@@ -30,12 +32,16 @@ struct Line {
 }
 
 impl LogLimiter {
-    /// The maximum number of distinct messages of a kind per interval.
     const LINES: usize = 8;
 
     /// Admits each message at most once per `every`.
     pub fn new(every: Duration) -> Self {
-        LogLimiter { every, kinds: Mutex::default() }
+        LogLimiter { every, most_lines: Self::LINES, kinds: Mutex::default() }
+    }
+
+    /// Admits this many distinct messages of a kind per interval.
+    pub(crate) fn with_lines(self, most_lines: usize) -> Self {
+        LogLimiter { most_lines, ..self }
     }
 
     /// Returns `None` if the message must not be logged now. Otherwise returns how many messages were suppressed since
@@ -61,9 +67,10 @@ impl LogLimiter {
             known.suppressed += 1;
             return None;
         }
-        if !lines.contains_key(line) && lines.len() >= Self::LINES {
-            lines.retain(|_, known| fresh(known));
-            if lines.len() >= Self::LINES {
+        if !lines.contains_key(line) && lines.len() >= self.most_lines {
+            *overflow +=
+                lines.extract_if(.., |_, known| !fresh(known)).map(|(_, old)| old.suppressed).sum::<u64>();
+            if lines.len() >= self.most_lines {
                 *overflow += 1;
                 return None;
             }

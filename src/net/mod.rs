@@ -20,6 +20,7 @@
 //!   accepted connection until it ends. `relay`: passes that of a client on to a node that it cannot reach.
 //! * [`router`]: finds the actor for each address. [`gate`]: checks packets that arrive on accepted connections.
 //!   `admission`: which requests a user may make. `translator`: serves clients that use another encoding.
+//!   `clients`: what each client uses.
 //! * `trust`: whether the nodes' data is sound. `health`: whether they work. `modes`: which stores take no writes.
 //! * `local`: the connection of a client to the node in its own process. `etcd`: the port for clients of etcd.
 //! * `exchange`: messages before the nodes run. `latecomer`: answers a member of etcd that has missed the takeover.
@@ -43,6 +44,8 @@ mod authentication;
 pub(crate) mod backoff;
 #[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only nodes have budgets"))]
 pub(crate) mod budget;
+#[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only nodes report their clients"))]
+pub(crate) mod clients;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod codec;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]

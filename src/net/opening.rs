@@ -364,6 +364,7 @@ pub(crate) async fn accept_arrival(
         let stream = opened.take().expect("the hello was read from it");
         let mut connection = Connection::new(stream, peer, buffer, settings);
         connection.relayed_to = relayed_to;
+        connection.is_on_behalf = hello.token.represented().is_some();
         connection.login = login;
         connection.authentication = authentication;
         connection.address = hello.address;

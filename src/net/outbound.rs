@@ -8,6 +8,7 @@ use thiserror::Error;
 use tokio::sync::Notify;
 
 use super::budget::Share;
+use super::clients::{Account, Ticket};
 use super::connection::Disconnect;
 use super::router::Grounds;
 use super::settings::NetSettings;
@@ -58,6 +59,8 @@ pub struct Outbound {
     shared: Arc<Shared>,
     /// If this clone is for the responses to requests, the grounds on which they were allowed.
     grounds: Option<Arc<Grounds>>,
+    /// If it is for the response to one request of a client, the ticket of that request.
+    ticket: Option<Arc<Ticket>>,
 }
 
 #[derive(Default)]
@@ -101,7 +104,7 @@ impl Outbound {
     pub fn new(settings: &NetSettings, connected: bool) -> Self {
         let state = Mutex::new(State { connected, ..State::default() });
         let shared = Shared { settings: settings.clone(), state, ..Shared::default() };
-        Outbound { shared: Arc::new(shared), grounds: None }
+        Outbound { shared: Arc::new(shared), grounds: None, ticket: None }
     }
 
     /// Makes the queued responses count for a budget.
@@ -121,7 +124,17 @@ impl Outbound {
 
     /// Returns a clone for the responses to requests that were allowed on these grounds.
     pub(super) fn on_grounds(&self, grounds: Arc<Grounds>) -> Outbound {
-        Outbound { shared: self.shared.clone(), grounds: Some(grounds) }
+        Outbound { shared: self.shared.clone(), grounds: Some(grounds), ticket: None }
+    }
+
+    /// Returns a clone for the response that ends a ticket.
+    pub(super) fn with_ticket(&self, ticket: Option<Ticket>) -> Outbound {
+        Outbound { ticket: ticket.map(Arc::new), ..self.clone() }
+    }
+
+    /// Returns the account that this ticket counts for.
+    pub(crate) fn account(&self) -> Option<&Arc<Account>> {
+        self.ticket.as_deref().map(Ticket::account)
     }
 
     /// Returns the argument of [`on_grounds`](Self::on_grounds).
@@ -146,6 +159,9 @@ impl Outbound {
     /// its client does not read its responses.
     pub fn try_send(&self, packet: impl Into<Packet>) -> Result<(), SendError> {
         let mut packet = packet.into();
+        if let (Some(ticket), Packet::Response(response)) = (&self.ticket, &packet) {
+            ticket.end(&response.result);
+        }
         let mut cost = packet.cost();
         if cost > self.shared.settings.max_frame {
             let Packet::Response(response) = &packet else { return Err(SendError::TooLarge) };

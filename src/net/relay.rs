@@ -12,15 +12,17 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::authentication::Authentication;
+use super::codec::Codec;
 use super::connection::{Connection, Disconnect};
-use super::handshake::client_hello;
+use super::handshake::{Peer, client_hello};
 use super::opening::dial;
 use super::router::Router;
 use super::settings::NetSettings;
 use super::transport::Transport;
 use crate::logic::access::Login;
+use crate::logic::features::CLIENTS;
 use crate::logic::ids::NodeId;
-use crate::messages::wire::{Hello, Welcome};
+use crate::messages::wire::{Hello, Packet, Welcome};
 
 /// The memory of each direction of a relayed connection, in bytes.
 const BUFFER: usize = 32 << 10;
@@ -63,9 +65,22 @@ pub(super) async fn connect(
     Ok((connection, welcome))
 }
 
-/// Copies in both directions until one side ends.
-pub(super) async fn run(client: Connection, node: Connection, settings: &NetSettings) -> Disconnect {
-    let (client, from_client) = client.into_stream();
+/// Names the host of the client to the node, and then copies in both directions until one side ends.
+pub(super) async fn run(
+    client: Connection,
+    node: Connection,
+    host: &str,
+    settings: &NetSettings,
+) -> Disconnect {
+    let mut from_client = BytesMut::new();
+    if matches!(node.peer(), Peer::Node { level: CLIENTS.., .. })
+        && let Err(error) =
+            Codec::new(settings.max_frame).encode(&Packet::From { host: host.to_owned() }, &mut from_client)
+    {
+        return error.into();
+    }
+    let (client, received) = client.into_stream();
+    from_client.extend_from_slice(&received);
     let (node, from_node) = node.into_stream();
     // Both ends send pings, and give up first.
     let patience = 2 * settings.idle_timeout;

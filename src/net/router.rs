@@ -23,6 +23,7 @@ use self::peers::PeerEntry;
 pub(crate) use self::rights::Grounds;
 use self::rights::RightsState;
 use super::budget::Memory;
+use super::clients::Clients;
 use super::handshake::Identity;
 use super::outbound::Outbound;
 use super::probes::Probes;
@@ -53,6 +54,7 @@ pub struct Router {
     // Released signatures give connections and replicas only the router, so it carries these parts of the node.
     pub(crate) trust: Trust,
     pub(crate) probes: Probes,
+    pub(crate) clients: Arc<Clients>,
     #[cfg(feature = "server")]
     pub(crate) health: super::health::Evidence,
     #[cfg(feature = "server")]
@@ -93,6 +95,7 @@ impl Router {
         let peers = nodes.into_iter().map(|(node, address)| (node, PeerEntry::at(address))).collect();
         Arc::new(Router {
             probes: Probes::new(me.node),
+            clients: Clients::new(),
             me,
             peers: RwLock::new(peers),
             cluster: ClusterState::default(),

@@ -25,6 +25,7 @@ use super::transport::Transport;
 use super::watermarks::WatermarkCheck;
 use super::{healing, relay};
 pub use crate::compat::listener::serve;
+use crate::logic::access::Principal;
 
 /// How long an announcement waits before the next attempt if the send queue is full.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -46,22 +47,27 @@ pub(crate) async fn serve_connection(
     translator: Option<Box<dyn Translator>>,
     transport: Option<&dyn Transport>,
 ) -> Result<Disconnect, OpenError> {
-    let NewConnection { arrival, over_limit, permit } = accepted;
+    let visit = Arc::new(router.clients.visit(&accepted.arrival.remote));
+    let over_limit = accepted.limit_for(&visit);
+    let NewConnection { arrival, permit, .. } = accepted;
     // Subscribe before the welcome is sent, so that no later change is missed.
     let mut announcements = router.announcements();
     let mut connection = accept_arrival(arrival, over_limit, &router, settings, log, transport).await?;
     if let Some(node) = connection.relayed_to.take() {
         let _second_socket = permit.another();
-        return Ok(Box::pin(relay::run(connection, *node, settings)).await);
+        visit.account(&connection.login.take().map_or(Principal::Anonymous, Principal::User));
+        return Ok(Box::pin(relay::run(connection, *node, visit.host(), settings)).await);
     }
     let peer = connection.peer();
     let remote = connection.remote().to_owned();
     let login = connection.login.take();
+    visit.account(&login.clone().map_or(Principal::Anonymous, Principal::User));
     connection.translator = if peer == Peer::Client { translator } else { None };
     connection.load = Some(router.probes.sent_bytes.clone());
     let outbound = Outbound::new(settings, true);
     let mut watermarks = None;
     if let Peer::Node { node, store, level } = peer {
+        visit.discount();
         // A client has the current state from the welcome; a node needs the announcement.
         announcements.mark_changed();
         watermarks =
@@ -79,7 +85,8 @@ pub(crate) async fn serve_connection(
     }
     let _closing = Closing(&outbound);
     let mut gate = Gate::new(router.clone(), peer, None, outbound.clone(), settings.max_in_flight, log)
-        .identified(login, connection.authentication);
+        .identified(login, connection.authentication)
+        .visited(visit.clone(), connection.is_on_behalf);
     let faults = LinkFaults::default();
     let has_asked_for_change = gate.has_asked_for_change.clone();
     let receive = |mut packets| {

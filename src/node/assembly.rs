@@ -2,7 +2,7 @@
 //!
 //! `shard` builds the actors of a replica, and `server` those that accept connections. `shared` is what all actors of a
 //! node share. `handover` transfers leadership before the node stops. `scrub` looks for damage in its files, and
-//! `old_files` frees the space of damaged ones.
+//! `old_files` frees the space of damaged ones. `trim` returns freed memory to the system.
 
 mod auditor;
 mod handover;
@@ -11,6 +11,7 @@ mod scrub;
 pub(super) mod server;
 pub(super) mod shard;
 pub(super) mod shared;
+mod trim;
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -26,6 +27,8 @@ use self::handover::{hand_over, wait_until_ready};
 use self::server::{Server, probe, reason_to_stop};
 use self::shard::Shard;
 use self::shared::Shared;
+#[doc(hidden)]
+pub use self::trim::set_collector;
 use super::config::{ClusterNode, Config, settings};
 use super::etcd::{self, OpenPort};
 use super::exit::{DAMAGED, Failure, INTERNAL, REMOVED, UNAVAILABLE, USAGE, no_thread};
@@ -41,7 +44,7 @@ use super::monitoring::certificates;
 use super::process::listen;
 use super::security::{self, TokenFile};
 use crate::actors::cluster::admin::{
-    Admin, AdminSpec, Capacities, ChaosTools, DiskUse, PeerLinkFaults, ShardPorts,
+    Admin, AdminSpec, Capacities, ChaosTools, ClientReports, DiskUse, PeerLinkFaults, ShardPorts,
 };
 use crate::actors::cluster::controller::{Controller, ControllerSpec, FirstToken};
 use crate::actors::cluster::host::{ExitReason, Host, HostSpec};
@@ -201,8 +204,10 @@ impl Node {
             resident: Arc::clone(&resident),
         };
         let tracked = sizing.track(sources, clock.clone(), disk_watch.clone());
+        let stored = Arc::default();
+        let memory = || sizing.memory(&config, Arc::clone(&stored), Arc::clone(&resident));
         let shared = Arc::new(Shared {
-            memory: router.memory.get_or_init(|| sizing.memory(&config, Arc::clone(&resident))).clone(),
+            memory: router.memory.get_or_init(memory).clone(),
             resident,
             node: id,
             address,
@@ -222,7 +227,7 @@ impl Node {
             disk_watch,
             storage,
             sizing,
-            stored: Arc::default(),
+            stored,
             clock,
             wall_clock: environment.wall_clock(),
             observer: environment.observer(),
@@ -414,6 +419,11 @@ async fn assemble(
         }
     }
     root = root.child(scrub).child(links);
+    if !environment.has_virtual_time()
+        && let Some(trimmer) = trim::child(shared)
+    {
+        root = root.child(trimmer);
+    }
     let first = config.listen_address(shared.node).unwrap_or_else(|| shared.address.clone());
     for (number, address) in (1..).zip([first].into_iter().chain(config.further_addresses(shared.node))) {
         let server = Server {
@@ -481,6 +491,7 @@ fn router(
     router.needs_certificates.store(is_etcd && has_authority, Ordering::Relaxed);
     let ports = config.etcd.ports.iter().map(|port| port.name.as_str());
     router.configure_rights(ports.chain([config.etcd.name.as_str()]), config.etcd.token_ttl_ms);
+    router.clients.log.thresholds.get_or_init(|| settings::request_thresholds(config));
     router.adopt_catalog(catalog);
     match map {
         Some(map) => {
@@ -548,8 +559,14 @@ fn admin(shared: &Arc<Shared>, ports: &[ShardPorts]) -> Child<Admin> {
     let etcd_ports = super::etcd::names_by_shard(config, shared.node);
     let limits = ports.iter().map(|it| (it.shard, settings::limits_of_shard(config, it.shard)));
     let capacities = Capacities { total: shared.total_limit.clone(), limits: Arc::new(limits.collect()) };
+    let clients = ClientReports::new(shared.router.clone(), shared.background.clone(), ports);
     let build = move |_: &_| {
-        Admin::new(spec.clone()).reporting(timings.clone(), etcd_ports.clone(), capacities.clone())
+        Admin::new(spec.clone()).reporting(
+            timings.clone(),
+            etcd_ports.clone(),
+            capacities.clone(),
+            clients.clone(),
+        )
     };
     Child::new("admin", build).slot(&admin).unlimited_restarts()
 }

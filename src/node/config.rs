@@ -81,6 +81,7 @@ pub struct Config {
     pub runtime: RuntimeConfig,
     pub mapreduce: MapReduceConfig,
     pub log: LogConfig,
+    pub requests: RequestsConfig,
     pub chaos: ChaosConfig,
     pub launcher: LauncherConfig,
     #[serde(skip)]
@@ -376,6 +377,14 @@ pub struct MapReduceConfig {
 pub struct LogConfig {
     pub level: String,
     pub format: LogFormat,
+}
+
+#[derive(Clone, Debug, PartialEq, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct RequestsConfig {
+    pub slow_ms: u64,
+    pub large_bytes: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]

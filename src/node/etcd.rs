@@ -22,6 +22,7 @@ use crate::actors::clerk::renewer::Renewer;
 use crate::actors::common::listener::{LISTENER, ServeConnection, bind, server_on};
 use crate::actors::etcd::{Feed, Gateway, GatewaySpec, Monitor};
 use crate::actors::shard::watch_server::WatchServer;
+use crate::logic::clients::{Resource, Scope};
 use crate::logic::etcd::auth::Policy;
 use crate::logic::etcd::compaction::Retention;
 use crate::logic::etcd::keyspace::Keyspace;
@@ -231,6 +232,9 @@ pub(super) fn supervisor(
         memory_used: shared.sizing.resources.memory_used,
     };
     let gateway = Gateway::new(seed, spec);
+    let watchers = shared.memory.watchers.clone();
+    let measure = move || Some((watchers.used() as u64, watchers.limit() as u64));
+    shared.router.clients.limits.add(Resource::WatchMemory, Scope::Node, measure);
     let port = EtcdPort::new(PortSpec {
         service: gateway.clone(),
         tls,
@@ -238,6 +242,7 @@ pub(super) fn supervisor(
         handshake_timeout: net.handshake_timeout,
         max_request_bytes,
         memory: shared.memory.clone(),
+        clients: shared.router.clients.clone(),
         metrics,
         native_address: shared.address.to_string(),
     });
@@ -251,13 +256,20 @@ pub(super) fn supervisor(
         // Other nodes, operators and probes must get through, however many clients of etcd there are.
         let all = &shared.sizing.connections;
         let slots = if entrance.is_for_monitoring { all.clone() } else { all.except_reserve() };
+        let clients = shared.router.clients.clone();
+        let name = if number == 1 { label.clone() } else { format!("{label}/{}", server_name(number)) };
         servers.push(server_on(vec![Place::Here], &server_name(number), policy.clone(), move || {
             let transport = transport.clone();
             let address = address.clone();
             let net = net.clone();
             let serve = serve.clone();
             let slots = slots.clone();
-            async move { Ok((bind(&*transport, &address, &net).await?.sharing(slots), serve)) }
+            let clients = clients.clone();
+            let name = name.clone();
+            async move {
+                let listener = bind(&*transport, &address, &net).await?;
+                Ok((listener.sharing(slots).reporting(&clients.limits, &name), serve))
+            }
         }));
     }
     let open = OpenPort { servers: servers.iter().map(Tree::handle).collect(), port };

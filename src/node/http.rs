@@ -5,6 +5,7 @@
 
 mod activity;
 mod api;
+mod clients;
 mod connection;
 mod keys;
 mod metrics;
@@ -36,16 +37,19 @@ use base64::prelude::BASE64_STANDARD;
 use futures_util::stream::unfold;
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
-use tokio::time::{interval, timeout};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use self::activity::{Activity, Shortage};
 use self::connection::Room;
 use crate::actors::common::listener::{ServeConnection, bind, server_on};
 use crate::client::{Client, ClientOptions, Relay};
 use crate::logic::access::{Need, Principal, Token};
+use crate::logic::clients::{Resource, Scope};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::Range;
 use crate::messages::admin::ActorStatus;
+use crate::messages::clerk::Asker;
+use crate::net::clients::Visit;
 use crate::net::health::probe_health;
 use crate::net::listener::{Listener, NewConnection, Slots};
 use crate::net::tls::admission::Admission;
@@ -58,6 +62,9 @@ use crate::node::exit::Failure;
 
 /// The log target, which users filter by.
 const LOG: &str = "quorate::node::http";
+
+/// The name of the port in warnings and metrics.
+const PORT: &str = "http";
 
 /// The web pages, with their styles and scripts.
 const PAGE: &str = concat!(include_str!("http/head.html"), include_str!("http/page.html"));
@@ -96,6 +103,8 @@ struct AppState {
     traffic: Mutex<traffic::Traffic>,
     /// Limits the listings of keys that run at a time.
     listings: Semaphore,
+    /// Lets one folder be measured at a time.
+    measurements: Semaphore,
     event_streams: Arc<Semaphore>,
     /// The slots of each room, in the order in which they are used, and the slots of the node that they also take.
     rooms: [(Room, Slots, Slots); 3],
@@ -103,6 +112,11 @@ struct AppState {
 }
 
 impl AppState {
+    /// Whether a client may learn the names of other clients.
+    fn is_administrator(&self, principal: &Principal) -> bool {
+        self.shared.router.rights().decide(principal, Need::Administer).is_ok()
+    }
+
     fn shortage(&self) -> Option<Shortage> {
         let [(_, own, of_node), ..] = &self.rooms;
         if own.is_crowded() || of_node.is_crowded() {
@@ -169,6 +183,11 @@ async fn open(
         (Room::Reserve, Slots::new(RESERVED_CONNECTIONS), Slots::new(usize::MAX)),
         (Room::Brief, Slots::new(BRIEF_CONNECTIONS), Slots::new(usize::MAX)),
     ];
+    let [(_, own, of_node), ..] = rooms.clone();
+    let measure = move || {
+        [&own, &of_node].map(Slots::usage).into_iter().min_by_key(|(open, max)| max.saturating_sub(*open))
+    };
+    shared.router.clients.limits.add(Resource::Connections, Scope::Port(PORT.to_owned()), measure);
     let settings = NetSettings {
         max_connections: SHARED_CONNECTIONS + RESERVED_CONNECTIONS,
         ..settings::net(&shared.config)
@@ -182,6 +201,7 @@ async fn open(
         overview: Default::default(),
         traffic: Mutex::default(),
         listings: Semaphore::new(keys::MAX_LISTINGS),
+        measurements: Semaphore::new(1),
         event_streams: Arc::new(Semaphore::new(MAX_EVENT_STREAMS)),
         rooms,
         log: LogLimiter::default(),
@@ -231,13 +251,14 @@ async fn serve(
             "all HTTP connections are in use; new ones serve only health checks and metrics"
         );
     }
+    let visit = Arc::new(state.shared.router.clients.visit(&remote));
     let stream = match timeout(handshake_timeout, open_for_client(opening, &state.shared)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => return refuse(&format!("TLS handshake failed: {error}")),
         Err(_) => return refuse("TLS handshake timed out"),
     };
     let stream = Stream { remote, ..stream };
-    connection::serve(stream, routes, room, &state.shared.address, || state.shortage()).await;
+    connection::serve(stream, Some(visit), routes, room, &state.shared.address, || state.shortage()).await;
 }
 
 /// Completes a connection. No node uses this port, so the rules for the certificates of clients always hold.
@@ -263,6 +284,8 @@ fn routes(state: Arc<AppState>) -> axum::Router {
         .route("/events", get(events))
         .route("/page/overview", get(overview_once))
         .route("/page/visitor", get(keys::visitor))
+        .route("/page/clients", get(clients::top))
+        .route("/page/sizes", get(keys::sizes))
         .route("/tree/{node}", get(tree))
         .route("/traffic", get(traffic::samples))
         .route("/keys", get(keys::list))
@@ -339,6 +362,12 @@ async fn authenticate(
     if let Some(principal) = identify(&state, security, &remote, request.headers()).await
         && state.shared.router.rights().decide(&principal, Need::Status).is_ok()
     {
+        if let Some(account) = request.extensions().get::<Arc<Visit>>().map(|visit| visit.account(&principal))
+        {
+            request
+                .extensions_mut()
+                .insert(Asker { principal: principal.clone(), name: Some(account.name.clone()) });
+        }
         request.extensions_mut().insert(principal);
         return next.run(request).await;
     }
@@ -396,14 +425,20 @@ async fn ready(State(state): State<Arc<AppState>>) -> Result<&'static str, Refus
     Ok("ok\n")
 }
 
-async fn metrics(State(state): State<Arc<AppState>>) -> Result<impl IntoResponse, Refusal> {
-    let text = metrics::text(&state).await.map_err(unavailable)?;
+async fn metrics(
+    State(state): State<Arc<AppState>>,
+    Extension(principal): Extension<Principal>,
+) -> Result<impl IntoResponse, Refusal> {
+    let text = metrics::text(&state, &principal).await.map_err(unavailable)?;
     Ok(([(CONTENT_TYPE, prometheus::TEXT_FORMAT)], text))
 }
 
 /// Returns the output of `quorate status --json`.
-async fn status(State(state): State<Arc<AppState>>) -> Result<impl IntoResponse, Refusal> {
-    let (_, survey) = overview::ask(&state).await.map_err(unavailable)?;
+async fn status(
+    State(state): State<Arc<AppState>>,
+    Extension(principal): Extension<Principal>,
+) -> Result<impl IntoResponse, Refusal> {
+    let (_, survey) = overview::ask(&state, state.is_administrator(&principal)).await.map_err(unavailable)?;
     Ok(Json(survey.json()))
 }
 
@@ -430,7 +465,9 @@ async fn events(
         .clone()
         .try_acquire_owned()
         .map_err(|_| unavailable("too many streams are open"))?;
-    let page = (state, principal, activity, interval(EVENT_INTERVAL), slot);
+    let mut ticks = interval(EVENT_INTERVAL);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
+    let page = (state, principal, activity, ticks, slot);
     let events = unfold(page, move |(state, principal, activity, mut ticks, slot)| async move {
         ticks.tick().await;
         activity.record();

@@ -41,7 +41,7 @@ pub(super) struct Peer {
 
 /// Serves a connection from another process.
 pub(super) async fn accept(shared: Arc<Shared>, accepted: NewConnection) {
-    let NewConnection { arrival, over_limit: None, permit: _permit } = accepted else { return };
+    let NewConnection { arrival, over_limit: None, permit: _permit, .. } = accepted else { return };
     let handshake = async { shared.identity.accept(arrival.opening.await?.0).await };
     match timeout(HANDSHAKE_TIMEOUT, handshake).await.unwrap_or_else(|elapsed| Err(elapsed.into())) {
         Ok((stream, public_key, version)) => {

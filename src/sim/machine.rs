@@ -121,7 +121,8 @@ impl Machine {
     }
 
     /// Sets the limit of the memory that the node sees. Nothing enforces it.
-    pub(super) fn limit_memory(&self, bytes: u64) {
+    #[doc(hidden)]
+    pub fn limit_memory(&self, bytes: u64) {
         self.memory_bytes.store(bytes, Ordering::Relaxed);
     }
 

@@ -117,6 +117,7 @@ def check_many_keys(stage: Stage) -> None:
     stage.put("config/motd", b"Back at noon", ttl="1h")
     stage.expect_names(["db/", "features/", "color", "motd", "replicas"])
     stage.browser.open(f"{stage.url}/browse#prefix=config/", (860, 380))
+    stage.expect("[0, 4].map(row => $('entries').rows[row].cells[1].textContent)", ["143 B, 1 key", "144 B"])
     stage.picture("browse")
     stage.open("prefix=app/")
     stage.press("#next", ENTER)

@@ -134,6 +134,7 @@ fn op(rng: &mut Rng) -> Op {
             range: range(rng),
             at: number(rng),
             count: rng.bool(),
+            sizes: rng.bool(),
             order: if rng.bool() { Order::Key } else { Order::Value },
             modified: Revisions { min: number(rng), max: number(rng) },
             ..Select::default()
@@ -421,6 +422,7 @@ pub fn packet(rng: &mut Rng) -> Packet {
         10 => Packet::Founding(number(rng)),
         11 => Packet::Map(Box::new(map(rng))),
         12 if rng.bool() => Packet::Within { map: number(rng), visitor: some(rng, visitor) },
+        12 if rng.bool() => Packet::From { host: text(rng) },
         12 => Packet::Cancel(number(rng)),
         _ => Packet::Raft(Envelope {
             shard: shard(rng),

@@ -51,6 +51,10 @@ const RESERVED_FILES: u64 = 96;
 const LEAST_CONNECTIONS: u64 = 1024;
 const BYTES_PER_CONNECTION: u64 = 160 * KIB;
 
+/// What every warning of a full store ends with.
+#[doc(hidden)]
+pub const LARGEST_KEYS: &str = "`quorate du` shows which keys take the space";
+
 /// The resources of the machine that a node may use.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Resources {
@@ -243,9 +247,12 @@ impl CapacityPlan {
         (self.memory_bytes / 16 * 3).clamp(LEAST_WORK_BYTES, AMPLE_WORK_BYTES)
     }
 
-    /// Returns the memory for work, given the size of all stores of the node with their histories.
+    /// Returns the memory for work, given the size of all stores of the node, and that of their histories. A history
+    /// grows with age, so its [share](history_share) must not take what a new node has granted to its clients.
     #[doc(hidden)]
-    pub fn work_bytes(&self, stored: u64) -> u64 {
+    pub fn work_bytes(&self, stored: u64, history: u64) -> u64 {
+        let share = history_share(self.store_memory() / MEMORY_TENTHS * 10, stored);
+        let stored = stored.saturating_add(history.saturating_sub(share));
         let unused = self.store_memory().saturating_sub((stored / 10).saturating_mul(MEMORY_TENTHS));
         self.kept_for_work() + unused / 8
     }
@@ -262,6 +269,13 @@ impl CapacityPlan {
         let warn_at = if stored.node < warn_at { upto(warn_at) } else { stored.shard.min(upto(bytes)) };
         StoreLimit { bytes: upto(bytes), warn_at, by }
     }
+}
+
+/// Returns the size of the histories that leaves the memory for work alone, if the stores have `stored` bytes and may
+/// have `limit`. Work can take a little less than half of what the stores leave free.
+#[doc(hidden)]
+pub fn history_share(limit: u64, stored: u64) -> u64 {
+    (limit.saturating_sub(stored) / 2).clamp(limit / 32, limit / 4)
 }
 
 /// Returns the largest power of two that is at most `number`; 0 for 0.
@@ -522,8 +536,19 @@ mod tests {
         for memory_bytes in [256 * MIB, GIB, 8 * GIB] {
             let plan = plan(Resources { memory_bytes, ..PLENTY });
             let full = plan.allowance(100 * GIB, Stored::default()).store.bytes;
-            assert!(plan.work_bytes(full) < AMPLE_WORK_BYTES + KIB);
-            assert!((memory_bytes / 10..=memory_bytes / 4).contains(&plan.work_bytes(0)), "{memory_bytes}");
+            assert!(plan.work_bytes(full, 0) < AMPLE_WORK_BYTES + KIB);
+            assert!(
+                (memory_bytes / 10..=memory_bytes / 4).contains(&plan.work_bytes(0, 0)),
+                "{memory_bytes}"
+            );
+            for stored in [0, full / 2, full] {
+                let aged = plan.work_bytes(stored, history_share(plan.total(100 * GIB).bytes, stored));
+                assert_eq!(aged, plan.work_bytes(stored, 0), "age must take nothing from {memory_bytes}");
+            }
+            assert!(
+                plan.work_bytes(0, full) < plan.work_bytes(0, 0),
+                "a history beyond its share is counted"
+            );
         }
     }
 

@@ -92,5 +92,9 @@ pub const TERM_NUMBERS: Level = 13;
 /// Lets the catalog keep the nodes that are drained, and those that await their removal.
 #[doc(hidden)]
 pub const DEPARTURES: Level = TERM_NUMBERS;
+/// Lets nodes name the hosts of their clients to each other, and leases keep the name of their client. Adds the reserve
+/// of leases, and selections of sizes.
+#[doc(hidden)]
+pub const CLIENTS: Level = TERM_NUMBERS;
 /// The highest level that this program supports.
 pub const NEWEST: Level = TERM_NUMBERS;

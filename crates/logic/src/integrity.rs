@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::clients::LimitWarning;
 use crate::cluster::Zones;
 use crate::ids::NodeId;
 
@@ -44,6 +45,16 @@ pub struct Integrity {
     pub slow_hand_overs: u64,
     /// The certificates of the ports with TLS, by `node` and `etcd`.
     pub certificates: BTreeMap<String, CertificateStatus>,
+    /// The limits that the clients of this node have nearly used up.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub near_limits: Vec<LimitWarning>,
+}
+
+impl Integrity {
+    /// Leaves out the names of clients, for those who are not administrators.
+    pub fn hide_clients(&mut self) {
+        self.near_limits.iter_mut().for_each(|warning| warning.holder = None);
+    }
 }
 
 /// The certificates that a port uses. Times are in seconds since the Unix epoch.

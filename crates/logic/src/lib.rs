@@ -19,6 +19,7 @@
 //! * `watch`: polls that wait for changes of the store.
 //! * [`clerk_error`]: the errors of the client, which recorded histories contain.
 //! * [`capacity`]: how much data a node may store on its machine.
+//! * `clients`: who uses a cluster, and the limits that they share.
 //! * `health`: whether nodes can serve, and shards can commit.
 //! * `integrity`: the alarms of a node, damage to its files, and its healing.
 //! * `divergence`: whether data may be deleted, and which of two histories of a shard gives way.
@@ -57,6 +58,8 @@ macro_rules! mutant {
 pub mod access;
 pub mod capacity;
 pub mod clerk_error;
+#[doc(hidden)]
+pub mod clients;
 pub mod cluster;
 #[doc(hidden)]
 pub mod comparison;

@@ -168,7 +168,7 @@ async fn send(
             let action = Action::Write(command);
             let invoke = Invoke { shard: Some(shard), action, deadline, fail_fast: false, reply };
             // If the clerk is gone, the channel closes.
-            let _ = clerk.tell(InvokeAs(invoke, principal.clone()));
+            let _ = clerk.tell(InvokeAs(invoke, principal.clone().into()));
             in_flight.push_back(outcome);
         }
         let Some(outcome) = in_flight.pop_front() else { return Ok(()) };

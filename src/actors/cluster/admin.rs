@@ -1,5 +1,6 @@
 //! The admin actor of a node: reports the node's status, transfers leadership and injects faults.
 
+mod clients;
 mod copies;
 mod disk_use;
 
@@ -13,12 +14,14 @@ use actix_supervision::Port;
 use futures_util::FutureExt;
 use futures_util::future::join_all;
 
+pub(crate) use clients::ClientReports;
 use copies::Copies;
 pub use disk_use::DiskUse;
 
 use super::host_state::{HostState, Presence};
 use crate::actors::common::caller::{AdminResult, Caller, Incoming, Kind};
 use crate::actors::common::clock::NodeClock;
+use crate::actors::common::ticks::every;
 use crate::actors::common::timings::Timings;
 use crate::actors::shard::store_size::TotalLimit;
 use crate::compat;
@@ -119,6 +122,7 @@ pub struct Admin {
     /// The names of the node's etcd ports, by shard.
     etcd_ports: BTreeMap<ShardId, String>,
     capacities: Option<Capacities>,
+    clients: Option<ClientReports>,
 }
 
 impl Admin {
@@ -130,17 +134,19 @@ impl Admin {
             timings: Timings::default(),
             etcd_ports: BTreeMap::new(),
             capacities: None,
+            clients: None,
         }
     }
 
-    /// Sets the latencies, the names of the etcd ports and the capacities that it reports.
+    /// Sets the latencies, the names of the etcd ports, the capacities and the clients that it reports.
     pub(crate) fn reporting(
         self,
         timings: Timings,
         etcd_ports: BTreeMap<ShardId, String>,
         capacities: Capacities,
+        clients: ClientReports,
     ) -> Self {
-        Admin { timings, etcd_ports, capacities: Some(capacities), ..self }
+        Admin { timings, etcd_ports, capacities: Some(capacities), clients: Some(clients), ..self }
     }
 
     fn handle_request(&self, ask: Ask, ctx: &mut Context<Self>) {
@@ -180,6 +186,7 @@ impl Admin {
                 });
                 self.copies.clone().hold(copy, wanted.collect()).boxed_local()
             }
+            AdminRequest::Clients if let Some(clients) = self.clients.clone() => clients.top().boxed_local(),
             AdminRequest::Tree => return caller.answer_admin(self.tree()),
             AdminRequest::Latencies => {
                 return caller.answer_admin(Ok(AdminReply::Latencies(self.timings.latencies())));
@@ -191,6 +198,7 @@ impl Admin {
             | AdminRequest::Roster { .. }
             | AdminRequest::Integrity
             | AdminRequest::Usage
+            | AdminRequest::Clients
             | AdminRequest::AwaitMap { .. }
             | AdminRequest::ChangeCatalog { .. } => {
                 return caller.answer(Err(ServerError::Invalid("not for the admin actor".into())));
@@ -363,7 +371,10 @@ impl Actor for Admin {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        ctx.run_interval(copies::KEEP_FOR, |admin, _| admin.copies.drop_unused());
+        every(ctx, copies::KEEP_FOR, |admin, _| admin.copies.drop_unused());
+        if let Some(clients) = self.clients.clone() {
+            ctx.spawn(clients.warn_of_limits().into_actor(self));
+        }
     }
 }
 

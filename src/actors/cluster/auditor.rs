@@ -10,6 +10,7 @@ use actix_supervision::Port;
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::{Instant, sleep, timeout};
 
+use crate::actors::common::ticks::every;
 use crate::logic::cluster::Distrust;
 use crate::logic::comparison::{Comparison, Finding};
 use crate::logic::features::{FITNESS, HEALING};
@@ -155,9 +156,9 @@ impl Actor for Auditor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         ctx.spawn(self.spec.clone().follow_healing().into_actor(self));
-        ctx.run_interval(TICK, Auditor::tick);
+        every(ctx, TICK, Auditor::tick);
         let started = Instant::now();
-        ctx.run_interval(PROBE_INTERVAL, move |auditor, _| auditor.probe(started));
+        every(ctx, PROBE_INTERVAL, move |auditor, _| auditor.probe(started));
     }
 }
 

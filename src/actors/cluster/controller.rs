@@ -24,6 +24,7 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::actors::common::caller::{AdminResult, Caller, Incoming, Kind};
 use crate::actors::common::store::{LocalStore, StoreError};
+use crate::actors::common::ticks::every;
 use crate::logic::access::{Access, Need, Principal, Rights, Roster, Token, User, Users};
 use crate::logic::cluster::{
     CATALOG_KEY, Catalog, CatalogChange, CatalogError, ClusterChange, ClusterMap, Configuration, Description,
@@ -586,7 +587,7 @@ impl Actor for Controller {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        ctx.run_interval(CHECK_INTERVAL, |controller, ctx| {
+        every(ctx, CHECK_INTERVAL, |controller, ctx| {
             let task = controller.task.clone();
             ctx.spawn(task.clone().raise_level().into_actor(controller));
             ctx.spawn(task.clone().update_address().into_actor(controller));

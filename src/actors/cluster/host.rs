@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 
 use super::host_state::{HostState, Presence};
 use crate::actors::common::background::Background;
+use crate::actors::common::ticks::every;
 use crate::compat;
 use crate::logic::cluster::{ClusterMap, Groups, Member, system_shard};
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
@@ -338,7 +339,7 @@ impl Actor for Host {
         if !mutant!(ServesBeforeReplay) {
             self.follow_map(self.saved, ctx);
         }
-        ctx.run_interval(TICK, |host, ctx| {
+        every(ctx, TICK, |host, ctx| {
             let majority = host.spec.host_state.founding().and_then(|founding| founding.agreed_by_majority());
             host.majority_checks = majority.map_or(0, |_| host.majority_checks + 1);
             host.report_founding();

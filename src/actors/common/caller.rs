@@ -12,6 +12,7 @@ use crate::logic::kv::limits::Exceeded;
 use crate::logic::kv::op::{KvError, Outcome};
 use crate::messages::admin::AdminReply;
 use crate::messages::client::{Answer, Response, ServerError};
+use crate::net::clients::Account;
 use crate::net::router::{Ask, Grounds, Responder, Sink};
 
 /// Client requests that `net::gate` has accepted.
@@ -138,6 +139,18 @@ impl Caller {
     pub(crate) fn grounds(&self) -> Option<&Grounds> {
         let Some(Responder::Remote { outbound, .. }) = &self.reply else { return None };
         outbound.grounds()
+    }
+
+    /// Returns the account of the client; `None` if a node has made the request for itself.
+    pub(crate) fn account(&self) -> Option<&Arc<Account>> {
+        let Some(Responder::Remote { outbound, .. }) = &self.reply else { return None };
+        outbound.account()
+    }
+
+    /// Whether the caller may wait while `waiting` others do. Beyond the limit, those who hold little have a reserve.
+    pub(crate) fn may_wait(&self, waiting: usize, limit: usize) -> bool {
+        let has_reserve = waiting < limit.saturating_add(limit / 16);
+        waiting < limit || (has_reserve && self.account().is_some_and(|account| account.holds_little(limit)))
     }
 
     pub(crate) fn principal(&self) -> Principal {

@@ -4,11 +4,12 @@
 //! * [`listener`]: accepted connections.
 //! * [`store`]: access to the node's own store.
 //! * [`background`]: threads for blocking work.
-//! * [`clock`]: the time source. [`timings`]: latencies.
+//! * [`clock`]: the time source. `ticks`: timers that repeat. [`timings`]: latencies.
 
 pub mod background;
 pub mod caller;
 pub mod clock;
 pub mod listener;
 pub mod store;
+pub(crate) mod ticks;
 pub mod timings;

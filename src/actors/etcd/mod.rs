@@ -70,12 +70,13 @@ use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Command, Op, Range, Reply, Revision};
 use crate::messages::admin::{AdminReply, AdminRequest};
 use crate::messages::call::{Action, Outcome};
-use crate::messages::clerk::{Invoke, InvokeAs, Renew};
+use crate::messages::clerk::{Asker, Invoke, InvokeAs, Renew};
 use crate::messages::client::{Answer, Consistency};
 use crate::messages::monitor::{AskRevision, Detach};
 use crate::messages::shard::FollowLeader;
 use crate::messages::shard::{Freeze, ObservePeer};
 use crate::net::budget::Memory;
+use crate::net::clients::{Account, Holding};
 use crate::net::etcd::{Call, Check, Member, PortMetrics, Requests, Responses, Service, Unhealthy};
 use crate::net::health::measure_health;
 use crate::net::router::Router;
@@ -167,6 +168,7 @@ struct CallContext<'a> {
     principal: &'a Principal,
     /// `None` for the gateway's own requests.
     credentials: Option<&'a Credentials>,
+    account: Option<&'a Arc<Account>>,
 }
 
 impl Gateway {
@@ -185,7 +187,13 @@ impl Gateway {
 
     /// Returns the client for the gateway's own requests.
     fn own(&self) -> CallContext<'_> {
-        CallContext { gateway: self, keys: &self.spec.keys, principal: &Principal::Node, credentials: None }
+        CallContext {
+            gateway: self,
+            keys: &self.spec.keys,
+            principal: &Principal::Node,
+            credentials: None,
+            account: None,
+        }
     }
 
     /// Returns the IDs of the cluster and of this member. That of the cluster changes when it is recovered.
@@ -252,7 +260,7 @@ impl Gateway {
     }
 
     async fn serve(&self, call: Call) -> Result<(), Status> {
-        let Call { method, credentials, remote, needs_leader, mut requests, responses } = call;
+        let Call { method, credentials, remote, visit, needs_leader, mut requests, responses } = call;
         // Rare steps are boxed here and below, because the future of every call is allocated and copied.
         if !self.has_cluster() {
             Box::pin(self.wait_for_cluster()).await?;
@@ -274,7 +282,14 @@ impl Gateway {
         }
         let principal = admitted?;
         let principal = if method.has_time_limit() { principal } else { self.lasting(principal) };
-        let client = CallContext { principal: &principal, credentials: Some(&credentials), ..self.own() };
+        let account = &visit.account(&principal);
+        requests.check_reserve(account)?;
+        let client = CallContext {
+            principal: &principal,
+            credentials: Some(&credentials),
+            account: Some(account),
+            ..self.own()
+        };
         let check_leader =
             || if needs_leader && self.monitored.is_leaderless() { Err(Status::NO_LEADER) } else { Ok(()) };
         let check = || client.verify().and_then(|()| self.check_not_replaced()).and_then(|()| check_leader());
@@ -283,8 +298,16 @@ impl Gateway {
             Box::pin(self.check_restores(0)).await;
         }
         if method.has_time_limit() {
-            return client.serve(method, Channel { requests, responses }).await;
+            let served = client.serve(method, Channel { requests, responses }).await;
+            // The port refuses these before it asks the store.
+            if let Err(status) = &served
+                && [Status::TOO_LARGE, Status::TOO_MANY_OPS].contains(status)
+            {
+                account.refuse(method.name(), &[], &status.message);
+            }
+            return served;
         }
+        let _open = account.hold(Holding::OpenCalls, 1);
         // A call without a time limit is checked again before each of its steps.
         let mut work = pin!(client.serve(method, Channel { requests, responses }));
         let mut alarm = pin!(self.monitored.changed.notified());
@@ -467,9 +490,12 @@ impl<'a> CallContext<'a> {
         // The controller answers `Busy` until a member has left.
         let fail_fast = !is_for_controller;
         // If the clerk is gone, the channel closes.
-        let _ = clerk
-            .tell(InvokeAs(Invoke { shard, action, deadline, fail_fast, reply }, self.principal.clone()));
+        let _ = clerk.tell(InvokeAs(Invoke { shard, action, deadline, fail_fast, reply }, self.asker()));
         outcome.await.map_err(|_| Status::TIMED_OUT)
+    }
+
+    fn asker(self) -> Asker {
+        Asker { principal: self.principal.clone(), name: self.account.map(|account| account.name.clone()) }
     }
 
     fn clerk(self) -> Port<InvokeAs> {

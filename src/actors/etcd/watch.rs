@@ -28,6 +28,7 @@ use crate::logic::requests::lag::Contact;
 use crate::logic::watch::Notice;
 use crate::messages::monitor::{AskRevision, Current};
 use crate::net::budget::Share;
+use crate::net::clients::{Hold, Holding};
 use crate::net::etcd::{Requests, Responses, Taken};
 
 /// The number of requests that share a read of the current revision, and their size in the call's own memory.
@@ -51,6 +52,8 @@ struct Stream<'a> {
     subscriber: Subscriber,
     watchers: Watchers,
     memory: Share,
+    /// Counts the watchers for their client.
+    held: Hold,
     responses: Responses,
     heads: Heads,
     /// The last request to the watch server for progress, until it is answered.
@@ -74,9 +77,11 @@ impl CallContext<'_> {
         let subscriber = self.gateway.subscribe().await;
         let watchers = Watchers::default();
         let memory = spec.memory.watchers.share();
+        let held = self.account.expect("only clients watch").hold(Holding::Watches, 0);
         let heads = Heads::default();
         let responses = channel.responses;
-        let mut stream = Stream { client: self, subscriber, watchers, memory, responses, heads, asked: None };
+        let mut stream =
+            Stream { client: self, subscriber, watchers, memory, held, responses, heads, asked: None };
         let mut is_open = true;
         let mut is_paused = false;
         let mut report = pin!(sleep(spec.progress_interval));
@@ -286,13 +291,23 @@ impl Stream<'_> {
         }
         self.check(&changes)?;
         let needed = self.watchers.bytes() + watch::footprint(&changes);
-        self.memory.resize(needed).map_err(|refusal| Status::from(refusal).message.into_owned())?;
+        let account = self.held.account();
+        let mut resized = self.memory.resize(needed);
+        if resized.is_err() && account.holds_little(usize::MAX) {
+            resized = self.memory.resize_from_reserve(needed);
+        }
+        if let Err(refusal) = resized {
+            let reason = Status::from(refusal).message.into_owned();
+            account.refuse("watch", &changes.start, &reason);
+            return Err(reason);
+        }
         let created = self.watchers.create(request, changes.clone());
         self.memory.set(self.watchers.bytes());
         let (number, id) = created.map_err(|status| status.message)?;
         let origin = if request.start_revision > 0 { Origin::Client } else { Origin::Present };
         self.subscriber.tell(Subscribe::Start { number, changes, origin });
         self.client.gateway.spec.metrics.watchers.inc();
+        self.held.set(self.watchers.count() as u64);
         Ok(id)
     }
 
@@ -331,6 +346,7 @@ impl Stream<'_> {
         self.subscriber.tell(Subscribe::Cancel { number });
         self.memory.set(self.watchers.bytes());
         self.client.gateway.spec.metrics.watchers.dec();
+        self.held.set(self.watchers.count() as u64);
         true
     }
 

@@ -24,6 +24,7 @@ use super::journal::Journal;
 use crate::actors::common::caller::{Caller, Incoming, Kind};
 use crate::actors::common::clock::{NodeClock, WallClock};
 use crate::actors::common::store::{LocalStore, StoreError};
+use crate::actors::common::ticks::every;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::KvError;
 use crate::logic::mapreduce::coordinator::JobTimeouts;
@@ -191,7 +192,7 @@ impl Actor for CoordinatorActor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.request_status(ctx);
-        self.slow_ticks = Some(ctx.run_interval(UNUSED_TICK, Self::tick));
+        self.slow_ticks = Some(every(ctx, UNUSED_TICK, Self::tick));
     }
 }
 
@@ -201,7 +202,7 @@ impl Handler<Incoming> for CoordinatorActor {
     fn handle(&mut self, mut incoming: Incoming, ctx: &mut Self::Context) {
         if let Some(slow_ticks) = self.slow_ticks.take() {
             ctx.cancel_future(slow_ticks);
-            ctx.run_interval(TICK, Self::tick);
+            every(ctx, TICK, Self::tick);
             self.request_status(ctx);
         }
         while let Some(ask) = incoming.take() {

@@ -15,6 +15,7 @@ use tokio::task::JoinHandle;
 use tokio::time::sleep;
 
 pub use self::fetch::{FetchError, Fetcher, Outputs, Wanted};
+use crate::actors::common::ticks::every;
 use crate::logic::access::Token;
 use crate::logic::ids::ShardId;
 use crate::messages::client::{Answer, Request, RequestBody, Response, ServerError};
@@ -190,7 +191,7 @@ impl Actor for ShuffleClient {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        ctx.run_interval(IDLE_TIMEOUT, |client, _| {
+        every(ctx, IDLE_TIMEOUT, |client, _| {
             client.links.retain(|_, link| !link.open.is_empty() || link.used.elapsed() < IDLE_TIMEOUT);
         });
     }

@@ -13,9 +13,11 @@ mod slow;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
+use tokio::time::timeout;
 
 use super::observer::Observation;
 use super::replica::Replica;
@@ -46,6 +48,9 @@ const APPLY_EFFORT: u64 = 1 << 20;
 /// Bytes of answers to send before the thread's other actors run. A thousand reads of the whole store must not be
 /// answered in memory at once or block the thread, and connections must be able to drain their queues in between.
 const ANSWER_SLICE: usize = 1 << 20;
+
+/// How long a status waits for the hash of the store. It must be complete before the admin actor gives up.
+const HASH_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Approximate overhead of an answer, and of each record in it, in bytes.
 const ANSWER_OVERHEAD: usize = 128;
@@ -419,11 +424,12 @@ impl Handler<ObserveApplier> for Applier {
         let stats = machine.stats();
         let locks = machine.locks();
         let frozen = machine.freeze();
+        let without_hash = ApplierStatus { applied, stats, hash: String::new(), locks: locks.clone() };
         let status = self.status.ask(&self.replica.background, move || {
             let hash = frozen.hash().to_string();
             ApplierStatus { applied, stats, hash, locks }
         });
-        Box::pin(async { status.await.ok() })
+        Box::pin(async { timeout(HASH_TIMEOUT, status).await.map_or(Some(without_hash), Result::ok) })
     }
 }
 

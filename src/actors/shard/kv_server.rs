@@ -3,7 +3,7 @@
 //! at the wrong node, `quota` the size limit of the store, and `history` that of its history. `coordinating` and
 //! `participating` handle transactions over several shards. `stopped` refuses requests to a store that is read-only or
 //! replaced. `batches` decides when writes are proposed. `checking` finds out whether the replica is behind.
-//! `numbering` writes the term for the etcd port.
+//! `numbering` writes the term for the etcd port. `sharing` keeps one client from using up a limit for all.
 
 mod batches;
 mod checking;
@@ -15,6 +15,7 @@ mod participating;
 mod quota;
 mod reading;
 mod redirect;
+mod sharing;
 mod stopped;
 mod waiting;
 mod writing;
@@ -61,6 +62,7 @@ use participating::Parked;
 use quota::Quota;
 use reading::ReadBatch;
 use redirect::Redirects;
+use sharing::Gauges;
 
 /// The log target, which users filter by.
 const LOG: &str = "quorate::actors::kv_server";
@@ -110,6 +112,8 @@ pub(crate) struct KvSpec {
     pub(crate) numbers_terms: bool,
     /// The limit of all stores of the node together.
     pub(crate) total_limit: Option<TotalLimit>,
+    /// If the history is sized by that limit: its configured size, and the number of shards that share the node's part.
+    pub(crate) history_share: Option<(u64, u64)>,
 }
 
 /// The KV server of a shard. All its state belongs to requests in flight, so it starts empty after a restart.
@@ -124,6 +128,7 @@ pub struct KvServer {
     /// The term of the last entry that `stats` includes.
     applied_term: Term,
     quota: Quota,
+    gauges: Gauges,
     retention: Retention,
     pending: Pending<Caller>,
     writes: Writes,
@@ -184,6 +189,7 @@ impl KvServer {
         let pending = Pending::new(spec.max_pending_requests, spec.max_pending_bytes);
         let server = KvServer {
             parked: Queue::new(replica.shard),
+            gauges: Gauges::of(&replica),
             replica,
             spec,
             leadership: Leadership::default(),
@@ -514,6 +520,7 @@ impl Handler<ServerMessage> for KvServer {
             ServerMessage::Limits(limits) => {
                 self.set_limits(limits);
                 self.check_lag();
+                self.report_shared_limits();
             }
             ServerMessage::Applied(applied) => self.note_applied(applied, ctx),
             ServerMessage::Answers { id, outcomes } => self.answer_reads(id, outcomes),

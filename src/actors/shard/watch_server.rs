@@ -21,6 +21,7 @@ use self::answers::Pending;
 use super::watching::{Inbox, WatchCounts, WatchMessage, Watcher};
 use crate::actors::common::background::Background;
 use crate::actors::common::clock::NodeClock;
+use crate::actors::common::ticks::every;
 use crate::logic::kv::op::{Changes, OpResult, Outcome, Reply, Revision};
 use crate::logic::kv::{Excerpt, Journal, Position};
 use crate::logic::watch::{Copies, Ended, Subscriptions, WatchId, Watchers};
@@ -130,7 +131,7 @@ impl WatchServer {
     }
 
     fn add(&mut self, changes: Changes, wait: Duration, watcher: Watcher, ctx: &mut Context<Self>) {
-        if self.open >= self.spec.max_polls {
+        if !watcher.caller.may_wait(self.open, self.spec.max_polls) {
             return watcher.caller.answer(Err(ServerError::busy("waiting watchers")));
         }
         self.follow(ctx);
@@ -154,7 +155,7 @@ impl WatchServer {
         if self.ticks.is_some_and(|(set, _)| set == interval) {
             return;
         }
-        if let Some((_, earlier)) = self.ticks.replace((interval, ctx.run_interval(interval, Self::tick))) {
+        if let Some((_, earlier)) = self.ticks.replace((interval, every(ctx, interval, Self::tick))) {
             ctx.cancel_future(earlier);
         }
     }
@@ -165,10 +166,6 @@ impl WatchServer {
     }
 
     fn tick(&mut self, ctx: &mut Context<Self>) {
-        // After a stall, actix makes up for all missed ticks at once, even if the first one has cancelled the timer.
-        if self.ticks.is_none() {
-            return;
-        }
         let now = self.spec.clock.now();
         self.last_tick = now;
         let mut ended = self.watchers.end_due(now, DUE_PER_TICK);
@@ -206,6 +203,7 @@ impl WatchServer {
     /// Drops all watchers, the journal and the copies.
     fn stop_following(&mut self) {
         self.spec.counts.waiting.store(0, Ordering::Relaxed);
+        self.spec.counts.polls.store(0, Ordering::Relaxed);
         self.tell_applier(FeedMessage::Follow(false));
         self.subscriptions = Subscriptions::default();
         self.expected = Default::default();
@@ -265,6 +263,7 @@ impl WatchServer {
         self.send_notices();
         self.read_next();
         self.spec.counts.waiting.store(self.watchers.waiting() as u64, Ordering::Relaxed);
+        self.spec.counts.polls.store(self.open as u64, Ordering::Relaxed);
         if has_more || self.watchers.has_work() || !self.answers.is_empty() {
             self.continue_later(ctx);
         }

@@ -190,6 +190,8 @@ pub(crate) struct Watcher {
 pub(crate) struct WatchCounts {
     /// The polls that wait.
     pub(crate) waiting: AtomicU64,
-    /// The events that were sent in answer to such polls since the node started.
+    /// The unanswered polls of clients, without the watchers of the etcd port.
+    pub(crate) polls: AtomicU64,
+    /// The events that were sent in answer to polls since the node started.
     pub(crate) events: AtomicU64,
 }

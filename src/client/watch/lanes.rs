@@ -22,7 +22,7 @@ use crate::logic::ids::ShardId;
 use crate::messages::call::Action;
 use crate::messages::client::Answer;
 
-/// After this time beyond its wait, a poll is started again. So the clerk forgets a watch that is not read.
+/// After this time beyond its wait, a poll is started again.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// How long an answer waits for the connections that show which cluster it came from, and how often they are checked.

@@ -76,10 +76,12 @@ impl Client {
         &self,
         options: impl Into<WatchOptions>,
     ) -> Result<ListAndWatch, RequestError> {
-        let watch = self.watch(options).await?;
-        let options = watch.options.clone();
-        let seats = watch.idle.clone();
-        let state = if options.after.is_some() { State::Watching(Box::new(watch)) } else { State::Starting };
+        let options: WatchOptions = options.into();
+        let (seats, cursor) = self.prepare_watch(&options).await?;
+        let state = match options.after {
+            Some(_) => State::Watching(Box::new(Watch::new(options.clone(), cursor).start(&seats))),
+            None => State::Starting,
+        };
         Ok(ListAndWatch { options, seats, state, oldest: None })
     }
 }
@@ -156,7 +158,7 @@ impl ListAndWatch {
                 (!records.is_empty()).then_some(Update::Listed(records))
             }
             State::Listed(cursor) => {
-                let watch = Watch::new(self.options.clone(), self.seats.clone(), std::mem::take(cursor));
+                let watch = Watch::new(self.options.clone(), std::mem::take(cursor)).start(&self.seats);
                 self.state = State::Watching(Box::new(watch));
                 self.oldest = None;
                 Some(Update::Synced)

@@ -23,6 +23,7 @@ use crate::logic::etcd::framing::{self, Deframer};
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::status::{Code, Status};
 use crate::net::budget::{Budget, Exhausted, Memory, Share};
+use crate::net::clients::{Account, Visit};
 use crate::net::wait::Unfinished;
 
 /// The approximate memory of a call without its messages.
@@ -61,6 +62,7 @@ pub(crate) struct Call {
     pub(crate) credentials: Credentials,
     /// The address of the client.
     pub(crate) remote: Rc<str>,
+    pub(crate) visit: Rc<Visit>,
     /// Whether the client prefers an error to waiting while there is no leader.
     pub(crate) needs_leader: bool,
     pub(crate) requests: Requests,
@@ -78,6 +80,8 @@ pub(crate) struct Requests {
     /// The memory of the messages, and that of the call itself.
     share: Share,
     call: Share,
+    /// Whether the call has its memory from the reserve for clients that hold little.
+    is_from_reserve: bool,
     metrics: Arc<PortMetrics>,
 }
 
@@ -96,13 +100,41 @@ impl Requests {
         let share = of(&memory.requests);
         // Idle streams must not keep out the other calls.
         let mut call = of(if method.has_time_limit() { &memory.requests } else { &memory.watchers });
-        call.resize(CALL_BYTES).map_err(|refusal| overloaded(method, refusal))?;
+        let is_from_reserve = call.resize(CALL_BYTES).is_err();
+        if is_from_reserve {
+            let reserved = if method.has_time_limit() {
+                Err(Exhausted::Requests)
+            } else {
+                call.resize_from_reserve(CALL_BYTES)
+            };
+            reserved.map_err(|refusal| overloaded(method, refusal))?;
+        }
         let most = port.max_request_bytes;
         // Strangers may make this call.
         let max_bytes = if method == Method::Authenticate { most.min(CALL_BYTES) } else { most };
         // Base64 adds a third, and the names of the fields add more.
         let deframer = if is_json { Deframer::json(2 * max_bytes) } else { Deframer::grpc(max_bytes) };
-        Ok(Requests { body, deframer, method, max_bytes, last_bytes: 0, share, call, metrics })
+        Ok(Requests {
+            body,
+            deframer,
+            method,
+            max_bytes,
+            last_bytes: 0,
+            share,
+            call,
+            is_from_reserve,
+            metrics,
+        })
+    }
+
+    /// Refuses a call from the reserve, unless its client holds little. That is known only after the login.
+    pub(crate) fn check_reserve(&self, account: &Arc<Account>) -> Result<(), Status> {
+        if !self.is_from_reserve || account.holds_little(usize::MAX) {
+            return Ok(());
+        }
+        let status = overloaded(self.method, Exhausted::Watchers);
+        account.refuse(self.method.name(), &[], &status.message);
+        Err(status)
     }
 
     /// Returns the next request; `None` after the last one. Cancel-safe.

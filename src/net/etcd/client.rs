@@ -158,7 +158,7 @@ impl EtcdClient {
 
     /// Sends this token with the following calls.
     #[cfg(feature = "simulation")]
-    pub(crate) fn set_token(&self, token: &str) {
+    pub fn set_token(&self, token: &str) {
         token.clone_into(&mut self.token.borrow_mut());
     }
 

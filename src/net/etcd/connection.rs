@@ -39,6 +39,7 @@ use crate::logic::etcd::status::{Code, Status};
 use crate::logic::etcd::storage_version;
 use crate::net::LogLimiter;
 use crate::net::budget::Memory;
+use crate::net::clients::{Clients, Visit};
 use crate::net::listener::NewConnection;
 use crate::net::tls::{PortTls, explain_handshake};
 use crate::net::{transport, wrong_port};
@@ -66,6 +67,7 @@ pub(crate) struct PortSpec {
     pub(crate) handshake_timeout: Duration,
     pub(crate) max_request_bytes: usize,
     pub(crate) memory: Arc<Memory>,
+    pub(crate) clients: Arc<Clients>,
     pub(crate) metrics: Arc<PortMetrics>,
     /// The address of the node for native clients.
     pub(crate) native_address: String,
@@ -99,6 +101,7 @@ pub(super) type Respond<'a> = &'a dyn Fn(Parts, Incoming) -> LocalBoxFuture<'sta
 struct Connection {
     port: Arc<EtcdPort>,
     remote: Rc<str>,
+    visit: Rc<Visit>,
     /// The common name of the client's verified certificate.
     common_name: Option<String>,
     backlog: Rc<Backlog>,
@@ -155,7 +158,9 @@ impl EtcdPort {
 
     /// Serves a connection until it ends. Dropping the future closes it.
     pub(crate) async fn serve(self: Arc<Self>, accepted: NewConnection, entrance: Entrance) {
-        let NewConnection { arrival, over_limit, permit: _permit } = accepted;
+        let visit = Rc::new(self.spec.clients.visit(&accepted.arrival.remote));
+        let over_limit = accepted.limit_for(&visit);
+        let NewConnection { arrival, permit: _permit, .. } = accepted;
         let _open = self.stop.connections.begin();
         let remote: Rc<str> = arrival.remote.as_str().into();
         let opened = tokio::select! {
@@ -169,7 +174,8 @@ impl EtcdPort {
                 let client = remote.clone();
                 let report = move || port.report(&client, &Fault::Stalled, "ended a call at the etcd port");
                 let backlog = Rc::new(Backlog::new(self.spec.memory.clone(), report));
-                let connection = Connection { port: self.clone(), remote, common_name, backlog, entrance };
+                let connection =
+                    Connection { port: self.clone(), remote, visit, common_name, backlog, entrance };
                 connection.run(reader, writer).await;
             }
             Err(fault) => self.report(&remote, &fault, "refused a connection to the etcd port"),
@@ -376,9 +382,11 @@ impl Connection {
         let credentials = Credentials { token, common_name: self.common_name.clone(), is_json };
         let needs_leader = header(HAS_LEADER).or(header(HAS_LEADER_IN_JSON)) == Some("true");
         let time_limit = header(TIMEOUT).and_then(grpc::parse_timeout);
-        let requests = Requests::new(body, method, is_json, spec)?;
+        let requests = Requests::new(body, method, is_json, spec)
+            .inspect_err(|status| self.visit.last_account().refuse(method.name(), &[], &status.message))?;
+        let visit = self.visit.clone();
         let remote = self.remote.clone();
-        let call = |responses| Call { method, credentials, remote, needs_leader, requests, responses };
+        let call = |responses| Call { method, credentials, remote, visit, needs_leader, requests, responses };
         let work = |flow| {
             let work = spec.service.clone().call(call(Responses(flow)));
             self.port.clone().execute(work, method, time_limit, self.remote.clone()).boxed_local()

@@ -118,16 +118,18 @@ impl Server {
             Arc::new(move |accepted| Box::pin(serving.clone().serve(accepted, log.clone())));
         let policy = server.policy.clone();
         server_on(places, &server_name(number), policy, move || {
-            server.clone().open(slots.clone(), serve.clone())
+            server.clone().open(number, slots.clone(), serve.clone())
         })
     }
 
     async fn open(
         self: Arc<Self>,
+        number: usize,
         slots: Slots,
         serve: ServeConnection,
     ) -> Result<(Listener, ServeConnection), String> {
         let listener = bind(&*self.transport, &self.address, &self.net).await?.sharing(slots);
+        let listener = listener.reporting(&self.router.clients.limits, &server_name(number));
         (self.listening)(listener.local_address());
         Ok((listener, serve))
     }

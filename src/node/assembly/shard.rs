@@ -209,9 +209,12 @@ impl Shard {
             self.shared.memory.requests.limit() / u64::from(config.cluster.shards).min(BUSY_SHARDS) as usize;
         // Changes of the cluster must not wait for the writes of clients.
         let has_neighbors = config.cluster.shards > 1 && replica.shard != ShardId::SYSTEM;
+        let limits = settings::limits_of_shard(config, replica.shard);
         let spec = KvSpec {
             sharding: Sharding::new(config.cluster.shards),
-            limits: settings::limits_of_shard(config, self.config.shard),
+            history_share: settings::history_sharers(config, replica.shard)
+                .map(|shards| (limits.history_bytes, shards)),
+            limits,
             max_pending_requests: MAX_PENDING_REQUESTS,
             max_pending_bytes: memory.clamp(*PENDING_BYTES.start(), *PENDING_BYTES.end()),
             // The log adds a small overhead to each entry.

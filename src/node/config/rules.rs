@@ -68,6 +68,8 @@ const RANGES: &[(&str, i64, i64)] = &[
     // Output must not expire while it is being collected.
     ("mapreduce.uncollected_ttl_s", 3600, 3650 * DAY_S),
     ("mapreduce.max_uncollected", 1, 100_000),
+    ("requests.slow_ms", 1, DAY_MS),
+    ("requests.large_bytes", 1, TIB),
     ("launcher.ready_timeout_s", 1, DAY_S),
     ("launcher.stop_timeout_s", 1, DAY_S),
     ("launcher.max_restarts", 0, 1_000_000),

@@ -5,7 +5,10 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use super::{Config, InternalConfig, LimitsConfig, NetConfig, RaftConfig, StorageConfig, SupervisionConfig};
+use super::{
+    Config, InternalConfig, LimitsConfig, NetConfig, RaftConfig, RequestsConfig, StorageConfig,
+    SupervisionConfig,
+};
 use crate::logic::capacity::BUSY_SHARDS;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Limits;
@@ -14,6 +17,7 @@ use crate::logic::mapreduce::coordinator::JobTimeouts;
 use crate::logic::raft::{self, Timeouts};
 use crate::logic::restart::RestartPolicy;
 use crate::net::NetSettings;
+use crate::net::clients::Thresholds;
 
 /// A task is not a straggler before this time.
 const STRAGGLER: Duration = Duration::from_secs(5);
@@ -140,6 +144,24 @@ pub(crate) fn limits_of_shard(config: &Config, shard: ShardId) -> Limits {
     limits
 }
 
+/// Returns the number of shards that share the node's part for histories, if the history of this one must keep to that.
+/// A size that the operator has chosen applies in any case.
+pub(crate) fn history_sharers(config: &Config, shard: ShardId) -> Option<u64> {
+    let ports = config.etcd_ports(NodeId(1)).count() as u64;
+    if ports == 0 || config.history != Config::default().history {
+        return None;
+    }
+    // The shards of the ports get half of it, because Kubernetes needs their history.
+    let others = shards_of_node(config).saturating_sub(ports);
+    let has_port = crate::node::etcd::has_port(config, shard);
+    Some(if others == 0 { ports } else { 2 * if has_port { ports } else { others } })
+}
+
+pub(crate) fn request_thresholds(config: &Config) -> Thresholds {
+    let RequestsConfig { slow_ms, large_bytes } = config.requests;
+    Thresholds { slow: ms(slow_ms), large_bytes }
+}
+
 pub(crate) fn net(config: &Config) -> NetSettings {
     let NetConfig { queue_bytes, connect_timeout_ms, handshake_timeout_ms, idle_timeout_ms } = config.net;
     NetSettings {
@@ -176,7 +198,10 @@ pub(crate) fn restart_policy(config: &Config) -> RestartPolicy {
 /// Returns the budget for the history of one shard.
 fn history_bytes(config: &Config) -> u64 {
     const LEAST: u64 = 1 << 20;
+    (config.history.max_bytes / shards_of_node(config)).max(config.history.max_bytes.min(LEAST))
+}
+
+fn shards_of_node(config: &Config) -> u64 {
     let groups: BTreeSet<_> = config.cluster.nodes.iter().map(|node| node.group).collect();
-    let shards_of_node = u64::from(config.cluster.shards).div_ceil(groups.len().max(1) as u64).max(1);
-    (config.history.max_bytes / shards_of_node).max(config.history.max_bytes.min(LEAST))
+    u64::from(config.cluster.shards).div_ceil(groups.len().max(1) as u64).max(1)
 }

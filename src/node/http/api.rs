@@ -3,12 +3,13 @@
 //!
 //! This file admits requests. `parameters` parses their URLs, `reads`, `writes`, `leases` and `watch` serve them, and
 //! `error` refuses them. `conditions` turns headers into conditions and names, and `progress` confirms watches.
-//! `openapi.json` describes all routes.
+//! `pool` limits watches and waiters. `openapi.json` describes all routes.
 
 mod conditions;
 mod error;
 mod leases;
 mod parameters;
+mod pool;
 mod progress;
 mod reads;
 mod watch;
@@ -24,10 +25,11 @@ use axum::http::{HeaderMap, HeaderValue, Method, StatusCode};
 use axum::response::{IntoResponse, Response};
 use axum::routing::any;
 use bytes::Bytes;
-use tokio::sync::{OnceCell, OwnedSemaphorePermit, Semaphore};
+use tokio::sync::OnceCell;
 
 use self::error::Error;
 use self::parameters::Parameters;
+use self::pool::Pool;
 use self::watch::Watchers;
 use super::activity::Activity;
 use super::connection::Room;
@@ -35,7 +37,10 @@ use super::{AppState, Remote, has_local_host, identify};
 use crate::client::{Client, ClientOptions, Relay, Revision, ShardId, Sharding};
 use crate::logic::access::{Need, Principal};
 use crate::logic::clerk_error::ClerkError;
+use crate::logic::clients::Resource;
 use crate::logic::features::VISITORS;
+use crate::messages::clerk::Asker;
+use crate::net::clients::{Account, Visit};
 use crate::net::transport::Security;
 use crate::node::assembly::shared::Shared;
 use crate::node::config::HttpApi;
@@ -55,7 +60,7 @@ pub(super) struct Api {
     client: OnceCell<Client>,
     watchers: Watchers,
     confirmations: progress::Confirmations,
-    waiters: Arc<Semaphore>,
+    waiters: Pool,
 }
 
 impl Api {
@@ -66,7 +71,7 @@ impl Api {
             client: OnceCell::new(),
             watchers: Watchers::new(shared),
             confirmations: Default::default(),
-            waiters: Arc::new(Semaphore::new(leases::MAX_WAITERS)),
+            waiters: Pool::new(shared, Resource::Waiters),
         }
     }
 
@@ -74,15 +79,11 @@ impl Api {
         self.watchers.lacks_memory()
     }
 
-    /// Returns a client with the rights of this principal.
-    pub(super) async fn client_of(
-        &self,
-        shared: &Shared,
-        principal: &Principal,
-    ) -> Result<Client, ClerkError> {
+    /// Returns a client with the rights of this asker.
+    pub(super) async fn client_of(&self, shared: &Shared, asker: Asker) -> Result<Client, ClerkError> {
         let router = &shared.router;
         let start = |options| Client::relaying(options, Relay { router: router.clone(), is_direct: true });
-        let client = match principal {
+        let client = match &asker.principal {
             // Older nodes learn the user only from the handshake.
             Principal::User(login) if router.level() < VISITORS => {
                 let token = login.on_behalf().within_node(router.me().store);
@@ -90,7 +91,7 @@ impl Api {
             }
             _ => self.client.get_or_try_init(|| start(self.options.clone())).await?,
         };
-        Ok(client.on_behalf_of(principal.clone()))
+        Ok(client.on_behalf_of(asker))
     }
 }
 
@@ -98,6 +99,7 @@ impl Api {
 struct Call {
     state: Arc<AppState>,
     principal: Principal,
+    account: Arc<Account>,
     client: Client,
     room: Room,
     /// The method and the route, without the name of a key, lock or lease.
@@ -153,9 +155,12 @@ async fn serve(
             route = start;
         }
     }
-    let client = state.api.client_of(&state.shared, &principal).await?;
+    let account =
+        head.extensions.get::<Arc<Visit>>().expect("the port counts each connection").account(&principal);
+    let asker = Asker { principal: principal.clone(), name: Some(account.name.clone()) };
+    let client = state.api.client_of(&state.shared, asker).await?;
     let operation = (head.method.clone(), route);
-    let call = Call { state, principal, client, room, operation, parameters, headers: head.headers };
+    let call = Call { state, principal, account, client, room, operation, parameters, headers: head.headers };
     let advice = if route == "/v1/locks" { "; renew and release a lock at /v1/leases/LEASE" } else { "" };
     let only = |methods: &'static str| {
         let error = Error::usage(format!("this route takes only {methods}{advice}"))
@@ -247,10 +252,12 @@ impl Call {
         Err(Error::refused(StatusCode::FORBIDDEN, "the API only reads; set http.api to \"write\""))
     }
 
-    /// Admits a request that keeps its connection for long.
-    fn take_slot(&self, slots: &Arc<Semaphore>, what: &str) -> Result<OwnedSemaphorePermit, Error> {
-        let slot = slots.clone().try_acquire_owned().ok().filter(|_| self.room == Room::Shared);
-        slot.ok_or_else(|| Error::busy(&format!("room for {what}")))
+    /// Counts and logs a refusal for a limit of this port, which no gate sees.
+    fn refuse(&self, error: Error) -> Error {
+        let (method, route) = &self.operation;
+        let key = ["key", "prefix", "name"].into_iter().find_map(|name| self.parameters.bytes(name));
+        self.account.refuse(&format!("{method} {route}"), &key.unwrap_or_default(), error.message());
+        error
     }
 
     /// Versions repeat after a deletion, and revisions in another shard.
@@ -273,7 +280,7 @@ impl Call {
 
     fn check_memory(&self) -> Result<(), Error> {
         if self.state.shared.memory.responses.is_overdrawn() {
-            Err(Error::busy("memory for responses"))
+            Err(self.refuse(Error::busy("memory for responses")))
         } else {
             Ok(())
         }

@@ -22,6 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Remote;
 use super::activity::{Activity, Observed, Shortage};
+use crate::net::clients::Visit;
 use crate::net::transport::Stream;
 use crate::net::wrong_port;
 
@@ -62,6 +63,7 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Streams
 /// Serves a connection until it ends. A native client is sent to `native_address`.
 pub(super) async fn serve(
     mut stream: Stream,
+    visit: Option<Arc<Visit>>,
     routes: Router,
     room: Room,
     native_address: &str,
@@ -94,6 +96,9 @@ pub(super) async fn serve(
         extensions.insert(stream.security);
         extensions.insert(remote.clone());
         extensions.insert(room);
+        if let Some(visit) = &visit {
+            extensions.insert(visit.clone());
+        }
         let has_body = !request.body().is_end_stream();
         let has_refused = has_refused.clone();
         let response = routes.call(request);
@@ -177,7 +182,7 @@ mod tests {
         let stream = Stream { reader, writer, remote: String::new(), security: Security::Plain };
         client.write_all(first).await.expect("open");
         let room = if is_brief { Room::Brief } else { Room::Shared };
-        (client, tokio::spawn(serve(stream, routes, room, "n1:1", || None)))
+        (client, tokio::spawn(serve(stream, None, routes, room, "n1:1", || None)))
     }
 
     #[tokio::test(start_paused = true)]

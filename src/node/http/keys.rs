@@ -12,14 +12,18 @@ use serde_json::{Value, json};
 use super::{AppState, NODE_TIMEOUT, Refusal, has_local_host, unavailable};
 use crate::client::Client;
 use crate::client::level::json_of_name;
+use crate::client::sizes::Tally;
 use crate::logic::access::Principal;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::hex;
 use crate::logic::kv::op::{Range, Record};
+use crate::messages::clerk::Asker;
 use crate::net::transport::Security;
 
 /// Maximum number of listings at a time, so that open pages leave room for health checks.
 pub(super) const MAX_LISTINGS: usize = 16;
+/// Maximum number of folders, and of keys, whose sizes a page gets.
+const MAX_SIZES: usize = 1000;
 /// Maximum number of keys in a response.
 const MAX_KEYS: usize = 100;
 /// Maximum bytes that are shown of a key or a value.
@@ -31,14 +35,11 @@ const MAX_READ_BYTES: usize = 1 << 20;
 pub(super) async fn list(
     State(state): State<Arc<AppState>>,
     Extension(security): Extension<Security>,
-    Extension(principal): Extension<Principal>,
+    Extension(asker): Extension<Asker>,
     request: Request,
 ) -> Result<impl IntoResponse, Refusal> {
-    // Even with `security.insecure`: a web site cannot reach the main port, so it must not get the keys here.
-    if security == Security::Plain && !has_local_host(&state, &request) {
-        let text = "Without certificates, keys are shown only at localhost, IP addresses and http.hosts.\n";
-        return Err((StatusCode::MISDIRECTED_REQUEST, text.to_owned()));
-    }
+    check_host(&state, security, &request)?;
+    let principal = asker.principal.clone();
     let Some(prefix) = request.uri().query().and_then(|query| hex::read(query.strip_prefix("prefix=")?))
     else {
         return Err((
@@ -47,7 +48,7 @@ pub(super) async fn list(
         ));
     };
     let _permit = state.listings.acquire().await;
-    let client = state.api.client_of(&state.shared, &principal).await.map_err(unavailable)?;
+    let client = state.api.client_of(&state.shared, asker).await.map_err(unavailable)?;
     let keys =
         read(&client.with_deadline(NODE_TIMEOUT), Range::prefix(prefix)).await.map_err(
             |error| match error {
@@ -59,6 +60,41 @@ pub(super) async fn list(
             },
         )?;
     Ok(([(CACHE_CONTROL, "no-store"), (X_CONTENT_TYPE_OPTIONS, "nosniff")], Json(keys)))
+}
+
+/// Even with `security.insecure`: a web site cannot reach the main port, so it must not get the keys here.
+fn check_host(state: &AppState, security: Security, request: &Request) -> Result<(), Refusal> {
+    if security == Security::Plain && !has_local_host(state, request) {
+        let text = "Without certificates, keys are shown only at localhost, IP addresses and http.hosts.\n";
+        return Err((StatusCode::MISDIRECTED_REQUEST, text.to_owned()));
+    }
+    Ok(())
+}
+
+/// Answers `/page/sizes?prefix=HEX&separator=HEX` with the sizes of the largest folders and keys below the prefix.
+pub(super) async fn sizes(
+    State(state): State<Arc<AppState>>,
+    Extension(security): Extension<Security>,
+    Extension(asker): Extension<Asker>,
+    request: Request,
+) -> Result<impl IntoResponse, Refusal> {
+    check_host(&state, security, &request)?;
+    let parts =
+        request.uri().query().and_then(|query| query.strip_prefix("prefix=")?.split_once("&separator="));
+    let Some((prefix, separator)) =
+        parts.and_then(|(prefix, separator)| hex::read(prefix).zip(hex::read(separator)))
+    else {
+        return Err((StatusCode::BAD_REQUEST, "Use /page/sizes?prefix=HEX&separator=HEX.\n".to_owned()));
+    };
+    // A measurement may take seconds, so it must leave turns for the listings.
+    let _turn = state.measurements.acquire().await;
+    let client = state.api.client_of(&state.shared, asker).await.map_err(unavailable)?;
+    let tally = Tally::new(prefix.into(), separator.into(), 1, MAX_SIZES, MAX_SIZES);
+    let sizes = tally.measure(&client, |_| {}).await.map_err(|error| match error {
+        ClerkError::PermissionDenied(text) => (StatusCode::FORBIDDEN, text + "\n"),
+        _ => unavailable(error),
+    })?;
+    Ok(([(CACHE_CONTROL, "no-store"), (X_CONTENT_TYPE_OPTIONS, "nosniff")], Json(sizes.json())))
 }
 
 /// Tells a page its cluster, its user, and the ranges of keys that this user may read; `null` stands for all.
@@ -74,7 +110,10 @@ pub(super) async fn visitor(
         let ranges = prefixes.map(|range| [range.start, range.end]).chain(of_roles);
         Vec::from_iter(ranges.map(|bounds| bounds.map(|bound| json_of_name(&bound))))
     });
-    let visitor = json!({"cluster": state.shared.config.cluster.id, "user": user, "readable": readable});
+    let visitor = json!({
+        "cluster": state.shared.config.cluster.id, "user": user, "readable": readable,
+        "is_admin": state.is_administrator(&principal),
+    });
     ([(CACHE_CONTROL, "no-store")], Json(visitor))
 }
 

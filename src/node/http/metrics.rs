@@ -3,7 +3,9 @@
 use prometheus::{GaugeVec, IntCounterVec, Opts, Registry, TextEncoder};
 
 use super::{AppState, with_paths};
+use crate::logic::access::Principal;
 use crate::logic::clerk_error::ClerkError;
+use crate::logic::clients::Requests;
 use crate::logic::ids::NodeId;
 use crate::logic::mapreduce::coordinator::JobState;
 use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};
@@ -16,7 +18,7 @@ use crate::net::router::Router;
 ///
 /// # Errors
 /// If the node does not respond in time.
-pub(super) async fn text(state: &AppState) -> Result<String, ClerkError> {
+pub(super) async fn text(state: &AppState, principal: &Principal) -> Result<String, ClerkError> {
     let status = state.client.status(state.shared.node).await?;
     let tree = state.client.tree(state.shared.node).await?;
     let system = state.shared.router.map().map(|map| map.system_shard());
@@ -36,6 +38,7 @@ pub(super) async fn text(state: &AppState) -> Result<String, ClerkError> {
     node(&metrics, &status, state);
     shards(&metrics, &status.shards);
     links(&metrics, &state.shared.router);
+    clients(&metrics, state, principal);
     actors(&metrics, &tree);
     tasks(&metrics, &jobs);
     let families = [metrics.0.gather(), state.shared.timings.own_log_writes()].concat();
@@ -96,6 +99,11 @@ fn shards(metrics: &Metrics, shards: &[ShardStatus]) {
     let gauge = |name: &str, help: &str, value: fn(&ShardStatus) -> u64| {
         metrics.gauge(name, help, &["shard"], shards.iter().map(|shard| (label(shard), value(shard) as f64)));
     };
+    // A store that has not reported in time is not empty.
+    let of_store = |name: &str, help: &str, value: fn(&ShardStatus) -> u64| {
+        let known = shards.iter().filter(|shard| shard.knows_store());
+        metrics.gauge(name, help, &["shard"], known.map(|shard| (label(shard), value(shard) as f64)));
+    };
     let counter = |name: &str, help: &str, value: fn(&ShardStatus) -> u64| {
         metrics.counter(name, help, &["shard"], shards.iter().map(|shard| (label(shard), value(shard))));
     };
@@ -109,24 +117,24 @@ fn shards(metrics: &Metrics, shards: &[ShardStatus]) {
     let help = "Log entries that are not committed yet.";
     gauge("quorate_shard_uncommitted_entries", help, |shard| shard.last.saturating_sub(shard.commit));
     let help = "Committed entries that this node has not applied yet.";
-    gauge("quorate_shard_unapplied_entries", help, |shard| shard.commit.saturating_sub(shard.applied));
+    of_store("quorate_shard_unapplied_entries", help, |shard| shard.commit.saturating_sub(shard.applied));
     gauge("quorate_shard_log_bytes", "Bytes of the log.", |shard| shard.log_bytes);
     gauge("quorate_shard_log_limit_bytes", "Maximum bytes of the log.", |shard| shard.max_log_bytes);
     let help = "1 while writes are slowed down because the log approaches its limit.";
     gauge("quorate_shard_writes_slowed", help, |shard| shard.slows_writers.into());
-    gauge("quorate_shard_keys", "Keys in the store.", |shard| shard.keys);
-    gauge("quorate_shard_store_bytes", "Bytes of keys and values in the store.", |shard| shard.bytes);
-    gauge("quorate_shard_leases", "Leases, sessions included.", |shard| shard.leases);
+    of_store("quorate_shard_keys", "Keys in the store.", |shard| shard.keys);
+    of_store("quorate_shard_store_bytes", "Bytes of keys and values in the store.", |shard| shard.bytes);
+    of_store("quorate_shard_leases", "Leases, sessions included.", |shard| shard.leases);
     gauge("quorate_shard_snapshot_index", "Index of the last log entry in the newest snapshot.", |shard| {
         shard.snapshot
     });
     gauge("quorate_shard_members_changing", "1 while replicas are added or removed.", |shard| {
         shard.is_changing.into()
     });
-    gauge("quorate_revision", "The revision of the store.", |shard| shard.revision);
+    of_store("quorate_revision", "The revision of the store.", |shard| shard.revision);
     let help = "The oldest revision that can be read or watched; 0 until the shard keeps a history.";
-    gauge("quorate_oldest_revision", help, |shard| shard.oldest_revision);
-    gauge("quorate_history_bytes", "Bytes of memory for past revisions.", |shard| shard.history_bytes);
+    of_store("quorate_oldest_revision", help, |shard| shard.oldest_revision);
+    of_store("quorate_history_bytes", "Bytes of memory for past revisions.", |shard| shard.history_bytes);
     gauge("quorate_watchers", "Watchers that wait for a change at this node.", |shard| shard.watchers);
     let help = "Transactions across shards of which this shard is the home.";
     gauge("quorate_transactions_open", help, |shard| shard.transactions.open);
@@ -157,6 +165,42 @@ fn shards(metrics: &Metrics, shards: &[ShardStatus]) {
     });
     let help = "On the leader: bytes of a snapshot that a follower has received so far.";
     metrics.gauge("quorate_shard_follower_snapshot_bytes", help, &["shard", "peer"], received);
+}
+
+/// Adds the requests of each user, and the use of the limits that clients share.
+fn clients(metrics: &Metrics, state: &AppState, principal: &Principal) {
+    const OTHERS: &str = "(others)";
+    let clients = &state.shared.router.clients;
+    let (users, others) = clients.totals();
+    // Only an administrator may learn the names of other users.
+    let own = principal.login().map_or("", |login| &login.name);
+    let is_shown = |user: &str| user.is_empty() || user == own || state.is_administrator(principal);
+    let users = users.iter().map(|(user, requests)| (if is_shown(user) { user } else { OTHERS }, *requests));
+    let users: Vec<(&str, Requests)> = users.chain([(OTHERS, others)]).collect();
+    let by_kind = |name, help, values: fn(&Requests) -> [u64; 2]| {
+        let samples = users.iter().flat_map(|(user, requests)| {
+            let labels = ["read", "write"].map(|kind| vec![user.to_string(), kind.to_owned()]);
+            labels.into_iter().zip(values(requests))
+        });
+        metrics.counter(name, help, &["user", "kind"], samples);
+    };
+    let help = "Requests of a user that this node has answered.";
+    by_kind("quorate_user_requests_total", help, |it| [it.reads, it.writes]);
+    let help = "Bytes of the keys and values that a user has read and sent.";
+    by_kind("quorate_user_bytes_total", help, |it| [it.read_bytes, it.written_bytes]);
+    let refusals = users.iter().map(|(user, requests)| (vec![user.to_string()], requests.refusals));
+    let help = "Requests of a user that this node has refused.";
+    metrics.counter("quorate_user_refusals_total", help, &["user"], refusals);
+    let help = "Lines about requests that were left out of the log.";
+    metrics.counter("quorate_request_log_omitted_total", help, &[], [(Vec::new(), clients.log.omitted())]);
+    let limits = clients.limits.measure().into_iter().map(|limit| {
+        (
+            vec![limit.resource.name().to_owned(), limit.scope.to_string()],
+            limit.used as f64 / limit.max as f64,
+        )
+    });
+    let help = "The part of a limit that clients have used up.";
+    metrics.gauge("quorate_shared_limit_used_ratio", help, &["limit", "scope"], limits);
 }
 
 /// Adds the metrics of the links to other nodes.

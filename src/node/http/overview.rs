@@ -12,6 +12,7 @@ use crate::client::Client;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::ClusterMap;
 use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::integrity::Integrity;
 use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};
 use crate::messages::mapreduce::JobSummary;
 use crate::node::monitoring::cluster_status::{
@@ -30,12 +31,15 @@ const MAX_JOBS: usize = 20;
 pub(super) type Cache = Mutex<Option<(Instant, Arc<str>)>>;
 
 /// Returns the cluster map and the status of all nodes.
-pub(super) async fn ask(state: &AppState) -> Result<(ClusterMap, Survey), ClerkError> {
+pub(super) async fn ask(state: &AppState, names_clients: bool) -> Result<(ClusterMap, Survey), ClerkError> {
     let map = state.client.cluster().await?;
     let client = state.client.failing_fast();
     let mut survey = Survey::of(ask_statuses(&client, &map).await, Some(&map)).complete(&client).await;
     for asked in &mut survey.asked {
         asked.answer = asked.answer.clone().map(NodeStatus::without_keys);
+    }
+    if !names_clients {
+        survey.integrity.values_mut().for_each(Integrity::hide_clients);
     }
     Ok((map, survey))
 }
@@ -47,7 +51,8 @@ pub(super) async fn json(state: &AppState) -> Arc<str> {
         return text.clone();
     }
     // Without MapReduce, or without a leader, there are no jobs to show.
-    let (asked, jobs) = tokio::join!(ask(state), state.client.jobs());
+    // All users share the result, so it names no client.
+    let (asked, jobs) = tokio::join!(ask(state, false), state.client.jobs());
     let value = match asked {
         Ok((map, survey)) => {
             let tree = |client: Client, node| async move { client.tree(node).await };

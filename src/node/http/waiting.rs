@@ -20,7 +20,8 @@ pub(crate) async fn serve(connections: impl Stream<Item = Incoming>, config: &Co
         .fallback(async || unavailable("the node has lost data, and waits to be healed"));
     let answer = async |incoming: Incoming| {
         if let Ok(Ok(stream)) = timeout(settings::net(config).handshake_timeout, incoming.stream).await {
-            connection::serve(stream, routes.clone(), connection::Room::Brief, native_address, || None).await;
+            connection::serve(stream, None, routes.clone(), connection::Room::Brief, native_address, || None)
+                .await;
         }
     };
     connections.for_each_concurrent(RESERVED_CONNECTIONS, &answer).await;

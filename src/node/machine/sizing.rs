@@ -132,13 +132,20 @@ impl Sizing {
         (self.resources.disk)().is_ok_and(|space| space.free / space.nodes < needed)
     }
 
-    /// Returns the budgets for calls and watchers. `resident` is the size of all stores with their histories.
-    pub(crate) fn memory(&self, config: &Config, resident: Arc<AtomicU64>) -> Arc<Memory> {
+    /// Returns the budgets for calls and watchers. `stored` is the size of all stores, and `resident` includes
+    /// their histories.
+    pub(crate) fn memory(
+        &self,
+        config: &Config,
+        stored: Arc<AtomicU64>,
+        resident: Arc<AtomicU64>,
+    ) -> Arc<Memory> {
         let plan = self.plan;
         let memory_bytes = self.memory_bytes.clone();
         let work = move || {
             let plan = plan.with_memory(memory_bytes.load(Ordering::Relaxed));
-            settings::bytes(plan.work_bytes(resident.load(Ordering::Relaxed)))
+            let stored = stored.load(Ordering::Relaxed);
+            settings::bytes(plan.work_bytes(stored, resident.load(Ordering::Relaxed).saturating_sub(stored)))
         };
         Memory::new(Arc::new(work), settings::bytes(config.etcd.max_request_bytes))
     }

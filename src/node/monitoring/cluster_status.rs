@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::survey::Survey;
 use crate::client::Client;
-use crate::logic::capacity::{common_limit, size_text};
+use crate::logic::capacity::{LARGEST_KEYS, common_limit, size_text};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::{ClusterMap, Zones};
 use crate::logic::features::ZONES;
@@ -168,7 +168,7 @@ fn nearly_full(asked: &[NodeResponse<NodeStatus>]) -> Vec<String> {
         limit.is_near(leader.bytes).then(|| {
             let size = size_text(leader.bytes);
             let most = size_text(limit.bytes);
-            format!("{} has {size} of at most {most}: {}", leader.shard, limit.remedy(node))
+            format!("{} has {size} of at most {most}: {}; {LARGEST_KEYS}", leader.shard, limit.remedy(node))
         })
     })
     .collect()
@@ -342,8 +342,12 @@ pub(crate) mod tests {
         let small = asked[1].answer.as_mut().expect("it responded");
         small.shards[0].limit = Some(StoreLimit::new(2500, Bound::Memory));
         small.notes.push("is small".to_owned());
-        let expected =
-            ["n2 is small", "s1 has 2.0 KiB of at most 2.4 KiB: delete keys, or give n2 more memory"];
+        let expected = [
+            "n2 is small",
+            &format!(
+                "s1 has 2.0 KiB of at most 2.4 KiB: delete keys, or give n2 more memory; {LARGEST_KEYS}"
+            ),
+        ];
         assert_eq!(notes(&asked, None), expected);
     }
 

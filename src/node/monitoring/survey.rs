@@ -222,6 +222,7 @@ impl Survey {
         let mut notes = notes(&self.asked, self.map.as_ref());
         notes.extend(mended.chain(expiring).chain(spare));
         for (node, integrity) in &self.integrity {
+            notes.extend(integrity.near_limits.iter().map(|warning| format!("{node} {warning}")));
             if let Some(why) = &integrity.slowness {
                 notes.push(format!("{node} is too slow to lead: {why}; check its CPU and its network"));
             }

@@ -134,6 +134,7 @@ impl DamagedNode {
         let mut answers = pin!(calls.buffer_unordered(MAX_CONNECTIONS));
         let mut short_wait = pin!(sleep(SHORT_WAIT));
         let mut reports = interval(REPORT_INTERVAL);
+        reports.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Skip);
         loop {
             tokio::select! {
                 biased;

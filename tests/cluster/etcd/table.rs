@@ -135,6 +135,7 @@ fn name_of(body: &RequestBody) -> &'static str {
             AdminRequest::Replicas { .. } => "Replicas",
             AdminRequest::Integrity => "Integrity",
             AdminRequest::Usage => "Usage",
+            AdminRequest::Clients => "Clients",
             AdminRequest::BackupLeases { .. } => "BackupLeases",
             AdminRequest::ChangeCatalog { .. } => "ChangeCatalog",
             AdminRequest::Roster { .. } => "Roster",
@@ -199,6 +200,7 @@ fn native_requests() -> Vec<RequestBody> {
         AdminRequest::Replicas { shards: [SHARD].into() },
         AdminRequest::Integrity,
         AdminRequest::Usage,
+        AdminRequest::Clients,
         AdminRequest::Cluster,
         AdminRequest::ClusterAt { number: u64::MAX },
         AdminRequest::TransferLeader { to: Some(NodeId(9)) },
@@ -316,6 +318,7 @@ async fn try_main(address: &str, token: &Token, body: RequestBody) -> bool {
 async fn try_http(address: &str, token: &Token, route: &str) -> bool {
     let path = match route {
         "/keys" => "/keys?prefix=6b",
+        "/page/sizes" => "/page/sizes?prefix=6b&separator=2f",
         "/tree" => "/tree/1",
         route => route,
     };

@@ -100,6 +100,7 @@ pub fn translate(keys: &Keyspace, request: &RangeRequest) -> Result<Op, Status> 
         offset: 0,
         created: revisions(request.min_create_revision, request.max_create_revision),
         modified: revisions(request.min_mod_revision, request.max_mod_revision),
+        sizes: false,
     })))
 }
 

@@ -10,15 +10,19 @@ use std::sync::Arc;
 
 use imbl::OrdMap;
 
+use super::holdings::Holdings;
 use super::limits::{Limit, SESSION_WINDOW, at_most, caps};
 use super::named;
 use super::op::{KvError, LeaseId, Outcome};
+use crate::clients::{ClientName, Held};
 
 /// A lease.
 #[derive(Clone, Debug)]
 pub(super) struct Lease {
     /// The [user](super::op::LogCommand::user) of the grant. `None`: every user that may write its keys can use it.
     pub(super) owner: Option<String>,
+    /// The client that has asked for it, if that is known. It gives no rights.
+    pub(super) client: Option<Arc<ClientName>>,
     pub(super) ttl_ms: u64,
     /// The log time of the grant, the last renewal, or the last command of the session.
     pub(super) renewed_ms: u64,
@@ -35,12 +39,36 @@ pub(super) struct Lease {
 impl Lease {
     pub(super) fn new(ttl_ms: u64, window: u32, now_ms: u64) -> Lease {
         let replies = BTreeMap::new();
-        Lease { owner: None, ttl_ms, renewed_ms: now_ms, window, acked_below: 1, replies, bytes: 0 }
+        Lease {
+            owner: None,
+            client: None,
+            ttl_ms,
+            renewed_ms: now_ms,
+            window,
+            acked_below: 1,
+            replies,
+            bytes: 0,
+        }
     }
 
     /// Returns the log time at which the lease expires. It exists until it is removed.
     pub(super) fn deadline_ms(&self) -> u64 {
         self.renewed_ms.saturating_add(self.ttl_ms)
+    }
+
+    /// Returns the client whose holdings include the lease.
+    fn holder(&self) -> Arc<ClientName> {
+        let of_owner = || Arc::new(ClientName::new(self.owner.as_deref().unwrap_or_default(), ""));
+        self.client.clone().unwrap_or_else(of_owner)
+    }
+
+    /// Returns what the lease with this ID adds to these holdings.
+    fn held(&self, id: LeaseId) -> Held {
+        match self.window {
+            0 => Held { leases: 1, ..Held::default() },
+            _ if named::is_name(id) => remembered(named::OVERHEAD + self.bytes),
+            _ => Held { sessions: 1, ..Held::default() },
+        }
     }
 
     fn acknowledge(&mut self, acked_below: u64) {
@@ -73,6 +101,10 @@ impl Lease {
     }
 }
 
+fn remembered(remembered_bytes: u64) -> Held {
+    Held { remembered_bytes, ..Held::default() }
+}
+
 /// Returns the approximate size of a stored reply in bytes.
 fn footprint(outcome: &Outcome) -> u64 {
     const PART: usize = 128;
@@ -97,11 +129,16 @@ pub(super) struct Leases {
     /// The number of named sessions, and the size of their replies. Both are included above.
     named: u64,
     named_bytes: u64,
+    holdings: Holdings,
 }
 
 impl Leases {
     pub(super) fn table(&self) -> &LeaseTable {
         &self.table
+    }
+
+    pub(super) fn holdings(&self) -> &Holdings {
+        &self.holdings
     }
 
     /// Returns the approximate size of all stored replies and named sessions in bytes.
@@ -130,7 +167,9 @@ impl Leases {
     }
 
     /// Adds a new lease.
-    pub(super) fn add(&mut self, id: LeaseId, lease: Lease) {
+    pub(super) fn add(&mut self, id: LeaseId, mut lease: Lease) {
+        lease.client = lease.client.map(|name| self.holdings.shared(name));
+        self.holdings.replace(&lease.holder(), Held::default(), lease.held(id));
         self.bytes += lease.bytes;
         self.sessions += u64::from(lease.window > 0);
         if lease.window > 0 && named::is_name(id) {
@@ -159,8 +198,9 @@ impl Leases {
         lease.acknowledge(acked_below);
         debug_assert!(!lease.replies.is_empty() || lease.bytes == 0, "only stored replies may take space");
         self.bytes -= before - lease.bytes;
-        if named::is_name(id) {
+        if named::is_name(id) && lease.bytes < before {
             self.named_bytes -= before - lease.bytes;
+            self.holdings.replace(&lease.holder(), remembered(before), remembered(lease.bytes));
         }
         Some(lease)
     }
@@ -173,8 +213,9 @@ impl Leases {
             let replaced = session.replies.insert(seq, Box::new(outcome)).as_deref().map_or(0, footprint);
             session.bytes = session.bytes + added - replaced;
             self.bytes = self.bytes + added - replaced;
-            if named::is_name(id) {
+            if session.window > 0 && named::is_name(id) {
                 self.named_bytes = self.named_bytes + added - replaced;
+                self.holdings.replace(&session.holder(), remembered(replaced), remembered(added));
             }
         }
     }
@@ -191,6 +232,7 @@ impl Leases {
         let Some(lease) = self.table.remove(&id) else { return };
         assert!(self.bytes >= lease.bytes, "the replies of the session {id} must have been counted");
         self.bytes -= lease.bytes;
+        self.holdings.replace(&lease.holder(), lease.held(id), Held::default());
         self.sessions -= u64::from(lease.window > 0);
         if lease.window > 0 && named::is_name(id) {
             self.named -= 1;
@@ -199,6 +241,7 @@ impl Leases {
         self.by_deadline.remove(&(lease.deadline_ms(), id));
         if self.table.is_empty() {
             assert_eq!((self.bytes, self.sessions), (0, 0), "only existing sessions may be counted");
+            assert!(self.holdings.is_empty(), "only existing leases may be held");
             assert!(self.by_deadline.is_empty(), "only existing leases may have deadlines");
         }
     }

@@ -101,7 +101,7 @@ const MIN_LEASE_TTL_MS: u64 = 500;
 const MAX_KEY_TTL_MS: u64 = 3650 * DAY_MS;
 
 /// The number of sessions that can be opened beyond [`Limits::max_leases`], because clients need one for their writes.
-const SESSION_RESERVE: u64 = 4096;
+pub(super) const SESSION_RESERVE: u64 = 4096;
 
 /// The etcd port of release 5d6c033 recognizes the error of a full store by this text.
 pub(super) const STORE_SIZE: &str = "store size";

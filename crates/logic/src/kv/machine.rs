@@ -1,7 +1,5 @@
 //! The state machine: applies committed commands.
 
-use std::collections::BTreeMap;
-
 use serde::{Deserialize, Serialize};
 
 use super::history::History;
@@ -11,8 +9,8 @@ use super::lease::{Lease, Leases};
 use super::limits::caps;
 use super::load::LastLoad;
 use super::op::{
-    Command, KvError, LeaseId, LoadStep, LogCommand, Op, OpResult, Outcome, Record, Renewal, Reply,
-    Restrictions, Revision, Stamp,
+    Command, KvError, LeaseId, LoadStep, LogCommand, Op, OpResult, Outcome, Renewal, Reply, Restrictions,
+    Revision, Stamp,
 };
 use super::row::RECORD_OVERHEAD;
 use super::rows::Rows;
@@ -127,6 +125,10 @@ pub struct Stats {
     #[doc(hidden)]
     #[serde(skip)]
     pub numbered_term: u64,
+    /// The part of `bytes` that requests with an idempotency key take.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub remembered_bytes: u64,
 }
 
 /// A lock that is held.
@@ -318,6 +320,7 @@ impl Machine {
             rights: self.state.rights,
             is_read_only: self.state.is_read_only,
             numbered_term: self.state.numbered_term.term,
+            remembered_bytes: self.leases.named_bytes(),
         }
     }
 
@@ -349,31 +352,6 @@ impl Machine {
     /// depends on the number of leases and stored replies, but not on the number of keys.
     pub fn hash(&self) -> StateHash {
         self.freeze().hash()
-    }
-
-    /// Returns the held locks by name, for status output. To be fast, it checks only the first thousand records with
-    /// a lease.
-    pub fn locks(&self) -> BTreeMap<String, HeldLock> {
-        const MAX_RECORDS: usize = 1000;
-        let mut locks: BTreeMap<String, HeldLock> = BTreeMap::new();
-        for (lease, key) in self.rows.leased().take(MAX_RECORDS) {
-            // A client's entry in the queue for a lock; see `Client::lock`.
-            let suffix = format!("//{lease}");
-            let Some(name) = key.as_slice().strip_suffix(suffix.as_bytes()) else { continue };
-            let Some(row) = self.rows.get(key.as_slice()) else { continue };
-            let Record { created, value, .. } = row.record(self.state.time_ms, false);
-            let text = |bytes: &[u8]| String::from_utf8_lossy(&bytes[..bytes.len().min(200)]).into_owned();
-            let held = HeldLock { token: created, lease, owner: text(&value), waiting: 0 };
-            let Some(known) = locks.get_mut(&text(name)) else {
-                locks.insert(text(name), held);
-                continue;
-            };
-            known.waiting += 1;
-            if held.token < known.token {
-                *known = HeldLock { waiting: known.waiting, ..held };
-            }
-        }
-        locks
     }
 
     /// Removes expired leases with all their keys, and expired keys, in a fixed order, until [`caps::EXPIRIES`] is
@@ -619,6 +597,7 @@ impl Machine {
     /// Grants a lease with the chosen ID, or with a new one.
     fn grant(&mut self, chosen: Option<LeaseId>, ttl_ms: u64, window: u32) -> Result<OpResult, KvError> {
         self.leases.check_room_for(1)?;
+        self.check_lease_reserve(window > 0)?;
         let lease = match chosen {
             Some(lease) if lease.shard != self.state.shard || lease.revision == 0 => {
                 let text =
@@ -633,6 +612,7 @@ impl Machine {
         };
         let window = window.min(caps::SESSION_WINDOW);
         let mut granted = Lease::new(ttl_ms, window, self.state.time_ms);
+        granted.client = self.client();
         granted.owner = if window > 0 || !self.restrictions.shares_leases { self.user.clone() } else { None };
         self.leases.add(lease, granted);
         Ok(OpResult::Lease { lease, ttl_ms, window })

@@ -9,9 +9,10 @@
 //! * [`op`], [`reply`]: commands, operations and results. The log, the wire protocol and files use these types. `blob`:
 //!   the format of keys and values in them.
 //! * [`machine`]: applies commands; exactly-once semantics, expiry. `execute`: conditions, operations, transactions.
-//! * `lease`: leases, and sessions, which are leases that store replies.
+//! * `lease`: leases, and sessions, which are leases that store replies. `holdings`: those of each client.
+//!   `reserve`: what a client that holds little may have beyond the limits.
 //! * `restrictions`: the rules of a server that an entry carries, because they depend on the contents of the store.
-//! * `key`, `row`, `tree`, `rows`: the records, in one persistent map, and their indices.
+//! * `key`, `row`, `tree`, `rows`: the records, in one persistent map, and their indices. `locks`: the queues.
 //! * `read`: reads, with a size limit and a cursor. `read_txn`: several at once. `scans`: which of them may take long.
 //! * `journal`, `history`: the changes of keys, and the past records that they lead to. `select` and `changes` read
 //!   them, with the arguments in `query`. `walk` finds and counts the records of a selection, and `sorting` sorts them.
@@ -54,11 +55,13 @@ mod by_revision;
 mod changes;
 mod execute;
 mod history;
+mod holdings;
 mod journal;
 mod key;
 mod lease;
 pub mod limits;
 mod load;
+mod locks;
 pub mod machine;
 mod mirror;
 #[doc(hidden)]
@@ -69,6 +72,7 @@ mod read;
 mod read_only;
 mod read_txn;
 pub mod reply;
+mod reserve;
 mod restrictions;
 mod row;
 mod rows;
@@ -101,6 +105,8 @@ pub use mirror::Mirror;
 pub(crate) use read_only::READ_ONLY;
 #[doc(hidden)]
 pub use read_only::StoreMode;
+#[doc(hidden)]
+pub use reserve::ClientRules;
 #[doc(hidden)]
 pub use row::RECORD_OVERHEAD;
 #[doc(hidden)]

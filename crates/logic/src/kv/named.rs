@@ -14,7 +14,7 @@ use crate::ids::ShardId;
 pub const TTL_MS: u64 = 75_000;
 /// The name of the limit in an error.
 pub const LIMIT: &str = "remembered_request_bytes";
-/// While the named sessions of a shard take this much memory, it opens no more.
+/// The most memory that the named sessions of a shard may take, apart from the reserve. A server may allow less.
 pub(super) const MAX_BYTES: u64 = 128 << 20;
 /// About the memory of a session without its reply.
 pub(super) const OVERHEAD: u64 = 400;
@@ -44,12 +44,14 @@ impl Machine {
             return if is_same { Ok(()) } else { Err(KvError::LeaseExists { lease: id }) };
         }
         let asked = self.leases.named_bytes() + OVERHEAD;
-        if asked > MAX_BYTES {
+        let max = self.max_remembered_bytes(asked);
+        if asked > max {
             let what = "size of the remembered requests of the shard".to_owned();
-            return Err(KvError::Limit { limit: LIMIT.to_owned(), what, max: MAX_BYTES, asked });
+            return Err(KvError::Limit { limit: LIMIT.to_owned(), what, max, asked });
         }
         let mut session = Lease::new(TTL_MS, 1, self.state.time_ms);
         session.owner = owner;
+        session.client = self.client();
         session.acked_below = seq;
         self.leases.add(id, session);
         Ok(())

@@ -379,6 +379,7 @@ impl Op {
                 features::FIRST
             }
             Op::Incr { .. } => features::INCR,
+            Op::Select(select) if select.sizes => features::CLIENTS,
             Op::Select(_) | Op::DeleteRange { .. } | Op::SetValue { .. } | Op::SetLifetime { .. } => {
                 features::HISTORY
             }
@@ -784,7 +785,9 @@ impl Command {
             Command::RenewMany { leases } => leases.len() * LEASE_ID_BYTES,
             Command::Restricted { command, restrictions } => {
                 let prefixes: usize = restrictions.writable.iter().flatten().map(String::len).sum();
-                command.payload() + prefixes + restrictions.writable_ranges.bytes()
+                let client =
+                    restrictions.client.as_ref().map_or(0, |it| it.name.user.len() + it.name.host.len());
+                command.payload() + prefixes + restrictions.writable_ranges.bytes() + client
             }
         }
     }

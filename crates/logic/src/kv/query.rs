@@ -30,6 +30,10 @@ pub struct Select {
     pub created: Revisions,
     /// Selects only keys that were last changed within these revisions.
     pub modified: Revisions,
+    /// Whether to return the length of each value in its place, as a decimal number.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "crate::is_default")]
+    pub sizes: bool,
 }
 
 impl Select {

@@ -12,9 +12,10 @@ use super::key::Key;
 use super::lease::{Lease, LeaseTable};
 use super::limits::caps;
 use super::machine::Machine;
-use super::op::{KvError, LeaseId, LeaseStatus, Op, OpResult, Outcome, Range, Record, Reply};
+use super::op::{KvError, LeaseId, LeaseStatus, Op, OpResult, Outcome, Range, Record, Reply, Select};
 use super::select::{Source, Stop};
 use super::tree::Tree;
+use crate::clients::ClientName;
 
 /// The number of leases in a reply.
 const PAGE_OF_LEASES: usize = 8192;
@@ -127,14 +128,29 @@ pub(super) fn not_a_read() -> KvError {
 fn lease_status(id: LeaseId, lease: &Lease, time_ms: u64) -> LeaseStatus {
     let left_ms = lease.deadline_ms().saturating_sub(time_ms);
     let owner = lease.owner.clone().unwrap_or_default();
-    LeaseStatus { lease: id, ttl_ms: lease.ttl_ms, left_ms, owner, unowned: lease.owner.is_none() }
+    let unowned = lease.owner.is_none();
+    LeaseStatus {
+        lease: id,
+        ttl_ms: lease.ttl_ms,
+        left_ms,
+        owner,
+        unowned,
+        user: String::new(),
+        host: String::new(),
+    }
+}
+
+/// Like [`lease_status`], with the client. Every writer may read a single lease, but only administrators may list them.
+fn listed_status(id: LeaseId, lease: &Lease, time_ms: u64) -> LeaseStatus {
+    let ClientName { user, host } = lease.client.as_deref().cloned().unwrap_or_default();
+    LeaseStatus { user, host, ..lease_status(id, lease, time_ms) }
 }
 
 /// Returns the next page of the leases that are not sessions.
 pub(super) fn list_leases(table: &LeaseTable, time_ms: u64, after: Option<LeaseId>) -> OpResult {
     let all = table.range((after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded));
     let mut all =
-        all.filter(|(_, lease)| lease.window == 0).map(|(id, lease)| lease_status(*id, lease, time_ms));
+        all.filter(|(_, lease)| lease.window == 0).map(|(id, lease)| listed_status(*id, lease, time_ms));
     let leases = all.by_ref().take(PAGE_OF_LEASES).collect();
     OpResult::Leases { leases, more: all.next().is_some() }
 }
@@ -146,6 +162,7 @@ pub(super) struct Page {
     /// The bytes that are left for keys and values.
     budget: u64,
     keys_only: bool,
+    sizes: bool,
     time_ms: u64,
 }
 
@@ -155,17 +172,27 @@ impl Page {
         let most =
             if max_keys == 0 { caps::REPLY_RECORDS } else { caps::REPLY_RECORDS.min(max_keys as usize) };
         let budget = if max_bytes == 0 { caps::REPLY_BYTES } else { caps::REPLY_BYTES.min(max_bytes.into()) };
-        Page { records: Vec::new(), most, budget, keys_only, time_ms }
+        Page { records: Vec::new(), most, budget, keys_only, sizes: false, time_ms }
+    }
+
+    pub(super) fn of_selection(select: &Select, time_ms: u64) -> Page {
+        let page = Page::new(&select.range, time_ms);
+        Page { sizes: select.sizes && !page.keys_only, ..page }
     }
 
     /// Adds a record. Returns `false` if it does not fit.
     pub(super) fn add(&mut self, record: Past<'_>) -> bool {
-        let bytes = (record.head.key().len() + if self.keys_only { 0 } else { record.value().len() }) as u64;
+        let size = self.sizes.then(|| Bytes::from(record.value().len().to_string()));
+        let value = size.as_deref().unwrap_or_else(|| if self.keys_only { &[] } else { record.value() });
+        let bytes = (record.head.key().len() + value.len()) as u64;
         if !self.records.is_empty() && (self.records.len() >= self.most || bytes > self.budget) {
             return false;
         }
         self.budget = self.budget.saturating_sub(bytes);
-        self.records.push(record.record(self.time_ms, self.keys_only));
+        self.records.push(match size {
+            Some(value) => Record { value, ..record.record(self.time_ms, true) },
+            None => record.record(self.time_ms, self.keys_only),
+        });
         true
     }
 }

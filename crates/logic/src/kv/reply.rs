@@ -76,6 +76,12 @@ pub struct LeaseStatus {
     /// Whether it has no owner, as after an import. Every user that may write all its keys can then use it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unowned: bool,
+    /// In a list of leases: the user that has asked for the lease, also if it is not the owner. Empty if not known.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub user: String,
+    /// In a list of leases: the host that has asked for the lease. Empty if not known.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub host: String,
 }
 
 /// The result for one lease of a [`RenewMany`](super::op::Command::RenewMany).
@@ -211,7 +217,9 @@ impl OpResult {
                 let owner = status.as_ref().map_or(0, |status| status.owner.len());
                 owner + next.len() + records.iter().map(Record::payload).sum::<usize>()
             }
-            OpResult::Leases { leases, .. } => leases.iter().map(|status| status.owner.len()).sum(),
+            OpResult::Leases { leases, .. } => {
+                leases.iter().map(|it| it.owner.len() + it.user.len() + it.host.len()).sum()
+            }
             OpResult::LoadStatus(status) => status.first_key.len(),
             OpResult::Renewed(renewals) => renewals.iter().map(Renewal::size).sum(),
             OpResult::DeletedRange(_) | OpResult::Compacted(_) => 0,

@@ -11,8 +11,10 @@ use serde::{Deserialize, Serialize, Serializer};
 use super::limits::{Limit, STORE_SIZE, at_most};
 use super::machine::Machine;
 use super::op::{Command, KvError, LeaseId, Range};
+use super::reserve::ClientRules;
 use super::two_phase::Step;
 use crate::access::{KeyRanges, begins_with_any, lock_in_braces};
+use crate::clients::ClientName;
 use crate::features::{self, Level};
 
 /// The limit that a request has reached if it was judged before a change of rights. Its client sends it again.
@@ -44,16 +46,28 @@ pub struct Restrictions {
     /// other use of the session.
     #[serde(default)]
     pub borrows_session: bool,
+    /// The client, if the command opens a lease or a session, or uses a reserve.
+    #[serde(default)]
+    pub client: Option<Box<ClientRules>>,
 }
 
 /// Older nodes refuse fields that they do not know, so those are left out while they are unused. The log identifies
 /// fields by their position, so only the last ones can be left out.
 impl Serialize for Restrictions {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Restrictions { writable, no_growth, writable_ranges, shares_leases, judged_by, borrows_session } =
-            self;
-        let has_judged_by = *judged_by > 0 || *borrows_session;
-        let count = 4 + usize::from(has_judged_by) + usize::from(*borrows_session);
+        let Restrictions {
+            writable,
+            no_growth,
+            writable_ranges,
+            shares_leases,
+            judged_by,
+            borrows_session,
+            client,
+        } = self;
+        let has_borrows_session = *borrows_session || client.is_some();
+        let has_judged_by = *judged_by > 0 || has_borrows_session;
+        let count =
+            4 + usize::from(has_judged_by) + usize::from(has_borrows_session) + usize::from(client.is_some());
         let mut fields = serializer.serialize_struct("Restrictions", count)?;
         fields.serialize_field("writable", writable)?;
         fields.serialize_field("no_growth", no_growth)?;
@@ -62,8 +76,11 @@ impl Serialize for Restrictions {
         if has_judged_by {
             fields.serialize_field("judged_by", judged_by)?;
         }
-        if *borrows_session {
+        if has_borrows_session {
             fields.serialize_field("borrows_session", borrows_session)?;
+        }
+        if client.is_some() {
+            fields.serialize_field("client", client)?;
         }
         fields.end()
     }
@@ -71,7 +88,9 @@ impl Serialize for Restrictions {
 
 impl Restrictions {
     pub(super) fn level(&self) -> Level {
-        if self.borrows_session {
+        if self.client.is_some() {
+            features::CLIENTS
+        } else if self.borrows_session {
             features::VISITORS
         } else if self.judged_by > 0 {
             features::RIGHTS
@@ -94,6 +113,19 @@ impl Command {
     pub fn in_borrowed_session(self) -> Command {
         let (command, restrictions) = self.without_restrictions();
         command.restricted(Restrictions { borrows_session: true, ..restrictions })
+    }
+
+    /// Names the client of the command, if the store needs to know it; see [`ClientRules`].
+    #[doc(hidden)]
+    pub fn of_client(self, name: impl FnOnce() -> ClientName, max_remembered_bytes: Option<u64>) -> Command {
+        let (command, mut restrictions) = self.without_restrictions();
+        let is_grant = matches!(command, Command::Grant { .. } | Command::GrantWithId { .. });
+        if is_grant || max_remembered_bytes.is_some() || restrictions.client.is_some() {
+            let rules = restrictions.client.get_or_insert_default();
+            rules.name = name();
+            rules.max_remembered_bytes = max_remembered_bytes.unwrap_or_default();
+        }
+        command.restricted(restrictions)
     }
 
     /// Returns the command without its restrictions.
@@ -194,7 +226,7 @@ impl Machine {
 
     /// Checks that the current entry may change the records, which had the size `before`, as it has.
     pub(super) fn check_growth(&self, before: u64) -> Result<(), KvError> {
-        if !self.restrictions.no_growth {
+        if !self.restrictions.no_growth || self.may_use_lock_reserve() {
             return Ok(());
         }
         at_most(Limit::StoreBytes, STORE_SIZE, before, self.rows.bytes())

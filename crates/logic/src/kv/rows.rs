@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::key::{Key, is_reserved};
+use super::locks::{Place, Queues, place_of};
 use super::op::{LeaseId, Revision};
 use super::row::{Expiry, Row};
 use super::tree::Tree;
@@ -19,6 +20,7 @@ pub(super) struct Rows {
     reserved: u64,
     /// The records that can expire: first those with a deadline, then those with a lease.
     by_expiry: BTreeSet<(Expiry, Key)>,
+    queues: Queues,
 }
 
 impl Rows {
@@ -28,6 +30,10 @@ impl Rows {
 
     pub(super) fn map(&self) -> &Tree {
         &self.map
+    }
+
+    pub(super) fn queues(&self) -> &Queues {
+        &self.queues
     }
 
     pub(super) fn digest(&self) -> u128 {
@@ -62,7 +68,7 @@ impl Rows {
             None => {
                 let old = self.map.remove(key);
                 self.reserved -= u64::from(old.is_some() && is_reserved(key));
-                self.note_replaced(key, old.as_ref(), Expiry::Never);
+                self.note_replaced(key, old.as_ref(), Expiry::Never, None);
                 if self.map.is_empty() {
                     debug_assert_eq!(
                         (self.bytes, self.digest, self.reserved),
@@ -79,16 +85,18 @@ impl Rows {
     /// Stores the record that `make` creates from the old one, and returns the old one.
     pub(super) fn put(&mut self, key: &[u8], make: impl FnOnce(Option<&Row>) -> Row) -> Option<Row> {
         let mut expiry = Expiry::Never;
+        let mut place = None;
         let old = self.map.put(key, |old| {
             let row = make(old);
             debug_assert!(row.key() == key, "a record must be stored under its own key");
             expiry = row.expiry();
+            place = place_of(&row);
             self.digest = self.digest.wrapping_add(row.digest());
             self.bytes += row.footprint();
             row
         });
         self.reserved += u64::from(old.is_none() && is_reserved(key));
-        self.note_replaced(key, old.as_ref(), expiry);
+        self.note_replaced(key, old.as_ref(), expiry, place);
         old
     }
 
@@ -97,12 +105,13 @@ impl Rows {
         self.digest = self.digest.wrapping_add(row.digest());
         self.bytes += row.footprint();
         self.reserved += u64::from(is_reserved(row.key()));
-        self.note_replaced(row.key(), None, row.expiry());
+        self.note_replaced(row.key(), None, row.expiry(), place_of(&row));
         self.map.push(row);
     }
 
     /// Removes an old record from the derived data, and notes when its key expires now.
-    fn note_replaced(&mut self, key: &[u8], old: Option<&Row>, expiry: Expiry) {
+    fn note_replaced(&mut self, key: &[u8], old: Option<&Row>, expiry: Expiry, place: Option<Place>) {
+        self.queues.replace(key, old.and_then(place_of), place);
         if let Some(old) = old {
             self.digest = self.digest.wrapping_sub(old.digest());
             debug_assert!(

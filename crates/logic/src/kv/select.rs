@@ -57,7 +57,7 @@ impl<'a> Source<'a> {
 
     /// Returns the records of the reply, and whether more follow.
     fn page(self, select: &Select, walk: &mut Walk<'a>) -> Result<(Vec<Record>, bool), Stop> {
-        let mut page = Page::new(&select.range, self.time_ms);
+        let mut page = Page::of_selection(select, self.time_ms);
         if select.order != Order::Key {
             let more = sort_window(select, walk, page.most + 1)?.into_iter().any(|past| !page.add(past));
             return Ok((page.records, more));

@@ -124,7 +124,7 @@ impl Sortings {
                 Sorting::new(of, select.offset, &records)
             }
         };
-        let mut page = Page::new(&select.range, source.time_ms);
+        let mut page = Page::of_selection(select, source.time_ms);
         let read = |key| source.history.read(key, source.rows.get(key), sorting.of.at, &mut 0);
         let is_full = sorting.keys_from(select.offset).filter_map(read).any(|past| !page.add(past));
         let more = is_full || !sorting.is_last_part;

@@ -169,8 +169,18 @@ impl Model {
     }
 
     pub(super) fn select(&self, select: &Select) -> Result<OpResult, KvError> {
-        let Select { range, at: asked, count, count_only, order, reverse, offset, created, modified } =
-            select.clone();
+        let Select {
+            range,
+            at: asked,
+            count,
+            count_only,
+            order,
+            reverse,
+            offset,
+            created,
+            modified,
+            sizes: _,
+        } = select.clone();
         let bounds = (self.past.keys().next().copied(), self.past.keys().next_back().copied());
         let records = match (self.past.get(&asked), bounds) {
             _ if asked == 0 => &self.records,

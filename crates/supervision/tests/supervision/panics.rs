@@ -142,6 +142,7 @@ impl Actor for Faulty {
             FaultKind::RunLater => {
                 ctx.run_later(ms(10), |_, _| panic!("fault"));
             }
+            #[allow(clippy::disallowed_methods, reason = "the actors of users may use it")]
             FaultKind::RunInterval => {
                 ctx.run_interval(ms(10), |_, _| panic!("fault"));
             }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::ClerkError;
 use crate::logic::cluster::CatalogChange;
-use crate::logic::features::{CATALOG, FIRST, FITNESS, HEALING, HISTORY, Level, TRANSACTIONS};
+use crate::logic::features::{CATALOG, CLIENTS, FIRST, FITNESS, HEALING, HISTORY, Level, TRANSACTIONS};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::limits::check_depth;
@@ -124,6 +124,7 @@ impl Action {
                 AdminRequest::ChangeCatalog { .. } | AdminRequest::Roster { .. } => CATALOG,
                 AdminRequest::HoldCopies { .. } => TRANSACTIONS,
                 AdminRequest::Replicas { .. } | AdminRequest::Integrity | AdminRequest::Usage => HEALING,
+                AdminRequest::Clients => CLIENTS,
                 _ => FIRST,
             },
             Action::MapReduce(_) => FIRST,
@@ -168,6 +169,7 @@ impl Action {
                     | AdminRequest::Replicas { .. }
                     | AdminRequest::Integrity
                     | AdminRequest::Usage
+                    | AdminRequest::Clients
                     | AdminRequest::Cluster
                     | AdminRequest::ClusterAt { .. }
                     | AdminRequest::Roster { .. }

@@ -282,6 +282,12 @@ impl Clerk {
         }
     }
 
+    /// Returns the call to which a request in [`Output::send`] belongs; `None` if it is the clerk's own.
+    pub(crate) fn call_of(&self, request: &Request) -> Option<CallId> {
+        let (serial, _) = parse_request_id(request.id);
+        if let Owner::Caller(call) = self.pending.get(&serial)?.owner { Some(call) } else { None }
+    }
+
     /// Returns the time by which the clerk needs its next `Tick`; `None`: not before another input. It changes with
     /// almost every input, so use a coarse timer.
     pub fn wake_at(&self) -> Option<Duration> {

@@ -17,7 +17,6 @@ use tokio::sync::oneshot;
 use tokio::time::timeout;
 
 use crate::actors::etcd::{CallContext, REQUEST_TIMEOUT, reply_of};
-use crate::logic::access::Principal;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::etcd::status::Status;
 use crate::logic::ids::ShardId;
@@ -25,7 +24,7 @@ use crate::logic::kv::op::{
     Command, Compare, LeaseId, Lifetime, Op, OpResult, Range, Record, Relation, Revision, Target, Txn,
 };
 use crate::messages::call::{Action, Outcome};
-use crate::messages::clerk::{Invoke, InvokeAs};
+use crate::messages::clerk::{Asker, Invoke, InvokeAs};
 use crate::messages::monitor::Detach;
 use crate::net::wait::Piece;
 
@@ -42,7 +41,7 @@ pub(super) struct Waiting<'a> {
 #[derive(Clone)]
 struct Queue {
     clerk: Port<InvokeAs>,
-    principal: Principal,
+    asker: Asker,
     shard: ShardId,
     keys: Range,
 }
@@ -63,7 +62,7 @@ enum Attempt {
 impl<'a> Waiting<'a> {
     pub(super) async fn new(client: CallContext<'a>, keys: Range) -> Result<Self, Status> {
         let clerk = client.running_clerk().await?;
-        let queue = Queue { clerk, principal: client.principal.clone(), shard: client.keys.shard, keys };
+        let queue = Queue { clerk, asker: client.asker(), shard: client.keys.shard, keys };
         Ok(Waiting { client, queue, claim: None })
     }
 
@@ -140,7 +139,7 @@ impl Queue {
         let deadline = Some(WRITE_TIMEOUT);
         let invoke = Invoke { shard: Some(self.shard), action, deadline, fail_fast: true, reply };
         // If the clerk is gone, the channel closes.
-        let _ = self.clerk.tell(InvokeAs(invoke, self.principal.clone()));
+        let _ = self.clerk.tell(InvokeAs(invoke, self.asker.clone()));
         outcome
     }
 

@@ -12,6 +12,7 @@ use tokio::sync::{Notify, oneshot};
 
 use super::seconds;
 use crate::actors::etcd::{CallContext, Channel, Purpose, REQUEST_TIMEOUT};
+use crate::logic::clients;
 use crate::logic::etcd::proto::{Lease, LeaseResponse};
 use crate::logic::etcd::status::Status;
 use crate::logic::features::JOINT_RENEWALS;
@@ -107,6 +108,10 @@ impl CallContext<'_> {
 
     async fn renew(self, ids: &[i64]) -> Result<Renewed, Status> {
         self.check_writable(&Command::RenewMany { leases: Vec::new() }).await?;
+        // The gate gets one request for the renewals of all hosts.
+        self.account.inspect(|account| {
+            account.count(clients::Requests { writes: ids.len() as u64, ..Default::default() })
+        });
         let (reply, renewed) = oneshot::channel();
         // If the renewer is restarting, the channel closes.
         let _ = self.gateway.spec.renewer.tell(Renew {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::KvServer;
 use crate::actors::common::caller::Caller;
-use crate::logic::capacity::{Bound, StoreLimit, common_limit, load_reserve};
+use crate::logic::capacity::{Bound, LARGEST_KEYS, StoreLimit, common_limit, history_share, load_reserve};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Stats;
 use crate::logic::kv::limits::Exceeded;
@@ -18,6 +18,8 @@ const LOG: &str = "quorate::actors::kv_server::quota";
 
 /// If followers with full disks commit nothing for this time, they have used up the files of their logs.
 const STALL: Duration = Duration::from_millis(300);
+
+const LEAST_HISTORY_BYTES: u64 = 1 << 20;
 
 /// The limit in effect, and the warnings already logged.
 #[derive(Default)]
@@ -72,6 +74,7 @@ impl KvServer {
             own.is_some_and(|(_, own)| own.bytes >= limit.bytes) && self.replica.shard != ShardId::SYSTEM;
         let total = self.spec.total_limit.as_ref().filter(|_| counts).map(|total| total());
         self.quota.total = total.filter(|total| total.bytes > 0);
+        self.size_history();
         self.spec.limits.max_store_bytes = limit.bytes;
         self.spec.limits.store_limit = limit.name(node);
         let is_near = limit.is_near(self.stats.bytes);
@@ -79,11 +82,20 @@ impl KvServer {
             tracing::warn!(
                 target: LOG,
                 shard = %self.replica.shard, bytes = self.stats.bytes, limit = limit.bytes,
-                "the store is nearly full: {}", limit.remedy(node)
+                "the store is nearly full: {}; {LARGEST_KEYS}", limit.remedy(node)
             );
         }
         self.quota.was_near = is_near;
         self.quota.was_full &= is_near;
+    }
+
+    /// Keeps the history within the share that leaves the memory for calls and watchers alone.
+    fn size_history(&mut self) {
+        let Some((total, (configured, shards))) = self.quota.total.zip(self.spec.history_share) else {
+            return;
+        };
+        let share = history_share(total.bytes, self.replica.size.stored().node) / shards;
+        self.spec.limits.history_bytes = configured.min(share.max(LEAST_HISTORY_BYTES));
     }
 
     /// Whether a refused command may free as much space as it takes, which only the store can tell. On a full disk, the
@@ -164,7 +176,8 @@ impl KvServer {
             tracing::warn!(
                 target: LOG,
                 shard = %self.replica.shard, bytes = self.stats.bytes, limit = limit.bytes,
-                "the store is full; it accepts only reads, deletes and other changes that add no data: {}",
+                "the store is full; it accepts only reads, deletes and other changes that add no data: {}; \
+                 {LARGEST_KEYS}",
                 limit.remedy(node)
             );
         }

@@ -64,7 +64,7 @@ impl KvServer {
         if !self.leadership.leads {
             return self.redirect(caller);
         }
-        if self.waits.len() >= self.spec.max_pending_requests {
+        if !caller.may_wait(self.waits.len(), self.spec.max_pending_requests) {
             return self.refuse_caller(caller, ProposalError::Busy("pending requests"));
         }
         let wait = Duration::from_millis(wait_ms.into()).min(LONGEST_WAIT);

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::participating::Parked;
-use super::{Caller, KvServer, LOG, LOG_LIMIT, quota};
+use super::{Caller, KvServer, LOG, LOG_LIMIT, quota, sharing};
 use crate::actors::common::store::{is_essential, is_of_journal};
 use crate::logic::features::{OWNERS, RESTRICTIONS, RIGHTS};
 use crate::logic::ids::{LogPosition, ShardId};
@@ -55,7 +55,10 @@ impl KvServer {
         // An entry of that level would start a history in the system shard.
         let can_restrict = used >= RESTRICTIONS && self.replica.shard != ShardId::SYSTEM;
         match self.check_limits(&mut command, caller.user(), can_restrict) {
-            Ok(restrictions) => self.propose(caller, user, stamp, command.restricted(restrictions)),
+            Ok(restrictions) => {
+                let restrictions = self.allow_lock(&command, restrictions);
+                self.propose(caller, user, stamp, command.restricted(restrictions));
+            }
             // The coordinator of jobs must know that nothing was written, and why.
             Err(error) if is_of_journal(&command) => caller.answer(Err(ServerError::Refused(error))),
             Err(error) => self.reject(caller, error),
@@ -79,14 +82,18 @@ impl KvServer {
         user: Option<&str>,
         can_restrict: bool,
     ) -> Result<Restrictions, KvError> {
-        let no_growth = match self.spec.limits.check(command, &self.expected_stats()) {
-            Ok(()) => false,
-            Err(error) if quota::is_full(&error) && (is_essential(command) || self.may_load(command)) => {
-                false
-            }
-            Err(error) if can_restrict && self.may_still_fit(command, &error) => true,
-            Err(error) => return Err(error),
-        };
+        let Restrictions { no_growth, client, .. } =
+            match self.spec.limits.check(command, &self.expected_stats()) {
+                Ok(()) => Restrictions::default(),
+                Err(error) if quota::is_full(&error) && (is_essential(command) || self.may_load(command)) => {
+                    Restrictions::default()
+                }
+                Err(error) if can_restrict && self.may_still_fit(command, &error) => {
+                    Restrictions { no_growth: true, ..Restrictions::default() }
+                }
+                Err(error) if sharing::lacks_leases(&error) => self.check_lease_reserve(command, error)?,
+                Err(error) => return Err(error),
+            };
         let restrictions = match user {
             Some(name)
                 if can_restrict
@@ -96,7 +103,7 @@ impl KvServer {
             }
             _ => Restrictions::default(),
         };
-        Ok(Restrictions { no_growth, ..restrictions })
+        Ok(Restrictions { no_growth, client, ..restrictions })
     }
 
     /// Returns the rules for a user's leases. A user that was just removed may write no key.
@@ -140,6 +147,7 @@ impl KvServer {
         let borrows_session =
             stamp.is_some() && caller.grounds().is_some_and(|grounds| grounds.is_visiting_user);
         let command = if borrows_session { command.in_borrowed_session() } else { command };
+        let command = self.name_client(&caller, stamp, command);
         if !is_urgent && let Some((want, claims)) = self.wait_of_write(stamp, &command) {
             self.park(caller, Parked::Write(self.encode(user, stamp, command)), want, claims);
             return None;
@@ -237,14 +245,19 @@ impl KvServer {
         if let Ok(Reply { result: OpResult::Vote(vote), .. }) = &mut outcome {
             self.complete_vote(vote);
         }
+        // The store refuses a grant from the reserve without knowing the limit.
+        if outcome.as_ref().is_err_and(sharing::lacks_leases)
+            && let Err(KvError::Limit { max: max @ 0, asked, .. }) = &mut outcome
+        {
+            *max = self.spec.limits.max_leases;
+            *asked = (*asked).max(*max + 1);
+        }
         match &outcome {
             // A closed store reports no events for the parts that it refuses.
             Err(KvError::Loading) => self.forget_proposed_parts(),
             Err(KvError::UncheckedSession) => self.checks_sessions = true,
             Err(error @ (KvError::NotOwner { .. } | KvError::NotWriter { .. })) => {
-                let text = error.to_string();
-                self.log_denial(&caller, &text);
-                return caller.answer(Err(ServerError::PermissionDenied(text)));
+                return caller.answer(Err(ServerError::PermissionDenied(error.to_string())));
             }
             Err(error @ KvError::Limit { max, asked, .. }) if quota::is_full(error) => {
                 // The store refuses to grow without knowing the limit.

@@ -8,6 +8,7 @@ use std::time::Duration;
 use actix::prelude::*;
 
 use super::RaftPeer;
+use crate::actors::common::ticks::every;
 use crate::logic::raft::Input;
 use crate::logic::until_multiple;
 
@@ -21,7 +22,7 @@ impl RaftPeer {
     pub(super) fn schedule_housekeeping(&self, ctx: &mut Context<Self>) {
         let first = until_multiple(self.replica.clock.now(), HOUSEKEEPING_INTERVAL);
         ctx.run_later(first, |peer, ctx| {
-            ctx.run_interval(HOUSEKEEPING_INTERVAL, Self::do_housekeeping);
+            every(ctx, HOUSEKEEPING_INTERVAL, Self::do_housekeeping);
             peer.do_housekeeping(ctx);
         });
     }

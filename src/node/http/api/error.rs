@@ -36,6 +36,10 @@ impl Error {
         Error { status, ..self }
     }
 
+    pub(super) fn message(&self) -> &str {
+        &self.failure.message
+    }
+
     pub(super) fn json(&self) -> Value {
         let Failure { message, code } = &self.failure;
         json!({"error": {"kind": self.failure.kind(), "message": message, "code": code, "maybe": *code == exit::MAYBE}})

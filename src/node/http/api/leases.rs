@@ -15,8 +15,8 @@ use super::{Call, SMALL_BYTES};
 use crate::client::level::json_of_name;
 use crate::client::{Lease, LeaseId, Ticket};
 use crate::logic::clerk_error::ClerkError;
+use crate::logic::clients::Requests;
 
-pub(super) const MAX_WAITERS: usize = 2048;
 const DEFAULT_TTL_MS: u64 = 10_000;
 const MAX_WAIT_MS: u64 = 3_600_000;
 
@@ -37,7 +37,7 @@ impl Call {
         if wait_ms > MAX_WAIT_MS {
             return Err(Error::usage("wait must be at most 1h; ask again to wait longer"));
         }
-        let _slot = (wait_ms > 0).then(|| self.take_slot(&self.state.api.waiters, "waiters")).transpose()?;
+        let _slot = (wait_ms > 0).then(|| self.state.api.waiters.take(&self)).transpose()?;
         let (value, _) = self.receive(body, SMALL_BYTES as u64, "the limit for the value of a lock").await?;
         let ticket =
             Ticket::take(self.named(&value)?.lock(&*name).with_owner(value).with_ttl(self.ttl()?)).await?;
@@ -88,6 +88,8 @@ impl Call {
 
     pub(super) async fn renew(self) -> Result<Response, Error> {
         let id = self.lease_to_change().await?;
+        // The gate gets one request for the renewals of all hosts.
+        self.account.count(Requests { writes: 1, ..Requests::default() });
         // It needs no `Idempotency-Key`, and a stored reply would tell a holder that its lease lasts when it does not.
         Ok(Json(json_of(self.client.renew_lease(id).await?)).into_response())
     }

@@ -38,7 +38,7 @@ impl Confirmations {
 
 /// Returns the position that a watch of these shards must reach to be current.
 pub(super) async fn confirm(state: Arc<AppState>, shards: Vec<ShardId>) -> Result<Cursor, ClerkError> {
-    let client = state.api.client_of(&state.shared, &Principal::Node).await?;
+    let client = state.api.client_of(&state.shared, Principal::Node.into()).await?;
     let reads: Vec<Read> =
         shards.into_iter().map(|shard| state.api.confirmations.read(&client, shard)).collect();
     Ok(try_join_all(reads).await?.into_iter().collect())

@@ -1,4 +1,4 @@
-//! Watches, as server-sent events. A watch reads its next batch only when the connection has taken the last one.
+//! Watches, as server-sent events. A watch holds at most one batch of each shard that its client has not taken.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::convert::Infallible;
@@ -13,17 +13,18 @@ use bytes::Bytes;
 use futures_util::future::{BoxFuture, OptionFuture};
 use futures_util::stream::unfold;
 use serde_json::{Value, json};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until};
 
 use super::error::Error;
+use super::pool::{Pool, Slot};
 use super::{Call, Held, SMALL_BYTES, is_known, progress};
 use crate::client::{Batch, Changes, Cursor, Event, Op, Range, ShardId, Source, Update, WatchOptions};
 use crate::logic::clerk_error::ClerkError;
+use crate::logic::clients::Resource;
 use crate::node::assembly::shared::Shared;
 use crate::node::http::activity::Activity;
 
-const MAX_WATCHES: usize = 2048;
 /// The memory for large events that clients have not read yet.
 const MAX_UNREAD_BYTES: usize = 32 << 20;
 /// Well below the time after which an idle connection is closed.
@@ -33,7 +34,7 @@ const MAX_SILENCE: Duration = Duration::from_secs(15);
 
 /// The budgets of watches. They have their own, so that they displace neither probes nor other requests.
 pub(super) struct Watchers {
-    slots: Arc<Semaphore>,
+    slots: Pool,
     memory: Arc<Semaphore>,
     memory_bytes: usize,
 }
@@ -42,7 +43,7 @@ impl Watchers {
     pub(super) fn new(shared: &Shared) -> Watchers {
         let memory_bytes = shared.memory.watchers.limit().clamp(SMALL_BYTES, MAX_UNREAD_BYTES);
         Watchers {
-            slots: Arc::new(Semaphore::new(MAX_WATCHES)),
+            slots: Pool::new(shared, Resource::Watches),
             memory: Arc::new(Semaphore::new(memory_bytes)),
             memory_bytes,
         }
@@ -128,7 +129,7 @@ impl Call {
             Position::parse(&text).ok_or_else(|| Error::usage(format!("{text:?} is not the ID of an event")))
         };
         let position = last_id.or(parameters.text("from")).map(parse).transpose()?;
-        let slot = self.take_slot(&self.state.api.watchers.slots, "watches")?;
+        let slot = self.state.api.watchers.slots.take(&self)?;
 
         let mut options = WatchOptions::from(range.clone()).progress(HEARTBEAT);
         if let Some(position) = &position {
@@ -185,7 +186,7 @@ struct Events {
     confirmed: Option<Cursor>,
     checked_at: Instant,
     activity: Activity,
-    _slot: OwnedSemaphorePermit,
+    _slot: Slot,
 }
 
 impl Events {

@@ -129,10 +129,8 @@ impl Call {
                 .with(StatusCode::UNSUPPORTED_MEDIA_TYPE));
         }
         let too_large = || {
-            Error::refused(
-                StatusCode::PAYLOAD_TOO_LARGE,
-                format!("the body exceeds {limit} bytes, which is {setting}"),
-            )
+            let text = format!("the body exceeds {limit} bytes, which is {setting}");
+            self.refuse(Error::refused(StatusCode::PAYLOAD_TOO_LARGE, text))
         };
         if body.size_hint().lower() > limit {
             return Err(too_large());
@@ -150,7 +148,7 @@ impl Call {
                 return Err(too_large());
             }
             if bytes.len() > SMALL_BYTES {
-                share.resize(bytes.len()).map_err(|_| Error::busy("memory for requests"))?;
+                share.resize(bytes.len()).map_err(|_| self.refuse(Error::busy("memory for requests")))?;
             }
         }
         Ok((bytes.into(), share))

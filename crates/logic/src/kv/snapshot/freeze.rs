@@ -9,8 +9,10 @@ use super::{
     ABSENT, CHANGE, CHECKSUM_BYTES, END, FORMAT, HEADER, HISTORY, ITEM_PREFIX, LEASE, LEVEL, LINEAGE, MAGIC,
     PREFIX, RECORD, REPLY, SUCCESSION, TXN, WHOLE,
 };
+use crate::clients::ClientLoad;
 use crate::ids::Index;
 use crate::kv::history::History;
+use crate::kv::holdings::Holdings;
 use crate::kv::journal::{Change, State};
 use crate::kv::lease::{Lease, LeaseTable};
 use crate::kv::load::LastLoad;
@@ -35,6 +37,7 @@ pub struct Frozen {
     rows: Tree,
     rows_digest: u128,
     leases: LeaseTable,
+    holdings: Holdings,
     history: History,
     transactions: Transactions,
     successor: Option<Successor>,
@@ -51,6 +54,7 @@ impl Machine {
             rows: self.rows.map().clone(),
             rows_digest: self.rows.digest(),
             leases: self.leases.table().clone(),
+            holdings: self.leases.holdings().clone(),
             history: self.history.clone(),
             transactions: self.transactions.clone(),
             successor: self.successor.clone(),
@@ -94,6 +98,12 @@ impl Frozen {
     #[doc(hidden)]
     pub fn counts(&self) -> (usize, usize) {
         (self.rows.len(), self.leases.len())
+    }
+
+    /// Returns the leases, sessions and remembered requests of each client.
+    #[doc(hidden)]
+    pub fn holdings(&self) -> impl Iterator<Item = ClientLoad> {
+        self.holdings.loads()
     }
 
     /// Reads a range from the copy, like [`Machine::read`].
@@ -349,9 +359,10 @@ fn put_lease(out: &mut Vec<u8>, id: LeaseId, lease: &Lease) {
     out.extend_from_slice(&lease.renewed_ms.to_le_bytes());
     out.extend_from_slice(&lease.window.to_le_bytes());
     out.extend_from_slice(&lease.acked_below.to_le_bytes());
-    if let Some(owner) = &lease.owner
-        && !mutant!(SnapshotWithoutOwners)
-    {
+    let owner = lease.owner.as_ref().filter(|_| !mutant!(SnapshotWithoutOwners));
+    if let Some(client) = lease.client.as_deref() {
+        rmp_serde::encode::write(out, &(owner, client)).expect("names can be encoded");
+    } else if let Some(owner) = owner {
         rmp_serde::encode::write(out, owner).expect("a name can be encoded");
     }
 }

@@ -15,7 +15,7 @@
 //! 10 SUCCESSION := is unused, successor (MessagePack)                          once, if either is set
 //! 9 TXN    := kind(u8) contents(MessagePack): see `two_phase/state.rs`           transactions over several shards
 //! 2 LEASE  := shard(u32) revision(u64) ttl_ms(u64) renewed_ms(u64) window(u32) acked_below(u64)
-//!             [owner(MessagePack)]                                                             in order of IDs
+//!             [owner(MessagePack) | [owner or nil, client](MessagePack)]                       in order of IDs
 //! 3 REPLY  := seq(u64) outcome(MessagePack)                          of the preceding lease, in order of seq
 //! 4 RECORD := the body of a record: see `row.rs`                                               in order of keys
 //! 7 CHANGE := revision(u64) (0 key | 1 record | 2 length(u32) record without value)            in order of changes

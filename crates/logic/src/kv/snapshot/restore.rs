@@ -1,5 +1,7 @@
 //! Restores a state machine from a snapshot.
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
@@ -21,6 +23,9 @@ use crate::kv::row::Row;
 use crate::kv::state_hash::StateHash;
 use crate::kv::term::NumberedTerm;
 use crate::messagepack;
+
+/// The first byte of an array of two in MessagePack.
+const PAIR: u8 = 0x92;
 
 /// Why a snapshot cannot be restored. Fetch it again, or use another one.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -276,7 +281,12 @@ impl Restorer {
                 let renewed_ms = body.u64()?;
                 let mut lease = Lease::new(ttl_ms, body.u32()?, renewed_ms);
                 lease.acked_below = body.u64()?;
-                if !body.0.is_empty() {
+                if body.0.first() == Some(&PAIR) {
+                    let names = messagepack::from_slice(std::mem::take(&mut body.0));
+                    let (owner, client) = names.map_err(|_| "an invalid owner or client")?;
+                    lease.owner = owner;
+                    lease.client = Some(Arc::new(client));
+                } else if !body.0.is_empty() {
                     let owner = messagepack::from_slice(std::mem::take(&mut body.0));
                     lease.owner = Some(owner.map_err(|_| "an invalid owner")?);
                 }

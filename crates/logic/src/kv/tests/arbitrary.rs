@@ -79,6 +79,7 @@ pub(in crate::kv) fn select() -> impl Strategy<Value = Select> {
             offset,
             created,
             modified,
+            sizes: false,
         },
     )
 }
@@ -152,6 +153,13 @@ fn restrictions() -> impl Strategy<Value = Restrictions> {
     let bound = || proptest::sample::select(KEYS).prop_map(bytes::Bytes::from);
     let range = (bound(), bound()).prop_map(|(start, end)| crate::access::KeyRange(start, end));
     let ranges = proptest::collection::vec(range, 0..3).prop_map(crate::access::KeyRanges::from);
+    let part = |name| proptest::sample::select(vec!["", name]);
+    let client = (part("ann"), part("host")).prop_map(|(user, host)| {
+        Box::new(crate::kv::ClientRules {
+            name: crate::clients::ClientName::new(user, host),
+            ..Default::default()
+        })
+    });
     (
         proptest::option::of(prefixes),
         any::<bool>(),
@@ -159,10 +167,21 @@ fn restrictions() -> impl Strategy<Value = Restrictions> {
         any::<bool>(),
         0..4u64,
         proptest::bool::weighted(0.2),
+        proptest::option::of(client),
     )
-        .prop_map(|(writable, no_growth, writable_ranges, shares_leases, judged_by, borrows_session)| {
-            Restrictions { writable, no_growth, writable_ranges, shares_leases, judged_by, borrows_session }
-        })
+        .prop_map(
+            |(writable, no_growth, writable_ranges, shares_leases, judged_by, borrows_session, client)| {
+                Restrictions {
+                    writable,
+                    no_growth,
+                    writable_ranges,
+                    shares_leases,
+                    judged_by,
+                    borrows_session,
+                    client,
+                }
+            },
+        )
 }
 
 /// A step of one of two loads.

@@ -1,0 +1,80 @@
+//! du: shows which folders and keys take the space.
+
+use super::cluster::ClusterArgs;
+use super::output::print;
+use super::progress::Progress;
+use super::text::{Keep, aligned, counted, escape, parse_bytes, size_text};
+use crate::client::sizes::{Size, Sizes, Tally};
+use crate::logic::clerk_error::ClerkError;
+use crate::node::exit::Failure;
+
+/// The number of largest keys that are shown, unless `--limit` is lower.
+const KEYS: usize = 10;
+
+/// Show which folders and keys take the most space.
+///
+/// A key counts with its name, its value and 128 bytes, as it does for the limit of the store. The history is not
+/// included. The command reads the size of every key with the prefix, but no values.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  quorate du
+  quorate du --prefix app/ --depth 2
+  quorate du --prefix user: --separator :")]
+pub(super) struct Args {
+    /// The same as --prefix
+    #[arg(value_name = "PREFIX", conflicts_with = "prefix")]
+    folder: Option<String>,
+    /// Count only keys that start with this prefix
+    #[arg(long)]
+    prefix: Option<String>,
+    /// Show this many levels of folders below the prefix
+    #[arg(long, short, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(..=64))]
+    depth: u8,
+    /// Show at most this many folders
+    #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=100_000))]
+    limit: u32,
+    /// Text that ends the name of a folder
+    #[arg(long, value_name = "TEXT", default_value = "/")]
+    separator: String,
+    /// Read the prefix as hexadecimal
+    #[arg(long)]
+    hex: bool,
+    #[command(flatten)]
+    cluster: ClusterArgs,
+}
+
+impl Args {
+    pub(super) fn run(self) -> Result<u8, Failure> {
+        let prefix = parse_bytes(&self.prefix.or(self.folder).unwrap_or_default(), self.hex)?;
+        let limit = self.limit as usize;
+        let tally = Tally::new(prefix, self.separator.into(), self.depth.into(), limit, limit.min(KEYS));
+        let sizes = self.cluster.run(async |client| {
+            let progress = Progress::waiting("measuring".to_owned());
+            let show = |Size { bytes, keys }| {
+                progress.set(keys, format!("measured {} with {}", counted(keys, "key"), size_text(bytes)));
+            };
+            Ok(tally.measure(client, show).await.map_err(|error| match error {
+                ClerkError::PermissionDenied(text) => ClerkError::PermissionDenied(format!(
+                    "{text}; use --prefix for keys that this user may read"
+                )),
+                error => error,
+            })?)
+        })?;
+        print(self.cluster.json, text(&sizes), &sizes.json())
+    }
+}
+
+fn text(Sizes { total, folders, others, largest_keys }: &Sizes) -> String {
+    let row = |size: &Size, name: String| [size_text(size.bytes), size.keys.to_string(), name];
+    let mut rows = vec![["SIZE", "KEYS", "FOLDER"].map(str::to_owned), row(total, "(total)".to_owned())];
+    rows.extend(folders.iter().map(|(name, size)| row(size, escape(name, Keep::Nothing))));
+    if others.keys > 0 && !folders.is_empty() {
+        rows.push(row(others, "(others)".to_owned()));
+    }
+    if largest_keys.is_empty() {
+        return aligned(&rows);
+    }
+    let mut keys = vec![["SIZE", "LARGEST KEYS"].map(str::to_owned)];
+    keys.extend(largest_keys.iter().map(|(name, size)| [size_text(size.bytes), escape(name, Keep::Nothing)]));
+    format!("{}\n\n{}", aligned(&rows), aligned(&keys))
+}
