@@ -1,7 +1,7 @@
 //! du: shows which folders and keys take the space.
 
 use super::cluster::ClusterArgs;
-use super::output::print;
+use super::output::{print, warn};
 use super::progress::Progress;
 use super::text::{Keep, aligned, counted, escape, parse_bytes, size_text};
 use crate::client::sizes::{Size, Sizes, Tally};
@@ -28,8 +28,12 @@ pub(super) struct Args {
     #[arg(long)]
     prefix: Option<String>,
     /// Show this many levels of folders below the prefix
-    #[arg(long, short, value_name = "N", default_value_t = 2, value_parser = clap::value_parser!(u8).range(..=64))]
+    #[arg(long, short, alias = "max-depth", value_name = "N", default_value_t = 3)]
+    #[arg(value_parser = clap::value_parser!(u8).range(..=64))]
     depth: u8,
+    /// Show no folders, as with --depth 0
+    #[arg(long, short, conflicts_with = "depth")]
+    summarize: bool,
     /// Show at most this many folders
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     limit: u32,
@@ -47,7 +51,9 @@ impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let prefix = parse_bytes(&self.prefix.or(self.folder).unwrap_or_default(), self.hex)?;
         let limit = self.limit as usize;
-        let tally = Tally::new(prefix, self.separator.into(), self.depth.into(), limit, limit.min(KEYS));
+        let has_prefix = !prefix.is_empty();
+        let depth = if self.summarize { 0 } else { self.depth.into() };
+        let tally = Tally::new(prefix, self.separator.into(), depth, limit, limit.min(KEYS));
         let sizes = self.cluster.run(async |client| {
             let progress = Progress::waiting("measuring".to_owned());
             let show = |Size { bytes, keys }| {
@@ -60,6 +66,12 @@ impl Args {
                 error => error,
             })?)
         })?;
+        if has_prefix && sizes.total.keys == 0 {
+            warn(
+                "no key has this prefix; those of a named etcd port begin with {NAME}, and `quorate du` shows all \
+                 folders",
+            );
+        }
         print(self.cluster.json, text(&sizes), &sizes.json())
     }
 }

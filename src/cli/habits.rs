@@ -12,7 +12,7 @@ use super::cluster::ClusterArgs;
 const PREFIX: &str = "--prefix";
 
 /// Commands of other programs, each with the command that does the same here.
-pub const OTHER_NAMES: [(&str, &str); 11] = [
+pub const OTHER_NAMES: [(&str, &str); 14] = [
     ("set", "put"),
     ("delete", "del"),
     ("rm", "del"),
@@ -24,6 +24,9 @@ pub const OTHER_NAMES: [(&str, &str); 11] = [
     ("member", "node"),
     ("endpoint", "status"),
     ("compaction", "compact"),
+    ("bigkeys", "du"),
+    ("clients", "top"),
+    ("cons", "top"),
 ];
 
 /// Rewrites a command line, given without the name of the program. `root` is the definition of all commands.

@@ -127,6 +127,9 @@ pub(super) fn belongs_to(lease: &LeaseStatus, name: &str) -> bool {
 async fn revoke_all(client: &Client, owner: &str, json: bool) -> Result<u8, Failure> {
     let mut leases = client.leases().await?;
     leases.retain(|lease| belongs_to(lease, owner));
+    if leases.is_empty() {
+        warn("no lease has this user or host; `quorate lease list` shows them, and a host has no port");
+    }
     let progress = Progress::bar("revoking", leases.len() as u64);
     let revoke = |status: &LeaseStatus| client.revoke_lease(status.lease);
     let mut outcomes = stream::iter(&leases).map(revoke).buffer_unordered(REVOCATIONS);

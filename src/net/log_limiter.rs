@@ -28,6 +28,7 @@ struct Kind {
 #[derive(Debug)]
 struct Line {
     logged: Instant,
+    source: Option<u64>,
     suppressed: u64,
 }
 
@@ -53,18 +54,27 @@ impl LogLimiter {
     /// Like [`admit`](Self::admit), for a message that a flood of other kinds must not suppress. Kinds are never
     /// forgotten, so they must not contain anything from a peer.
     pub(crate) fn admit_as(&self, kind: impl Hash, line: &str) -> Option<u64> {
-        let mut hasher = DefaultHasher::new();
-        kind.hash(&mut hasher);
-        self.admit_hashed(hasher.finish(), line)
+        self.admit_hashed(hash_of(kind), None, line)
     }
 
-    fn admit_hashed(&self, kind: u64, line: &str) -> Option<u64> {
+    /// Like [`admit_as`](Self::admit_as). One source gets only a quarter of the lines, so that it hides no other.
+    pub(crate) fn admit_from(&self, kind: impl Hash, source: impl Hash, line: &str) -> Option<u64> {
+        let source = hash_of(source);
+        self.admit_hashed(hash_of(kind), Some(source), &format!("{source} {line}"))
+    }
+
+    fn admit_hashed(&self, kind: u64, source: Option<u64>, line: &str) -> Option<u64> {
         let now = Instant::now();
         let fresh = |known: &Line| now.duration_since(known.logged) < self.every;
         let mut kinds = self.kinds.lock();
         let Kind { lines, overflow } = kinds.entry(kind).or_default();
         if let Some(known) = lines.get_mut(line).filter(|known| fresh(known)) {
             known.suppressed += 1;
+            return None;
+        }
+        let of_source = lines.values().filter(|known| known.source == source && fresh(known));
+        if source.is_some() && of_source.count() >= self.most_lines / 4 {
+            *overflow += 1;
             return None;
         }
         if !lines.contains_key(line) && lines.len() >= self.most_lines {
@@ -75,9 +85,15 @@ impl LogLimiter {
                 return None;
             }
         }
-        let before = lines.insert(line.to_owned(), Line { logged: now, suppressed: 0 });
+        let before = lines.insert(line.to_owned(), Line { logged: now, source, suppressed: 0 });
         Some(before.map_or(0, |known| known.suppressed) + std::mem::take(overflow))
     }
+}
+
+fn hash_of(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
 }
 
 impl Default for LogLimiter {
@@ -98,6 +114,14 @@ mod tests {
         assert_eq!((log.admit("a"), log.admit("a"), log.admit("b")), (None, None, Some(0)));
         tokio::time::advance(Duration::from_secs(30)).await;
         assert_eq!((log.admit("a"), log.admit("a")), (Some(2), None));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn one_source_leaves_lines_for_the_others() {
+        let log = LogLimiter::new(Duration::from_secs(30));
+        let admitted = (0..100).filter(|key| log.admit_from((), "busy", &key.to_string()).is_some()).count();
+        assert_eq!(admitted, LogLimiter::LINES / 4);
+        assert_eq!(log.admit_from((), "other", "0"), Some(100 - admitted as u64));
     }
 
     #[tokio::test(start_paused = true)]

@@ -311,7 +311,7 @@ impl fmt::Display for LimitWarning {
             f,
             "{}; {}",
             self.text,
-            self.holder.as_deref().unwrap_or("`quorate top` names the largest holder")
+            self.holder.as_deref().unwrap_or("`quorate top` shows administrators who holds them")
         )
     }
 }

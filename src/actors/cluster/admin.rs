@@ -373,7 +373,7 @@ impl Actor for Admin {
     fn started(&mut self, ctx: &mut Self::Context) {
         every(ctx, copies::KEEP_FOR, |admin, _| admin.copies.drop_unused());
         if let Some(clients) = self.clients.clone() {
-            ctx.spawn(clients.warn_of_limits().into_actor(self));
+            ctx.spawn(clients.run().into_actor(self));
         }
     }
 }

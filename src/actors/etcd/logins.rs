@@ -44,7 +44,7 @@ impl Gateway {
         }
     }
 
-    fn principal(&self, credentials: &Credentials, rights: &Rights) -> Result<Principal, Status> {
+    pub(super) fn principal(&self, credentials: &Credentials, rights: &Rights) -> Result<Principal, Status> {
         self.spec.policy.identify(credentials, rights, self.spec.router.oldest_login_ms())
     }
 

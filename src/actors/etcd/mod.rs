@@ -280,7 +280,10 @@ impl Gateway {
                 return responses.send(&self.own().client_urls()).await;
             }
         }
-        let principal = admitted?;
+        let principal = admitted.inspect_err(|status| {
+            let known = self.principal(&credentials, &self.spec.router.rights());
+            visit.account(&known.unwrap_or(Principal::Anonymous)).refuse(method.name(), &[], &status.message);
+        })?;
         let principal = if method.has_time_limit() { principal } else { self.lasting(principal) };
         let account = &visit.account(&principal);
         requests.check_reserve(account)?;

@@ -289,7 +289,8 @@ impl Stream<'_> {
         if self.responses.joins_messages() {
             changes.max_bytes = JOINED_PAGE_BYTES;
         }
-        self.check(&changes)?;
+        self.check(&changes)
+            .inspect_err(|reason| self.held.account().refuse("watch", &changes.start, reason))?;
         let needed = self.watchers.bytes() + watch::footprint(&changes);
         let account = self.held.account();
         let mut resized = self.memory.resize(needed);

@@ -12,7 +12,7 @@ use crate::net::LogLimiter;
 const LOG: &str = "quorate::net::gate";
 
 /// Each kind has at most this many lines in an interval.
-const LINES: usize = 32;
+const LINES: usize = 64;
 const INTERVAL: Duration = Duration::from_secs(10);
 
 /// When a request counts as slow, and as large.
@@ -69,6 +69,19 @@ impl RequestLog {
         self.omitted.load(Ordering::Relaxed)
     }
 
+    /// Logs now and then how many lines were left out, because no further line of their kind may come. Never returns.
+    pub(crate) async fn report_omissions(&self) {
+        let mut reported = self.omitted();
+        loop {
+            tokio::time::sleep(6 * INTERVAL).await;
+            let lines = self.omitted() - reported;
+            reported += lines;
+            if lines > 0 {
+                tracing::info!(target: LOG, lines, "left out lines about requests in the last minute");
+            }
+        }
+    }
+
     pub(super) fn write(&self, event: Event<'_>, line: &Line<'_>) {
         let Line { client: ClientName { user, host }, operation, key, shard, bytes, duration } = *line;
         // A client that floods the log must leave room for the others, but each deletion and change is of interest.
@@ -81,8 +94,10 @@ impl RequestLog {
             Event::Large => ("large", false),
         };
         let subject = is_single.then_some((key, shard));
-        let Some(repeats) = self.limiter.admit_as(kind, &format!("{:?}", (user, host, operation, subject)))
-        else {
+        // Routine deletions of a few keys must not hide that of many.
+        let magnitude = if let Event::Deletion { keys } = event { keys.checked_ilog10() } else { None };
+        let text = format!("{:?}", (operation, subject));
+        let Some(repeats) = self.limiter.admit_from((kind, magnitude), (user, host), &text) else {
             self.omitted.fetch_add(1, Ordering::Relaxed);
             return;
         };

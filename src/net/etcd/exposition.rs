@@ -270,6 +270,10 @@ impl Page {
         self.line("", labels, &value);
     }
 
+    pub(super) fn ratio(&mut self, labels: &str, part: u64, whole: u64) {
+        self.line("", labels, &(part as f64 / whole as f64));
+    }
+
     pub(super) fn one(&mut self, value: impl Into<u64>) {
         self.sample("", value.into());
     }

@@ -47,6 +47,14 @@ pub(crate) fn health_metrics(router: &Router, health: &Health, labels: fn(ShardI
         let count = led.filter(|shard| shard.needs_zone(zone, &integrity.zones)).count();
         page.sample(&format!("zone=\"{zone}\""), count as u64);
     }
+    page.gauge("quorate_shared_limit_used_ratio", "The part of a limit that clients have used up.");
+    for limit in router.clients.limits.measure() {
+        page.ratio(
+            &format!("limit=\"{}\",scope=\"{}\"", limit.resource.name(), limit.scope),
+            limit.used,
+            limit.max,
+        );
+    }
     add_integrity(&mut page, &integrity);
     add_certificates(&mut page, &integrity);
     page.text

@@ -167,7 +167,7 @@ fn shards(metrics: &Metrics, shards: &[ShardStatus]) {
     metrics.gauge("quorate_shard_follower_snapshot_bytes", help, &["shard", "peer"], received);
 }
 
-/// Adds the requests of each user, and the use of the limits that clients share.
+/// Adds the requests of each user.
 fn clients(metrics: &Metrics, state: &AppState, principal: &Principal) {
     const OTHERS: &str = "(others)";
     let clients = &state.shared.router.clients;
@@ -193,14 +193,6 @@ fn clients(metrics: &Metrics, state: &AppState, principal: &Principal) {
     metrics.counter("quorate_user_refusals_total", help, &["user"], refusals);
     let help = "Lines about requests that were left out of the log.";
     metrics.counter("quorate_request_log_omitted_total", help, &[], [(Vec::new(), clients.log.omitted())]);
-    let limits = clients.limits.measure().into_iter().map(|limit| {
-        (
-            vec![limit.resource.name().to_owned(), limit.scope.to_string()],
-            limit.used as f64 / limit.max as f64,
-        )
-    });
-    let help = "The part of a limit that clients have used up.";
-    metrics.gauge("quorate_shared_limit_used_ratio", help, &["limit", "scope"], limits);
 }
 
 /// Adds the metrics of the links to other nodes.

@@ -12,7 +12,7 @@ use super::limits::{Limit, Limits, SESSION_RESERVE, at_most};
 use super::locks::lock_of;
 use super::machine::{Machine, Stats};
 use super::named;
-use super::op::{Command, KvError, Op};
+use super::op::{Command, KvError, LeaseId, Op};
 use crate::clients::{ClientName, Held, few};
 
 /// The number of leases and sessions that those who hold little can add.
@@ -45,12 +45,13 @@ impl Limits {
             && stats.leases < self.max_leases.saturating_add(SESSION_RESERVE + LEASE_RESERVE)
     }
 
-    /// Whether a command only enters the queue of a lock, and fits into the reserve of a full store.
+    /// Whether a command only enters the queue of a lock, and fits into the reserve of a full store. etcd's clients
+    /// name an entry after the ID that its lease has at the etcd port.
     #[doc(hidden)]
-    pub fn has_lock_reserve(&self, command: &Command, stats: &Stats) -> bool {
+    pub fn has_lock_reserve(&self, command: &Command, stats: &Stats, etcd_id: fn(LeaseId) -> i64) -> bool {
         let enters_queue = |op: &Op| {
             let Some(lease) = op.lease() else { return false };
-            let as_in_etcd = || op.key().ends_with(format!("/{:x}", lease.revision).as_bytes());
+            let as_in_etcd = || op.key().ends_with(format!("/{:x}", etcd_id(lease)).as_bytes());
             lock_of(op.key(), lease).is_some() || as_in_etcd()
         };
         let reserve = (self.max_store_bytes / 16).min(LOCK_RESERVE_BYTES);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use futures_util::future::{join, join_all};
 use tokio::time::{Instant, sleep};
 
 use super::{LOG, ShardPorts, TIMEOUT};
@@ -60,8 +60,13 @@ impl ClientReports {
         Ok(AdminReply::Clients(Box::new(top.await.map_err(|_| busy())?)))
     }
 
-    /// Keeps the warnings in the status of the node current, and logs them. Never returns.
-    pub(super) async fn warn_of_limits(self) {
+    /// Writes the reports that nobody has to ask for. Never returns.
+    pub(super) async fn run(self) {
+        join(self.warn_of_limits(), self.router.clients.log.report_omissions()).await;
+    }
+
+    /// Keeps the warnings in the status of the node current, and logs them.
+    async fn warn_of_limits(&self) {
         let mut logged: BTreeMap<(Resource, Scope), Instant> = BTreeMap::new();
         loop {
             sleep(CHECK_INTERVAL).await;

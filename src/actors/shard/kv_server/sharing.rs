@@ -7,6 +7,7 @@ use super::KvServer;
 use crate::actors::common::caller::Caller;
 use crate::actors::shard::replica::Replica;
 use crate::logic::clients::{ClientName, Resource, Scope, few};
+use crate::logic::etcd::keyspace::lease_id;
 use crate::logic::features::CLIENTS;
 use crate::logic::kv::limits::{Exceeded, Limit};
 use crate::logic::kv::op::{Command, KvError, Restrictions, Stamp};
@@ -67,7 +68,7 @@ impl KvServer {
 
     /// Lets the entry of a lock into a full store, if it fits into the reserve.
     pub(super) fn allow_lock(&self, command: &Command, restrictions: Restrictions) -> Restrictions {
-        let fits = || self.spec.limits.has_lock_reserve(command, &self.expected_stats());
+        let fits = || self.spec.limits.has_lock_reserve(command, &self.expected_stats(), lease_id);
         if restrictions.no_growth && self.stats.level >= CLIENTS && fits() {
             return self.with_reserve(restrictions);
         }

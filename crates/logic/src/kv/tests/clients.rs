@@ -91,9 +91,11 @@ fn the_reserves_serve_only_those_who_hold_little_at_all_their_hosts() {
 #[test]
 fn only_the_entries_of_locks_fit_into_a_full_store() {
     let limits = Limits { max_store_bytes: 1 << 20, ..Limits::default() };
-    let fits =
-        |command, bytes| limits.has_lock_reserve(&command, &crate::kv::Stats { bytes, ..Default::default() });
-    assert!(fits(leased_put("lock//7:26", "", 26), 1 << 20) && fits(leased_put("lock/1a", "", 26), 1 << 20));
+    let fits = |command, bytes| {
+        let stats = crate::kv::Stats { bytes, ..Default::default() };
+        limits.has_lock_reserve(&command, &stats, |lease| lease.revision as i64 + 0x400)
+    };
+    assert!(fits(leased_put("lock//7:26", "", 26), 1 << 20) && fits(leased_put("lock/41a", "", 26), 1 << 20));
     assert!(!fits(leased_put("lock//7:26", "", 26), 17 << 16), "the reserve is used up");
     assert!(!fits(leased_put("service", "", 26), 1 << 20));
     assert!(!fits(leased_put("lock//7:26", &"x".repeat(4000), 26), 1 << 20));
