@@ -12,6 +12,7 @@ mod launcher;
 mod live;
 mod lock;
 mod lock_processes;
+mod neighbours;
 mod operations;
 mod python;
 mod readme;

@@ -16,6 +16,7 @@ mod jobs;
 mod labs;
 mod locks;
 mod members;
+mod neighbours;
 mod reads;
 mod remote;
 mod replaced;

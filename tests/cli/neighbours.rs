@@ -1,0 +1,143 @@
+//! The commands and log lines that name a client or a key, and the memory of a node whose data changes.
+
+use std::io::{Seek, Write};
+
+use common::wait::block_until;
+use common::{Cluster, quorate, run};
+use serde_json::{Value, json};
+
+/// Runs a command line with a token and an input.
+fn execute(cluster: &Cluster, token: &str, line: &str, input: &str) -> (Option<i32>, String, String) {
+    let mut file = tempfile::tempfile().expect("a temporary file");
+    file.write_all(input.as_bytes()).and_then(|()| file.rewind()).expect("it is writable");
+    let mut command = quorate(&cluster.addresses, &["--timeout", "60s"]);
+    run(command.args(line.split(' ')).env("QUORATE_TOKEN", token).stdin(file))
+}
+
+#[track_caller]
+fn output(cluster: &Cluster, token: &str, line: &str) -> String {
+    let (code, stdout, stderr) = execute(cluster, token, line, "");
+    assert_eq!(code, Some(0), "{line}: {stdout}{stderr}");
+    stdout
+}
+
+#[track_caller]
+fn json(cluster: &Cluster, token: &str, line: &str) -> Value {
+    serde_json::from_str(&output(cluster, token, &format!("{line} --json"))).expect("JSON")
+}
+
+fn put_all(cluster: &Cluster, records: impl Iterator<Item = (String, String)>) {
+    let lines: String =
+        records.map(|(key, value)| format!("{}\n", json!({"key": key, "value": value}))).collect();
+    let (code, _, stderr) = execute(cluster, "", "batch --no-atomic", &lines);
+    assert_eq!(code, Some(0), "{stderr}");
+}
+
+/// Turns logins on, and returns the tokens of an administrator and of `bob`, who may write `bob/`.
+fn add_users(cluster: &Cluster) -> [String; 2] {
+    let tokens = ["user add root --admin", "user add bob --write bob/"].map(|line| output(cluster, "", line));
+    output(cluster, "", "user logins on");
+    tokens.map(|token| token.trim().to_owned())
+}
+
+#[test]
+fn du_adds_up_the_folders_of_all_shards() {
+    let cluster = Cluster::launch(4, &[1], "", |_| {});
+    let small = (0..20_000).map(|number| (format!("app/cache/{number:05}"), "v".to_owned()));
+    let large =
+        [("app/logs/today", 900_000), ("top", 5)].map(|(key, bytes)| (key.to_owned(), "v".repeat(bytes)));
+    put_all(&cluster, small.chain(large));
+    let sizes = json(&cluster, "", "du");
+    let folders = json!([
+        {"folder": "app/", "keys": 20_001, "bytes": 3_780_142},
+        {"folder": "app/cache/", "keys": 20_000, "bytes": 2_880_000},
+        {"folder": "app/logs/", "keys": 1, "bytes": 900_142},
+    ]);
+    assert_eq!(sizes["folders"], folders);
+    assert_eq!(sizes["others"], json!({"keys": 1, "bytes": 136}));
+    assert_eq!(sizes["largest_keys"][0], json!({"key": "app/logs/today", "bytes": 900_142}));
+    let text = output(&cluster, "", "du --prefix app/ --depth 1 --limit 1");
+    let names = Vec::from_iter(text.lines().filter_map(|line| line.split(' ').next_back()));
+    assert_eq!(
+        names,
+        ["FOLDER", "(total)", "app/cache/", "(others)", "", "KEYS", "app/logs/today"],
+        "{text}"
+    );
+}
+
+#[test]
+fn status_names_the_holder_of_leaked_leases_and_one_command_ends_them() {
+    let cluster = Cluster::start(1, "[limits]\nmax_leases = 20\n");
+    let [root, bob] = add_users(&cluster);
+    output(&cluster, &root, "lease grant --ttl 1h");
+    let mut granted = 0;
+    while execute(&cluster, &bob, "lease grant --ttl 1h", "").0 == Some(0) {
+        granted += 1;
+    }
+    let advice = "`quorate lease list --owner bob`";
+    block_until("status names the user", || output(&cluster, &root, "status").contains(advice));
+    block_until("the log names the user", || cluster.log().contains(advice));
+    let of_limited_user = output(&cluster, &bob, "status");
+    assert!(of_limited_user.contains("leases and sessions") && !of_limited_user.contains(advice));
+    let top = json(&cluster, &root, "top");
+    let of_bob = top["clients"].as_array().expect("a list").iter().find(|client| client["user"] == "bob");
+    assert_eq!(
+        of_bob.map(|client| (&client["host"], &client["leases"])),
+        Some((&json!("127.0.0.1"), &json!(granted)))
+    );
+    assert!(output(&cluster, &root, "top --once").contains("bob"));
+    let (code, stdout, stderr) = execute(&cluster, &bob, "top", "");
+    assert!(code != Some(0) && stdout.is_empty() && stderr.contains("permission denied"), "{stderr}");
+
+    let (_, _, stderr) = execute(&cluster, &root, "user remove bob", "");
+    assert!(stderr.contains(&format!("has left {granted} leases")), "{stderr}");
+    assert_eq!(output(&cluster, &root, "lease list --owner bob").matches("bob@127.0.0.1").count(), granted);
+    assert_eq!(output(&cluster, &root, "lease revoke --owner bob"), format!("revoked {granted} leases\n"));
+    assert_eq!(json(&cluster, &root, "lease list")["leases"].as_array().map(Vec::len), Some(1));
+    block_until("the warning ends", || !output(&cluster, &root, "status").contains(advice));
+}
+
+#[test]
+fn the_log_names_user_and_key_but_no_value_or_secret() {
+    let cluster = Cluster::start(1, "[requests]\nslow_ms = 60000\nlarge_bytes = 1000\n");
+    let [root, bob] = add_users(&cluster);
+    let value = "classified".repeat(200);
+    output(&cluster, &bob, &format!("put bob/large {value}"));
+    output(&cluster, &bob, "put bob/small classified");
+    assert_ne!(execute(&cluster, &bob, "put ann/key classified", "").0, Some(0));
+    output(&cluster, &bob, "del --prefix bob/");
+    let ann = output(&cluster, &root, "user add ann");
+    for parts in [
+        &["large request", "user=bob", "address=127.0.0.1", "key=\"bob/large\"", "bytes=2", "duration_ms="][..],
+        &["rejected request", "user=bob", "key=\"ann/key\""],
+        &["deleted a range", "user=bob", "key=\"bob/\"", "keys=2"],
+        &["change by an administrator", "user=root", "ann"],
+    ] {
+        let has_line = || cluster.log().lines().any(|line| parts.iter().all(|part| line.contains(part)));
+        block_until(common::wait::with_details(parts[0], || cluster.log()), has_line);
+    }
+    let log = cluster.log();
+    for hidden in ["classified", "bob/small", &root, &bob, ann.trim()] {
+        assert!(!log.contains(hidden), "{hidden}: {log}");
+    }
+}
+
+#[cfg(target_os = "linux")]
+#[test]
+fn the_memory_of_deleted_values_is_returned() {
+    let cluster = Cluster::start(1, "[history]\nmax_bytes = 1048576\n");
+    let pid = cluster.pid(quorate::logic::ids::NodeId(1)).expect("it runs");
+    let memory_mib = || {
+        let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
+        let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("Linux reports it");
+        line.trim_end_matches("kB").trim().parse::<u64>().expect("a number") >> 10
+    };
+    let empty = memory_mib();
+    put_all(&cluster, (0..25_000).map(|number| (format!("small/{number}"), "v".repeat(4000))));
+    assert!(memory_mib() > empty + 90);
+    output(&cluster, "", "del --prefix small/");
+    output(&cluster, "", "put key value");
+    output(&cluster, "", &format!("compact {}", json(&cluster, "", "get key")["modified"]));
+    let details = || format!("{} MiB, and {empty} MiB at the start", memory_mib());
+    block_until(common::wait::with_details("the memory is returned", details), || memory_mib() < empty + 45);
+}
