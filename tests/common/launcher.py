@@ -72,12 +72,12 @@ class Launcher:
         self.processes: list[Process] = []
         self.reserved: list[socket.socket] = []
 
-    def port(self) -> int:
+    def port(self, number: int = 0) -> int:
         """Returns a free port. Other programs do not get it, but a server with SO_REUSEADDR can listen on it."""
         reserved = socket.socket()
-        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
-        reserved.bind(("127.0.0.1", 0))
         self.reserved.append(reserved)
+        reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
+        reserved.bind(("127.0.0.1", number))
         return int(reserved.getsockname()[1])
 
     def start(self, name: str, command: Command, user: str | None = None) -> Process:
