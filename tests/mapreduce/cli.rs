@@ -448,7 +448,13 @@ fn memory_stays_within_the_limit() {
 
 /// Runs a job and checks the peak memory of its process.
 fn check_peak_memory(dir: &TestDir, args: &[&str], budget: u64) {
-    let mut child = dir.command(args).stdout(Stdio::null()).spawn().expect("it runs");
+    // It runs an installed copy. Of a file that the linker has just written, Linux maps 10 MiB of unused code as well.
+    let program = dir.path("quorate");
+    let installed = Command::new("cp").arg(env!("CARGO_BIN_EXE_quorate")).arg(&program).status();
+    assert!(installed.expect("cp runs").success());
+    let mut command = Command::new(program);
+    command.arg("mr").args(args).current_dir(dir.0.path());
+    let mut child = command.stdout(Stdio::null()).spawn().expect("it runs");
     // Reads the peak from the kernel until the process ends. `wait4` would also count the memory of this process.
     let status_file = format!("/proc/{}/status", child.id());
     let mut max_memory = 0;
