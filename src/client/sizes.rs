@@ -162,7 +162,10 @@ impl Tally {
 
 impl Sizes {
     pub(crate) fn json(&self) -> Value {
-        let folder = |(name, size): &(Vec<u8>, Size)| json!({"folder": json_of_name(name), "keys": size.keys, "bytes": size.bytes});
+        let folder = |(name, size): &(Vec<u8>, Size)| {
+            let name = json_of_name(name);
+            json!({"folder": name, "keys": size.keys, "bytes": size.bytes})
+        };
         let key = |(name, size): &(Vec<u8>, Size)| json!({"key": json_of_name(name), "bytes": size.bytes});
         json!({
             "total": self.total.json(), "folders": self.folders.iter().map(folder).collect::<Value>(),

@@ -110,6 +110,11 @@ impl Budget {
         (work / 4).saturating_add(more.saturating_mul(2)).max(self.least)
     }
 
+    /// Returns the use beyond which only small shares may grow.
+    pub(crate) fn limit_of_large_shares(&self) -> usize {
+        self.limit() / 4 * 3
+    }
+
     pub(crate) fn used(&self) -> usize {
         self.state.lock().used
     }
@@ -218,7 +223,7 @@ impl Share {
         let most = match bytes {
             _ if self.is_urgent => limit.saturating_add(limit / 4),
             0..=SMALL_BYTES => limit,
-            _ => limit / 4 * 3,
+            _ => self.budget.limit_of_large_shares(),
         };
         if self.change(bytes, most) { Ok(()) } else { Err(self.budget.refusal) }
     }

@@ -233,7 +233,8 @@ pub(super) fn supervisor(
     };
     let gateway = Gateway::new(seed, spec);
     let watchers = shared.memory.watchers.clone();
-    let measure = move || Some((watchers.used() as u64, watchers.limit() as u64));
+    // A stream with many watchers is refused before the small ones are.
+    let measure = move || Some((watchers.used() as u64, watchers.limit_of_large_shares() as u64));
     shared.router.clients.limits.add(Resource::WatchMemory, Scope::Node, measure);
     let port = EtcdPort::new(PortSpec {
         service: gateway.clone(),

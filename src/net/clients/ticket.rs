@@ -9,7 +9,7 @@ use super::request_log::{Event, Line};
 use super::{Account, Hold, Holding, operation};
 use crate::logic::clients::Requests;
 use crate::logic::ids::ShardId;
-use crate::logic::kv::op::{KvError, Op, OpResult, RIGHTS_HAVE_CHANGED};
+use crate::logic::kv::op::{KvError, Op, OpResult};
 use crate::logic::kv::quoted;
 use crate::messages::admin::AdminReply;
 use crate::messages::client::{Answer, Request, RequestBody, ServerError};
@@ -112,7 +112,6 @@ impl Ticket {
             _ if self.kind == Kind::Other => {}
             // The client repeats it at once, or at another node.
             Err(ServerError::NotLeader { .. } | ServerError::NoSuchShard) => {}
-            Err(ServerError::Busy { limit }) if limit == RIGHTS_HAVE_CHANGED => {}
             Err(error @ (ServerError::Busy { .. } | ServerError::Invalid(_))) => {
                 self.refuse(&error.to_string(), false, now);
             }
