@@ -69,9 +69,9 @@ fn du_adds_up_the_folders_of_all_shards() {
 fn status_names_the_holder_of_leaked_leases_and_one_command_ends_them() {
     let cluster = Cluster::start(1, "[limits]\nmax_leases = 20\n");
     let [root, bob] = add_users(&cluster);
-    output(&cluster, &root, "lease grant --ttl 1h");
+    output(&cluster, &root, "lease grant 1h");
     let mut granted = 0;
-    while execute(&cluster, &bob, "lease grant --ttl 1h", "").0 == Some(0) {
+    while execute(&cluster, &bob, "lease grant 1h", "").0 == Some(0) {
         granted += 1;
     }
     let advice = "`quorate lease list --owner bob`";

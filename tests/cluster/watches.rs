@@ -287,7 +287,7 @@ async fn a_watcher_that_never_reads_holds_nothing_and_delays_no_other() {
     let mut update = async || timeout(TIMEOUT, updates.next()).await.expect("in time").expect("no end");
     assert_eq!([update().await, update().await], [Ok(Update::Reset), Ok(Update::Synced)]);
     assert!(unread.next().now_or_never().is_none());
-    until_watchers(&client, node, 1).await;
+    until_watchers(&client, node, 2).await;
     let first = put(&client, "k", "").await;
     until_watchers(&client, node, 0).await;
 
@@ -297,14 +297,17 @@ async fn a_watcher_that_never_reads_holds_nothing_and_delays_no_other() {
         assert_eq!(next(&mut reading).await.expect("a batch").upto, revision);
     }
     wait_until("a short history", async || status(&client, node).await.history_bytes <= 1 << 20).await;
+    // Only the watch that has taken all its batches waits for another.
+    until_watchers(&client, node, 1).await;
     let ShardStatus { watchers, watch_events, .. } = status(&client, node).await;
-    assert_eq!((watchers, watch_events), (0, 1 + 64));
+    assert_eq!((watchers, watch_events), (1, 2 + 64));
     assert_eq!(next(&mut unread).await.expect("the one batch that it had asked for").upto, first);
     assert!(
         matches!(next(&mut unread).await, Err(RequestError::Compacted { asked, .. }) if asked == first + 1)
     );
     assert!(unread.next().await.is_none());
 
+    assert!(matches!(update().await, Ok(Update::Changed(batch)) if batch.upto == first));
     assert_eq!(update().await, Ok(Update::Reset));
     assert!(matches!(update().await, Ok(Update::Listed(records)) if records[0].version == 65));
     assert_eq!(update().await, Ok(Update::Synced));

@@ -131,7 +131,7 @@ fn beside_a_good_neighbour(misbehave: impl AsyncFn(&World, &App, Port) -> Box<dy
                 let newcomer = world.app(port, "good").await;
                 let mut new_watch = newcomer.watch("good/key").await.expect("a new watch is accepted");
                 // The first lock has freed too little space for this name.
-                let name = format!("{:-<500}", "good-lock");
+                let name = format!("{:-<200}", "good-lock");
                 assert!(newcomer.lock(&name).await.expect("a new lock is granted")(4 * SECOND).await);
                 assert!(good.put("good/key", b"1".into()).await);
                 expect_change(&mut watch).await;
