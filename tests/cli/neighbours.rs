@@ -87,7 +87,7 @@ fn status_names_the_holder_of_leaked_leases_and_one_command_ends_them() {
     );
     assert!(output(&cluster, &root, "top --once").contains("bob"));
     let (code, stdout, stderr) = execute(&cluster, &bob, "top", "");
-    assert!(code != Some(0) && stdout.is_empty() && stderr.contains("permission denied"), "{stderr}");
+    assert!(code != Some(0) && stdout.is_empty() && stderr.contains("may not administer"), "{stderr}");
 
     let (_, _, stderr) = execute(&cluster, &root, "user remove bob", "");
     assert!(stderr.contains(&format!("has left {granted} leases")), "{stderr}");
