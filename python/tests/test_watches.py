@@ -50,12 +50,14 @@ def test_an_unread_watch_needs_no_memory_and_says_what_it_has_missed(quorate_clu
     with pytest.raises(TimeoutError):
         plain.next(0.01)
     before = resident()
-    db.delete("gone")
-    for _ in range(200):
+    for number in range(200):
         db.put("large", b"x" * 2**20)
+        if number == 100:
+            db.delete("gone")
     assert resident() - before < 40 * 2**20
     with pytest.raises(quorate.HistoryLost, match="initial=True"):
         list(plain)
+    assert [event.key for event in listing.next().events] == ["large"], "the one batch that it has fetched ahead"
     update = listing.next()
     update.apply(cache)
     assert update.reset
