@@ -61,6 +61,9 @@ def main() -> None:
     # In threads, the proxies would wait for each other's GIL until handshakes fail.
     with multiprocessing.get_context("fork").Pool(len(plays)) as pool:
         outcomes = pool.starmap(play, plays)
+        # The pool would end its workers with SIGTERM, which an idle one misses if the thread of its proxies gets it.
+        pool.close()
+        pool.join()
     results: Results = {}
     for outcome in outcomes:
         if outcome is None:
