@@ -116,6 +116,8 @@ def check_many_keys(stage: Stage) -> None:
         stage.put(key, b"3")
     stage.put("config/motd", b"Back at noon", ttl="1h")
     stage.expect_names(["db/", "features/", "color", "motd", "replicas"])
+    # Sizes are measured when a folder is opened.
+    stage.open("")
     stage.browser.open(f"{stage.url}/browse#prefix=config/", (860, 380))
     stage.expect("[0, 4].map(row => $('entries').rows[row].cells[1].textContent)", ["143 B, 1 key", "144 B"])
     stage.picture("browse")
