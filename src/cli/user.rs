@@ -193,7 +193,7 @@ impl Args {
                     if let count @ 1.. = leases.iter().filter(|lease| lease::belongs_to(lease, &name)).count() {
                         warn(format!(
                             "the user has left {}, which stay until they expire; `quorate lease revoke --owner NAME` \
-                             ends them now",
+                             ends them now, which also deletes their keys and releases their locks",
                             counted(count as u64, "lease")
                         ));
                     }

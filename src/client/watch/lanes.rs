@@ -22,7 +22,7 @@ use crate::logic::ids::ShardId;
 use crate::messages::call::Action;
 use crate::messages::client::Answer;
 
-/// After this time beyond its wait, a poll is started again.
+/// The deadline of a call, in addition to the time that it may wait at the server.
 const PATIENCE: Duration = Duration::from_secs(30);
 
 /// How long an answer waits for the connections that show which cluster it came from, and how often they are checked.

@@ -50,7 +50,7 @@ pub(super) struct Line<'a> {
 }
 
 pub(crate) struct RequestLog {
-    /// Unset in a process that is no node, which then logs no request as slow or large.
+    /// Only a node sets them. Without them, no request is logged as slow or large.
     pub(crate) thresholds: OnceLock<Thresholds>,
     limiter: LogLimiter,
     omitted: AtomicU64,
