@@ -70,7 +70,8 @@ impl Outage {
             let new = &replica.committed.membership;
             without.iter().map(|(_, other)| &other.logged.membership).all(|old| {
                 let is_reborn = new.voters.iter().any(|node| old.birth(*node) != new.birth(*node));
-                old.placement < new.placement && (old.voters != new.voters || is_reborn)
+                // A placement that has only added learners so far does not date the voters.
+                old.placement < replica.committed.voters_since && (old.voters != new.voters || is_reborn)
             })
         };
         with.into_iter().filter(is_newer).map(|(node, _)| node).collect()
@@ -294,7 +295,7 @@ impl Rollbacks {
         let placement = outage.map.placement(shard).number;
         let mut replicas = outage.restored.iter().filter_map(|node| self.read_disk(*node).remove(&shard));
         replicas.any(|replica| {
-            let State { keys, membership } = replica.logged;
+            let State { keys, membership, .. } = replica.logged;
             membership.placement >= placement && !keys.contains(&outage.markers[&shard])
         })
     }

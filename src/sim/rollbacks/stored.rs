@@ -15,6 +15,8 @@ use crate::sim::machine::{Machine, Volume};
 pub(super) struct State {
     pub keys: BTreeSet<String>,
     pub membership: Membership,
+    /// The number of the placement under which the voters last changed, or that of the snapshot if it covers this.
+    pub voters_since: u64,
 }
 
 pub(super) struct StoredReplica {
@@ -52,13 +54,17 @@ impl Rollbacks {
                 Some(mark) => mark.meta.membership.clone(),
                 None => Membership::of_voters(copy.files.map()?.first_voters(shard)),
             };
+            let mut voters_since = membership.placement;
             let covered = replica.snapshot.as_ref().map_or(0, |mark| mark.meta.last.index);
             for entry in replica.entries.iter().filter(|entry| covered < entry.index && entry.index <= last) {
                 if let Payload::Membership(next) = &entry.payload {
+                    if next.voters != membership.voters {
+                        voters_since = next.placement;
+                    }
                     membership.clone_from(next);
                 }
             }
-            Some(State { keys, membership })
+            Some(State { keys, membership, voters_since })
         };
         let replicas = data.recovered.shards.iter().filter_map(|(shard, replica)| {
             let committed = state(*shard, replica.commit)?;
