@@ -122,8 +122,8 @@ groups:
         annotations:
           summary: Shard {{ $labels.shard }} on {{ $labels.instance }} is {{ $value | humanizePercentage }} full
           description: >-
-            When it is full, writes are refused. `quorate du` shows which keys take the space. Delete keys, or give the
-            node more memory or disk space.
+            When it is full, writes are refused. `quorate status` names the remedy. If other programs have filled the
+            disk, deleting keys does not help. Otherwise `quorate du` shows which keys take the space.
       - alert: QuorateSharedLimitNear
         expr: quorate_shared_limit_used_ratio >= 0.8
         for: 5m

@@ -8,6 +8,7 @@ use super::cluster::{ClusterArgs, parse_node};
 use super::group::POLL_INTERVAL;
 use super::output;
 use super::text::{Keep, age_text, aligned, counted, printable, size_text};
+use super::times;
 use crate::client::Client;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::{CatalogChange, ClusterMap};
@@ -16,7 +17,8 @@ use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};
 use crate::net::absence::Absence;
 use crate::node::exit::{self, Failure};
 use crate::node::monitoring::cluster_status::{
-    NodeResponse, TransactionTotals, addresses, ask_all, leaders, shards, step, transaction_totals,
+    NodeResponse, TransactionTotals, addresses, ask_all, history_reach, leaders, shards, step,
+    transaction_totals,
 };
 use crate::node::monitoring::next_step;
 use crate::node::monitoring::survey::Survey;
@@ -186,6 +188,9 @@ fn status_text(survey: &Survey, replicas: bool) -> String {
         None => lines.push(replica_table(asked)),
     }
     lines.push(health_line(survey));
+    lines.extend(
+        history_reach(asked).map(|(since_ms, _)| format!("history: {}", times::reach_text(since_ms))),
+    );
     let totals = transaction_totals(asked);
     if totals != TransactionTotals::default() {
         let open = totals.open;

@@ -4,24 +4,28 @@ use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
 use std::os::unix::fs::{FileExt, FileTypeExt};
 use std::path::{Path, PathBuf};
+use std::time::SystemTime;
 
 use quorate_etcd::files::snapshot::Snapshot;
 use serde_json::json;
 
 use super::cluster::ClusterArgs;
-use super::input;
 use super::output::{self, unwritable};
 use super::progress::Progress;
 use super::reshard::PortArgs;
 use super::signals::Signals;
-use super::text::{Keep, counted, printable};
+use super::text::{Keep, counted, parse_bytes, printable};
+use super::undo::{self, Consent};
+use super::{input, times};
 use crate::logic::kv::limits::caps;
+use crate::logic::kv::op::{Range, Record};
 use crate::messages::client::Consistency;
 use crate::node::exit::{self, Failure};
 use crate::node::maintenance::backup::{self, BackupError, Contents, ETCD_FORMAT, Options, Target};
 use crate::node::maintenance::check::{self, Checked};
 use crate::node::maintenance::import::{self, Stage};
 use crate::node::maintenance::load::Summary;
+use crate::node::maintenance::spool::Spool;
 use crate::storage::private_file;
 
 #[derive(Debug, clap::Subcommand)]
@@ -43,7 +47,7 @@ pub(super) enum Command {
         #[command(flatten)]
         cluster: ClusterArgs,
     },
-    /// Restore a backup to a new cluster.
+    /// Restore a backup to a new cluster, or some of its keys to a running one.
     ///
     /// The cluster must have no keys, and can have another number of shards. It keeps its own users, and gets those of
     /// the backup with their old tokens. Clients wait until the command has finished; with a backup from an earlier
@@ -51,10 +55,15 @@ pub(super) enum Command {
     ///
     /// The snapshot of one of several etcd ports fills only the shard of that port, if it is read from a file. A
     /// snapshot in etcd's format must be a file, and is restored as by `quorate import`.
+    ///
+    /// With --prefix, the cluster keeps working, and gets the keys with that prefix that it lacks. As `quorate undo`
+    /// does, the command shows its plan and asks first, and spares keys that change meanwhile. It deletes no key.
     #[command(after_help = "Examples:
   quorate restore monday.backup
   quorate restore monday.backup --check
-  zstd -d < monday.backup.zst | quorate restore -")]
+  zstd -d < monday.backup.zst | quorate restore -
+  quorate restore monday.backup --prefix app/                the missing keys, into a running cluster
+  quorate restore monday.backup --prefix app/ --overwrite    the changed keys, too")]
     Restore {
         /// File to read; `-` for standard input
         file: PathBuf,
@@ -67,6 +76,8 @@ pub(super) enum Command {
         /// possible
         #[arg(long, value_name = "REVISION", value_parser = clap::value_parser!(u64).range(1..=caps::RAISED_REVISION))]
         above_revision: Option<u64>,
+        #[command(flatten)]
+        part: PartArgs,
         #[command(flatten)]
         cluster: ClusterArgs,
     },
@@ -87,12 +98,40 @@ pub(super) enum Command {
     },
 }
 
+// The options for restoring some keys into a running cluster.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Into a running cluster")]
+#[group(requires = "prefix", multiple = true, args = ["overwrite", "all", "hex", "yes", "dry_run"])]
+pub(super) struct PartArgs {
+    /// Restore only the keys that start with this prefix
+    #[arg(long, conflicts_with_all = ["port", "port_prefix", "above_revision", "shard"])]
+    prefix: Option<String>,
+    /// Also restore the keys that exist with another value
+    #[arg(long)]
+    overwrite: bool,
+    /// Allow an empty prefix, which selects all keys
+    #[arg(long)]
+    all: bool,
+    /// Read the prefix as hexadecimal
+    #[arg(long)]
+    hex: bool,
+    #[command(flatten)]
+    consent: Consent,
+}
+
 impl Command {
     pub(super) fn run(self) -> Result<u8, Failure> {
         match self {
             Self::Backup { file, stale, cluster } => save(&file, stale, &cluster),
-            Self::Restore { file, port, check, above_revision, cluster } => {
-                restore(&file, &port, check, above_revision, &cluster)
+            Self::Restore { file, port, check, above_revision, part, cluster, .. } => {
+                let Some(prefix) = &part.prefix else {
+                    return restore(&file, &port, check, above_revision, &cluster);
+                };
+                if prefix.is_empty() && !part.all {
+                    return Err(Failure::usage("the prefix is empty; to restore all keys, add --all"));
+                }
+                let consent = Consent { dry_run: check || part.consent.dry_run, ..part.consent };
+                undo::restore_prefix(&file, parse_bytes(prefix, part.hex)?, part.overwrite, consent, &cluster)
             }
             Self::Check { dir, json } if dir == Path::new("-") || dir.is_file() || is_pipe(&dir) => {
                 check_file(&dir, json)
@@ -104,12 +143,14 @@ impl Command {
 
 fn save(file: &Path, is_stale: bool, cluster: &ClusterArgs) -> Result<u8, Failure> {
     let consistency = if is_stale { Consistency::Stale } else { Consistency::Linearizable };
+    let date = Some(SystemTime::now());
     let progress = Progress::bar("saving", 0);
     let report = |keys: u64, all: u64| progress.set_of(keys, all, format!("{keys} keys"));
     if file == Path::new("-") {
         let mut out = Target::Stream(Box::new(BufWriter::new(io::stdout())));
         let saved = cluster.run(async |client| {
-            Ok(backup::save_with_summary(&client.with_consistency(consistency), &mut out, &report).await?)
+            Ok(backup::save_with_summary(&client.with_consistency(consistency), &mut out, date, &report)
+                .await?)
         })?;
         drop(progress);
         warn(&saved);
@@ -124,7 +165,7 @@ fn save(file: &Path, is_stale: bool, cluster: &ClusterArgs) -> Result<u8, Failur
     let saved = cluster.run(async |client| {
         let mut signals = Signals::listen()?;
         let client = client.with_consistency(consistency);
-        let save = async { Ok(backup::save_with_summary(&client, &mut out, &report).await?) };
+        let save = async { Ok(backup::save_with_summary(&client, &mut out, date, &report).await?) };
         signals.interruptible(save, || "interrupted; no backup was written").await
     })?;
     fs::rename(&unfinished.0, &path).map_err(|error| unwritable(file, &error))?;
@@ -196,6 +237,29 @@ fn is_pipe(path: &Path) -> bool {
 
 fn open_backup(path: &Path) -> Result<Box<dyn Read>, Failure> {
     Ok(Box::new(BufReader::new(input::open(Some(path))?.1)))
+}
+
+/// Reads the records of a range from a backup.
+pub(super) fn list(path: &Path, range: &Range) -> Result<Spool<Record>, Failure> {
+    if open_etcd_snapshot(path)?.is_some() {
+        return Err(Failure::usage(
+            "this file is a snapshot in etcd's format; restore it to a new cluster, such as that of `quorate up`, and \
+             use a backup of that cluster",
+        ));
+    }
+    let progress = Progress::waiting(format!("reading {}", path.display()));
+    let show = |keys| progress.set(keys, format!("read {} of {}", counted(keys, "key"), path.display()));
+    backup::list(open_backup(path)?, range, &show).map_err(|error| match error {
+        BackupError::Damaged(_) => {
+            Failure::damaged(format!("{error}; use another copy, or an earlier backup"))
+        }
+        error => error.into(),
+    })
+}
+
+/// The failure to read what [`list`] has returned.
+pub(super) fn unsortable(error: io::Error) -> Failure {
+    BackupError::Io("sort", error).into()
 }
 
 /// Opens a file if it is a snapshot in etcd's format, and checks all of it.
@@ -323,10 +387,16 @@ fn check_file(path: &Path, json: bool) -> Result<u8, Failure> {
         return output::print(json, lines.join("\n"), &value);
     }
     let waiting = Progress::waiting(format!("checking {name}"));
-    let keys = backup::verify(open_backup(path)?)?;
+    let Contents { keys, cluster, unix_ms, .. } = backup::survey(open_backup(path)?)?;
     drop(waiting);
-    let value = json!({"good": true, "format": "quorate", "keys": keys, "notes": []});
-    output::print(json, format_args!("{name}: good; a backup with {}", counted(keys, "key")), &value)
+    let date = unix_ms.map_or("an unknown time".to_owned(), times::text);
+    let text = format!(
+        "{name}: good; a backup with {}\nof the cluster {cluster:?}, taken at {date}",
+        counted(keys, "key")
+    );
+    let time = unix_ms.map(times::exact);
+    let value = json!({"good": true, "format": "quorate", "keys": keys, "cluster": cluster, "time": time, "notes": []});
+    output::print(json, text, &value)
 }
 
 fn check(dir: &Path, json: bool) -> Result<u8, Failure> {

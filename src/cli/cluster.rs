@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::future::LocalBoxFuture;
 
 use super::settle;
-use super::text::parse_duration;
+use super::text::{option, parse_duration};
 use crate::client::environment::{self, ENDPOINTS_VARIABLE};
 use crate::client::{Client, ClientOptions};
 use crate::logic::access::Token;
@@ -156,6 +156,19 @@ impl ClusterArgs {
         let endpoints = environment::endpoints(list.as_deref()).map_err(Failure::usage)?;
         // The local cluster may have another name, so none is expected.
         Ok(Target { endpoints, ..Target::default() })
+    }
+
+    /// Returns the options with which another command reaches the same keys.
+    pub(super) fn words(&self) -> Vec<String> {
+        let path = |path: &PathBuf| path.display().to_string();
+        let options = [
+            ("endpoints", Some(each_endpoint(&self.endpoints).join(",")).filter(|list| !list.is_empty())),
+            ("config", self.config.as_ref().map(path)),
+            ("certificates", self.certificates.as_ref().map(path)),
+            ("namespace", self.namespace.clone()),
+            ("shard", self.shard.map(|shard| shard.to_string())),
+        ];
+        options.into_iter().filter_map(|(name, value)| Some(option(name, &value?))).collect()
     }
 
     /// Connects to the cluster, runs `work` and closes the session.

@@ -12,7 +12,7 @@ use super::cluster::ClusterArgs;
 const PREFIX: &str = "--prefix";
 
 /// Commands of other programs, each with the command that does the same here.
-pub const OTHER_NAMES: [(&str, &str); 14] = [
+pub const OTHER_NAMES: [(&str, &str); 20] = [
     ("set", "put"),
     ("delete", "del"),
     ("rm", "del"),
@@ -27,6 +27,12 @@ pub const OTHER_NAMES: [(&str, &str); 14] = [
     ("bigkeys", "du"),
     ("clients", "top"),
     ("cons", "top"),
+    ("log", "history"),
+    ("blame", "history"),
+    ("audit", "history"),
+    ("revert", "undo"),
+    ("rollback", "undo"),
+    ("undelete", "undo"),
 ];
 
 /// Rewrites a command line, given without the name of the program. `root` is the definition of all commands.
@@ -36,7 +42,7 @@ pub fn rewrite(root: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
         words[0] = "range".into();
     }
     if let Some(command) = words.first().and_then(|name| root.find_subcommand(name))
-        && ["range", "del", "watch"].contains(&command.get_name())
+        && ["range", "del", "watch", "history", "undo"].contains(&command.get_name())
     {
         take_key_as_prefix(command, &mut words);
     }

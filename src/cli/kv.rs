@@ -1,5 +1,6 @@
 //! put, append, cas, del, expire, incr, get: commands for a single key, and `del --prefix`.
 
+use std::io::IsTerminal;
 use std::mem::take;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,13 +8,15 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::cluster::ClusterArgs;
-use super::input;
-use super::output::{Output, warn};
+use super::output::{Output, note, warn};
 use super::text::{self, Keep, escape};
+use super::{backup, input, undo};
 use crate::client::{Client, Fence, only, queue_of_lock};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::NodeId;
-use crate::logic::kv::op::{Compare, LeaseId, Lifetime, Op, OpResult, Range, Revision, Target, Version};
+use crate::logic::kv::op::{
+    Compare, LeaseId, Lifetime, Op, OpResult, Range, Record, Revision, Target, Version,
+};
 use crate::logic::kv::quoted;
 use crate::messages::client::Consistency;
 use crate::node::exit::Failure;
@@ -91,7 +94,7 @@ pub(super) enum ChangeCommand<T: clap::Args> {
     ///
     /// With --prefix, deletes all keys that start with it, except those of the cluster itself, and prints their number.
     /// Each shard deletes its keys atomically, but independently of the other shards. With --atomic or --fence,
-    /// the deletion is one transaction over all shards.
+    /// the deletion is one transaction over all shards. On a terminal, it also prints the command that undoes it.
     #[command(after_help = "Examples:
   quorate del greeting
   quorate del greeting --version 2    only if it has version 2
@@ -237,6 +240,7 @@ async fn resolve(client: &Client, fence: &Fence) -> Result<Fence, ClerkError> {
   quorate get user: --prefix                           all keys that start with user:, and their values
   quorate get greeting --json                          include its version and revisions
   quorate get greeting --at 42                         its value at revision 42
+  quorate get greeting --backup monday.backup          its value in a backup; needs no cluster
   quorate get greeting --consistency lease             save a round trip if raft.lease_reads is on
   quorate get greeting --consistency stale --node 2    read what n2 has applied, which may be old")]
 pub(super) struct GetArgs {
@@ -245,6 +249,9 @@ pub(super) struct GetArgs {
     /// Read the key as it was at this revision of its shard
     #[arg(long, value_name = "REV", value_parser = text::parse_revision)]
     at: Option<Revision>,
+    /// Read the key from this backup instead of a cluster; `-` for standard input
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["at", "consistency", "node", "shard"])]
+    backup: Option<PathBuf>,
     #[command(flatten)]
     read: ReadArgs,
     #[command(flatten)]
@@ -454,17 +461,25 @@ impl ChangeCommand<OnCluster> {
             }
         }
         let (op, compare, args) = self.read()?;
+        let mut undo = None;
         let result = args.run(async |client| {
-            Ok(if !compare.is_empty() {
-                only(execute_batch(client, compare, vec![op]).await)?
-            } else if is_atomic {
-                execute(&client.atomic(), op).await?
-            } else {
-                execute(client, op).await?
+            let client = &if is_atomic { client.atomic() } else { client.clone() };
+            Ok(match op {
+                _ if !compare.is_empty() => only(execute_batch(client, compare, vec![op]).await)?,
+                Op::DeleteRange { start, .. } if std::io::stderr().is_terminal() => {
+                    let (count, hint) = undo::delete_prefix(client, start, &args.cluster).await?;
+                    undo = hint;
+                    OpResult::DeletedRange(count)
+                }
+                op => execute(client, op).await?,
             })
         })?;
         let mut out = Output::new(args.cluster.json);
         out.result(&result)?;
+        out.flush()?;
+        if let Some(command) = undo {
+            note(format_args!("To take this back, while the history has it:\n  {command}"));
+        }
         out.finish()
     }
 }
@@ -508,16 +523,23 @@ pub(super) async fn execute_batch(
 }
 
 impl GetArgs {
-    pub(super) fn run(self) -> Result<u8, Failure> {
-        let key = self.key.read()?;
-        let record = self.cluster.run(async |client| {
+    fn find(&self, key: &Bytes) -> Result<Option<Record>, Failure> {
+        if let Some(file) = &self.backup {
+            let mut saved = backup::list(file, &Range::version_of(key))?;
+            return saved.items().and_then(|mut items| items.next()).map_err(backup::unsortable);
+        }
+        self.cluster.run(async |client| {
             let client = self.read.apply(client)?;
             Ok(match self.at {
                 Some(at) => client.get_at(key.clone(), at).await.map_err(ClerkError::from)?,
                 None => client.get(key.clone()).await?,
             })
-        })?;
-        let record = record.ok_or(ClerkError::NotFound { key })?;
+        })
+    }
+
+    pub(super) fn run(self) -> Result<u8, Failure> {
+        let key = self.key.read()?;
+        let record = self.find(&key)?.ok_or(ClerkError::NotFound { key })?;
         let mut out = Output::new(self.cluster.json);
         if out.json {
             out.value(&record)?;

@@ -2,6 +2,8 @@
 //!
 //! * `kv.rs`: commands for a single key; `range.rs`: range; `batch.rs`: batch and its input format; `lease.rs`:
 //!   lease; `lock.rs`: lock; `watch.rs`: watch. `entries.rs` divides the input of batch and verify.
+//! * `history.rs`: history; `undo.rs`: undo, and `restore --prefix`. `selection.rs` has their options, and `times.rs`
+//!   reads and writes dates.
 //! * `admin.rs`: status, tree, leader; `chaos.rs`: chaos; `bench/`: bench; `sim.rs`: sim; `top.rs`: top;
 //!   `du.rs`: du.
 //! * `mr/`: mr and hadoop. `etcd/`: etcd.
@@ -45,6 +47,7 @@ mod etcd;
 mod generate;
 mod group;
 mod habits;
+mod history;
 mod image;
 mod import;
 mod init;
@@ -67,12 +70,15 @@ mod relay;
 mod reshard;
 mod role;
 mod salvage;
+mod selection;
 mod settle;
 mod shard;
 mod signals;
 mod sim;
 mod text;
+mod times;
 mod top;
+mod undo;
 mod up;
 mod user;
 mod verify;
@@ -134,8 +140,8 @@ Exit codes:
        nodes down
   2    invalid command line or configuration
   3    the cluster or another resource is unavailable; retrying may help
-  4    the change may or may not have taken effect, or `batch --no-atomic` applied only some lines; the
-       message names a receipt, with which `quorate settle` finds out
+  4    the change may or may not have taken effect, or `batch --no-atomic` or `undo` applied only a part;
+       the message names a receipt for `quorate settle`, or the command that finishes the work
   65   data on disk is damaged or lost, or was written by a newer version
   66   the node was removed from its cluster
   67   the cluster was recovered without this node, so its data is outdated
@@ -173,6 +179,8 @@ enum Command {
     Du(du::Args),
     Range(range::Args),
     Watch(watch::Args),
+    History(history::Args),
+    Undo(undo::Args),
     Batch(batch::Args),
     Settle(settle::Args),
     Compact(compact::Args),
@@ -339,6 +347,8 @@ impl Command {
             Self::Du(args) => args.run(),
             Self::Range(args) => args.run(),
             Self::Watch(args) => args.run(),
+            Self::History(args) => args.run(),
+            Self::Undo(args) => args.run(),
             Self::Batch(args) => args.run(),
             Self::Settle(args) => args.run(),
             Self::Compact(args) => args.run(),

@@ -106,6 +106,11 @@ pub(super) fn warn(text: impl std::fmt::Display) {
     let _ = writeln!(io::stderr(), "warning: {}", printable(&text.to_string(), Keep::Lines));
 }
 
+/// Prints a remark beside the results.
+pub(super) fn note(text: impl std::fmt::Display) {
+    let _ = writeln!(io::stderr(), "{}", printable(&text.to_string(), Keep::Lines));
+}
+
 /// The failure to write a file or directory.
 pub(super) fn unwritable(path: &Path, error: &io::Error) -> Failure {
     Failure::unavailable(format!("cannot write {}: {error}", path.display()))

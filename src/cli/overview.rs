@@ -6,7 +6,10 @@ use clap::Command;
 
 /// The everyday commands come first.
 pub const GROUPS: [(&str, &[&str]); 8] = [
-    ("Everyday", &["up", "put", "get", "del", "ls", "range", "watch", "status", "top", "du"]),
+    (
+        "Everyday",
+        &["up", "put", "get", "del", "ls", "range", "watch", "history", "undo", "status", "top", "du"],
+    ),
     (
         "Data",
         &[

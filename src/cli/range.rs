@@ -1,8 +1,11 @@
 //! range: lists keys in order, page by page.
 
+use std::path::{Path, PathBuf};
+
 use clap::builder::RangedU64ValueParser;
 use serde_json::{Value, json};
 
+use super::backup;
 use super::cluster::ClusterArgs;
 use super::kv::ReadArgs;
 use super::output::{Output, print, warn};
@@ -35,6 +38,7 @@ use crate::node::exit::Failure;
   quorate range --prefix user: --count
   quorate range --prefix account: --atomic             a consistent snapshot of all shards
   quorate range --prefix user: --at 42                 the keys at revision 42
+  quorate range --prefix user: --backup monday.backup  the keys in a backup; needs no cluster
   quorate range --sort modified --reverse --limit 5    the keys that were changed last
   quorate range --prefix user: --json > users.jsonl    `quorate batch --no-atomic` imports this file")]
 pub(super) struct Args {
@@ -58,6 +62,10 @@ pub(super) struct Args {
     /// Show a consistent snapshot of all shards
     #[arg(long)]
     atomic: bool,
+    /// List the keys of this backup instead of a cluster; `-` for standard input
+    #[arg(long, value_name = "FILE")]
+    #[arg(conflicts_with_all = ["at", "atomic", "sort", "reverse", "consistency", "node", "shard"])]
+    backup: Option<PathBuf>,
     /// Print only the number of keys
     #[arg(long, conflicts_with_all = ["limit", "keys_only", "sort", "reverse"])]
     count: bool,
@@ -106,6 +114,9 @@ impl Args {
         };
         range.keys_only = self.keys_only;
         range.max_keys = u32::try_from(self.limit.unwrap_or(usize::MAX)).unwrap_or(u32::MAX);
+        if let Some(file) = &self.backup {
+            return self.list_backup(file, &range);
+        }
         self.cluster.run(async |client| {
             let client = self.read.apply(&if self.atomic { client.atomic() } else { client.clone() })?;
             if !self.count {
@@ -114,6 +125,20 @@ impl Args {
             let count = client.count(range, self.at.unwrap_or(0)).await.map_err(ClerkError::from)?;
             print(self.cluster.json, count, &json!({"count": count}))
         })
+    }
+
+    fn list_backup(&self, file: &Path, range: &Range) -> Result<u8, Failure> {
+        let mut saved = backup::list(file, range)?;
+        if self.count {
+            return print(self.cluster.json, saved.count(), &json!({"count": saved.count()}));
+        }
+        let mut out = Output::new(self.cluster.json);
+        let mut records = saved.items().map_err(backup::unsortable)?;
+        for _ in 0..self.limit.unwrap_or(usize::MAX) {
+            let Some(record) = records.next().map_err(backup::unsortable)? else { break };
+            self.print(&record, &mut out)?;
+        }
+        out.finish()
     }
 
     async fn list(&self, client: &Client, range: Range) -> Result<u8, Failure> {

@@ -52,6 +52,20 @@ pub(super) fn parse_bytes(text: &str, hex: bool) -> Result<Bytes, Failure> {
     hex::read(text).map(Bytes::from).ok_or_else(|| Failure::usage(invalid()))
 }
 
+/// Formats a word for a shell.
+pub(super) fn shell_word(text: &str) -> String {
+    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/.,:_+-@".contains(c);
+    if !text.is_empty() && text.chars().all(is_plain) {
+        return text.to_owned();
+    }
+    format!("'{}'", text.replace('\'', r"'\''"))
+}
+
+/// Formats an option and its value for a shell.
+pub(super) fn option(name: &str, value: &str) -> String {
+    format!("--{name}{}{}", if value.starts_with('-') { "=" } else { " " }, shell_word(value))
+}
+
 /// Formats a number of things, such as `1 key` or `2 keys`.
 pub(super) fn counted(count: u64, thing: &str) -> String {
     format!("{count} {thing}{}", if count == 1 { "" } else { "s" })

@@ -94,6 +94,7 @@
 //! | `lock` | locks, fencing and elections |
 //! | `pages` | ranges of keys, page by page |
 //! | `select` | reads of the past; counting and sorting |
+//! | `history` | who has changed a key, and when |
 //! | `sizes` | the space that folders and keys take |
 //! | `removal` | deleting ranges, and compacting the history |
 //! | `watch` | the changes of keys as a stream |
@@ -116,6 +117,7 @@ mod cache;
 pub mod environment;
 mod ephemeral;
 mod errors;
+mod history;
 mod host;
 mod into_bytes;
 mod kv;
@@ -151,6 +153,9 @@ use tokio::sync::{mpsc, oneshot};
 pub use self::cache::{Cache, CacheChanges, CacheSnapshot, CacheUpdate};
 pub use self::ephemeral::Ephemeral;
 pub use self::errors::RequestError;
+pub use self::history::KeyChange;
+#[cfg(feature = "server")]
+pub(crate) use self::history::{Audits, json_of_change};
 pub(crate) use self::host::Guest;
 pub use self::into_bytes::IntoBytes;
 pub use self::kv::Lease;
@@ -162,6 +167,8 @@ pub use self::lock::{
     Election, Fence, Leader, Leadership, Lock, LockGuard, LockHolder, LockStatus, Observer,
 };
 pub(crate) use self::lock::{SEPARATOR, queue_of_lock};
+#[cfg(feature = "server")]
+pub(crate) use self::moment::Moment;
 pub use self::pages::{Page, Pages};
 pub use self::receipt::{Receipt, ReceiptError, Settlement};
 pub(crate) use self::runtime::Relay;

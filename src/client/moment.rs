@@ -41,7 +41,7 @@ impl Client {
         Client { shard: None, key_prefix: None, ..self.clone() }.take_moment(&Range::default()).await
     }
 
-    async fn take_moment(&self, range: &Range) -> Result<Moment, ClerkError> {
+    pub(crate) async fn take_moment(&self, range: &Range) -> Result<Moment, ClerkError> {
         let then = vec![Op::Moment { start: range.start.clone(), end: range.end.clone() }];
         let reply = self.write(Command::Txn(Txn { then, ..Txn::default() })).await;
         // The refusal of the server is meant for transactions that users write.

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 
 use super::Client;
-use crate::logic::kv::op::{Command, Event, Op, OpResult, Range, Txn};
+use crate::logic::kv::op::{AuditEntry, Command, Event, Op, OpResult, Range, Txn};
 use crate::messages::call::Action;
 
 impl Client {
@@ -50,6 +50,11 @@ impl KeyPrefix {
                     std::iter::once(record).chain(previous).for_each(|record| self.remove(&mut record.key));
                 }
             }
+            OpResult::Audit(page) => {
+                for AuditEntry { event: Event { record, previous }, .. } in &mut page.entries {
+                    std::iter::once(record).chain(previous).for_each(|record| self.remove(&mut record.key));
+                }
+            }
             OpResult::Txn { results, .. } => results.iter_mut().for_each(|result| self.remove_from(result)),
             OpResult::Version(_) | OpResult::Deleted(_) | OpResult::Lease { .. } | OpResult::Done => {}
             OpResult::DeletedRange(_) | OpResult::Compacted(_) | OpResult::Leases { .. } => {}
@@ -77,6 +82,7 @@ impl KeyPrefix {
             | Op::Moment { start, end } => self.add_to_range(start, end),
             Op::Select(select) => self.add_to_range(&mut select.range.start, &mut select.range.end),
             Op::Changes(changes) => self.add_to_range(&mut changes.start, &mut changes.end),
+            Op::Audit(audit) => self.add_to_range(&mut audit.start, &mut audit.end),
             Op::Lease { keys: Some(range), .. } => self.add_to_range(&mut range.start, &mut range.end),
             Op::Txn(txn) => self.add_to_txn(txn),
             Op::Lease { keys: None, .. } | Op::Leases { .. } | Op::LoadStatus => {}

@@ -3,9 +3,24 @@
 use bytes::Bytes;
 use futures_util::future::join_all;
 
+use super::moment::Moment;
 use super::{Client, RequestError, unexpected_response, without_position};
 use crate::logic::clerk_error::ClerkError;
-use crate::logic::kv::op::{Command, Op, OpResult, Range, Revision};
+use crate::logic::kv::op::{Command, Op, OpResult, Range, Reply, Revision};
+
+/// What a deletion of a range has done.
+pub(crate) struct Deletion {
+    pub count: u64,
+    /// For each shard in which it may have deleted keys, a revision after which it is the first change of the range.
+    pub before: Moment,
+}
+
+fn count_of(result: OpResult) -> Result<u64, ClerkError> {
+    match result {
+        OpResult::DeletedRange(count) => Ok(count),
+        _ => Err(unexpected_response()),
+    }
+}
 
 impl Client {
     /// Deletes all keys with a prefix, as [`delete_range`](Self::delete_range) does.
@@ -30,16 +45,18 @@ impl Client {
     /// # Errors
     /// See [`ClerkError`]. [`is_maybe`](ClerkError::is_maybe) also holds if only some shards have deleted their keys.
     pub async fn delete_range(&self, range: Range) -> Result<u64, ClerkError> {
+        Ok(self.delete_keys(range, false).await?.count)
+    }
+
+    /// Like [`delete_range`](Self::delete_range). With `is_traced`, a transaction also takes a moment, which needs the
+    /// right to read the keys.
+    pub(crate) async fn delete_keys(&self, range: Range, is_traced: bool) -> Result<Deletion, ClerkError> {
         let deletion =
             |start: &Bytes, end: &Bytes| Op::DeleteRange { start: start.clone(), end: end.clone() };
         let op = &deletion(&range.start, &range.end);
         let parts = match self.own_queue_within(&range) {
             Some(queue) => vec![deletion(&range.start, &queue.start), deletion(&queue.end, &range.end)],
             None => vec![op.clone()],
-        };
-        let count = |result| match result {
-            OpResult::DeletedRange(count) => Ok(count),
-            _ => Err(unexpected_response()),
         };
         let shards = self.shards_of_range(op).await?;
         if self.fence.is_some() || (self.is_atomic && shards.len() > 1) {
@@ -49,13 +66,39 @@ impl Client {
                 let text = "a deletion with a fence cannot be limited to one shard; leave out `--shard`";
                 return Err(ClerkError::Invalid(text.to_owned()));
             }
-            return client.batch(parts).await.map_err(without_position)?.into_iter().map(count).sum();
+            return client.delete_together(&range, parts, is_traced).await;
         }
         if parts.len() > 1 && self.shard.is_none() {
-            return self.batch(parts).await.map_err(without_position)?.into_iter().map(count).sum();
+            return self.delete_together(&range, parts, is_traced).await;
         }
-        let delete = |shard| async move { count(self.with_shard(shard).execute(op.clone()).await?) };
-        total(join_all(shards.into_iter().map(delete)).await)
+        let delete = |shard| async move {
+            let Reply { revision, result } = self.with_shard(shard).change(Command::Do(op.clone())).await?;
+            Ok::<_, ClerkError>((count_of(result)?, shard, revision))
+        };
+        let outcomes = join_all(shards.into_iter().map(delete)).await;
+        let changed = outcomes.iter().flatten().filter(|(count, ..)| *count > 0);
+        let before = changed.map(|(_, shard, revision)| (*shard, revision.saturating_sub(1))).collect();
+        let count = total(outcomes.into_iter().map(|outcome| outcome.map(|(count, ..)| count)).collect())?;
+        Ok(Deletion { count, before })
+    }
+
+    async fn delete_together(
+        &self,
+        range: &Range,
+        mut ops: Vec<Op>,
+        is_traced: bool,
+    ) -> Result<Deletion, ClerkError> {
+        if is_traced {
+            ops.insert(0, Op::Moment { start: range.start.clone(), end: range.end.clone() });
+        }
+        let mut deletion = Deletion { count: 0, before: Moment::new() };
+        for result in self.batch(ops).await.map_err(without_position)? {
+            match result {
+                OpResult::Moment(revisions) => deletion.before.extend(revisions),
+                result => deletion.count += count_of(result)?,
+            }
+        }
+        Ok(deletion)
     }
 
     /// Forgets the history below a revision, so that reads and watches can no longer begin there. Returns `false` if

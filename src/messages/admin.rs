@@ -344,6 +344,10 @@ pub struct ShardStatus {
     /// The memory for the history in bytes.
     #[serde(default)]
     pub history_bytes: u64,
+    /// The time from which on the history has all changes, in milliseconds since 1970. It is 0 if the history has lost
+    /// none, and `None` below feature level 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history_since_ms: Option<u64>,
     /// The watchers that wait for a change at this replica.
     #[serde(default)]
     pub watchers: u64,

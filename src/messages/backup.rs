@@ -5,6 +5,7 @@
 //! the users, format 3 versions, revisions and leases, and format 4 passwords and roles.
 
 use std::collections::BTreeSet;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -30,10 +31,26 @@ pub(crate) const PART_BYTES: u32 = 1 << 20;
 /// The time to live of a lease that has ended between the moment of a backup and the copy of its shard.
 const ENDED_LEASE_TTL_MS: u64 = 500;
 
+/// The first 16 bits of an ID that has a date.
+const DATED: u64 = 0xda7e;
+
+/// Returns the ID of a new backup: [`DATED`], 32 bits of seconds since 1970, and 16 random bits. Earlier releases would
+/// refuse another field. Without a date, all bits are random.
+pub(crate) fn new_id(date: Option<SystemTime>) -> u64 {
+    let random = fastrand::u64(1..);
+    let seconds = date.and_then(|date| u32::try_from(date.duration_since(UNIX_EPOCH).ok()?.as_secs()).ok());
+    seconds.map_or(random, |seconds| DATED << 48 | u64::from(seconds) << 16 | random & 0xffff)
+}
+
+/// Returns the date in the ID of a backup, in milliseconds since 1970.
+pub(crate) fn date_of(id: u64) -> Option<u64> {
+    (id >> 48 == DATED).then_some((id >> 16 & u64::from(u32::MAX)) * 1000)
+}
+
 /// A part of a backup.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum Part {
-    /// The first part: a random id, and the name of the cluster.
+    /// The first part: an ID from [`new_id`], and the name of the cluster.
     Begin { id: u64, cluster: String },
     /// In formats 1 and 2: keys with their values.
     Records(Vec<SavedKey>),

@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use super::authentication::Authentication;
 use super::clients::{Account, Ticket, Visit};
@@ -56,6 +57,8 @@ pub struct Gate<'a> {
     in_flight: Arc<()>,
     /// The highest ID that the client has cancelled.
     last_cancelled: Option<u64>,
+    /// When the present packets have arrived. They share one reading of the clock.
+    received_at: Instant,
 }
 
 impl<'a> Gate<'a> {
@@ -91,6 +94,7 @@ impl<'a> Gate<'a> {
             max_in_flight,
             in_flight: Arc::default(),
             last_cancelled: None,
+            received_at: Instant::now(),
         };
         gate.identified(login, Authentication::Known)
     }
@@ -118,7 +122,7 @@ impl<'a> Gate<'a> {
         }
     }
 
-    fn ticket(&self, request: &Request) -> Option<Ticket> {
+    fn ticket(&self, request: &Request) -> Option<Arc<Ticket>> {
         let account = self.account.get_or_init(|| {
             let principal = &self.outbound.grounds().expect("a gate has grounds").principal;
             let host = self.host.as_deref().unwrap_or_default();
@@ -129,7 +133,8 @@ impl<'a> Gate<'a> {
                 None => Some(self.router.clients.account(principal, host)),
             }
         });
-        Some(Ticket::of_request(account.clone()?, request, self.within.is_some() && self.visit.is_none()))
+        let is_from_port = self.within.is_some() && self.visit.is_none();
+        Some(Ticket::of_request(account.clone()?, request, is_from_port, self.received_at))
     }
 
     /// Returns the newest rights, after making them the grounds for the following requests.
@@ -189,6 +194,9 @@ impl<'a> Gate<'a> {
     /// When the other side violates the protocol; the text says how. The connection must be closed.
     pub fn receive(&mut self, packets: Vec<Packet>) -> Result<(), String> {
         let rights = self.newest_rights();
+        if self.peer == Peer::Client {
+            self.received_at = Instant::now();
+        }
         let mut envelopes = Vec::new();
         let mut asks = Vec::with_capacity(if self.peer == Peer::Client { packets.len() } else { 0 });
         for packet in packets {

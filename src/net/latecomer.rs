@@ -54,7 +54,7 @@ fn packets(router: &Router, cluster_id: u64, member_id: u64) -> Vec<Packet> {
             true,
         ),
         None => goodbye(
-            "it was removed. To add it again, empty its data directory, and run `etcdctl member add`"
+            "it was removed. To add it again, move its data directory aside, and run `etcdctl member add`"
                 .to_owned(),
             true,
         ),

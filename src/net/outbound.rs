@@ -128,8 +128,13 @@ impl Outbound {
     }
 
     /// Returns a clone for the response that ends a ticket.
-    pub(super) fn with_ticket(&self, ticket: Option<Ticket>) -> Outbound {
-        Outbound { ticket: ticket.map(Arc::new), ..self.clone() }
+    pub(super) fn with_ticket(&self, ticket: Option<Arc<Ticket>>) -> Outbound {
+        Outbound { shared: self.shared.clone(), grounds: self.grounds.clone(), ticket }
+    }
+
+    /// Returns when the request of this ticket has arrived.
+    pub(crate) fn arrival(&self) -> Option<tokio::time::Instant> {
+        self.ticket.as_deref().map(Ticket::began)
     }
 
     /// Returns the account that this ticket counts for.

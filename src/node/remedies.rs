@@ -2,6 +2,7 @@
 
 use super::config::Config;
 use super::exit::{self, Failure};
+use crate::logic::capacity::DELETING_IS_USELESS;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::limits::{Exceeded, Limit};
 
@@ -37,7 +38,8 @@ impl From<ClerkError> for Failure {
 fn limit_remedy(key: &str, max: u64) -> String {
     let setting = format!("limits.{key}");
     match Exceeded::of(key) {
-        Exceeded::Capacity => "delete keys, or give that node more capacity".to_owned(),
+        Exceeded::Capacity if max == 0 => format!("free space on that node; {DELETING_IS_USELESS}"),
+        Exceeded::Capacity => "free space on that node, give it more capacity, or delete keys".to_owned(),
         Exceeded::Limit(limit) if max != limit.cap() && Config::has_key(&setting) => match limit {
             Limit::TxnOps | Limit::TxnBytes => {
                 format!("use `quorate batch --no-atomic`, or raise {setting} in the nodes' configuration")
@@ -74,11 +76,13 @@ mod tests {
         let small = message(&limit.name(NodeId(2)), limit.bytes);
         assert_eq!(
             small,
-            "store size 1001 exceeds the limit set by the disk of n2 = 1000; delete keys, or give that node more \
-             capacity"
+            "store size 1001 exceeds the limit set by the disk of n2 = 1000; free space on that node, give it more \
+             capacity, or delete keys"
         );
+        let taken = message(&limit.name(NodeId(2)), 0);
+        assert!(taken.ends_with("= 0; free space on that node; deleting keys does not help"), "{taken}");
         let reworded = message("that n2 can hold", 1000);
-        assert!(reworded.ends_with("; delete keys, or give that node more capacity"), "{reworded}");
+        assert!(reworded.ends_with(" give it more capacity, or delete keys"), "{reworded}");
         for (limit, max) in [
             ("max_value_bytes", caps::VALUE_BYTES),
             ("max_txn_effort", caps::TXN_EFFORT),

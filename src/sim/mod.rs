@@ -49,6 +49,8 @@
 //! * `rollbacks`: a run in which the snapshots are older than the steps of an operator. `mixed`: one in which the
 //!   faults of several scenarios meet.
 //! * `slowness`: a run in which one node is slow or half connected, or all are slow. `zones`: one in which zones fail.
+//! * `mistakes`: a run in which changes are undone while others write. `neighbours`: one in which a client uses up
+//!   the limits that it shares with others.
 //! * `remote`: a run in which processes with the program of `messaging` call remote actors, also those of
 //!   `handlers`. It ends with a `deploy`.
 //! * [`TestCluster`]: a cluster for the tests of a program, also in real time.
@@ -82,7 +84,9 @@ mod machines;
 mod members;
 #[doc(hidden)]
 pub mod messaging;
+mod mistakes;
 mod mixed;
+mod neighbours;
 mod nemesis;
 mod oracle;
 pub mod panics;

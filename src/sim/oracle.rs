@@ -7,12 +7,18 @@ use super::ledger::{self, Ledger};
 use super::run::Broken;
 use super::watchers;
 use crate::actors::shard::observer::Observation;
+use crate::logic::clients::{ClientName, Held};
 use crate::logic::ids::{Index, NodeId, ShardId};
 use crate::logic::kv::op::{
-    Changes, Command, Event, LeaseId, Lifetime, LogCommand, OpResult, Range, Record, Revision, Select,
+    Changes, Command, Event, Label, LeaseId, Lifetime, LogCommand, OpResult, Range, Record, Revision, Select,
 };
 use crate::logic::raft::entry::{Entry, Payload};
 use crate::logic::verify::store::StoreModel;
+
+const HOLDINGS: &str = "each lease, session and remembered request counts for the client that has opened it";
+
+/// Adding up all leases takes long, and a difference persists.
+const HOLDINGS_INTERVAL: Index = 8;
 
 /// The models of all data shards.
 #[derive(Default)]
@@ -64,6 +70,16 @@ impl Oracle {
                     let what = format!("{shard} has revision {found} at {position}, expected {expected}");
                     return Err((watchers::RULE, what));
                 }
+                if position.index == known.applied && position.index.is_multiple_of(HOLDINGS_INTERVAL) {
+                    let copy = machine.freeze();
+                    let found =
+                        BTreeMap::from_iter(copy.holdings().map(|(name, load)| ((*name).clone(), load.held)));
+                    let expected = known.model.holdings();
+                    if found != expected {
+                        let what = format!("{shard} has {found:?} at {position}, expected {expected:?}");
+                        return Err((HOLDINGS, what));
+                    }
+                }
                 let status = machine.transactions().status(0, Vec::new());
                 let found = [status.open, status.reserving];
                 let expected = known.model.transactions();
@@ -92,6 +108,16 @@ impl Oracle {
     /// Returns the newest committed revision.
     pub(super) fn revision(&self, shard: ShardId) -> Revision {
         self.shards.get(&shard).map_or(0, |known| known.model.model.revision)
+    }
+
+    /// Returns the label of a revision, unless a transaction over several shards has made it.
+    pub(super) fn label(&self, shard: ShardId, revision: Revision) -> Option<Label> {
+        self.shards.get(&shard)?.model.labels.get(&revision).cloned()
+    }
+
+    /// Returns what a client holds in a shard.
+    pub(super) fn held(&self, shard: ShardId, client: &ClientName) -> Held {
+        self.shards.get(&shard).and_then(|known| known.model.holdings().remove(client)).unwrap_or_default()
     }
 
     /// Returns how often the replica of a node has started or installed a snapshot.

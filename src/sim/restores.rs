@@ -83,7 +83,7 @@ impl Run {
     async fn restore(&mut self, contents: &Contents) -> Result<(), Broken> {
         let file = new_file()?;
         let mut out = Target::File(BufWriter::new(file.try_clone().map_err(failed)?));
-        backup::save(&self.old.client, &mut out, &|_, _| {}).await.map_err(failed)?;
+        backup::save_with_summary(&self.old.client, &mut out, None, &|_, _| {}).await.map_err(failed)?;
         let new = self.start_new(self.old.settings).await;
         let is_stream = self.random.u8(..4) == 0;
         let restore = async {

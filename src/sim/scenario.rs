@@ -11,8 +11,8 @@ use super::panics::PanicCollector;
 use super::run::{Outcome, RunPlan, run_store};
 use super::watch::Violation;
 use super::{
-    damage, health, limits, machines, members, mixed, remote, reshard, restores, returns, rights, rollbacks,
-    shards, simulate, slowness, zones,
+    damage, health, limits, machines, members, mistakes, mixed, neighbours, remote, reshard, restores,
+    returns, rights, rollbacks, shards, simulate, slowness, zones,
 };
 
 /// What a run simulates.
@@ -52,6 +52,10 @@ pub enum Scenario {
     Slowness,
     /// An operator drains and replaces nodes in three zones, and whole zones fail
     Zones,
+    /// A client deletes and overwrites keys, and an operator undoes that beside other writers, with wrong clocks
+    Mistakes,
+    /// A client uses up the leases, the space or the remembered requests, and others must still get their locks
+    Neighbours,
 }
 
 impl Scenario {
@@ -85,6 +89,8 @@ impl Scenario {
             Scenario::Rollbacks => rollbacks::run(plan, random).boxed_local(),
             Scenario::Slowness => slowness::run(plan, random).boxed_local(),
             Scenario::Zones => zones::run(plan, random).boxed_local(),
+            Scenario::Mistakes => mistakes::run(plan, random).boxed_local(),
+            Scenario::Neighbours => neighbours::run(plan, random).boxed_local(),
             Scenario::Mixed => mixed::run(plan, random).boxed_local(),
             Scenario::Reshard => reshard::run(plan, random).boxed_local(),
         })

@@ -60,7 +60,7 @@ fn check_reads_a_backup_from_standard_input() {
     output(&cluster.addresses, "put k v");
     assert_eq!(run(quorate(&cluster.addresses, &["backup"]).arg(&path)).0, Some(0));
     let checked = quorate(&[], &["check", "-"]).stdin(File::open(&path).expect("a backup")).output();
-    assert_eq!(checked.expect("it runs").stdout, b"-: good; a backup with 1 key\n");
+    assert!(checked.expect("it runs").stdout.starts_with(b"-: good; a backup with 1 key\nof the cluster "));
 }
 
 fn echoes(terminal: &File) -> bool {

@@ -372,7 +372,7 @@ fn a_backup_is_checked_and_restored_from_the_path_of_a_pipe() {
     let backup = quorate(&old.addresses, &["backup", "-"]).output().expect("the binary starts").stdout;
     let new = Cluster::start(1, SMALL);
     let read = |command| succeeds(feed(&mut quorate(&new.addresses, &[command, "/dev/stdin"]), &backup));
-    assert_eq!(read("check"), "/dev/stdin: good; a backup with 1 key\n");
+    assert!(read("check").starts_with("/dev/stdin: good; a backup with 1 key\nof the cluster "));
     assert_eq!(read("restore"), "restored 1 key\n");
 }
 

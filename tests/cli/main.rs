@@ -20,4 +20,5 @@ mod restarts;
 mod runbooks;
 mod sim;
 mod stalled;
+mod undo;
 mod watch;

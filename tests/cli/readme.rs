@@ -230,6 +230,7 @@ fn check_step(stage: &Stage, step: &Step) {
             .any(|command| step.command.starts_with(command));
     let same: &dyn Fn(&str, &str) -> bool = match step.command.as_str() {
         "quorate status" | "quorate node list" | "quorate shard list" => &same_status,
+        command if command.starts_with("quorate history") => &same_but_numbers,
         // Revisions depend on other entries in the log.
         _ => &|shown, real| shown.split(",\"created\":").next() == real.split(",\"created\":").next(),
     };

@@ -9,7 +9,6 @@ use tempfile::TempDir;
 /// Prepares the cluster. The keys below `app/` are in both shards.
 const FILL: &str = "for n in a b c d; do quorate put app/$n old; done; quorate put other kept";
 const MISTAKE: &str = "quorate del --prefix app/; quorate put app/b newer";
-const UNDONE: &str = "app/a\told\napp/b\tnewer\napp/c\told\napp/d\told\nother\tkept\n";
 
 /// A shell in an empty directory, beside a cluster with two shards.
 struct Operator {
@@ -56,36 +55,14 @@ fn steps<const N: usize>(heading: &str) -> [String; N] {
 }
 
 #[tokio::test]
-async fn a_deletion_is_undone_from_the_history() {
-    let operator = Operator::new().await;
-    operator.run(MISTAKE);
-    let [watch, save] = steps("Save the keys from the history");
-    for shard in 1..=2 {
-        // `grep` stands for the reader, and the end of the shell for Ctrl-C.
-        let watch = watch.trim();
-        let line = operator
-            .run(&format!("SHARD={shard} FROM=1; mkfifo $SHARD; {watch} > $SHARD & grep -m 1 ^del $SHARD"));
-        let revision = line.split('\t').nth(1).expect("a revision");
-        operator.run(&format!("SHARD={shard} REVISION={revision}\n{save}"));
-    }
-    let [save_newer, import] = steps("Put the keys back");
-    operator.run(&format!("{save_newer}\n{import}\n{import}"));
-    assert_eq!(operator.run("quorate range"), UNDONE);
-}
-
-#[tokio::test]
-async fn a_drill_restores_a_scheduled_backup_and_undoes_a_deletion() {
+async fn a_drill_restores_a_scheduled_backup() {
     let operator = Operator::new().await;
     operator.run(r#""$SCRIPT" backups 1"#);
     operator.run(MISTAKE);
     let [restore, count, stop] = steps("Run a restore drill");
-    let [save] = steps("Save the keys from a backup");
-    let output =
-        operator.run(&format!("BACKUP=$(ls backups/*) SHARDS=2\n{restore}\n{count}\n{save}\n{stop}"));
+    let output = operator.run(&format!("BACKUP=$(ls backups/*) SHARDS=2\n{restore}\n{count}\n{stop}"));
     assert_eq!(output.lines().last(), Some("5"), "{output}");
     assert_eq!(operator.run("quorate range"), "app/b\tnewer\nother\tkept\n", "a drill changes nothing");
-    operator.run(&steps::<2>("Put the keys back").join("\n"));
-    assert_eq!(operator.run("quorate range"), UNDONE);
 }
 
 #[tokio::test]

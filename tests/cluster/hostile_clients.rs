@@ -848,7 +848,7 @@ async fn a_client_cannot_send_the_steps_of_a_transaction() {
             is_first: true,
             lapse_ms: 0,
         },
-        Step::Finish { id, branch: Some(true).into(), over_below: u64::MAX },
+        Step::Finish { id, branch: Some(true).into(), over_below: u64::MAX, label: None },
         Step::Forget { numbers: vec![1] },
     ];
     let mut raw = RawConnection::client(&cluster.addresses[0]).await;

@@ -143,6 +143,18 @@ fn op(rng: &mut Rng) -> Op {
         7 => Op::SetValue { key: blob(rng), value: blob(rng) },
         8 => Op::SetLifetime { key: blob(rng), lifetime: lifetime(rng) },
         9 => Op::Txn(Box::new(Txn { compare: list(rng, compare), then: vec![op(rng)], or_else: Vec::new() })),
+        10 if rng.bool() => {
+            let Range { start, end, .. } = range(rng);
+            let revisions = Revisions { min: number(rng), max: number(rng) };
+            Op::Audit(Box::new(Audit {
+                start,
+                end,
+                revisions,
+                skip: number(rng),
+                since_ms: some(rng, number),
+                ..Audit::default()
+            }))
+        }
         10 => Op::Changes(Box::new(Changes { skip: number(rng), ..Changes::of(&range(rng), number(rng)) })),
         11 => Op::Lease { lease: lease(rng), keys: some(rng, range).map(Box::new) },
         12 if rng.bool() => Op::LoadStatus,
@@ -158,6 +170,7 @@ fn compare(rng: &mut Rng) -> Compare {
         1 => Target::Created(number(rng)),
         2 => Target::Modified(number(rng)),
         3 => Target::Lease(some(rng, lease)),
+        4 if rng.bool() => Target::Changed(number(rng)),
         4 => Target::Empty(rng.bool()),
         _ => Target::Value(blob(rng)),
     };
@@ -195,7 +208,12 @@ fn step(rng: &mut Rng) -> Step {
             clock: number(rng),
             decision: rng.choice(decisions).expect("two"),
         },
-        3 => Step::Finish { id, branch: some(rng, Rng::bool).into(), over_below: number(rng) },
+        3 => Step::Finish {
+            id,
+            branch: some(rng, Rng::bool).into(),
+            over_below: number(rng),
+            label: some(rng, |rng| Label { unix_ms: number(rng), ..Label::default() }),
+        },
         4 => Step::Forget { numbers: list(rng, number) },
         5 => Step::Release { id },
         _ => Step::Inquire { number: id.number, participant: id.home },

@@ -300,6 +300,26 @@ fn a_client_behind_a_relay_keeps_its_host() {
 }
 
 #[test]
+fn the_history_names_the_writer_at_each_port_and_behind_a_relay() {
+    for has_users in [false, true] {
+        simulate(async || {
+            let world = World::start(has_users, 3, |_| {}).await;
+            let name = |user: &str| Some(if has_users { user.to_owned() } else { format!("{user}-host") });
+            let last_writer = async |key| world.root.history(key, 1).await.unwrap().remove(0).by;
+            for (port, user) in PORTS.into_iter().flat_map(|port| [(port, "root"), (port, "good")]) {
+                assert!(world.app(port, user).await.put("good/key", Vec::new()).await);
+                assert_eq!(last_writer("good/key").await, name(user), "{port:?}");
+            }
+            let leader = world.cluster.leader().unwrap().to_string();
+            world.cluster.network().partition(&["careless-host"], &[&leader], true);
+            let app = world.app(Port::Native, "careless").await;
+            while !app.put("careless/key", Vec::new()).await {}
+            assert_eq!(last_writer("careless/key").await, name("careless"));
+        });
+    }
+}
+
+#[test]
 fn a_limited_user_learns_nothing_of_others() {
     simulate(async || {
         let world = World::start(true, 3, |_| {}).await;

@@ -442,6 +442,16 @@ fn slow_nodes_keep_their_leases_and_only_a_sick_leader_hands_over() {
 }
 
 #[test]
+fn an_undo_takes_back_only_the_mistakes_and_replicas_agree_on_who_made_them() {
+    assert_all_checks_reached(&run_seeds(Scenario::Mistakes, 12));
+}
+
+#[test]
+fn the_reserves_serve_clients_that_hold_little_through_faults() {
+    assert_all_checks_reached(&run_seeds(Scenario::Neighbours, 9));
+}
+
+#[test]
 fn the_loss_of_a_zone_stops_a_shard_only_if_the_status_has_named_it() {
     assert!(run_seeds(Scenario::Zones, 24).iter().all(|outcome| outcome.faults >= 8));
 }

@@ -51,7 +51,11 @@ const RESERVED_FILES: u64 = 96;
 const LEAST_CONNECTIONS: u64 = 1024;
 const BYTES_PER_CONNECTION: u64 = 160 * KIB;
 
-/// What every warning of a full store ends with.
+/// What the remedy for a limit of 0 ends with. The keys are not what has taken the space.
+#[doc(hidden)]
+pub const DELETING_IS_USELESS: &str = "deleting keys does not help";
+
+/// What a warning of a full store ends with.
 #[doc(hidden)]
 pub const LARGEST_KEYS: &str = "`quorate du` shows which keys take the space";
 
@@ -325,9 +329,19 @@ impl StoreLimit {
     pub fn remedy(&self, node: NodeId) -> String {
         match self.by {
             Bound::Configuration => "delete keys, or raise limits.max_store_bytes".to_owned(),
-            Bound::Disk => format!("delete keys, or give {node} more disk"),
-            Bound::Memory => format!("delete keys, or give {node} more memory"),
+            Bound::Disk if self.bytes == 0 => {
+                format!("free space on the disk of {node}; {DELETING_IS_USELESS}")
+            }
+            Bound::Memory if self.bytes == 0 => format!("give {node} more memory; {DELETING_IS_USELESS}"),
+            Bound::Disk => format!("free space on the disk of {node}, give it a larger one, or delete keys"),
+            Bound::Memory => format!("give {node} more memory, or delete keys"),
         }
+    }
+
+    /// Returns the remedy, and how to find the largest keys if deleting them would help.
+    #[doc(hidden)]
+    pub fn advice(&self, node: NodeId) -> String {
+        if self.bytes == 0 { self.remedy(node) } else { format!("{}; {LARGEST_KEYS}", self.remedy(node)) }
     }
 
     /// Whether the limit has dropped far below the stored size. The store itself cannot cause this, because it stops

@@ -96,5 +96,8 @@ pub const DEPARTURES: Level = TERM_NUMBERS;
 /// of leases, and selections of sizes.
 #[doc(hidden)]
 pub const CLIENTS: Level = TERM_NUMBERS;
+/// Gives each change in the history its time and author, and adds the reads and the condition that an undo needs.
+#[doc(hidden)]
+pub const LABELS: Level = TERM_NUMBERS;
 /// The highest level that this program supports.
 pub const NEWEST: Level = TERM_NUMBERS;

@@ -359,6 +359,7 @@ async fn shard_status(ports: &ShardPorts) -> ShardStatus {
         status.revision = applier.stats.revision;
         status.oldest_revision = applier.stats.oldest_revision;
         status.history_bytes = applier.stats.history_bytes;
+        status.history_since_ms = applier.stats.history_since_ms;
         status.is_closed = applier.stats.is_closed;
         status.is_read_only = applier.stats.is_read_only;
         status.hash = applier.hash;

@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use actix::Message;
 use actix_supervision::Port;
-use prometheus::{Histogram, HistogramTimer, IntCounter};
+use prometheus::{Histogram, IntCounter};
+use tokio::time::Instant;
 
 use crate::logic::access::Principal;
 use crate::logic::kv::limits::Exceeded;
@@ -58,7 +59,19 @@ pub(crate) struct Caller {
     id: u64,
     kind: Kind,
     /// Measures the time to the answer, or counts a failure.
-    timer: Option<(HistogramTimer, IntCounter)>,
+    timer: Option<(Instant, Arc<Meter>)>,
+}
+
+/// Where the requests of one kind are counted.
+pub(crate) struct Meter {
+    durations: Histogram,
+    failures: IntCounter,
+}
+
+impl Meter {
+    pub(crate) fn new(durations: &Histogram, failures: &IntCounter) -> Arc<Meter> {
+        Arc::new(Meter { durations: durations.clone(), failures: failures.clone() })
+    }
 }
 
 /// The kind of a request, which determines the answer when its caller is dropped.
@@ -80,8 +93,12 @@ impl Caller {
     }
 
     /// Measures the time to the answer, or counts a failure.
-    pub(crate) fn timed(mut self, durations: &Histogram, failures: &IntCounter) -> Self {
-        self.timer = Some((durations.start_timer(), failures.clone()));
+    pub(crate) fn timed(mut self, meter: &Arc<Meter>) -> Self {
+        let arrival = match &self.reply {
+            Some(Responder::Remote { outbound, .. }) => outbound.arrival(),
+            _ => None,
+        };
+        self.timer = Some((arrival.unwrap_or_else(Instant::now), meter.clone()));
         self
     }
 
@@ -185,8 +202,8 @@ impl Caller {
         if is_read && result.as_ref().is_ok_and(shows_data) && self.is_outdated() {
             result = Err(ServerError::rights_have_changed());
         }
-        if let Some((timer, failures)) = self.timer.take() {
-            record(&result, timer, &failures);
+        if let Some((arrival, meter)) = self.timer.take() {
+            record(&result, arrival, &meter);
         }
         if let Some(reply) = self.reply.take() {
             // The client may have disconnected.
@@ -196,7 +213,7 @@ impl Caller {
 }
 
 /// Times only what the store has answered. Refusals are quick and repeated, so an outage would look like fast service.
-fn record(result: &Result<Answer, ServerError>, timer: HistogramTimer, failures: &IntCounter) {
+fn record(result: &Result<Answer, ServerError>, arrival: Instant, Meter { durations, failures }: &Meter) {
     match result {
         Err(ServerError::Refused(KvError::Limit { limit, .. })) if Exceeded::of(limit).is_store_size() => {
             failures.inc()
@@ -204,11 +221,10 @@ fn record(result: &Result<Answer, ServerError>, timer: HistogramTimer, failures:
         Err(ServerError::NotLeader { leader: None } | ServerError::Busy { .. } | ServerError::Unknown) => {
             failures.inc()
         }
-        Ok(_) | Err(ServerError::Refused(_)) => return timer.observe_duration(),
+        Ok(_) | Err(ServerError::Refused(_)) => durations.observe(arrival.elapsed().as_secs_f64()),
         // A redirection, or the fault of the client.
         Err(_) => {}
     }
-    timer.stop_and_discard();
 }
 
 /// Whether an answer has keys or users.

@@ -295,7 +295,10 @@ impl Applier {
                     _ => self.state.machine.read(&op),
                 };
                 // These may have looked at far more than they return.
-                if matches!(op, Op::Select(_) | Op::Changes(_) | Op::Lease { keys: Some(_), .. }) {
+                if matches!(
+                    op,
+                    Op::Select(_) | Op::Changes(_) | Op::Audit(_) | Op::Lease { keys: Some(_), .. }
+                ) {
                     bytes += SEARCH_OVERHEAD;
                 }
                 bytes += outcome.as_ref().map_or(ANSWER_OVERHEAD, answer_bytes);
@@ -556,7 +559,7 @@ mod tests {
             let part = Txn { then: vec![set_missing], ..Txn::default() };
             let attempt = Attempt { age: 1, id };
             let prepare = Step::Prepare { attempt, part, user: String::new(), is_first: false, lapse_ms: 0 };
-            let finish = Step::Finish { id, branch: Some(true).into(), over_below: 1 };
+            let finish = Step::Finish { id, branch: Some(true).into(), over_below: 1, label: None };
             let use_level = Command::UseLevel { level: PROGRESS, closed: false };
             let prepared = vec![entry(1, use_level), entry(2, Command::Step(Box::new(prepare)))];
             let finished = vec![entry(3, Command::Step(Box::new(finish))), put(4)];

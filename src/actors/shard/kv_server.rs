@@ -31,7 +31,7 @@ use parking_lot::Mutex;
 use super::replica::Replica;
 use super::store_size::TotalLimit;
 use super::watching::{WatchCounts, WatchMessage};
-use crate::actors::common::caller::{Caller, Incoming, Kind};
+use crate::actors::common::caller::{Caller, Incoming, Kind, Meter};
 use crate::actors::common::clock::WallClock;
 use crate::actors::common::timings::Timings;
 pub use crate::compat::kv_server::KvServerSpec;
@@ -129,6 +129,8 @@ pub struct KvServer {
     applied_term: Term,
     quota: Quota,
     gauges: Gauges,
+    read_meter: Arc<Meter>,
+    write_meter: Arc<Meter>,
     retention: Retention,
     pending: Pending<Caller>,
     writes: Writes,
@@ -190,6 +192,8 @@ impl KvServer {
         let server = KvServer {
             parked: Queue::new(replica.shard),
             gauges: Gauges::of(&replica),
+            read_meter: Meter::new(&spec.timings.reads, &spec.timings.failed_reads),
+            write_meter: Meter::new(&spec.timings.writes, &spec.timings.failed_writes),
             replica,
             spec,
             leadership: Leadership::default(),
@@ -238,12 +242,12 @@ impl KvServer {
                             | Command::Succession(_)
                     );
                 let kind = if is_repeatable { Kind::Stamped } else { Kind::Stateless };
-                let caller = caller(kind).timed(&self.spec.timings.writes, &self.spec.timings.failed_writes);
+                let caller = caller(kind).timed(&self.write_meter);
                 self.handle_write(caller, stamp, command);
             }
             RequestBody::Read { op, consistency, wait_ms } => {
                 let caller = match wait_ms {
-                    0 => caller(Kind::Read).timed(&self.spec.timings.reads, &self.spec.timings.failed_reads),
+                    0 => caller(Kind::Read).timed(&self.read_meter),
                     _ => caller(Kind::Wait(wait_ms)),
                 };
                 self.handle_read(caller, op, consistency);

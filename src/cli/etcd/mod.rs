@@ -39,8 +39,8 @@ use crate::node::{etcd, security};
 const NAME: &str = "etcd";
 
 /// The remedies of a node name Quorate's own commands, which start no member of etcd.
-const REPLACE: &str = "With etcd's tools, replace this member like this: `etcdctl member remove`, empty its data \
-                       directory, `etcdctl member add`, and start it with --initial-cluster-state=existing";
+const REPLACE: &str = "With etcd's tools, replace this member like this: `etcdctl member remove`, move its data \
+                       directory aside, `etcdctl member add`, and start it with --initial-cluster-state=existing";
 
 const HELP: &str = "\
 Instead of running a member, with the same flags:

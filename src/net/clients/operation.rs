@@ -20,6 +20,7 @@ pub(super) fn of_op(op: &Op) -> &'static str {
         Op::SetLifetime { .. } => "expire",
         Op::Txn(_) | Op::Moment { .. } => "transaction",
         Op::Changes(_) => "watch",
+        Op::Audit(_) => "history",
         Op::Lease { .. } => "show lease",
         Op::Leases { .. } => "list leases",
         Op::LoadStatus => "show restore",

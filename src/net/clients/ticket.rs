@@ -44,61 +44,80 @@ pub(crate) struct Ticket {
 }
 
 impl Ticket {
-    fn new(account: Arc<Account>, kind: Kind, operation: Cow<'static, str>, key: &[u8]) -> Ticket {
-        let length = key.len().min(KEY_BYTES);
-        let mut start = [0; KEY_BYTES];
-        start[..length].copy_from_slice(&key[..length]);
+    fn new(account: Arc<Account>, began: Instant) -> Ticket {
         Ticket {
             account,
-            kind,
-            operation,
+            kind: Kind::Other,
+            operation: "query".into(),
             shard: ShardId::SYSTEM,
-            key: (start, length),
+            key: ([0; KEY_BYTES], 0),
             deletes_range: false,
             bytes: 0,
-            began: Instant::now(),
+            began,
             _hold: None,
         }
     }
 
+    fn describe(&mut self, kind: Kind, operation: impl Into<Cow<'static, str>>, key: &[u8]) {
+        let (start, length) = &mut self.key;
+        *length = key.len().min(KEY_BYTES);
+        start[..*length].copy_from_slice(&key[..*length]);
+        self.kind = kind;
+        self.operation = operation.into();
+    }
+
     pub(super) fn of_port(account: Arc<Account>, operation: &str, key: &[u8]) -> Ticket {
-        Ticket::new(account, Kind::Other, operation.to_owned().into(), key)
+        let mut ticket = Ticket::new(account, Instant::now());
+        ticket.describe(Kind::Other, operation.to_owned(), key);
+        ticket
     }
 
     /// `is_from_port` says that the HTTP or the etcd port of a node has sent the request. Such a port counts the
     /// watches and waiters that it holds. It also counts renewals, which it joins for several hosts.
-    pub(crate) fn of_request(account: Arc<Account>, request: &Request, is_from_port: bool) -> Ticket {
-        let mut ticket = match &request.body {
+    pub(crate) fn of_request(
+        account: Arc<Account>,
+        request: &Request,
+        is_from_port: bool,
+        began: Instant,
+    ) -> Arc<Ticket> {
+        // Every request has a ticket, so it is filled in at its final place.
+        let mut shared = Arc::new(Ticket::new(account, began));
+        let ticket = Arc::get_mut(&mut shared).expect("it is new");
+        match &request.body {
             RequestBody::Write { command, .. } => {
                 let deletion = command.ops().find(|op| deletes_range(op));
                 let key = deletion.or_else(|| command.ops().next()).map_or(&[][..], |op| op.key());
-                let (kind, name) = match operation::of_change_of_store(command) {
-                    Some(name) => (Kind::Change, name),
-                    None => (Kind::Write, operation::of_command(command).into()),
-                };
-                let bytes = command.payload() as u64;
-                Ticket { deletes_range: deletion.is_some(), bytes, ..Ticket::new(account, kind, name, key) }
+                match operation::of_change_of_store(command) {
+                    Some(name) => ticket.describe(Kind::Change, name, key),
+                    None => ticket.describe(Kind::Write, operation::of_command(command), key),
+                }
+                ticket.deletes_range = deletion.is_some();
+                ticket.bytes = command.payload() as u64;
             }
             RequestBody::Read { op, wait_ms: 0, .. } => {
-                Ticket::new(account, Kind::Read, operation::of_op(op).into(), op.key())
+                ticket.describe(Kind::Read, operation::of_op(op), op.key())
             }
             RequestBody::Read { op, .. } => {
                 let holding =
                     if matches!(op, Op::Changes(_)) { Holding::Watches } else { Holding::OpenCalls };
-                let _hold = (!is_from_port).then(|| account.hold(holding, 1));
-                Ticket { _hold, ..Ticket::new(account, Kind::Wait, operation::of_op(op).into(), op.key()) }
+                ticket._hold = (!is_from_port).then(|| ticket.account.hold(holding, 1));
+                ticket.describe(Kind::Wait, operation::of_op(op), op.key());
             }
             RequestBody::Admin(request) if let Some(name) = operation::of_change(request) => {
-                Ticket::new(account, Kind::Change, name.into(), &[])
+                ticket.describe(Kind::Change, name, &[]);
             }
-            RequestBody::MapReduce(_) => Ticket::new(account, Kind::Other, "job".into(), &[]),
-            _ => Ticket::new(account, Kind::Other, "query".into(), &[]),
-        };
+            RequestBody::MapReduce(_) => ticket.describe(Kind::Other, "job", &[]),
+            _ => {}
+        }
         ticket.shard = request.shard;
         if is_from_port && ticket.account.name.host.is_empty() && ticket.kind != Kind::Change {
             ticket.kind = Kind::Other;
         }
-        ticket
+        shared
+    }
+
+    pub(crate) fn began(&self) -> Instant {
+        self.began
     }
 
     pub(crate) fn account(&self) -> &Arc<Account> {

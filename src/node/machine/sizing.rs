@@ -104,8 +104,8 @@ impl Sizing {
         let bytes = size_text(bytes);
         let most = size_text(limit.bytes);
         let text = format!(
-            "the store would be full, and refuse writes: it has {bytes}, and {most} fit; delete keys, or give this \
-             member more {resource}"
+            "the store would be full, and refuse writes: it has {bytes}, and {most} fit; give this member more \
+             {resource}, or delete the keys that are no longer needed"
         );
         Err(Failure::new(REFUSED, text))
     }

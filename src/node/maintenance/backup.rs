@@ -7,8 +7,10 @@
 //! [`HISTORY`] writes format 1 or 2, which have only keys, values and users, and are restored with ordinary puts.
 //! `placing` maps a backup to the cluster: `layout` its keys and leases, and `port_move` the permissions of a port that
 //! gets a name. `reshard` copies a cluster into one with another number of shards, and `reopen` gives that copy up.
+//! `listing` reads the keys of a backup without a cluster.
 
 mod layout;
+mod listing;
 mod loading;
 mod moment;
 mod placing;
@@ -20,12 +22,14 @@ pub(super) mod users;
 use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, BufWriter, Read, Seek, SeekFrom, Write};
+use std::time::SystemTime;
 
 use bytes::Bytes;
 use futures_util::stream::{StreamExt, TryStreamExt, iter};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
+pub(crate) use self::listing::list;
 use self::loading::Restore;
 pub(crate) use self::placing::Options;
 pub(crate) use self::port_move::PortMove;
@@ -43,7 +47,7 @@ use crate::logic::kv::{Sharding, quoted};
 use crate::logic::messagepack;
 use crate::messages::admin::ReplicaRole;
 use crate::messages::backup::{
-    ANY_FORMAT, FORMAT_1, FORMAT_2, FORMAT_3, FORMAT_4, Part, SavedKey, ShardSaver, head,
+    ANY_FORMAT, FORMAT_1, FORMAT_2, FORMAT_3, FORMAT_4, Part, SavedKey, ShardSaver, date_of, head, new_id,
 };
 use crate::messages::client::Consistency;
 use crate::node::monitoring::cluster_status;
@@ -140,13 +144,14 @@ pub async fn save(
     out: &mut Target,
     progress: &dyn Fn(u64, u64),
 ) -> Result<u64, BackupError> {
-    save_with_summary(client, out, progress).await.map(Summary::logged)
+    save_with_summary(client, out, Some(SystemTime::now()), progress).await.map(Summary::logged)
 }
 
 /// Like [`save`], but returns the warnings.
 pub(crate) async fn save_with_summary(
     client: &Client,
     out: &mut Target,
+    date: Option<SystemTime>,
     progress: &dyn Fn(u64, u64),
 ) -> Result<Summary, BackupError> {
     let mut warnings = Vec::new();
@@ -173,7 +178,7 @@ pub(crate) async fn save_with_summary(
     let users = roster.users.len() as u64;
     // The older nodes of a cluster cannot list their leases, and their release must be able to restore the backup.
     let shards = (map.level >= HISTORY).then_some(map.shards);
-    let begin = Part::Begin { id: fastrand::u64(1..), cluster: map.cluster.clone() };
+    let begin = Part::Begin { id: new_id(date), cluster: map.cluster.clone() };
     let head = match (shards, users) {
         (Some(_), _) => head(begin, roster),
         (None, 0) => [FORMAT_1, &begin.encode()].concat(),
@@ -328,6 +333,7 @@ struct Reader<'a> {
     from: Box<dyn Read + 'a>,
     /// The id of the backup.
     id: u64,
+    cluster: String,
     users: Users,
     roster: Roster,
     /// Whether it has format 3 or 4.
@@ -352,10 +358,18 @@ impl<'a> Reader<'a> {
             return Err(BackupError::Damaged(text.to_owned()));
         }
         let has_revisions = format == FORMAT_3 || format == FORMAT_4;
-        let mut reader =
-            Reader { from, id: 0, users: Users::new(), roster: Roster::default(), has_revisions, keys: 0 };
-        let Part::Begin { id, .. } = reader.part()? else { return Err(misplaced_part()) };
+        let mut reader = Reader {
+            from,
+            id: 0,
+            cluster: String::new(),
+            users: Users::new(),
+            roster: Roster::default(),
+            has_revisions,
+            keys: 0,
+        };
+        let Part::Begin { id, cluster } = reader.part()? else { return Err(misplaced_part()) };
         reader.id = id;
+        reader.cluster = cluster;
         if format != FORMAT_1 {
             let Part::Users(users) = reader.part()? else { return Err(misplaced_part()) };
             reader.users = users;
@@ -426,6 +440,10 @@ pub fn verify(from: impl Read) -> Result<u64, BackupError> {
 #[derive(Default)]
 pub(crate) struct Contents {
     pub keys: u64,
+    /// The name of its cluster.
+    pub cluster: String,
+    /// When it was taken, in milliseconds since 1970. Backups of earlier releases have no date.
+    pub unix_ms: Option<u64>,
     /// Whether it is the snapshot of an etcd port: it has one of several shards, and all its keys have the same tag.
     is_of_port: bool,
     /// Whether its cluster had several shards.
@@ -465,7 +483,7 @@ pub(crate) fn survey(from: Box<dyn Read + '_>) -> Result<Contents, BackupError> 
             _ => return Err(misplaced_part()),
         }
     }
-    Ok(Contents { keys: reader.keys, ..contents })
+    Ok(Contents { keys: reader.keys, unix_ms: date_of(reader.id), cluster: reader.cluster, ..contents })
 }
 
 fn misplaced_part() -> BackupError {
@@ -664,7 +682,8 @@ async fn put_keys(
 fn has_data(cluster: &str, key: &[u8]) -> BackupError {
     let key = quoted(key);
     BackupError::Refused(format!(
-        "cluster {cluster:?} already has data, such as the key {key}; restore to a new cluster"
+        "cluster {cluster:?} already has data, such as the key {key}; restore to a new cluster, or only some keys \
+         with --prefix"
     ))
 }
 

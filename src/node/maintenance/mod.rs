@@ -1,7 +1,8 @@
 //! The tools that keep the data of a cluster safe: backup and restore, the import and the takeover from etcd, the
 //! export for etcd, the check of a data directory, and recovery, also by etcd's `--force-new-cluster`. `load` has
 //! what restores and imports share, and `plan` decides whether their data fits. `migration` converts the data
-//! directories of the first release. `salvage` saves what is readable in damaged directories.
+//! directories of the first release. `salvage` saves what is readable in damaged directories. `undo` takes
+//! changes back, from the history or from a backup; `spool` keeps its lists out of memory.
 
 pub mod backup;
 pub mod check;
@@ -14,4 +15,6 @@ pub(crate) mod plan;
 pub mod recover;
 mod revisions;
 pub(crate) mod salvage;
+pub(crate) mod spool;
 pub(crate) mod takeover;
+pub(crate) mod undo;

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::survey::Survey;
 use crate::client::Client;
-use crate::logic::capacity::{LARGEST_KEYS, common_limit, size_text};
+use crate::logic::capacity::{common_limit, size_text};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::{ClusterMap, Zones};
 use crate::logic::features::ZONES;
@@ -168,7 +168,7 @@ fn nearly_full(asked: &[NodeResponse<NodeStatus>]) -> Vec<String> {
         limit.is_near(leader.bytes).then(|| {
             let size = size_text(leader.bytes);
             let most = size_text(limit.bytes);
-            format!("{} has {size} of at most {most}: {}; {LARGEST_KEYS}", leader.shard, limit.remedy(node))
+            format!("{} has {size} of at most {most}: {}", leader.shard, limit.advice(node))
         })
     })
     .collect()
@@ -233,6 +233,15 @@ pub(crate) fn transaction_totals(asked: &[NodeResponse<NodeStatus>]) -> Transact
         totals.oldest_wait_ms = totals.oldest_wait_ms.max(transactions.oldest_wait_ms);
     }
     totals
+}
+
+/// Returns the time from which on the history of every shard is complete, and a shard that reaches back no further.
+/// See [`ShardStatus::history_since_ms`]. Returns `None` unless all shards that have answered know it.
+pub(crate) fn history_reach(asked: &[NodeResponse<NodeStatus>]) -> Option<(u64, ShardId)> {
+    let replicas = newest_replicas(asked).into_values().filter(|status| status.shard != ShardId::SYSTEM);
+    let reaches: Option<Vec<_>> =
+        replicas.map(|status| Some((status.history_since_ms?, status.shard))).collect();
+    reaches?.into_iter().max()
 }
 
 /// Returns the leader of each shard, or else the replica that has applied the most.
@@ -345,7 +354,8 @@ pub(crate) mod tests {
         let expected = [
             "n2 is small",
             &format!(
-                "s1 has 2.0 KiB of at most 2.4 KiB: delete keys, or give n2 more memory; {LARGEST_KEYS}"
+                "s1 has 2.0 KiB of at most 2.4 KiB: give n2 more memory, or delete keys; {}",
+                crate::logic::capacity::LARGEST_KEYS
             ),
         ];
         assert_eq!(notes(&asked, None), expected);

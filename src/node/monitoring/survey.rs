@@ -9,7 +9,8 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::cluster_status::{
-    MOVE_COMPLETE, NodeResponse, ask_all, leaders, notes, replaced_by, shards, transaction_totals,
+    MOVE_COMPLETE, NodeResponse, ask_all, history_reach, leaders, notes, replaced_by, shards,
+    transaction_totals,
 };
 use super::{certificates, next_step};
 use crate::client::Client;
@@ -317,6 +318,9 @@ impl Survey {
             "missing": self.problems(), "notes": self.notes(), "transactions": transaction_totals(&self.asked),
             "health": {"shards": shards.collect::<Value>(), "tolerated_failures": self.health.tolerated_failures()},
         });
+        if let Some((since_ms, _)) = history_reach(&self.asked) {
+            value["history_since_ms"] = since_ms.into();
+        }
         if self.zones().is_some() {
             value["health"]["needed_zones"] = json!(self.needed_zones());
         }

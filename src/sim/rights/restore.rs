@@ -54,7 +54,8 @@ impl Backup {
         let client = operator::client(&source).await;
         operator::publish_as(&source, &client, RESTORED).await;
         let file = File::default();
-        let saved = backup::save(&client, &mut Target::Stream(Box::new(file.clone())), &|_, _| {}).await;
+        let mut out = Target::Stream(Box::new(file.clone()));
+        let saved = backup::save_with_summary(&client, &mut out, None, &|_, _| {}).await;
         source.cluster.crash_all();
         saved.map_err(|error| (LIVENESS, format!("a backup fails without faults: {error}")))?;
         let history = source.history.borrow().restored();

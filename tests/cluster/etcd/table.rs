@@ -11,7 +11,9 @@ use quorate::Client;
 use quorate::logic::access::{Access, AccountChange, PasswordHash, Permission, Token, User};
 use quorate::logic::cluster::{CatalogChange, ClusterChange};
 use quorate::logic::ids::NodeId;
-use quorate::logic::kv::op::{Changes, Command, LeaseId, Lifetime, LoadStep, Op, Range, Restrictions, Txn};
+use quorate::logic::kv::op::{
+    Audit, Changes, Command, LeaseId, Lifetime, LoadStep, Op, Range, Restrictions, Txn,
+};
 use quorate::logic::kv::two_phase::Step;
 use quorate::messages::admin::{AdminRequest, Chaos};
 use quorate::messages::client::{Consistency, Request, RequestBody, ServerError};
@@ -98,6 +100,7 @@ fn name_of(body: &RequestBody) -> &'static str {
         Op::Leases { .. } => "Leases",
         Op::LoadStatus => "LoadStatus",
         Op::Moment { .. } => "Moment",
+        Op::Audit(_) => "Audit",
     };
     match body {
         RequestBody::Read { op, .. } => of_op(op),
@@ -121,6 +124,7 @@ fn name_of(body: &RequestBody) -> &'static str {
             Command::SetReadOnly { .. } => "SetReadOnly",
             Command::Succession(_) => "Succession",
             Command::NumberTerm { .. } => "NumberTerm",
+            Command::Labeled(..) => "Labeled",
         },
         RequestBody::Admin(request) => match request {
             AdminRequest::Status => "Status",
@@ -157,6 +161,7 @@ fn native_requests() -> Vec<RequestBody> {
         Op::Range(keys()),
         Op::Select(Box::new(keys().into())),
         Op::Changes(Box::new(Changes::of(&keys(), 1))),
+        Op::Audit(Box::new(Audit { start: keys().start, end: keys().end, ..Audit::default() })),
         Op::Lease { lease, keys: None },
         Op::Leases { after: None },
         Op::LoadStatus,
@@ -186,6 +191,7 @@ fn native_requests() -> Vec<RequestBody> {
         Command::UseLevel { level: 7, closed: false },
         Command::Advance,
         Command::NumberTerm { term: 1, unix_ms: 0 },
+        Command::Txn(txn()).labeled(1, "another".to_owned()),
         Command::Txn(txn()).restricted(Restrictions { no_growth: true, ..Restrictions::default() }),
         Command::Step(Box::new(Step::Defer { reason: String::new() })),
         Command::RequireRights { map: u64::MAX },
@@ -307,7 +313,7 @@ async fn try_main(address: &str, token: &Token, body: RequestBody) -> bool {
         return false;
     };
     let is_of_nodes =
-        ["Advance", "NumberTerm", "Restricted", "Step", "RequireRights"].contains(&name_of(&body));
+        ["Advance", "NumberTerm", "Labeled", "Restricted", "Step", "RequireRights"].contains(&name_of(&body));
     match connection.call(Request { id: 1, shard: SHARD, body }).await {
         Err(ServerError::PermissionDenied(_)) => false,
         Err(error) if is_of_nodes => !error.to_string().contains("only "),

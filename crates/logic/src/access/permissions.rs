@@ -81,6 +81,7 @@ impl Permissions {
             | Command::Load { .. }
             | Command::UseLevel { .. }
             | Command::Restricted { .. }
+            | Command::Labeled(..)
             | Command::Step(_)
             | Command::SetReadOnly { .. }
             | Command::Succession(_)
@@ -98,6 +99,7 @@ impl Permissions {
             Op::Range(_)
             | Op::Select(_)
             | Op::Changes(_)
+            | Op::Audit(_)
             | Op::Moment { .. }
             | Op::Lease { keys: Some(_), .. } => {
                 let (start, end) = op.bounds().expect("the operation has a range");

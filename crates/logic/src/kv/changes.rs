@@ -12,10 +12,10 @@ use super::select::Source;
 use super::snapshot::Frozen;
 
 /// The number of changes that one read looks at. It takes about a millisecond.
-const MAX_EXAMINED: usize = 16_384;
+pub(super) const MAX_EXAMINED: usize = 16_384;
 
 /// The approximate size of an event on the wire without its keys and values, in bytes.
-const EVENT_OVERHEAD: u64 = 64;
+pub(super) const EVENT_OVERHEAD: u64 = 64;
 
 /// A place in the journal: a revision, and the number of changes of the next one. These are the `after` and the `skip`
 /// of a read from there.
@@ -130,7 +130,7 @@ impl<'a> Source<'a> {
         Ok(OpResult::Changes { events, upto: journal.revision(), skip: 0 })
     }
 
-    fn event(self, change: &'a Change, with_previous: bool) -> Event {
+    pub(super) fn event(self, change: &'a Change, with_previous: bool) -> Event {
         let key = change.key();
         let later = || self.history.checkpoint_after(key, change.revision).or_else(|| self.rows.get(key));
         let record = |state: &'a State| Past::of(state, later).map(|past| past.record(self.time_ms, false));

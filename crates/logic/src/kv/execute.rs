@@ -8,8 +8,7 @@ use super::limits::{Limit, at_most, at_position, caps, check_depth};
 use super::machine::Machine;
 use super::op::{Compare, KvError, Lifetime, Op, OpResult, Revision, Select, Target, Txn};
 use super::row::{BLOCK, Expiry, Meta, RECORD_OVERHEAD, Row};
-use super::select::Stop;
-use super::tree::Tree;
+use super::select::{Source, Stop};
 use crate::features;
 
 /// What a transaction decides before its first write.
@@ -192,10 +191,11 @@ impl Machine {
                 "changes that are committed together must have the same revision"
             );
             self.history.reach(self.state.revision);
+            let mark = self.authors.mark(self.label.as_ref());
             // A key that a transaction has created and deleted was never there.
             let changes =
                 self.changes.drain(..).filter(|change| change.old.head().or(change.new.head()).is_some());
-            self.history.extend(changes);
+            self.history.extend(changes.map(|change| Change { mark: mark.clone(), ..change }));
         }
         self.changes.clear();
         self.changes.shrink_to(caps::TXN_OPS as usize);
@@ -203,7 +203,7 @@ impl Machine {
 
     /// Whether a condition holds.
     pub(super) fn holds(&mut self, compare: &Compare) -> Result<bool, KvError> {
-        let (holds, checked) = check_condition(self.rows.map(), compare, u64::MAX);
+        let (holds, checked) = check_condition(self.source(), compare, u64::MAX);
         if !compare.range_end.is_empty() {
             self.effort += checked * RECORD_OVERHEAD;
             self.spend(0)?;
@@ -275,7 +275,7 @@ impl Machine {
             }
             Op::Moment { .. } => Ok(OpResult::Moment(vec![(self.state.shard, self.state.revision)])),
             Op::Txn(_) => unreachable!("transactions are planned"),
-            Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => {
+            Op::Changes(_) | Op::Audit(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => {
                 Err(KvError::Malformed("changes and leases can be read only by a read request".to_owned()))
             }
         }
@@ -373,11 +373,15 @@ impl Machine {
 }
 
 /// Returns whether a condition holds for the first `most` keys of its range, and how many of them it has looked at.
-pub(super) fn check_condition(rows: &Tree, compare: &Compare, most: u64) -> (bool, u64) {
+pub(super) fn check_condition(source: Source<'_>, compare: &Compare, most: u64) -> (bool, u64) {
     if mutant!(ConditionsAlwaysHold) {
         return (true, 0);
     }
+    let rows = source.rows;
     if compare.range_end.is_empty() {
+        if let Target::Changed(revision) = &compare.target {
+            return (compare.result.holds(source.last_change(&compare.key).cmp(revision)), 0);
+        }
         return (matches_row(compare, rows.get(&compare.key)), 0);
     }
     let mut checked = 0;
@@ -397,7 +401,7 @@ fn matches_row(compare: &Compare, row: Option<&Row>) -> bool {
     let order = match &compare.target {
         Target::Version(version) => row.map_or(0, Row::version).cmp(version),
         Target::Created(revision) => row.map_or(0, Row::created).cmp(revision),
-        Target::Modified(revision) => row.map_or(0, Row::modified).cmp(revision),
+        Target::Modified(revision) | Target::Changed(revision) => row.map_or(0, Row::modified).cmp(revision),
         Target::Value(value) => match row {
             Some(row) => row.value().cmp(value),
             None => return false,

@@ -27,13 +27,15 @@ const POSITIONS: usize = 16;
 const CHANGE_BYTES: u64 = 64;
 const CHECKPOINT_BYTES: u64 = 64;
 
-/// The history. The journal and `oldest` are replicated state; everything else is derived from them. All its
-/// collections are persistent, so a clone is cheap.
+/// The history. The journal, `oldest` and `since_ms` are replicated state; everything else is derived from them. All
+/// its collections are persistent, so a clone is cheap.
 #[derive(Clone, Default)]
 pub(super) struct History {
     journal: Journal,
     /// The oldest revision that can be read.
     oldest: Revision,
+    /// The time from which on all changes are there, with their labels. 0 if that is not known, or none is missing.
+    pub(super) since_ms: u64,
     checkpoints: OrdMap<(Key, Revision), Row>,
     /// The sum of the digests of the changes.
     digest: u128,
@@ -97,6 +99,20 @@ impl History {
         self.oldest
     }
 
+    /// See [`Stats::history_since_ms`](super::Stats::history_since_ms).
+    pub(super) fn since_ms(&self) -> Option<u64> {
+        let is_labeled = |change: &Change| change.mark.unix_ms().is_some();
+        let is_whole = || self.journal.floor == 0 && self.journal.changes.front().is_none_or(is_labeled);
+        (self.since_ms > 0 || is_whole()).then_some(self.since_ms)
+    }
+
+    /// Notes the time of an entry. The labels begin with the first one after an upgrade or a restore.
+    pub(super) fn note_time(&mut self, unix_ms: u64) {
+        if self.since_ms().is_none() {
+            self.since_ms = unix_ms.max(1);
+        }
+    }
+
     pub(super) fn digest(&self) -> u128 {
         self.digest
     }
@@ -143,6 +159,9 @@ impl History {
             self.forget_while(|revision, _| revision < below);
             self.journal.floor = below - 1;
             self.oldest = below;
+            if let Some(first) = self.journal.changes.front().filter(|first| first.revision == below) {
+                self.since_ms = time_after(first).unwrap_or(self.since_ms);
+            }
         }
         // An earlier compaction at this revision may have had a lower level.
         if below == self.oldest && level >= features::STORE_LEVELS {
@@ -155,12 +174,13 @@ impl History {
     /// secrets. The records stay without them, because the change of a deletion has no other key.
     fn erase_replaced_values(&mut self) {
         for position in 0..self.journal.position_after(self.oldest) {
-            let Change { revision, old: State::Whole(old), new, bytes, .. } = &self.journal.changes[position]
+            let Change { revision, old: State::Whole(old), new, mark, bytes, .. } =
+                &self.journal.changes[position]
             else {
                 continue;
             };
             let erased = State::Whole(Row::new(old.key(), old.meta(), &[]));
-            let mut change = Change::new(*revision, erased, new.clone());
+            let mut change = Change { mark: mark.clone(), ..Change::new(*revision, erased, new.clone()) };
             self.bytes -= u64::from(*bytes);
             self.digest = self.digest.wrapping_sub(self.journal.changes[position].digest(position));
             self.checkpoints.remove(&(Key::new(change.key()), change.revision));
@@ -176,9 +196,10 @@ impl History {
             return;
         }
         let empty = History::new(self.journal.floor, self.oldest, self.journal.revision);
+        let empty = History { since_ms: self.since_ms, ..empty };
         let changes = std::mem::replace(self, empty).journal.changes;
         let kept = changes.into_iter().filter(|change| !is_reserved(change.key()));
-        self.extend(kept.map(|change| Change::new(change.revision, change.old, change.new)));
+        self.extend(kept.map(|change| Change { is_checkpoint: false, ..change }));
     }
 
     /// Forgets the oldest revisions until at most `bytes` are left.
@@ -197,6 +218,7 @@ impl History {
                 }
                 self.journal.floor = change.revision;
                 self.oldest = self.oldest.max(change.revision);
+                self.since_ms = time_after(change).unwrap_or(self.since_ms);
             }
             self.bytes -= u64::from(change.bytes);
             forgotten += 1;
@@ -262,6 +284,12 @@ impl History {
         (found.as_slice() == key).then_some(row)
     }
 
+    /// Returns the revision of the last checkpoint of a key up to a revision.
+    pub(super) fn last_checkpoint(&self, key: &[u8], upto: Revision) -> Option<Revision> {
+        let ((found, revision), _) = self.checkpoints.range(..=(Key::new(key), upto)).next_back()?;
+        (found.as_slice() == key).then_some(*revision)
+    }
+
     /// Returns the first key from `start` on that has a checkpoint.
     pub(super) fn first_key_from(&self, start: Bound<&[u8]>) -> Option<&[u8]> {
         let from = match start {
@@ -305,6 +333,11 @@ impl History {
         }
         Some(past)
     }
+}
+
+/// Returns the first time that a history without this change can cover, if the change has a label.
+fn time_after(change: &Change) -> Option<u64> {
+    change.mark.unix_ms().map(|unix_ms| unix_ms.saturating_add(1))
 }
 
 /// Returns the old record of a change, if it is a checkpoint.

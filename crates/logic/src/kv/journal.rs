@@ -11,6 +11,7 @@ use imbl::Vector;
 use xxhash_rust::xxh3::xxh3_128;
 
 use super::key::is_reserved;
+use super::label::Mark;
 use super::op::Revision;
 use super::row::Row;
 
@@ -55,6 +56,7 @@ pub(super) struct Change {
     pub(super) revision: Revision,
     pub(super) old: State,
     pub(super) new: State,
+    pub(super) mark: Mark,
     /// What the history has derived from the records. When it forgets the change, they have left the cache.
     pub(super) bytes: u32,
     pub(super) is_checkpoint: bool,
@@ -62,7 +64,7 @@ pub(super) struct Change {
 
 impl Change {
     pub(super) fn new(revision: Revision, old: State, new: State) -> Change {
-        Change { revision, old, new, bytes: 0, is_checkpoint: false }
+        Change { revision, old, new, mark: Mark::default(), bytes: 0, is_checkpoint: false }
     }
 
     pub(super) fn key(&self) -> &[u8] {
@@ -78,7 +80,8 @@ impl Change {
             State::Prefix(head, length) => head.digest().wrapping_add((*length).into()),
         };
         let place = u128::from(self.revision) << 64 | position as u128;
-        (old ^ place).wrapping_mul(old.rotate_left(64) | 1)
+        let mark = self.mark.digest().wrapping_mul(place << 1 | 1);
+        (old ^ place).wrapping_mul(old.rotate_left(64) | 1).wrapping_add(mark)
     }
 }
 

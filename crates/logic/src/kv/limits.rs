@@ -208,7 +208,7 @@ impl Limits {
                 )));
             }
             Command::Renew { .. } | Command::RenewMany { .. } | Command::Revoke { .. } => 0,
-            Command::Restricted { .. } => {
+            Command::Restricted { .. } | Command::Labeled(..) => {
                 return Err(KvError::Malformed("only the leader may restrict a command".to_owned()));
             }
             // The server checks the transaction and its parts before it makes steps of them.
@@ -267,6 +267,7 @@ impl Limits {
             Op::Range(range) => Some(&mut range.max_bytes),
             Op::Select(select) => Some(&mut select.range.max_bytes),
             Op::Changes(changes) => Some(&mut changes.max_bytes),
+            Op::Audit(audit) => Some(&mut audit.max_bytes),
             Op::Lease { keys: Some(range), .. } => Some(&mut range.max_bytes),
             _ => None,
         };

@@ -185,7 +185,7 @@ impl Command {
             Command::Renew { .. } | Command::Revoke { .. } | Command::Advance => false,
             Command::RenewMany { .. } | Command::SetReadOnly { .. } => false,
             Command::Step(step) => step.is_ending(),
-            Command::Restricted { command, .. } => command.passes_load(),
+            Command::Restricted { command, .. } | Command::Labeled(.., command) => command.passes_load(),
         }
     }
 }

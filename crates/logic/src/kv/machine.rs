@@ -5,6 +5,7 @@ use serde::{Deserialize, Serialize};
 use super::history::History;
 use super::journal::{Change, Journal};
 use super::key::Key;
+use super::label::{Authors, Label};
 use super::lease::{Lease, Leases};
 use super::limits::caps;
 use super::load::LastLoad;
@@ -49,6 +50,9 @@ pub struct Machine {
     pub(super) max_value_bytes: u64,
     /// The user of the current entry.
     pub(super) user: Option<String>,
+    /// The label for the changes of the current entry.
+    pub(super) label: Option<Label>,
+    pub(super) authors: Authors,
     /// The restrictions of the current entry.
     pub(super) restrictions: Restrictions,
     /// The keys that the last entry deleted; see [`deleted`](Self::deleted).
@@ -121,6 +125,10 @@ pub struct Stats {
     /// Whether the store is read-only.
     #[serde(default)]
     pub is_read_only: bool,
+    /// The time from which on the history has all changes, with their times and authors, in milliseconds since 1970.
+    /// It is 0 if the history has all changes that the shard ever had, and `None` below feature level 13.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub history_since_ms: Option<u64>,
     /// The term of the last [`Command::NumberTerm`].
     #[doc(hidden)]
     #[serde(skip)]
@@ -159,6 +167,8 @@ impl Machine {
             changes: Vec::new(),
             max_value_bytes: caps::VALUE_BYTES,
             user: None,
+            label: None,
+            authors: Authors::default(),
             restrictions: Restrictions::default(),
             deleted: Vec::new(),
             effort: 0,
@@ -172,7 +182,18 @@ impl Machine {
     ///
     /// # Panics
     /// If `index` does not follow [`applied`](Self::applied). No content of `command` causes a panic.
-    pub fn apply(&mut self, index: Index, command: LogCommand) -> Outcome {
+    pub fn apply(&mut self, index: Index, mut entry: LogCommand) -> Outcome {
+        // The label goes first, so that it cannot change what the command does.
+        (entry.command, self.label) = entry.command.without_label();
+        let unix_ms = self.label.as_ref().map(|label| label.unix_ms);
+        let outcome = self.apply_unlabeled(index, entry);
+        if let Some(unix_ms) = unix_ms.filter(|_| self.state.has_history) {
+            self.history.note_time(unix_ms);
+        }
+        outcome
+    }
+
+    fn apply_unlabeled(&mut self, index: Index, command: LogCommand) -> Outcome {
         if !self.state.has_history && command.level() >= features::HISTORY {
             self.start_history(command.level());
             self.close_at_start(&command.command);
@@ -282,7 +303,7 @@ impl Machine {
             Command::LimitHistory { bytes } => self.history.limit_forgets_more_than(*bytes, QUICK_REMOVALS),
             Command::Load { step, .. } => matches!(**step, LoadStep::Begin { .. } | LoadStep::Open { .. }),
             Command::RaiseRevision { .. } => self.history.journal().changes.len() > QUICK_REMOVALS,
-            Command::RenewMany { .. } | Command::Restricted { .. } => false,
+            Command::RenewMany { .. } | Command::Restricted { .. } | Command::Labeled(..) => false,
             Command::Do(_) | Command::Grant { .. } | Command::GrantWithId { .. } | Command::Renew { .. } => {
                 false
             }
@@ -319,6 +340,7 @@ impl Machine {
             sessions: self.leases.sessions(),
             rights: self.state.rights,
             is_read_only: self.state.is_read_only,
+            history_since_ms: self.history.since_ms().filter(|_| self.state.level >= features::LABELS),
             numbered_term: self.state.numbered_term.term,
             remembered_bytes: self.leases.named_bytes(),
         }
@@ -360,6 +382,9 @@ impl Machine {
         let mut removed = 0;
         let mut kept = 0;
         let now_ms = self.state.time_ms;
+        if let Some(label) = &mut self.label {
+            label.is_expiry = true;
+        }
         let mut is_free = |is_kept: bool| {
             kept += u64::from(is_kept);
             !is_kept
@@ -508,7 +533,7 @@ impl Machine {
             Command::RenewMany { leases } => {
                 OpResult::Renewed(leases.into_iter().map(|lease| self.renew(lease)).collect())
             }
-            Command::Restricted { .. } => {
+            Command::Restricted { .. } | Command::Labeled(..) => {
                 return Err(KvError::Malformed("restrictions cannot be nested".to_owned()));
             }
             Command::Revoke { lease } => {

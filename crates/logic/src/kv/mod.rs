@@ -16,6 +16,7 @@
 //! * `read`: reads, with a size limit and a cursor. `read_txn`: several at once. `scans`: which of them may take long.
 //! * `journal`, `history`: the changes of keys, and the past records that they lead to. `select` and `changes` read
 //!   them, with the arguments in `query`. `walk` finds and counts the records of a selection, and `sorting` sorts them.
+//! * `label`: the time and the author of each change. `audit` reads the changes with them.
 //! * [`snapshot`]: takes a copy of the state without blocking, and encodes and restores it in chunks.
 //!   `by_revision` reads such a copy in the order of its changes.
 //! * `seed`: builds a store from data that comes from elsewhere. `load`: fills a running one, through its log.
@@ -50,6 +51,7 @@
 //!
 //! In the code, `mutant!(...)` is a bug that a test can enable. It is `false` in normal builds.
 
+mod audit;
 pub(crate) mod blob;
 mod by_revision;
 mod changes;
@@ -58,6 +60,7 @@ mod history;
 mod holdings;
 mod journal;
 mod key;
+mod label;
 mod lease;
 pub mod limits;
 mod load;

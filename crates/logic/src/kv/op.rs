@@ -11,7 +11,11 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+#[doc(hidden)]
+pub use super::audit::{Audit, AuditEntry, AuditPage};
 use super::blob;
+#[doc(hidden)]
+pub use super::label::Label;
 use super::limits::caps;
 pub use super::load::{LoadStatus, LoadStep, LoadedLease};
 pub use super::query::{Changes, Order, Revisions, Select};
@@ -233,6 +237,9 @@ pub enum Op {
         #[serde(with = "blob")]
         end: Bytes,
     },
+    /// Reads the changes of a range with their times and authors. It cannot be part of a command.
+    #[doc(hidden)]
+    Audit(Box<Audit>),
 }
 
 /// A range of keys in byte order, up to the size limits of a reply.
@@ -304,6 +311,7 @@ impl Op {
                 self.bounds().map_or(&NO_KEY, |(start, _)| start)
             }
             Op::Moment { start, .. } => start,
+            Op::Audit(audit) => &audit.start,
             Op::Txn(txn) => {
                 let compared = txn.conditions().next().map(|compare| &compare.key);
                 compared.or_else(|| txn.ops().next().map(Op::key)).unwrap_or(&NO_KEY)
@@ -319,6 +327,7 @@ impl Op {
             Op::Select(select) => Some((&select.range.start, &select.range.end)),
             Op::DeleteRange { start, end } | Op::Moment { start, end } => Some((start, end)),
             Op::Changes(changes) => Some((&changes.start, &changes.end)),
+            Op::Audit(audit) => Some((&audit.start, &audit.end)),
             Op::Lease { keys, .. } => keys.as_ref().map(|range| (&range.start, &range.end)),
             Op::Get { .. } | Op::Put { .. } | Op::Append { .. } | Op::Delete { .. } | Op::Incr { .. } => None,
             Op::SetValue { .. } | Op::SetLifetime { .. } | Op::Txn(_) | Op::Leases { .. } => None,
@@ -332,6 +341,7 @@ impl Op {
             Op::Put { value, .. } | Op::Append { value, .. } | Op::SetValue { value, .. } => Some(value),
             Op::Get { .. } | Op::Range(_) | Op::Delete { .. } | Op::Incr { .. } | Op::Select(_) => None,
             Op::DeleteRange { .. } | Op::SetLifetime { .. } | Op::Txn(_) | Op::Moment { .. } => None,
+            Op::Audit(_) => None,
             Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => None,
         }
     }
@@ -342,7 +352,7 @@ impl Op {
             Op::Put { lifetime, .. } | Op::SetLifetime { lifetime, .. } => Some(*lifetime),
             Op::Get { .. } | Op::Range(_) | Op::Append { .. } | Op::Delete { .. } | Op::Incr { .. } => None,
             Op::Select(_) | Op::DeleteRange { .. } | Op::SetValue { .. } | Op::Txn(_) => None,
-            Op::Moment { .. } => None,
+            Op::Moment { .. } | Op::Audit(_) => None,
             Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => None,
         }
     }
@@ -360,7 +370,7 @@ impl Op {
     /// Whether the operation is read-only. A transaction never counts as such.
     pub fn is_read(&self) -> bool {
         match self {
-            Op::Get { .. } | Op::Range(_) | Op::Select(_) | Op::Moment { .. } => true,
+            Op::Get { .. } | Op::Range(_) | Op::Select(_) | Op::Moment { .. } | Op::Audit(_) => true,
             Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => true,
             Op::Put { .. } | Op::Append { .. } | Op::Delete { .. } | Op::Incr { .. } => false,
             Op::DeleteRange { .. } | Op::SetValue { .. } | Op::SetLifetime { .. } | Op::Txn(_) => false,
@@ -384,7 +394,11 @@ impl Op {
                 features::HISTORY
             }
             Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => features::HISTORY,
-            Op::Txn(txn) => txn.ops().map(Op::level).fold(features::HISTORY, Level::max),
+            Op::Txn(txn) => {
+                let of_conditions = txn.conditions().map(Compare::level);
+                txn.ops().map(Op::level).chain(of_conditions).fold(features::HISTORY, Level::max)
+            }
+            Op::Audit(_) => features::LABELS,
             Op::Moment { .. } => features::TRANSACTIONS,
         }
     }
@@ -475,6 +489,10 @@ pub enum Target {
     Lease(Option<LeaseId>),
     /// Whether the range is empty. Reserved keys do not count.
     Empty(bool),
+    /// The revision of the last change, which may be a deletion. If the history has no deletion of an absent key, it is
+    /// the oldest revision that can be read.
+    #[doc(hidden)]
+    Changed(Revision),
 }
 
 /// A relation between two values.
@@ -521,6 +539,17 @@ impl Compare {
         let after_all_keys = || vec![0xff; caps::KEY_BYTES as usize + 1].into();
         let end = Some(end_of_prefix(&self.key)).filter(|end| !end.is_empty());
         Compare { range_end: end.unwrap_or_else(after_all_keys), ..self }
+    }
+
+    /// Returns the feature level that the condition requires.
+    pub(super) fn level(&self) -> Level {
+        match self.target {
+            Target::Version(_) | Target::Created(_) | Target::Modified(_) | Target::Value(_) => {
+                features::FIRST
+            }
+            Target::Lease(_) | Target::Empty(_) => features::HISTORY,
+            Target::Changed(_) => features::LABELS,
+        }
     }
 
     /// Returns the size of the keys and values in bytes.
@@ -677,6 +706,11 @@ pub enum Command {
     /// Gives the term of a leader the number that the etcd port reports, from the wall clock of that leader.
     #[doc(hidden)]
     NumberTerm { term: u64, unix_ms: u64 },
+    /// Executes a command, and gives its changes this time and author. Only the leader proposes this. Nearly every
+    /// entry has it, so its name in the log is short.
+    #[doc(hidden)]
+    #[serde(rename = "at")]
+    Labeled(u64, String, Box<Command>),
 }
 
 impl Command {
@@ -685,11 +719,8 @@ impl Command {
         match self {
             Command::Do(op) => op.level(),
             Command::Txn(txn) => {
-                let is_new =
-                    |compare: &Compare| matches!(compare.target, Target::Lease(_) | Target::Empty(_));
-                let of_ops =
-                    txn.then.iter().chain(&txn.or_else).map(Op::level).max().unwrap_or(features::FIRST);
-                if txn.compare.iter().any(is_new) { of_ops.max(features::HISTORY) } else { of_ops }
+                let of_ops = txn.then.iter().chain(&txn.or_else).map(Op::level);
+                of_ops.chain(txn.compare.iter().map(Compare::level)).max().unwrap_or(features::FIRST)
             }
             Command::Grant { .. } | Command::Renew { .. } | Command::Revoke { .. } | Command::Advance => {
                 features::FIRST
@@ -707,6 +738,7 @@ impl Command {
             Command::SetReadOnly { .. } => features::PROGRESS,
             Command::Succession(_) => features::SUCCESSORS,
             Command::NumberTerm { .. } => features::TERM_NUMBERS,
+            Command::Labeled(.., command) => command.level().max(features::LABELS),
         }
     }
 
@@ -714,7 +746,7 @@ impl Command {
     #[doc(hidden)]
     pub fn is_renewal(&self) -> bool {
         match self {
-            Command::Restricted { command, .. } => command.is_renewal(),
+            Command::Restricted { command, .. } | Command::Labeled(.., command) => command.is_renewal(),
             command => matches!(command, Command::Renew { .. } | Command::RenewMany { .. }),
         }
     }
@@ -724,7 +756,7 @@ impl Command {
     pub fn step(&self) -> Option<&Step> {
         match self {
             Command::Step(step) => Some(step),
-            Command::Restricted { command, .. } => command.step(),
+            Command::Restricted { command, .. } | Command::Labeled(.., command) => command.step(),
             _ => None,
         }
     }
@@ -734,7 +766,7 @@ impl Command {
         match self {
             Command::Txn(txn) => Some(txn),
             Command::Do(Op::Txn(txn)) => Some(txn),
-            Command::Restricted { command, .. } => command.txn(),
+            Command::Restricted { command, .. } | Command::Labeled(.., command) => command.txn(),
             _ => None,
         }
     }
@@ -754,7 +786,7 @@ impl Command {
             Command::UseLevel { .. } | Command::RequireRights { .. } | Command::Succession(_) => (&[], &[]),
             Command::RenewMany { .. } | Command::Step(_) | Command::SetReadOnly { .. } => (&[], &[]),
             Command::NumberTerm { .. } => (&[], &[]),
-            Command::Restricted { command, .. } => return command.nested(),
+            Command::Restricted { command, .. } | Command::Labeled(.., command) => return command.nested(),
         };
         Nested::new(first, second)
     }
@@ -783,6 +815,7 @@ impl Command {
             Command::Step(step) => step.payload(),
             Command::Succession(step) => step.payload(),
             Command::RenewMany { leases } => leases.len() * LEASE_ID_BYTES,
+            Command::Labeled(_, by, command) => by.len() + command.payload(),
             Command::Restricted { command, restrictions } => {
                 let prefixes: usize = restrictions.writable.iter().flatten().map(String::len).sum();
                 let client =
@@ -827,7 +860,7 @@ impl LogCommand {
     /// Encodes the command for a log entry.
     pub fn encode(&self) -> Bytes {
         let ops = self.command.ops().count();
-        let mut out = Vec::with_capacity(64 + 32 * ops + self.command.payload());
+        let mut out = Vec::with_capacity(80 + 32 * ops + self.command.payload());
         rmp_serde::encode::write(&mut out, self).expect("a command can be encoded");
         out.into()
     }

@@ -78,6 +78,10 @@ impl Machine {
                 Err(Stop::TooLong) => return None,
             },
             Op::Changes(changes) => self.source().changes(changes, Found::MANY),
+            Op::Audit(audit) => self.source().audit(audit).map(|(page, steps)| {
+                used = steps;
+                OpResult::Audit(Box::new(page))
+            }),
             Op::Lease { lease, keys } => Ok(self.read_lease(*lease, keys.as_deref())),
             Op::Leases { after } => Ok(list_leases(self.leases.table(), self.state.time_ms, *after)),
             Op::LoadStatus => Ok(OpResult::LoadStatus(Box::new(self.load_status()))),

@@ -64,7 +64,7 @@ impl Command {
             Command::Advance | Command::RaiseRevision { .. } | Command::Compact { .. } => true,
             Command::LimitHistory { .. } | Command::UseLevel { .. } | Command::RequireRights { .. } => true,
             Command::SetReadOnly { .. } | Command::Succession(_) | Command::Restricted { .. } => true,
-            Command::NumberTerm { .. } => true,
+            Command::NumberTerm { .. } | Command::Labeled(..) => true,
         }
     }
 }

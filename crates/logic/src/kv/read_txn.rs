@@ -71,7 +71,7 @@ impl<'a> Reader<'a> {
 
     fn conditions_hold(&mut self, txn: &Txn) -> Result<bool, Stop> {
         for compare in &txn.compare {
-            let (holds, checked) = check_condition(self.source.rows, compare, self.steps.left() + 1);
+            let (holds, checked) = check_condition(self.source, compare, self.steps.left() + 1);
             self.steps.take(checked)?;
             if !holds {
                 return Ok(false);

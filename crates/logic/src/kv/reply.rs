@@ -4,6 +4,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::audit::{AuditEntry, AuditPage};
 use super::blob;
 use super::key::quoted;
 use super::op::{LeaseId, Lifetime, LoadStatus, NUMBER_BYTES, Revision, Version};
@@ -199,6 +200,9 @@ pub enum OpResult {
     /// For preparing the part of a transaction. Only nodes receive this.
     #[doc(hidden)]
     Vote(Box<Vote>),
+    /// For an audit.
+    #[doc(hidden)]
+    Audit(Box<AuditPage>),
 }
 
 impl OpResult {
@@ -225,6 +229,7 @@ impl OpResult {
             OpResult::DeletedRange(_) | OpResult::Compacted(_) => 0,
             OpResult::Moment(revisions) => revisions.len() * size_of::<(ShardId, Revision)>(),
             OpResult::Vote(vote) => vote.size(),
+            OpResult::Audit(page) => page.entries.iter().map(AuditEntry::payload).sum(),
         }
     }
 
@@ -239,7 +244,7 @@ impl OpResult {
             OpResult::Txn { results, .. } => results.iter().all(OpResult::is_of_reads),
             OpResult::Version(_) | OpResult::Deleted(_) | OpResult::Lease { .. } | OpResult::Done => false,
             OpResult::Selected { .. } | OpResult::Changes { .. } => true,
-            OpResult::Moment(_) | OpResult::Vote(_) => true,
+            OpResult::Moment(_) | OpResult::Vote(_) | OpResult::Audit(_) => true,
             OpResult::LeaseStatus { .. } | OpResult::Leases { .. } | OpResult::LoadStatus(_) => true,
             OpResult::DeletedRange(_) | OpResult::Compacted(_) | OpResult::Renewed(_) => false,
         }
@@ -263,6 +268,11 @@ impl OpResult {
                     std::iter::once(record).chain(previous).for_each(age_record);
                 }
             }
+            OpResult::Audit(page) => {
+                for AuditEntry { event: Event { record, previous }, .. } in &mut page.entries {
+                    std::iter::once(record).chain(previous).for_each(age_record);
+                }
+            }
             OpResult::LeaseStatus { status, .. } => status.iter_mut().for_each(age_lease),
             OpResult::Leases { leases, .. } => leases.iter_mut().for_each(age_lease),
             OpResult::Txn { results, .. } => results.iter_mut().for_each(|result| result.age_by(elapsed_ms)),
@@ -279,6 +289,8 @@ impl OpResult {
                 1 + events.len() + events.iter().filter(|event| event.previous.is_some()).count()
             }
             OpResult::Leases { leases, .. } => 1 + leases.len(),
+            // Two records and two labels.
+            OpResult::Audit(page) => 1 + 4 * page.entries.len(),
             OpResult::Txn { results, .. } => 1 + results.iter().map(OpResult::parts).sum::<usize>(),
             _ => 1,
         }
@@ -456,7 +468,7 @@ impl KvError {
     }
 
     /// Returns the size of the keys and texts in bytes.
-    pub(super) fn payload(&self) -> usize {
+    pub(crate) fn payload(&self) -> usize {
         match self {
             KvError::Operation { error, .. } => error.payload(),
             KvError::Limit { limit, what, .. } => limit.len() + what.len(),

@@ -128,10 +128,11 @@ impl Command {
         command.restricted(restrictions)
     }
 
-    /// Returns the command without its restrictions.
+    /// Returns the command without its label and its restrictions.
     #[doc(hidden)]
     pub fn inner(&self) -> &Command {
-        if let Command::Restricted { command, .. } = self { command } else { self }
+        let unlabeled = if let Command::Labeled(.., command) = self { command } else { self };
+        if let Command::Restricted { command, .. } = unlabeled { command } else { unlabeled }
     }
 
     /// Returns the command for the log.

@@ -4,7 +4,7 @@ use super::op::{Op, Range};
 
 /// Whether a read may look at many keys, so that its duration depends on the store.
 pub fn is_scan(op: &Op) -> bool {
-    matches!(op, Op::Range(_) | Op::Select(_) | Op::Txn(_))
+    matches!(op, Op::Range(_) | Op::Select(_) | Op::Txn(_) | Op::Audit(_))
 }
 
 /// Whether a read may return or count many keys. Locks and elections look for only one.
@@ -15,6 +15,7 @@ pub fn is_long(op: &Op) -> bool {
         Op::Txn(txn) => {
             return txn.ops().any(is_long) || txn.conditions().any(|compare| !compare.range_end.is_empty());
         }
+        Op::Audit(audit) => return audit.only_key().is_none(),
         _ => return false,
     };
     let has_few_keys = !end.is_empty() && (end <= start || end.strip_suffix(b"\0") == Some(&start[..]));

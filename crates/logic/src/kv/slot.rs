@@ -82,7 +82,9 @@ impl Sharding {
                 return Err(KvError::Malformed(text.to_owned()));
             }
             Command::RenewMany { leases } => return Ok(leases.first().map(|lease| lease.shard)),
-            Command::Restricted { command, .. } => return self.only_shard_of(command),
+            Command::Restricted { command, .. } | Command::Labeled(.., command) => {
+                return self.only_shard_of(command);
+            }
             Command::GrantWithId { lease, .. } => return Ok(Some(lease.shard)),
             Command::Grant { .. } | Command::Advance | Command::RaiseRevision { .. } => return Ok(None),
             Command::Step(_) | Command::RequireRights { .. } | Command::SetReadOnly { .. } => {

@@ -38,6 +38,7 @@ pub struct Retention {
     added: u64,
     /// The times of the recent moments, each with the value of `added` then.
     moments: VecDeque<(Duration, u64)>,
+    is_disk_taken: bool,
 }
 
 impl Retention {
@@ -50,6 +51,13 @@ impl Retention {
         }
         self.added += stats.history_bytes.saturating_sub(self.stats.history_bytes);
         self.stats = stats;
+    }
+
+    /// Notes whether other programs have left too little disk for the records alone. Shortening the history would then
+    /// allow no write, and only lose the keys that an operator deletes to make room.
+    #[doc(hidden)]
+    pub fn set_disk_taken(&mut self, is_taken: bool) {
+        self.is_disk_taken = is_taken;
     }
 
     /// Notes that a client takes a moment, and will read the store at the current revision.
@@ -93,7 +101,8 @@ impl Retention {
         let free = limits.max_store_bytes.saturating_sub(bytes).max(limits.max_store_bytes / LEAST_PART);
         // Twice what has changed since the moment, because more is written before a limit reaches the log.
         let for_moments = self.moments.front().map_or(0, |(_, added)| 2 * (self.added - added));
-        let allowed = limits.history_bytes.saturating_add(grace).saturating_add(for_moments).min(free);
+        let wanted = limits.history_bytes.saturating_add(grace).saturating_add(for_moments);
+        let allowed = if self.is_disk_taken { wanted } else { wanted.min(free) };
         if self.is_waiting(now) || (oldest_revision > 0 && history_bytes <= allowed) {
             return None;
         }
@@ -133,6 +142,17 @@ mod tests {
         assert_eq!(due(stats(30_720, 1600)), Some(1200));
         assert_eq!(due(stats(32_000, 1000)), None);
         assert_eq!(due(stats(32_000, 1001)), Some(938));
+    }
+
+    #[test]
+    fn a_disk_that_others_have_filled_does_not_shorten_the_history() {
+        let full = Limits { max_store_bytes: 0, ..limits() };
+        let mut retention = Retention::default();
+        retention.set_disk_taken(true);
+        retention.observe(stats(100, 1600), Duration::ZERO);
+        assert_eq!(retention.due(&full, Duration::ZERO), None);
+        retention.observe(stats(100, 1601), Duration::ZERO);
+        assert_eq!(retention.due(&full, Duration::ZERO), Some(1500), "its own budget still applies");
     }
 
     #[test]

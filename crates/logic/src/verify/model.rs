@@ -58,7 +58,7 @@ impl Model {
 
     /// Executes a transaction, whose conditions concern the store `before` the outermost one.
     fn txn(&mut self, txn: &Txn, before: &Model) -> Result<OpResult, KvError> {
-        let succeeded = txn.compare.iter().all(|compare| before.holds(compare));
+        let succeeded = txn.compare.iter().all(|compare| before.holds(compare, self));
         let mut results = Vec::new();
         for (position, op) in (0..).zip(if succeeded { &txn.then } else { &txn.or_else }) {
             let result =
@@ -68,13 +68,23 @@ impl Model {
         Ok(OpResult::Txn { succeeded, results })
     }
 
-    fn holds(&self, compare: &Compare) -> bool {
+    /// Returns the revision since which the past lacks a key.
+    fn absent_since(&self, key: &Bytes) -> Revision {
+        let absent = self.past.iter().rev().take_while(|(_, records)| !records.contains_key(key));
+        absent.last().map_or(0, |(revision, _)| *revision)
+    }
+
+    /// `with_past` is the model that has the past of this one.
+    fn holds(&self, compare: &Compare, with_past: &Model) -> bool {
         let relates = |record: Option<&Record>| {
             let number = |of: fn(&Record) -> u64, than: &u64| Some(record.map_or(0, of).cmp(than));
             let order = match &compare.target {
                 Target::Version(than) => number(|record| record.version, than),
                 Target::Created(than) => number(|record| record.created, than),
                 Target::Modified(than) => number(|record| record.modified, than),
+                Target::Changed(than) => Some(
+                    record.map_or_else(|| with_past.absent_since(&compare.key), |it| it.modified).cmp(than),
+                ),
                 Target::Value(than) => record.map(|record| record.value.cmp(than)),
                 Target::Lease(than) => match record.map(|record| record.lifetime) {
                     Some(Lifetime::Lease(lease)) => Some(Some(lease).cmp(than)),
@@ -111,7 +121,12 @@ impl Model {
                 let revision = self.past.keys().next_back().copied().unwrap_or(0);
                 return Ok(OpResult::Moment(vec![(self.shard, revision)]));
             }
-            Op::Txn(_) | Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => {
+            Op::Txn(_)
+            | Op::Changes(_)
+            | Op::Audit(_)
+            | Op::Lease { .. }
+            | Op::Leases { .. }
+            | Op::LoadStatus => {
                 return Err(KvError::Malformed(
                     "changes and leases can be read only by a read request".to_owned(),
                 ));

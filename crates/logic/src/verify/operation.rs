@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::clerk_error::ClerkError;
 use crate::kv::op::{
-    Command, Lifetime, Op, OpResult, Order, Record, Reply, Revision, Revisions, Select, Txn,
+    Command, Lifetime, Op, OpResult, Order, Record, Reply, Revision, Revisions, Select, Target, Txn,
 };
 
 /// An operation of a client.
@@ -79,11 +79,14 @@ impl Operation {
         if !matches!(self.command, Command::Do(_) | Command::Txn(_)) {
             return Err("leases and `advance` are not supported".into());
         }
+        if self.command.conditions().any(|compare| matches!(compare.target, Target::Changed(_))) {
+            return Err("conditions on the last change are not supported".into());
+        }
         let mut keys: Vec<&Bytes> = self.command.conditions().map(|compare| &compare.key).collect();
         for op in self.command.ops() {
             let spans_keys = op.bounds().is_some_and(|(start, end)| end.strip_suffix(b"\0") != Some(start));
             match op {
-                Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => {
+                Op::Changes(_) | Op::Audit(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => {
                     return Err("reads of changes and of leases are not supported".into());
                 }
                 Op::Select(select) if select.at != 0 => {

@@ -1,6 +1,8 @@
 //! The model with leases, sessions and past revisions, which histories do not contain. It checks the state machine of
-//! the store, and the watchers of the simulation. `steps` has the transactions over several shards.
+//! the store, and the watchers of the simulation. `steps` has the transactions over several shards, and
+//! `reserve` what each client holds.
 
+mod reserve;
 mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,11 +12,12 @@ use bytes::Bytes;
 pub use self::steps::{Decided, Milestone};
 use super::model::{is_between, is_reserved};
 use crate::access::{begins_with_any, lock_in_braces};
+use crate::clients::ClientName;
 use crate::features::{HISTORY, Level, NAMED_SESSIONS, PROGRESS, RIGHTS, TRANSACTIONS, VISITORS};
 use crate::ids::ShardId;
 use crate::kv::named;
 use crate::kv::op::{
-    Changes, Command, Event, KvError, LeaseId, Lifetime, LoadStep, LogCommand, OpResult, Outcome,
+    Changes, Command, Event, KvError, Label, LeaseId, Lifetime, LoadStep, LogCommand, OpResult, Outcome,
     RIGHTS_HAVE_CHANGED, Record, Renewal, Reply, Restrictions, Revision, Select, Stamp,
 };
 use crate::kv::two_phase::Step;
@@ -36,6 +39,9 @@ pub struct StoreModel {
     /// The user of the current command.
     user: Option<String>,
     restrictions: Restrictions,
+    label: Option<Label>,
+    /// The label of each revision, if it has one. Those of transactions over several shards are not kept.
+    pub labels: BTreeMap<Revision, Label>,
     /// The number of the last lease; `None` until the history has started.
     last_lease: Option<u64>,
     /// Every change since the history has started, whatever was compacted. TTLs are stored as in the model.
@@ -51,6 +57,7 @@ pub struct StoreModel {
 /// A lease, or a session.
 struct Lease {
     owner: Option<String>,
+    client: ClientName,
     ttl_ms: u64,
     deadline_ms: u64,
     window: u32,
@@ -107,6 +114,7 @@ impl StoreModel {
         let Model { revision, records, past, .. } = &mut self.model;
         let before = past.get(revision).expect("the current revision can be read");
         *revision += 1;
+        self.labels.extend(self.label.clone().map(|label| (*revision, label)));
         for (at, key) in keys.iter().enumerate() {
             let record = records.get(key).cloned();
             let previous = before.get(key).cloned();
@@ -132,6 +140,7 @@ impl StoreModel {
 
     fn remove_expired(&mut self) {
         let now = self.model.now_ms;
+        self.label = self.label.take().map(|label| Label { by: String::new(), is_expiry: true, ..label });
         let mut leases: Vec<_> = self.leases.iter().map(|(id, lease)| (lease.deadline_ms, *id)).collect();
         leases.retain(|(deadline, lease)| *deadline <= now && !self.keeps_lease(*lease));
         leases.sort();
@@ -152,7 +161,9 @@ impl StoreModel {
     fn grant(&mut self, lease: LeaseId, ttl_ms: u64, window: u32) -> OpResult {
         let owner = if self.restrictions.shares_leases && window == 0 { None } else { self.user.clone() };
         let deadline_ms = self.model.now_ms + ttl_ms;
-        let granted = Lease { owner, ttl_ms, deadline_ms, window, acked_below: 1, replies: BTreeMap::new() };
+        let client = self.holder(owner.as_deref());
+        let granted =
+            Lease { owner, client, ttl_ms, deadline_ms, window, acked_below: 1, replies: BTreeMap::new() };
         self.leases.insert(lease, granted);
         self.model.leases.insert(lease);
         OpResult::Lease { lease, ttl_ms, window }
@@ -168,6 +179,9 @@ impl StoreModel {
 
     /// Applies the next command of a log.
     pub fn apply(&mut self, entry: &LogCommand) -> Outcome {
+        let (command, label) = entry.command.clone().without_label();
+        let entry = &LogCommand { command, user: entry.user.clone(), ..*entry };
+        self.label = label;
         let LogCommand { time_ms, stamp, command, user, .. } = entry;
         self.user = user.clone();
         if self.last_lease.is_none() && entry.level() >= HISTORY {
@@ -340,9 +354,12 @@ impl StoreModel {
             && stamp.session.shard == self.model.shard
         {
             let owner = Some(self.user.clone().unwrap_or_default());
+            self.check_remembered(stamp.session)?;
+            let client = self.holder(owner.as_deref());
             self.model.leases.insert(stamp.session);
             let session = self.leases.entry(stamp.session).or_insert_with(|| Lease {
                 owner: owner.clone(),
+                client,
                 ttl_ms: named::TTL_MS,
                 deadline_ms: 0,
                 window: 1,
@@ -421,21 +438,28 @@ impl StoreModel {
         }
         self.check_unreserved(command)?;
         let result = match command {
-            Command::Step(step) => self.step(step, stamp)?,
+            Command::Step(step) => {
+                self.label = None;
+                self.step(step, stamp)?
+            }
             Command::Do(_) | Command::Txn(_) => {
-                if self.restrictions.no_growth {
+                if self.restrictions.no_growth && !self.may_use_lock_reserve() {
                     self.check_growth(command)?;
                 }
                 self.write(command)?.result
             }
             Command::Grant { ttl_ms, window } => {
+                self.check_lease_reserve(*window > 0)?;
                 let lease = self.next_lease();
                 self.grant(lease, *ttl_ms, *window)
             }
-            Command::GrantWithId { lease, .. } if self.leases.contains_key(lease) => {
-                return Err(KvError::LeaseExists { lease: *lease });
+            Command::GrantWithId { lease, ttl_ms } => {
+                self.check_lease_reserve(false)?;
+                if self.leases.contains_key(lease) {
+                    return Err(KvError::LeaseExists { lease: *lease });
+                }
+                self.grant(*lease, *ttl_ms, 0)
             }
-            Command::GrantWithId { lease, ttl_ms } => self.grant(*lease, *ttl_ms, 0),
             Command::Renew { lease } => {
                 let found = self.leases.get_mut(lease).ok_or(KvError::LeaseExpired)?;
                 found.deadline_ms = self.model.now_ms + found.ttl_ms;
@@ -449,7 +473,7 @@ impl StoreModel {
                 };
                 OpResult::Renewed(leases.iter().map(renew).collect())
             }
-            Command::Restricted { .. } => {
+            Command::Restricted { .. } | Command::Labeled(..) => {
                 return Err(KvError::Malformed("restrictions cannot be nested".to_owned()));
             }
             Command::Revoke { lease } => {

@@ -188,7 +188,9 @@ impl Action {
                 Some("send this request directly to a worker")
             }
             Action::Write(Command::Advance) => Some("only the leader may propose `Advance`"),
-            Action::Write(Command::Restricted { .. }) => Some("only the leader may restrict a command"),
+            Action::Write(Command::Restricted { .. } | Command::Labeled(..)) => {
+                Some("only the leader may restrict a command")
+            }
             // A node closes the connection when a frame is nested too deeply.
             Action::Write(command) if command.txn().is_some_and(|txn| check_depth(txn).is_err()) => {
                 Some(TOO_DEEP)

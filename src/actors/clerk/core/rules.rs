@@ -45,7 +45,7 @@ pub(super) fn is_retryable(action: &Action) -> bool {
         ) => true,
         // A retry could grant it again after its end.
         Action::Write(Command::GrantWithId { .. }) => false,
-        Action::Write(Command::Restricted { .. } | Command::Step(_)) => false,
+        Action::Write(Command::Restricted { .. } | Command::Labeled(..) | Command::Step(_)) => false,
     }
 }
 

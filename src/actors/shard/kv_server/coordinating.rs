@@ -177,6 +177,7 @@ impl KvServer {
         let here = self.replica.shard;
         let home = sharding.shard_of_command(&command).map_err(ServerError::Refused)?.unwrap_or(here);
         self.check_started(|| false)?;
+        self.check_level(command.level())?;
         match self.spec.limits.check(&mut command, &self.stats) {
             // Each participant needs space only for its part.
             Err(error) if !quota::is_full(&error) => return Err(ServerError::Refused(error)),

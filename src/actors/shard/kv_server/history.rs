@@ -4,7 +4,7 @@ use actix::Context;
 
 use super::KvServer;
 use crate::actors::common::caller::Caller;
-use crate::logic::features::{HISTORY, Level, STORE_LEVELS};
+use crate::logic::features::{HISTORY, LABELS, Level, STORE_LEVELS};
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, KvError, Op};
 use crate::messages::client::ServerError;
@@ -51,6 +51,12 @@ impl KvServer {
     /// Checks that the store has a history, if the read needs one.
     pub(super) fn check_history(&self, op: &Op) -> Result<(), ServerError> {
         self.check_started(|| op.passes_load())?;
+        if matches!(op, Op::Audit(_)) && self.stats.level < LABELS {
+            self.check_level(LABELS)?;
+            if self.replica.shard != ShardId::SYSTEM {
+                return Err(ServerError::busy("requests before the shard has their level"));
+            }
+        }
         if op.level() < HISTORY || self.stats.oldest_revision > 0 {
             return Ok(());
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::KvServer;
 use crate::actors::common::caller::Caller;
-use crate::logic::capacity::{Bound, LARGEST_KEYS, StoreLimit, common_limit, history_share, load_reserve};
+use crate::logic::capacity::{Bound, StoreLimit, common_limit, history_share, load_reserve};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Stats;
 use crate::logic::kv::limits::Exceeded;
@@ -74,7 +74,11 @@ impl KvServer {
             own.is_some_and(|(_, own)| own.bytes >= limit.bytes) && self.replica.shard != ShardId::SYSTEM;
         let total = self.spec.total_limit.as_ref().filter(|_| counts).map(|total| total());
         self.quota.total = total.filter(|total| total.bytes > 0);
-        self.size_history();
+        let is_disk_taken = limit.by == Bound::Disk && limit.is_far_below(self.stats.bytes);
+        self.retention.set_disk_taken(is_disk_taken);
+        if !is_disk_taken {
+            self.size_history();
+        }
         self.spec.limits.max_store_bytes = limit.bytes;
         self.spec.limits.store_limit = limit.name(node);
         let is_near = limit.is_near(self.stats.bytes);
@@ -82,7 +86,7 @@ impl KvServer {
             tracing::warn!(
                 target: LOG,
                 shard = %self.replica.shard, bytes = self.stats.bytes, limit = limit.bytes,
-                "the store is nearly full: {}; {LARGEST_KEYS}", limit.remedy(node)
+                "the store is nearly full: {}", limit.advice(node)
             );
         }
         self.quota.was_near = is_near;
@@ -176,9 +180,8 @@ impl KvServer {
             tracing::warn!(
                 target: LOG,
                 shard = %self.replica.shard, bytes = self.stats.bytes, limit = limit.bytes,
-                "the store is full; it accepts only reads, deletes and other changes that add no data: {}; \
-                 {LARGEST_KEYS}",
-                limit.remedy(node)
+                "the store is full; it accepts only reads, deletes and other changes that add no data: {}",
+                limit.advice(node)
             );
         }
     }

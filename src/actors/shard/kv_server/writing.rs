@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::participating::Parked;
 use super::{Caller, KvServer, LOG, LOG_LIMIT, quota, sharing};
 use crate::actors::common::store::{is_essential, is_of_journal};
-use crate::logic::features::{OWNERS, RESTRICTIONS, RIGHTS};
+use crate::logic::features::{LABELS, OWNERS, RESTRICTIONS, RIGHTS};
 use crate::logic::ids::{LogPosition, ShardId};
 use crate::logic::kv::op::{
     Command, KvError, LogCommand, OpResult, Outcome, Renewal, Reply, Restrictions, Stamp,
@@ -148,11 +148,24 @@ impl KvServer {
             stamp.is_some() && caller.grounds().is_some_and(|grounds| grounds.is_visiting_user);
         let command = if borrows_session { command.in_borrowed_session() } else { command };
         let command = self.name_client(&caller, stamp, command);
-        if !is_urgent && let Some((want, claims)) = self.wait_of_write(stamp, &command) {
+        let wait = if is_urgent { None } else { self.wait_of_write(stamp, &command) };
+        let command = self.label(&caller, command);
+        if let Some((want, claims)) = wait {
             self.park(caller, Parked::Write(self.encode(user, stamp, command)), want, claims);
             return None;
         }
         self.propose_encoded(caller, self.encode(user, stamp, command), is_urgent)
+    }
+
+    /// Adds the time and the author for the history. Both come from this node, so no client can forge them.
+    fn label(&self, caller: &Caller, command: Command) -> Command {
+        // After a restart, either the store or the router may be the first to know the level.
+        let has_level = self.stats.level >= LABELS || self.replica.router.level() >= LABELS;
+        let is_wanted = has_level && self.replica.shard != ShardId::SYSTEM && !command.is_renewal();
+        let Some(wall_clock) = self.spec.wall_clock.as_ref().filter(|_| is_wanted) else { return command };
+        let name = caller.account().map(|account| &account.name);
+        let by = name.map_or("", |name| if name.user.is_empty() { &name.host } else { &name.user });
+        command.labeled(wall_clock(), by.to_owned())
     }
 
     pub(super) fn encode(&self, user: Option<String>, stamp: Option<Stamp>, command: Command) -> Bytes {

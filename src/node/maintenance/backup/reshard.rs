@@ -243,7 +243,7 @@ impl Reshard<'_> {
         self.file.set_len(0).and_then(|()| (&self.file).rewind()).map_err(unwritable)?;
         let mut out = Target::File(BufWriter::new(self.file.try_clone().map_err(unwritable)?));
         let progress = |keys, all| (self.progress)(stage, keys, all);
-        let mut summary = save_with_summary(self.old, &mut out, &progress).await?;
+        let mut summary = save_with_summary(self.old, &mut out, None, &progress).await?;
         let placer = self.placer(clusters)?.skim()?;
         let id = clusters.known_copy.unwrap_or_else(|| self.id_of_copy(&clusters.old, &placer));
         let shards = Shards::choose(self.new, &Contents::default(), id, true).await?;

@@ -253,8 +253,8 @@ impl Participant {
         let text = format!(
             "etcd has committed entry {} here, but the other members have taken over only up to entry {}: etcd has run \
              again since. To go on with the data of etcd, stop all members, and move the directory `quorate` in the \
-             data directory away on each. To go on with that of Quorate, empty the data directory of this member, and \
-             start it with --initial-cluster-state=existing",
+             data directory away on each. To go on with that of Quorate, move the data directory of this member \
+             aside, and start it with --initial-cluster-state=existing",
             self.committed, catalog.last_of_etcd
         );
         Err(Failure::damaged(text))

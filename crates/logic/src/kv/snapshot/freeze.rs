@@ -6,14 +6,15 @@ use std::sync::Arc;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::{
-    ABSENT, CHANGE, CHECKSUM_BYTES, END, FORMAT, HEADER, HISTORY, ITEM_PREFIX, LEASE, LEVEL, LINEAGE, MAGIC,
-    PREFIX, RECORD, REPLY, SUCCESSION, TXN, WHOLE,
+    ABSENT, CHANGE, CHECKSUM_BYTES, END, FORMAT, HEADER, HISTORY, ITEM_PREFIX, LABEL, LEASE, LEVEL, LINEAGE,
+    MAGIC, PREFIX, REACH, RECORD, REPLY, SUCCESSION, TXN, WHOLE,
 };
 use crate::clients::ClientLoad;
 use crate::ids::Index;
 use crate::kv::history::History;
 use crate::kv::holdings::Holdings;
 use crate::kv::journal::{Change, State};
+use crate::kv::label::Mark;
 use crate::kv::lease::{Lease, LeaseTable};
 use crate::kv::load::LastLoad;
 use crate::kv::machine::{Machine, Scalars};
@@ -164,6 +165,9 @@ impl Frozen {
         if self.state.level > 0 {
             put_level(&mut item, self);
         }
+        if self.history.since_ms > 0 {
+            put_reach(&mut item, self);
+        }
         if self.has_succession() {
             put_succession(&mut item, self);
         }
@@ -204,15 +208,21 @@ impl Frozen {
         };
         let lineage =
             self.lineage.iter().map(|it| rmp_serde::to_vec_named(it).expect("a lineage is plain data"));
+        let mut last: Option<&Mark> = None;
+        let changes = self.history.journal().changes.iter().flat_map(move |change| {
+            let is_same = *last.replace(&change.mark).unwrap_or(&Mark::default()) == change.mark;
+            (!is_same).then_some(Item::Label(&change.mark)).into_iter().chain([Item::Change(change)])
+        });
         iter::once(encoded(HEADER, put_header))
             .chain(lineage.map(|body| Item::Encoded(LINEAGE, body)))
             .chain(self.state.has_history.then(|| encoded(HISTORY, put_history)))
             .chain((self.state.level > 0).then(|| encoded(LEVEL, put_level)))
+            .chain((self.history.since_ms > 0).then(|| encoded(REACH, put_reach)))
             .chain(self.has_succession().then(|| encoded(SUCCESSION, put_succession)))
             .chain(self.transactions.items().map(|body| Item::Encoded(TXN, body)))
             .chain(leases)
             .chain(self.rows.values().map(Item::Record))
-            .chain(self.history.journal().changes.iter().map(Item::Change))
+            .chain(changes)
             .chain(iter::once_with(|| Item::Encoded(END, self.hash().to_bytes().into())))
     }
 
@@ -252,6 +262,7 @@ enum Item<'a> {
     /// A stored reply of the preceding lease, and its sequence number.
     Reply(u64, &'a Outcome),
     Record(&'a Row),
+    Label(&'a Mark),
     Change(&'a Change),
 }
 
@@ -276,7 +287,10 @@ impl Item<'_> {
                 row.write_body(out);
                 RECORD
             }
-
+            Item::Label(mark) => {
+                put_label(out, mark);
+                LABEL
+            }
             Item::Change(change) => {
                 put_change(out, change);
                 CHANGE
@@ -326,6 +340,17 @@ fn put_history(out: &mut Vec<u8>, frozen: &Frozen) {
     if attempt != 0 {
         out.extend_from_slice([attempt, backup, next_write].map(u64::to_le_bytes).as_flattened());
     }
+}
+
+fn put_reach(out: &mut Vec<u8>, frozen: &Frozen) {
+    out.extend_from_slice(&frozen.history.since_ms.to_le_bytes());
+}
+
+fn put_label(out: &mut Vec<u8>, mark: &Mark) {
+    let Some(unix_ms) = mark.unix_ms() else { return };
+    out.extend_from_slice(&unix_ms.to_le_bytes());
+    out.push(mark.by().is_none().into());
+    out.extend_from_slice(mark.by().unwrap_or_default().as_bytes());
 }
 
 fn put_change(out: &mut Vec<u8>, change: &Change) {

@@ -12,12 +12,14 @@
 //!             [attempt(u64) backup(u64) next write(u64)]                                    if a load has begun
 //! 8 LEVEL  := feature level(u32) [required map(u64) [read-only(u32) [term(u64) its number(u64)]]]
 //!                                                                                  once, from level 7 on
+//! 13 REACH := the time from which on the history is complete(u64)           once, if that is known and not 0
 //! 10 SUCCESSION := is unused, successor (MessagePack)                          once, if either is set
 //! 9 TXN    := kind(u8) contents(MessagePack): see `two_phase/state.rs`           transactions over several shards
 //! 2 LEASE  := shard(u32) revision(u64) ttl_ms(u64) renewed_ms(u64) window(u32) acked_below(u64)
 //!             [owner(MessagePack) | [owner or nil, client](MessagePack)]                       in order of IDs
 //! 3 REPLY  := seq(u64) outcome(MessagePack)                          of the preceding lease, in order of seq
 //! 4 RECORD := the body of a record: see `row.rs`                                               in order of keys
+//! 12 LABEL := [unix_ms(u64) is expiry(u8) author]           of the following changes, which have none at first
 //! 7 CHANGE := revision(u64) (0 key | 1 record | 2 length(u32) record without value)            in order of changes
 //! 5 END    := state hash(16)                                                                   once, last
 //! ```
@@ -51,6 +53,8 @@ const LEVEL: u8 = 8;
 const TXN: u8 = 9;
 const SUCCESSION: u8 = 10;
 const LINEAGE: u8 = 11;
+const LABEL: u8 = 12;
+const REACH: u8 = 13;
 
 /// The kinds of the state before a change.
 const ABSENT: u8 = 0;

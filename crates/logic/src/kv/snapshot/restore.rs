@@ -7,14 +7,15 @@ use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::{
-    ABSENT, CHANGE, CHECKSUM_BYTES, END, FORMAT, HEADER, HISTORY, LEASE, LEVEL, LINEAGE, MAGIC, PREFIX,
-    RECORD, REPLY, SUCCESSION, TXN, WHOLE,
+    ABSENT, CHANGE, CHECKSUM_BYTES, END, FORMAT, HEADER, HISTORY, LABEL, LEASE, LEVEL, LINEAGE, MAGIC,
+    PREFIX, REACH, RECORD, REPLY, SUCCESSION, TXN, WHOLE,
 };
 use crate::features::{NEWEST, STORE_LEVELS};
 use crate::ids::{Index, ShardId};
 use crate::kv::history::History;
 use crate::kv::journal::{Change, State};
 use crate::kv::key::Key;
+use crate::kv::label::{Label, Mark};
 use crate::kv::lease::Lease;
 use crate::kv::load::LastLoad;
 use crate::kv::machine::Machine;
@@ -42,6 +43,8 @@ pub struct Restorer {
     changes: Vec<Change>,
     /// The key and the position of each of these changes.
     changed: Vec<(Key, usize)>,
+    /// The label of the next changes.
+    mark: Mark,
 }
 
 /// The previous item, which determines what may follow.
@@ -65,6 +68,7 @@ impl Restorer {
             previous: Previous::Nothing,
             changes: Vec::new(),
             changed: Vec::new(),
+            mark: Mark::default(),
         }
     }
 
@@ -106,7 +110,7 @@ impl Restorer {
                 self.previous = Previous::History;
             }
             while let Ok((tag, body)) = reader.item() {
-                is_past_keys |= matches!(tag, CHANGE | END);
+                is_past_keys |= matches!(tag, LABEL | CHANGE | END);
                 // After a gap, a reply would be given to the wrong session.
                 if is_past_keys || (tag == REPLY && is_in_gap) {
                     continue;
@@ -243,6 +247,14 @@ impl Restorer {
                 }
                 Previous::History
             }
+            (REACH, Previous::History) => {
+                machine.history.since_ms = body.u64()?;
+                Previous::History
+            }
+            (LABEL, _) if machine.state.has_history => {
+                self.mark = machine.authors.mark(body.label()?.as_ref());
+                Previous::Change
+            }
             (SUCCESSION, Previous::History) => {
                 let state = messagepack::from_slice(std::mem::take(&mut body.0));
                 (machine.state.last_load.is_unused, machine.successor) =
@@ -262,7 +274,8 @@ impl Restorer {
                 }
                 let (key, old) = body.state()?;
                 self.changed.push((key, self.changes.len()));
-                self.changes.push(Change::new(revision, old, State::Absent));
+                self.changes
+                    .push(Change { mark: self.mark.clone(), ..Change::new(revision, old, State::Absent) });
                 Previous::Change
             }
             (RECORD, Previous::Change) => return Err("a record after the changes".to_owned()),
@@ -327,6 +340,16 @@ impl Reader<'_> {
         let [tag] = self.array()?;
         let length = self.u32()? as usize;
         Ok((tag, Reader(self.0.split_off(..length).ok_or("a truncated item")?)))
+    }
+
+    fn label(&mut self) -> Result<Option<Label>, &'static str> {
+        if self.0.is_empty() {
+            return Ok(None);
+        }
+        let unix_ms = self.u64()?;
+        let is_expiry = self.array()? != [0];
+        let by = str::from_utf8(std::mem::take(&mut self.0)).map_err(|_| "an invalid author")?;
+        Ok(Some(Label { unix_ms, by: by.to_owned(), is_expiry }))
     }
 
     fn array<const N: usize>(&mut self) -> Result<[u8; N], &'static str> {

@@ -102,7 +102,8 @@ fn any_op(depth: u32) -> BoxedStrategy<Op> {
 pub(super) fn any_txn(depth: u32) -> impl Strategy<Value = Txn> {
     let target = prop_oneof![
         proptest::option::of(lease()).prop_map(Target::Lease),
-        any::<bool>().prop_map(Target::Empty)
+        any::<bool>().prop_map(Target::Empty),
+        (0..40u64).prop_map(Target::Changed),
     ];
     let newer = (compare(), target).prop_map(|(compare, target)| Compare { target, ..compare });
     let any_compare = prop_oneof![2 => compare(), 1 => newer];
@@ -154,9 +155,10 @@ fn restrictions() -> impl Strategy<Value = Restrictions> {
     let range = (bound(), bound()).prop_map(|(start, end)| crate::access::KeyRange(start, end));
     let ranges = proptest::collection::vec(range, 0..3).prop_map(crate::access::KeyRanges::from);
     let part = |name| proptest::sample::select(vec!["", name]);
-    let client = (part("ann"), part("host")).prop_map(|(user, host)| {
+    let client = (part("ann"), part("host"), 0..3u64).prop_map(|(user, host, few)| {
         Box::new(crate::kv::ClientRules {
             name: crate::clients::ClientName::new(user, host),
+            few,
             ..Default::default()
         })
     });
@@ -288,7 +290,13 @@ pub(in crate::kv) fn log_command() -> impl Strategy<Value = LogCommand> {
     let max = proptest::option::of(10_000..1_000_000u64);
     let user =
         proptest::option::of(proptest::sample::select(&["", "", "ann", "bob"][..]).prop_map(String::from));
-    (0..200u64, proptest::option::of(stamp()), max, any_command(), user).prop_map(
+    let label =
+        proptest::option::weighted(0.8, (0..50u64, proptest::sample::select(&["", "ann", "bob"][..])));
+    let command = (any_command(), label).prop_map(|(command, label)| match label {
+        Some((unix_ms, by)) => command.labeled(unix_ms, by.to_owned()),
+        None => command,
+    });
+    (0..200u64, proptest::option::of(stamp()), max, command, user).prop_map(
         |(time_ms, stamp, max_value_bytes, command, user)| LogCommand {
             time_ms,
             stamp,

@@ -1,6 +1,7 @@
 //! Tests of the whole machine: each rule, and random logs compared with the model in `logic/verify`.
 
 pub(super) mod arbitrary;
+mod audits;
 mod clients;
 mod history;
 mod load;

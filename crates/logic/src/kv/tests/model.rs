@@ -52,7 +52,7 @@ proptest! {
             let outcome = machine.apply(index, command.clone());
             prop_assert_eq!(LogCommand::decode(&command.encode()), Ok(command.clone()));
             prop_assert_eq!(&outcome, &model.apply(&command), "entry {}: {:?}", index, command);
-            if let Command::LimitHistory { .. } = command.command {
+            if let Command::LimitHistory { .. } = command.command.inner() {
                 model.compact(machine.stats().oldest_revision);
             }
             let contents = machine.read(&Op::Range(Range::default()));

@@ -93,7 +93,8 @@ impl Machine {
                 self.transactions.observe(clock);
                 self.decide(number, decision);
             }
-            Step::Finish { id, branch, over_below } if id.home != self.state.shard => {
+            Step::Finish { id, branch, over_below, label } if id.home != self.state.shard => {
+                self.label = label;
                 self.transactions.observe(id.number);
                 self.finish(id, branch);
                 // The home has finished all its commits below that number here, so what is left there was aborted.
@@ -115,8 +116,9 @@ impl Machine {
 
     /// Opens an attempt whose number is also its age. Without a request, the attempt is aborted.
     fn open_first_attempt(&mut self, number: u64, others: Vec<ShardId>, request: Option<Request>) {
-        let open =
-            Open { age: number, since_ms: self.state.time_ms, others, request, branch: Resolution::Abort };
+        let label = self.label.clone().filter(|_| request.is_some());
+        let since_ms = self.state.time_ms;
+        let open = Open { age: number, since_ms, others, request, branch: Resolution::Abort, label };
         self.set_open(number, open);
     }
 
@@ -273,8 +275,15 @@ impl Machine {
             _ => Resolution::Abort,
         };
 
+        // The changes have the author of the first entry, and the time of this one.
+        let mut label = open.label.clone().filter(|_| branch != Resolution::Abort);
+        if let (Some(label), Some(now)) = (&mut label, &self.label) {
+            label.unix_ms = now.unix_ms;
+        }
+        self.label.clone_from(&label);
+
         // The attempt stays open without its request, until all other participants have finished it.
-        self.set_open(number, Open { others: open.others.clone(), request: None, branch, ..*open });
+        self.set_open(number, Open { others: open.others.clone(), request: None, branch, label, ..*open });
         self.transactions.finished.remove(&id);
         self.finish(id, branch);
         assert!(
@@ -306,7 +315,10 @@ impl Machine {
     fn repeat(&mut self, last: &Open, request: Request) {
         self.transactions.conflicts = self.transactions.conflicts.saturating_add(1);
         let number = self.next_number();
-        self.set_open(number, Open { others: last.others.clone(), request: Some(request), ..*last });
+        self.set_open(
+            number,
+            Open { others: last.others.clone(), request: Some(request), label: last.label.clone(), ..*last },
+        );
     }
 
     /// Checks that the session has space for the reply, and that the client has not given up: its later commands must

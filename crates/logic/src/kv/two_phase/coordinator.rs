@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use super::link::{Delivery, Link, Network, Ticket, Topic};
 use super::state::{Open, Request, Transactions};
-use super::step::{Attempt, Decision, Resolution, Step, Trial, TxnId, Vote};
+use super::step::{Attempt, Decision, Step, Trial, TxnId, Vote};
 use crate::ids::ShardId;
 use crate::kv::limits::{Limit, at_most};
 use crate::kv::op::{KvError, Revision};
@@ -41,8 +41,8 @@ pub struct Coordinator {
     voting: BTreeMap<u64, Voting>,
     /// The decisions that are not applied yet, each with the size of the votes that it has replaced.
     deciding: BTreeMap<u64, (Step, u64)>,
-    /// For each decided attempt, its branch, and the number of participants that have not finished it.
-    finishing: BTreeMap<u64, (Resolution, usize)>,
+    /// For each decided attempt, its state, and the number of participants that have not finished it.
+    finishing: BTreeMap<u64, (Arc<Open>, usize)>,
     /// The attempts that all participants have finished.
     finished: BTreeSet<u64>,
     /// For each participant, the open attempts that it has not finished.
@@ -167,7 +167,7 @@ impl Coordinator {
             self.start_voting(number, open.clone(), now);
         } else if open.request.is_none() && !is_decided {
             // The second phase starts only from the applied decision. One that is merely proposed can still be lost.
-            self.finishing.insert(number, (open.branch, open.others.len()));
+            self.finishing.insert(number, (open.clone(), open.others.len()));
             for shard in &open.others {
                 self.unfinished.insert((*shard, number));
                 self.push(*shard, Topic::Finish(number));
@@ -508,10 +508,12 @@ impl Coordinator {
                 let (_, lowest) =
                     self.unfinished.range((shard, 0)..).next().expect("this attempt is unfinished");
                 assert!(*lowest <= number, "a participant must not drop a part that it has yet to apply");
+                let (open, _) = &self.finishing[&number];
                 Step::Finish {
                     id: TxnId { home, number },
-                    branch: self.finishing[&number].0,
+                    branch: open.branch,
                     over_below: *lowest,
+                    label: open.label.clone(),
                 }
             }
             Topic::Forget => {

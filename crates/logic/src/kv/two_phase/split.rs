@@ -35,7 +35,9 @@ impl Split<'_> {
         match op {
             Op::Txn(nested) => Some(self.sharding.first_shard_of(nested).unwrap_or(self.home)),
             // These fail in any transaction.
-            Op::Changes(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => Some(self.home),
+            Op::Changes(_) | Op::Audit(_) | Op::Lease { .. } | Op::Leases { .. } | Op::LoadStatus => {
+                Some(self.home)
+            }
             op => self.sharding.shard_of_read(op),
         }
     }
@@ -61,6 +63,11 @@ impl Split<'_> {
     pub fn check(self) -> Result<(), KvError> {
         for op in self.ops() {
             match op {
+                // A compaction could change the result of such a condition between the vote and the commit.
+                Op::Txn(nested) if nested.conditions().any(|it| matches!(it.target, Target::Changed(_))) => {
+                    let text = "a condition on the last change cannot be nested in a transaction over several shards";
+                    return Err(KvError::Malformed(text.to_owned()));
+                }
                 Op::Txn(nested) => drop(self.sharding.only_shard_of_txn(nested)?),
                 Op::Select(select) if self.place_of_op(op).is_none() && !can_merge(select) => {
                     let text = "a selection over several shards cannot have an offset or use revisions, because each \

@@ -15,7 +15,7 @@ use crate::ids::ShardId;
 use crate::is_default;
 use crate::kv::Sharding;
 use crate::kv::limits::caps;
-use crate::kv::op::{LeaseId, Txn};
+use crate::kv::op::{Label, LeaseId, Txn};
 use crate::kv::row::RECORD_OVERHEAD;
 use crate::messagepack;
 
@@ -58,6 +58,9 @@ pub(super) struct Open {
     pub(super) request: Option<Request>,
     /// What the participants must do, once the attempt is decided.
     pub(super) branch: Resolution,
+    /// The label for its changes in all shards.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) label: Option<Label>,
 }
 
 /// A transaction as its client has sent it.
@@ -128,7 +131,9 @@ impl Transactions {
     pub fn last_steps(&self, home: ShardId) -> Vec<(ShardId, Step)> {
         let mut steps = Vec::new();
         for (&number, open) in self.open.iter().filter(|(_, open)| open.request.is_none()) {
-            let finish = || Step::Finish { id: TxnId { home, number }, branch: open.branch, over_below: 0 };
+            let id = TxnId { home, number };
+            let finish =
+                || Step::Finish { id, branch: open.branch, over_below: 0, label: open.label.clone() };
             steps.extend(open.others.iter().map(|participant| (*participant, finish())));
         }
         steps
@@ -169,7 +174,10 @@ impl Transactions {
         self.observe(number);
         for (number, open) in self.open.clone() {
             let request = open.request.clone().map(|request| Request { is_in_doubt: true, ..request });
-            self.add_open(number, Open { request, others: open.others.clone(), ..*open });
+            self.add_open(
+                number,
+                Open { request, others: open.others.clone(), label: open.label.clone(), ..*open },
+            );
         }
     }
 

@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 use crate::features::{self, Level};
 use crate::ids::ShardId;
 use crate::is_default;
-use crate::kv::op::{KvError, OpResult, Revision, Txn};
+use crate::kv::op::{Compare, KvError, Label, OpResult, Revision, Txn};
 
 /// Identifies an attempt of a transaction in the whole cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -108,6 +108,9 @@ pub enum Step {
         branch: Resolution,
         /// The participant has finished all committed attempts of this home with lower numbers; the others are aborted.
         over_below: u64,
+        /// The label of a commit, which is the same in all shards.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        label: Option<Label>,
     },
     /// At the home: all participants have finished these attempts.
     Forget { numbers: Vec<u64> },
@@ -131,13 +134,16 @@ impl Step {
 
     /// Returns the feature level that the step requires.
     pub(in crate::kv) fn level(&self) -> Level {
-        match self {
+        let of_conditions = self.txn().into_iter().flat_map(Txn::conditions).map(Compare::level);
+        let own = match self {
+            Step::Finish { label: Some(_), .. } => features::LABELS,
             Step::Begin { lapse_ms: 1.., .. }
             | Step::Prepare { lapse_ms: 1.., .. }
             | Step::Decide { decision: Decision::Lapsed { .. } | Decision::Read { .. }, .. }
             | Step::Release { .. } => features::PROGRESS,
             _ => features::TRANSACTIONS,
-        }
+        };
+        of_conditions.fold(own, Level::max)
     }
 
     /// Whether the step ends work instead of adding some. Limits and loads do not delay it.

@@ -10,7 +10,10 @@ use bytes::Bytes;
 use super::StoreModel;
 use crate::ids::ShardId;
 use crate::kv::Sharding;
-use crate::kv::op::{Command, KvError, LeaseId, Lifetime, LoadStep, Op, OpResult, Record, Reply, Stamp, Txn};
+use crate::kv::op::{
+    Command, Compare, KvError, LeaseId, Lifetime, LoadStep, Op, OpResult, Record, Reply, Revision, Stamp,
+    Target, Txn,
+};
 use crate::kv::two_phase::{Decision, Split, Step, TxnId};
 use crate::verify::Model;
 use crate::verify::model::is_between;
@@ -71,6 +74,7 @@ impl Decided {
     /// Checks the outcome. `model` returns the models of the shards right after the decision.
     pub fn check<'a>(&self, model: impl Fn(ShardId) -> Option<&'a StoreModel>) -> Result<(), String> {
         let mut whole = Model::default();
+        let mut txn = self.txn.clone();
         for shard in &self.participants {
             let unprepared = || format!("is decided, but not prepared at {shard}");
             let store = model(*shard).ok_or_else(unprepared)?;
@@ -78,7 +82,18 @@ impl Decided {
             whole.records.extend(records.ok_or_else(unprepared)?);
             whole.leases.extend(&store.model.leases);
         }
-        match (&self.outcome, whole.execute(&Command::Txn(self.txn.clone()))) {
+        // Only the shard of an absent key knows when it was deleted. The home may have applied its part by now.
+        for compare in &mut txn.compare {
+            if let Target::Changed(than) = compare.target
+                && !whole.records.contains_key(&compare.key)
+            {
+                let stores = self.participants.iter().filter_map(|shard| model(*shard));
+                let deletions = stores.filter_map(|store| store.last_deletion(&compare.key));
+                let holds = compare.result.holds(deletions.max().unwrap_or(0).cmp(&than));
+                *compare = Compare::new(compare.key.clone(), Target::Empty(holds));
+            }
+        }
+        match (&self.outcome, whole.execute(&Command::Txn(txn))) {
             (Ok(result), Ok(expected)) if is_consistent(result, &expected.result) => Ok(()),
             (Err(error), Err(expected)) if *error == expected => Ok(()),
             (outcome, expected) => Err(format!("is decided as {outcome:?}, expected {expected:?}")),
@@ -133,6 +148,11 @@ fn deferred() -> KvError {
 }
 
 impl StoreModel {
+    fn last_deletion(&self, key: &Bytes) -> Option<Revision> {
+        let last = self.events.iter().rfind(|event| event.is_deletion() && event.record.key == key);
+        last.map(|event| event.revision())
+    }
+
     /// Returns the numbers of the open attempts of this home, and of the parts that are prepared here.
     pub fn transactions(&self) -> [u64; 2] {
         [self.transactions.open.len() as u64, self.transactions.prepared.len() as u64]
@@ -232,7 +252,7 @@ impl StoreModel {
                     self.decide(TxnId { home, number: *number }, request, decision);
                 }
             }
-            Step::Finish { id, branch, over_below } => {
+            Step::Finish { id, branch, over_below, .. } => {
                 known.clock = known.clock.max(id.number);
                 let below = known.over_below.entry(id.home).or_default();
                 *below = (*below).max(*over_below);

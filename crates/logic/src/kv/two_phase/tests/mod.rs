@@ -28,5 +28,5 @@ fn prepare(number: u64, part: Txn) -> Command {
 }
 
 fn finish(number: u64, branch: Option<bool>, over_below: u64) -> Command {
-    step(Step::Finish { id: attempt(number).id, branch: branch.into(), over_below })
+    step(Step::Finish { id: attempt(number).id, branch: branch.into(), over_below, label: None })
 }

@@ -1,0 +1,196 @@
+//! Reads times as people type them, and writes them in UTC.
+
+use std::time::UNIX_EPOCH;
+
+use chrono::{DateTime, Days, FixedOffset, Local, NaiveDate, NaiveTime, SecondsFormat, TimeZone, Utc};
+
+use super::text::{age_text, parse_ms};
+use crate::node::exit::Failure;
+
+const SECOND_MS: u64 = 1000;
+
+/// The first and the last millisecond that a time names, since 1970. `14:30` names a whole minute.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(super) struct Span {
+    pub first_ms: u64,
+    pub last_ms: u64,
+}
+
+pub(super) fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
+}
+
+/// Parses a duration before now, or a date and a time. Without a zone, they are in that of this machine.
+pub(super) fn parse(text: &str) -> Result<Span, Failure> {
+    parse_at(text, now_ms(), &Local).map_err(|why| {
+        Failure::usage(format!(
+            "{why}; write a duration before now (15m, 2h, 1d), a time (14:30, 'yesterday 14:30'), or a date and a time \
+             with or without a zone ('2027-01-02 14:30', 2027-01-02T14:30:00Z, 2027-01-02T14:30+01:00)"
+        ))
+    })
+}
+
+fn parse_at(text: &str, now_ms: u64, local: &impl TimeZone) -> Result<Span, String> {
+    let unclear = || format!("{text:?} is not a clear time");
+    let text = text.trim();
+    let instant = |unix_ms| Span { first_ms: unix_ms, last_ms: unix_ms };
+    if text.eq_ignore_ascii_case("now") {
+        return Ok(instant(now_ms));
+    }
+    if let Some(seconds) = text.strip_prefix('@') {
+        let first_ms = seconds.parse::<u32>().map(u64::from).map_err(|_| unclear())? * SECOND_MS;
+        return Ok(Span { first_ms, last_ms: first_ms + SECOND_MS - 1 });
+    }
+    let duration = text.strip_suffix("ago").unwrap_or(text).trim_start_matches('-').trim();
+    // A bare number could be a revision.
+    if let Some(ms) = parse_ms(duration).ok().filter(|_| duration.ends_with(char::is_alphabetic)) {
+        return Ok(instant(now_ms.saturating_sub(ms)));
+    }
+    let upper = text.to_ascii_uppercase();
+    let (rest, offset) = split_zone(&upper);
+    match offset {
+        Some(offset) => parse_in(rest, now_ms, &offset),
+        None => parse_in(rest, now_ms, local),
+    }
+    .map_err(|why| why.map_or_else(unclear, |why| format!("{text:?} {why}")))
+}
+
+/// Splits the name or the offset of a zone from the end of a time.
+fn split_zone(text: &str) -> (&str, Option<FixedOffset>) {
+    if let Some(rest) = ["Z", "UTC", "GMT"].iter().find_map(|name| text.strip_suffix(name)) {
+        return (rest.trim_end(), FixedOffset::east_opt(0));
+    }
+    // The dashes of a date come before the first colon.
+    let start = text.find(':').and_then(|colon| Some(colon + text[colon..].find(['+', '-'])?));
+    let offset = start.and_then(|start| {
+        let digits = &text[start..];
+        let offset = if digits.len() == 3 { format!("{digits}:00").parse() } else { digits.parse() };
+        Some((text[..start].trim_end(), Some(offset.ok().filter(|_| digits.len() <= 6)?)))
+    });
+    offset.unwrap_or((text, None))
+}
+
+/// Parses a day, a time of today, or both. The error has a reason if the text has the right form.
+fn parse_in(text: &str, now_ms: u64, zone: &impl TimeZone) -> Result<Span, Option<&'static str>> {
+    let today = zone.timestamp_millis_opt(now_ms as i64).single().ok_or(None)?.date_naive();
+    let (day, time) = if let Some(time) = text.strip_prefix("TODAY") {
+        (today, time)
+    } else if let Some(time) = text.strip_prefix("YESTERDAY") {
+        (today - Days::new(1), time)
+    } else if text.bytes().take_while(u8::is_ascii_digit).count() == 4 {
+        let date = |format| NaiveDate::parse_and_remainder(text, format).ok();
+        date("%Y-%m-%d").or_else(|| date("%Y/%m/%d")).ok_or(None)?
+    } else if text.contains(':') {
+        (today, text)
+    } else {
+        return Err(None);
+    };
+    let unix_ms = |day: NaiveDate, time: NaiveTime| {
+        let moment = zone.from_local_datetime(&day.and_time(time)).single();
+        let moment =
+            moment.ok_or(Some("is skipped or repeated when the clocks change, so it needs a zone"))?;
+        u64::try_from(moment.timestamp_millis()).map_err(|_| None)
+    };
+    let time = time.strip_prefix('T').unwrap_or(time).trim();
+    if time.is_empty() {
+        let next_ms = unix_ms(day + Days::new(1), NaiveTime::MIN)?;
+        return Ok(Span { first_ms: unix_ms(day, NaiveTime::MIN)?, last_ms: next_ms - 1 });
+    }
+    let forms = [
+        ("%H:%M", 60 * SECOND_MS),
+        ("%H:%M:%S", SECOND_MS),
+        ("%H:%M:%S%.f", 1),
+        ("%I:%M %p", 60 * SECOND_MS),
+    ];
+    let parsed =
+        forms.iter().find_map(|(format, ms)| Some((NaiveTime::parse_from_str(time, format).ok()?, ms)));
+    let (time, length_ms) = parsed.ok_or(None)?;
+    let first_ms = unix_ms(day, time)?;
+    Ok(Span { first_ms, last_ms: first_ms + length_ms - 1 })
+}
+
+fn utc(unix_ms: u64) -> DateTime<Utc> {
+    i64::try_from(unix_ms).ok().and_then(DateTime::from_timestamp_millis).unwrap_or(DateTime::<Utc>::MAX_UTC)
+}
+
+/// Formats a time for a table, such as `2027-01-02 14:31:40Z`.
+pub(super) fn text(unix_ms: u64) -> String {
+    utc(unix_ms).format("%Y-%m-%d %H:%M:%SZ").to_string()
+}
+
+/// Formats a time for an option or for JSON: as one word, and without rounding.
+pub(super) fn exact(unix_ms: u64) -> String {
+    utc(unix_ms).to_rfc3339_opts(SecondsFormat::AutoSi, true)
+}
+
+/// Says how far back a history reaches that is complete from this time on.
+pub(super) fn reach_text(since_ms: u64) -> String {
+    if since_ms == 0 {
+        return "has all changes so far".to_owned();
+    }
+    format!("reaches back {}, to {}", age_text(now_ms().saturating_sub(since_ms)), exact(since_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// 2027-01-02 14:31:40 in UTC.
+    const NOW_MS: u64 = 1_798_900_300_000;
+
+    fn span(text: &str) -> Result<[String; 2], String> {
+        let berlin = FixedOffset::east_opt(3600).expect("a valid offset");
+        parse_at(text, NOW_MS, &berlin).map(|span| [span.first_ms, span.last_ms].map(exact))
+    }
+
+    #[test]
+    fn times_are_read_as_people_type_them() {
+        for (texts, first, last) in [
+            (&["15m", "15 min", "15 minutes ago", "-15m", " 900s "][..], "02T14:16:40", "02T14:16:40"),
+            (&["now", "0s"], "02T14:31:40", "02T14:31:40"),
+            (
+                &[
+                    "2027-01-02 14:02:11Z",
+                    "2027-01-02t14:02:11z",
+                    "2027-01-02 15:02:11",
+                    "14:02:11 UTC",
+                    "@1798898531",
+                ],
+                "02T14:02:11",
+                "02T14:02:11.999",
+            ),
+            (
+                &[
+                    "15:02",
+                    "3:02 pm",
+                    "today 15:02",
+                    "2027/1/2 15:02",
+                    "2027-01-02T09:02-05:00",
+                    "16:02 +0200",
+                    "16:02+02",
+                ],
+                "02T14:02:00",
+                "02T14:02:59.999",
+            ),
+            (&["2027-01-02T14:02:11.250Z"], "02T14:02:11.250", "02T14:02:11.250"),
+            (&["2027-01-02", "today"], "01T23:00:00", "02T22:59:59.999"),
+            (&["yesterday 09:00"], "01T08:00:00", "01T08:00:59.999"),
+        ] {
+            for text in texts {
+                assert_eq!(span(text), Ok([first, last].map(|it| format!("2027-01-{it}Z"))), "{text}");
+            }
+        }
+        assert_eq!(text(NOW_MS), "2027-01-02 14:31:40Z");
+    }
+
+    #[test]
+    fn an_unclear_time_is_refused() {
+        let unclear =
+            ["", "0", "15", "1798898531", "5M", "01/02/2027", "02-01-27", "2027-13-01", "25:00", "14:02 CET"];
+        for text in
+            unclear.into_iter().chain(["Z", "monday", "@", "14:02+", "14:02+01:00 x", "1969-01-01", "é:+é"])
+        {
+            assert!(span(text).is_err(), "{text}: {:?}", span(text));
+        }
+    }
+}

@@ -1,0 +1,194 @@
+//! What an undo or a restore does to each key.
+
+use std::collections::BTreeMap;
+use std::io;
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use crate::logic::ids::ShardId;
+use crate::logic::kv::op::{Compare, Label, Lifetime, Op, Record, Relation, Revision, Revisions, Target};
+use crate::node::maintenance::spool::Spool;
+
+/// What becomes of a key.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Action {
+    /// The time to live counts from [`Plan::began`].
+    Restore {
+        value: Bytes,
+        ttl_ms: Option<u64>,
+    },
+    Delete,
+    Keep(Kept),
+}
+
+/// Why a key stays as it is.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) enum Kept {
+    /// Its last change is not selected, and has this label.
+    ChangedLater(Option<Label>),
+    /// It differs from the backup, and may not be overwritten.
+    Differs,
+    /// It is as it should be.
+    Same,
+    /// It has expired, or would have by now.
+    Expired,
+    /// It has or had a lease, as the entries of locks do.
+    Leased,
+    /// It belongs to a replicated machine or an actor.
+    Managed,
+}
+
+/// The state of a key that a write depends on.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+pub(super) enum Seen {
+    /// The revision of its record; 0 if there is none.
+    Modified(Revision),
+    /// It was absent at this revision, and must not have come and gone since.
+    AbsentAt(Revision),
+}
+
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub(crate) struct Step {
+    pub key: Bytes,
+    pub action: Action,
+    pub(super) seen: Seen,
+}
+
+/// The number of keys of each kind in a plan.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize)]
+pub(crate) struct Counts {
+    pub restore: u64,
+    pub delete: u64,
+    pub keep: u64,
+    pub same: u64,
+    pub expired: u64,
+    pub leased: u64,
+    pub managed: u64,
+}
+
+pub(crate) struct Plan {
+    /// The writes, and the keys that stay because they have changed. The other keys are only counted.
+    pub steps: Spool<Step>,
+    pub counts: Counts,
+    /// The size of the keys and values that it writes.
+    pub(super) bytes: u64,
+    /// The revisions of each shard that have the changes which it takes back.
+    pub revisions: BTreeMap<ShardId, Revisions>,
+    /// The time from which on the history is complete, if it has lost changes that may be selected.
+    pub partial_since_ms: Option<u64>,
+    /// When the times to live began to run; `None` if they begin with the write.
+    pub(super) began: Option<Instant>,
+}
+
+/// Whether a key has the form `NAME/{NAME}/...`. The keys of a machine or an actor are valid only all together, and in
+/// the order of their revisions.
+fn is_managed(key: &[u8]) -> bool {
+    let mut parts = key.splitn(3, |byte| b"{}".contains(byte));
+    let (Some(before), Some(name), Some(rest)) = (parts.next(), parts.next(), parts.next()) else {
+        return false;
+    };
+    !name.is_empty()
+        && before.strip_suffix(b"/").is_some_and(|it| it.ends_with(name))
+        && rest.starts_with(b"/")
+}
+
+impl Action {
+    /// Decides how a key gets from its present record to a wanted one.
+    pub(super) fn between(key: &[u8], present: Option<&Record>, wanted: Option<&Record>) -> Action {
+        if is_managed(key) {
+            return Action::Keep(Kept::Managed);
+        }
+        if present.into_iter().chain(wanted).any(|record| matches!(record.lifetime, Lifetime::Lease(_))) {
+            return Action::Keep(Kept::Leased);
+        }
+        let ttl_of =
+            |record: &Record| if let Lifetime::Ttl(ttl_ms) = record.lifetime { Some(ttl_ms) } else { None };
+        let is_expired = wanted.and_then(ttl_of) == Some(0);
+        match (present, wanted.filter(|_| !is_expired)) {
+            (None, None) if is_expired => Action::Keep(Kept::Expired),
+            (None, None) => Action::Keep(Kept::Same),
+            (Some(_), None) => Action::Delete,
+            (Some(present), Some(wanted))
+                if (&present.value, present.lifetime) == (&wanted.value, wanted.lifetime) =>
+            {
+                Action::Keep(Kept::Same)
+            }
+            (_, Some(wanted)) => Action::Restore { value: wanted.value.clone(), ttl_ms: ttl_of(wanted) },
+        }
+    }
+}
+
+impl Step {
+    pub(super) fn is_write(&self) -> bool {
+        !matches!(self.action, Action::Keep(_))
+    }
+
+    /// Returns what the write counts for in a transaction.
+    pub(super) fn bytes(&self) -> u64 {
+        let value = if let Action::Restore { value, .. } = &self.action { value.len() } else { 0 };
+        (2 * self.key.len() + value) as u64
+    }
+
+    pub(super) fn condition(&self) -> Compare {
+        let (target, result) = match self.seen {
+            Seen::Modified(revision) => (Target::Modified(revision), Relation::Equal),
+            Seen::AbsentAt(revision) => (Target::Changed(revision + 1), Relation::Less),
+        };
+        Compare { result, ..Compare::new(self.key.clone(), target) }
+    }
+
+    /// Returns the write, this long after the plan began.
+    pub(super) fn op(&self, elapsed_ms: u64) -> Op {
+        let key = self.key.clone();
+        match &self.action {
+            Action::Restore { value, ttl_ms } if ttl_ms.is_none_or(|ttl_ms| ttl_ms > elapsed_ms) => {
+                let lifetime = ttl_ms.map_or(Lifetime::Forever, |ttl_ms| Lifetime::Ttl(ttl_ms - elapsed_ms));
+                Op::Put { key, value: value.clone(), lifetime }
+            }
+            Action::Restore { .. } | Action::Delete => Op::Delete { key },
+            Action::Keep(_) => unreachable!("only writes are carried out"),
+        }
+    }
+}
+
+impl Plan {
+    pub(super) fn new(began: Option<Instant>) -> Plan {
+        Plan {
+            steps: Spool::new(),
+            counts: Counts::default(),
+            bytes: 0,
+            revisions: BTreeMap::new(),
+            partial_since_ms: None,
+            began,
+        }
+    }
+
+    pub(crate) fn writes(&self) -> u64 {
+        self.counts.restore + self.counts.delete
+    }
+
+    /// Whether it has met no key at all.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.counts == Counts::default()
+    }
+
+    pub(super) fn add(&mut self, step: &Step) -> io::Result<()> {
+        let counts = &mut self.counts;
+        let (count, is_listed) = match &step.action {
+            Action::Restore { .. } => (&mut counts.restore, true),
+            Action::Delete => (&mut counts.delete, true),
+            Action::Keep(Kept::ChangedLater(_) | Kept::Differs) => (&mut counts.keep, true),
+            Action::Keep(Kept::Same) => (&mut counts.same, false),
+            Action::Keep(Kept::Expired) => (&mut counts.expired, false),
+            Action::Keep(Kept::Leased) => (&mut counts.leased, false),
+            Action::Keep(Kept::Managed) => (&mut counts.managed, false),
+        };
+        *count += 1;
+        if step.is_write() {
+            self.bytes += step.bytes();
+        }
+        if is_listed { self.steps.push(&step.key, step) } else { Ok(()) }
+    }
+}

@@ -1,0 +1,244 @@
+//! Undo compared with a model that keeps every state of every key, on a node in virtual time.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::Bytes;
+use proptest::prelude::*;
+use tokio::time::sleep;
+
+use super::*;
+use crate::logic::kv::op::{Lifetime, Op, Range};
+use crate::sim::{Cluster, ClusterOptions, simulate};
+
+const KEYS: [&str; 6] = ["a/1", "a/2", "a/3", "a/4", "a/m/{a/m}/head", "b/1"];
+const USERS: [&str; 2] = ["ann", "bob"];
+
+/// Each act begins this long after the last, so that a selection by time names whole acts.
+const ACT_MS: u64 = 10_000;
+/// The times to live. Both end in the middle between two acts.
+const TTLS_MS: [u64; 2] = [ACT_MS * 5 / 2, ACT_MS * 2001 / 2];
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Life {
+    Forever,
+    /// An index of [`TTLS_MS`].
+    Ttl(usize),
+    Leased,
+}
+
+#[derive(Clone, Debug)]
+enum Act {
+    /// A transaction of a user that puts or deletes keys.
+    Write(usize, BTreeMap<usize, Option<(u8, Life)>>),
+    DeletePrefix(usize),
+    Compact,
+}
+
+/// A value, and the number of the act before which it expires.
+#[derive(Clone, Copy, Debug, PartialEq)]
+struct State {
+    value: u8,
+    life: Life,
+    ends_before: Option<usize>,
+}
+
+/// A change of a key: the number of the act, its user unless it is an expiry, and the new state.
+type Noted = (usize, Option<usize>, Option<State>);
+
+#[derive(Default)]
+struct Model {
+    changes: [Vec<Noted>; KEYS.len()],
+}
+
+impl Model {
+    fn state(&self, key: usize) -> Option<State> {
+        self.changes[key].last().and_then(|(.., state)| *state)
+    }
+
+    fn set(&mut self, key: usize, act: usize, user: Option<usize>, state: Option<State>) {
+        if state.or(self.state(key)).is_some() {
+            self.changes[key].push((act, user, state));
+        }
+    }
+
+    fn begin(&mut self, act: usize) {
+        for key in 0..KEYS.len() {
+            if self.state(key).is_some_and(|state| state.ends_before == Some(act)) {
+                self.set(key, act - 1, None, None);
+            }
+        }
+    }
+
+    fn apply(&mut self, number: usize, act: &Act) {
+        match act {
+            Act::Write(user, writes) => {
+                for (key, write) in writes {
+                    let state = write.map(|(value, life)| {
+                        let ttl_ms = if let Life::Ttl(index) = life { Some(TTLS_MS[index]) } else { None };
+                        State {
+                            value,
+                            life,
+                            ends_before: ttl_ms.map(|ttl_ms| number + ttl_ms.div_ceil(ACT_MS) as usize),
+                        }
+                    });
+                    self.set(*key, number, Some(*user), state);
+                }
+            }
+            Act::DeletePrefix(user) => {
+                (0..KEYS.len() - 1).for_each(|key| self.set(key, number, Some(*user), None))
+            }
+            Act::Compact => {}
+        }
+    }
+
+    /// Returns the state of a key after an undo in the act `now`.
+    fn undone(&self, key: usize, now: usize, is_selected: impl Fn(usize, usize) -> bool) -> Option<State> {
+        let present = self.state(key);
+        let mut changes = &self.changes[key][..];
+        while let [earlier @ .., (act, Some(user), _)] = changes
+            && is_selected(*act, *user)
+        {
+            changes = earlier;
+        }
+        let wanted = changes.last().and_then(|(.., state)| *state);
+        let is_leased = [present, wanted].iter().flatten().any(|state| state.life == Life::Leased);
+        if is_leased || key >= 4 {
+            present
+        } else {
+            wanted.filter(|it| it.ends_before.is_none_or(|end| end > now))
+        }
+    }
+}
+
+fn act() -> impl Strategy<Value = Act> {
+    let life =
+        prop_oneof![6 => Just(Life::Forever), 2 => (0..2usize).prop_map(Life::Ttl), 1 => Just(Life::Leased)];
+    let writes =
+        prop::collection::btree_map(0..KEYS.len(), prop::option::weighted(0.7, (0..3u8, life)), 1..4);
+    prop_oneof![
+        30 => (0..2usize, writes).prop_map(|(user, writes)| Act::Write(user, writes)),
+        4 => (0..2usize).prop_map(Act::DeletePrefix),
+        1 => Just(Act::Compact),
+    ]
+}
+
+async fn perform(clients: &[Client], act: &Act) {
+    match act {
+        Act::Write(user, writes) => {
+            let client = &clients[*user];
+            let mut ops = Vec::new();
+            for (key, write) in writes {
+                let key = Bytes::from(KEYS[*key]);
+                let lifetime = match write {
+                    Some((_, Life::Leased)) => {
+                        let lease = client.grant_lease_for(&key, Duration::from_secs(3600)).await;
+                        Lifetime::Lease(lease.expect("a lease").id)
+                    }
+                    Some((_, Life::Ttl(index))) => Lifetime::Ttl(TTLS_MS[*index]),
+                    _ => Lifetime::Forever,
+                };
+                ops.push(match write {
+                    Some((value, _)) => Op::Put { key, value: vec![*value].into(), lifetime },
+                    None => Op::Delete { key },
+                });
+            }
+            client.batch(ops).await.expect("it is written");
+        }
+        Act::DeletePrefix(user) => drop(clients[*user].delete_prefix("a/").await.expect("they are deleted")),
+        Act::Compact => {
+            for shard in clients[0].sharding().await.expect("the shards").all() {
+                let client = clients[0].with_shard(shard);
+                let revision = client.read(Op::LoadStatus).await.expect("it is read").revision;
+                client.compact(revision).await.expect("it is compacted");
+            }
+        }
+    }
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 150, failure_persistence: None, ..ProptestConfig::default() })]
+
+    /// `late` acts happen between the plan and its writes.
+    #[test]
+    fn an_undo_gives_the_state_of_the_model(
+        acts in prop::collection::vec(act(), 1..16),
+        late in prop::collection::vec(act().prop_filter("a write", |act| !matches!(act, Act::Compact)), 0..3),
+        since in 0..12usize,
+        until in prop::option::weighted(0.3, 0..16usize),
+        by in prop::option::of(0..2usize),
+        shards in prop::sample::select(vec![1, 3]),
+        max_txn_ops in prop::sample::select(vec![4, 1024]),
+    ) {
+        simulate(async || {
+            let mut options = ClusterOptions::new(1, 1);
+            options.config.cluster.shards = shards;
+            options.config.limits.max_txn_ops = max_txn_ops;
+            let cluster = Cluster::start(options);
+            let mut clients = Vec::new();
+            for user in USERS {
+                clients.push(cluster.client(user, |_| {}).await.expect("a client"));
+            }
+            sleep(Duration::from_secs(5)).await;
+            let start = tokio::time::Instant::now();
+            let time_of = |act: usize| (act as u64 + 1) * ACT_MS;
+            cluster.machine(cluster.nodes()[0]).set_wall_clock(Duration::from_millis(time_of(0)));
+            let mut model = Model::default();
+            let begin = async |model: &mut Model, act: usize| {
+                tokio::time::sleep_until(start + Duration::from_millis(time_of(act) - time_of(0))).await;
+                model.begin(act);
+            };
+            for (number, act) in acts.iter().enumerate() {
+                begin(&mut model, number).await;
+                perform(&clients, act).await;
+                model.apply(number, act);
+            }
+
+            let now = acts.len();
+            begin(&mut model, now).await;
+            let Range { start: first, end, .. } = Range::prefix("a/");
+            let request = Audit {
+                start: first,
+                end,
+                since_ms: Some(time_of(since) - 1000),
+                until_ms: until.map(|until| time_of(until) + 1000),
+                by: by.map(|by| USERS[by].to_owned()),
+                max_bytes: 300,
+                ..Audit::default()
+            };
+            let planned = from_history(&clients[0], &Selection { request, ..Selection::default() }, &|_| {}).await;
+            // A compaction loses every change before it.
+            let compacted = acts.iter().rposition(|act| matches!(act, Act::Compact)).unwrap_or(0);
+            let is_lost = model.changes.iter().flatten().any(|(act, ..)| (since..compacted).contains(act));
+            let mut plan = match planned {
+                Err(UndoError::TimeLost { .. }) if is_lost => return,
+                planned => planned.expect("the history reaches back"),
+            };
+            assert!(!is_lost, "a part would be undone in silence");
+
+            let is_selected = |act, user| {
+                act >= since && until.is_none_or(|until| act <= until) && by.is_none_or(|by| by == user)
+            };
+            let mut expected = Vec::from_iter((0..KEYS.len()).map(|key| model.undone(key, now, is_selected)));
+            let mut writer = Writer::prepare(&clients[0], &mut plan).await.expect("it is allowed");
+            let planned_changes = model.changes.clone().map(|changes| changes.len());
+            for act in &late {
+                perform(&clients, act).await;
+                model.apply(now, act);
+            }
+            for key in (0..KEYS.len()).filter(|key| model.changes[*key].len() > planned_changes[*key]) {
+                expected[key] = model.state(key);
+            }
+            writer.run(&mut plan, &|_| {}).await.expect("it is written");
+
+            for (key, expected) in KEYS.into_iter().zip(expected) {
+                let found = clients[0].get(key).await.expect("it is read").map(|record| {
+                    let left = if let Lifetime::Ttl(ms) = record.lifetime { Some(ms.div_ceil(ACT_MS)) } else { None };
+                    let is_leased = matches!(record.lifetime, Lifetime::Lease(_));
+                    (record.value[0], is_leased, left.map(|left| now + left as usize))
+                });
+                assert_eq!(found, expected.map(|it| (it.value, it.life == Life::Leased, it.ends_before)), "{key}");
+            }
+        });
+    }
+}

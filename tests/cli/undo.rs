@@ -1,0 +1,403 @@
+//! `quorate history`, `quorate undo`, and the commands that take keys from a backup.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{BufRead, BufReader, Read, Write};
+use std::os::fd::FromRawFd;
+use std::process::{Command, Stdio};
+use std::ptr::null_mut;
+use std::time::Duration;
+
+use common::wait::block_until;
+use common::{Cluster, QUICK_FAILOVER, binary, project_file, run};
+use futures_util::future::try_join_all;
+use quorate::client::{Op, Range, WatchOptions};
+use quorate::{Client, ClientOptions};
+use serde_json::{Value, json};
+
+/// A shell in an empty directory, in which `quorate` is the program and calls a cluster.
+struct Shell {
+    endpoints: String,
+    token: String,
+    dir: std::sync::Arc<tempfile::TempDir>,
+}
+
+impl Shell {
+    fn new(cluster: &Cluster) -> Shell {
+        let dir = tempfile::tempdir().expect("a directory").into();
+        Shell { endpoints: cluster.addresses.join(","), token: String::new(), dir }
+    }
+
+    /// Adds users with these options, turns logins on, and returns a shell for each.
+    fn of_users<const N: usize>(cluster: &Cluster, users: [&str; N]) -> [Shell; N] {
+        let shell = Shell::new(cluster);
+        let tokens = users.map(|user| shell.run(&format!("quorate user add {user}")).trim().to_owned());
+        shell.run("quorate user logins on");
+        tokens.map(|token| Shell { endpoints: shell.endpoints.clone(), token, dir: shell.dir.clone() })
+    }
+
+    fn command(&self, script: &str) -> Command {
+        let mut command = Command::new("bash");
+        let program = binary().canonicalize().expect("the program exists");
+        let function = format!("quorate() {{ '{}' --timeout 60s \"$@\"; }}", program.display());
+        command.arg("-ec").arg(format!("{function}\n{script}")).current_dir(self.dir.path());
+        command.env("QUORATE", program).env("QUORATE_ENDPOINTS", &self.endpoints);
+        command.env("QUORATE_TOKEN", &self.token).stdin(Stdio::null());
+        command
+    }
+
+    #[track_caller]
+    fn run(&self, script: &str) -> String {
+        let (code, stdout, stderr) = run(&mut self.command(script));
+        assert_eq!(code, Some(0), "{script}\n{stdout}{stderr}");
+        stdout
+    }
+
+    /// Checks that a script fails with this code, and says this.
+    #[track_caller]
+    fn fails(&self, script: &str, expected: i32, remedy: &str) {
+        let (code, stdout, stderr) = run(&mut self.command(script));
+        assert!(code == Some(expected) && stderr.contains(remedy), "{script}: {code:?}\n{stdout}{stderr}");
+    }
+
+    fn json(&self, line: &str) -> Vec<Value> {
+        self.run(&format!("{line} --json"))
+            .lines()
+            .map(|line| serde_json::from_str(line).expect("JSON"))
+            .collect()
+    }
+
+    /// Runs a script with standard input and standard error on a terminal. Returns what the terminal has shown.
+    fn on_terminal(&self, script: &str, typed: &str) -> String {
+        let mut descriptors = [0; 2];
+        let [keyboard, terminal] = &mut descriptors;
+        // SAFETY: the pointers are valid or null, and nothing else owns the new descriptors.
+        let [mut keyboard, terminal] = unsafe {
+            assert_eq!(libc::openpty(keyboard, terminal, null_mut(), null_mut(), null_mut()), 0);
+            descriptors.map(|descriptor| File::from_raw_fd(descriptor))
+        };
+        keyboard.write_all(typed.as_bytes()).expect("the terminal is open");
+        let mut command = self.command(&format!("{script} || true; echo FINISHED >&2"));
+        command
+            .env("TERM", "dumb")
+            .stdin(terminal.try_clone().expect("a second descriptor"))
+            .stderr(terminal);
+        command.output().expect("the shell starts");
+        let lines = BufReader::new(keyboard).lines().map(|line| line.expect("the terminal is open"));
+        lines.take_while(|line| line != "FINISHED").collect::<Vec<_>>().join("\n")
+    }
+
+    async fn client(&self) -> Client {
+        let mut options = ClientOptions::new(self.endpoints.split(','));
+        options.token = self.token.as_str().into();
+        options.deadline = Some(Duration::from_secs(60));
+        Client::connect(options).await.expect("the client starts")
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_large_deletion_is_undone_beside_a_writer_although_the_command_and_a_leader_are_killed() {
+    const KEYS: usize = 100_000;
+    let key = |number: usize| format!("app/{number:06}");
+    let mut cluster = Cluster::start_sharded(4, &[1, 1, 1], QUICK_FAILOVER).await;
+    let [root, alice, bob] =
+        Shell::of_users(&cluster, ["root --admin", "alice --write app/", "bob --write app/"]);
+    let admin = root.client().await;
+    for first in (0..KEYS).step_by(5000) {
+        let batch = |first: usize| {
+            admin.batch(Vec::from_iter((first..first + 1000).map(|it| Op::put(key(it), "old"))))
+        };
+        try_join_all((first..first + 5000).step_by(1000).map(batch)).await.expect("they are written");
+    }
+    assert_eq!(alice.run("quorate del --prefix app/"), "deleted 100000 keys\n");
+
+    let mut watch = admin.watch(WatchOptions::prefix("app/")).await.expect("a watch");
+    let (restoring, mut has_restored) = tokio::sync::mpsc::unbounded_channel();
+    let watcher = tokio::spawn(async move {
+        let mut newer = BTreeSet::new();
+        let mut ends = 0;
+        while ends < 64 {
+            for event in watch.next().await.expect("it goes on").expect("events").events {
+                match &event.record.value[..] {
+                    b"old" => {
+                        assert!(
+                            !newer.contains(&event.record.key),
+                            "an old value has replaced a newer one: {event:?}"
+                        );
+                        let _ = restoring.send(());
+                    }
+                    b"end" => ends += 1,
+                    _ => drop(newer.insert(event.record.key)),
+                }
+            }
+        }
+    });
+    let (stop, mut stopped) = tokio::sync::oneshot::channel::<()>();
+    let client = bob.client().await;
+    let writer = tokio::spawn(async move {
+        let mut touched = BTreeMap::new();
+        while stopped.try_recv().is_err() {
+            let number = fastrand::usize(..KEYS);
+            client.put(key(number), "new").await.expect("it is written");
+            let is_kept = fastrand::bool() || !client.delete(key(number)).await.expect("it is deleted");
+            touched.insert(number, is_kept);
+        }
+        touched
+    });
+
+    let mut undo = root.command(r#"exec "$QUORATE" undo --prefix app/ --by alice --yes --timeout 60s"#);
+    let mut undo = undo.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().expect("it starts");
+    has_restored.recv().await.expect("the first key is restored");
+    undo.kill().and_then(|()| undo.wait()).expect("it is killed");
+    let leader = cluster.leader(&admin).await;
+    cluster.kill_node(leader);
+    let mut said = String::new();
+    undo.stderr.take().expect("a pipe").read_to_string(&mut said).expect("text");
+    let finish =
+        said.lines().find(|line| line.starts_with("  quorate undo ")).unwrap_or_else(|| panic!("{said}"));
+    tokio::task::block_in_place(|| root.run(finish));
+
+    stop.send(()).expect("the writer runs");
+    let touched = writer.await.expect("the writer ends");
+    let expected = (0..KEYS).filter_map(|number| match touched.get(&number) {
+        None => Some((key(number), "old")),
+        Some(is_kept) => is_kept.then(|| (key(number), "new")),
+    });
+    let found = admin.pages(Range::prefix("app/")).all().await.expect("they are read");
+    let found = found
+        .iter()
+        .map(|it| (String::from_utf8_lossy(&it.key).into_owned(), str::from_utf8(&it.value).unwrap()));
+    assert!(found.eq(expected), "other keys than those that bob has not touched are back");
+    assert!(touched.values().any(|is_kept| !is_kept), "bob has deleted nothing");
+    // Each shard gets some of these keys, so the watcher sees everything before them.
+    admin
+        .batch(Vec::from_iter((0..64).map(|it| Op::put(format!("app/end/{it}"), "end"))))
+        .await
+        .expect("it is written");
+    watcher.await.expect("the watcher sees no old value replace a newer one");
+}
+
+#[test]
+fn history_names_the_users_and_undo_keeps_later_changes() {
+    let cluster = Cluster::launch(3, &[1], "", |_| {});
+    let [_, deploy, alice] =
+        Shell::of_users(&cluster, ["root --admin", "deploy --admin", "alice --write app/"]);
+    deploy.run(
+        "quorate put app/db/host 10.0.0.7; quorate put app/motd hi; quorate put app/gone x; quorate put b 1",
+    );
+    alice.run("quorate del --prefix app/; quorate put app/new $'\\e[2J'");
+    deploy.run("quorate put app/motd later; quorate put app/gone y; quorate del app/gone");
+    let text = alice.run("quorate history app/db/host");
+    let lines = Vec::from_iter(text.lines().map(|line| &line[20..]));
+    assert_eq!(lines, [r#"  deploy  put  app/db/host  "10.0.0.7""#, "  alice   del  app/db/host"], "{text}");
+    assert!(!alice.run("quorate history app/ --prefix --verbose").contains('\x1b'));
+    let changes = alice.json("quorate history --prefix app/ --by alice --since 1h");
+    assert_eq!(
+        Vec::from_iter(changes.iter().map(|change| change["op"].clone())),
+        ["del", "del", "del", "put"]
+    );
+    assert_eq!(alice.json("quorate history --prefix app/ --limit 1")[0]["previous"]["value"], "y");
+
+    let undo = "quorate undo --prefix app/ --since 15m --by alice";
+    let before = deploy.run("quorate range");
+    deploy.fails(undo, 1, "add --yes");
+    assert!(deploy.on_terminal(undo, "n\n").contains("Restore 1 key and delete 1 key? [y/N]"));
+    assert_eq!(
+        deploy.run(&format!("{undo} --dry-run")),
+        "restore  app/db/host  \"10.0.0.7\"\nkeep     app/gone     changed later by deploy\n\
+         keep     app/motd     changed later by deploy\ndelete   app/new\nwould restore 1 key and delete 1 key\n"
+    );
+    assert_eq!(deploy.run("quorate range"), before);
+    deploy.on_terminal(undo, "y\n");
+    assert_eq!(deploy.run("quorate range"), "app/db/host\t10.0.0.7\napp/motd\tlater\nb\t1\n");
+    deploy.run("quorate undo app/db/host --yes; quorate undo app/new --yes");
+    assert_eq!(deploy.run("quorate range"), before, "an undo can be undone");
+}
+
+#[test]
+fn a_deletion_on_a_terminal_names_the_command_that_undoes_exactly_it() {
+    let cluster = Cluster::launch(4, &[1], "", |_| {});
+    let shell = Shell::new(&cluster);
+    for option in ["", "--atomic"] {
+        shell.run(r#"for n in 1 2 3; do quorate put "it's/$n" $n; done; quorate del "it's/3""#);
+        let shown = shell.on_terminal(&format!(r#"quorate del --prefix "it's/" {option}"#), "");
+        let undo = shown
+            .lines()
+            .find(|line| line.starts_with("  quorate undo "))
+            .unwrap_or_else(|| panic!("{shown}"));
+        shell.run(&format!(r#"quorate put "it's/4" 4; {undo} --yes"#));
+        assert_eq!(shell.run("quorate range"), "it's/1\t1\nit's/2\t2\nit's/4\t4\n", "{undo}");
+    }
+}
+
+#[test]
+fn an_undo_that_misses_its_aim_says_why() {
+    let cluster = Cluster::start(1, "");
+    let shell = Shell::new(&cluster);
+    shell.run("quorate put app/a 1; quorate del --prefix app/; quorate put k good");
+    assert!(shell.run("quorate undo --prefix app/ --since 1h --yes 2>&1").contains("a later --since"));
+    shell.fails("quorate undo app/ --yes", 1, "use --prefix");
+    assert!(shell.run("quorate history /registry 2>&1").contains("begin with {NAME}"));
+    shell.run(r#"quorate put k oops --lease "$(quorate lease grant 1h)""#);
+    assert!(shell.run("quorate history k").ends_with("\"oops\"  with a lease\n"));
+    shell.fails("quorate undo k --yes", 1, "`quorate get --at`");
+    assert_eq!(shell.run("quorate range"), "k\toops\n");
+}
+
+#[test]
+fn a_user_sees_and_undoes_only_its_own_keys() {
+    let cluster = Cluster::launch(2, &[1], "[limits]\nmax_txn_ops = 8\n", |_| {});
+    let [root, ann] = Shell::of_users(&cluster, ["root --admin", "ann --read app/ --write app/a"]);
+    root.run("for key in app/a{1..9} app/b secret; do quorate put $key 1; done");
+    root.run("quorate del --prefix app/; quorate del secret");
+    for script in ["history", "history secret", "undo secret --yes", "undo --all --since 1h --yes"] {
+        ann.fails(&format!("quorate {script}"), 1, "may not read");
+    }
+    let deletion = format!("--by root --since {}", ann.json("quorate history --prefix app/")[10]["time"]);
+    ann.fails(&format!("quorate undo --prefix app/ {deletion} --yes"), 1, "may not write");
+    assert_eq!(root.run("quorate range --count"), "0\n", "a part was written");
+    ann.run(&format!("quorate undo --prefix app/a {deletion} --yes"));
+    assert_eq!(root.run("quorate range --count"), "9\n");
+}
+
+#[test]
+fn undo_leaves_out_locks_machines_and_expiries() {
+    let cluster = Cluster::start(1, "");
+    let shell = Shell::new(&cluster);
+    shell.run(
+        "quorate put a/short 1 --ttl 1ms; quorate put a/long 1 --ttl 1h; quorate put 'a/m/{a/m}/head' 1",
+    );
+    block_until("the expiry", || shell.run("quorate history a/short").contains("(expiry)"));
+    let script = r#"quorate put a/l 1 --lease "$(quorate lease grant 1h)"; quorate del --prefix a/"#;
+    shell.run(script);
+    let last = &shell.json("quorate history --prefix a/ --limit 1")[0]["revision"];
+    // The selection includes the key of a lock that was released, and that of the lock under which the undo runs.
+    let undo = format!(r#""$QUORATE" undo --prefix a/ --revision {last}..$((3 + {last})) --yes --json"#);
+    let report =
+        shell.run(&format!("quorate lock a/lock -- true; quorate lock a/lock -- sh -c '{undo}' | tail -n 1"));
+    let report: Value = serde_json::from_str(&report).expect("JSON");
+    assert_eq!((&report["plan"]["restore"], &report["plan"]["managed"]), (&json!(1), &json!(1)));
+    assert_eq!(report["plan"]["leased"], 2, "{report}");
+    let left = shell.json("quorate range");
+    assert!(left.len() == 1 && left[0]["lifetime"]["ttl_ms"].as_u64() < Some(3_600_000), "{left:?}");
+}
+
+#[test]
+fn bad_input_names_its_remedy_and_changes_nothing() {
+    let cluster = Cluster::launch(2, &[1], "", |_| {});
+    let shell = Shell::new(&cluster);
+    shell.run(
+        "for n in {1..6}; do quorate put app/$n 1; done; quorate backup good; quorate del --prefix app/",
+    );
+    shell.run("head -c -1 good > cut; { head -c 90 good; printf '\\377'; tail -c +92 good; } > flipped");
+    assert!(shell.run("quorate status").contains("\nhistory: has all changes so far\n"));
+    let newest = shell.json("quorate history --shard 1 --limit 1")[0]["revision"].clone();
+    shell.run(&format!("quorate compact {newest} --shard 1"));
+    assert!(shell.run("quorate status").contains("\nhistory: reaches back "));
+    assert!(shell.json("quorate status")[0]["history_since_ms"].as_u64() > Some(0));
+    for (line, code, remedy) in [
+        ("undo --prefix app/ --since 1h", 1, "`quorate restore FILE --prefix app/`"),
+        ("undo --prefix app/ --revision 1:2..3,2:2..3", 1, "`quorate restore FILE --prefix app/`"),
+        ("undo --prefix app/ --by nobody", 1, "see `quorate history --prefix app/`"),
+        ("undo --prefix '' --since 1h", 2, "add --all"),
+        ("undo --since 1h", 2, "name a KEY or a --prefix"),
+        ("undo --prefix app/", 2, "--since, --by or --revision"),
+        ("undo --prefix app/ --by ''", 2, "`quorate history` shows"),
+        ("undo --prefix app/ --revision 5", 2, "SHARD:REVISION"),
+        ("undo --prefix app/ --since 15", 2, "write a duration before now"),
+        ("undo --prefix app/ --since 01/02/2027", 2, "write a duration before now"),
+        ("undo --prefix app/ --since 2999-01-01", 2, "in the future"),
+        ("undo --prefix app/ --since 1m --until 2m", 2, "--since needs the longer one"),
+        ("restore cut --prefix app/", 65, "use another copy"),
+        ("restore flipped --prefix app/", 65, "use another copy"),
+        ("restore - --prefix app/ < cut", 65, "use another copy"),
+        ("restore good --prefix ''", 2, "add --all"),
+        ("restore good --prefix typo/", 1, "--keys-only` lists its keys"),
+        ("restore good --overwrite", 2, "--prefix"),
+    ] {
+        shell.fails(&format!("quorate {line} --yes"), code, remedy);
+    }
+    let in_summer_time =
+        "TZ=CET-1CEST,M3.5.0,M10.5.0/3 quorate undo --prefix app/ --yes --since '2026-10-25 02:30'";
+    shell.fails(in_summer_time, 2, "needs a zone");
+    assert_eq!(shell.run("quorate range --count"), "0\n");
+    assert!(shell.run("quorate history --since 1h 2>&1").contains("warning: earlier changes may be missing"));
+}
+
+#[test]
+fn a_prefix_of_a_backup_goes_into_another_running_cluster() {
+    let staging = Cluster::launch(3, &[1], "", |_| {});
+    let shell = Shell::new(&staging);
+    shell.run("for n in {1..4}; do quorate put app/$n saved; done; quorate put app/5 saved --ttl 1h; quorate put b 1");
+    shell.run(r#"quorate put app/6 x --lease "$(quorate lease grant 1h --for app/6)"; quorate backup file"#);
+    let listed = shell.run("quorate range --prefix app/");
+    let checked: Value = serde_json::from_str(&shell.run(r#""$QUORATE" check file --json"#)).expect("JSON");
+    assert!(checked["cluster"].is_string() && checked["time"].as_str() > Some("2026"), "{checked}");
+    drop(staging);
+    assert_eq!(shell.run("quorate range --prefix app/ --backup file"), listed);
+    assert_eq!(shell.run("quorate get app/ --prefix --count --backup - < file"), "6\n");
+    assert_eq!(shell.run("quorate get app/2 --backup file"), "saved");
+    shell.fails("quorate get app/9 --backup file", 1, "app/9");
+
+    let production = Cluster::launch(2, &[1], "", |_| {});
+    let shell = Shell { endpoints: production.addresses.join(","), ..shell };
+    shell.run("quorate put app/1 saved; quorate put app/2 other; quorate put app/7 own");
+    shell.fails("quorate restore file --prefix app/", 1, "add --yes");
+    assert!(shell.run("quorate restore file --prefix app/ --yes").contains("keep     app/2  differs"));
+    let keys = |second| {
+        format!("app/1\tsaved\napp/2\t{second}\napp/3\tsaved\napp/4\tsaved\napp/5\tsaved\napp/7\town\n")
+    };
+    assert_eq!(shell.run("quorate range"), keys("other"));
+    assert!(shell.json("quorate get app/5")[0]["lifetime"]["ttl_ms"].is_u64());
+    assert_eq!(
+        shell.json("quorate restore file --prefix app/ --overwrite --yes").pop().expect("a report")["written"],
+        1
+    );
+    assert_eq!(shell.run("quorate range"), keys("saved"));
+}
+
+#[test]
+fn the_keys_of_each_released_format_of_backups_are_read_and_restored() {
+    let cluster = Cluster::launch(2, &[1], "", |_| {});
+    let shell = Shell::new(&cluster);
+    for (format, archive) in
+        [(1, "d425237/backup"), (2, "5d6c033/backup-2"), (3, "5d6c033/backup"), (4, "c3af60e/backup-4")]
+    {
+        let archive =
+            File::open(project_file(&format!("tests/releases/{archive}.tar.gz"))).expect("it exists");
+        tar::Archive::new(flate2::read::GzDecoder::new(archive))
+            .unpack(shell.dir.path())
+            .expect("it unpacks");
+        assert_eq!(shell.run("head -n 1 keys.backup"), format!("quorate backup {format}\n"));
+        let checked: Value =
+            serde_json::from_str(&shell.run(r#""$QUORATE" check keys.backup --json"#)).expect("JSON");
+        let saved = shell.json("quorate range --backup keys.backup");
+        assert_eq!((&checked["keys"], &checked["time"]), (&json!(saved.len()), &Value::Null));
+        shell.run("quorate del --prefix '' --all; quorate restore keys.backup --prefix '' --all --yes");
+        let permanent = |records: Vec<Value>| {
+            let records = records.into_iter().filter(|record| record["lifetime"].is_null());
+            Vec::from_iter(records.map(|record| (record["key"].clone(), record["value"].clone())))
+        };
+        let expected = permanent(saved);
+        assert!(
+            !expected.is_empty() && permanent(shell.json("quorate range")) == expected,
+            "format {format}"
+        );
+    }
+}
+
+#[test]
+fn a_disk_that_others_have_filled_costs_no_keys() {
+    let cluster = Cluster::start(1, "[chaos]\nenabled = true\n");
+    let shell = Shell::new(&cluster);
+    shell.run("for n in 1 2 3; do quorate put app/$n 1; done; quorate chaos disk-full 0 --node 1");
+    let put = || run(&mut shell.command("quorate put fill 1"));
+    block_until("the disk is full", || put().2.contains("deleting keys does not help"));
+    let status = run(&mut shell.command("quorate status")).1;
+    assert!(status.contains("free space on the disk of n1") && !status.contains("delete keys"), "{status}");
+    shell.run("quorate del --prefix app/; quorate chaos disk-full heal --node 1");
+    block_until("there is space", || put().0 == Some(0));
+    let deletion = &shell.json("quorate history --prefix app/ --limit 1")[0]["revision"];
+    shell.run(&format!("quorate undo --prefix app/ --revision {deletion} --yes"));
+    assert_eq!(shell.run("quorate range --prefix app/ --count"), "3\n");
+}
