@@ -166,6 +166,24 @@ def check_lifetimes_and_folders(stage: Stage) -> None:
     assert (stage.value("old/b/c"), stage.value("older")) == (None, b"v")
 
 
+def check_history(stage: Stage) -> None:
+    """A deleted key shows its past, and gets a value back."""
+    stage.put("past", b"<b>first</b>\r\n\xff", ttl="1h")
+    stage.put("past", b"second")
+    stage.cluster.run("del", "past")
+    stage.open("key=past", "phone")
+    rows = "[...$('changes').rows].map(row => [...row.cells].slice(1, 3).map(cell => cell.textContent))"
+    first = ["127.0.0.1", "<b>first</b>\\x0d\\n\\xff"]
+    stage.expect(rows, [["127.0.0.1", "deleted"], ["127.0.0.1", "second"], first])
+    stage.picture("history")
+    stage.press("#changes tr:nth-child(3) button", ENTER)
+    wait_for("the question", lambda: "Restore this value of past" in stage.browser.request("GET", "/alert/text"))
+    stage.browser.request("POST", "/alert/accept", {})
+    stage.expect(rows + "[0]", first)
+    assert stage.value("past") == b"<b>first</b>\r\n\xff"
+    assert json.loads(stage.cluster.run("get", "past", "--json").stdout)["lifetime"]["ttl_ms"] < 3_600_000
+
+
 def check_idle_tabs(stage: Stage) -> None:
     stage.open("prefix=config/")
     stage.expect("$('entries').rows.length > 0", True)
@@ -325,7 +343,7 @@ def main() -> None:
         stack.callback(browser.stop)
         stage = Stage(cluster, browser, Path(sys.argv[2] if len(sys.argv) > 2 else launcher.directory))
         checks = [check_manual, check_many_keys, check_saving, check_conflict, check_markup, check_other_origin]
-        checks += [check_lifetimes_and_folders, check_idle_tabs, check_stalled_watches, check_proxy]
+        checks += [check_lifetimes_and_folders, check_history, check_idle_tabs, check_stalled_watches, check_proxy]
         for check in [*checks, check_description, check_limited_user]:
             check(stage)
             print(check.__name__, "passed", flush=True)

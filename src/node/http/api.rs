@@ -50,9 +50,10 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 /// A body up to this size needs no share of a budget, so that slow clients never keep it waiting.
 const SMALL_BYTES: usize = 16 << 10;
 const JSON: &str = "application/json";
-const ROUTES: [&str; 5] = ["/v1/kv", "/v1/txn", "/v1/watch", "/v1/leases", "/v1/openapi.json"];
+const ROUTES: [&str; 6] = ["/v1/kv", "/v1/history", "/v1/txn", "/v1/watch", "/v1/leases", "/v1/openapi.json"];
 /// The routes whose paths go on with the value of a parameter.
-const NAMING_ROUTES: [(&str, &str); 3] = [("/v1/kv", "key"), ("/v1/locks", "name"), ("/v1/leases", "lease")];
+const NAMING_ROUTES: [(&str, &str); 4] =
+    [("/v1/kv", "key"), ("/v1/history", "key"), ("/v1/locks", "name"), ("/v1/leases", "lease")];
 
 pub(super) struct Api {
     options: ClientOptions,
@@ -173,6 +174,7 @@ async fn serve(
         ("/v1/kv", Method::PUT) => call.put(body).await,
         ("/v1/kv", Method::DELETE) => call.delete().await,
         ("/v1/kv", _) => only("GET, HEAD, PUT, DELETE"),
+        ("/v1/history", Method::GET) => call.history().await,
         ("/v1/txn", Method::POST) => call.txn(body).await,
         ("/v1/txn", _) => only("POST"),
         ("/v1/locks", Method::GET) => call.holder().await,
@@ -187,7 +189,7 @@ async fn serve(
         ("/v1/openapi.json", Method::GET) => {
             Ok(([(CONTENT_TYPE, JSON)], include_str!("api/openapi.json")).into_response())
         }
-        ("/v1/watch" | "/v1/openapi.json", _) => only("GET, HEAD"),
+        ("/v1/history" | "/v1/watch" | "/v1/openapi.json", _) => only("GET, HEAD"),
         _ => Err(Error::usage("there is no such route; see /v1/openapi.json").with(StatusCode::NOT_FOUND)),
     }
 }

@@ -1,4 +1,4 @@
-//! Gets a key, and lists keys and folders.
+//! Gets a key and its history, and lists keys and folders.
 
 use axum::http::StatusCode;
 use axum::http::header::{CONTENT_TYPE, ETAG};
@@ -8,8 +8,9 @@ use serde_json::json;
 use super::error::Error;
 use super::{Call, JSON};
 use crate::client::level::{Entry, Level, json_of_name};
-use crate::client::{Lifetime, Range};
+use crate::client::{Lifetime, Range, json_of_change};
 use crate::logic::clerk_error::ClerkError;
+use crate::logic::kv::op::{Audit, Revisions};
 use crate::node::http::keys::readable_keys;
 
 const DEFAULT_LIMIT: usize = 100;
@@ -47,15 +48,40 @@ impl Call {
         Ok((headers, media_type, self.counted(record.value)?).into_response())
     }
 
+    fn limit(&self, continuation: &str) -> Result<usize, Error> {
+        let limit = self.parameters.text("limit").map_or(Some(DEFAULT_LIMIT), |text| text.parse().ok());
+        limit.filter(|limit| (1..=MAX_LIMIT).contains(limit)).ok_or_else(|| {
+            Error::usage(format!(
+                "limit must be from 1 to {MAX_LIMIT}; pass `next` as `{continuation}` for more"
+            ))
+        })
+    }
+
+    pub(super) async fn history(self) -> Result<Response, Error> {
+        self.parameters.allow(&["key", "limit", "upto"])?;
+        let key = self.parameters.bytes("key").filter(|key| !key.is_empty());
+        let key =
+            key.ok_or_else(|| Error::usage("name a key with /v1/history/KEY or /v1/history?key=KEY"))?;
+        let upto = self.parameters.text("upto").map_or(Some(0), |text| text.parse().ok());
+        let max =
+            upto.ok_or_else(|| Error::usage("upto must be a revision, such as the `next` of a page"))?;
+        let Range { start, end, .. } = Range::version_of(&key);
+        let max_changes = self.limit("upto")? as u32;
+        let request =
+            Audit { start, end, revisions: Revisions { min: 0, max }, max_changes, ..Audit::default() };
+        let _turn = self.state.listings.acquire().await;
+        let mut reader = self.client.audits(request).await?.pop().expect("a key has a shard");
+        let page = reader.next().await?.expect("there is a first page");
+        let changes = Vec::from_iter(page.entries.iter().map(|entry| json_of_change(reader.shard, entry)));
+        let next = page.next.map(|(revision, _)| revision);
+        let page = json!({"changes": changes, "next": next, "since_ms": page.since_ms});
+        Ok(([(CONTENT_TYPE, JSON)], self.counted(page.to_string().into())?).into_response())
+    }
+
     pub(super) async fn list(self) -> Result<Response, Error> {
         let parameters = &self.parameters;
         parameters.allow(&["prefix", "separator", "after", "limit", "keys_only", "count"])?;
-        let limit = parameters.text("limit").map_or(Some(DEFAULT_LIMIT), |text| text.parse().ok());
-        let Some(limit @ 1..=MAX_LIMIT) = limit else {
-            return Err(Error::usage(format!(
-                "limit must be from 1 to {MAX_LIMIT}; pass `next` as `after` for more"
-            )));
-        };
+        let limit = self.limit("after")?;
         let level = Level {
             prefix: parameters.bytes("prefix").unwrap_or_default(),
             separator: parameters.bytes("separator").unwrap_or_default(),
