@@ -30,7 +30,7 @@ from ._errors import (
 from ._keys import Keys, Transaction
 from ._locks import Election, Ephemeral, Held, Lock
 from ._native import VERSION
-from ._records import Event, Holder, Record, Update
+from ._records import Change, Event, Holder, Record, Update
 from ._watches import AsyncWatch, Watch
 
 __version__ = VERSION
@@ -46,6 +46,7 @@ __all__ = [
     "AsyncTransaction",
     "AsyncWatch",
     "Cache",
+    "Change",
     "Client",
     "Closed",
     "Conflict",

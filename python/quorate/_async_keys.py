@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
 from . import _arguments as check
 from ._arguments import UNSET, Key, Pairs, Seconds, Unset, Value
 from ._link import async_channel
-from ._records import Record
+from ._records import Change, Record, change_of
 from ._requests import Scoped, warn_of_listed_lock
 from ._transactions import Attempts, BaseTransaction, may_come_from_values
 
@@ -117,6 +117,13 @@ class AsyncKeys(Scoped):
         """Returns the number of keys that `list` would yield."""
         channel = async_channel(self._link)
         return await channel.run_async(channel.native.count(self._scope, check.bounds(prefix, start, end)))
+
+    async def history(self, key: Key, *, limit: int | None = 100) -> builtins.list[Change]:
+        """Returns who has changed a key and when, the newest change first. The history may have lost older ones."""
+        most = check.page_size(limit) if limit is not None else 2**32 - 1
+        channel = async_channel(self._link)
+        items = await channel.run_async(channel.native.history(self._scope, check.key(key), most))
+        return [change_of(item) for item in items]
 
     def list(
         self,

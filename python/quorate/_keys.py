@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Concatenate, ParamSpec, TypeVar
 
 from . import _arguments as check
 from ._arguments import UNSET, Key, Pairs, Seconds, Unset, Value
-from ._records import Record
+from ._records import Change, Record, change_of
 from ._requests import Scoped, warn_of_listed_lock
 from ._transactions import Attempts, BaseTransaction, may_come_from_values
 
@@ -113,6 +113,12 @@ class Keys(Scoped):
         """Returns the number of keys that `list` would yield."""
         channel = self._link.channel()
         return channel.run(channel.native.count(self._scope, check.bounds(prefix, start, end)))
+
+    def history(self, key: Key, *, limit: int | None = 100) -> builtins.list[Change]:
+        """Returns who has changed a key and when, the newest change first. The history may have lost older ones."""
+        most = check.page_size(limit) if limit is not None else 2**32 - 1
+        channel = self._link.channel()
+        return [change_of(item) for item in channel.run(channel.native.history(self._scope, check.key(key), most))]
 
     def list(
         self,

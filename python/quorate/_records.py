@@ -4,11 +4,13 @@ from __future__ import annotations
 
 from collections.abc import MutableMapping
 from dataclasses import dataclass, field
+from datetime import datetime, timedelta, timezone
 
 from ._native import set_record_type
 
 SHOWN_BYTES = 60
 SHOWN_EVENTS = 5
+EPOCH = datetime.fromtimestamp(0, timezone.utc)
 
 
 @dataclass(frozen=True, slots=True)
@@ -52,6 +54,29 @@ class Event:
     revision: int
     previous: Record | None = None
     """The key before the change, if it existed and the watch has `previous=True`."""
+
+    @property
+    def deleted(self) -> bool:
+        """Whether the key was deleted or has expired."""
+        return self.record is None
+
+
+@dataclass(frozen=True, slots=True)
+class Change:
+    """A change in the history of a key."""
+
+    key: str
+    record: Record | None
+    """The key after the change, or None if it was deleted or has expired."""
+    previous: Record | None
+    """The key before the change, if it existed."""
+    revision: int
+    time: datetime | None
+    """The time on the clock of the leader, in UTC. None if the change is older than the cluster's upgrade to 0.7."""
+    by: str | None
+    """The user, or the host of a client without one. None for an expiry, and if it is not known."""
+    expired: bool
+    """Whether the time to live of the key or of its lease has ended."""
 
     @property
     def deleted(self) -> bool:
@@ -107,6 +132,12 @@ def key_text(key: bytes) -> str:
 
 def holder_or_none(fields: tuple[bytes, int] | None) -> Holder | None:
     return None if fields is None else Holder(*fields)
+
+
+def change_of(item: tuple[Record, Record | None, int | None, str | None, bool]) -> Change:
+    after, before, unix_ms, by, expired = item
+    time = None if unix_ms is None else EPOCH + timedelta(milliseconds=unix_ms)
+    return Change(after.key, after if after.version else None, before, after.modified, time, by, expired)
 
 
 def update_of(item: tuple[list[tuple[Record, Record | None]], str, bool]) -> Update:

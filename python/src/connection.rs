@@ -226,6 +226,12 @@ impl Connection {
         self.read(scope, async |client| Ok(Value::Unsigned(client.count(bounds.into(), 0).await?)))
     }
 
+    fn history(&self, scope: Scope, key: Vec<u8>, limit: usize) -> Call {
+        self.read(scope, async move |client| {
+            Ok(Value::Tuple(client.history(key, limit).await?.into_iter().map(Value::from).collect()))
+        })
+    }
+
     fn write(&self, scope: Scope, change: Change, condition: Option<Condition>) -> Call {
         self.change(scope, async |client| writes::execute(client, change.into(), condition).await)
     }

@@ -4,7 +4,7 @@ use pyo3::IntoPyObjectExt;
 use pyo3::exceptions::PyException;
 use pyo3::prelude::*;
 use pyo3::types::PyBytes;
-use quorate::client::{Bytes, Error, Event, Leader, Receipt, Record, RequestError};
+use quorate::client::{Bytes, Error, Event, KeyChange, Leader, Receipt, Record, RequestError};
 
 use crate::records;
 
@@ -35,6 +35,19 @@ impl From<Option<Leader>> for Value {
     fn from(leader: Option<Leader>) -> Value {
         let Some(leader) = leader else { return Value::None };
         Value::Tuple(vec![Value::Bytes(leader.value), Value::Unsigned(leader.fence.token)])
+    }
+}
+
+impl From<KeyChange> for Value {
+    fn from(KeyChange { event, time, by, is_expiry, .. }: KeyChange) -> Value {
+        let elapsed = time.and_then(|time| time.duration_since(std::time::UNIX_EPOCH).ok());
+        Value::Tuple(vec![
+            Some(event.record).into(),
+            event.previous.into(),
+            elapsed.map_or(Value::None, |elapsed| Value::Unsigned(elapsed.as_millis() as u64)),
+            by.map_or(Value::None, Value::Text),
+            Value::Bool(is_expiry),
+        ])
     }
 }
 

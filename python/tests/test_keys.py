@@ -244,3 +244,19 @@ def test_transact_passes_on_the_exception_of_a_signal_handler(db: Client, restor
             print(error)
     """)
     assert output == "time limit\n"
+
+
+def test_the_history_of_a_key_has_times_and_hosts(db: Client) -> None:
+    db.put("past", "1")
+    db.delete("past")
+    db.put("past", "2", ttl=0.001)
+    wait_until(lambda: db.get("past") is None)
+    expiry, second, deletion, first = db.history("past", limit=4)
+    assert (expiry.expired, expiry.deleted, expiry.by) == (True, True, None)
+    assert (deletion.expired, deletion.previous, deletion.by) == (False, first.record, "127.0.0.1")
+    assert second.record is not None
+    assert second.record.text == "2"
+    assert first.time is not None
+    assert first.time.utcoffset() == timedelta(0)
+    assert db.history("past", limit=1) == [expiry]
+    assert db.history("past", limit=0) == db.history("never") == []
