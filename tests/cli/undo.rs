@@ -77,7 +77,7 @@ impl Shell {
             descriptors.map(|descriptor| File::from_raw_fd(descriptor))
         };
         keyboard.write_all(typed.as_bytes()).expect("the terminal is open");
-        let mut command = self.command(&format!("{script} || true; echo FINISHED >&2"));
+        let mut command = self.command(&format!("{script} || true; echo >&2; echo FINISHED >&2"));
         command
             .env("TERM", "dumb")
             .stdin(terminal.try_clone().expect("a second descriptor"))
