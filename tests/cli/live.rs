@@ -446,8 +446,9 @@ fn status(shell: &Shell<'_>) {
     assert_eq!((run.code, &*run.stderr), (Some(0), ""));
     let text = String::from_utf8(run.stdout).expect("UTF-8");
     let lines: Vec<Vec<&str>> = text.lines().map(|line| line.split_whitespace().collect()).collect();
-    assert_eq!(lines.len(), 10, "{text}");
+    assert_eq!(lines.len(), 11, "{text}");
     assert!(lines[9].join(" ").starts_with("tolerated failures: 1; all nodes scrubbed: "), "{text}");
+    assert_eq!(lines[10].join(" "), "history: has all changes so far");
     assert_eq!(lines[0].join(" "), "NODE ADDRESS STATE UPTIME RESTARTS DISK MEMORY VERSION");
     assert_eq!(
         lines[5].join(" "),

@@ -252,7 +252,7 @@ async fn members_are_replaced_while_others_stay_dead() {
     two.start(&[&one, &four], "existing");
     assert!(two.exit().await.contains("etcdctl member remove"), "{}", two.log());
     two.start(&[&one, &absent], "new");
-    assert!(two.exit().await.contains("`etcdctl member remove`, empty"), "{}", two.log());
+    assert!(two.exit().await.contains("`etcdctl member remove`, move"), "{}", two.log());
     etcd.call("cluster/member/remove", json!({"ID": second})).await;
     five.peer = two.peer.clone();
     add(&etcd, &five, false).await;
