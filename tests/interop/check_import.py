@@ -1,4 +1,4 @@
-"""Moves a real etcd to Quorate by the steps of docs/etcd-import.md: while it runs, and as a snapshot.
+"""Moves a real etcd to Quorate by the steps of docs/etcd-takeover.md: while it runs, and as a snapshot.
 
 `run` uses plain keys. `run_kubernetes` uses a kube-apiserver, whose objects must keep their resourceVersion.
 """
