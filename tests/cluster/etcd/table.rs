@@ -1,4 +1,5 @@
-//! Sends every kind of request, at every port, as each kind of client, and compares with the table in `docs/users.md`.
+//! Sends every kind of request, at every port, as each kind of client, and compares with the table in
+//! `docs/reference/access.md`.
 //!
 //! The requests change nothing that a later one depends on: most of them fail after they were allowed.
 
@@ -48,7 +49,7 @@ struct Rule {
 }
 
 fn manual() -> Vec<Rule> {
-    let page = std::fs::read_to_string(project_file("docs/users.md")).expect("the page");
+    let page = std::fs::read_to_string(project_file("docs/reference/access.md")).expect("the page");
     let lines =
         page.lines().skip_while(|line| !line.starts_with("| to |")).take_while(|line| !line.is_empty());
     let rows: Vec<Vec<&str>> = lines.map(|line| line.split('|').skip(1).map(str::trim).collect()).collect();
