@@ -7,7 +7,7 @@ from pathlib import Path
 
 from launcher import Launcher, wait_for_url
 
-MANUAL = Path(__file__).resolve().parents[2] / "docs/http.md"
+MANUAL = Path(__file__).resolve().parents[2] / "docs/reference/http.md"
 
 
 def start_nginx(launcher: Launcher, nodes: list[str], more: str = "") -> int:

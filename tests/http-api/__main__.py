@@ -109,7 +109,7 @@ class Stage:
 
 def check_manual(stage: Stage) -> None:
     """In the output of a command, `...` stands for any text."""
-    page = (ROOT / "docs/http.md").read_text()
+    page = (ROOT / "docs/http.md").read_text() + (ROOT / "docs/reference/http.md").read_text()
     environment = {**os.environ, "N": stage.url, "QUORATE_ENDPOINTS": stage.cluster.endpoints}
 
     def shell(command: str) -> str:
