@@ -49,8 +49,13 @@ fn the_bank_fails_and_is_fixed_as_its_page_shows() {
     let read = |path| std::fs::read_to_string(project_file(path)).expect("the file is readable");
     let page = read("docs/testing.md");
     let source = read("examples/bank.rs");
-    assert_eq!(blocks(&page, "rust").len(), 5);
-    for block in blocks(&page, "rust") {
+    let mut code = blocks(&page, "rust");
+    assert_eq!(code.len(), 6);
+    // The body of the page's first test is the doctest of `Simulation`.
+    let body: Vec<&str> = code.remove(0).lines().filter_map(|line| line.strip_prefix("    ")).collect();
+    let doctest = format!("\n///\n/// {}\n/// ```", body.join("\n/// "));
+    assert!(read("src/sim/simulation.rs").contains(&doctest), "`Simulation` lacks this doctest:{doctest}");
+    for block in code {
         assert!(source.contains(block), "the example lacks this code of the page:\n{block}");
     }
     let Some(program) = example("bank") else { return };
@@ -65,7 +70,8 @@ fn the_bank_fails_and_is_fixed_as_its_page_shows() {
     // Any change to a node or a client may change the seed, its faults and its times.
     let form = |report: &str| -> Vec<String> {
         let variable = regex::Regex::new("trace [0-9a-f]+|[0-9]+").expect("a valid pattern");
-        let lines = report.lines().filter(|line| !line.contains(" s  ") && !line.starts_with("note: "));
+        let is_fault = |line: &str| line.contains(" s  ") || line == "   ...";
+        let lines = report.lines().filter(|line| !is_fault(line) && !line.starts_with("note: "));
         lines.map(|line| variable.replace_all(line, "N").into_owned()).collect()
     };
     assert_eq!(form(&report), form(blocks(&page, "text")[0]));
