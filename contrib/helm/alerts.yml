@@ -9,6 +9,9 @@
 #       scheme: https
 #       tls_config: {ca_file: ca.crt, server_name: node.quorate.internal}
 #       authorization: {credentials_file: token}
+#
+# The annotation `runbook` names the section of the manual that says what to do. That page is in `docs/` of a package,
+# and in `/usr/share/doc/quorate/docs` of the image.
 groups:
   - name: quorate
     rules:
@@ -17,6 +20,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
+          runbook: docs/troubleshooting.md#quoratenodedown
           summary: "{{ $labels.instance }} is down"
           description: Each shard stays available while a majority of its replicas is up. Check the log of the node.
       - alert: QuorateNoLeader
@@ -27,6 +31,7 @@ groups:
         for: 15s
         labels: {severity: critical}
         annotations:
+          runbook: docs/troubleshooting.md#quoratenoleader
           summary: Shard {{ $labels.shard }} of {{ or $labels.cluster $labels.namespace $labels.job }} has no leader
           description: Its keys cannot be read or written. At least half of its replicas are down or unreachable.
       - alert: QuorateCannotCommit
@@ -34,6 +39,7 @@ groups:
         for: 30s
         labels: {severity: critical}
         annotations:
+          runbook: docs/troubleshooting.md#quoratecannotcommit
           summary: "Shard {{ $labels.shard }} of {{ or $labels.cluster $labels.namespace $labels.job }} commits no puts"
           description: "Too many of its replicas are down, or have hung or full disks. `quorate status` names them."
       - alert: QuorateNodeNotReady
@@ -41,12 +47,14 @@ groups:
         for: 2m
         labels: {severity: warning}
         annotations:
+          runbook: docs/troubleshooting.md#quoratenodenotready
           summary: "{{ $labels.instance }} cannot serve"
           description: "`quorate status` names the cause. Restart no other node until this one is ready."
       - alert: QuorateAlarm
         expr: quorate_alarm == 1
         labels: {severity: critical}
         annotations:
+          runbook: docs/troubleshooting.md#quoratealarm
           summary: "{{ $labels.instance }} has the alarm {{ $labels.alarm }}"
           description: "`quorate status` says what has happened and what to do."
       - alert: QuorateReplicasMissing
@@ -54,6 +62,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
+          runbook: docs/troubleshooting.md#quoratereplicasmissing
           summary: The cluster of {{ $labels.instance }} has fewer copies than before its recovery
           description: The lost nodes have not returned, and no new nodes have replaced them. See `quorate status`.
       - alert: QuorateDamaged
@@ -61,6 +70,7 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
+          runbook: docs/troubleshooting.md#quoratedamaged
           summary: "{{ $labels.instance }} cannot repair its damaged files"
           description: "Do not restart the node: its memory has the data. Take a backup, and check the disk."
       - alert: QuorateDamageFound
@@ -69,6 +79,7 @@ groups:
           or (quorate_damage_found_total > 0 and quorate_uptime_seconds < 3600)
         labels: {severity: warning}
         annotations:
+          runbook: docs/troubleshooting.md#quoratedamagefound
           summary: "{{ $labels.instance }} has found damaged or lost data in the last hour"
           description: "The node repairs itself, but its disk may be failing. Its log has the details."
       - alert: QuorateHealingIsSlow
@@ -76,12 +87,14 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
+          runbook: docs/troubleshooting.md#quoratehealingisslow
           summary: "{{ $labels.instance }} is still healing"
           description: "Healing needs a majority of intact replicas. `quorate status` shows the progress."
       - alert: QuorateNoScrub
         expr: increase(quorate_scrubs_total[2d]) == 0 and quorate_uptime_seconds > 2 * 86400
         labels: {severity: warning}
         annotations:
+          runbook: docs/troubleshooting.md#quoratenoscrub
           summary: "{{ $labels.instance }} has completed no scrub for two days"
           description: "Damage to its files may go unnoticed. Check `scrub.interval_ms` and the log of the node."
       - alert: QuorateBackupTooOld
@@ -90,6 +103,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
+          runbook: docs/troubleshooting.md#quoratebackuptooold
           summary: >-
             The last verified backup of {{ or $labels.cluster $labels.namespace $labels.job }} is
             {{ $value | humanizeDuration }} old
@@ -99,6 +113,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
+          runbook: docs/troubleshooting.md#quorateleaderchanges
           summary: "Shard {{ $labels.shard }} often changes its leader"
           description: "Check the network and the load of the machines, or raise `raft.election_timeout_ms`."
       - alert: QuorateRequestsFail
@@ -108,6 +123,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
+          runbook: docs/troubleshooting.md#quoraterequestsfail
           summary: "Many {{ $labels.kind }}s of {{ or $labels.cluster $labels.namespace $labels.job }} fail"
           description: "They find no leader or no space, or the nodes are overloaded. See `quorate status`."
       - alert: QuorateNoFailureTolerated
@@ -116,6 +132,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
+          runbook: docs/troubleshooting.md#quoratenofailuretolerated
           summary: The next failure of a replica stops the shard that {{ $labels.instance }} leads
           description: A replica is down or unreachable, has a hung or full disk, or has not received the data yet.
       - alert: QuorateZoneLossNotTolerated
@@ -123,6 +140,7 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
+          runbook: docs/troubleshooting.md#quoratezonelossnottolerated
           summary: The loss of zone {{ $labels.zone }} would stop a shard that {{ $labels.instance }} leads
           description: "Too few working voters are in other zones. `quorate status` names the next step."
       - alert: QuorateStoreNearlyFull
@@ -130,6 +148,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
+          runbook: docs/troubleshooting.md#quoratestorenearlyfull
           summary: Shard {{ $labels.shard }} on {{ $labels.instance }} is {{ $value | humanizePercentage }} full
           description: >-
             When it is full, writes are refused. `quorate status` names the remedy. If other programs have filled the
@@ -139,6 +158,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
+          runbook: docs/troubleshooting.md#quoratesharedlimitnear
           summary: >-
             The clients of {{ $labels.instance }} use {{ $value | humanizePercentage }} of its {{ $labels.limit }}
             ({{ $labels.scope }})
@@ -148,6 +168,7 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
+          runbook: docs/troubleshooting.md#quoratewritesslowed
           summary: Writes to shard {{ $labels.shard }} are throttled
           description: The log grows faster than the node can write snapshots. The disk is too slow for this load.
       - alert: QuorateSlowDisk
@@ -157,6 +178,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
+          runbook: docs/troubleshooting.md#quorateslowdisk
           summary: The 99th percentile of log writes on {{ $labels.instance }} is {{ $value | humanizeDuration }}
           description: Every write waits until a majority has synced its log. Check what else uses the disk.
       - alert: QuorateFollowerBehind
@@ -164,6 +186,7 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
+          runbook: docs/troubleshooting.md#quoratefollowerbehind
           summary: Node {{ $labels.peer }} lags behind in shard {{ $labels.shard }}
           description: It cannot help to commit writes until it catches up. It may be overloaded, or its network slow.
       - alert: QuorateTransactionWaits
@@ -171,12 +194,14 @@ groups:
         for: 1m
         labels: {severity: warning}
         annotations:
+          runbook: docs/troubleshooting.md#quoratetransactionwaits
           summary: A transaction has been waiting in shard {{ $labels.shard }} for {{ $value | humanizeDuration }}
           description: "Requests for the keys that it has reserved wait, too. `quorate status` names the cause."
       - alert: QuorateActorsRestart
         expr: increase(quorate_restarts_total[10m]) > 10
         labels: {severity: warning}
         annotations:
+          runbook: docs/troubleshooting.md#quorateactorsrestart
           summary: Actors on {{ $labels.instance }} restart repeatedly
           description: "`quorate tree` shows the actors and the reasons. Please report panics that are in the log."
       - alert: QuorateCertificateExpires
@@ -186,6 +211,7 @@ groups:
           quorate_certificate_expiry_timestamp_seconds) - time() < 14 * 86400
         labels: {severity: warning}
         annotations:
+          runbook: docs/troubleshooting.md#quoratecertificateexpires
           summary: A certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}
           description: "`quorate status` says which. Replace its files; the node loads them without a restart."
       - alert: QuorateCertificateRefused
@@ -193,5 +219,6 @@ groups:
         for: 2m
         labels: {severity: critical}
         annotations:
+          runbook: docs/troubleshooting.md#quoratecertificaterefused
           summary: "{{ $labels.instance }} refuses its new certificate files"
           description: "Restart no node: it would use these files, and be cut off. `quorate status` names the cause."
