@@ -175,7 +175,7 @@ def test_parts_with_different_columns_stay_as_they_are_with_a_warning(rows: str,
 
 
 def code_of_manual(words: str) -> str:
-    page = (Path(__file__).parents[2] / "docs/mapreduce-csv.md").read_text()
+    page = (Path(__file__).parents[2] / "docs/mapreduce-data.md").read_text()
     [code] = [block.removeprefix("python\n") for block in page.split("```")[1::2] if words in block]
     return code
 
