@@ -23,7 +23,7 @@ cp "$(dirname "$0")/smoke.sh" "$dir/tests"
 tar -xzf "$package" -C "$dir"
 cd "$dir/$name"
 
-for file in README.md config/local.toml contrib/quorate.service share/man/man1/quorate.1 \
+for file in README.md docs/healing.md config/local.toml contrib/quorate.service share/man/man1/quorate.1 \
     share/bash-completion/completions/quorate licenses/{README,LICENSE-APACHE,LICENSE-MIT,glibc/LGPL-2.1} \
     licenses/crates/ring-*/LICENSE contrib/{,helm/}alerts.yml; do
     [[ -s $file ]] || fail "$file is missing"

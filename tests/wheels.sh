@@ -19,6 +19,7 @@ cd "$dir"
 check() {
     python3 -m venv --clear venv
     venv/bin/pip install --quiet --no-cache-dir "$1" "$wheels"/quorate_server-*.whl pytest pytest-timeout gunicorn
+    test -s venv/share/doc/quorate/docs/healing.md
     venv/bin/pytest --quiet "$root/python/tests/test_manual.py"
 }
 

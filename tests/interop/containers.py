@@ -60,6 +60,13 @@ def build_image(context: Context, tag: str = IMAGE, *options: str, binary: Path 
     build(context, "-t", PROGRAM, "-f", "-", files / "program", stdin="FROM scratch\nCOPY . /")
     images = [f"--build-arg=BASE_IMAGE={BASE}", f"--build-arg=PROGRAM_IMAGE={PROGRAM}"]
     build(context, "-t", tag, "-f", ROOT / "contrib/Containerfile", *images, *options, ROOT)
+    expect_manual(tag)
+
+
+def expect_manual(image: str) -> None:
+    """Checks that any user of the image can read the pages that messages cite."""
+    pages = [f"/usr/share/doc/quorate/{page.relative_to(ROOT)}" for page in ROOT.glob("docs/**/*.md")]
+    docker("run", "--rm", "--user=54321", "--entrypoint=wc", image, *pages)
 
 
 class Network:
