@@ -260,8 +260,9 @@ def test_overwrite_replaces_only_output_and_only_on_success(place: list[str]) ->
 def test_the_job_of_the_readme() -> None:
     section = (Path(__file__).parents[2] / "README.md").read_text().split("## Run a MapReduce job")[1]
     Path("job.py").write_text(section.split("```python\n")[1].split("```")[0])
-    Path("sales.csv").write_text("city,amount\nOslo,2.5\nBern,1\nOslo,4\n")
-    words = section.split("```sh\nquorate")[1].split("#")[0].split()
+    write_input, job = section.split("```sh\n")[1].splitlines()[:2]
+    subprocess.run(["sh", "-c", write_input], check=True)
+    words = job.split("#")[0].split()[1:]
     assert subprocess.check_output([PROGRAM, *words], text=True) == "Bern\t1.0\nOslo\t6.5\n"
 
 
