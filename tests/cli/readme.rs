@@ -373,6 +373,13 @@ fn the_other_local_configurations_only_enable_fault_injection_or_jobs() {
 }
 
 #[test]
+fn the_configuration_for_three_machines_is_the_sample() {
+    let shown = blocks_in(&text_of("docs/operations.md"), "toml").swap_remove(0).join("\n");
+    let sample = text_of("config/cluster/three-machines.toml");
+    assert_eq!(shown.parse::<toml::Table>().expect("TOML"), sample.parse().expect("TOML"));
+}
+
+#[test]
 fn the_sample_function_is_from_the_example() {
     let shown = blocks_in(&text_of(TUTORIAL), "rust");
     assert_eq!(shown.len(), 1);
@@ -404,7 +411,7 @@ fn blocks_have_known_languages_and_named_tests_exist() {
     let page = tested_pages() + &text_of(SHARDS);
     let languages: BTreeSet<String> = blocks(&page).into_iter().map(|(language, _)| language).collect();
     // The blocks in Python run in python/tests and tests/python-jobs.
-    assert_eq!(languages.into_iter().collect::<Vec<_>>(), ["console", "python", "rust", "sh", "text"]);
+    assert_eq!(languages.into_iter().collect::<Vec<_>>(), ["console", "python", "rust", "sh", "text", "toml"]);
     for page in pages() {
         let text = text_of(&page);
         for name in text.split("--test ").skip(1) {

@@ -1,6 +1,6 @@
 //! Checks that the documentation points at things that exist: links, headings, pages and source files. Also checks that
-//! its lists of pages, metrics and fields of the status are complete. `tests/cli/help.rs` checks the lists that need the
-//! program.
+//! its lists of pages, alerts, metrics and fields of the status are complete. `tests/cli/help.rs` checks the lists that
+//! need the program.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -48,7 +48,8 @@ fn files(endings: &[&str]) -> Vec<PathBuf> {
             let (path, last) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
             if path.is_dir() {
                 let is_ours = directory != root() || DIRECTORIES.contains(&last.as_str());
-                if is_ours && last != "target" && !last.starts_with('.') && !is_recording(&path) {
+                let is_copy = path.is_symlink() || is_recording(&path);
+                if is_ours && last != "target" && !last.starts_with('.') && !is_copy {
                     pending.push(path);
                 }
             } else if has_ending(&path, endings) {
@@ -167,16 +168,59 @@ fn named_pages_and_source_files_exist() {
 }
 
 #[test]
-fn the_index_lists_every_page() {
-    let listed = links(&read(&root().join("docs/README.md")));
+fn the_book_lists_every_page() {
+    let listed = links(&read(&root().join("docs/SUMMARY.md")));
     let mut problems = Vec::new();
     for page in files(&["md"]).iter().map(|page| name(page)) {
         let Some(page) = page.strip_prefix("docs/") else { continue };
-        if page != "README.md" && !listed.iter().any(|link| link == page) {
-            problems.push(format!("docs/README.md does not list {page}"));
+        if page != "SUMMARY.md" && !listed.iter().any(|link| link == page) {
+            problems.push(format!("docs/SUMMARY.md does not list {page}"));
         }
     }
     report(&problems);
+}
+
+#[test]
+fn paths_that_releases_name_lead_to_their_subjects() {
+    let docs = root().join("docs");
+    let list = read(&root().join("tests/tidy/released-pages.txt"));
+    let (mut problems, mut checked) = (Vec::new(), 0);
+    for line in list.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
+        let mut words = line.split(' ');
+        let page = words.next().expect("a line begins with a page");
+        checked += 1;
+        if !resolves(&docs, page) {
+            problems.push(format!("a release names docs/{page}, so it must stay"));
+            continue;
+        }
+        for subject in words {
+            let found = links(&read(&docs.join(page)));
+            if !found.iter().any(|link| link.starts_with(subject)) {
+                problems.push(format!("docs/{page} must link to {subject}, for the readers of a release"));
+            }
+        }
+    }
+    report(&problems);
+    assert!(checked > 50, "only {checked} pages were found");
+}
+
+#[test]
+fn every_alert_names_its_section() {
+    let alerts = read(&root().join("contrib/alerts.yml"));
+    let (mut problems, mut checked) = (Vec::new(), 0);
+    for rule in alerts.split("- alert: ").skip(1) {
+        let alert = rule.lines().next().expect("a rule begins with its name");
+        let section = format!("docs/troubleshooting.md#{}", alert.to_lowercase());
+        if !rule.lines().any(|line| line.trim() == format!("runbook: {section}")) {
+            problems.push(format!("{alert} needs the annotation `runbook: {section}`"));
+        }
+        if !resolves(root(), &section) {
+            problems.push(format!("docs/troubleshooting.md needs the heading {alert}"));
+        }
+        checked += 1;
+    }
+    report(&problems);
+    assert!(checked > 20, "only {checked} alerts were found");
 }
 
 #[test]
