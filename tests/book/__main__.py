@@ -15,10 +15,10 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parent.parent))
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/common"))
 
-from links import broken_links, check_that_broken_links_are_found
+from web import ROOT, SIZES, Browser, wait_for
 
 from launcher import temporary_launcher
-from web import ROOT, SIZES, Browser, wait_for
+from links import broken_links, check_that_broken_links_are_found
 
 # What readers type, and a page that must be among the first results.
 SEARCHES = {
