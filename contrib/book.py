@@ -25,13 +25,15 @@ Chapter = dict[str, Any]
 
 def place_of(file: Path) -> Path:
     """Returns the path of a file's page in the book."""
-    if file == DOCS / "SUMMARY.md":
-        # mdBook writes the table of contents to toc.html, and gives each link the ending of a page.
-        return Path("toc.md")
     if file.is_relative_to(DOCS):
         return file.relative_to(DOCS)
     place = "files" / file.relative_to(ROOT)
     return place if file.suffix == ".md" else place.with_name(f"{place.name}.md")
+
+
+def needs_page(file: Path) -> bool:
+    """Returns whether a linked file needs a page. mdBook copies the other files of `docs`, such as pictures."""
+    return file.suffix == ".md" or not file.is_relative_to(DOCS)
 
 
 def text_of(file: Path) -> str:
@@ -93,12 +95,12 @@ def add_files(items: list[Any]) -> None:
     number = len(items) + 1
     added: dict[Path, Chapter] = {}
     # An added page can link to further files.
-    while missing := {file for file in linked - listed - added.keys() if not file.is_relative_to(DOCS)}:
+    while missing := {file for file in linked - listed - added.keys() if needs_page(file)}:
         for file in missing:
             added[file] = new_chapter(str(file.relative_to(ROOT)), [number, len(added) + 1])
             fill(added[file], file, linked)
 
-    group = new_chapter("Samples and source code", [number])
+    group = new_chapter("Samples and other files", [number])
     group["sub_items"] = [{"Chapter": added[file]} for file in sorted(added)]
     items.append({"Chapter": group})
 
