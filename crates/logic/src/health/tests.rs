@@ -68,6 +68,16 @@ fn only_voters_that_are_known_to_write_count() {
 }
 
 #[test]
+fn a_full_node_of_a_replaced_cluster_says_that_it_is_replaced() {
+    let mut all = reports("ff.");
+    for replica in all.values_mut().flat_map(|report| report.replicas.values_mut()) {
+        replica.is_replaced = true;
+    }
+    let health = assess(&[(SHARD, nodes(&[1, 2, 3]))].into(), &all);
+    assert_eq!([1, 2, 3].map(|node| health.ready(NodeId(node))), [Err(Unready::Replaced); 3]);
+}
+
+#[test]
 fn a_change_of_members_needs_both_majorities() {
     let leading = Leading { quorums: vec![nodes(&[1, 2, 3]), nodes(&[3, 4, 5])], ..Leading::default() };
     assert_eq!([5, 4, 3].map(|last| leading.spare(|node| node.0 <= last)), [Some(1), Some(0), None]);
