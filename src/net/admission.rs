@@ -45,7 +45,8 @@ impl From<Refusal> for ServerError {
                 ServerError::PermissionDenied(format!("{refusal}; `quorate user list` shows which users may"))
             }
             Refusal::Level { .. } => ServerError::Invalid(format!(
-                "{refusal}: some node has an older version, or cannot be reached; `quorate status` names it"
+                "{refusal}: some node has an older version, holds the level, or cannot be reached; `quorate status` \
+                 names it"
             )),
             Refusal::ReservedKeys
             | Refusal::Advance
