@@ -16,7 +16,7 @@
 //! program again, without these arguments, so the code before [`MapReduce::run`] also runs in each task. Pass
 //! parameters with `--env`, and files with `--file`.
 //!
-//! `docs/mapreduce.md` describes the output, the order of keys, and what workers need.
+//! `docs/mapreduce-functions.md` describes the output, the order of keys, and what workers need.
 
 // `task` calls the closures for one task. `text` turns keys and values into text.
 mod task;

@@ -3,7 +3,7 @@
 //! A [`Bridge`] connects a process to the others. It [exposes](Bridge::expose) a supervised actor under a name, offers
 //! a [singleton](Bridge::singleton), and returns [handles](Remote) to names. The store keeps the names, and its
 //! permissions decide who may serve and call them. Messages travel directly between the processes, over TLS.
-//! `docs/remote.md` has the guarantees and the limits.
+//! `docs/remote.md` is the guide, and `docs/reference/rust.md` has the limits.
 //!
 //! ```
 //! use actix::prelude::*;

@@ -28,7 +28,7 @@
 //! ```
 //!
 //! The store is the log of the machine. Each process that opens the machine has a *copy*, which applies the log in
-//! order. `docs/rsm.md` has the guarantees and the limits.
+//! order. `docs/rsm.md` is the guide, and `docs/reference/rust.md` has the limits.
 //!
 //! # Files
 //!

@@ -1,4 +1,4 @@
-//! Takes changes back while the applications keep running. `docs/undo.md` has the rules.
+//! Takes changes back while the applications keep running. `docs/reference/repair.md` has the rules.
 //!
 //! * `plan`: what becomes of each key. `runs` derives that from the changes in the history, and `sources` reads these
 //!   or a backup.

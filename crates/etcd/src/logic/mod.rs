@@ -1,4 +1,4 @@
-//! Translates etcd's v3 API to the operations of the store. `docs/etcd.md` describes the result.
+//! Translates etcd's v3 API to the operations of the store. `docs/reference/etcd.md` describes the result.
 //!
 //! In reading order:
 //!

@@ -10,8 +10,8 @@
 //!   inputs (messages, proposals, reads, ticks, "is durable") --> step  step  step ... --> ready --> one Output
 //! ```
 //! The caller passes every input that has arrived to [`Raft::step`], then takes one [`Output`] from [`Raft::ready`]
-//! and carries out its fields in order. A batch of proposals therefore costs one disk write and one message per
-//! follower.
+//! and carries it out. A batch of proposals therefore shares one disk write, and one message per follower as far as
+//! `max_append_bytes` allows.
 //!
 //! # Files, in reading order
 //! * [`entry`], [`membership`], [`message`]: the data types. [`config`], [`timeouts`]: the parameters. [`input`],

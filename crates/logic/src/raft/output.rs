@@ -39,9 +39,9 @@ pub struct Output {
     /// Entries that were removed from memory. Free them on a background thread: after a snapshot of a large state
     /// there may be a million of them.
     pub garbage: VecDeque<Entry>,
-    /// The new role of this replica, if it has changed. It comes last because `accepted` and `committed` of the same
-    /// batch belong to the old role. After a loss of leadership the outcome of accepted entries is unknown. An entry
-    /// is lost if another one, of a different term, is committed at its index.
+    /// The new role of this replica, if it has changed. Handle it after `accepted` and `committed`, which belong to
+    /// the old role. After a loss of leadership the outcome of accepted entries is unknown. An entry is lost if
+    /// another one, of a different term, is committed at its index.
     pub role: Option<RoleChange>,
     /// The node that this replica asked to take over when it left the shard as leader. This replica will not learn who
     /// the next leader is.

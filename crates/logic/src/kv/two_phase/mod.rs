@@ -1,4 +1,4 @@
-//! Transactions over several shards, by two-phase commit. `docs/transactions.md` describes the protocol.
+//! Transactions over several shards, by two-phase commit. `docs/internals/coordination.md` describes the protocol.
 //!
 //! A transaction names its keys in advance, so it needs no timestamps. The shard that receives it is its *home*, and
 //! coordinates it. Each shard with some of its keys is a *participant*, and has a *part*. Every step is a log entry,
