@@ -272,6 +272,9 @@ impl Reader<'_> {
             if drained {
                 self.reserve_for_frame().await?;
                 let is_in_frame = !self.buffer.is_empty();
+                if is_in_frame && let Some(traffic) = &self.shared.traffic {
+                    traffic.await_piece(self.shared.last_seen.get());
+                }
                 if self.read().await? == 0 {
                     return Err(Disconnect::Closed);
                 }
