@@ -295,6 +295,42 @@ fn a_replaced_connection_delivers_nothing_after_its_successor() {
 }
 
 #[test]
+fn a_replaced_connection_that_its_provider_thinks_open_delivers_nothing_more() {
+    // With one of these pauses, the actor continues after the caller has given up the silent connection, and before
+    // the provider's next heartbeat fails.
+    for seconds in 9..=13 {
+        in_world(1, async |world| {
+            let _provider = world.provider("a").await;
+            let caller = world.process("b").await;
+            let set_delays = |delay| {
+                world.cluster.network().set_delay("a", "b", delay..=delay);
+                world.cluster.network().set_delay("b", "a", delay..=delay);
+            };
+            // The delay makes the caller count a missed heartbeat just after the provider has written it.
+            set_delays(SECOND / 20);
+            let worker = caller.bridge.remote("worker").with_deadline(3 * TTL);
+            worker.ask(Request::Echo(None)).await.unwrap();
+            sleep(SECOND / 2).await;
+            worker.ask(Request::Pause(seconds)).await.unwrap();
+            (0..100).for_each(|number| worker.tell(Request::Note(number)).unwrap());
+            sleep(SECOND / 10).await;
+
+            // One late frame in each direction holds back all that follows it, even the end of the stream.
+            set_delays(6 * TTL);
+            let (stuck, ()) = tokio::join!(worker.ask(Request::Echo(None)), async {
+                sleep(SECOND).await;
+                set_delays(Duration::ZERO);
+            });
+            assert!(matches!(stuck, Err(Error::Maybe(_))), "{stuck:?}");
+            worker.ask(Request::Note(100)).await.unwrap();
+            sleep(SECOND).await;
+            let noted = world.noted();
+            assert!(noted.is_sorted() && noted.last() == Some(&100), "pause of {seconds} s: {noted:?}");
+        });
+    }
+}
+
+#[test]
 fn a_monitor_tells_an_unreachable_provider_from_one_whose_lease_has_ended() {
     in_world(1, async |world| {
         let caller = world.process("b").await;
