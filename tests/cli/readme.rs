@@ -411,7 +411,10 @@ fn blocks_have_known_languages_and_named_tests_exist() {
     let page = tested_pages() + &text_of(SHARDS);
     let languages: BTreeSet<String> = blocks(&page).into_iter().map(|(language, _)| language).collect();
     // The blocks in Python run in python/tests and tests/python-jobs.
-    assert_eq!(languages.into_iter().collect::<Vec<_>>(), ["console", "python", "rust", "sh", "text", "toml"]);
+    assert_eq!(
+        languages.into_iter().collect::<Vec<_>>(),
+        ["console", "python", "rust", "sh", "text", "toml"]
+    );
     for page in pages() {
         let text = text_of(&page);
         for name in text.split("--test ").skip(1) {
