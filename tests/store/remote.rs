@@ -280,7 +280,7 @@ fn a_replaced_connection_delivers_nothing_after_its_successor() {
         let caller = world.process("b").await;
         let worker = caller.bridge.remote("worker");
         worker.ask(Request::Echo(None)).await.unwrap();
-        // The actor continues before the provider writes a heartbeat, and so notices the broken connection.
+        // The provider sees the reset at once, and closes the connection itself. The next test covers the eviction.
         sleep(SECOND / 2).await;
         worker.ask(Request::Pause(1)).await.unwrap();
         (0..100).for_each(|number| worker.tell(Request::Note(number)).unwrap());
@@ -306,7 +306,7 @@ fn a_replaced_connection_that_its_provider_thinks_open_delivers_nothing_more() {
                 world.cluster.network().set_delay("a", "b", delay..=delay);
                 world.cluster.network().set_delay("b", "a", delay..=delay);
             };
-            // The delay makes the caller count a missed heartbeat just after the provider has written it.
+            // With this delay, the caller gives up just after a heartbeat, so the next one is almost a second away.
             set_delays(SECOND / 20);
             let worker = caller.bridge.remote("worker").with_deadline(3 * TTL);
             worker.ask(Request::Echo(None)).await.unwrap();
