@@ -32,13 +32,16 @@ import check_first_try
 import check_import
 import check_kubeadm
 import check_kubernetes
+import check_kubernetes_faults
 import check_leases
 import check_patroni
+import check_patroni_faults
 import check_recovery
 import check_replay
 import check_restart
 import check_small
 import check_takeover
+from faults import FAULTS
 from launcher import Failure
 from support import Context
 
@@ -68,7 +71,10 @@ PARTS: dict[str, Callable[[Context], str]] = {
     "takeover-kubernetes": check_takeover.run_kubernetes,
     "recovery-kubernetes": check_recovery.run,
     "small-kubernetes": check_small.run,
+    "kubernetes-faults": check_kubernetes_faults.run,
     "patroni": check_patroni.run,
+    "patroni-faults": check_patroni_faults.run,
+    "patroni-behind": check_patroni_faults.run_behind,
     "image": check_first_try.run_image,
     "compose": check_first_try.run_compose,
     "containers": check_containers.run_faults,
@@ -97,7 +103,13 @@ def main() -> int:
     parser.add_argument("--seed", type=int, help="of the differential test (default: 1; with --full, random)")
     parser.add_argument("--objects", type=int, help="of the parts *-kubernetes (default: 300; --full: 5000)")
     parser.add_argument("--leases", type=int, help="of the part leases (default: 10000; with --full, 100000)")
+    parser.add_argument("--fault", action="append", choices=FAULTS, help="of the parts *-faults (default: all)")
+    parser.add_argument(
+        "--runs", type=int, help="of patroni-behind (default: 2; with --full, 10), and of each fault (default: 1)"
+    )
     options = parser.parse_args()
+    if options.runs is not None and options.runs < 1:
+        parser.error("--runs must be at least 1")
     options.requests = options.requests or (100_000 if options.full else 5000)
     if options.seed is None:
         options.seed = random.randrange(1 << 32) if options.full else 1
@@ -113,6 +125,8 @@ def main() -> int:
         context.old_binary = options.old_binary and options.old_binary.resolve()
         context.objects = options.objects or (5000 if options.full else 300)
         context.leases = options.leases or (100_000 if options.full else 10_000)
+        context.faults = list(dict.fromkeys(options.fault or FAULTS))
+        context.runs = options.runs
         try:
             summary = PARTS[part](context)
         except Failure as failure:

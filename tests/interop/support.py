@@ -1,6 +1,7 @@
 """Installs and runs programs, and runs a cluster that serves etcd's API."""
 
 import contextlib
+import copy
 import json
 import os
 import shutil
@@ -67,6 +68,16 @@ class Context(Launcher):
         self.old_binary: Path | None = None
         self.objects = 0
         self.leases = 0
+        self.faults: list[str] = []
+        self.runs: int | None = None
+
+    def below(self, name: str) -> "Context":
+        """Returns a context with the same options, in a new subdirectory, that can be sent to another process."""
+        child = copy.copy(self)
+        Launcher.__init__(child, self.directory / name, detaches=True)
+        child.environment = dict(self.environment)
+        child.directory.mkdir()
+        return child
 
     def debian(self, name: str, packages: list[str], needing: str | None = None) -> Path:
         """Unpacks packages, and those of their missing dependencies that begin with `needing`. Returns the directory.
