@@ -88,7 +88,8 @@ fn templates_still_read_each_value() {
         let name = path[1..].replace('/', r"\)?\.");
         let (parent, last) = path[1..].rsplit_once('/').unwrap_or(("", &path[1..]));
         let dig = format!(r#"dig "{last}" \w+ \(\.Values\.{parent} "#);
-        let pattern = format!(r#"\.Values\.{name}\b|pick \.Values .*"{name}"|{dig}"#);
+        let variable = format!(r"(?s:\${parent} :?= [$\w.]*\.Values\.{parent} .*\${parent}\.{last}\b)");
+        let pattern = format!(r#"\.Values\.{name}\b|pick \.Values .*"{name}"|{dig}|{variable}"#);
         regex::Regex::new(&pattern).expect("it is valid").is_match(&templates)
     };
     check(|old| {

@@ -147,6 +147,21 @@ async fn the_chart_finds_the_users_that_it_has_created() {
 }
 
 #[tokio::test]
+async fn authors_rotated_tokens_drained_nodes_and_the_date_of_a_backup_are_kept() {
+    replay_from_level(13, "level-13").await;
+}
+
+#[tokio::test]
+async fn a_recorded_success_is_not_repeated_and_a_limit_is_shared() {
+    replay_from_level(13, "locks").await;
+}
+
+#[tokio::test]
+async fn a_directory_of_backups_is_listed_pruned_and_restored() {
+    replay_from_level(13, "backup-directory").await;
+}
+
+#[tokio::test]
 async fn python_jobs_have_the_same_output() {
     if !Command::new("python3").arg("--version").output().is_ok_and(|done| done.status.success()) {
         return skip_without("python3");

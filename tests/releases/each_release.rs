@@ -5,6 +5,11 @@ macro_rules! test_each_release {
     ($module:ident, $recording:literal) => {
         mod $module {
             #[tokio::test]
+            async fn release_097e793() {
+                crate::replay::replay_release("097e793", $recording).await;
+            }
+
+            #[tokio::test]
             async fn release_2bb2aa3() {
                 crate::replay::replay_release("2bb2aa3", $recording).await;
             }

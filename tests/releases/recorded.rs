@@ -7,8 +7,15 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 /// The releases that lack some recordings, from the first to the last, with their feature levels.
-const EARLY_RELEASES: [(&str, u32); 6] =
-    [("d425237", 5), ("5d6c033", 6), ("64dbc58", 8), ("b8324ef", 10), ("2bb2aa3", 11), ("32633a6", 11)];
+const EARLY_RELEASES: [(&str, u32); 7] = [
+    ("d425237", 5),
+    ("5d6c033", 6),
+    ("64dbc58", 8),
+    ("b8324ef", 10),
+    ("2bb2aa3", 11),
+    ("32633a6", 11),
+    ("c3af60e", 12),
+];
 
 /// Returns the directory of each recorded release.
 pub fn releases() -> Vec<PathBuf> {

@@ -10,8 +10,10 @@ import runpy
 import shutil
 import sys
 import tempfile
+from collections.abc import Callable
 from pathlib import Path
 
+import backups
 import beside
 import build
 import chart_users
@@ -21,6 +23,8 @@ import fixtures
 import healing
 import http_api
 import jobs
+import level_13
+import locks
 import logins
 import machine
 import paths
@@ -65,9 +69,45 @@ def write_tests() -> None:
     (RELEASES / "each_release.rs").write_text(EACH_RELEASE.replace("TESTS", "".join(tests)))
 
 
+def optional_recorders(source: Path) -> dict[str, Callable[[Program, Path], None]]:
+    """Returns the functions whose recordings a release may omit, by the names of those recordings."""
+
+    def frames(name: str, version: int) -> Callable[[Program, Path], None]:
+        return lambda program, to: remote.record_frames(program, to / f"{name}.json", build.Libraries(source), version)
+
+    return {
+        "backup-2": fixtures.record_backup_of_level_5,
+        "small-files": fixtures.record_small_files,
+        "read-only": fixtures.record_read_only,
+        "replaced": fixtures.record_replaced,
+        "healed": healing.record_healed,
+        "recovered": healing.record_recovered,
+        "restored diverged": healing.record_restored,
+        "zones": zones.record_zones,
+        "level-13": level_13.record_level_13,
+        "locks": locks.record_locks,
+        "backup-directory": backups.record_directory,
+        "http": http_api.record_routes,
+        "etcd": etcd.record_ports,
+        "jobs": jobs.record_waiting_jobs,
+        "hadoop-jobs": jobs.record_hadoop_jobs,
+        "python-jobs": jobs.record_python_jobs,
+        "machine": lambda program, to: machine.record_machine(program, to, build.Libraries(source)),
+        "digests": lambda program, to: machine.record_digests(program, to, build.Libraries(source)),
+        "remote-frames": frames("remote-frames", 1),
+        "remote-frames-2": frames("remote-frames-2", 2),
+        "logins backup-4": logins.record_logins,
+        "chart-users": chart_users.record_chart_users,
+        "takeover": takeover.record_takeover,
+    }
+
+
 def record(commit: str, binary: Path | None, omitted: list[str]) -> None:
     program = build.release(commit, binary, exact=True)
-    libraries = build.Libraries(program.source)
+    recorders = optional_recorders(program.source)
+    optional = {"backup-to-other-shards", *" ".join(recorders).split()}
+    if unknown := set(omitted) - optional:
+        raise Failure(f"cannot omit {', '.join(sorted(unknown))}; choose from {', '.join(sorted(optional))}")
     with tempfile.TemporaryDirectory() as temporary:
         directory = Path(temporary) / program.name
         shutil.copytree(program.source / "config", directory / "config")
@@ -76,30 +116,17 @@ def record(commit: str, binary: Path | None, omitted: list[str]) -> None:
             shutil.copy(program.source / "contrib/helm" / name, directory / "helm")
         python_api.record(program.source, directory)
         with_json = commands.record(program, directory)
-        fixtures.record_all(program, directory)
-        healing.record_healed(program, directory)
-        healing.record_recovered(program, directory)
-        healing.record_restored(program, directory)
-        zones.record_zones(program, directory)
-        http_api.record_routes(program, directory)
-        etcd.record_ports(program, directory)
-        jobs.record_waiting_jobs(program, directory)
-        jobs.record_hadoop_jobs(program, directory)
-        jobs.record_python_jobs(program, directory)
-        machine.record_machine(program, directory, libraries)
-        machine.record_digests(program, directory, libraries)
-        remote.record_frames(program, directory / "remote-frames.json", libraries, version=1)
-        remote.record_frames(program, directory / "remote-frames-2.json", libraries, version=2)
-        logins.record_logins(program, directory)
-        chart_users.record_chart_users(program, directory)
-        takeover.record_takeover(program, directory)
+        fixtures.record_stores(program, directory)
         tour.record_tour(program, directory, with_json)
         tour.record_wire(program, directory)
+        for names, recorder in recorders.items():
+            if not set(names.split()) <= set(omitted):
+                recorder(program, directory)
         earlier = [name for name in recorded() if build.position(name) < build.position(commit)]
         held = [file for name in earlier for file in (RELEASES / name).glob("paths.rs")]
-        paths.record(program.name, libraries.describe(), directory / "paths.rs", held)
+        paths.record(program.name, build.Libraries(program.source).describe(), directory / "paths.rs", held)
         for name in omitted:
-            (directory / f"{name}.json").unlink()
+            (directory / f"{name}.json").unlink(missing_ok=True)
             (directory / f"{name}.tar.gz").unlink(missing_ok=True)
         # The tests take a directory with this file for a release.
         write_json(directory / "release.json", {"commit": build.resolve(commit), "omitted": sorted(omitted)})

@@ -22,6 +22,8 @@ def check(old: Program, new: Program) -> None:
                 use_keys(cluster, clients)
                 use_leases_and_locks(cluster, clients)
                 share_locks(cluster, old, new)
+                if old.has_limits_and_periods:
+                    share_limit_and_period(cluster, clients, nodes)
                 use_python_client(cluster, clients)
                 run_job(cluster, clients)
                 if old.has_level_6:
@@ -98,6 +100,17 @@ def share_locks(cluster: Cluster, old: Program, new: Program) -> None:
     wait_for("a holder with a limit", (cluster.directory / "limited").exists)
     expect_refusal(cluster, old, "lock shared --no-wait -- true")
     holder.communicate(timeout=DEADLINE_S)
+
+
+def share_limit_and_period(cluster: Cluster, first: Program, second: Program) -> None:
+    def holding(program: Program) -> list[str]:
+        return [str(program.binary), "lock", "pair", "--limit", "2", "--no-wait", f"--timeout={DEADLINE_S}s", "--"]
+
+    for callers, code in (([first, second], 0), ([first, second, first], 1), ([first, first, second], 1)):
+        done = cluster.execute([word for program in callers for word in holding(program)] + ["true"])
+        expect(done.returncode, code, f"exit code of {len(callers)} holders with a limit of 2 ({done.stderr})")
+    expect_output(cluster, first, "lock daily --once-per 1d -- echo ran", "ran\n")
+    expect_output(cluster, second, "lock daily --once-per 1d -- echo ran", "")
 
 
 def python_client(cluster: Cluster, program: Program) -> list[str]:

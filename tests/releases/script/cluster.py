@@ -62,6 +62,11 @@ class Program:
         return "password_cost" in (self.source / "config/reference.toml").read_text()
 
     @property
+    def has_limits_and_periods(self) -> bool:
+        """Whether `lock` has --limit and --once-per."""
+        return (self.source / "src/client/once.rs").exists()
+
+    @property
     def has_python_jobs(self) -> bool:
         """Whether `mr run` accepts a Python file."""
         return (self.source / "examples/word_count.py").exists()

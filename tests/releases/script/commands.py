@@ -12,6 +12,8 @@ from recording import write_json
 # The forms of values, by their name in the help. Those that the release accepts are recorded.
 SAMPLES = {
     "TIME": ["250ms", "30s", "5m", "2h", "1d"],
+    "PERIOD": ["30s", "2h", "1d"],
+    "REVISIONS": ["42", "40..50", "1:42,2:10..17"],
     "SIZE": ["64M", "1G", "65536K", "67108864"],
     "BYTES": ["1000", "heal"],
     "ID": ["2", "n2"],

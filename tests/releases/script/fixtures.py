@@ -388,12 +388,8 @@ def record_replaced(program: Program, directory: Path) -> None:
         r.shell(list_all())
 
 
-def record_all(program: Program, directory: Path) -> None:
+def record_stores(program: Program, directory: Path) -> None:
     with record(program, directory / "one-shard", 1, groups=[1, 1, 1], extra=CONFIG) as r:
         record_data(r, shards=1)
     with record(program, directory / "shards", 2, groups=[1, 1, 1, 2], shards=3, extra=CONFIG, secure=True) as r:
         record_data(r, shards=3, backups=directory)
-    record_backup_of_level_5(program, directory)
-    record_small_files(program, directory)
-    record_read_only(program, directory)
-    record_replaced(program, directory)

@@ -21,6 +21,10 @@ def reads(r: Recording, etag: str) -> None:
         r.http(f"GET /v1/kv?prefix={{c}}/{query}")
     for prefix in ("ttl", "leased", "%00"):
         r.http(f"GET /v1/kv?prefix={prefix}")
+    for path in ("/{c}/deleted", "?key={c}/color"):
+        r.http(f"GET /v1/history{path}")
+    following = r.http("GET /v1/history/{c}/deleted?limit=1")[1]["next"]
+    r.http(f"GET /v1/history/{{c}}/deleted?upto={following}")
 
 
 def watches(r: Recording, first_id: str) -> None:

@@ -81,6 +81,7 @@ PYTHON_JOBS = [f"{TOTALS} --reducers 2", f"{TOTALS} --reducers 0", "kinds.py --r
 TABLES = {
     "report.csv": 'Payments\r\nuser;amount\r\n"a;\n""b""";5\r\n=1+1;30\r\nzoë;7\r\nzoë;4\r\n'.encode("utf-8-sig"),
     "rows.jsonl": b'{"user":"ann","amount":5}\n\n{"user":"ann","amount":100}\n',
+    "broken.jsonl": b'{"user":"ann","amount":5}\n{"user":\n{"user":"ann","amount":100}\n',
 }
 REPORT = f"-i {INPUT}/report.csv --format csv"
 TABLE_JOBS = [
@@ -89,6 +90,7 @@ TABLE_JOBS = [
     f"rows.py -i {INPUT}/payments.csv --format csv --header-line 0 --output-format jsonl --reducers 0",
     f"sums.py -i {INPUT}/rows.jsonl --format jsonl --reducers 1",
     f"rows.py {REPORT} --split-csv --split 20 --output-format jsonl --reducers 0",
+    f"sums.py -i {INPUT}/broken.jsonl --format jsonl --skip-bad-records 1 --reducers 1",
     f"sizes.py -i {INPUT}/report.csv --reducers 0",
 ]
 

@@ -77,6 +77,20 @@ def revisions(r: Recording) -> None:
     r.quorate("compact 1 --shard 1", "types")
 
 
+def repairs(r: Recording) -> None:
+    for words in ["put {u}a one", "put {u}a two", "put {u}b one"]:
+        r.quorate(words)
+    r.quorate("backup repairs.backup", "types")
+    for words in ["history {u}a", "undo {u}a --dry-run", "undo {u}a --yes", "du --prefix {u}"]:
+        r.quorate(words, "types")
+    r.quorate("del --prefix {u}")
+    for words in ["get {u}a", "range --prefix {u}"]:
+        r.shell(f"quorate {words} --backup repairs.backup --json", "types")
+    r.quorate("restore repairs.backup --prefix {u} --yes", "types")
+    r.shell(f"quorate range --prefix {{u}} {TIMEOUT}")
+    r.quorate("del --prefix {u}")
+
+
 def etcdctl_forms(r: Recording) -> None:
     r.shell(f"quorate --endpoints {r.cluster.addresses[0]} put {{e}}a one {TIMEOUT}")
     r.shell(f"quorate get {{e}} --prefix {TIMEOUT}")
@@ -144,6 +158,7 @@ def monitoring(r: Recording) -> None:
     # A node takes a sample every two seconds.
     time.sleep(5)
     r.get("/traffic", "types")
+    r.quorate("top", "types", wait=True)
 
 
 def administration(r: Recording) -> None:
@@ -151,6 +166,7 @@ def administration(r: Recording) -> None:
     r.quorate("user add bob --admin", "types")
     r.shell("quorate user list | grep -q bob", wait=True)
     r.quorate("user list", "types", wait=True)
+    r.quorate("user rotate ann --overlap 1h", "types")
     r.quorate("user remove ann")
     accounts(r)
     r.quorate("alarm clear")
@@ -267,6 +283,7 @@ def record_tour(program: Program, directory: Path, commands: list[str]) -> None:
             keys,
             leases_and_locks,
             revisions,
+            repairs,
             etcdctl_forms,
             folders_and_conditions,
             actors,

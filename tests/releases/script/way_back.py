@@ -53,7 +53,10 @@ def check(old: Program, new: Program) -> None:
             cluster.run(new, "backup", "backups/")
             upgrade = status(cluster, new)["upgrade"]
             found = upgrade["level"], upgrade["held_by"], upgrade["way_back_to"]
-            expect(found, (level, list(cluster.nodes), version), "the level, its holders and the way back")
+            # If the present program has no higher level, there is nothing to hold, and the way back never closes.
+            is_held = json.loads(cluster.attempt(new, "version", "--json").stdout)["level"] > level
+            expected = (level, list(cluster.nodes), version) if is_held else (level, [], None)
+            expect(found, expected, "the level, its holders and the way back")
             for node in cluster.nodes:
                 restart(old, node)
         load.expect_no_errors()
