@@ -350,6 +350,12 @@ impl StoreLimit {
         self.bytes <= stored / 10 * 9
     }
 
+    /// Whether the node has no room left on its disk.
+    #[doc(hidden)]
+    pub fn is_of_full_disk(&self) -> bool {
+        self.by == Bound::Disk && self.bytes == 0
+    }
+
     /// Whether the store has reached the warning size.
     pub fn is_near(&self, stored: u64) -> bool {
         stored >= self.warn_at

@@ -27,6 +27,17 @@ pub(super) fn lock_of(key: &[u8], lease: LeaseId) -> Option<&[u8]> {
     key.strip_suffix(format!("//{lease}").as_bytes())
 }
 
+/// Whether a key ends with the ID of a lease, as either port writes it. That holds for the entries of all locks.
+pub(super) fn ends_with_lease(key: &[u8]) -> bool {
+    let id_bytes = key.iter().rev().take_while(|byte| byte.is_ascii_hexdigit() || **byte == b':').count();
+    id_bytes > 0 && key[..key.len() - id_bytes].ends_with(b"/")
+}
+
+/// Returns the size of a record if it may be the entry of a lock, and else 0.
+pub(super) fn lock_bytes(row: &Row) -> u64 {
+    if matches!(row.expiry(), Expiry::Lease(_)) && ends_with_lease(row.key()) { row.footprint() } else { 0 }
+}
+
 /// Returns the place that a record has if its key is in a queue.
 pub(super) fn place_of(row: &Row) -> Option<Place> {
     if let Expiry::Lease(lease) = row.expiry() { Some((row.created(), lease)) } else { None }

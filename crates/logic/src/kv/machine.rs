@@ -137,6 +137,10 @@ pub struct Stats {
     #[doc(hidden)]
     #[serde(skip)]
     pub remembered_bytes: u64,
+    /// The part of `bytes` that the entries of locks take, at most.
+    #[doc(hidden)]
+    #[serde(skip)]
+    pub lock_bytes: u64,
 }
 
 /// A lock that is held.
@@ -343,6 +347,7 @@ impl Machine {
             history_since_ms: self.history.since_ms().filter(|_| self.state.level >= features::LABELS),
             numbered_term: self.state.numbered_term.term,
             remembered_bytes: self.leases.named_bytes(),
+            lock_bytes: self.rows.lock_bytes(),
         }
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::limits::{Limit, Limits, SESSION_RESERVE, at_most};
-use super::locks::lock_of;
+use super::locks::{ends_with_lease, lock_of};
 use super::machine::{Machine, Stats};
 use super::named;
 use super::op::{Command, KvError, LeaseId, Op};
@@ -52,12 +52,15 @@ impl Limits {
         let enters_queue = |op: &Op| {
             let Some(lease) = op.lease() else { return false };
             let as_in_etcd = || op.key().ends_with(format!("/{:x}", etcd_id(lease)).as_bytes());
-            lock_of(op.key(), lease).is_some() || as_in_etcd()
+            // What the store does not count as a lock could grow without a bound.
+            ends_with_lease(op.key()) && (lock_of(op.key(), lease).is_some() || as_in_etcd())
         };
         let reserve = (self.max_store_bytes / 16).min(LOCK_RESERVE_BYTES);
+        // Only locks use up the reserve. A store also exceeds its limit by the maps of the cluster, by the replies of
+        // sessions, after a restore, and when the limit falls.
+        let excess = stats.bytes.saturating_sub(stats.remembered_bytes).saturating_sub(self.max_store_bytes);
         few(self.max_leases) > 0
-            && stats.bytes.saturating_sub(stats.remembered_bytes)
-                < self.max_store_bytes.saturating_add(reserve)
+            && excess.min(stats.lock_bytes) < reserve
             && command.payload() <= LOCK_REQUEST_BYTES
             && command.ops().all(|op| op.is_read() || enters_queue(op))
     }

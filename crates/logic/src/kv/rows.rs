@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::key::{Key, is_reserved};
-use super::locks::{Place, Queues, place_of};
+use super::locks::{Place, Queues, lock_bytes, place_of};
 use super::op::{LeaseId, Revision};
 use super::row::{Expiry, Row};
 use super::tree::Tree;
@@ -16,6 +16,8 @@ pub(super) struct Rows {
     /// The sum of the digests of the records. So it does not depend on the order in which they were written.
     digest: u128,
     bytes: u64,
+    /// The part of `bytes` that the entries of locks take, at most.
+    lock_bytes: u64,
     /// The number of records with reserved keys.
     reserved: u64,
     /// The records that can expire: first those with a deadline, then those with a lease.
@@ -44,6 +46,10 @@ impl Rows {
         self.bytes
     }
 
+    pub(super) fn lock_bytes(&self) -> u64 {
+        self.lock_bytes
+    }
+
     /// Returns the number of records, without those of the cluster itself.
     pub(super) fn keys(&self) -> u64 {
         self.map.len() as u64 - self.reserved
@@ -54,9 +60,11 @@ impl Rows {
         let row = self.map.get_mut(key).expect("the record exists");
         self.digest = self.digest.wrapping_sub(row.digest());
         self.bytes -= row.footprint();
+        self.lock_bytes -= lock_bytes(row);
         row.append(now, more);
         self.digest = self.digest.wrapping_add(row.digest());
         self.bytes += row.footprint();
+        self.lock_bytes += lock_bytes(row);
         row
     }
 
@@ -71,8 +79,8 @@ impl Rows {
                 self.note_replaced(key, old.as_ref(), Expiry::Never, None);
                 if self.map.is_empty() {
                     debug_assert_eq!(
-                        (self.bytes, self.digest, self.reserved),
-                        (0, 0, 0),
+                        (self.bytes, self.lock_bytes, self.digest, self.reserved),
+                        (0, 0, 0, 0),
                         "only records may be counted"
                     );
                     debug_assert!(self.by_expiry.is_empty(), "only records may wait for their expiry");
@@ -93,6 +101,7 @@ impl Rows {
             place = place_of(&row);
             self.digest = self.digest.wrapping_add(row.digest());
             self.bytes += row.footprint();
+            self.lock_bytes += lock_bytes(&row);
             row
         });
         self.reserved += u64::from(old.is_none() && is_reserved(key));
@@ -104,6 +113,7 @@ impl Rows {
     pub(super) fn push(&mut self, row: Row) {
         self.digest = self.digest.wrapping_add(row.digest());
         self.bytes += row.footprint();
+        self.lock_bytes += lock_bytes(&row);
         self.reserved += u64::from(is_reserved(row.key()));
         self.note_replaced(row.key(), None, row.expiry(), place_of(&row));
         self.map.push(row);
@@ -119,6 +129,7 @@ impl Rows {
                 "a record must have been counted when it was stored"
             );
             self.bytes -= old.footprint();
+            self.lock_bytes -= lock_bytes(old);
         }
         let old_expiry = old.map_or(Expiry::Never, Row::expiry);
         if old_expiry != expiry {

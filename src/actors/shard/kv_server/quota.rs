@@ -44,7 +44,8 @@ pub(super) fn is_full(error: &KvError) -> bool {
 impl KvServer {
     /// Returns an upper bound for the size of the store once all commands in flight are applied.
     pub(super) fn expected_stats(&self) -> Stats {
-        Stats { bytes: self.stats.bytes.saturating_add(self.pending.bytes() as u64), ..self.stats }
+        let grown = |bytes: u64| bytes.saturating_add(self.pending.bytes() as u64);
+        Stats { bytes: grown(self.stats.bytes), lock_bytes: grown(self.stats.lock_bytes), ..self.stats }
     }
 
     /// Only the leader answers, because it knows the limits of all members.
@@ -67,8 +68,7 @@ impl KvServer {
         self.quota.limit = Some((node, limit));
         // Unless the others have space, none of them will lead instead of this node.
         let needed = [self.quota.limit, if limit.is_far_below(self.stats.bytes) { own } else { None }];
-        let full =
-            needed.into_iter().flatten().find(|(_, limit)| limit.by == Bound::Disk && limit.bytes == 0);
+        let full = needed.into_iter().flatten().find(|(_, limit)| limit.is_of_full_disk());
         self.quota.full_disk = full.map(|(node, _)| node);
         let counts =
             own.is_some_and(|(_, own)| own.bytes >= limit.bytes) && self.replica.shard != ShardId::SYSTEM;

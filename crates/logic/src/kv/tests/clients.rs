@@ -92,13 +92,34 @@ fn the_reserves_serve_only_those_who_hold_little_at_all_their_hosts() {
 fn only_the_entries_of_locks_fit_into_a_full_store() {
     let limits = Limits { max_store_bytes: 1 << 20, ..Limits::default() };
     let fits = |command, bytes| {
-        let stats = crate::kv::Stats { bytes, ..Default::default() };
+        let stats = crate::kv::Stats { bytes, lock_bytes: bytes, ..Default::default() };
         limits.has_lock_reserve(&command, &stats, |lease| lease.revision as i64 + 0x400)
     };
     assert!(fits(leased_put("lock//7:26", "", 26), 1 << 20) && fits(leased_put("lock/41a", "", 26), 1 << 20));
     assert!(!fits(leased_put("lock//7:26", "", 26), 17 << 16), "the reserve is used up");
     assert!(!fits(leased_put("service", "", 26), 1 << 20));
     assert!(!fits(leased_put("lock//7:26", &"x".repeat(4000), 26), 1 << 20));
+}
+
+#[test]
+fn only_locks_use_up_their_reserve() {
+    let limits = Limits { max_store_bytes: 32 << 10, ..Limits::default() };
+    let etcd_id = |lease: LeaseId| lease.revision as i64 + 0x400;
+    for end in ["//7:26", "/41a"] {
+        let mut rig = rig();
+        rig.run(grant(26)).expect("a lease");
+        rig.run(leased_put("data", &"x".repeat(64 << 10), 26)).expect("the store itself has no limit");
+        let entry = |number| leased_put(&format!("lock-{number}{end}"), "", 26);
+        let mut count = 0;
+        while count < 100 && limits.has_lock_reserve(&entry(count), &rig.machine.stats(), etcd_id) {
+            rig.run(entry(count)).expect("the lease exists");
+            count += 1;
+        }
+        assert_eq!(count, 15, "entries of about 140 bytes in a reserve of 2 KiB");
+        assert_eq!(restored(&rig.machine).stats(), rig.machine.stats());
+        rig.run(Command::Do(Op::Delete { key: format!("lock-0{end}").into() })).expect("it is released");
+        assert!(limits.has_lock_reserve(&entry(count), &rig.machine.stats(), etcd_id));
+    }
 }
 
 #[test]
