@@ -104,12 +104,46 @@ fn succeeds(command: &mut Command) -> bool {
     command.status().is_ok_and(|status| status.success())
 }
 
+/// Hides the later mounts of this thread from all others. Returns whether that is allowed.
+fn enter_mount_namespace() -> bool {
+    // SAFETY: unshare takes plain flags and affects only the calling thread.
+    let result = unsafe { libc::unshare(libc::CLONE_NEWNS) };
+    result == 0 && succeeds(Command::new("mount").args(["--make-rprivate", "/"]))
+}
+
+#[tokio::test]
+async fn a_node_with_a_full_disk_is_removed_like_any_other() {
+    if !enter_mount_namespace() {
+        return skip_without("root, for a mount namespace");
+    }
+    let cluster = stopped_cluster("").await;
+    let node = NodeId(3);
+    let dir = cluster.data_dir(node);
+    unmount(&dir);
+    fs::create_dir(&dir).expect("created");
+    assert!(succeeds(Command::new("mount").args(["-t", "tmpfs", "-o", "size=64m", "tmpfs"]).arg(&dir)));
+    assert!(succeeds(Command::new("cp").arg("-aT").arg(dir.with_extension("volume")).arg(&dir)));
+    cluster.nodes().for_each(|node| cluster.start_node(node));
+    cluster.settled(&cluster.client().await).await;
+    // The node has no replica left that could free space when it is removed.
+    let operate = |arguments: &[&str]| run(&mut quorate(&cluster.addresses, arguments));
+    let drained = operate(&["node", "drain", "3", "--shrink", "--wait"]);
+    assert_eq!(drained.0, Some(0), "{drained:?}");
+    cluster.wait_for_log("replica deleted").await;
+    fs::write(dir.join("filler"), vec![1; 64 << 20]).expect_err("the disk becomes full");
+
+    let removed = operate(&["node", "remove", "3"]);
+    assert_eq!(removed.0, Some(0), "{removed:?}");
+    assert_eq!(cluster.ended(node).await, Some(66));
+    assert!(!dir.join("log").exists());
+    cluster.start_node(node);
+    assert_eq!(cluster.ended(node).await, Some(66));
+    assert!(succeeds(Command::new("umount").arg(&dir)));
+}
+
 #[tokio::test]
 async fn a_full_store_heals_on_a_small_disk_and_accepts_the_same_writes() {
-    // SAFETY: unshare takes plain flags and affects only the calling thread.
-    if unsafe { libc::unshare(libc::CLONE_NEWNS) } != 0
-        || !succeeds(Command::new("mount").args(["--make-rprivate", "/"]))
-    {
+    if !enter_mount_namespace() {
         return skip_without("root, for a mount namespace");
     }
     // The section keeps the default sizes.

@@ -151,7 +151,16 @@ impl DataDir {
             return Err(Failure::new(REMOVED, text));
         }
         if let Some(reason) = read_text(&path.join(OUTDATED_FILE))? {
-            return Err(Failure::new(OUTDATED, reason.trim_end()));
+            // A full disk had no room for the reason.
+            let unknown = format!(
+                "the cluster was recovered without {node}; to join it as a new node, use --join and another data \
+                 directory, and keep {} until you know that it has no writes that you need",
+                path.display()
+            );
+            return Err(Failure::new(
+                OUTDATED,
+                if reason.is_empty() { unknown.as_str() } else { reason.trim_end() },
+            ));
         }
         Ok(data)
     }
@@ -163,7 +172,7 @@ impl DataDir {
     /// # Errors
     /// If the disk cannot be written.
     pub fn mark_outdated(&self, reason: &str) -> Result<(), Failure> {
-        self.files.write(OUTDATED_FILE, &format!("{reason}\n"))
+        self.files.mark(OUTDATED_FILE, &format!("{reason}\n"))
     }
 
     /// Deletes the data of a node that was removed from its cluster, and marks the directory so that it is rejected
@@ -173,7 +182,7 @@ impl DataDir {
     /// If something cannot be deleted. The rest is deleted when the directory is opened again.
     pub fn retire(self, work: &Path) -> Result<(), Failure> {
         const TEXT: &str = "# This node was removed from its cluster. The directory can be deleted.\n";
-        self.files.write(REMOVED_FILE, TEXT)?;
+        self.files.mark(REMOVED_FILE, TEXT)?;
         let is_inside = work.components().all(|part| matches!(part, Component::Normal(_)));
         if is_inside && !work.as_os_str().is_empty() {
             delete(&self.path.join(work))?;

@@ -10,12 +10,12 @@ use std::sync::Arc;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{checksum, damage, io_error, read_text};
+use super::{LOCK_FILE, checksum, damage, io_error, read_text};
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
 use crate::logic::divergence::Meetings;
 use crate::node::exit::Failure;
 use crate::node::machine::environment::NodeFiles;
-use crate::storage::{OpenDir, is_full};
+use crate::storage::{OpenDir, is_full, temporary_name};
 
 /// The log target, which users filter by.
 const LOG: &str = "quorate::node::identity::files";
@@ -114,6 +114,15 @@ impl OwnFiles {
 
     pub(super) fn write(&self, name: &str, text: &str) -> Result<(), Failure> {
         self.0.replace(name, text).map_err(io_error("write", &self.0.path().join(name)))
+    }
+
+    /// Writes a file whose existence ends the use of the directory. A full disk may have neither a block nor an inode
+    /// for it. The empty lock file then takes its name, because a directory that no node opens needs no lock.
+    pub(super) fn mark(&self, name: &str, text: &str) -> Result<(), Failure> {
+        self.write(name, text).or_else(|failure| {
+            let _ = self.0.remove_if_present(&temporary_name(name));
+            self.0.rename(LOCK_FILE, name).and_then(|()| self.0.sync()).map_err(|_| failure)
+        })
     }
 
     /// Writes a file as JSON, or deletes it.

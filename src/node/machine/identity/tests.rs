@@ -68,6 +68,26 @@ fn outdated_data_is_rejected_but_kept() {
 }
 
 #[test]
+fn a_directory_is_retired_even_if_no_file_can_be_written() {
+    for (marker, code) in [(REMOVED_FILE, REMOVED), (OUTDATED_FILE, OUTDATED)] {
+        let root = tempfile::tempdir().expect("a directory");
+        let data = open(root.path()).expect("created");
+        fs::write(root.path().join("cluster-map"), "a map").expect("written");
+        // It stands in for a full disk, which would need root.
+        fs::create_dir(root.path().join(temporary_name(marker))).expect("created");
+        if code == REMOVED {
+            data.retire(Path::new("")).expect("deleted");
+        } else {
+            data.mark_outdated("recovered without n1").expect("marked");
+            drop(data);
+        }
+        assert_eq!(root.path().join("cluster-map").exists(), code == OUTDATED);
+        let failure = open(root.path()).expect_err("it is rejected");
+        assert!(failure.code == code && failure.message.contains("--join"), "{failure:?}");
+    }
+}
+
+#[test]
 fn a_removed_node_deletes_only_files_in_its_directory() {
     let root = tempfile::tempdir().expect("a directory");
     let outside = root.path().join("precious");
