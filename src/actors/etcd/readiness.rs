@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::Gateway;
-use crate::logic::health::{Commits, Unready};
+use crate::logic::health::{Commits, Disk, Unready};
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::Revision;
 use crate::logic::raft::membership::Membership;
@@ -81,10 +81,19 @@ impl Gateway {
             Check::Copy | Check::Put => {
                 let revision = self.leader_revision().await?;
                 if self.should_have_replica() && !mutant!(ReadyWithoutCopy) && !self.reaches(revision).await {
-                    return Err(Unhealthy::Behind);
+                    return Err(self.cause_of_lag().await);
                 }
                 self.check_health(check).await
             }
+        }
+    }
+
+    /// Returns why the replica is behind. The advice about the network is only for a node whose disk is not to blame.
+    async fn cause_of_lag(&self) -> Unhealthy {
+        match self.local_status().await {
+            Some(own) if own.has_full_disk() => Unhealthy::Unready(Unready::NoSpace),
+            Some(own) if own.disk == Some(Disk::Stalled) => Unhealthy::Unready(Unready::DiskStalled),
+            _ => Unhealthy::Behind,
         }
     }
 
