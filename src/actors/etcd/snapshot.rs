@@ -3,8 +3,11 @@
 
 mod database;
 
+use std::time::Duration;
+
 use bytes::Bytes;
 use ring::digest::{Context, SHA256};
+use tokio::time::timeout;
 
 use super::{CallContext, Channel};
 use crate::logic::access::{Need, Roster};
@@ -25,6 +28,9 @@ const PAGE_BYTES: usize = 4 << 20;
 
 /// etcdctl finds the hash by the length of the file modulo this.
 const BLOCK: usize = 512;
+
+/// How long a snapshot waits for the replica of this node before it prefers the others.
+const OWN_REPLICA_PATIENCE: Duration = Duration::from_secs(1);
 
 /// A copy of the shard, with its first parts and the size of all.
 struct Measured {
@@ -93,7 +99,12 @@ impl CallContext<'_> {
         let revision = self.revision_to_save().await?;
         let me = router.me().node;
         let mut started = Err(Status::NO_LEADER);
-        for node in [me].into_iter().chain(map.replicas(self.keys.shard).filter(|node| *node != me)) {
+        let mut nodes: Vec<NodeId> = map.replicas(self.keys.shard).filter(|node| *node != me).collect();
+        // A replica that is stuck would take the whole time of a request to fail.
+        let is_current = self.gateway.spec.peer.is_up()
+            && timeout(OWN_REPLICA_PATIENCE, self.gateway.reaches(revision)).await == Ok(true);
+        nodes.insert(if is_current { 0 } else { nodes.len() }, me);
+        for node in nodes {
             let saver = ShardSaver::new(Some(map.shards), self.keys.all(), revision);
             started = self.measure(node, saver).await;
             if started.is_ok() {
