@@ -35,7 +35,7 @@ use crate::actors::common::caller::{Caller, Incoming, Kind, Meter};
 use crate::actors::common::clock::WallClock;
 use crate::actors::common::timings::Timings;
 pub use crate::compat::kv_server::KvServerSpec;
-use crate::logic::ids::{LogPosition, ShardId, Term};
+use crate::logic::ids::{Index, LogPosition, ShardId, Term};
 use crate::logic::kv::op::{Command, KvError, Outcome};
 use crate::logic::kv::two_phase::{Queue, Transactions};
 use crate::logic::kv::{Limits, Sharding, Stats, TxnStatus};
@@ -297,10 +297,19 @@ impl KvServer {
 
     /// Proposes `Advance` if something in the store has expired, or if the store has long been idle.
     fn advance(&mut self) {
-        let now = self.log_clock.read(self.replica.clock.now());
-        if self.leadership.leads && self.expiry.start_advance(now) {
+        let now = self.replica.clock.now();
+        // If the commands that have stopped the clock were refused, only another one can show that the outage is over.
+        let needs_commit = self.log_clock.has_stopped(now) && self.pending.is_empty();
+        let time_ms = if needs_commit { u64::MAX } else { self.log_clock.read(now) };
+        if self.leadership.leads && self.expiry.start_advance(time_ms) {
             self.propose(Caller::none(), None, None, Command::Advance);
         }
+    }
+
+    /// Writes the log time at once.
+    fn write_time(&mut self) {
+        self.propose(Caller::none(), None, None, Command::Advance);
+        self.propose_all();
     }
 
     fn flush_later(&mut self, ctx: &mut Context<Self>) {
@@ -401,9 +410,20 @@ impl KvServer {
         self.log_clock.start_leading(self.stats.time_ms.saturating_add(idle_ms), self.replica.clock.now());
         // The other replicas measure from the first entry of this leader on, so they need the time before it.
         if Duration::from_millis(idle_ms) >= EXPIRY_TICK {
-            self.propose(Caller::none(), None, None, Command::Advance);
-            self.propose_all();
+            self.write_time();
         }
+    }
+
+    /// Tells the clocks that the store has applied the entries up to this index, and reached this log time.
+    fn follow_time(&mut self, applied: Index, time_ms: u64) {
+        let now = self.replica.clock.now();
+        if self.idle.observe(applied, now) {
+            self.log_clock.note_commit(now);
+        }
+        if !self.pending.is_empty() {
+            self.log_clock.expect_commit(|| now);
+        }
+        self.log_clock.observe(time_ms, now);
     }
 
     fn note_applied(&mut self, applied: Applied, ctx: &mut Context<Self>) {
@@ -418,8 +438,7 @@ impl KvServer {
             caller.answer(Err(ServerError::Unknown));
         }
         self.overtake(applied.upto);
-        self.idle.observe(applied.upto.index, self.replica.clock.now());
-        self.log_clock.observe(applied.stats.time_ms, self.replica.clock.now());
+        self.follow_time(applied.upto.index, applied.stats.time_ms);
         self.flush_writes(ctx);
         self.expiry.observe(applied.stats.time_ms, applied.next_deadline);
         self.stats = applied.stats;
@@ -462,7 +481,7 @@ impl KvServer {
         } else if self.leadership.leads
             && let Some(left) = self.expiry.time_left(self.log_clock.read(now))
         {
-            left.max(EXPIRY_TICK)
+            if self.log_clock.is_waiting() { EXPIRY_TICK } else { left.max(EXPIRY_TICK) }
         } else {
             return;
         };
@@ -523,6 +542,9 @@ impl Handler<ServerMessage> for KvServer {
             ServerMessage::Role(now) => self.change_role(now),
             ServerMessage::Limits(limits) => {
                 self.set_limits(limits);
+                if self.quota.full_disk.is_some() {
+                    self.idle.restart(self.replica.clock.now());
+                }
                 self.check_lag();
                 self.report_shared_limits();
             }
@@ -542,7 +564,7 @@ mod tests {
 
     use super::*;
     use crate::actors::common::clock::NodeClock;
-    use crate::logic::ids::{Index, NodeId};
+    use crate::logic::ids::NodeId;
     use crate::logic::kv::op::{LeaseId, Op, OpResult, Reply};
     use crate::messages::client::{Answer, Response};
     use crate::messages::shard::PeerMessage;

@@ -5,35 +5,69 @@ use std::time::Duration;
 use super::expiry::MAX_IDLE_MS;
 use crate::ids::Index;
 
+/// How long the log time goes on while commands wait and nothing commits. A disk may take this long for a write.
+const COMMIT_PATIENCE: Duration = Duration::from_secs(1);
+
 /// A clock that continues the log time of the state machine.
 ///
 /// It is independent of the wall clock. A new leader continues from the latest time that it has applied, and adds
 /// what its own monotonic clock measures. So neither a change of the wall clock nor a difference between the clocks of
-/// nodes moves a deadline. While there is no leader, log time stands still, which can only extend a lease.
+/// nodes moves a deadline. While there is no leader, or the leader commits nothing, no client can renew. Log time then
+/// stands still, which can only extend a lease.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogClock {
     base_ms: u64,
     base_at: Duration,
+    /// When the clock stops unless an entry commits; `None` if no command has been proposed since the last commit.
+    stops_at: Option<Duration>,
 }
 
 impl LogClock {
     /// Returns the log time at `now`, the monotonic time since the node started.
     pub fn read(&self, now: Duration) -> u64 {
-        self.base_ms.saturating_add(millis(now.saturating_sub(self.base_at)))
+        let end = self.stops_at.map_or(now, |stop| stop.min(now));
+        self.base_ms.saturating_add(millis(end.saturating_sub(self.base_at)))
+    }
+
+    /// Records that a command needs a commit. That holds even if the command is then refused for lack of space.
+    #[doc(hidden)]
+    #[inline]
+    pub fn expect_commit(&mut self, now: impl FnOnce() -> Duration) {
+        self.stops_at.get_or_insert_with(|| now().saturating_add(COMMIT_PATIENCE));
+    }
+
+    /// Records that an entry has committed. A clock that has stopped continues from where it was.
+    #[doc(hidden)]
+    pub fn note_commit(&mut self, now: Duration) {
+        if let Some(stop) = self.stops_at.take() {
+            self.base_at += now.saturating_sub(stop.max(self.base_at));
+        }
+    }
+
+    /// Whether the clock has stopped, or will unless an entry commits.
+    #[doc(hidden)]
+    pub fn is_waiting(&self) -> bool {
+        self.stops_at.is_some()
+    }
+
+    /// Whether the clock stands still until an entry commits.
+    #[doc(hidden)]
+    pub fn has_stopped(&self, now: Duration) -> bool {
+        self.stops_at.is_some_and(|stop| stop <= now)
     }
 
     /// Records that the log time of the store has reached `store_time_ms`. The clock never runs behind it, and never
     /// backwards.
     pub fn observe(&mut self, store_time_ms: u64, now: Duration) {
         if store_time_ms > self.read(now) {
-            *self = LogClock { base_ms: store_time_ms, base_at: now };
+            *self = LogClock { base_ms: store_time_ms, base_at: now, ..*self };
         }
     }
 
     /// Restarts the clock at the given log time when this node becomes leader.
     pub fn start_leading(&mut self, store_time_ms: u64, now: Duration) {
         let base_ms = if mutant!(TimeFromLocalClock) { millis(now) } else { store_time_ms };
-        *self = LogClock { base_ms, base_at: now };
+        *self = LogClock { base_ms, base_at: now, stops_at: None };
     }
 }
 
@@ -59,11 +93,18 @@ pub struct IdleTime {
 }
 
 impl IdleTime {
-    /// Records that the store has applied the entries up to this index.
-    pub fn observe(&mut self, applied: Index, now: Duration) {
-        if applied != self.applied {
+    /// Records that the store has applied the entries up to this index. Returns whether that is progress.
+    pub fn observe(&mut self, applied: Index, now: Duration) -> bool {
+        let is_progress = applied != self.applied;
+        if is_progress {
             *self = IdleTime { applied, applied_at: now };
         }
+        is_progress
+    }
+
+    /// Discards the time so far, because this replica may have refused entries that the leader needed it for.
+    pub fn restart(&mut self, now: Duration) {
+        self.applied_at = now;
     }
 
     /// Returns the milliseconds from the last entry until `end`. A working leader lets no more than a limit pass.
@@ -106,6 +147,22 @@ mod tests {
         assert_eq!(clock.read(s(11)), 61_000);
         clock.observe(1_000, s(11));
         assert_eq!(clock.read(s(11)), 61_000);
+    }
+
+    #[test]
+    fn the_clock_stands_still_while_commands_wait_and_nothing_commits() {
+        let mut clock = LogClock::default();
+        clock.start_leading(0, s(100));
+        clock.expect_commit(|| s(110));
+        clock.note_commit(s(110) + COMMIT_PATIENCE);
+        assert_eq!(clock.read(s(120)), 20_000, "neither a slow commit nor idle time is an outage");
+        clock.expect_commit(|| s(120));
+        clock.expect_commit(|| s(150));
+        assert!(clock.has_stopped(s(150)));
+        assert_eq!(clock.read(s(150)), 21_000);
+        clock.note_commit(s(160));
+        assert!(!clock.has_stopped(s(165)));
+        assert_eq!([160, 165].map(|now| clock.read(s(now))), [21_000, 26_000]);
     }
 
     #[test]

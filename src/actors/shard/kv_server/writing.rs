@@ -176,6 +176,7 @@ impl KvServer {
 
     /// Returns the ID of the proposal, unless it is refused.
     pub(super) fn propose_encoded(&mut self, caller: Caller, encoded: Bytes, is_urgent: bool) -> Option<u64> {
+        self.log_clock.expect_commit(|| self.replica.clock.now());
         let admit = if is_urgent { Pending::admit_urgent } else { Pending::admit };
         let id = match admit(&mut self.pending, caller, encoded.len()) {
             Ok(id) => id,
