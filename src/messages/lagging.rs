@@ -1,14 +1,21 @@
-//! Says why a replica stores no entries, for the errors of the calls that need that replica.
+//! Finds out whether a replica stores entries, and says why not, for the errors of the calls that need that replica.
+
+use actix::Message;
 
 use super::admin::ShardStatus;
-use crate::logic::capacity::Bound;
 use crate::logic::health::Disk;
 use crate::logic::ids::{NodeId, ShardId};
+
+/// To the KV server of a leader: propose an entry that changes only the log time. An entry without that time would
+/// extend all leases, because the next leader counts from the last entry on.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub(crate) struct WriteTime;
 
 impl ShardStatus {
     /// Whether the node has no room left on its disk.
     pub(crate) fn has_full_disk(&self) -> bool {
-        self.limit.is_some_and(|limit| limit.by == Bound::Disk && limit.bytes == 0)
+        self.limit.is_some_and(|limit| limit.is_of_full_disk())
     }
 
     /// Returns what is known to keep this replica, which is on `node`, from storing entries, and the remedy.

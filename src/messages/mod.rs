@@ -11,7 +11,7 @@
 //! * [`wire`]: the packets that nodes and clients exchange: the handshake, requests, responses and Raft messages.
 //! * [`encoding`]: the MessagePack encoding, and the size of a packet without encoding it.
 //! * `backup`: the parts of a backup, which the command line and the etcd port write.
-//! * `lagging`: explains from its status why a replica stores no entries.
+//! * `lagging`: tests whether a replica stores entries, and explains from its status why not.
 //! * `tree`: converts the status of a supervision tree into its message.
 //!
 //! Raft messages are defined in [`logic::raft::message`], commands in [`logic::kv::op`]. An actor declares the messages

@@ -93,10 +93,11 @@ fn a_transfer_to_a_node_that_is_killed_does_not_delay_writes() {
         let (cluster, client) = start(ClusterOptions::new(1, 3)).await;
         let leader = cluster.leader().expect("there is a leader");
         let target = cluster.nodes().into_iter().find(|node| *node != leader).expect("a follower");
-        cluster.link_faults(leader, target).expect("a link").set_drop_permille(1000);
+        // The target passes its trial after one delay, and would campaign after two.
+        cluster.link_faults(leader, target).expect("a link").set_delay_ms(150);
         let operator = cluster.client("operator", |_| {}).await.expect("the client starts");
         let transfer = tokio::task::spawn_local(async move { operator.transfer_leader(target).await });
-        cluster.run_for(AT_ONCE).await;
+        cluster.run_for(4 * AT_ONCE).await;
         let crash = async {
             cluster.run_for(AT_ONCE).await;
             cluster.crash(target);

@@ -47,6 +47,7 @@ use crate::logic::requests::retention::Retention;
 use crate::logic::requests::waits::Waits;
 use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Request, RequestBody, ServerError};
+use crate::messages::lagging::WriteTime;
 use crate::messages::reads::{CurrentWitness, LeaderCommitted, Scans, WitnessedBarrier};
 use crate::messages::shard::{
     Applied, ApplierMessage, Leadership, Proposal, ProposalError, ProposalResults, ServerMessage,
@@ -530,6 +531,17 @@ impl Handler<Incoming> for KvServer {
         self.review_if_due(ctx);
         self.flush_later(ctx);
         self.schedule_check(ctx);
+    }
+}
+
+impl Handler<WriteTime> for KvServer {
+    type Result = ();
+
+    fn handle(&mut self, _: WriteTime, ctx: &mut Self::Context) {
+        if self.leadership.leads {
+            self.write_time();
+            self.schedule_check(ctx);
+        }
     }
 }
 

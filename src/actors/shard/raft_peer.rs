@@ -40,6 +40,7 @@ use crate::logic::raft::entry::{Entry, SnapshotMark};
 use crate::logic::raft::message::Message as RaftMessage;
 use crate::logic::raft::{self, DataLoss, EntriesWanted, Input, Output, Persist, Raft, Role};
 use crate::logic::requests::clock::Takeover;
+use crate::messages::lagging::WriteTime;
 use crate::messages::reads::{CurrentWitness, LeaderCommitted, WitnessedBarrier};
 use crate::messages::shard::{
     ApplierMessage, Leadership, PeerMessage, Proposal, ProposalError, ProposalResults, ReplicaRemoved,
@@ -137,6 +138,8 @@ pub struct RaftPeer {
     policy: Policy,
     /// The last transfer that was requested of this leader.
     requested: Option<RequestedTransfer>,
+    /// The KV server, which proposes the entry for the trial of a transfer.
+    time_writer: Option<Port<WriteTime>>,
     /// The connections with the other members, and how much of their backlog the core knows.
     backlogs: BTreeMap<NodeId, (Arc<Traffic>, Duration)>,
 }
@@ -200,6 +203,7 @@ impl RaftPeer {
             witness: CurrentWitness::default(),
             policy,
             requested: None,
+            time_writer: None,
             backlogs: BTreeMap::new(),
         };
         peer.publish_log();
@@ -207,8 +211,9 @@ impl RaftPeer {
         peer
     }
 
-    /// Shares the statement of this replica with its KV server.
-    pub(crate) fn with_witness(mut self, witness: CurrentWitness) -> Self {
+    /// Connects this replica to its KV server, and shares its statement with that server.
+    pub(crate) fn with_server(mut self, time_writer: Port<WriteTime>, witness: CurrentWitness) -> Self {
+        self.time_writer = Some(time_writer);
         self.witness = witness;
         self
     }

@@ -331,7 +331,7 @@ impl Factory {
             // makes this harmless if there is another leader, and the core respects the leases of others.
             peer.campaign();
         }
-        Ok(peer.with_witness(self.witness.clone()))
+        Ok(peer.with_server(self.shard.server.port(), self.witness.clone()))
     }
 }
 

@@ -278,7 +278,8 @@ impl Measurements {
         self.of(node).is_some_and(|report| report.is_recovering)
     }
 
-    pub(super) fn is_stopping(&self, node: NodeId) -> bool {
+    /// Whether the process of a node is shutting down.
+    pub fn is_stopping(&self, node: NodeId) -> bool {
         if node == self.me {
             self.is_stopping
         } else {

@@ -198,7 +198,7 @@ impl Raft {
     }
 
     fn check_proposal(&mut self) -> Result<(), Refusal> {
-        if self.leading()?.transfer.is_some() {
+        if self.leading()?.transfer.as_ref().is_some_and(LeadershipTransfer::holds_proposals) {
             return Err(Refusal::Transferring);
         }
         if self.log.uncommitted_bytes() >= self.config.max_uncommitted_bytes {

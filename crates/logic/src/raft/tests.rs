@@ -89,6 +89,49 @@ fn acknowledge(node: u64, raft: &mut Raft, matched: Index) -> Output {
     drive(raft, from(node, raft.term(), reply))
 }
 
+/// Returns a leader whose followers have its whole log, and that has begun the trial of node 2.
+fn in_trial() -> Raft {
+    let mut raft = start(restored(0, None, Vec::new())).expect("valid state");
+    lead(&mut raft);
+    acknowledge(2, &mut raft, 1);
+    acknowledge(3, &mut raft, 1);
+    assert!(raft.transfer_after_trial(7, NodeId(2)));
+    assert!(!sends_timeout_now(&raft.ready()), "having all entries says nothing about the disk");
+    raft
+}
+
+fn sends_timeout_now(output: &Output) -> bool {
+    output.send.iter().any(|envelope| envelope.body == Message::TimeoutNow)
+}
+
+#[test]
+fn a_transfer_holds_back_proposals_only_after_its_trial() {
+    let mut raft = in_trial();
+    let propose = || Input::Propose { id: 1, command: Bytes::from_static(b"command") };
+    for _ in 0..2 {
+        assert_eq!(drive(&mut raft, propose()).refused, []);
+    }
+    assert!(!sends_timeout_now(&acknowledge(2, &mut raft, 2)));
+    assert_eq!(drive(&mut raft, propose()).refused, [(1, Refusal::Transferring)]);
+    assert!(sends_timeout_now(&acknowledge(2, &mut raft, 3)));
+}
+
+#[test]
+fn a_leader_that_appends_nothing_hands_over_without_a_trial() {
+    let mut raft = in_trial();
+    let hands_over = (0..100).any(|_| {
+        let output = drive(&mut raft, Input::Tick { elapsed: Duration::from_millis(50) });
+        for envelope in output.send.iter().filter(|envelope| envelope.to == NodeId(2)) {
+            if let Message::Append { round, .. } = envelope.body {
+                let reply = Message::AppendReply { outcome: AppendOutcome::Accepted { matched: 1 }, round };
+                raft.step(from(2, raft.term(), reply));
+            }
+        }
+        sends_timeout_now(&output)
+    });
+    assert!(hands_over);
+}
+
 #[test]
 fn rare_proposals_are_announced_at_once_and_replace_heartbeats() {
     let mut raft = start(restored(0, None, Vec::new())).expect("valid state");

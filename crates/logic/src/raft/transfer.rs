@@ -3,6 +3,9 @@
 //!
 //! On a narrow link, all that waits in front of TimeoutNow may take much longer than an election. So the deadline moves
 //! while the target keeps receiving, up to a limit.
+//!
+//! A replica answers heartbeats without its disk. So a transfer can begin with a trial, during which the leader still
+//! accepts proposals: the target must first store a new entry.
 
 use std::cmp::Reverse;
 use std::time::Duration;
@@ -13,7 +16,7 @@ use super::message::Message;
 use super::output::Refusal;
 use super::progress::Progress;
 use super::replica::{Raft, State};
-use crate::ids::NodeId;
+use crate::ids::{Index, NodeId};
 
 /// A leadership transfer in progress.
 #[derive(Debug)]
@@ -21,6 +24,8 @@ pub(super) struct LeadershipTransfer {
     /// The request; `None` if the leader decided by itself.
     id: Option<u64>,
     to: NodeId,
+    /// The entry that the target must store before the leader refuses proposals; `None` once it does refuse them.
+    trial: Option<Index>,
     /// When the transfer is aborted.
     pub deadline: Duration,
     /// The latest deadline.
@@ -32,6 +37,11 @@ pub(super) struct LeadershipTransfer {
 }
 
 impl LeadershipTransfer {
+    /// Whether the log must not grow any more.
+    pub fn holds_proposals(&self) -> bool {
+        self.trial.is_none()
+    }
+
     /// Moves the deadline if a reply shows that the target is working through a backlog: it has stored further entries,
     /// or has only now got to an older heartbeat. A target with a stalled disk does neither.
     pub fn note_reply(&mut self, from: NodeId, has_advanced: bool, round: u64, deadline: Duration) {
@@ -43,12 +53,24 @@ impl LeadershipTransfer {
 
 impl Raft {
     pub(super) fn on_transfer(&mut self, id: u64, to: Option<NodeId>) {
-        if let Err(refusal) = self.begin_leadership_transfer(Some(id), to) {
+        if let Err(refusal) = self.begin_leadership_transfer(Some(id), to, None) {
             self.output.refused.push((id, refusal));
         }
     }
 
-    fn begin_leadership_transfer(&mut self, id: Option<u64>, to: Option<NodeId>) -> Result<(), Refusal> {
+    /// Like [`Input::TransferLeader`](super::Input::TransferLeader), but accepts proposals until the target has stored
+    /// the next entry, which the caller should propose. Returns whether the transfer has begun.
+    #[doc(hidden)]
+    pub fn transfer_after_trial(&mut self, id: u64, to: NodeId) -> bool {
+        self.begin_leadership_transfer(Some(id), Some(to), Some(self.log.last().index + 1)).is_ok()
+    }
+
+    fn begin_leadership_transfer(
+        &mut self,
+        id: Option<u64>,
+        to: Option<NodeId>,
+        trial: Option<Index>,
+    ) -> Result<(), Refusal> {
         if self.leading()?.transfer.is_some() {
             return Err(Refusal::Transferring);
         }
@@ -61,7 +83,7 @@ impl Raft {
         let leading = self.leading()?;
         let round = leading.reads.round();
         leading.transfer =
-            Some(LeadershipTransfer { id, to, deadline, limit, round, timeout_now_sent: false });
+            Some(LeadershipTransfer { id, to, trial, deadline, limit, round, timeout_now_sent: false });
         Ok(())
     }
 
@@ -77,14 +99,22 @@ impl Raft {
     pub(super) fn transfer_if_disk_is_stuck(&mut self) {
         if self.successors.is_none() && self.disk_is_stuck() && !mutant!(LeadsWithStuckDisk) {
             // This fails without another voter, or while another transfer is in progress.
-            let _ = self.begin_leadership_transfer(None, None);
+            let _ = self.begin_leadership_transfer(None, None, None);
         }
     }
 
     /// Aborts a transfer that has reached its deadline.
     pub(super) fn expire_leadership_transfer(&mut self) {
         let now = self.now;
-        self.abort_transfer_if(|transfer| now >= transfer.deadline);
+        let last = self.log.last().index;
+        let later = now.saturating_add(self.config.timeouts.leadership_transfer);
+        self.abort_transfer_if(|transfer| {
+            // A leader that can append nothing has no writes to hold back, and must still be able to hand over.
+            if now >= transfer.deadline && transfer.trial.take_if(|entry| *entry > last).is_some() {
+                transfer.deadline = later;
+            }
+            now >= transfer.deadline
+        });
     }
 
     /// Stops counting on a follower whose process seems to have ended, until it answers again. A transfer to it would
@@ -159,9 +189,10 @@ impl Raft {
         let Some(transfer) = &mut leading.transfer else { return };
         let to = transfer.to;
         let last = self.log.last().index;
+        let matched = leading.progress.get(&to).map(|progress| progress.matched);
+        transfer.trial.take_if(|entry| matched >= Some(*entry));
         // Wait until everything is committed here, so that this leader can still answer all its clients.
-        let is_ready =
-            self.log.commit() == last && leading.progress.get(&to).is_some_and(|p| p.matched == last);
+        let is_ready = transfer.holds_proposals() && self.log.commit() == last && matched == Some(last);
         if is_ready && !transfer.timeout_now_sent {
             transfer.timeout_now_sent = true;
             transfer.round = leading.reads.round();

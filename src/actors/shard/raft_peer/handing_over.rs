@@ -5,12 +5,13 @@ use crate::logic::features::FITNESS;
 use crate::logic::ids::{Index, NodeId};
 use crate::logic::leadership::{Facts, Follower, Reason};
 use crate::logic::raft::{Input, PeerStatus, Role};
+use crate::messages::lagging::WriteTime;
 
 /// A transfer that an operator or a shutdown has asked for.
 #[derive(Clone, Copy)]
 pub(super) struct RequestedTransfer {
     to: NodeId,
-    /// The entry that the target needs.
+    /// The entry that the target needs, if the log gets that far.
     last: Index,
     has_failed: bool,
 }
@@ -88,20 +89,36 @@ impl RaftPeer {
     pub(super) fn transfer_on_request(&mut self, to: Option<NodeId>) {
         let facts = self.facts();
         let router = &self.replica.router;
-        let to = router.probes.with(|nodes, now| self.policy.request_transfer(nodes, &facts, to, now)).or(to);
-        if let Some(to) = to.filter(|_| router.level() >= FITNESS) {
+        let chosen = router.probes.with(|nodes, now| self.policy.request_transfer(nodes, &facts, to, now));
+        let Some(to) = chosen.or(to) else { return };
+        if router.level() >= FITNESS {
             // The target must know why it leads before it does.
             router.send_integrity(to, router.probes.extra_probe());
         }
-        self.requested = to.map(|to| RequestedTransfer { to, last: facts.last, has_failed: false });
-        self.core.step(Input::TransferLeader { id: INTERNAL_REQUEST, to });
+        // A shutdown ends the writes at this node anyway, and any successor is better than none.
+        if router.probes.with(|nodes, _| nodes.is_stopping(router.me().node)) {
+            self.requested = Some(RequestedTransfer { to, last: facts.last, has_failed: false });
+            return self.core.step(Input::TransferLeader { id: INTERNAL_REQUEST, to: Some(to) });
+        }
+        // The rest of its files may let such a node pass the trial, but it would refuse writes, and hand back at once.
+        let is_full = self.store_limits.get(&to).is_some_and(|(limit, _)| limit.is_of_full_disk());
+        let has_failed = is_full && self.full_since.is_none();
+        self.requested = Some(RequestedTransfer { to, last: facts.last + 1, has_failed });
+        if has_failed {
+            tracing::warn!(target: LOG, shard = %self.replica.shard, %to, "not handing over to a full disk");
+        } else if self.core.transfer_after_trial(INTERNAL_REQUEST, to)
+            && let Some(server) = &self.time_writer
+        {
+            let _ = server.tell(WriteTime);
+        }
     }
 
     /// A target that has all entries may have been told to campaign, and can still win after the timeout.
     pub(super) fn note_transfer_timeout(&mut self) {
         if let Some(RequestedTransfer { to, last, has_failed }) = &mut self.requested {
-            *has_failed |=
-                self.core.status().peers.iter().any(|peer| peer.node == *to && peer.matched < *last);
+            let status = self.core.status();
+            let needed = status.last.index.min(*last);
+            *has_failed |= status.peers.iter().any(|peer| peer.node == *to && peer.matched < needed);
         }
     }
 
