@@ -10,6 +10,7 @@ mod etcd_locks;
 mod etcd_members;
 mod etcd_terms;
 mod failover;
+mod full_disks;
 mod health;
 mod http;
 mod jobs;
