@@ -128,13 +128,17 @@ class Pair:
         return found
 
 
-def outage(context: Context, members: FaultyMembers, pair: Pair, since: int) -> None:
-    """Kills the leader of the store for longer than a lease lasts, and restarts it."""
+def outage(context: Context, members: FaultyMembers, pair: Pair, since: int, *, steers: bool) -> None:
+    """Kills the leader of the store for longer than a lease lasts, and restarts it.
+
+    Patroni then tries the members in a random order. With `steers`, it always ends up at the victim.
+    """
     leader = members.kill_leader()
     note(context, f"killed the leader m{leader}")
-    time.sleep(TTL_S + 5)
-    # The victim cannot be a part of a majority, so only failsafe_mode can keep the primary.
-    wait_for("failsafe_mode", lambda: FAILSAFE in context.log("second")[since:] or pair.problems(since))
+    with members.only_victim() if steers else contextlib.nullcontext():
+        time.sleep(TTL_S + 5)
+        # The victim cannot be a part of a majority, so only failsafe_mode can keep the primary.
+        wait_for("failsafe_mode", lambda: FAILSAFE in context.log("second")[since:] or pair.problems(since))
     members.restart(leader)
     note(context, f"restarted m{leader}")
     members.wait_for_put(leader)
@@ -143,7 +147,7 @@ def outage(context: Context, members: FaultyMembers, pair: Pair, since: int) -> 
     time.sleep(TTL_S + 5)
 
 
-def scenario(programs: Programs, context: Context, fault: str) -> str:
+def scenario(programs: Programs, context: Context, fault: str, *, steers: bool) -> str:
     members = FaultyMembers(context)
     with contextlib.ExitStack() as stack:
         with members.only_victim():
@@ -158,7 +162,7 @@ def scenario(programs: Programs, context: Context, fault: str) -> str:
         since = len(context.log("second"))
         pair.wait_for_cycles(pair.second, pair.first)
         users = sum(members.has_client_at_victim(server.process.pid) for server in (pair.first, pair.second))
-        outage(context, members, pair, since)
+        outage(context, members, pair, since, steers=steers)
         if not pair.problems(since):
             pair.wait_for_cycles(pair.second, pair.first)
             note(context, "ending the fault")
@@ -175,14 +179,14 @@ def scenario(programs: Programs, context: Context, fault: str) -> str:
         return f"{len(rows)} commits; {cycles} cycles in failsafe_mode; {users} of 2 used the victim before the outage"
 
 
-def check(context: Context, faults: list[str], runs: int) -> str:
-    run_trials(context, functools.partial(scenario, Programs.install(context)), faults, runs)
+def check(context: Context, faults: list[str], runs: int, *, steers: bool) -> str:
+    run_trials(context, functools.partial(scenario, Programs.install(context), steers=steers), faults, runs)
     return f"one primary at a time, which failsafe_mode has kept, in {len(faults) * runs} runs"
 
 
 def run(context: Context) -> str:
-    return check(context, context.faults, context.runs or 1)
+    return check(context, context.faults, context.runs or 1, steers=True)
 
 
 def run_behind(context: Context) -> str:
-    return check(context, ["inward"], context.runs or (10 if context.is_full else 2))
+    return check(context, ["inward"], context.runs or (10 if context.is_full else 2), steers=False)
