@@ -26,7 +26,8 @@ pub type Position = (Revision, u64);
 pub struct Excerpt {
     /// The range, and where to begin.
     pub changes: Changes,
-    /// Set if a search of the journal has found a change of the range at the start of the read.
+    /// Set if a search of the journal has led to this read: it has found a change of the range at the start of the
+    /// read, or the journal lacks the changes there.
     pub found: Option<Found>,
 }
 

@@ -10,6 +10,10 @@ use crate::kv::{Excerpt, Frozen, Journal};
 /// How long a copy is kept at least, for the polls that are on their way.
 pub(super) const GRACE: Duration = Duration::from_secs(1);
 
+/// The same if etcd ports may need the copy. A port notices within four seconds that its replica is stuck, and its
+/// watchers then continue here.
+const GRACE_FOR_PORTS: Duration = Duration::from_secs(8);
+
 /// How long a copy is kept at most. A watcher that needs it for longer does not read promptly.
 pub(super) const LONGEST: Duration = Duration::from_secs(60);
 
@@ -23,6 +27,7 @@ pub struct Copies {
 struct Kept {
     store: Frozen,
     since: Duration,
+    grace: Duration,
     written: u64,
 }
 
@@ -34,7 +39,16 @@ impl Copies {
 
     /// Adds the store as it was before a compaction. `written` counts all bytes that were added to it so far.
     pub fn push(&mut self, store: Frozen, written: u64, now: Duration) {
-        self.kept.push_back(Kept { store, since: now, written });
+        self.kept.push_back(Kept { store, since: now, grace: GRACE, written });
+    }
+
+    /// Like [`push`](Self::push), and keeps the copy for the watchers of etcd ports that are about to move here.
+    pub fn push_for_ports(&mut self, store: Frozen, written: u64, now: Duration) {
+        self.kept.push_back(Kept { store, since: now, grace: GRACE_FOR_PORTS, written });
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.kept.is_empty()
     }
 
     fn first_with(&self, after: Revision) -> usize {
@@ -61,12 +75,12 @@ impl Copies {
     /// Removes the copies that are too old, or that no watcher needs. `needed` returns the lowest cursor of a watcher.
     /// Freeing them may take long.
     pub fn take_unused(&mut self, now: Duration, needed: impl FnOnce() -> Revision) -> Vec<Frozen> {
-        if self.kept.front().is_none_or(|kept| now < kept.since + GRACE) {
+        if self.kept.front().is_none_or(|kept| now < kept.since + kept.grace) {
             return Vec::new();
         }
         let needed = needed();
-        self.take_while(|Kept { store, since, .. }| {
-            now >= *since + if store.revision() <= needed { GRACE } else { LONGEST }
+        self.take_while(|Kept { store, since, grace, .. }| {
+            now >= *since + if store.revision() <= needed { *grace } else { LONGEST }
         })
     }
 

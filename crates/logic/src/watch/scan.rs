@@ -126,7 +126,7 @@ impl Scan {
     ) -> Vec<Left> {
         let earlier = self.ids.iter().copied().filter(|id| request(*id).after < revision);
         let start = |id| (self.passed(id).expect("it is in this scan").max(request(id).after), 0);
-        let left: Vec<Left> = earlier.map(|id| (id, start(id), None)).collect();
+        let left: Vec<Left> = earlier.map(|id| (id, start(id), Some(Found::MANY))).collect();
         for (id, ..) in &left {
             self.remove(*id, request(*id));
         }
