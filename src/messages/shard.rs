@@ -18,6 +18,7 @@ use tokio::sync::mpsc::UnboundedSender;
 use super::admin::ShardStatus;
 use crate::logic::capacity::StoreLimit;
 use crate::logic::ids::{Index, LogPosition, NodeId, ShardId, Term};
+use crate::logic::kv::op::Revision;
 use crate::logic::kv::op::{Op, Outcome};
 use crate::logic::kv::{Excerpt, Frozen, HeldLock, Machine, Stats};
 use crate::logic::raft::Input;
@@ -27,6 +28,7 @@ use crate::logic::raft::lineage::Lineage;
 use crate::logic::raft::membership::Membership;
 use crate::logic::raft::message::Envelope;
 use crate::logic::requests::clock::Takeover;
+use crate::logic::requests::lag::Standing;
 
 /// Raft peer to host: this replica was permanently removed from the shard.
 #[derive(Clone, Copy, Message)]
@@ -295,7 +297,9 @@ pub(crate) struct ProposeBatch;
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ReplicaView {
     pub(crate) leadership: Leadership,
-    pub(crate) is_behind: bool,
+    pub(crate) standing: Standing,
+    /// Rises whenever a check of the replica is answered: by the leader, or on the leader by a majority.
+    pub(crate) answers: u64,
 }
 
 /// To the KV server: send its view, now and whenever that changes.
@@ -303,13 +307,24 @@ pub(crate) struct ReplicaView {
 #[rtype(result = "()")]
 pub(crate) struct FollowLeader(pub(crate) UnboundedSender<ReplicaView>);
 
+/// To the KV server: return the last applied entry, and the revision of the store there.
+#[derive(Message)]
+#[rtype(result = "(LogPosition, Revision)")]
+pub(crate) struct AskApplied;
+
 /// A message of the watch server to the applier.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) enum FeedMessage {
-    /// Whether to send the journal, now and whenever it changes.
-    Follow(bool),
+    /// Send the journal, now and whenever it changes. A mirror begins after this revision, or else at the present.
+    Follow {
+        after: Option<Revision>,
+    },
+    Unfollow,
     /// Execute as many of these reads as one turn allows. The reply repeats the generation of the watch server, which
     /// may restart in the meantime.
-    Read { generation: u64, reads: Vec<Excerpt> },
+    Read {
+        generation: u64,
+        reads: Vec<Excerpt>,
+    },
 }

@@ -327,6 +327,7 @@ impl Node {
         let _ = closed.await;
         // A record that was written later could end up in the directory of a heal.
         let _ = self.shared.disk_watch.ask(|| ()).await;
+        join_all(self.etcd_ports.iter().map(OpenPort::finish_writes)).await;
     }
 }
 
@@ -374,6 +375,8 @@ async fn assemble(
     for other in config.cluster.nodes.iter().filter(|node| node.id != shared.node) {
         links = links.child(link(shared, &alarms, seed, other.id));
     }
+    let has_etcd_port = config.etcd_ports(shared.node).next().is_some();
+    let marks = has_etcd_port.then(|| etcd::SharedMarks::open(environment, files.clone())).transpose()?;
     let directory = files.directory();
     let map_thread = environment.background("cluster-map").map_err(no_thread)?;
     let scrub = scrub::child(environment, shared, files.clone(), map_thread.clone());
@@ -443,7 +446,6 @@ async fn assemble(
         // A failure of the HTTP server must not stop the store.
         root = root.child(http::supervisor(shared, address).unlimited_restarts());
     }
-    let has_etcd_port = config.etcd_ports(shared.node).next().is_some();
     let tls = if has_etcd_port { etcd::open_tls(&config.etcd)? } else { None };
     if let Some(recorder) =
         certificates::recorder(shared.router.clone(), environment.transport(), tls.clone())
@@ -458,6 +460,7 @@ async fn assemble(
             tls.clone(),
             port,
             &shards,
+            marks.as_ref().expect("a node with a port has marks"),
             environment.random(),
         )?;
         root = root.child(etcd.unlimited_restarts());

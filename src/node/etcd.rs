@@ -1,6 +1,7 @@
 //! Assembles the ports for clients of etcd.
 
 mod clerks;
+mod marks;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -10,6 +11,7 @@ use std::time::Duration;
 use actix_supervision::{ActorSlot, Child, FutureActor, Place, Strategy, Tree, TreeRef};
 
 use self::clerks::UserClerks;
+pub(super) use self::marks::SharedMarks;
 use super::assembly::server::server_name;
 use super::assembly::shard::Shard;
 use super::assembly::shared::Shared;
@@ -157,6 +159,7 @@ pub(super) fn open_tls(etcd: &EtcdConfig) -> Result<Option<Arc<PortTls>>, Failur
 pub(super) struct OpenPort {
     servers: Vec<TreeRef>,
     port: Arc<EtcdPort>,
+    gateway: Arc<Gateway>,
 }
 
 impl OpenPort {
@@ -167,6 +170,12 @@ impl OpenPort {
             drop(server.stop_child(LISTENER));
         }
         self.port.drain().await;
+        self.gateway.close().await;
+    }
+
+    /// Waits until the port, whose actors have ended, changes no file any more.
+    pub(super) async fn finish_writes(&self) {
+        self.gateway.wait_for_marks().await;
     }
 }
 
@@ -177,6 +186,7 @@ pub(super) fn supervisor(
     tls: Option<Arc<PortTls>>,
     port: EtcdPortConfig,
     shards: &BTreeMap<ShardId, Arc<Shard>>,
+    marks: &SharedMarks,
     seed: u64,
 ) -> Result<(Tree, OpenPort), Failure> {
     let config = &shared.config;
@@ -201,12 +211,15 @@ pub(super) fn supervisor(
     let shard = &shards[&keys.shard];
     let renewer = ActorSlot::<Renewer>::new("renewer");
     let metrics = shared.etcd_metrics.of_port(&label);
+    let marks = marks.of_port(keys.shard);
     let spec = GatewaySpec {
         memory: shared.memory.clone(),
         monitor: monitor.port(),
         revisions: monitor.port(),
         peer: shard.peer.port(),
+        commits: shard.peer.port(),
         replica: shard.server.port(),
+        applied: shard.server.port(),
         watches: shard.watches.port(),
         freeze: shard.applier.port(),
         saves_etcd_format: config.etcd.snapshot_format == SnapshotFormat::Etcd,
@@ -220,6 +233,7 @@ pub(super) fn supervisor(
         max_operations: config.etcd.max_operations as usize,
         max_request_bytes,
         progress_interval: Duration::from_millis(config.etcd.progress_interval_ms),
+        election_timeout: Duration::from_millis(config.raft.election_timeout_ms),
         router: shared.router.clone(),
         clerks,
         renewer: renewer.port(),
@@ -231,7 +245,7 @@ pub(super) fn supervisor(
         log_writes: shared.timings.log_writes.clone(),
         memory_used: shared.sizing.resources.memory_used,
     };
-    let gateway = Gateway::new(seed, spec);
+    let gateway = Gateway::new(seed, spec, marks);
     let watchers = shared.memory.watchers.clone();
     // A stream with many watchers is refused before the small ones are.
     let measure = move || Some((watchers.used() as u64, watchers.limit_of_large_shares() as u64));
@@ -273,7 +287,8 @@ pub(super) fn supervisor(
             }
         }));
     }
-    let open = OpenPort { servers: servers.iter().map(Tree::handle).collect(), port };
+    let open =
+        OpenPort { servers: servers.iter().map(Tree::handle).collect(), port, gateway: gateway.clone() };
     let compactor = retention(&config.etcd).map(|retention| {
         let gateway = gateway.clone();
         Child::new("compactor", move |_| FutureActor::new(gateway.clone().compact_regularly(retention)))

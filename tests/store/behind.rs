@@ -1,11 +1,13 @@
-//! A node whose replica is behind acts like a node without one, in virtual time.
+//! A node whose replica is stuck acts like a node without one, in virtual time.
+
+mod returned;
 
 use std::time::Duration;
 
 use quorate::Client;
 use quorate::logic::ids::NodeId;
 use quorate::messages::admin::ShardStatus;
-use quorate::node::config::SnapshotFormat;
+use quorate::node::config::{Config, SnapshotFormat};
 use quorate::sim::etcd::{EtcdClient, address, open_port};
 use quorate::sim::watch_delay::WatchDelays;
 use quorate::sim::{Cluster, ClusterOptions, simulate};
@@ -43,7 +45,12 @@ struct Rig {
 
 impl Rig {
     async fn start(seed: u64) -> Rig {
+        Rig::start_with(seed, |_| {}).await
+    }
+
+    async fn start_with(seed: u64, adjust: impl FnOnce(&mut Config)) -> Rig {
         let mut options = ClusterOptions::new(seed, 3);
+        adjust(&mut options.config);
         open_port(&mut options.config);
         // A leader that has lost a link would hand over, which ends the sickness.
         options.config.leaders.hand_over_when_slow = false;
@@ -71,6 +78,14 @@ impl Rig {
                 faults.set_drop_permille(if is_on { 1000 } else { 0 });
             }
             Sickness::CutFromLeader => cluster.partition(&[*leader], &[*sick], is_on),
+        }
+    }
+
+    /// Refuses the connections of the sick node. Those of the other nodes come back.
+    fn block_outward(&self) {
+        for other in self.cluster.nodes().into_iter().filter(|node| *node != self.sick) {
+            self.cluster.network().reject(&self.sick.to_string(), &other.to_string(), true);
+            self.cluster.network().break_connections(&self.sick.to_string(), &other.to_string());
         }
     }
 
@@ -213,7 +228,7 @@ fn progress_is_not_older_than_a_put_through_the_node_and_ends_without_a_leader()
 }
 
 #[test]
-fn the_replica_serves_what_it_has_when_the_majority_is_lost_too() {
+fn the_replica_serves_its_history_to_watchers_when_the_majority_is_lost_too() {
     simulate(async || {
         let rig = Rig::start(1).await;
         let old = put(&rig.at_sick, "key", Vec::new()).await;
@@ -222,10 +237,8 @@ fn the_replica_serves_what_it_has_when_the_majority_is_lost_too() {
         put(&rig.at_sick, "key", Vec::new()).await;
         rig.cluster.run_for(5 * SECOND).await;
         rig.cluster.isolate(rig.sick, true);
+        rig.cluster.run_for(5 * SECOND).await;
 
-        let get = RangeRequest { key: "key".into(), serializable: true, ..RangeRequest::default() };
-        let read: RangeResponse = rig.at_sick.call(Method::Range, &get).await.expect("it is read");
-        assert_eq!(read.kvs[0].mod_revision, old);
         let past = WatchCreateRequest { key: "key".into(), start_revision: old, ..Default::default() };
         let request = WatchRequest::from(WatchAction::Create(past));
         let mut stream = rig.at_sick.stream(Method::Watch, &request).await.expect("it starts");
@@ -237,34 +250,112 @@ fn the_replica_serves_what_it_has_when_the_majority_is_lost_too() {
 
 #[test]
 fn compactions_overtake_no_watcher_while_it_moves() {
+    for sickness in [Sickness::FullDisk, Sickness::DeafToLeader, Sickness::CutFromLeader] {
+        simulate(async || {
+            let rig = Rig::start(1).await;
+            let watch = async |key: &'static str| {
+                let create = WatchCreateRequest { key: key.into(), ..Default::default() };
+                let request = WatchRequest::from(WatchAction::Create(create));
+                let mut stream = rig.at_sick.stream(Method::Watch, &request).await.expect("it starts");
+                assert!(stream.next::<WatchResponse>().await.expect("no error").expect("a response").created);
+                stream
+            };
+            let busy = watch("key").await;
+            let idle = watch("idle").await;
+            let mut written = Vec::new();
+            let mut last = Vec::new();
+            rig.switch(sickness, true);
+            for step in 0..600 {
+                // The values fill the files that the log has reserved.
+                let revision = put(&rig.at_leader, "key", vec![0; 4 << 10]).await;
+                let compact = RevisionRequest { revision };
+                rig.at_leader.call::<Done>(Method::Compact, &compact).await.expect("compacted");
+                written.push(revision);
+                if step == 299 {
+                    assert_eq!(
+                        rig.status(rig.sick).await.watchers,
+                        0,
+                        "{sickness:?}: they have left the replica"
+                    );
+                    last.push(put(&rig.at_leader, "idle", Vec::new()).await);
+                    rig.switch(sickness, false);
+                }
+                rig.cluster.run_for(SECOND / 25).await;
+            }
+            last.push(put(&rig.at_leader, "idle", Vec::new()).await);
+            for (mut stream, expected) in [(busy, written), (idle, last)] {
+                let mut seen = Vec::new();
+                while seen.len() < expected.len() {
+                    let response =
+                        stream.next::<WatchResponse>().await.expect("no error").expect("a response");
+                    assert!(!response.canceled, "{sickness:?}: after {} events", seen.len());
+                    seen.extend(response.events.iter().flat_map(|event| &event.kv).map(|kv| kv.mod_revision));
+                }
+                assert_eq!(seen, expected, "{sickness:?}");
+            }
+        });
+    }
+}
+
+/// The leader keeps the changes before a compaction only for the watchers that were running.
+#[test]
+fn a_new_watcher_below_a_compaction_is_cancelled_at_a_node_that_uses_the_leader() {
     simulate(async || {
         let rig = Rig::start(1).await;
+        rig.freeze(Sickness::DeafToLeader).await;
+        rig.cluster.run_for(5 * SECOND).await;
+        let start_revision = put(&rig.at_leader, "key", Vec::new()).await;
+        let revision = put(&rig.at_leader, "key", Vec::new()).await;
+        rig.at_leader.call::<Done>(Method::Compact, &RevisionRequest { revision }).await.expect("compacted");
+        let create = WatchCreateRequest { key: "key".into(), start_revision, ..Default::default() };
+        let request = WatchRequest::from(WatchAction::Create(create));
+        let mut stream = rig.at_sick.stream(Method::Watch, &request).await.expect("it starts");
+        assert!(stream.next::<WatchResponse>().await.expect("no error").expect("a response").created);
+        let response = stream.next::<WatchResponse>().await.expect("no error").expect("a response");
+        assert_eq!((response.canceled, response.compact_revision), (true, revision));
+    });
+}
+
+#[test]
+fn a_replica_that_catches_up_over_a_narrow_link_keeps_its_watchers() {
+    simulate(async || {
+        let rig = Rig::start_with(1, |config| {
+            // The replica catches up from the log.
+            config.storage.snapshot_after_log_bytes = 64 << 20;
+            config.internal.max_uncommitted_bytes = 64 << 20;
+        })
+        .await;
         let mut stream = rig.at_sick.stream(Method::Watch, &create(false)).await.expect("it starts");
         assert!(stream.next::<WatchResponse>().await.expect("no error").expect("a response").created);
-        let link = rig.cluster.link_faults(rig.leader, rig.sick).expect("a link");
-        let mut written = Vec::new();
-        // The delay grows slowly, because a pause would cause an election.
-        for step in 0..600 {
-            link.set_delay_ms(if step < 300 { (step * 10).min(1500) } else { 0 });
-            let revision = put(&rig.at_leader, "key", Vec::new()).await;
-            rig.at_leader
-                .call::<Done>(Method::Compact, &RevisionRequest { revision })
-                .await
-                .expect("compacted");
-            written.push(revision);
-            if step == 299 {
-                assert_eq!(rig.status(rig.sick).await.watchers, 0, "the watcher has left the replica");
+        rig.cluster.network().set_bandwidth(&rig.leader.to_string(), &rig.sick.to_string(), Some(60_000));
+        let write = async {
+            loop {
+                tokio::join!(
+                    put(&rig.at_leader, "other", vec![0; 4 << 10]),
+                    rig.cluster.run_for(SECOND / 10)
+                );
             }
-            rig.cluster.run_for(SECOND / 25).await;
+        };
+        let check = async {
+            // The replica then gets what it has missed in appends that each take more than a second.
+            rig.switch(Sickness::DeafToLeader, true);
+            rig.cluster.run_for(4 * SECOND).await;
+            rig.switch(Sickness::DeafToLeader, false);
+            rig.cluster.run_for(2 * SECOND).await;
+            let mut seconds = 0;
+            while rig.status(rig.sick).await.revision + 5 < rig.status(rig.leader).await.revision {
+                rig.cluster.run_for(SECOND).await;
+                seconds += 1;
+                assert!(seconds < 30, "the replica does not catch up");
+                assert_eq!(rig.status(rig.sick).await.watchers, 1, "after {seconds} s");
+            }
+            assert!(seconds > 3, "the link is not the limit");
+        };
+        tokio::select! {
+            biased;
+            () = check => {}
+            _ = write => {}
         }
-        let mut seen = Vec::new();
-        while seen.len() < written.len() {
-            let response = stream.next::<WatchResponse>().await.expect("no error").expect("a response");
-            assert!(!response.canceled, "after {} events", seen.len());
-            seen.extend(response.events.iter().flat_map(|event| &event.kv).map(|kv| kv.mod_revision));
-        }
-        assert_eq!(seen, written);
-        assert_eq!(rig.status(rig.sick).await.watchers, 1, "the watcher has returned");
     });
 }
 

@@ -1,6 +1,5 @@
 //! The state of this node, and the leader of its shard.
 
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix_supervision::AskError;
@@ -43,7 +42,12 @@ impl CallContext<'_> {
     }
 
     pub(super) async fn status(self) -> Result<StatusResponse, Status> {
-        let shard = self.gateway.own().nearest_status().await?;
+        let mut shard = self.gateway.own().nearest_status().await?;
+        // The replica may hear from a leader that it cannot reach.
+        shard.leader.take_if(|_| self.gateway.monitored.is_leaderless());
+        if shard.oldest_revision > 0 {
+            self.gateway.returned.note(shard.revision).await;
+        }
         self.verify()?;
         let catalog = self.gateway.spec.router.catalog();
         let me = self.gateway.spec.router.me().node;
@@ -168,7 +172,7 @@ impl CallContext<'_> {
         let all = Select { at: request.revision.max(0) as Revision, ..self.keys.all().into() };
         let all = Op::Select(Box::new(all));
         let mut pages = if self.gateway.should_have_replica() {
-            let has_caught_up = self.gateway.reaches(self.gateway.revision.load(Ordering::Relaxed)).await;
+            let has_caught_up = self.gateway.reaches(self.gateway.returned.newest()).await;
             if !has_caught_up && self.gateway.own().nearest_status().await?.oldest_revision == 0 {
                 return Err(NO_COPY);
             }

@@ -1,8 +1,7 @@
-//! The feed: on a node whose replica of the shard is missing or behind, it stands in for the applier of a watch server.
+//! The feed: on a node whose replica of the shard is missing or stuck, it stands in for the applier of a watch server.
 //! It polls the leader for all changes, once for all watchers, and keeps the newest in a [`Mirror`].
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -45,7 +44,6 @@ enum Polled {
 
 impl Feed {
     pub(crate) fn new(gateway: Arc<Gateway>) -> Feed {
-        gateway.monitored.note_mirrored(0);
         Feed { gateway, mirror: None, poll: None }
     }
 
@@ -59,35 +57,38 @@ impl Feed {
         (self.gateway.spec.memory.for_copies() as usize / 2).min(64 << 20)
     }
 
+    /// Passes the journal on, and waits for the next changes.
     fn poll(&mut self, ctx: &mut Context<Self>) {
+        if let Some(mirror) = &self.mirror {
+            self.tell_server(WatchMessage::Journal { journal: mirror.journal().clone(), written: 0 });
+        }
         let after = self.mirror.as_ref().map(|mirror| mirror.journal().revision());
         let polled = self.gateway.clone().poll(after, self.most_bytes()).into_actor(self);
         self.poll = Some(ctx.spawn(polled.map(|polled, feed, ctx| {
             let most = feed.most_bytes();
-            let mirror = match (polled, &mut feed.mirror) {
-                (Polled::Events(events, upto), Some(mirror)) => {
-                    mirror.push(&events, upto, most);
-                    mirror
-                }
-                (Polled::Events(_, upto) | Polled::Gap(upto), mirror) => mirror.insert(Mirror::after(upto)),
-            };
-            let journal = mirror.journal().clone();
-            feed.gateway.monitored.note_mirrored(journal.revision());
-            feed.tell_server(WatchMessage::Journal { journal, written: 0 });
+            match (polled, &mut feed.mirror) {
+                (Polled::Events(events, upto), Some(mirror)) => mirror.push(&events, upto, most),
+                (Polled::Events(_, upto) | Polled::Gap(upto), mirror) => *mirror = Some(Mirror::after(upto)),
+            }
             feed.poll(ctx);
         })));
+    }
+
+    fn stop(&mut self, ctx: &mut Context<Self>) {
+        self.mirror = None;
+        if let Some(poll) = self.poll.take() {
+            ctx.cancel_future(poll);
+        }
     }
 
     fn read(&mut self, generation: u64, reads: Vec<Excerpt>, ctx: &mut Context<Self>) {
         let outcomes = reads.into_iter().take(READS).map(|read| {
             let known = self.mirror.as_ref().and_then(|it| it.excerpt(&read));
             let gateway = self.gateway.clone();
-            // A position in the mirror means nothing to a replica.
-            let skip = if read.found.is_some() { 0 } else { read.changes.skip };
             async move {
                 match known {
                     Some(outcome) => outcome,
-                    None => gateway.read_changes(Changes { skip, ..read.changes }, 0).await,
+                    None => gateway.read_behind_mirror(read).await,
                 }
             }
         });
@@ -100,17 +101,23 @@ impl Feed {
 }
 
 impl Gateway {
+    async fn read_behind_mirror(&self, Excerpt { changes, found }: Excerpt) -> Outcome {
+        // A position in the mirror means nothing to a replica.
+        let changes = Changes { skip: if found.is_some() { 0 } else { changes.skip }, ..changes };
+        match self.read_changes(changes.clone(), 0).await {
+            // The watcher is running, so it may use the leader's copy from before the compaction. Only polls do that.
+            Err(KvError::Compacted { .. }) if found.is_some() => self.read_changes(changes, 1).await,
+            outcome => outcome,
+        }
+    }
+
     /// Reads changes from a replica. It tries until one answers.
     async fn read_changes(&self, changes: Changes, wait_ms: u32) -> Outcome {
         loop {
             let op = Op::Changes(Box::new(changes.clone()));
             let consistency = Consistency::Linearizable;
             match self.own().call(Action::Read { op, consistency, wait_ms, node: None }).await {
-                Ok(Answer::Kv(reply)) => {
-                    // A serializable read must not be older than the events that its client has seen.
-                    self.revision.fetch_max(reply.revision, Ordering::Relaxed);
-                    return Ok(reply);
-                }
+                Ok(Answer::Kv(reply)) => return Ok(reply),
                 Ok(Answer::Rejected(error @ KvError::Compacted { .. })) => return Err(error),
                 _ => sleep(RETRY_DELAY).await,
             }
@@ -158,16 +165,12 @@ impl Handler<FeedMessage> for Feed {
 
     fn handle(&mut self, message: FeedMessage, ctx: &mut Context<Self>) {
         match message {
-            FeedMessage::Follow(is_wanted) => {
-                self.mirror = None;
-                self.gateway.monitored.note_mirrored(0);
-                if let Some(poll) = self.poll.take() {
-                    ctx.cancel_future(poll);
-                }
-                if is_wanted {
-                    self.poll(ctx);
-                }
+            FeedMessage::Follow { after } => {
+                self.stop(ctx);
+                self.mirror = after.map(Mirror::after);
+                self.poll(ctx);
             }
+            FeedMessage::Unfollow => self.stop(ctx),
             FeedMessage::Read { generation, reads } => self.read(generation, reads, ctx),
         }
     }

@@ -1,27 +1,53 @@
-//! Reads that a node also serves without a majority, from what its replica has.
+//! Reads that a node also serves without a majority, from what its replica has. They fail if the replica lacks
+//! something that the port has returned.
 
 use std::pin::pin;
 use std::time::Duration;
 
 use tokio::time::timeout;
 
-use super::CallContext;
-use crate::logic::etcd::status::Status;
-use crate::logic::kv::op::{Op, Reply};
-use crate::logic::requests::lag::Contact;
+use super::{CallContext, Gateway};
+use crate::logic::etcd::status::{Code, Status};
+use crate::logic::kv::op::{Op, Reply, Revision};
 use crate::messages::call::Action;
 use crate::messages::client::Consistency;
 
 /// How long such a read waits for a leader. An ordinary election takes less.
 const PATIENCE: Duration = Duration::from_secs(1);
 
+const TOO_OLD: Status = Status::fixed(
+    Code::Unavailable,
+    "this member reaches no leader, and its replica may be out of date; use another member, or \
+     read what the replica has with `quorate get --consistency stale`",
+);
+
+impl Gateway {
+    /// Whether data of this revision takes nothing back, and may have the present term in its header. `least` is what
+    /// the port had returned when the read began.
+    pub(super) fn may_return(&self, revision: Revision, least: Option<Revision>) -> bool {
+        least.is_some_and(|least| revision >= least.max(self.term.since()))
+    }
+}
+
 impl CallContext<'_> {
     /// Executes a read that is linearizable while there is a leader, and may be stale otherwise.
     pub(super) async fn read_newest(self, op: Op) -> Result<Reply, Status> {
         match self.read_while_led(op.clone()).await {
             Some(outcome) => outcome,
-            None => Box::pin(self.read_stale(op)).await,
+            None => Box::pin(self.read_without_leader(op)).await,
         }
+    }
+
+    async fn read_without_leader(self, op: Op) -> Result<Reply, Status> {
+        let least = self.gateway.returned.least();
+        // An error also comes from the replica, and might call a returned revision a future one.
+        let outcome = self.read_stale(op).await;
+        let revision = match &outcome {
+            Ok(reply) => reply.revision,
+            Err(_) if let Some(revision) = self.local_revision().await => revision,
+            Err(_) => return outcome,
+        };
+        if self.gateway.may_return(revision, least) { outcome } else { Err(TOO_OLD) }
     }
 
     /// Executes a linearizable read. Returns `None` if this node uses its replica, and reaches no leader.
@@ -35,13 +61,13 @@ impl CallContext<'_> {
             if let Ok(outcome) = timeout(PATIENCE, &mut read).await {
                 return Some(outcome);
             }
-            if gateway.monitored.contact() != Contact::Answers && gateway.uses_replica() {
+            if !gateway.monitored.contact.is_in_touch() && gateway.uses_replica() {
                 return None;
             }
         }
     }
 
-    /// Reads what the replica of this node has.
+    /// Reads what the replica of this node has, however old that is.
     pub(super) async fn read_stale(self, op: Op) -> Result<Reply, Status> {
         let node = Some(self.gateway.spec.router.me().node);
         self.execute(Action::Read { op, consistency: Consistency::Stale, wait_ms: 0, node }).await

@@ -6,8 +6,6 @@ mod lists;
 mod reading_txn;
 mod transactions;
 
-use std::sync::atomic::Ordering;
-
 use self::lists::List;
 use super::{CallContext, Channel};
 use crate::logic::etcd::proto::{
@@ -28,16 +26,16 @@ pub(super) struct Pages<'a> {
     local_from: Option<Revision>,
     /// Whether the replica of this node has failed to answer.
     is_remote: bool,
-    /// Whether that replica also answers without a leader, even if it lacks the revision.
+    /// Whether the read is also served without a leader.
     is_local: bool,
     /// Whether no other replica may answer.
     is_own: bool,
 }
 
 impl<'a> Pages<'a> {
-    /// While there is a leader, a local read sees at least the changes that the gateway has already shown to a client.
+    /// A local read sees at least the changes that the gateway has already shown to a client.
     pub(super) fn new(client: CallContext<'a>, first: Op, is_local: bool) -> Self {
-        let local_from = is_local.then(|| client.gateway.revision.load(Ordering::Relaxed));
+        let local_from = client.gateway.returned.least().filter(|_| is_local);
         Pages { client, next: Some(first), local_from, is_remote: false, is_local, is_own: false }
     }
 
@@ -73,7 +71,8 @@ impl<'a> Pages<'a> {
         let Some(op) = self.next.take() else { return Ok(None) };
         let local = match self.local_from {
             Some(least) if !self.client.gateway.bypasses_replica() => {
-                Box::pin(self.client.read_locally(limit(&op), least)).await
+                let reply = Box::pin(self.client.read_stale(limit(&op))).await.ok();
+                reply.filter(|reply| self.client.gateway.may_return(reply.revision, Some(least)))
             }
             _ => None,
         };

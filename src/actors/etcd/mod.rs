@@ -3,21 +3,22 @@
 //!
 //! Calls run within the actors of their connections. They share the [`Gateway`], which has the ports of the actors that
 //! they send to: the clerks, the watch server of the replica, and the actors of this module. `monitor` follows the
-//! leader and the users. `feed` polls the changes, if the replica is missing or behind, and `source` moves the
-//! watchers between the two.
+//! leader and the users, and `contact` says whether the leader answers. `feed` polls the changes, if the replica is
+//! missing or stuck, and `source` moves the watchers between the two.
 //!
 //! The calls: `kv`, `lease`, `watch`, `concurrency` (locks and elections), `cluster` (status), `members`,
 //! `alarms`, `snapshot`. `subscriber` gives them the changes of the store. `restores` notices when the shard is
 //! restored. `isolated` has the reads that need no majority. `compaction` compacts the history automatically.
 //! `accounts` has the calls for users and roles, and `logins` finds out who a client is. `readiness` checks whether
 //! the replica on this node has caught up and votes. `stopped` refuses calls to a read-only or replaced store.
-//! `term` has the term in the headers.
+//! `term` has the term in the headers, and `returned` the revision below which the port serves nothing.
 
 mod accounts;
 mod alarms;
 mod cluster;
 mod compaction;
 mod concurrency;
+mod contact;
 mod feed;
 mod isolated;
 mod kv;
@@ -27,6 +28,7 @@ mod members;
 mod monitor;
 mod readiness;
 mod restores;
+mod returned;
 mod snapshot;
 mod source;
 mod stopped;
@@ -36,7 +38,6 @@ mod watch;
 
 use std::future::poll_fn;
 use std::pin::pin;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::Poll;
 use std::time::Duration;
@@ -53,7 +54,9 @@ pub(crate) use self::feed::Feed;
 pub(crate) use self::monitor::Monitor;
 use self::monitor::MonitorState;
 use self::restores::Restores;
-use self::term::ReportedTerm;
+pub(crate) use self::returned::MarkFile;
+use self::returned::Returned;
+use self::term::{ReportedTerm, has_lasting_revision};
 use crate::actors::shard::watching::WatchMessage;
 use crate::logic::access::{AccountChange, Principal};
 use crate::logic::clerk_error::ClerkError;
@@ -67,14 +70,14 @@ use crate::logic::etcd::proto::{
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::features::HISTORY;
 use crate::logic::ids::NodeId;
-use crate::logic::kv::op::{Command, Op, Range, Reply, Revision};
+use crate::logic::kv::op::{Command, Op, OpResult, Range, Reply, Revision};
 use crate::messages::admin::{AdminReply, AdminRequest};
 use crate::messages::call::{Action, Outcome};
 use crate::messages::clerk::{Asker, Invoke, InvokeAs, Renew};
 use crate::messages::client::{Answer, Consistency};
 use crate::messages::monitor::{AskRevision, Detach};
-use crate::messages::shard::FollowLeader;
-use crate::messages::shard::{Freeze, ObservePeer};
+use crate::messages::reads::LeaderCommitted;
+use crate::messages::shard::{AskApplied, FollowLeader, Freeze, ObservePeer};
 use crate::net::budget::Memory;
 use crate::net::clients::{Account, Holding};
 use crate::net::etcd::{Call, Check, Member, PortMetrics, Requests, Responses, Service, Unhealthy};
@@ -114,6 +117,7 @@ pub(crate) struct GatewaySpec {
     pub(crate) max_operations: usize,
     pub(crate) max_request_bytes: usize,
     pub(crate) progress_interval: Duration,
+    pub(crate) election_timeout: Duration,
     pub(crate) router: Arc<Router>,
     pub(crate) clerks: Arc<dyn Clerks>,
     pub(crate) memory: Arc<Memory>,
@@ -122,7 +126,9 @@ pub(crate) struct GatewaySpec {
     pub(crate) renewer: Port<Renew>,
     /// The Raft peer, the KV server and the watch server of the replica on this node, if there is one.
     pub(crate) peer: Port<ObservePeer>,
+    pub(crate) commits: Port<LeaderCommitted>,
     pub(crate) replica: Port<FollowLeader>,
+    pub(crate) applied: Port<AskApplied>,
     pub(crate) watches: Port<WatchMessage>,
     /// Its applier, for snapshots in etcd's format, and whether `Snapshot` writes those.
     pub(crate) freeze: Port<Freeze>,
@@ -154,8 +160,7 @@ pub(crate) struct Gateway {
     restores: Restores,
     term: ReportedTerm,
     clean_ups: Unfinished,
-    /// The highest revision in a reply of the store.
-    revision: AtomicU64,
+    returned: Arc<Returned>,
     /// Draws the IDs of leases.
     random: parking_lot::Mutex<fastrand::Rng>,
 }
@@ -172,15 +177,15 @@ struct CallContext<'a> {
 }
 
 impl Gateway {
-    pub(crate) fn new(seed: u64, spec: GatewaySpec) -> Arc<Gateway> {
+    pub(crate) fn new(seed: u64, spec: GatewaySpec, marks: MarkFile) -> Arc<Gateway> {
         Arc::new(Gateway {
             spec,
             monitored: MonitorState::default(),
             ids: OnceLock::new(),
             restores: Restores::default(),
-            term: ReportedTerm::default(),
+            term: ReportedTerm::new(marks.found.map_or(0, |mark| mark.term)),
             clean_ups: Unfinished::default(),
-            revision: AtomicU64::new(0),
+            returned: Returned::new(marks),
             random: fastrand::Rng::with_seed(seed).into(),
         })
     }
@@ -230,7 +235,7 @@ impl Gateway {
 
     /// Returns a header for an answer that needs no request to the store.
     fn last_header(&self) -> Option<ResponseHeader> {
-        Some(self.header(self.revision.load(Ordering::Relaxed)))
+        Some(self.header(self.returned.newest()))
     }
 
     /// Returns a linearizable read, for the replica of this node if it has one that is up to date.
@@ -350,11 +355,11 @@ impl Service for Gateway {
             let spec = &self.spec;
             let health = measure_health(&spec.router, Some(spec.keys.shard)).await;
             let replica = self.local_status().await;
-            let has_leader = match &replica {
+            let knows_leader = match &replica {
                 Some(replica) => replica.leader.is_some(),
-                // The monitor of a node without a replica asks the leader for signs of life.
-                None => !spec.peer.is_up() && self.has_cluster() && !self.monitored.is_leaderless(),
+                None => !spec.peer.is_up() && self.has_cluster(),
             };
+            let has_leader = knows_leader && !self.monitored.is_leaderless();
             let member = Member {
                 version: &spec.version,
                 store: self.local_store().await,
@@ -546,20 +551,33 @@ impl<'a> CallContext<'a> {
 
     async fn execute(self, action: Action) -> Result<Reply, Status> {
         let needs_leader = !matches!(action, Action::Read { consistency: Consistency::Stale, .. });
+        let gateway = self.gateway;
+        // No leader of an earlier term can answer a request that begins now.
+        let led_term = gateway.monitored.led_term();
         let reply = reply_of(self.call(action).await?)?;
+        let status = if let OpResult::LoadStatus(status) = &reply.result { Some(status) } else { None };
         if needs_leader {
-            self.gateway.monitored.note_answer();
-            if self.gateway.lacks_term_number() {
-                Box::pin(self.gateway.await_term_number()).await;
+            gateway.monitored.contact.note_answer();
+        }
+        if status.is_some_and(|status| !has_lasting_revision(status)) {
+            return Ok(reply);
+        }
+        if needs_leader {
+            gateway.returned.confirm(reply.revision).await;
+            // A node that uses no replica hears of no election, so only the status tells it the term.
+            let number = status.map_or(0, |status| status.numbered_term.number);
+            gateway.note_term(led_term.max(number), reply.revision).await;
+            if gateway.lacks_term_number() {
+                Box::pin(gateway.await_term_number()).await;
             }
         }
         self.note_revision(reply.revision).await;
         Ok(reply)
     }
 
-    /// Records the revision of a reply, for the headers of responses.
+    /// Records the revision of a reply before a client gets it.
     async fn note_revision(self, revision: Revision) {
-        self.gateway.revision.fetch_max(revision, Ordering::Relaxed);
+        self.gateway.returned.note(revision).await;
         if self.gateway.restores.is_due(revision) {
             Box::pin(self.gateway.check_restores(revision)).await;
         }
@@ -578,11 +596,6 @@ impl<'a> CallContext<'a> {
         self.execute(self.gateway.linearizable(op)).await
     }
 
-    /// Reads from the replica of this node. Returns `None` if that lacks the revision `least`, or cannot answer.
-    async fn read_locally(self, op: Op, least: Revision) -> Option<Reply> {
-        self.read_stale(op).await.ok().filter(|reply| reply.revision >= least)
-    }
-
     /// Returns a read that has only a revision as its result. Unlike a get, it waits until the history has started.
     fn nothing(self) -> Op {
         let start = self.keys.all().start;
@@ -596,6 +609,6 @@ impl<'a> CallContext<'a> {
 
     /// Returns the revision of the replica on this node.
     async fn local_revision(self) -> Option<Revision> {
-        Some(self.gateway.own().read_locally(self.nothing(), 0).await?.revision)
+        Some(self.gateway.own().read_stale(self.nothing()).await.ok()?.revision)
     }
 }

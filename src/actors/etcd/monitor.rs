@@ -10,28 +10,31 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use futures_util::StreamExt;
-use futures_util::future::{BoxFuture, OptionFuture};
+use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::sync::{Notify, oneshot};
 use tokio::time::{sleep, timeout};
 
+use super::contact::{Contact, TICK};
+use super::source::Source;
 use super::{Gateway, REQUEST_TIMEOUT};
-use crate::logic::kv::op::Revision;
+use crate::actors::common::ticks::every;
 use crate::logic::requests::batching::should_send_batch;
-use crate::logic::requests::lag::{Contact, Race, Source, Standing};
+use crate::logic::requests::lag::Standing;
 use crate::messages::monitor::{AskRevision, Current, Detach};
+use crate::messages::reads::LeaderCommitted;
 use crate::messages::shard::{FollowLeader, Leadership, ReplicaView};
 
-/// The time without a leader after which clients are told. They do not notice an ordinary election.
-const ELECTION_GRACE: Duration = Duration::from_secs(3);
+/// A probe begins at every second tick at most. It may outlast later ones, because a late answer is still an answer.
+const TICKS_PER_PROBE: u64 = 2;
+const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// How often a node whose replica is missing or behind asks the leader for a sign of life, and how long it waits for
-/// one.
-const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// The pause before a move to the leader. After an election, a probe may find the leader just before the replica does.
+const MOVE_DELAY: Duration = Duration::from_millis(250);
 
-/// The pause before the first of these probes. After most elections, the replica is current again by then.
-const FIRST_PROBE_DELAY: Duration = Duration::from_millis(500);
+/// Without a majority, a leader steps down within two election timeouts, and its followers forget it within three more.
+const TIMEOUTS_TO_FORGET: u32 = 5;
 
 /// How long new watchers wait for the leader before they start at the revision of this node.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
@@ -39,13 +42,8 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 /// What the monitor has found. Every call reads it.
 #[derive(Default)]
 pub(super) struct MonitorState {
-    term: AtomicU64,
-    /// Whether the leader is silent, and whether it has been for longer than an election takes.
-    is_silent: AtomicBool,
-    is_silent_for_long: AtomicBool,
+    pub(super) contact: Contact,
     bypasses_replica: AtomicBool,
-    /// The revision that the mirror has reached; 0 while there is none.
-    mirrored: AtomicU64,
     /// The last term in which the replica has known a leader, and the number of such terms.
     led_term: AtomicU64,
     leader_changes: AtomicU64,
@@ -54,11 +52,6 @@ pub(super) struct MonitorState {
 }
 
 impl MonitorState {
-    /// Returns the term of the replica on this node; 0 if it has never had one.
-    pub(super) fn term(&self) -> u64 {
-        self.term.load(Ordering::Relaxed)
-    }
-
     pub(super) fn led_term(&self) -> u64 {
         self.led_term.load(Ordering::Relaxed)
     }
@@ -67,35 +60,12 @@ impl MonitorState {
         self.leader_changes.load(Ordering::Relaxed)
     }
 
-    pub(super) fn contact(&self) -> Contact {
-        match self.is_silent.load(Ordering::SeqCst) {
-            false => Contact::Answers,
-            true if self.is_silent_for_long.load(Ordering::SeqCst) => Contact::Lost,
-            true => Contact::Silent,
-        }
-    }
-
     pub(super) fn is_leaderless(&self) -> bool {
-        self.contact() == Contact::Lost
-    }
-
-    /// Notes a sign of life of the leader. Each call does this, so that the read after a put knows of the leader.
-    pub(super) fn note_answer(&self) {
-        if self.is_silent.load(Ordering::SeqCst) {
-            self.is_silent.store(false, Ordering::SeqCst);
-        }
+        self.contact.is_lost()
     }
 
     pub(super) fn source(&self) -> Source {
         if self.bypasses_replica.load(Ordering::SeqCst) { Source::Leader } else { Source::Replica }
-    }
-
-    pub(super) fn note_mirrored(&self, revision: Revision) {
-        self.mirrored.store(revision, Ordering::Relaxed);
-    }
-
-    fn mirrored(&self) -> Option<Revision> {
-        Some(self.mirrored.load(Ordering::Relaxed)).filter(|revision| *revision > 0)
     }
 
     pub(super) fn set_source(&self, source: Source) {
@@ -104,9 +74,15 @@ impl MonitorState {
 }
 
 impl Gateway {
-    /// Returns whether the leader answers.
+    /// Learns the revision, the term and the mode of the store from the leader. Returns whether the leader answers.
     async fn probe_leader(&self) -> bool {
-        let Ok(Ok(mode)) = timeout(PROBE_INTERVAL, self.current_mode()).await else { return false };
+        let Ok(Ok(mode)) = timeout(PROBE_TIMEOUT, self.current_mode()).await else { return false };
+        // The status of an empty store without numbered terms has settled neither.
+        if self.has_cluster()
+            && (!self.returned.is_confirmed() || self.reported_term() < self.monitored.led_term())
+        {
+            let _ = timeout(LEADER_TIMEOUT, self.own().revision()).await;
+        }
         // A replica that keeps up reports the mode itself.
         if !self.uses_replica() {
             self.spec.router.modes.note_store_mode(self.spec.keys.shard, mode);
@@ -114,31 +90,29 @@ impl Gateway {
         true
     }
 
-    /// Without a leader, a node still serves what it has.
+    /// Without a leader, a node still serves what it has, unless it does not know what it has returned.
     async fn current(self: Arc<Self>) -> Option<Current> {
         if !self.monitored.is_leaderless()
             && let Ok(Ok(revision)) = timeout(LEADER_TIMEOUT, self.own().revision()).await
         {
             return Some(Current { revision, is_confirmed: true });
         }
-        let Some(revision) = self.own().local_revision().await else {
+        let Some((revision, least)) = self.own().local_revision().await.zip(self.returned.least()) else {
             // The streams ask again at once.
             sleep(LEADER_TIMEOUT).await;
             return None;
         };
-        Some(Current { revision: revision.max(self.revision.load(Ordering::Relaxed)), is_confirmed: false })
+        Some(Current { revision: revision.max(least), is_confirmed: false })
     }
 }
 
 /// The monitor of a port.
 pub(crate) struct Monitor {
     gateway: Arc<Gateway>,
-    /// The timer that was started when the leader was lost.
-    grace: Option<SpawnHandle>,
-    standing: Standing,
-    race: Race,
-    /// The probe or the change of the source that is under way.
-    steering: Option<SpawnHandle>,
+    view: ReplicaView,
+    ticks: u64,
+    /// The timer of the move to the leader.
+    moving: Option<SpawnHandle>,
     /// The read of the number of the newest term.
     numbering: Option<SpawnHandle>,
     detached: FuturesUnordered<BoxFuture<'static, ()>>,
@@ -171,10 +145,9 @@ impl Monitor {
     pub(crate) fn new(gateway: Arc<Gateway>) -> Monitor {
         Monitor {
             gateway,
-            grace: None,
-            standing: Standing::Absent,
-            race: Race::default(),
-            steering: None,
+            view: ReplicaView::default(),
+            ticks: 0,
+            moving: None,
             numbering: None,
             detached: FuturesUnordered::new(),
             asking: Vec::new(),
@@ -201,96 +174,86 @@ impl Monitor {
         }));
     }
 
-    fn note_silence(&mut self, ctx: &mut Context<Self>) {
-        let monitored = &self.gateway.monitored;
-        if monitored.contact() != Contact::Answers {
+    fn tick(&mut self, ctx: &mut Context<Self>) {
+        let Gateway { monitored, returned, spec, .. } = &*self.gateway;
+        if monitored.contact.tick() {
+            monitored.changed.notify_waiters();
+        }
+        // The replica has more to offer than a leader that does not answer.
+        if monitored.is_leaderless() && spec.peer.is_up() {
+            self.gateway.use_source(Source::Replica);
+        }
+        // The cluster goes on without this node, so its replica is not that of a member which has lost its majority.
+        let Leadership { leads, leader, .. } = self.view.leadership;
+        let hears_leader = !leads && leader.is_some();
+        if hears_leader && monitored.contact.is_lost_for(TIMEOUTS_TO_FORGET * spec.election_timeout) {
+            let returned = returned.clone();
+            ctx.spawn(async move { returned.require_leader().await }.into_actor(self));
+        }
+        self.ticks += 1;
+        let is_fine = self.view.standing == Standing::Current && returned.is_confirmed();
+        if self.ticks.is_multiple_of(TICKS_PER_PROBE) && (!is_fine || monitored.contact.needs_probe()) {
+            self.probe(ctx);
+        }
+    }
+
+    fn probe(&mut self, ctx: &mut Context<Self>) {
+        let gateway = self.gateway.clone();
+        // A newer revision would delete the last mark.
+        if gateway.returned.is_closed() {
             return;
         }
-        monitored.is_silent_for_long.store(false, Ordering::SeqCst);
-        monitored.is_silent.store(true, Ordering::SeqCst);
-        let grace = ctx.run_later(ELECTION_GRACE, |monitor, ctx| {
-            let monitored = &monitor.gateway.monitored;
-            monitored.is_silent_for_long.store(true, Ordering::SeqCst);
-            if monitored.is_leaderless() {
-                monitored.changed.notify_waiters();
-                monitor.steer(Contact::Lost, ctx);
+        // After an outage, the replica gets the time until the next probe to find the leader, too.
+        let may_move = !gateway.monitored.is_leaderless();
+        let probe = async move { gateway.probe_leader().await }.into_actor(self);
+        ctx.spawn(probe.map(move |has_answered, monitor, ctx| {
+            if has_answered
+                && may_move
+                && monitor.view.standing == Standing::Stuck
+                && monitor.moving.is_none()
+            {
+                monitor.moving = Some(ctx.run_later(MOVE_DELAY, |monitor, _| {
+                    monitor.moving = None;
+                    monitor.gateway.use_source(Source::Leader);
+                }));
             }
-        });
-        if let Some(earlier) = self.grace.replace(grace) {
-            ctx.cancel_future(earlier);
+        }));
+    }
+
+    fn note_view(&mut self, view: ReplicaView, ctx: &mut Context<Self>) {
+        let before = std::mem::replace(&mut self.view, view);
+        let monitored = &self.gateway.monitored;
+        if view.answers > before.answers {
+            monitored.contact.note_answer();
         }
-    }
-
-    fn note_standing(&mut self, standing: Standing, ctx: &mut Context<Self>) {
-        let before = std::mem::replace(&mut self.standing, standing);
-        if standing.knows_leader() {
-            self.gateway.monitored.note_answer();
-        } else if standing == Standing::Leaderless && before != standing {
-            self.note_silence(ctx);
+        let Leadership { leads, term, leader, .. } = view.leadership;
+        let is_new_term =
+            (leads || leader.is_some()) && monitored.led_term.fetch_max(term, Ordering::Relaxed) < term;
+        if is_new_term {
+            monitored.leader_changes.fetch_add(1, Ordering::Relaxed);
+            self.read_term_number(ctx);
         }
-        match (before == Standing::Current, standing == Standing::Current) {
-            (false, true) => self.steer(Contact::Answers, ctx),
-            (true, false) => self.probe_after(FIRST_PROBE_DELAY, ctx),
-            _ => {}
+        let is_stuck = view.standing == Standing::Stuck;
+        if !is_stuck {
+            self.moving.take().map(|timer| ctx.cancel_future(timer));
+            self.gateway.use_source(Source::Replica);
         }
-    }
-
-    fn replace_steering(
-        &mut self,
-        step: impl ActorFuture<Self, Output = ()> + 'static,
-        ctx: &mut Context<Self>,
-    ) {
-        if let Some(earlier) = self.steering.replace(ctx.spawn(step)) {
-            ctx.cancel_future(earlier);
+        if is_new_term || (is_stuck && before.standing != Standing::Stuck) {
+            self.probe(ctx);
         }
-    }
-
-    fn steer(&mut self, contact: Contact, ctx: &mut Context<Self>) {
-        self.steer_to(self.standing.source(contact), ctx);
-    }
-
-    /// Changes the source if that is due, and goes on probing unless the replica is current.
-    fn steer_to(&mut self, source: Option<Source>, ctx: &mut Context<Self>) {
-        let change = source.map(|source| self.gateway.clone().use_source(source));
-        let step = OptionFuture::from(change).into_actor(self).map(|_, monitor, ctx| {
-            if monitor.standing != Standing::Current {
-                monitor.probe_after(PROBE_INTERVAL, ctx);
-            }
-        });
-        self.replace_steering(step, ctx);
-    }
-
-    fn probe_after(&mut self, pause: Duration, ctx: &mut Context<Self>) {
-        let gateway = self.gateway.clone();
-        let probe = async move {
-            sleep(pause).await;
-            (gateway.probe_leader().await, gateway.revision_of_replica().await)
-        };
-        let step = probe.into_actor(self).map(|(has_answered, replica), monitor, ctx| {
-            if !has_answered && !monitor.standing.knows_leader() {
-                monitor.note_silence(ctx);
-            }
-            let mirror = monitor.gateway.monitored.mirrored();
-            if replica.is_some_and(|replica| monitor.race.favours_replica(replica, mirror)) {
-                return monitor.steer_to(Some(Source::Replica), ctx);
-            }
-            let contact = match monitor.gateway.monitored.contact() {
-                // The mirror needs more than a leader that only the replica hears from.
-                Contact::Answers if !has_answered => Contact::Silent,
-                contact => contact,
-            };
-            monitor.steer(contact, ctx);
-        });
-        self.replace_steering(step, ctx);
     }
 
     /// Follows the replica of this node, as soon as there is one.
     fn follow_replica(&mut self, ctx: &mut Context<Self>) {
         let (sender, views) = unbounded_channel();
+        self.note_view(ReplicaView::default(), ctx);
         if self.gateway.spec.replica.tell(FollowLeader(sender)).is_ok() {
+            if let Some(applied) = self.gateway.returned.applied() {
+                // If the Raft peer has ended, this is repeated after its restart.
+                let _ = self.gateway.spec.commits.tell(LeaderCommitted(applied));
+            }
             return self.receive_view(views, ctx);
         }
-        self.note_standing(Standing::Absent, ctx);
         let replica = self.gateway.spec.replica.clone();
         let started = async move { replica.up().await }.into_actor(self);
         ctx.spawn(started.map(|_, monitor, ctx| monitor.follow_replica(ctx)));
@@ -299,29 +262,14 @@ impl Monitor {
     fn receive_view(&mut self, mut views: UnboundedReceiver<ReplicaView>, ctx: &mut Context<Self>) {
         let next = async { (views.recv().await, views) }.into_actor(self);
         ctx.spawn(next.map(|(view, views), monitor, ctx| {
-            let Some(ReplicaView { leadership: Leadership { leads, term, leader, .. }, is_behind }) = view
-            else {
-                return monitor.follow_replica(ctx);
-            };
-            let monitored = &monitor.gateway.monitored;
-            let is_known = leads || leader.is_some();
-            monitored.term.fetch_max(term, Ordering::Relaxed);
-            if is_known && monitored.led_term.fetch_max(term, Ordering::Relaxed) < term {
-                monitored.leader_changes.fetch_add(1, Ordering::Relaxed);
-                monitor.read_term_number(ctx);
-            }
-            let standing = match (is_known, is_behind) {
-                (false, _) => Standing::Leaderless,
-                (true, true) => Standing::Behind,
-                (true, false) => Standing::Current,
-            };
-            monitor.note_standing(standing, ctx);
+            let Some(view) = view else { return monitor.follow_replica(ctx) };
+            monitor.note_view(view, ctx);
             monitor.receive_view(views, ctx);
         }));
     }
 
     fn read_term_number(&mut self, ctx: &mut Context<Self>) {
-        if self.gateway.lacks_term_number() {
+        if self.gateway.lacks_term_number() && !self.gateway.returned.is_closed() {
             let read = ctx.spawn(self.gateway.clone().read_term_number().into_actor(self));
             if let Some(earlier) = self.numbering.replace(read) {
                 ctx.cancel_future(earlier);
@@ -365,9 +313,8 @@ impl Actor for Monitor {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        // An earlier incarnation may have found otherwise, and has not seen what happened since.
-        self.gateway.monitored.note_answer();
-        self.probe_after(PROBE_INTERVAL, ctx);
+        every(ctx, TICK, Self::tick);
+        ctx.spawn(self.gateway.clone().keep_marking().into_actor(self));
         self.follow_replica(ctx);
         self.follow_users(ctx);
         ctx.spawn(RunDetached);

@@ -50,9 +50,8 @@ impl Gateway {
                     self.restores
                         .last
                         .store(if status.backup == 0 { 0 } else { status.attempt }, Ordering::Relaxed);
-                    self.term.note(status.numbered_term);
                     self.restores.checked.fetch_max(revision, Ordering::Release);
-                    self.revision.fetch_max(revision, Ordering::Relaxed);
+                    self.note_status(revision, &status).await;
                     return;
                 }
             }

@@ -21,11 +21,7 @@ impl Gateway {
     pub(super) async fn current_mode(&self) -> Result<StoreMode, Status> {
         // A store answers this even during a restore.
         match self.own().read(Op::LoadStatus).await?.result {
-            OpResult::LoadStatus(status) => {
-                // A node that uses no replica hears of no election.
-                self.term.note(status.numbered_term);
-                Ok(StoreMode::new(status.read_only, status.successor))
-            }
+            OpResult::LoadStatus(status) => Ok(StoreMode::new(status.read_only, status.successor)),
             _ => Err(Status::UNEXPECTED),
         }
     }

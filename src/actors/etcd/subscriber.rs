@@ -11,7 +11,6 @@ use tokio::time::timeout;
 use super::{CallContext, Gateway};
 use crate::actors::shard::watching::{Delivery, Inbox, Origin, Subscribe, WatchMessage};
 use crate::logic::kv::op::{Changes, Range, Revision};
-use crate::logic::watch::Notice;
 use crate::net::etcd::Responses;
 
 /// How long a call waits for the replica of this node to start or restart before it uses another node.
@@ -34,8 +33,9 @@ pub(super) struct Subscriber {
 }
 
 impl Gateway {
-    /// Subscribes at the replica of this node, or at the mirror if that replica is missing or behind.
-    pub(super) async fn subscribe(&self) -> Subscriber {
+    /// Subscribes at the replica of this node, or at the mirror if that replica is missing or stuck. Watchers that
+    /// move from another watch server name the revision that they have `reached`.
+    pub(super) async fn subscribe(&self, reached: Option<Revision>) -> Subscriber {
         let spec = &self.spec;
         let expects_replica = spec.router.should_vote(spec.keys.shard, spec.router.me().node);
         if expects_replica && !spec.watches.is_up() && !self.bypasses_replica() {
@@ -46,7 +46,7 @@ impl Gateway {
             // A replica that the map no longer has follows the log until it is deleted, which ends its subscriptions.
             let server = if spec.watches.is_up() && !bypasses { &spec.watches } else { &spec.mirror };
             server.up().await;
-            let subscriber = Subscriber::open(server);
+            let subscriber = Subscriber::open(server, reached);
             // Otherwise the server may have dismissed its subscribers just before this one.
             if self.bypasses_replica() == bypasses {
                 return subscriber;
@@ -56,7 +56,7 @@ impl Gateway {
 }
 
 impl Subscriber {
-    pub(super) fn open(server: &Port<WatchMessage>) -> Subscriber {
+    fn open(server: &Port<WatchMessage>, reached: Option<Revision>) -> Subscriber {
         let (sender, deliveries) = unbounded_channel();
         let subscriber = Subscriber {
             id: NEXT_ID.fetch_add(1, Ordering::Relaxed),
@@ -64,17 +64,8 @@ impl Subscriber {
             deliveries,
             earlier: VecDeque::new(),
         };
-        subscriber.tell(Subscribe::Open(Inbox { deliveries: sender, unread: Default::default() }));
+        subscriber.tell(Subscribe::Open(Inbox { deliveries: sender, unread: Default::default() }, reached));
         subscriber
-    }
-
-    /// Returns the revision that the watch server has reached; `None` if it has ended. There must be no watcher.
-    pub(super) async fn revision(&mut self) -> Option<Revision> {
-        self.tell(Subscribe::Progress { least: 0, tag: 0 });
-        match self.next().await? {
-            Delivery::Notice(Notice::Progress { revision, .. }) => Some(revision),
-            _ => None,
-        }
     }
 
     /// Returns the next delivery; `None` if the watch server has ended. Cancel-safe.
@@ -141,7 +132,7 @@ impl Drop for Subscriber {
 impl CallContext<'_> {
     /// Waits until keys of the range may have changed after a revision.
     pub(super) async fn wait_for_change(self, range: &Range, after: Revision) {
-        let mut subscriber = self.gateway.subscribe().await;
+        let mut subscriber = self.gateway.subscribe(None).await;
         subscriber.follow(0, Changes::of(range, after));
         subscriber.next().await;
     }

@@ -1,4 +1,6 @@
 //! The term in the headers of responses, which is the number that the store has for Raft's term.
+//!
+//! Clients take a newer term for newer data. So the port reports a term only together with a revision of that term.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,8 +12,8 @@ use tokio::time::{sleep, timeout};
 use super::Gateway;
 use crate::logic::features::TERM_NUMBERS;
 use crate::logic::ids::Term;
-use crate::logic::kv::NumberedTerm;
-use crate::logic::kv::op::{Op, OpResult, Reply};
+use crate::logic::kv::op::LoadStatus;
+use crate::logic::kv::op::{Op, OpResult, Reply, Revision};
 use crate::messages::client::Answer;
 use crate::net::wait::wait_until;
 
@@ -25,15 +27,20 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 #[derive(Default)]
 pub(super) struct ReportedTerm {
     number: AtomicU64,
+    /// Data below this revision may be from an earlier term.
+    since: AtomicU64,
     /// Calls do not wait for the number of this term, or of an earlier one.
     settled: AtomicU64,
     changed: Notify,
 }
 
 impl ReportedTerm {
-    /// Takes the number of a replica that may be behind.
-    pub(super) fn note(&self, numbered: NumberedTerm) {
-        self.number.fetch_max(numbered.number, Ordering::Relaxed);
+    pub(super) fn new(number: u64) -> ReportedTerm {
+        ReportedTerm { number: number.into(), ..ReportedTerm::default() }
+    }
+
+    pub(super) fn since(&self) -> Revision {
+        self.since.load(Ordering::SeqCst)
     }
 
     fn settle(&self, term: Term) {
@@ -43,10 +50,34 @@ impl ReportedTerm {
     }
 }
 
+/// Whether the revision in a reply with this status will never fall. That of an unused store falls when its history
+/// starts, and only its status can be read before.
+pub(super) fn has_lasting_revision(status: &LoadStatus) -> bool {
+    status.has_keys || status.numbered_term.number > 0
+}
+
 impl Gateway {
-    /// Below their feature level there are no numbers, so members of all versions report Raft's term.
     pub(super) fn reported_term(&self) -> u64 {
-        self.term.number.load(Ordering::Relaxed).max(self.monitored.term())
+        self.term.number.load(Ordering::SeqCst)
+    }
+
+    /// Takes a term that had begun when the store had this revision. Below their feature level there are no numbers, so
+    /// members of all versions report Raft's term.
+    pub(super) async fn note_term(&self, term: u64, revision: Revision) {
+        if term > self.reported_term() {
+            self.term.since.fetch_max(revision, Ordering::SeqCst);
+            self.term.number.fetch_max(term, Ordering::SeqCst);
+            // The mark has the term, too.
+            Box::pin(self.returned.unmark()).await;
+        }
+    }
+
+    /// Takes the status of a replica that may be behind.
+    pub(super) async fn note_status(&self, revision: Revision, status: &LoadStatus) {
+        if has_lasting_revision(status) {
+            self.returned.note(revision).await;
+            self.note_term(status.numbered_term.number, revision).await;
+        }
     }
 
     /// Returns the term whose number the headers should have. Without a replica, any that the leader confirms will do.
@@ -74,8 +105,8 @@ impl Gateway {
         let mut pause = FIRST_PAUSE;
         loop {
             let answer = self.own().call(self.linearizable(Op::LoadStatus)).await;
-            if let Ok(Answer::Kv(Reply { result: OpResult::LoadStatus(status), .. })) = answer {
-                self.term.note(status.numbered_term);
+            if let Ok(Answer::Kv(Reply { revision, result: OpResult::LoadStatus(status) })) = answer {
+                self.note_status(revision, &status).await;
                 if status.numbered_term.term >= wanted {
                     return self.term.settle(status.numbered_term.term);
                 }

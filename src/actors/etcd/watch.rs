@@ -5,7 +5,6 @@ mod events;
 use std::future::poll_fn;
 use std::pin::pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::Poll;
 use std::time::Duration;
 
@@ -24,7 +23,6 @@ use crate::logic::etcd::proto::{
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::etcd::watch::{self, Heads, NO_WATCHER, Watchers};
 use crate::logic::kv::op::{Changes, KvError, Op, Revision};
-use crate::logic::requests::lag::Contact;
 use crate::logic::watch::Notice;
 use crate::messages::monitor::{AskRevision, Current};
 use crate::net::budget::Share;
@@ -74,7 +72,7 @@ impl CallContext<'_> {
     /// Runs until the client cancels. Its watchers go on after its last request.
     pub(super) async fn watch(self, mut channel: Channel) -> Result<(), Status> {
         let spec = &self.gateway.spec;
-        let subscriber = self.gateway.subscribe().await;
+        let subscriber = self.gateway.subscribe(None).await;
         let watchers = Watchers::default();
         let memory = spec.memory.watchers.share();
         let held = self.account.expect("only clients watch").hold(Holding::Watches, 0);
@@ -143,8 +141,8 @@ impl CallContext<'_> {
                 Turn::Report => {
                     report.as_mut().reset(Instant::now() + spec.progress_interval);
                     // A report tells the client that its watch is current, which only a leader can vouch for.
-                    if self.gateway.monitored.contact() == Contact::Answers {
-                        stream.watchers.request_report(self.gateway.revision.load(Ordering::Relaxed));
+                    if self.gateway.monitored.contact.is_in_touch() && self.gateway.returned.is_confirmed() {
+                        stream.watchers.request_report(self.gateway.returned.newest());
                     }
                 }
                 Turn::Memory => {
@@ -180,7 +178,7 @@ impl CallContext<'_> {
             // The gateway notes the revision of each reply.
             let _ = timeout(REPLICA_TIMEOUT, self.local_revision()).await;
         }
-        self.gateway.revision.load(Ordering::Relaxed)
+        self.gateway.returned.newest()
     }
 
     async fn current(self) -> Current {
@@ -352,6 +350,9 @@ impl Stream<'_> {
     }
 
     async fn receive(&mut self, delivery: Delivery) -> Result<(), Status> {
+        if let Some(revision) = delivery.revision() {
+            self.client.gateway.returned.note(revision).await;
+        }
         match delivery {
             Delivery::Events { number, page, upto, unread: _unread } => {
                 self.send_page(number, page, upto).await?
@@ -407,7 +408,11 @@ impl Stream<'_> {
 
     /// Continues the watchers at another watch server: theirs has ended, or is no longer the one to use.
     async fn subscribe_again(&mut self) {
-        self.subscriber = self.client.gateway.subscribe().await;
+        let gateway = self.client.gateway;
+        let latest = self.watchers.cursors().map(|(_, cursor)| cursor.after).max();
+        // A watcher can start in the future.
+        let reached = latest.map(|after| after.min(gateway.returned.newest()));
+        self.subscriber = gateway.subscribe(reached).await;
         self.asked = None;
         self.watchers.note_move();
         for (count, (number, cursor)) in self.watchers.cursors().enumerate() {

@@ -363,6 +363,8 @@ impl KvServer {
         for (id, index) in replies.reads {
             if let Some(batch) = self.reads.at_barrier.remove(&id) {
                 self.pass_barrier(batch, LogPosition { index, term: replies.term });
+            } else if id == checking::CHECK_BARRIER {
+                self.pass_check_barrier();
             }
         }
         self.flush_reads();
@@ -445,7 +447,7 @@ impl KvServer {
         self.stats = applied.stats;
         self.retention.observe(self.stats, self.replica.clock.now());
         self.catch_up(applied.upto.index);
-        self.end_check_if_applied();
+        self.note_position(applied.upto);
         self.note_deleted(&applied.deleted, self.stats.revision);
         self.note_begins_applied(applied.upto.index);
         // One entry does not remove everything that has expired.

@@ -22,6 +22,7 @@ use super::watching::{Inbox, WatchCounts, WatchMessage, Watcher};
 use crate::actors::common::background::Background;
 use crate::actors::common::clock::NodeClock;
 use crate::actors::common::ticks::every;
+use crate::logic::access::Principal;
 use crate::logic::kv::op::{Changes, OpResult, Outcome, Reply, Revision};
 use crate::logic::kv::{Excerpt, Journal, Position};
 use crate::logic::watch::{Copies, Ended, Subscriptions, WatchId, Watchers};
@@ -85,8 +86,6 @@ pub(crate) struct WatchServer {
     generation: u64,
     watchers: Watchers<Reader>,
     copies: Copies,
-    /// The bytes that the applier has added to the store.
-    written: u64,
     subscriptions: Subscriptions,
     inboxes: BTreeMap<u64, Inbox>,
     /// Those since the last sweep, and those before it.
@@ -114,7 +113,6 @@ impl WatchServer {
             generation,
             watchers: Watchers::default(),
             copies: Copies::default(),
-            written: 0,
             subscriptions: Subscriptions::default(),
             inboxes: BTreeMap::new(),
             expected: Default::default(),
@@ -134,18 +132,21 @@ impl WatchServer {
         if !watcher.caller.may_wait(self.open, self.spec.max_polls) {
             return watcher.caller.answer(Err(ServerError::busy("waiting watchers")));
         }
-        self.follow(ctx);
+        self.follow(None, ctx);
         self.open += 1;
         let poll = ((changes.after, changes.skip), changes.start.clone(), changes.end.clone());
         let known = self.expected.iter().filter_map(|expected| expected.get(&poll)).min();
-        let reader = Reader::Client(Box::new(watcher), known.copied().unwrap_or(self.copies.next()));
+        // A node polls for itself only on behalf of watchers that were running before any of the copies.
+        let is_of_node = watcher.caller.grounds().is_some_and(|grounds| grounds.principal == Principal::Node);
+        let first_copy = if is_of_node { 0 } else { known.copied().unwrap_or(self.copies.next()) };
+        let reader = Reader::Client(Box::new(watcher), first_copy);
         self.watchers.add(changes, Some(self.last_poll + wait), reader);
     }
 
     /// Makes the applier send its journal, because there is a watcher.
-    fn follow(&mut self, ctx: &mut Context<Self>) {
+    fn follow(&mut self, after: Option<Revision>, ctx: &mut Context<Self>) {
         if self.ticks.is_none() {
-            self.tell_applier(FeedMessage::Follow(true));
+            self.tell_applier(FeedMessage::Follow { after });
         }
         self.tick_every(TICK, ctx);
         self.last_poll = self.spec.clock.now();
@@ -182,7 +183,9 @@ impl WatchServer {
         self.copies = copies;
         self.free(unused);
         if self.open == 0 && now >= self.last_poll + SWEEP {
-            if let Some((_, ticks)) = self.ticks.take_if(|_| self.inboxes.is_empty()) {
+            if let Some((_, ticks)) =
+                self.ticks.take_if(|_| self.inboxes.is_empty() && self.copies.is_empty())
+            {
                 ctx.cancel_future(ticks);
                 self.stop_following();
             } else if self.watchers.waiting() <= AGING_PER_TICK {
@@ -204,7 +207,7 @@ impl WatchServer {
     fn stop_following(&mut self) {
         self.spec.counts.waiting.store(0, Ordering::Relaxed);
         self.spec.counts.polls.store(0, Ordering::Relaxed);
-        self.tell_applier(FeedMessage::Follow(false));
+        self.tell_applier(FeedMessage::Unfollow);
         self.subscriptions = Subscriptions::default();
         self.expected = Default::default();
         let journal = std::mem::take(&mut self.watchers).follow(Journal::default());
@@ -241,7 +244,6 @@ impl WatchServer {
         let floor = journal.floor();
         let shortened = self.watchers.follow(journal).filter(|before| before.floor() < floor);
         self.free(shortened.into_iter().collect());
-        self.written = written;
         let costly = self.copies.take_costly(written, self.spec.memory.for_copies());
         self.free(costly);
     }
@@ -315,13 +317,19 @@ impl Handler<WatchMessage> for WatchServer {
                     self.tick(ctx);
                 }
             }
-            WatchMessage::Compacting(store) if self.watchers.journal().is_some() => {
-                self.copies.push(*store, self.written, self.spec.clock.now());
+            WatchMessage::Compacting { store, written, is_for_ports: true } => {
+                self.follow(None, ctx);
+                self.copies.push_for_ports(*store, written, self.spec.clock.now());
+            }
+            WatchMessage::Compacting { store, written, .. } if self.watchers.journal().is_some() => {
+                self.copies.push(*store, written, self.spec.clock.now());
             }
             WatchMessage::Read { generation, outcomes } if generation == self.generation => {
                 self.note_read(outcomes);
             }
-            WatchMessage::Journal { .. } | WatchMessage::Compacting(_) | WatchMessage::Read { .. } => return,
+            WatchMessage::Journal { .. } | WatchMessage::Compacting { .. } | WatchMessage::Read { .. } => {
+                return;
+            }
         }
         self.continue_later(ctx);
     }

@@ -38,15 +38,17 @@ pub(crate) enum WatchMessage {
     Subscriber(u64, Subscribe),
     /// From the applier: its journal has changed. `written` counts the bytes that it has added to the store.
     Journal { journal: Journal, written: u64 },
-    /// From the applier: the store whose history the next entry shortens.
-    Compacting(Box<Frozen>),
+    /// From the applier: the store whose history the next entry shortens. With `is_for_ports`, it is sent although
+    /// nobody watches here, because the watchers of an etcd port on another node may come.
+    Compacting { store: Box<Frozen>, written: u64, is_for_ports: bool },
     /// From the applier: the outcomes of the first reads of a `FeedMessage::Read`, at least one.
     Read { generation: u64, outcomes: Vec<Outcome> },
 }
 
 /// What a subscriber asks for. It numbers its watchers; see [`Subscriptions`](crate::logic::watch::Subscriptions).
 pub(crate) enum Subscribe {
-    Open(Inbox),
+    /// If watchers move here from another watch server, the revision is the one that they have reached.
+    Open(Inbox, Option<Revision>),
     Start {
         number: u64,
         changes: Changes,
@@ -153,6 +155,19 @@ impl Page {
 
 /// Bytes that take up the room of a subscriber until it drops them.
 pub(crate) struct Unread(Arc<AtomicUsize>, usize);
+
+impl Delivery {
+    /// Returns the revision that the subscriber shows to its client.
+    pub(crate) fn revision(&self) -> Option<Revision> {
+        match self {
+            Delivery::Events { upto: revision, .. }
+            | Delivery::Dropped { span: Span { upto: revision, .. }, .. }
+            | Delivery::Large { revision, .. }
+            | Delivery::Notice(Notice::Progress { revision, .. }) => Some(*revision),
+            Delivery::Notice(Notice::Paused) | Delivery::Failed { .. } | Delivery::Cursors(_) => None,
+        }
+    }
+}
 
 impl Inbox {
     pub(super) fn occupy(&self, bytes: usize) -> Unread {

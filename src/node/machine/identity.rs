@@ -9,6 +9,7 @@
 //! log is missing, the node itself notices ([`RealFiles`]).
 
 mod files;
+mod marks;
 mod modes;
 mod renewal;
 
@@ -30,6 +31,8 @@ use crate::storage::{create_durably, private_file, replace_file, temporary_name}
 pub(crate) use self::files::OwnFiles;
 pub use self::files::RealFiles;
 use self::files::{LOG_NOTE_FILE, MAP_FILE, MEETINGS_FILE};
+use self::marks::MARKS_FILE;
+pub(super) use self::marks::{take_marks, write_marks};
 pub(super) use self::modes::make_private;
 pub(crate) use self::renewal::{DistrustedDir, Owner, SET_ASIDE, damaged_bytes, delete_damaged};
 
@@ -48,7 +51,7 @@ const OUTDATED_FILE: &str = "outdated";
 /// Holds the store id while the node has no node id yet.
 const JOINING_FILE: &str = "joining";
 /// Files that exist only in the data directory of a node, besides the identity file, which is written first.
-const NODE_FILES: [&str; 5] = [LOG_NOTE_FILE, MAP_FILE, MEETINGS_FILE, "log", "snapshots"];
+const NODE_FILES: [&str; 6] = [LOG_NOTE_FILE, MAP_FILE, MEETINGS_FILE, MARKS_FILE, "log", "snapshots"];
 
 fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Failure {
     use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied, ReadOnlyFilesystem};

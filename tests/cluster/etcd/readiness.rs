@@ -88,10 +88,14 @@ async fn a_member_that_restarts_without_a_majority_serves_serializable_reads() {
     let [mut one, mut two] = ["one", "two"].map(Member::new);
     one.start(&[&two], "new");
     two.start(&[&one], "new");
-    // The last entry of a log is not known to be committed.
-    for key in ["key", "later", "last"] {
-        two.etcd().await.call("kv/put", put(key, "value")).await;
-    }
+    // The log does not say that its last entry is committed.
+    let written = two.etcd().await.call("kv/put", put("key", "value")).await;
+    let marked = format!("\"revision\":{},", number(&written["header"]["revision"]));
+    let path = two.data().join("quorate/returned");
+    wait_until("the member has marked the revision", async || {
+        std::fs::read_to_string(&path).is_ok_and(|marks| marks.contains(&marked))
+    })
+    .await;
     one.kill();
     two.kill();
     two.start(&[&one], "new");

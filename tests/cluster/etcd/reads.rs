@@ -46,8 +46,12 @@ async fn the_last_node_serves_what_its_replica_has() {
         let read = etcd.call("kv/range", serializable()).await;
         assert_eq!(text(&read["kvs"][0]["value"]), value, "a client reads its own writes");
     }
-    // The replica may not learn that this write is committed.
-    etcd.call("kv/put", put("last", "")).await;
+    let last = etcd.call("kv/put", put("last", "")).await;
+    // The answer can arrive before the replica learns that the write is committed.
+    wait_until("the replica is current", async || {
+        etcd.call("maintenance/status", json!({})).await["header"]["revision"] == last["header"]["revision"]
+    })
+    .await;
     for node in cluster.nodes().filter(|node| *node != survivor) {
         cluster.kill_node(node);
     }

@@ -1,4 +1,4 @@
-//! Whether a replica is behind, whatever the cause, and who serves the clients of its node.
+//! Whether a replica is behind, whatever the cause, and whether it is catching up.
 //!
 //! A follower *checks* itself: it asks the leader for a read index, and measures the time until it has applied that
 //! index. A full or stalled disk, a lost link and a long way to catch up all show in this time. The commit index in
@@ -7,22 +7,24 @@
 use std::time::Duration;
 
 use crate::ids::Index;
-use crate::kv::op::Revision;
 
 /// A check fails after this time. It is a little less than the second between two checks.
 const MAX_LAG: Duration = Duration::from_millis(900);
 
-/// The checks in a row that a late replica must pass, so that watchers do not move back and forth.
-const PASSES_AFTER_LAG: u8 = 3;
-
-/// The rounds for which a replica that has overtaken the mirror serves, before the mirror gets another chance.
-const ROUNDS_AFTER_OVERTAKING: u8 = 15;
+/// The replica advances if long messages of the leader have been arriving for this time since the last tick. On a
+/// narrow link, one append can take seconds.
+const RECEIVING: Duration = Duration::from_millis(250);
 
 /// The checks of a replica.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub struct Lag {
     check: Option<Check>,
-    missing_passes: u8,
+    /// Whether the last check has ended in time.
+    has_passed: bool,
+    applied: Index,
+    /// See [`note_backlog`](Self::note_backlog).
+    backlog: Option<Duration>,
+    advanced_at: Duration,
 }
 
 #[derive(Debug)]
@@ -32,17 +34,24 @@ struct Check {
     index: Option<Index>,
 }
 
-impl Default for Lag {
-    /// A replica that has just started may have anything to catch up on.
-    fn default() -> Self {
-        Lag { check: None, missing_passes: 1 }
-    }
+/// How a replica follows its leader.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum Standing {
+    /// The replica leads, or keeps up with the leader.
+    Current,
+    /// The replica is behind, but advances. Its link to the leader may be the limit. The leader could then serve its
+    /// watchers no sooner, and would take the bandwidth that the replica needs.
+    CatchingUp,
+    /// The replica is missing, knows no leader, or is behind and cannot use its link. Only the leader can serve its
+    /// watchers.
+    #[default]
+    Stuck,
 }
 
 impl Lag {
     /// Returns the state of a replica that needs no check, such as the leader.
     pub fn none() -> Lag {
-        Lag { check: None, missing_passes: 0 }
+        Lag { has_passed: true, ..Lag::default() }
     }
 
     /// Whether the present check has failed.
@@ -50,18 +59,32 @@ impl Lag {
         self.check.as_ref().is_some_and(|check| now >= check.began + MAX_LAG)
     }
 
-    /// Whether the replica is behind.
-    pub fn is_behind(&self, now: Duration) -> bool {
-        self.missing_passes > 0 || self.is_overdue(now)
+    /// Returns the standing of a replica that knows a leader.
+    pub fn standing(&self, now: Duration, waits_for_disk: impl FnOnce() -> bool) -> Standing {
+        let is_overdue = self.is_overdue(now);
+        if self.has_passed && !is_overdue {
+            Standing::Current
+        } else if (is_overdue && now >= self.advanced_at + MAX_LAG) || waits_for_disk() {
+            Standing::Stuck
+        } else {
+            Standing::CatchingUp
+        }
     }
 
     /// Begins a check if the replica is in use or behind, so an idle shard sends nothing. Returns whether to ask the
-    /// leader.
+    /// leader. A check asks again while it lasts, because each answer also shows that the leader is in reach.
     pub fn tick(&mut self, now: Duration, is_in_use: bool) -> bool {
-        if self.check.is_none() && (is_in_use || self.missing_passes > 0) {
+        if self.check.is_none() && (is_in_use || !self.has_passed) {
             self.check = Some(Check { began: now, index: None });
         }
-        self.check.as_ref().is_some_and(|check| check.index.is_none())
+        self.check.is_some()
+    }
+
+    /// Takes the total time for which long messages of the leader have been arriving, once for each tick.
+    pub fn note_backlog(&mut self, total: Duration, now: Duration) {
+        if self.backlog.replace(total).is_some_and(|before| total >= before + RECEIVING) {
+            self.advanced_at = now;
+        }
     }
 
     /// Takes the answer of the leader.
@@ -73,9 +96,11 @@ impl Lag {
 
     /// Ends the check if its index is applied.
     pub fn note_applied(&mut self, applied: Index, now: Duration) {
+        if applied > std::mem::replace(&mut self.applied, applied) {
+            self.advanced_at = now;
+        }
         if self.check.as_ref().and_then(|check| check.index).is_some_and(|index| index <= applied) {
-            self.missing_passes =
-                if self.is_overdue(now) { PASSES_AFTER_LAG } else { self.missing_passes.saturating_sub(1) };
+            self.has_passed = !self.is_overdue(now);
             self.check = None;
         }
     }
@@ -83,88 +108,21 @@ impl Lag {
     /// Forgets a check that the former leader has not answered. Its silence says nothing about this replica.
     pub fn leave_leader(&mut self) {
         self.check.take_if(|check| check.index.is_none());
-    }
-}
-
-/// What the replica of a node is good for.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
-    /// The node has no replica.
-    Absent,
-    /// The replica knows no leader.
-    Leaderless,
-    /// The replica knows a leader, but does not keep up with it.
-    Behind,
-    /// The replica leads, or keeps up with the leader.
-    Current,
-}
-
-/// Whether a node reaches the leader by any way, such as through a relay.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Contact {
-    /// The leader has answered.
-    Answers,
-    /// The leader is silent, but an election could still explain that.
-    Silent,
-    /// The leader has been silent for longer.
-    Lost,
-}
-
-/// Who serves the reads and watches of a node.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Source {
-    /// Its own replica.
-    Replica,
-    /// The leader.
-    Leader,
-}
-
-impl Standing {
-    /// Whether the replica shows that the shard has a leader.
-    pub fn knows_leader(self) -> bool {
-        matches!(self, Standing::Behind | Standing::Current)
-    }
-
-    /// Returns the source that the node should use; `None` if it should keep the present one. A node whose replica is
-    /// behind acts like a node without one. Only without any leader is old data better than none.
-    pub fn source(self, contact: Contact) -> Option<Source> {
-        match (self, contact) {
-            (Standing::Current, _) => Some(Source::Replica),
-            (_, Contact::Answers) => Some(Source::Leader),
-            (Standing::Absent, _) | (_, Contact::Silent) => None,
-            (_, Contact::Lost) => Some(Source::Replica),
-        }
-    }
-}
-
-/// Compares a replica that is behind with the mirror that stands in for it. If the leader is the cause, for example by
-/// a narrow uplink, the mirror is later still, and its polls take bandwidth from the replicas.
-#[derive(Debug, Default)]
-pub struct Race {
-    replica: Revision,
-    rounds: u8,
-}
-
-impl Race {
-    /// Takes the revisions that both have reached; the mirror has none unless it is in use. Returns whether the replica
-    /// should serve: it has overtaken the mirror lately, and still advances.
-    pub fn favours_replica(&mut self, replica: Revision, mirror: Option<Revision>) -> bool {
-        let advances = replica > std::mem::replace(&mut self.replica, replica);
-        self.rounds = match mirror {
-            Some(mirror) if mirror < replica => ROUNDS_AFTER_OVERTAKING,
-            _ if advances => self.rounds.saturating_sub(1),
-            _ => 0,
-        };
-        self.rounds > 0
+        self.backlog = None;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use super::Standing::*;
     use super::*;
 
     fn at(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
+    }
+
+    fn standing(lag: &Lag, seconds: u64) -> Standing {
+        lag.standing(at(seconds), || false)
     }
 
     fn pass(lag: &mut Lag, now: Duration) {
@@ -176,28 +134,56 @@ mod tests {
     #[test]
     fn a_new_replica_is_behind_until_it_passes_a_check_and_then_rests() {
         let mut lag = Lag::default();
-        assert!(lag.is_behind(at(0)));
+        assert_eq!(standing(&lag, 0), CatchingUp);
         pass(&mut lag, at(0));
         assert!(!lag.tick(at(1), false));
-        assert!(!lag.is_behind(at(100)));
+        assert_eq!(standing(&lag, 100), Current);
     }
 
     #[test]
-    fn a_late_replica_stays_behind_until_it_has_passed_several_checks() {
+    fn a_late_replica_is_stuck_only_while_it_stands_still() {
         let mut lag = Lag::none();
         assert!(lag.tick(at(0), true));
         lag.note_index(7);
-        lag.note_applied(6, at(0));
-        assert!(!lag.is_behind(at(0)));
-        assert!(!lag.tick(at(1), true), "it still has an index to reach");
+        lag.note_applied(4, at(0));
+        assert_eq!(standing(&lag, 0), Current);
         lag.leave_leader();
-        assert!(lag.is_behind(at(1)));
-        lag.note_applied(7, at(2));
-        for second in 3..3 + u64::from(PASSES_AFTER_LAG) {
-            assert!(lag.is_behind(at(second)));
-            pass(&mut lag, at(second));
+        assert_eq!(standing(&lag, 1), Stuck);
+        lag.note_applied(5, at(2));
+        assert_eq!(standing(&lag, 2), CatchingUp);
+        assert!(lag.tick(at(3), false));
+        lag.note_index(9);
+        lag.note_applied(5, at(3));
+        assert_eq!(standing(&lag, 3), Stuck);
+        lag.note_applied(7, at(4));
+        assert_eq!(standing(&lag, 5), CatchingUp, "it has ended its check too late");
+        pass(&mut lag, at(5));
+        assert_eq!(standing(&lag, 9), Current);
+    }
+
+    #[test]
+    fn a_replica_advances_while_a_long_append_arrives() {
+        let mut lag = Lag::none();
+        assert!(lag.tick(at(0), true));
+        lag.note_index(7);
+        lag.note_backlog(at(50), at(1));
+        assert_eq!(standing(&lag, 1), Stuck, "the first total may be from long ago");
+        lag.note_backlog(at(51), at(2));
+        assert_eq!(standing(&lag, 2), CatchingUp);
+        lag.note_backlog(at(51) + RECEIVING / 2, at(3));
+        assert_eq!(standing(&lag, 3), Stuck);
+    }
+
+    #[test]
+    fn a_late_replica_that_waits_for_its_disk_is_stuck_although_it_advances() {
+        let mut lag = Lag::none();
+        assert!(lag.tick(at(0), true));
+        lag.note_index(7);
+        assert_eq!(lag.standing(at(0), || true), Current);
+        for second in 1..=7 {
+            lag.note_applied(second, at(second));
+            assert_eq!(lag.standing(at(second), || true), Stuck);
         }
-        assert!(!lag.is_behind(at(9)));
     }
 
     #[test]
@@ -205,30 +191,8 @@ mod tests {
         let mut lag = Lag::none();
         assert!(lag.tick(at(0), true));
         assert!(lag.tick(at(1), false));
-        assert!(lag.is_behind(at(1)));
+        assert_eq!(standing(&lag, 1), Stuck);
         lag.leave_leader();
-        assert!(!lag.is_behind(at(1)));
-    }
-
-    #[test]
-    fn a_replica_that_overtakes_the_mirror_serves_for_a_while_unless_it_stops() {
-        let mut race = Race::default();
-        assert!(!race.favours_replica(5, None));
-        assert!(!race.favours_replica(6, Some(6)));
-        assert!(race.favours_replica(8, Some(7)));
-        assert!(race.favours_replica(9, None));
-        assert!(!race.favours_replica(9, None));
-        assert!(race.favours_replica(11, Some(10)));
-        let rounds = (12..100).take_while(|replica| race.favours_replica(*replica, None)).count();
-        assert_eq!(rounds + 1, usize::from(ROUNDS_AFTER_OVERTAKING));
-    }
-
-    #[test]
-    fn a_replica_that_is_not_current_serves_only_without_any_leader() {
-        for standing in [Standing::Leaderless, Standing::Behind] {
-            assert_eq!(standing.source(Contact::Answers), Standing::Absent.source(Contact::Answers));
-            assert_eq!(standing.source(Contact::Silent), None);
-            assert_eq!(standing.source(Contact::Lost), Some(Source::Replica));
-        }
+        assert_eq!(standing(&lag, 1), Current);
     }
 }

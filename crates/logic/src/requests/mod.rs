@@ -4,7 +4,7 @@
 //! * [`batching`]: when waiting requests are sent on, and the throttling of writes. `pacing`: how many of them.
 //!   `batcher`: how long writes wait for others.
 //! * [`clock`]: the log clock. `expiry`: when the leader writes its time into the log.
-//! * `lag`: whether the replica is behind.
+//! * `lag`: whether the replica is behind. `mark`: what its etcd port has returned.
 //! * [`retention`]: when the history of the store is started and shortened.
 //! * [`waits`]: clients that wait until a key is deleted.
 //!
@@ -24,6 +24,8 @@ pub mod clock;
 pub mod expiry;
 #[doc(hidden)]
 pub mod lag;
+#[doc(hidden)]
+pub mod mark;
 #[doc(hidden)]
 pub mod pacing;
 pub mod pending;

@@ -126,6 +126,7 @@ impl CallContext<'_> {
         if renewed.revision == 0 {
             renewed.revision = Box::pin(self.revision()).await?;
         }
+        self.gateway.monitored.contact.note_answer();
         self.note_revision(renewed.revision).await;
         Ok(renewed)
     }

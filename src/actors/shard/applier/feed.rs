@@ -22,6 +22,8 @@ const COPY_BYTES: u64 = 8 << 10;
 pub(super) struct Feed {
     server: Option<Port<WatchMessage>>,
     is_wanted: bool,
+    /// Whether the shard has the keys of an etcd port.
+    has_port: bool,
     /// The floor and the revision of the last journal that was sent.
     sent: Option<(Revision, Revision)>,
     /// The approximate memory that all entries so far have added.
@@ -32,7 +34,13 @@ pub(super) struct Feed {
 
 impl Applier {
     /// Sets the watch server of the replica, and the counter of its memory.
-    pub(crate) fn with_watches(mut self, server: Port<WatchMessage>, resident: StoreSize) -> Self {
+    pub(crate) fn with_watches(
+        mut self,
+        server: Port<WatchMessage>,
+        resident: StoreSize,
+        has_port: bool,
+    ) -> Self {
+        self.feed.has_port = has_port;
         self.feed.server = Some(server);
         self.feed.resident = Some(resident);
         self
@@ -58,14 +66,16 @@ impl Applier {
     /// the store, for the watchers that have not read the last changes yet.
     pub(super) fn announce(&mut self, command: &Command, bytes: usize) {
         self.feed.written += bytes as u64 + ENTRY_BYTES;
-        if self.feed.is_wanted
-            && matches!(command.inner(), Command::Compact { .. } | Command::LimitHistory { .. })
-        {
+        let is_for_ports = self.feed.has_port && matches!(command.inner(), Command::Compact { .. });
+        let shortens = matches!(command.inner(), Command::Compact { .. } | Command::LimitHistory { .. });
+        if is_for_ports || (self.feed.is_wanted && shortens) {
             self.publish_rights(self.state.machine.stats().rights);
             self.send_journal();
+            let written = self.feed.written;
             self.feed.written += COPY_BYTES;
             if let Some(server) = &self.feed.server {
-                let _ = server.tell(WatchMessage::Compacting(Box::new(self.state.machine.freeze())));
+                let store = Box::new(self.state.machine.freeze());
+                let _ = server.tell(WatchMessage::Compacting { store, written, is_for_ports });
             }
         }
     }
@@ -93,11 +103,12 @@ impl Handler<FeedMessage> for Applier {
 
     fn handle(&mut self, message: FeedMessage, _: &mut Self::Context) {
         match message {
-            FeedMessage::Follow(is_wanted) => {
-                self.feed.is_wanted = is_wanted;
+            FeedMessage::Follow { .. } => {
+                self.feed.is_wanted = true;
                 self.feed.sent = None;
                 self.send_journal();
             }
+            FeedMessage::Unfollow => self.feed.is_wanted = false,
             FeedMessage::Read { generation, reads } => {
                 let outcomes = self.read_changes(reads);
                 if let Some(server) = &self.feed.server {

@@ -3,18 +3,25 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use actix::Handler;
+use actix::{Handler, MessageResult};
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::KvServer;
+use super::reading::READ_BATCH;
 use crate::logic::features::REPLICA_READS;
 use crate::logic::ids::LogPosition;
-use crate::logic::requests::lag::Lag;
-use crate::messages::shard::{FollowLeader, ReplicaView};
+use crate::logic::requests::lag::{Lag, Standing};
+use crate::messages::shard::{AskApplied, FollowLeader, PeerMessage, ReplicaView};
+
+/// The ID of the barriers with which a leader checks that a majority answers. No batch of reads has it.
+pub(super) const CHECK_BARRIER: u64 = READ_BATCH;
 
 #[derive(Default)]
 pub(super) struct Checking {
     lag: Lag,
+    applied: LogPosition,
+    /// See [`ReplicaView::answers`].
+    answers: u64,
     /// The ID of the unanswered request for a read index.
     pub(super) request: Option<u64>,
     /// The actors of this node that follow the view, and what they were last told.
@@ -27,12 +34,21 @@ impl KvServer {
     pub(super) fn check_lag(&mut self) {
         let now = self.replica.clock.now();
         let has_watchers = self.spec.watch_counts.waiting.load(Ordering::Relaxed) > 0;
-        let is_in_use = has_watchers || self.has_missed_a_read();
+        // An etcd port must know at all times whether the leader answers.
+        let has_port = !self.checking.subscribers.is_empty();
+        let is_in_use = has_watchers || self.has_missed_a_read() || has_port;
+        if self.leadership.leads && has_port {
+            // If the Raft peer has ended, this actor is about to be stopped, too.
+            let _ = self.replica.peer.tell(PeerMessage::ReadBarrier { id: CHECK_BARRIER, lease: false });
+        }
         if self.leadership.leads || self.replica.router.level() < REPLICA_READS {
             self.checking.lag = Lag::none();
         } else if self.leadership.leader.is_some() && self.checking.lag.tick(now, is_in_use) {
             self.forget_check();
             self.checking.request = self.request_read_index();
+        }
+        if let Some(traffic) = self.leadership.leader.and_then(|leader| self.replica.router.traffic(leader)) {
+            self.checking.lag.note_backlog(traffic.backlog(), now);
         }
         if self.checking.lag.is_overdue(now) {
             // The next poll of each client needs a read index, and so goes to the leader.
@@ -57,6 +73,7 @@ impl KvServer {
     /// Takes the read index of a check.
     pub(super) fn continue_check(&mut self, commit: LogPosition) {
         self.checking.request = None;
+        self.checking.answers += 1;
         // On a narrow uplink, the commit index in appends waits behind later entries. A replica that has the entry
         // would fail its check for that, and its watchers would move to the leader, whose uplink is the problem.
         if commit.index > self.following.applied
@@ -68,14 +85,33 @@ impl KvServer {
         self.end_check_if_applied();
     }
 
-    pub(super) fn end_check_if_applied(&mut self) {
+    pub(super) fn pass_check_barrier(&mut self) {
+        self.checking.answers += 1;
+        self.publish_view();
+    }
+
+    /// Takes the last applied entry.
+    pub(super) fn note_position(&mut self, applied: LogPosition) {
+        self.checking.applied = applied;
+        self.end_check_if_applied();
+    }
+
+    fn end_check_if_applied(&mut self) {
         self.checking.lag.note_applied(self.following.applied, self.replica.clock.now());
         self.publish_view();
     }
 
     fn publish_view(&mut self) {
-        let is_behind = self.checking.lag.is_behind(self.replica.clock.now());
-        let view = ReplicaView { leadership: self.leadership, is_behind };
+        let waits_for_disk = || {
+            let lags = self.replica.router.health.lags(self.replica.shard);
+            lags.is_disk_late() || lags.is_blocked()
+        };
+        let standing = if self.leadership.leads || self.leadership.leader.is_some() {
+            self.checking.lag.standing(self.replica.clock.now(), waits_for_disk)
+        } else {
+            Standing::Stuck
+        };
+        let view = ReplicaView { leadership: self.leadership, standing, answers: self.checking.answers };
         if std::mem::replace(&mut self.checking.view, view) != view {
             self.checking.subscribers.retain(|subscriber| subscriber.send(view).is_ok());
         }
@@ -90,5 +126,13 @@ impl Handler<FollowLeader> for KvServer {
         if subscriber.send(self.checking.view).is_ok() {
             self.checking.subscribers.push(subscriber);
         }
+    }
+}
+
+impl Handler<AskApplied> for KvServer {
+    type Result = MessageResult<AskApplied>;
+
+    fn handle(&mut self, _: AskApplied, _: &mut Self::Context) -> Self::Result {
+        MessageResult((self.checking.applied, self.stats.revision))
     }
 }

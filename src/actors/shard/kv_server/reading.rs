@@ -42,7 +42,7 @@ impl ReadBatch {
 }
 
 /// Distinguishes the ids of read batches from those of proposals, because refusals contain both.
-const READ_BATCH: u64 = 1 << 63;
+pub(super) const READ_BATCH: u64 = 1 << 63;
 
 impl KvServer {
     pub(super) fn handle_read(&mut self, caller: Caller, op: Op, consistency: Consistency) {

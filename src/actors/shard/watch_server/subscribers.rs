@@ -16,10 +16,10 @@ impl WatchServer {
         let subscriptions = &mut self.subscriptions;
         let polls = &mut self.watchers;
         match request {
-            Subscribe::Open(inbox) => {
+            Subscribe::Open(inbox, after) => {
                 subscriptions.open(id);
                 self.inboxes.insert(id, inbox);
-                self.follow(ctx);
+                self.follow(after, ctx);
             }
             // It has subscribed to an earlier incarnation, and is about to notice.
             _ if !self.inboxes.contains_key(&id) => {}
