@@ -38,7 +38,7 @@
 //!   unexpected panics.
 //! * `watchers`, `past`: clients that watch keys and read the past. `etcd`: clients of etcd's API. `oracle`: what they
 //!   must see. `transactors`: clients of transactions over several shards. `ledger`: the rules of these.
-//!   `watch_delay`: watches that must get each change in time.
+//!   `watch_delay`: watches that must get each change in time. `port_readers`: reads that must not go back in time.
 //! * [`run`]: a complete run from a [`RunPlan`]. `liveness`: checks that clients are served in time. [`timeline`]: the
 //!   events of a run as text or HTML.
 //! * `rights`: a run in which users, roles and logins change. `members`: one in which an operator changes the
@@ -95,6 +95,7 @@ mod nemesis;
 mod oracle;
 pub mod panics;
 mod past;
+mod port_readers;
 pub mod process;
 mod program;
 mod remote;

@@ -16,6 +16,7 @@ use super::liveness::{check_service, check_under_commands};
 use super::nemesis::{LONGEST_HANG, Nemesis};
 use super::panics;
 use super::past::PastClient;
+use super::port_readers::PortReaders;
 use super::scenario::Scenario;
 use super::shard_view::Replica;
 use super::trace::Line;
@@ -250,6 +251,7 @@ pub(super) async fn execute(
     for number in native + 1..=plan.clients {
         clients.push(spawn_local(etcd.run(number, workload.think)));
     }
+    let _readers = (plan.etcd_clients() > 0).then(|| PortReaders::start(cluster));
     let shards = cluster.shards().filter(|shard| *shard != ShardId::SYSTEM).count() as u32;
     let transactors = if shards > 1 { TRANSACTORS } else { 0 };
     for number in (1..=transactors).map(|number| plan.clients + number) {

@@ -1,12 +1,14 @@
-//! The scenario `slowness`: nodes with the default timeouts are slow or half connected, but none fails. Each node sends
-//! over one uplink.
+//! The scenario `slowness`: nodes with the default timeouts are slow or half connected. Each node sends over one
+//! uplink.
 //!
 //! * `load`: the clients, whose calls must all succeed.
 //! * `equals`: with an even seed, all nodes are equally slow.
 //! * `sickness`: with an odd one, single nodes are sick.
+//! * `one_way`: then a member is cut off in one direction. Only in this part do nodes fail.
 
 mod equals;
 mod load;
+mod one_way;
 mod sickness;
 
 use std::cell::RefCell;
@@ -17,8 +19,8 @@ use fastrand::Rng;
 use tokio::time::sleep;
 
 use super::cluster::Cluster;
-use super::etcd;
 use super::run::{Broken, Outcome, PROGRESS, RECOVERY, RunPlan};
+use super::{etcd, port_readers};
 use crate::logic::ids::{NodeId, ShardId, Term};
 use crate::node::config::Config;
 
@@ -50,6 +52,8 @@ pub(super) async fn run(plan: &RunPlan, mut random: Rng) -> Outcome {
     let watch = run.cluster.watch();
     watch.coverage().declare(load::CHECKS, &[]);
     watch.coverage().declare(equals::CHECKS, &[]);
+    watch.coverage().declare(one_way::CHECKS, &[]);
+    watch.coverage().declare(port_readers::CHECKS, &[]);
     watch.coverage().declare(&sickness::checks(plan.shards), sickness::EXEMPTIONS);
     let result = async {
         run.set_uplinks(100 * MEGABIT);
@@ -60,7 +64,10 @@ pub(super) async fn run(plan: &RunPlan, mut random: Rng) -> Outcome {
             2 => run.under_load(run.fill_uplink(time)).await,
             6 => run.under_load(run.send_snapshot()).await,
             3 => run.under_load(run.while_writing(run.narrow_for_good(time))).await,
-            _ => run.under_load(run.while_writing(run.sicken_in_turn(time))).await,
+            _ => {
+                run.under_load(run.while_writing(run.sicken_in_turn(time))).await?;
+                run.cut_one_way().await
+            }
         }
     };
     watch.check(result.await);
