@@ -166,6 +166,9 @@ pub async fn replay_and_inspect(name: &str, releases: Vec<PathBuf>, inspect: imp
         if release.ends_with("2bb2aa3") && name == "python-jobs" {
             sort_numbers_by_value(recording.steps.last_mut().expect("it shows the output of a new job"));
         }
+        if release.ends_with("c3af60e") && name == "diverged" {
+            wait_for_both_heals(&mut recording.steps[1]);
+        }
         turn_healing_off_before_damage(&mut recording.steps);
         let mut replay = Replay::prepare(&recording, &path).await;
         for (number, step) in recording.steps.iter().enumerate() {
@@ -207,6 +210,13 @@ fn claim_repeated_locks(steps: &mut [Step]) {
             *line = corrected.into_owned();
         }
     }
+}
+
+/// The recording clears the alarm when n1 has healed. But n2 heals, too, and rightly raises the alarm again if it is
+/// later.
+fn wait_for_both_heals(step: &mut Step) {
+    let Action::Shell(command) = &mut step.action else { panic!("this step waits for the heal of n1") };
+    *command = format!("{command} && {}", command.replace("node-1", "node-2"));
 }
 
 /// 2bb2aa3 sorted Python's numbers by their types first, as `True`, 1.5, -1. The jobs that it has stored still do.

@@ -140,7 +140,8 @@ def record_restored(program: Program, directory: Path) -> None:
 
         r.begin_with(r.cluster.directory, "data")
         r.start(is_healthy=False)
-        r.shell("test -s data/node-1/set-aside/diverged-*/cause", wait=True)
+        for node in (1, 2):
+            r.shell(f"test -s data/node-{node}/set-aside/diverged-*/cause", wait=True)
         r.quorate("alarm clear", "nothing", wait=True)
         r.shell("quorate status", "nothing", wait=True)
         expect(list_keys(r), records, "the keys of the newer side")
