@@ -359,6 +359,30 @@ fn a_replica_that_catches_up_over_a_narrow_link_keeps_its_watchers() {
     });
 }
 
+/// The replica applies nothing for seconds, but its link is in use.
+#[test]
+fn a_replica_that_receives_a_long_append_keeps_its_watchers() {
+    simulate(async || {
+        let rig = Rig::start_with(1, |config| {
+            config.storage.segment_bytes = 4 << 20;
+            config.storage.snapshot_after_log_bytes = 64 << 20;
+            config.internal.max_uncommitted_bytes = 64 << 20;
+        })
+        .await;
+        let mut stream = rig.at_sick.stream(Method::Watch, &create(false)).await.expect("it starts");
+        assert!(stream.next::<WatchResponse>().await.expect("no error").expect("a response").created);
+        rig.cluster.network().set_bandwidth(&rig.leader.to_string(), &rig.sick.to_string(), Some(160_000));
+        put(&rig.at_leader, "other", vec![7; 1_000_000]).await;
+        let mut seconds = 0;
+        while rig.is_behind().await {
+            assert_eq!(rig.status(rig.sick).await.watchers, 1, "after {seconds} s");
+            rig.cluster.run_for(SECOND).await;
+            seconds += 1;
+        }
+        assert!(seconds > 4, "the link is not the limit");
+    });
+}
+
 #[test]
 fn a_short_lease_and_streams_that_require_a_leader_outlast_a_link_that_loses_all_packets() {
     // The cut comes at different times between two renewals.
