@@ -70,6 +70,20 @@ impl Rollbacks {
             let committed = state(*shard, replica.commit)?;
             Some((*shard, StoredReplica { committed, logged: state(*shard, Index::MAX)? }))
         });
-        replicas.collect()
+        // A founder has its replicas before it has written anything to them.
+        let map = copy.files.map();
+        let unwritten = map.iter().flat_map(|map| {
+            let is_unwritten = |shard: &ShardId| {
+                map.first_voters(*shard).contains(&node)
+                    && map.replicas(*shard).any(|other| other == node)
+                    && !data.recovered.shards.contains_key(shard)
+            };
+            map.all_shards().filter(is_unwritten).map(|shard| {
+                let membership = || Membership::of_voters(map.first_voters(shard));
+                let empty = || State { keys: BTreeSet::new(), membership: membership(), voters_since: 0 };
+                (shard, StoredReplica { committed: empty(), logged: empty() })
+            })
+        });
+        replicas.chain(unwritten).collect()
     }
 }
