@@ -19,7 +19,7 @@ from pathlib import Path
 from statistics import median
 from threading import Event
 
-import network
+import firewall
 from launcher import temporary_launcher
 from members import Members, Setup
 
@@ -66,8 +66,8 @@ def inject(name: str, members: Members, leader: int, follower: int, done: Event)
     """Starts a fault. If the fault needs continuous work, this returns only when `done` is set."""
     fault = FAULTS[name]
     process = members.processes[leader]
-    outward = [network.opened_by(it.pid) for it in members.processes]
-    inward = [network.accepted_at(port) for port in members.peer_ports]
+    outward = [firewall.opened_by(it.pid) for it in members.processes]
+    inward = [firewall.accepted_at(port) for port in members.peer_ports]
     links = [inward[leader], outward[leader]]
     if fault.affects_disk:
         (members.directory / f"disk-{process.pid}").write_text(f"{fault.sync_delay_ms} {fault.sync_errno}")
@@ -79,16 +79,16 @@ def inject(name: str, members: Members, leader: int, follower: int, done: Event)
                 process.send_signal(signal.SIGCONT)
         case "slow-links":
             # Half of the round trip in each direction.
-            network.delay(links, 0.05, done)
+            firewall.delay(links, 0.05, done)
         case "loss":
-            network.add_rules(links, "numgen random mod 100 < 20 drop")
+            firewall.add_rules(links, "numgen random mod 100 < 20 drop")
         case "inward":
-            network.add_rules([inward[leader]], "drop")
+            firewall.add_rules([inward[leader]], "drop")
         case "outward":
-            network.add_rules([outward[leader]], "drop")
+            firewall.add_rules([outward[leader]], "drop")
         case "cut":
             both_ways = [f"{outward[leader]} {inward[follower]}", f"{outward[follower]} {inward[leader]}"]
-            network.add_rules(both_ways, "drop")
+            firewall.add_rules(both_ways, "drop")
 
 
 def puts(members: Members, follower: int, timeout: float, settle: float, seconds: float) -> dict[str, float]:
@@ -125,15 +125,15 @@ def puts(members: Members, follower: int, timeout: float, settle: float, seconds
 
 def trial(name: str, program: list[str], settle: float, seconds: float) -> dict[str, float]:
     fault = FAULTS[name]
-    network.isolate()
+    firewall.isolate()
     with temporary_launcher() as launcher, ThreadPoolExecutor() as pool:
         if fault.affects_disk:
             wrapper = str(launcher.directory / "faulty_disk")
             subprocess.run(["cc", "-pthread", "-o", wrapper, Path(__file__).with_name("faulty_disk.c")], check=True)
             program = [wrapper, *program]
-        members = Members(launcher, [*network.IN_OWN_GROUP, *program], Setup())
+        members = Members(launcher, [*firewall.IN_OWN_GROUP, *program], Setup())
         for process in members.processes:
-            network.mark_connections(process.pid)
+            firewall.mark_connections(process.pid)
         puts(members, (members.leader() + 1) % 3, SLOWDOWN_TIMEOUT_S, 0, WARM_UP_S)
         leader = members.leader()
         follower = (leader + 1) % 3

@@ -11,7 +11,7 @@ import urllib.request
 from collections.abc import Iterator
 from typing import Any
 
-import network
+import firewall
 from launcher import Command, EtcdMembers, wait_for
 from support import Context, execute
 
@@ -39,11 +39,11 @@ class FaultyMembers(EtcdMembers):
             urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=tls)
         )
         flags = ["--cert-file=tls.crt", "--key-file=tls.key"] if has_tls else []
-        command: Command = [*network.IN_OWN_GROUP, context.binary, "etcd", *flags]
+        command: Command = [*firewall.IN_OWN_GROUP, context.binary, "etcd", *flags]
         super().__init__(context, command, scheme="https" if has_tls else "http")
         self.endpoints = [f"127.0.0.1:{port}" for port in self.client_ports]
         for member in MEMBERS:
-            network.mark_connections(self.processes[member].pid)
+            firewall.mark_connections(self.processes[member].pid)
         self.ids = [self.wait_for_put(member)["member_id"] for member in MEMBERS]
         self.fault: str | None = None
         self.victim = 0
@@ -94,7 +94,7 @@ class FaultyMembers(EtcdMembers):
         chain = f"type filter hook input priority 0; tcp dport {{ {ports} }} reject with tcp reset;"
         execute(["nft", f"table ip clients {{\nchain input {{ {chain} }}\n}}"])
         yield
-        network.run("nft delete table ip clients")
+        firewall.run("nft delete table ip clients")
 
     def has_client_at_victim(self, pid: int) -> bool:
         port = self.client_ports[self.victim]
@@ -132,22 +132,22 @@ class FaultyMembers(EtcdMembers):
                     raise
 
     def drop_packets(self) -> None:
-        outward = [network.opened_by(process.pid) for process in self.processes]
-        inward = [network.accepted_at(port) for port in self.peer_ports]
+        outward = [firewall.opened_by(process.pid) for process in self.processes]
+        inward = [firewall.accepted_at(port) for port in self.peer_ports]
         victim, partner = self.victim, self.partner
         match self.fault:
             case "inward":
-                network.add_rules([inward[victim]], "drop")
+                firewall.add_rules([inward[victim]], "drop")
             case "outward":
-                network.add_rules([outward[victim]], "drop")
+                firewall.add_rules([outward[victim]], "drop")
             case "cut":
                 both_ways = [f"{outward[victim]} {inward[partner]}", f"{outward[partner]} {inward[victim]}"]
-                network.add_rules(both_ways, "drop")
+                firewall.add_rules(both_ways, "drop")
 
     def heal(self) -> None:
         """Ends the fault, and waits until the victim's replica has caught up."""
         self.fault = None
-        network.run("nft flush chain ip faults input")
+        firewall.run("nft flush chain ip faults input")
         (self.disks[self.victim] / "filler").unlink(missing_ok=True)
         index = self.applied(self.leader())
         wait_for("the victim to catch up", lambda: self.applied(self.victim) >= index)
@@ -162,5 +162,5 @@ class FaultyMembers(EtcdMembers):
         assert isinstance(command, list)
         self.processes[member] = self.context.start(f"m{member}", command)
         # The rules tell the members apart by their process IDs.
-        network.mark_connections(self.processes[member].pid)
+        firewall.mark_connections(self.processes[member].pid)
         self.drop_packets()

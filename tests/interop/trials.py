@@ -8,7 +8,7 @@ import signal
 import time
 from collections.abc import Callable
 
-import network
+import firewall
 from launcher import Failure
 from support import Context, execute
 
@@ -27,7 +27,7 @@ def note(context: Context, event: str) -> None:
 
 
 def isolate() -> None:
-    network.isolate()
+    firewall.isolate()
     if ctypes.CDLL(None, use_errno=True).unshare(CLONE_NEWNS):
         raise Failure(f"cannot create a mount namespace: {os.strerror(ctypes.get_errno())}")
     execute(["mount", "--make-rprivate", "/"])
