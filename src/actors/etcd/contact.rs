@@ -9,7 +9,7 @@ use std::time::Duration;
 /// Silence is counted in ticks, so a process that was paused does not take the pause for silence.
 pub(super) const TICK: Duration = Duration::from_millis(500);
 
-/// The replica checks itself once a second, so after this many ticks an answer is missing.
+/// The replica checks itself once a second, so an answer is overdue after three ticks.
 const OVERDUE: u64 = 3;
 
 /// By now a probe would have been answered.

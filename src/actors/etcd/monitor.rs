@@ -183,7 +183,7 @@ impl Monitor {
         if monitored.is_leaderless() && spec.peer.is_up() {
             self.gateway.use_source(Source::Replica);
         }
-        // The cluster goes on without this node, so its replica is not that of a member which has lost its majority.
+        // A leader that is heard but not reached still has a majority, so the replica may be far out of date.
         let Leadership { leads, leader, .. } = self.view.leadership;
         let hears_leader = !leads && leader.is_some();
         if hears_leader && monitored.contact.is_lost_for(TIMEOUTS_TO_FORGET * spec.election_timeout) {

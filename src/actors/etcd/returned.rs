@@ -49,7 +49,7 @@ pub(super) struct Returned {
     /// The highest revision that this process has returned, or has got from the leader.
     revision: AtomicU64,
     /// No earlier process has returned more. It is 0 once a leader has answered, because `revision` then covers them.
-    /// It is unbounded while only a leader can tell what the replica must have.
+    /// The bound is `UNBOUNDED` while only a leader can tell what the replica must have.
     inherited: AtomicU64,
     /// The revision of the mark in the file; unbounded if there is none.
     marked: AtomicU64,

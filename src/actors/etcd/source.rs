@@ -8,7 +8,7 @@ use crate::actors::shard::watching::WatchMessage;
 /// Who serves the reads and watches of a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
-    /// Its own replica.
+    /// The replica on this node.
     Replica,
     /// The leader.
     Leader,
