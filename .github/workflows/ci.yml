@@ -81,7 +81,7 @@ jobs:
         run: git config --global --add safe.directory '*'
       - name: Install the toolchain that rust-toolchain.toml names
         run: rustup toolchain install
-      - name: Install micromamba, which brings cargo-deny, Kubernetes and PostgreSQL
+      - name: Install micromamba, which brings cargo-deny, the S3 servers, Kubernetes and PostgreSQL
         uses: mamba-org/setup-micromamba@d7c9bd84e824b79d2af72a2d4196c7f4300d3476 # v3.0.0
         with:
           init-shell: none

@@ -2,7 +2,7 @@
 
 It fills one node with random values of 100 kB, first to 100 MB and then to 1,000 MB. At each size, it runs
 `quorate backup s3://...` three times, and prints the peak resident memory of that command, which includes reading the
-backup back. Needs `moto_server`, and a program with the feature `object-store`.
+backup back. Needs SeaweedFS's `weed`, and a program with the feature `object-store`.
 """
 
 import base64
@@ -15,7 +15,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/common"))
 
 from launcher import temporary_launcher
-from s3 import BUCKET, S3
+from s3 import BUCKET, SeaweedFS
 
 VALUES_PER_MB = 10
 RUNS = 3
@@ -42,12 +42,12 @@ def main() -> None:
     binary = str(Path(sys.argv[1]).resolve())
     sizes = [int(size) for size in sys.argv[2:]] or [100, 1000]
     with temporary_launcher() as launcher:
-        s3 = S3(launcher)
+        s3 = SeaweedFS(launcher)
         address = f"127.0.0.1:{launcher.port()}"
         config = launcher.directory / "cluster.toml"
         config.write_text(f'[cluster]\nnodes = [{{ id = 1, address = "{address}" }}]\n')
         launcher.start("node", [binary, "node", "--config", config, "--id", "1"])
-        environment = s3.environment(has_faults=False) | {"QUORATE_ENDPOINTS": address}
+        environment = {"PATH": os.environ["PATH"]} | s3.variables() | {"QUORATE_ENDPOINTS": address}
         medians = []
         for filled, size in zip([0, *sizes], sizes, strict=False):
             numbers = range(filled * VALUES_PER_MB, size * VALUES_PER_MB)
