@@ -7,18 +7,19 @@ use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
 
+use quorate_buckets::{Bucket, Upload};
+
 use super::medium::{Draft, Medium, Verify};
-use crate::mapreduce::input::objects::bucket::{Bucket, Upload};
 use crate::mapreduce::task::Control;
 use crate::node::exit::{self, Failure};
 use crate::node::maintenance::backup::{BackupError, Target};
 
-pub(super) struct Objects(Bucket);
+pub(super) struct Objects(Bucket<'static>);
 
 impl Objects {
     pub(super) fn open(url: &Path, control: Arc<Control>) -> Result<Objects, Failure> {
         // The message must not repeat the URL, which may be refused because it contains a secret.
-        let bucket = Bucket::open(&url.to_string_lossy(), control);
+        let bucket = Bucket::open(&url.to_string_lossy(), &[], move || !control.is_cancelled());
         bucket.map(Objects).map_err(|error| Failure::usage(format!("cannot use the object store: {error}")))
     }
 }
@@ -29,7 +30,7 @@ impl Medium for Objects {
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<(String, u64)>> {
-        self.0.list(&directory.to_string_lossy())
+        Ok(self.0.list(&directory.to_string_lossy())?)
     }
 
     fn read(&self, file: &Path, offset: u64) -> io::Result<Box<dyn Read>> {
@@ -38,13 +39,13 @@ impl Medium for Objects {
 
     fn create(&self, file: &Path) -> Result<(Target, Box<dyn Draft>), Failure> {
         let url = file.to_string_lossy().into_owned();
-        let upload = self.0.create(&url).map_err(|error| self.failure("write", file, &error))?;
+        let upload = self.0.create(&url).map_err(|error| self.failure("write", file, &error.into()))?;
         let draft = Unfinished { bucket: self.0.clone(), url, upload: Rc::new(RefCell::new(upload)) };
         Ok((Target::Stream(Box::new(draft.clone())), Box::new(draft)))
     }
 
     fn delete(&self, file: &Path) -> io::Result<()> {
-        self.0.delete(&file.to_string_lossy())
+        Ok(self.0.delete(&file.to_string_lossy()).map(drop)?)
     }
 
     fn failure(&self, action: &str, path: &Path, error: &io::Error) -> Failure {
@@ -63,9 +64,9 @@ impl Medium for Objects {
 
 #[derive(Clone)]
 struct Unfinished {
-    bucket: Bucket,
+    bucket: Bucket<'static>,
     url: String,
-    upload: Rc<RefCell<Upload>>,
+    upload: Rc<RefCell<Upload<'static>>>,
 }
 
 impl Write for Unfinished {
@@ -80,8 +81,9 @@ impl Write for Unfinished {
 
 impl Draft for Unfinished {
     fn publish(self: Box<Self>, verify: Verify<'_>) -> Result<(), BackupError> {
-        self.upload.borrow_mut().complete().map_err(|error| BackupError::Io("write", error))?;
-        let stored = self.bucket.read(&self.url, 0).map_err(|error| BackupError::Io("verify", error))?;
+        self.upload.borrow_mut().complete().map_err(|error| BackupError::Io("write", error.into()))?;
+        let stored =
+            self.bucket.read(&self.url, 0).map_err(|error| BackupError::Io("verify", error.into()))?;
         let verified = verify(Box::new(stored));
         if matches!(verified, Err(BackupError::Damaged(_))) {
             // If it stays, a restore finds the damage before it writes.

@@ -11,7 +11,8 @@ pub(crate) trait Folder: Send + Sync {
     /// name of a directory ends with a slash.
     fn list(&self, directory: &str, control: &Control) -> Result<Vec<(String, u64)>, TaskFailure>;
 
-    /// Returns the size of an object, if it exists. The empty name is the prefix itself.
+    /// Returns the size of an object, if it exists. The empty name is the prefix itself, which counts as missing if the
+    /// credentials do not cover it.
     fn size(&self, name: &str, control: &Control) -> Result<Option<u64>, TaskFailure>;
 
     /// Returns a small object, if it exists.
@@ -22,6 +23,10 @@ pub(crate) trait Folder: Send + Sync {
 
     /// Writes a small object.
     fn put(&self, name: &str, content: Vec<u8>, control: &Control) -> Result<(), TaskFailure>;
+
+    /// Replaces `to` atomically by a copy of `from`, which must have this size. Returns false if `from` does not exist.
+    /// The store makes the copy if it can. Otherwise it passes through this process, in bounded memory.
+    fn copy(&self, from: &str, to: &str, size: u64, control: &Control) -> Result<bool, TaskFailure>;
 
     /// Deletes an object, if it exists.
     fn delete(&self, name: &str, control: &Control) -> Result<(), TaskFailure>;
@@ -39,7 +44,8 @@ pub(crate) trait Folder: Send + Sync {
         control: &Control,
     ) -> Result<String, TaskFailure>;
 
-    /// Makes the object of an upload appear. Returns false if the upload was already completed or aborted.
+    /// Makes the object of an upload appear. Returns false if the upload is gone: it has expired, was aborted, or was
+    /// already completed, perhaps by this call, whose first reply was lost.
     fn complete(
         &self,
         name: &str,

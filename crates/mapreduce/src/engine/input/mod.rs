@@ -61,9 +61,11 @@ pub(super) fn unsupported_format(head: &[u8]) -> String {
 
 /// Returns the error for an input that includes the output of a job before it is complete.
 fn unfinished_output(directory: &str) -> String {
+    let word = shlex::try_quote(directory).unwrap_or(directory.into());
     format!(
-        "the input {directory} is the unfinished output of a job: it has no _SUCCESS; wait for that job, or run it \
-         again if it has ended. To read what is there, name the files one by one"
+        "the input {directory} is the unfinished output of a job: it has no _SUCCESS; wait for that job. If it was \
+         interrupted while it replaced an earlier output, `quorate mr collect {word}` completes that; otherwise run \
+         it again. To read what is there, name the files one by one"
     )
 }
 

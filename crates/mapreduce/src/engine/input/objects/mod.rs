@@ -1,48 +1,61 @@
-//! Reads objects (`s3://bucket/key`, `gs://`, `az://`, `http://`) with the crate `object_store`.
+//! The inputs and outputs of jobs in object stores (`s3://bucket/key`, `gs://`, `az://`, `http://`). The crate
+//! `quorate_buckets` sends the requests; this module decides what they mean for a job.
 //!
-//! * `url`: parses URLs. `stores`: creates the client of a store from the environment, or finds a registered store.
-//! * `search`: finds the objects of an input. `listing`: marks keys that cannot be read. `reader`: reads an object in
-//!   chunks.
-//! * `bucket`: lists, reads, writes and deletes whole objects, for backups. `folder`: writes the output of jobs.
-//! * `background`: runs requests on a background thread. `error`: errors, and what they mean for a job.
+//! * `search`: finds the objects of an input. `reader`: reads an object in chunks. `folder`: writes the output of jobs.
 //!
 //! Invariants:
 //!
-//! * Callers wait on a channel, not in a runtime, so all functions may be called from any thread.
-//! * Every wait has a timeout (`background::TIMEOUT`), and ends soon after the task is cancelled.
+//! * Every wait has a timeout, and ends soon after the task is cancelled.
 //! * A reader keeps at most two chunks in memory, and all its data is from the same version of the object.
-//! * Error messages contain no credentials: URLs with credentials are rejected, and clients omit them.
-//!
-//! Only `bucket` and `folder` write to a store. This module keeps no state except the clients.
 
-mod background;
-#[doc(hidden)]
-pub mod bucket;
-mod error;
 mod folder;
-mod listing;
 mod reader;
 mod search;
-mod stores;
-mod url;
 
 use std::io;
+use std::sync::Arc;
+
+use object_store::ObjectStore;
+use quorate_buckets::{Bucket, Error, Kind, ObjectUrl, is_registered, unreadable};
 
 use self::reader::Reader;
 use self::search::Objects;
-use self::url::ObjectUrl;
 use super::exclude::Exclusions;
-use super::{Found, OpenInput, UNSUPPORTED_FORMAT};
+use super::{Found, OpenInput, UNSUPPORTED_FORMAT, unknown_scheme};
 use crate::engine::task::Control;
 use crate::logic::failure::TaskFailure;
 use crate::logic::split::{Compression, FileRange, FileVersion, Format, InputFile};
 
 pub(crate) use self::folder::open_folder;
 pub(super) use self::reader::MEMORY;
-pub use self::stores::register;
 
 const UNREADABLE_KEY: &str =
     "has a key with an empty part, a part . or .., or a control character; rename it";
+
+/// Registers a store under a URL, for example a custom store or one for tests. In this process, inputs below the URL
+/// are read from it. The URL consists of a scheme and a bucket, such as `memory://tests`. The scheme may be a new one.
+/// An existing registration is replaced.
+///
+/// # Errors
+/// If the URL has no scheme, or contains a key.
+///
+/// ```
+/// use std::sync::Arc;
+///
+/// use object_store::memory::InMemory;
+/// use quorate_mapreduce::input::objects::register;
+///
+/// register("memory://books", Arc::new(InMemory::new())).unwrap();
+/// assert!(register("memory://books/key", Arc::new(InMemory::new())).is_err());
+/// ```
+pub fn register(url: &str, store: Arc<dyn ObjectStore>) -> Result<(), String> {
+    let store_url = ObjectUrl::parse("the input", url).map_err(|error| error.to_string())?;
+    if !store_url.key.is_empty() {
+        return Err(format!("{url} is not the URL of a store, because it contains a key"));
+    }
+    quorate_buckets::register(&store_url, store);
+    Ok(())
+}
 
 /// Adds the objects that match an input, sorted by key.
 pub(super) fn find(
@@ -52,12 +65,9 @@ pub(super) fn find(
     found: &mut Found,
     control: &Control,
 ) -> Result<(), TaskFailure> {
-    let object_url = ObjectUrl::parse(url)?;
-    let store = stores::find(&object_url, control)?;
+    let (bucket, object_url) = open_bucket(url, control)?;
     let max_files = super::MAX_FILES.saturating_sub(found.files.len());
-    let search = search::find_objects(store, object_url, exclusions.clone(), max_files);
-    let objects = background::start(search).and_then(|objects| objects.wait(control));
-    match objects.map_err(|error| error.failure(url, &format!("find {url}")))? {
+    match search::find_objects(&bucket, url, &object_url, exclusions, max_files)? {
         Objects::Named(object) if !any_format && Compression::is_unsupported(&object.path) => {
             Err(TaskFailure::permanent(format!("the input {url} {UNSUPPORTED_FORMAT}")))
         }
@@ -67,7 +77,7 @@ pub(super) fn find(
         }
         Objects::Found(objects) => {
             for object in objects {
-                if let Some(url) = listing::unreadable(&object.path) {
+                if let Some(url) = unreadable(&object.path) {
                     // An empty one has no lines, and usually stands for a directory.
                     if object.version.size > 0 {
                         found.skipped.add(format!("{url} {UNREADABLE_KEY}"));
@@ -91,6 +101,44 @@ fn add(found: &mut Found, object: InputFile) -> Result<(), TaskFailure> {
 /// Opens an object one byte before a range, or at its beginning.
 pub(super) fn open<'a>(range: &FileRange, control: &'a Control) -> io::Result<OpenInput<'a>> {
     Ok(OpenInput { reader: Box::new(Reader::new(range, control)?), changes: None })
+}
+
+/// Returns the bucket of an input of the task with this control, and the parsed URL, whose key is valid.
+fn open_bucket<'a>(input: &str, control: &'a Control) -> Result<(Bucket<'a>, ObjectUrl), TaskFailure> {
+    let url =
+        ObjectUrl::parse("the input", input).map_err(|error| TaskFailure::permanent(error.to_string()))?;
+    if let Some(error) = unknown_scheme(input).filter(|_| !is_registered(&url)) {
+        return Err(TaskFailure::permanent(error));
+    }
+    let of_process: Vec<String> =
+        std::env::vars_os().filter_map(|(name, _)| name.into_string().ok()).collect();
+    let of_job = control.stores.get().map(|variables| variables.for_input(&of_process));
+    let bucket = Bucket::for_input(&url, &of_job.unwrap_or_default().0, || !control.is_cancelled());
+    let bucket = bucket.map_err(|error| unusable(&url, &error))?;
+    url.path().map_err(|error| TaskFailure::permanent(format!("the input {input} is invalid: {error}")))?;
+    Ok((bucket, url))
+}
+
+fn unusable(url: &ObjectUrl, error: &Error) -> TaskFailure {
+    TaskFailure::permanent(format!("cannot use the store {}: {error}", url.root()))
+}
+
+/// Returns the failure of an action on an input, such as `"read s3://bucket/key"`.
+fn failure(action: &str, error: &Error) -> TaskFailure {
+    let message = format!("cannot {action}: {error}");
+    match error.kind() {
+        Kind::Cancelled => TaskFailure::cancelled(),
+        Kind::Replaced => replaced(action),
+        Kind::NotFound | Kind::NoBucket | Kind::Denied | Kind::Invalid => TaskFailure::permanent(message),
+        // Another attempt may succeed, at least on another worker.
+        _ => TaskFailure::machine(message),
+    }
+}
+
+fn replaced(action: &str) -> TaskFailure {
+    TaskFailure::permanent(format!(
+        "cannot {action}: the object was replaced during the job; do not change inputs while a job runs"
+    ))
 }
 
 /// Returns the version of an object. Stores write the same tag in different ways when they list objects and when they

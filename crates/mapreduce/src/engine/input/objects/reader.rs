@@ -4,17 +4,11 @@
 //! fetched while the current one is read.
 
 use std::io::{self, Read};
-use std::ops::Range;
-use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
-use object_store::path::Path;
-use object_store::{GetOptions, ObjectStore};
+use quorate_buckets::{Bucket, Chunk, Entry, Pending};
 
-use super::background::{self, Pending, with_timeout};
-use super::error::StoreError;
-use super::url::ObjectUrl;
-use super::{stores, version};
+use super::{failure, open_bucket, replaced, version};
 use crate::engine::task::Control;
 use crate::logic::split::{Compression, FileRange};
 
@@ -28,11 +22,9 @@ pub(in crate::engine::input) const MEMORY: usize = 2 * CHUNK_BYTES as usize;
 
 /// Reads an object from an offset.
 pub(super) struct Reader<'a> {
-    store: Arc<dyn ObjectStore>,
-    path: Path,
+    bucket: Bucket<'a>,
     /// With the URL as the user wrote it, and the version when the job was planned.
     range: FileRange,
-    control: &'a Control,
     /// The unread part of the current chunk.
     chunk: Bytes,
     /// The offset and the request of the next chunk.
@@ -42,34 +34,19 @@ pub(super) struct Reader<'a> {
     /// The end of the range that the caller will probably read.
     end: u64,
     /// The version of the object at the first request.
-    version: Option<Version>,
-}
-
-struct Chunk {
-    bytes: Bytes,
-    version: Version,
-}
-
-/// Identifies a version of an object.
-#[derive(Clone, PartialEq, Eq)]
-struct Version {
-    tag: Option<String>,
-    size: u64,
+    version: Option<Entry>,
 }
 
 impl<'a> Reader<'a> {
     /// Creates a reader that begins one byte before a range, or at the start of the object.
     pub(super) fn new(range: &FileRange, control: &'a Control) -> io::Result<Self> {
-        let url = ObjectUrl::parse(&range.file).map_err(io::Error::other)?;
         let end = match range.compression {
             Compression::Plain => range.offset.saturating_add(range.length),
             _ => u64::MAX,
         };
         Ok(Self {
-            store: stores::find(&url, control).map_err(io::Error::other)?.objects,
-            path: url.path().map_err(io::Error::other)?,
+            bucket: open_bucket(&range.file, control).map_err(io::Error::other)?.0,
             range: range.clone(),
-            control,
             chunk: Bytes::new(),
             prefetched: None,
             next_offset: range.offset.saturating_sub(1),
@@ -84,16 +61,19 @@ impl<'a> Reader<'a> {
             self.prefetched = self.request_next()?;
         }
         let Some((offset, pending)) = self.prefetched.take() else { return Ok(Bytes::new()) };
-        let chunk = pending.wait(self.control).map_err(|error| self.read_error(offset, &error))?;
+        let chunk = self
+            .bucket
+            .wait(pending)
+            .map_err(|error| io::Error::other(failure(&self.action(offset), &error)))?;
         let is_expected = match &self.version {
-            Some(version) => *version == chunk.version,
-            None => self.is_planned(&chunk.version),
+            Some(version) => *version == chunk.object,
+            None => self.is_planned(&chunk.object),
         };
         if !is_expected {
-            return Err(self.read_error(offset, &StoreError::Replaced));
+            return Err(io::Error::other(replaced(&self.action(offset))));
         }
-        self.version.get_or_insert_with(|| chunk.version.clone());
-        self.next_offset = self.next_offset.min(chunk.version.size);
+        self.version.get_or_insert_with(|| chunk.object.clone());
+        self.next_offset = self.next_offset.min(chunk.object.size);
         if self.next_offset < self.end {
             self.prefetched = self.request_next()?;
         }
@@ -101,7 +81,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Returns whether this can be the version with which the job was planned.
-    fn is_planned(&self, found: &Version) -> bool {
+    fn is_planned(&self, found: &Entry) -> bool {
         let planned = self.range.version;
         let found = version(found.tag.as_deref(), found.size);
         let lacks_tag = planned.fingerprint == 0 || found.fingerprint == 0;
@@ -120,15 +100,14 @@ impl<'a> Reader<'a> {
             remaining => remaining.min(CHUNK_BYTES),
         };
         self.next_offset = (start + length).min(size);
-        let request =
-            fetch(self.store.clone(), self.path.clone(), start..self.next_offset, self.version.clone());
-        let pending = background::start(request).map_err(|error| self.read_error(start, &error))?;
+        let tag = self.version.as_ref().and_then(|version| version.tag.as_deref());
+        let pending = self.bucket.fetch(&self.range.file, start..self.next_offset, tag);
+        let pending = pending.map_err(|error| io::Error::other(failure(&self.action(start), &error)))?;
         Ok(Some((start, pending)))
     }
 
-    fn read_error(&self, offset: u64, error: &StoreError) -> io::Error {
-        let url = &self.range.file;
-        io::Error::other(error.failure(url, &format!("read {url} at byte {offset}")))
+    fn action(&self, offset: u64) -> String {
+        format!("read {} at byte {offset}", self.range.file)
     }
 }
 
@@ -141,29 +120,4 @@ impl Read for Reader<'_> {
         self.chunk.copy_to_slice(&mut buffer[..length]);
         Ok(length)
     }
-}
-
-/// Fetches a range of an object.
-async fn fetch(
-    store: Arc<dyn ObjectStore>,
-    path: Path,
-    range: Range<u64>,
-    version: Option<Version>,
-) -> Result<Chunk, StoreError> {
-    let options = GetOptions {
-        range: Some(range.clone().into()),
-        // A weak tag never matches in a condition. The caller compares it with that of the response.
-        if_match: version.and_then(|version| version.tag).filter(|tag| !tag.starts_with("W/")),
-        ..GetOptions::default()
-    };
-    let (version, bytes) = with_timeout(async {
-        let response = store.get_opts(&path, options).await?;
-        let version = Version { tag: response.meta.e_tag.clone(), size: response.meta.size };
-        Ok((version, response.bytes().await?))
-    })
-    .await?;
-    if bytes.len() as u64 != range.end.min(version.size).saturating_sub(range.start) {
-        return Err(StoreError::Truncated);
-    }
-    Ok(Chunk { bytes, version })
 }

@@ -1,23 +1,15 @@
 //! Finds the objects of an input.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
-use futures_util::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use glob::{MatchOptions, Pattern};
-use object_store::list::{PaginatedListOptions, PaginatedListStore};
-use object_store::path::Path;
-use object_store::{Error, ObjectMeta, ObjectStoreExt as _};
+use quorate_buckets::{Bucket, Entry, Error, Kind, Listing, ObjectUrl, unreadable};
 
-use super::background::with_timeout;
-use super::error::StoreError;
-use super::listing::unreadable;
-use super::stores::Client;
-use super::url::ObjectUrl;
-use super::version;
+use super::{failure, version};
 use crate::engine::input::exclude::{Exclusions, OPTIONS, invalid_pattern};
-use crate::engine::input::{HIDDEN, WILDCARDS};
+use crate::engine::input::{HIDDEN, WILDCARDS, unfinished_output};
 use crate::engine::output::{ATTEMPTS, is_part};
+use crate::logic::failure::TaskFailure;
 use crate::logic::job::SUCCESS;
 use crate::logic::split::{Compression, InputFile};
 
@@ -30,83 +22,94 @@ pub(super) enum Objects {
 }
 
 /// Returns the objects of an input. If there are more than `max_files`, it stops after one more.
-pub(super) async fn find_objects(
-    store: Client,
-    url: ObjectUrl,
-    exclusions: Exclusions,
+pub(super) fn find_objects(
+    bucket: &Bucket<'_>,
+    input: &str,
+    url: &ObjectUrl,
+    exclusions: &Exclusions,
     max_files: usize,
-) -> Result<Objects, StoreError> {
-    let path = url.path().map_err(|failure| StoreError::InvalidKey(failure.message))?;
+) -> Result<Objects, TaskFailure> {
+    let fail = |error: Error| failure(&format!("find {input}"), &error);
+    let is_pattern = url.key.contains(WILDCARDS);
     let mut empty = None;
+    let mut denial = None;
     if !url.key.is_empty() && !url.key.ends_with('/') {
-        match with_timeout(store.objects.head(&path)).await {
+        match bucket.find(input) {
             // It may stand for a folder. Spark leaves such blobs on Azure.
-            Ok(found) if found.size == 0 && !url.key.contains(WILDCARDS) => empty = Some(input(&url, &found)),
-            Ok(found) => return Ok(Objects::Named(input(&url, &found))),
-            Err(StoreError::Store(Error::NotFound { .. })) => {}
-            Err(error) => return Err(error),
+            Ok(Some(found)) if found.size == 0 && !is_pattern => empty = Some(file(url, &found)),
+            Ok(Some(found)) => return Ok(Objects::Named(file(url, &found))),
+            Ok(None) => {}
+            // Rights to `in/*` do not cover `in`.
+            Err(error) if error.kind() == Kind::Denied => denial = Some(error),
+            Err(error) => return Err(fail(error)),
         }
     }
-    match (list(&store, &url, &path, &exclusions, max_files).await, empty) {
-        (Err(StoreError::NoMatch | StoreError::Store(Error::PermissionDenied { .. })), Some(empty)) => {
-            Ok(Objects::Named(empty))
-        }
-        (listed, _) => listed.map(Objects::Found),
+    let filter = Filter::new(url.path().map_err(fail)?.as_ref()).map_err(TaskFailure::permanent)?;
+    let listed = match list(bucket, url, &filter, exclusions, max_files) {
+        // Few web servers support listing. The previous request has found no object with content.
+        Err(error) if url.is_http() && !is_pattern && error.kind() != Kind::Cancelled => Listed::Nothing,
+        Err(error) if error.kind() == Kind::Denied && empty.is_some() => Listed::Nothing,
+        listed => listed.map_err(|error| fail(denial.clone().filter(|_| url.is_http()).unwrap_or(error)))?,
+    };
+    match (listed, empty, denial) {
+        (Listed::Files(files), ..) => Ok(Objects::Found(files)),
+        (Listed::Unfinished(output), ..) => Err(TaskFailure::permanent(unfinished_output(&output))),
+        (Listed::Nothing, Some(empty), _) => Ok(Objects::Named(empty)),
+        (Listed::Nothing, _, Some(denial)) if !is_pattern => Err(fail(denial)),
+        (Listed::Nothing, ..) => Err(TaskFailure::permanent(format!("no object matches {input}"))),
     }
 }
 
-/// Returns the objects below a prefix, or the matches of a pattern.
-async fn list(
-    store: &Client,
+/// What is below a prefix, or matches a pattern.
+enum Listed {
+    /// Those that are not excluded, sorted by key.
+    Files(Vec<InputFile>),
+    /// The input includes this prefix, where a job has not completed its output.
+    Unfinished(String),
+    Nothing,
+}
+
+fn list(
+    bucket: &Bucket<'_>,
     url: &ObjectUrl,
-    path: &Path,
+    filter: &Filter,
     exclusions: &Exclusions,
     max_files: usize,
-) -> Result<Vec<InputFile>, StoreError> {
-    let filter = Filter::new(path)?;
-    let mut listing = filter.candidates(store);
+) -> Result<Listed, Error> {
     let mut outputs = Outputs::default();
     let is_excluded = |key: &str| {
-        let relative = &key[filter.prefix.as_ref().len()..];
+        let relative = &key[filter.prefix.len()..];
         exclusions.matches(unreadable(relative).as_deref().unwrap_or(relative))
     };
     let mut found = Vec::new();
     let mut has_matches = false;
-    let explain = |error: StoreError| match error {
-        // Few web servers support listing. The previous request has found no object with content.
-        StoreError::Store(_) if url.is_http() && filter.pattern.is_none() => StoreError::NoMatch,
-        error => error,
-    };
-    while let Some(object) = with_timeout(listing.try_next()).await.map_err(explain)? {
-        let key = object.location.as_ref();
+    for object in filter.candidates(bucket, url)? {
+        let object = object?;
+        let key = &object.key;
         outputs.note(key);
         if filter.matches(key) {
             has_matches = true;
             if !is_excluded(key) {
                 outputs.note_input(key);
-                found.push(input(url, &object));
+                found.push(file(url, &object));
             }
         }
         if found.len() > max_files {
             break;
         }
     }
-    let is_wanted =
-        |key: &str| key.starts_with(filter.prefix.as_ref()) && filter.matches(key) && !is_excluded(key);
+    let is_wanted = |key: &str| key.starts_with(&filter.prefix) && filter.matches(key) && !is_excluded(key);
     if let Some(directory) = outputs.unfinished(is_wanted) {
-        return Err(StoreError::Unfinished(format!("{}/{directory}", url.root())));
-    }
-    if !has_matches {
-        return Err(StoreError::NoMatch);
+        return Ok(Listed::Unfinished(format!("{}/{directory}", url.root())));
     }
     found.sort_by(|a, b| a.path.cmp(&b.path));
-    Ok(found)
+    Ok(if has_matches { Listed::Files(found) } else { Listed::Nothing })
 }
 
-fn input(url: &ObjectUrl, object: &ObjectMeta) -> InputFile {
-    let path = url.url(&object.location);
+fn file(url: &ObjectUrl, object: &Entry) -> InputFile {
+    let path = url.url(&object.key);
     let compression = Compression::of(&path);
-    InputFile { path, compression, version: version(object.e_tag.as_deref(), object.size) }
+    InputFile { path, compression, version: version(object.tag.as_deref(), object.size) }
 }
 
 /// The outputs of jobs in a listing, as prefixes that are empty or end with a slash.
@@ -147,66 +150,38 @@ fn split_name(key: &str) -> (&str, &str) {
     key.split_at(key.rfind('/').map_or(0, |at| at + 1))
 }
 
-/// Lists the objects whose keys begin with any text. The plain interface takes only whole parts of a path.
-fn list_from(
-    store: Arc<dyn PaginatedListStore>,
-    start: String,
-) -> BoxStream<'static, Result<ObjectMeta, Error>> {
-    let pages = stream::try_unfold(Some(PaginatedListOptions::default()), move |next| {
-        let store = store.clone();
-        let start = start.clone();
-        async move {
-            let Some(options) = next else { return Ok::<_, Error>(None) };
-            let page = store.list_paginated(Some(&start), options).await?;
-            let next = page.page_token.filter(|token| !token.is_empty());
-            let next =
-                next.map(|token| PaginatedListOptions { page_token: Some(token), ..Default::default() });
-            Ok(Some((stream::iter(page.result.objects).map(Ok::<_, Error>), next)))
-        }
-    });
-    pages.try_flatten().boxed()
-}
-
 /// Selects objects by prefix or pattern.
 struct Filter {
     /// A common prefix of all matching objects.
-    prefix: Path,
+    prefix: String,
     pattern: Option<Pattern>,
 }
 
 impl Filter {
-    fn new(path: &Path) -> Result<Self, StoreError> {
-        let key = path.as_ref();
+    fn new(key: &str) -> Result<Self, String> {
         let Some(wildcard) = key.find(WILDCARDS) else {
-            return Ok(Self { prefix: path.clone(), pattern: None });
+            return Ok(Self { prefix: key.to_owned(), pattern: None });
         };
-        let pattern = Pattern::new(key)
-            .map_err(|error| StoreError::InvalidKey(invalid_pattern("the input pattern", key, &error)))?;
+        let pattern = Pattern::new(key).map_err(|error| invalid_pattern("the input pattern", key, &error))?;
         let literal = key[..wildcard].rsplit_once('/').map_or("", |(literal, _)| literal);
-        let prefix = Path::parse(literal)
-            .map_err(|error| StoreError::InvalidKey(format!("the input pattern {key:?}: {error}")))?;
-        Ok(Self { prefix, pattern: Some(pattern) })
+        Ok(Self { prefix: literal.to_owned(), pattern: Some(pattern) })
     }
 
     /// Lists all objects that can match, and those that tell whether they are unfinished output.
-    fn candidates(&self, store: &Client) -> BoxStream<'static, Result<ObjectMeta, Error>> {
+    fn candidates<'a>(&self, bucket: &Bucket<'a>, url: &ObjectUrl) -> Result<Listing<'a>, Error> {
         let literal = self.pattern.as_ref().and_then(|pattern| pattern.as_str().split(WILDCARDS).next());
-        let (directory, stem) = split_name(literal.unwrap_or_default());
-        let Some(pages) = store.pages.clone().filter(|_| !stem.is_empty()) else {
-            return store.objects.list(Some(&self.prefix));
-        };
-        let mut starts = Vec::new();
-        if !stem.starts_with('_') {
-            starts.extend([format!("{directory}{SUCCESS}"), format!("{directory}{ATTEMPTS}/")]);
-        }
-        starts.push(format!("{directory}{stem}"));
-        stream::iter(starts).flat_map(move |start| list_from(pages.clone(), start)).boxed()
+        let (_, stem) = split_name(literal.unwrap_or_default());
+        let attempts = format!("{ATTEMPTS}/");
+        let mut stems = vec![SUCCESS, &attempts];
+        stems.retain(|marker| !marker.starts_with(stem) && !stem.starts_with(marker));
+        stems.push(stem);
+        bucket.objects(&url.url(&self.prefix), &stems)
     }
 
     /// As for files, a pattern may also match a prefix that ends at a slash. It then includes all objects below it.
     fn matches(&self, key: &str) -> bool {
         match &self.pattern {
-            None => is_visible(&key[self.prefix.as_ref().len()..]),
+            None => is_visible(&key[self.prefix.len()..]),
             Some(pattern) => {
                 let options = MatchOptions { require_literal_leading_dot: true, ..OPTIONS };
                 let mut ends = key.match_indices('/').map(|(at, _)| at).chain([key.len()]);
@@ -232,8 +207,8 @@ mod tests {
         ["a.txt", "b.txt", "c.log", "d/deep/e.txt", "d/f", "d/.hidden", "d/_tmp/g.txt", "odd[1].txt"];
 
     fn find(pattern: &str) -> Vec<&'static str> {
-        let filter = Filter::new(&Path::parse(pattern).expect("a path")).expect("a pattern");
-        let below = KEYS.into_iter().filter(|key| key.starts_with(filter.prefix.as_ref()));
+        let filter = Filter::new(pattern).expect("a pattern");
+        let below = KEYS.into_iter().filter(|key| key.starts_with(&filter.prefix));
         below.filter(|key| filter.matches(key)).collect()
     }
 
@@ -247,17 +222,14 @@ mod tests {
         assert_eq!(find("**/e.txt"), ["d/deep/e.txt"]);
         assert_eq!(find("?.[lt]*"), ["a.txt", "b.txt", "c.log"]);
         assert_eq!(find(""), ["a.txt", "b.txt", "c.log", "d/deep/e.txt", "d/f", "odd[1].txt"]);
-        assert!(
-            Filter::new(&Path::parse("a/[.txt").expect("a path"))
-                .is_err_and(|error| error.message("", "").contains("is invalid"))
-        );
+        assert!(Filter::new("a/[.txt").is_err_and(|error| error.contains("is invalid")));
     }
 
     #[test]
     fn the_longest_literal_prefix_is_listed() {
         for (pattern, prefix) in [("a/b*/c", "a"), ("*", ""), ("a/b/c?", "a/b"), ("ab*", "")] {
-            let filter = Filter::new(&Path::parse(pattern).expect("a path")).expect("a pattern");
-            assert_eq!(filter.prefix.as_ref(), prefix);
+            let filter = Filter::new(pattern).expect("a pattern");
+            assert_eq!(filter.prefix, prefix);
         }
     }
 }

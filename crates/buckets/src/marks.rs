@@ -4,19 +4,14 @@
 
 use std::sync::LazyLock;
 
-use futures_util::future::BoxFuture;
-use object_store::ClientOptions;
-use object_store::client::{
-    HttpClient, HttpConnector, HttpError, HttpRequest, HttpResponse, HttpService, ReqwestConnector,
-};
 use regex::{Captures, Regex};
 
 /// Marks a part of a key that cannot be read. Unicode reserves this code point for such uses within a program.
 const MARK: &str = "\u{fdd0}";
 
-/// The key of an object: S3 and Google Cloud have the first element, Azure has the second.
+/// The key of an object: S3 and Google Cloud have the first element, Azure has the second. The third is a directory.
 static KEY: LazyLock<Regex> =
-    LazyLock::new(|| Regex::new("<(Key|Name)>([^<]*)<").expect("a regular expression"));
+    LazyLock::new(|| Regex::new("<(Key|Name|Prefix)>([^<]*)<").expect("a regular expression"));
 /// A control character in XML.
 static CONTROL: LazyLock<Regex> = LazyLock::new(|| {
     Regex::new(r"(?i)[\x00-\x1f\x7f]|&#0*([12]?[0-9]|3[01]|127);|&#x0*(1?[0-9a-f]|7f);")
@@ -24,47 +19,12 @@ static CONTROL: LazyLock<Regex> = LazyLock::new(|| {
 });
 
 /// Returns a key or URL without its marks, if it has any.
-pub(super) fn unreadable(key: &str) -> Option<String> {
+pub fn unreadable(key: &str) -> Option<String> {
     key.contains(MARK).then(|| key.replace(MARK, ""))
 }
 
-/// Creates HTTP clients that mark keys.
-#[derive(Debug)]
-pub(super) struct Connector;
-
-impl HttpConnector for Connector {
-    fn connect(&self, options: &ClientOptions) -> object_store::Result<HttpClient> {
-        Ok(HttpClient::new(Marking(ReqwestConnector::default().connect(options)?)))
-    }
-}
-
-#[derive(Debug)]
-struct Marking(HttpClient);
-
-impl HttpService for Marking {
-    fn call<'a, 'future>(
-        &'a self,
-        request: HttpRequest,
-    ) -> BoxFuture<'future, Result<HttpResponse, HttpError>>
-    where
-        'a: 'future,
-        Self: 'future,
-    {
-        Box::pin(async move {
-            let query = request.uri().query().unwrap_or_default();
-            let is_listing = query.split('&').any(|pair| ["list-type=2", "comp=list"].contains(&pair));
-            let response = self.0.execute(request).await?;
-            if !is_listing || !response.status().is_success() {
-                return Ok(response);
-            }
-            let (head, body) = response.into_parts();
-            let marked = mark_keys(&String::from_utf8_lossy(&body.bytes().await?));
-            Ok(HttpResponse::from_parts(head, marked.into()))
-        })
-    }
-}
-
-fn mark_keys(listing: &str) -> String {
+/// Marks the keys in the XML of a listing.
+pub(crate) fn mark_keys(listing: &str) -> String {
     let mark_key = |element: &Captures<'_>| {
         let key = CONTROL.replace_all(&element[2], format!("{MARK}\u{fffd}"));
         // A key that ends with a slash stands for a directory.
