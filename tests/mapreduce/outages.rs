@@ -1,4 +1,4 @@
-//! Jobs of real processes with an input that disappears for a moment, or a worker that cannot be reached.
+//! Jobs of real processes with an input that disappears for a moment, or a worker that is unreachable or broken.
 
 use std::fs;
 use std::net::TcpListener;
@@ -6,7 +6,7 @@ use std::process::{Child, Command, Stdio};
 
 use common::Cluster;
 use common::wait::block_until;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::processes::{
     FileSystems, JobTest, WITHOUT_FAILOVERS, binary, command, success_report, wait_with_deadline,
@@ -82,4 +82,33 @@ fn an_unreachable_worker_is_flagged_and_jobs_run_without_it() {
 
     let (output, _) = test.submit("out", &["wc", "-i", &test.input(), "--reducers", "3", "--split", "2000"]);
     assert_eq!(output, text::word_counts(&files));
+}
+
+#[test]
+fn a_worker_whose_tasks_fail_is_flagged_and_cannot_fail_a_job() {
+    let config = ["[mapreduce]\nenabled = true\nworker = false\n", WITHOUT_FAILOVERS].concat();
+    let test = JobTest::with_cluster(Cluster::start(1, &config), FileSystems::Shared);
+    text::files(test.path(), 2, 2000);
+    let _healthy = test.worker("healthy");
+    let mut worker = command(&test.cluster, &["mr", "worker", "--slots", "1"]);
+    worker.arg("--dir").arg(test.path().join("broken")).stdout(Stdio::null()).stderr(Stdio::null());
+    let _broken = Process(worker.env("IS_BROKEN", "1").spawn().expect("the binary starts"));
+    test.wait_for_workers(2);
+
+    let mapper = r#"test -z "$IS_BROKEN" && cat"#;
+    let (_, report) =
+        test.submit("out", &["--mapper", mapper, "-i", &test.input(), "-r0", "--attempts", "2"]);
+    assert_eq!(report["map"]["failures"].as_u64().map(|count| count > 0), Some(true));
+    let workers = |args: &[&str]| wait_with_deadline(&test.cluster, &mut command(&test.cluster, args));
+    let Value::Array(mut listed) = success_report(workers(&["mr", "workers", "--json"])) else {
+        panic!("the workers must be an array");
+    };
+    listed.sort_by_key(|worker| worker["state"] == "ok");
+    assert_eq!([&listed[0]["state"], &listed[1]["state"]], ["failing", "ok"]);
+    assert_eq!(listed[0]["failed"], json!([{"job": 1, "tasks": report["map"]["failures"]}]));
+    assert_eq!(listed[1]["failed"], json!([]));
+    let warning = String::from_utf8(workers(&["mr", "workers"]).stderr).expect("UTF-8");
+    let advice = warning.split('`').nth(1).expect("a command");
+    let errors = workers(&advice.split(' ').skip(1).collect::<Vec<_>>()).stdout;
+    assert!(String::from_utf8_lossy(&errors).contains("IS_BROKEN"), "{warning}");
 }

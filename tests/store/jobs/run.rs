@@ -13,7 +13,7 @@ use quorate::Client;
 use quorate::logic::mapreduce::coordinator::JobState;
 use quorate::logic::mapreduce::job::{Function, Job, Plan, Setup, TaskId};
 use quorate::logic::mapreduce::problems::FileProblems;
-use quorate::logic::mapreduce::record::{JobEvent, JobId};
+use quorate::logic::mapreduce::record::{JobEvent, JobId, WorkerId};
 use quorate::logic::mapreduce::report::{OutputPart, Work};
 use quorate::logic::mapreduce::split::{Compression, FileVersion, InputFile, Split};
 use quorate::sim::panics::PanicCollector;
@@ -21,7 +21,7 @@ use quorate::sim::{Cluster, ClusterOptions, Faults, Nemesis, Violation, simulate
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{sleep, timeout};
 
-use super::worker::{Output, WorkerPool};
+use super::worker::{Output, WORKERS, WorkerPool};
 use super::worker_faults;
 
 /// How long a job may take after the last fault.
@@ -363,11 +363,19 @@ fn check_output(plan: &JobPlan, report: &Report, outcome: &mut JobOutcome) -> Re
     }
     let mut finished: BTreeSet<TaskId> = BTreeSet::new();
     let mut attempts: BTreeMap<TaskId, u32> = BTreeMap::new();
+    let mut tried: BTreeMap<TaskId, BTreeSet<WorkerId>> = BTreeMap::new();
     for (_, record) in &report.history {
         let Some(attempt) = record.attempt() else { continue };
         let task = attempt.task;
         let fits = match record {
-            JobEvent::Started { .. } => {
+            JobEvent::Started { by, .. } => {
+                // Only with a single trouble do all workers report all the time.
+                let tried = tried.entry(task).or_default();
+                if plan.trouble.is_some() && !tried.insert(by.worker) && tried.len() < WORKERS {
+                    return Err(format!(
+                        "{record:?} returns to a worker, although it has had only {tried:?}"
+                    ));
+                }
                 let number = attempts.entry(task).or_default();
                 *number += 1;
                 outcome.attempts += 1;

@@ -29,7 +29,7 @@ use quorate::{Client, ClientOptions};
 use tokio::task::spawn_local;
 use tokio::time::{Instant, sleep};
 
-const WORKERS: usize = 4;
+pub const WORKERS: usize = 4;
 const SLOTS: u32 = 2;
 const CALL_DEADLINE: Duration = Duration::from_secs(5);
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);

@@ -25,7 +25,8 @@ impl From<TaskFailure> for String {
 pub enum Cause {
     /// The task was told to stop. This does not count as a failure.
     Cancelled,
-    /// No attempt can succeed, because the input or the job is invalid. The job fails immediately.
+    /// No attempt on this worker can succeed, because the input or the job is invalid. The job fails immediately,
+    /// unless the task has not failed on another worker yet.
     Permanent,
     /// The mapper, combiner or reducer failed or made no progress, or its input was refused. Another attempt may
     /// succeed, but waiting does not help.
@@ -48,7 +49,7 @@ impl TaskFailure {
         Self { cause, message: message.into() }
     }
 
-    /// Creates a failure that makes the job fail immediately.
+    /// Creates a failure that no further attempt on this worker can avoid.
     pub fn permanent(message: impl Into<String>) -> Self {
         Self::new(Cause::Permanent, message)
     }

@@ -14,7 +14,7 @@ use super::record::{InvalidEvent, JobEvent, TaskResult, WorkerId, WorkerIncarnat
 pub const MAX_LOSSES: u32 = 40;
 
 /// The number of consecutive failures on a worker after which the job avoids it.
-const MAX_CONSECUTIVE_FAILURES: u32 = 3;
+pub(super) const MAX_CONSECUTIVE_FAILURES: u32 = 3;
 
 /// How a job ended.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -81,7 +81,7 @@ pub struct Task {
     pub failures: u32,
     /// The number of lost attempts.
     pub losses: u32,
-    /// Workers that failed it (`true`), were lost with it, or lost its output. Other workers are preferred.
+    /// Workers that failed it (`true`), were lost with it, or lost its output. Other workers come first.
     pub avoid: BTreeMap<WorkerId, bool>,
     /// How badly it has fared on each of these workers. A lost attempt or output counts once, a failure twice.
     pub setbacks: BTreeMap<WorkerId, u32>,

@@ -4,8 +4,12 @@
 //! a small job waits for the end of a task, not for the end of a large job. Attempts are never preempted.
 //! When no task is waiting, idle slots run second attempts of stragglers (the backup tasks of the paper).
 //!
+//! A task runs again only on the workers where it has had the fewest setbacks, whatever these were, and waits while
+//! those workers are busy. So a broken worker cannot use up its attempts. Among those workers, it avoids the ones that
+//! are suspect from other tasks.
+//!
 //! Every job ends as long as one worker can run it. An attempt that waits for other tasks holds no slot, an attempt
-//! that holds a slot must make progress, and a task is left to another worker only for a limited time.
+//! that holds a slot must make progress, and a task waits only for workers that report and can run it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,13 +18,11 @@ use super::{Coordinator, Entry, Worker};
 use crate::logic::job::{Attempt, TaskId};
 use crate::logic::record::{JobEvent, JobId, WorkerId, WorkerIncarnation};
 use crate::logic::report::Work;
-use crate::logic::table::{MAX_LOSSES, Task};
+use crate::logic::table::Task;
 
-/// The longest time for which a job leaves a free slot unused in favour of other workers. Otherwise a job whose other
-/// workers are busy for hours would not benefit from its retries.
-const MAX_RETRY_DELAY: Duration = Duration::from_secs(60);
-/// That time for a task that has failed once on the worker. It doubles with each further setback there.
-const MIN_RETRY_DELAY: Duration = Duration::from_secs(2);
+/// A job that has started no attempt for this long gives a new task to a worker on which its tasks keep failing. That
+/// worker may have recovered, while the others are busy for hours.
+const PROBATION_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Coordinator {
     /// Assigns tasks to all free slots, starting with the worker that has the most.
@@ -37,8 +39,7 @@ impl Coordinator {
             return;
         }
         while let Some((worker, slots)) = most_idle(&free) {
-            let next =
-                waiting.iter().find_map(|(.., job)| Some((*job, self.waiting_task(*job, worker, &free)?)));
+            let next = waiting.iter().find_map(|(.., job)| Some((*job, self.waiting_task(*job, worker)?)));
             let next = next.or_else(|| {
                 let stragglers = stragglers.get_or_insert_with(|| self.stragglers());
                 stragglers.iter().copied().find(|(job, task)| {
@@ -88,37 +89,56 @@ impl Coordinator {
         table.is_some_and(|table| table.phase() < attempt.task.phase)
     }
 
-    /// Returns a task that waits for a worker, if this one should run it. A task is left to a worker on which it had
-    /// fewer setbacks if that one is idle, and for some time even if it is busy.
-    pub(super) fn waiting_task(
-        &self,
-        job: JobId,
-        worker: WorkerId,
-        free: &BTreeMap<WorkerId, u32>,
-    ) -> Option<TaskId> {
+    /// Returns a task that waits for a worker, if this one should run it.
+    pub(super) fn waiting_task(&self, job: JobId, worker: WorkerId) -> Option<TaskId> {
         let entry = self.jobs.get(&job)?;
-        if !self.is_suitable(job, worker) {
+        let is_suitable = self.is_suitable(job, worker);
+        if !is_suitable && !self.can_run(job, worker) {
             return None;
         }
         let due = || entry.table.ready().filter(|id| !entry.backoff.delays(*id, self.now));
-        let ready = || due().filter_map(|id| Some((id, entry.table.task(id)?)));
-        if let Some((id, _)) = ready().find(|(_, task)| !task.avoid.contains_key(&worker)) {
+        let tasks = || due().filter_map(|id| Some((id, entry.table.task(id)?)));
+        if is_suitable && let Some((id, _)) = tasks().find(|(_, task)| task.setbacks_on(worker) == 0) {
             return Some(id);
         }
-        let others = self.workers.keys().copied();
-        let others: Vec<WorkerId> =
-            others.filter(|other| *other != worker && self.is_suitable(job, *other)).collect();
-        let is_free = |other: WorkerId| free.get(&other).is_some_and(|slots| *slots > 0);
-        let waited = self.now.saturating_sub(entry.last_start.max(entry.last_setback));
-        let is_left_to = |task: &Task, other: WorkerId| {
-            task.setbacks_on(other) < task.setbacks_on(worker)
-                && (is_free(other) || waited < retry_delay(entry, task, worker))
+        // First attempts start in the order of the tasks, so the rest need not be searched.
+        let mut repeated = tasks().take_while(|(_, task)| task.attempts > 0).peekable();
+        repeated.peek()?;
+        let others: Vec<(WorkerId, bool)> =
+            self.other_workers(job, worker).map(|other| (other, self.is_suitable(job, other))).collect();
+        let awaits_workers = self.awaits_workers(job);
+        let is_best = |task: &Task| {
+            let rank = |(worker, is_suitable): (WorkerId, bool)| (task.setbacks_on(worker), !is_suitable);
+            let own = rank((worker, is_suitable));
+            !(awaits_workers && task.setbacks_on(worker) > 0)
+                && others.iter().all(|other| own <= rank(*other))
         };
-        let mut repeated = ready().filter(|(_, task)| !others.iter().any(|other| is_left_to(task, *other)));
-        repeated.next().map(|(id, _)| id)
+        repeated.find(|(_, task)| is_best(task)).map(|(id, _)| id)
     }
 
-    /// Returns whether a worker should run tasks of a job.
+    /// Returns whether a task that has failed on this worker may still succeed on one where it has not.
+    pub(super) fn has_another_chance(&self, job: JobId, task: TaskId, worker: WorkerId) -> bool {
+        let task = self.table(job).and_then(|table| table.task(task));
+        let is_open = |other| task.is_some_and(|task| !task.has_failed_on(other));
+        self.awaits_workers(job) || self.other_workers(job, worker).any(is_open)
+    }
+
+    /// Returns whether a job may have workers that this coordinator does not know yet, because it has just taken over.
+    pub(super) fn awaits_workers(&self, job: JobId) -> bool {
+        !self.is_settled() && self.jobs.get(&job).is_some_and(|entry| entry.is_taken_over)
+    }
+
+    /// Returns whether all workers have had the time to report to this coordinator.
+    fn is_settled(&self) -> bool {
+        self.started.is_some_and(|since| self.now.saturating_sub(since) >= self.timeouts.worker)
+    }
+
+    /// Returns the workers besides this one that can run tasks of a job.
+    fn other_workers(&self, job: JobId, worker: WorkerId) -> impl Iterator<Item = WorkerId> {
+        self.workers.keys().copied().filter(move |other| *other != worker && self.can_run(job, *other))
+    }
+
+    /// Returns whether a worker should run tasks of a job that other workers have not failed.
     pub(super) fn is_suitable(&self, job: JobId, worker: WorkerId) -> bool {
         let Some(Entry { table, last_start, .. }) = self.jobs.get(&job) else { return false };
         if self.is_too_old(job, worker) || self.is_avoided(job, worker) {
@@ -132,7 +152,7 @@ impl Coordinator {
         };
         !table.is_failing(worker)
             || table.is_repeating_phase()
-            || self.now.saturating_sub(*last_start) >= MAX_RETRY_DELAY
+            || self.now.saturating_sub(*last_start) >= PROBATION_INTERVAL
             || !self.workers.keys().any(is_reliable)
     }
 
@@ -145,16 +165,16 @@ impl Coordinator {
 
     /// Returns whether a worker can run tasks of a job, as far as is known.
     pub(super) fn can_run(&self, job: JobId, worker: WorkerId) -> bool {
-        !self.is_too_old(job, worker) && !self.table(job).is_some_and(|table| table.is_unsuitable(worker))
+        let has_slots = |worker: &Worker| worker.slots > 0 || worker.address.is_empty();
+        self.workers.get(&worker).is_some_and(has_slots)
+            && !self.is_too_old(job, worker)
+            && !self.table(job).is_some_and(|table| table.is_unsuitable(worker))
     }
 
     /// Returns whether no other worker can run tasks of a job. The job then fails if this one cannot, either. For some
     /// time after a failover the answer is no, because other workers may still report.
     pub(super) fn is_last_resort(&self, job: JobId, worker: WorkerId) -> bool {
-        let can_run = |other: &WorkerId| *other != worker && self.can_run(job, *other);
-        let is_settled =
-            self.started.is_some_and(|since| self.now.saturating_sub(since) >= self.timeouts.worker);
-        is_settled && !self.workers.keys().any(can_run)
+        self.is_settled() && self.other_workers(job, worker).next().is_none()
     }
 
     /// Returns the stragglers with a single attempt, in the order of their jobs, slowest first.
@@ -167,15 +187,15 @@ impl Coordinator {
         stragglers.filter(|(job, task)| self.may_back_up(*job, *task, None)).collect()
     }
 
-    /// Returns whether a task has a single attempt, may get another now, and neither runs nor has failed on this
+    /// Returns whether a task has a single attempt, may get another now, and neither runs nor has had a setback on this
     /// worker.
     fn may_back_up(&self, job: JobId, task: TaskId, worker: Option<WorkerId>) -> bool {
         let Some(Entry { table, backoff, .. }) = self.jobs.get(&job) else { return false };
-        let has_failed = |worker| table.task(task).is_some_and(|task| task.has_failed_on(worker));
+        let is_tried = |worker| table.task(task).is_some_and(|task| task.setbacks_on(worker) > 0);
         let mut runners = table.running_of(task).map(|(_, incarnation)| incarnation.worker);
         runners.next().is_some_and(|runner| Some(runner) != worker)
             && runners.next().is_none()
-            && !worker.is_some_and(has_failed)
+            && !worker.is_some_and(is_tried)
             && !backoff.delays(task, self.now)
     }
 }
@@ -185,20 +205,6 @@ type Turn = (usize, Duration, JobId);
 
 fn turn(job: JobId, entry: &Entry) -> Turn {
     (entry.table.running().count(), entry.last_start, job)
-}
-
-/// Returns how long a task waits for a better worker that is busy, before it is repeated on this one.
-fn retry_delay(Entry { table, spec, .. }: &Entry, task: &Task, worker: WorkerId) -> Duration {
-    // The worker may be the cause, and then it must not use up the last attempt.
-    let is_last_attempt = (task.has_failed_on(worker) && task.failures + 1 >= spec.max_failures)
-        || task.losses + 1 >= MAX_LOSSES;
-    match task.setbacks_on(worker).checked_sub(2) {
-        _ if is_last_attempt => MAX_RETRY_DELAY,
-        Some(more) if !table.is_repeating_phase() => {
-            MIN_RETRY_DELAY.saturating_mul(2_u32.saturating_pow(more)).min(MAX_RETRY_DELAY)
-        }
-        _ => Duration::ZERO,
-    }
 }
 
 fn most_idle(free: &BTreeMap<WorkerId, u32>) -> Option<(WorkerId, u32)> {

@@ -14,7 +14,7 @@
 //!
 //! * `tracker`: the progress of attempts, to find stalled ones and stragglers.
 //! * `assign`: assigns tasks to workers. `backoff`: delays retries after failures that may pass.
-//! * `reachability`: finds workers that cannot exchange output with others.
+//! * `reachability`: which worker is to blame for a failed fetch. `failing`: workers that fail where others succeed.
 //! * `losses`: handles lost workers, stalled attempts, and output that is lost or never collected.
 //! * `bad_records`: fails a job whose tasks have skipped too many records.
 //! * `status`: the status of a job, for users. `waits`: why its tasks do not run.
@@ -22,6 +22,7 @@
 mod assign;
 mod backoff;
 mod bad_records;
+mod failing;
 mod losses;
 mod reachability;
 mod status;
@@ -38,6 +39,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use self::backoff::Backoff;
+pub use self::failing::FailingWorker;
+use self::failing::WorkerFailures;
 use self::losses::FetchFailures;
 use self::reachability::Reachability;
 pub use self::status::{JobState, JobStatus, PhaseProgress, StandardError, Straggler};
@@ -188,8 +191,9 @@ struct Entry {
     backoff: Backoff,
     /// When an attempt was last started, or when this coordinator took over the job.
     last_start: Duration,
-    /// When an attempt last failed or was lost, or its output was lost.
-    last_setback: Duration,
+    worker_failures: WorkerFailures,
+    /// Whether another coordinator has begun the job.
+    is_taken_over: bool,
     /// The feature level that a worker needs for its tasks.
     level: Level,
     /// The size of the standard error in its records, in bytes.
@@ -249,7 +253,7 @@ impl Coordinator {
     pub fn step(&mut self, now: Duration, input: Input, records: &mut Records) {
         self.receive(now, input, records);
         self.remove_lost_workers();
-        self.leave_unreachable_workers();
+        self.reachability.review(self.now, &self.workers);
         self.reopen_needed_outputs();
         self.fail_stalled_attempts();
         self.cancel_uncollected_jobs();
@@ -424,9 +428,11 @@ impl Coordinator {
     fn add_job(&mut self, job: JobId, spec: JobSpec, records: &[JobEvent]) {
         let mut table = Table::new(spec.maps, spec.reduces, spec.commits, spec.max_failures);
         let mut backoff = Backoff::default();
+        let mut worker_failures = WorkerFailures::default();
         for record in records {
             // An invalid record had no effect when it was written, either.
-            if table.apply(record).is_ok() {
+            if let Ok(stopped) = table.apply(record) {
+                worker_failures.observe(record, &stopped, None);
                 // A delay that has not ended begins again.
                 backoff.observe(record, &table, spec.max_failures, self.now);
             }
@@ -454,7 +460,8 @@ impl Coordinator {
             tracker,
             backoff,
             last_start: self.now,
-            last_setback: self.now,
+            worker_failures,
+            is_taken_over: !records.is_empty(),
             level: FIRST,
             stderr_bytes: records.iter().map(stderr_bytes).sum(),
             fetch_failures: BTreeMap::new(),
@@ -482,6 +489,7 @@ impl Coordinator {
         let entry = self.jobs.get_mut(&job).ok_or(InvalidEvent)?;
         let stopped = entry.table.apply(&record)?;
         entry.backoff.observe(&record, &entry.table, entry.spec.max_failures, self.now);
+        entry.worker_failures.observe(&record, &stopped, Some(self.now));
         entry.totals.take();
         entry.stderr_bytes += stderr_bytes(&record);
         match &record {
@@ -496,10 +504,7 @@ impl Coordinator {
                 entry.tracker.finish(*attempt, self.now);
                 entry.outputs_checked &= attempt.task.phase != Phase::Map;
             }
-            JobEvent::Failed { .. } | JobEvent::Lost { .. } | JobEvent::Reopened { .. } => {
-                entry.last_setback = self.now;
-            }
-            JobEvent::Cancelled | JobEvent::Collected => {}
+            _ => {}
         }
         for (attempt, by) in stopped {
             entry.tracker.remove(attempt);
@@ -572,9 +577,12 @@ impl Coordinator {
             }
             Ending::Failed(mut failure) => {
                 shorten(&mut failure.message);
-                if failure.cause == Cause::Unsuitable && self.is_last_resort(job, worker) {
-                    failure.cause = Cause::Permanent;
-                }
+                // A worker speaks for itself. Others may have other credentials, files or functions.
+                failure.cause = match failure.cause {
+                    Cause::Unsuitable if self.is_last_resort(job, worker) => Cause::Permanent,
+                    Cause::Permanent if self.has_another_chance(job, attempt.task, worker) => Cause::Function,
+                    cause => cause,
+                };
                 JobEvent::Failed { attempt, failure }
             }
             Ending::FetchFailed { map, more, gone, mut why } => {

@@ -1,17 +1,21 @@
-//! Finds workers that report to the coordinator, but cannot exchange output with others, and keeps tasks from them.
+//! Decides which worker is to blame for a failed fetch, so that other tasks need not find that out again.
 //!
-//! A failed fetch has two suspects. The source is blamed if two workers cannot fetch from it, or the only other one.
-//! The fetcher is blamed if it fails at two sources that are not blamed. This holds for all jobs. A client that cannot
-//! collect a part counts only for its own job, because the client may be behind a firewall.
+//! Other failures have one suspect, and `assign` keeps their task from it. A fetch has two, and success elsewhere does
+//! not tell them apart: a reducer that cannot fetch from an unreachable worker succeeds on that very worker.
 //!
-//! A blamed worker still runs the jobs that no better worker can run, so wrong blame never stops a job.
+//! The source is blamed if two workers cannot fetch from it, or the only other one. The fetcher is blamed if it fails
+//! at two sources that are not blamed. This holds for all jobs. A client that cannot collect a part counts only for its
+//! own job, because the client may be behind a firewall.
+//!
+//! A blamed worker still gets the tasks that better workers cannot run or have failed, so wrong blame never stops a
+//! job.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::{Coordinator, Worker};
 use crate::logic::job::Phase;
-use crate::logic::record::{JobEvent, JobId, WorkerId};
+use crate::logic::record::{JobId, WorkerId};
 use crate::logic::report::Work;
 
 /// How long a failed fetch counts, unless one of its workers restarts. Only another fetch shows whether the fault is
@@ -47,7 +51,7 @@ impl Reachability {
     }
 
     /// Drops old failures, and blames workers for the others.
-    fn review(&mut self, now: Duration, workers: &BTreeMap<WorkerId, Worker>) {
+    pub(super) fn review(&mut self, now: Duration, workers: &BTreeMap<WorkerId, Worker>) {
         self.failures.retain(|(source, fetcher), at| {
             now < *at + BLAME_TIME && workers.contains_key(source) && workers.contains_key(fetcher)
         });
@@ -126,22 +130,6 @@ impl Coordinator {
         self.workers.get(&worker).is_some_and(|worker| {
             worker.is_alive(self.now) && self.now.saturating_sub(worker.alive_since) >= STEADY_TIME
         })
-    }
-
-    /// Updates the blame, and gives up the attempts whose output could not be fetched from their workers.
-    pub(super) fn leave_unreachable_workers(&mut self) {
-        self.reachability.review(self.now, &self.workers);
-        let mut lost = Vec::new();
-        for worker in self.reachability.blamed.keys() {
-            let assigned = self.assigned.get(worker).into_iter().flat_map(BTreeMap::keys);
-            let is_in_vain = |work: &&Work| {
-                self.keeps_output(work.job, work.attempt.task.phase) && self.is_unreachable(work.job, *worker)
-            };
-            lost.extend(assigned.filter(is_in_vain).map(|work| (*work, self.why_unavailable(*worker))));
-        }
-        for (Work { job, attempt }, why) in lost {
-            let _ = self.apply(job, JobEvent::Lost { attempt, why });
-        }
     }
 
     /// Returns whether the output of a phase stays on its workers, and is not written to a shared directory.

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Coordinator, Entry, Wait};
+use super::{Coordinator, Entry, FailingWorker, Wait};
 use crate::logic::counters::Counters;
 use crate::logic::job::{Attempt, Phase, TaskId};
 use crate::logic::problems::FileProblems;
@@ -113,6 +113,9 @@ pub struct JobStatus {
     /// Why tasks do not run at the moment.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub waiting: Vec<Wait>,
+    /// The workers on which its tasks fail, although they succeed on others.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub failing_workers: Vec<FailingWorker>,
 }
 
 /// What the commands of finished tasks wrote to standard error.
@@ -192,6 +195,7 @@ impl Coordinator {
         });
         let [map, reduce, commit] = Phase::ALL.map(|phase| phase_progress(entry, phase));
         Some(JobStatus {
+            failing_workers: self.failing_workers(entry, &state),
             state,
             map,
             reduce,

@@ -1,4 +1,5 @@
 mod bad_records;
+mod broken_workers;
 mod liveness;
 mod outages;
 
@@ -274,32 +275,7 @@ fn a_failed_task_is_retried_on_another_worker_and_the_last_error_fails_the_job()
 }
 
 #[test]
-fn a_failed_task_waits_for_another_worker_but_not_forever() {
-    let mut test = TestCoordinator::new(2, 0);
-    test.report(1, &[], &[]);
-    test.report(2, &[], &[]);
-    test.report(1, &[], &[(map(0, 1), failed("broken"))]);
-    assert!(test.to_start(1).is_empty(), "the other worker is busy, but alive");
-    let mut next = test.clone();
-    test.report(2, &[], &[(map(1, 1), done())]);
-    assert_eq!(test.to_start(2), [map(0, 2)]);
-
-    // The last attempt waits longest.
-    for (seconds, attempt) in [(2, map(0, 2)), (60, map(0, 3))] {
-        for _ in 0..seconds {
-            assert!(next.to_start(1).is_empty());
-            assert_eq!(next.waits(), ["1 from map-0: other_worker"]);
-            next.now += Duration::from_secs(1);
-            next.report(2, &[map(1, 1)], &[]);
-            next.report(1, &[], &[]);
-        }
-        assert_eq!(next.to_start(1), [attempt]);
-        next.report(1, &[], &[(attempt, failed("broken"))]);
-    }
-}
-
-#[test]
-fn a_failed_map_task_does_not_wait_for_the_slot_of_a_reducer_that_needs_it() {
+fn a_failed_map_task_gets_the_slot_of_a_reducer_that_waits_for_it() {
     let mut test = TestCoordinator::new(1, 1);
     test.report(1, &[], &[]);
     test.report(2, &[], &[]);
@@ -307,8 +283,9 @@ fn a_failed_map_task_does_not_wait_for_the_slot_of_a_reducer_that_needs_it() {
     test.report(2, &[], &[(map(0, 2), done())]);
     assert_eq!(test.to_start(2), [reduce(0, 1)]);
     test.report(2, &[reduce(0, 1)], &[]);
-    test.step(Input::Missing { work: work(map(0, 2)), why: "lost".into() });
-    assert_eq!(test.to_start(1), [map(0, 3)]);
+    let reducer = reduce(0, 1);
+    test.report_waiting(2, &[reducer], &[reducer], &[(reducer, fetch_failed(map(0, 2), true))]);
+    assert_eq!((test.to_start(1), test.to_start(2)), (vec![], vec![map(0, 3)]));
 }
 
 #[test]
@@ -357,15 +334,25 @@ fn a_straggler_is_not_backed_up_on_a_worker_where_it_failed() {
 }
 
 #[test]
-fn a_permanent_failure_fails_the_job_immediately() {
+fn a_permanent_failure_fails_the_job_as_soon_as_no_worker_is_untried() {
+    let permanent = || Ending::Failed(TaskFailure::permanent("no such file"));
+    let mut test = TestCoordinator::new(1, 1);
+    test.report(1, &[], &[]);
+    test.report(1, &[], &[(map(0, 1), permanent())]);
+    assert!(matches!(test.table().outcome(), Some(Outcome::Failed { .. })));
+
     let mut test = TestCoordinator::new(2, 1);
     test.report(1, &[], &[]);
-    test.report(2, &[], &[]);
-    let permanent = Ending::Failed(TaskFailure::permanent("no such file"));
-    test.report(2, &[], &[(map(1, 1), permanent)]);
-    assert!(matches!(test.table().outcome(), Some(Outcome::Failed { .. })));
     test.report(1, &[map(0, 1)], &[]);
-    assert_eq!(test.core.orders(WorkerId(1)).stop, [work(map(0, 1))], "the other attempts are stopped");
+    test.report(2, &[], &[]);
+    test.report(2, &[], &[(map(1, 1), permanent())]);
+    assert_eq!(test.table().outcome(), None);
+    test.report(1, &[], &[(map(0, 1), permanent())]);
+    test.report(1, &[], &[(map(1, 2), permanent())]);
+    let outcome = Outcome::Failed { attempt: map(1, 2), why: "no such file".into() };
+    assert_eq!(test.table().outcome(), Some(&outcome));
+    test.report(2, &[map(0, 2)], &[]);
+    assert_eq!(test.core.orders(WorkerId(2)).stop, [work(map(0, 2))], "the other attempts are stopped");
 }
 
 #[test]
@@ -416,10 +403,11 @@ fn a_map_task_with_lost_output_runs_again_only_if_the_output_is_needed() {
         !records.iter().any(|record| matches!(record, JobEvent::Reopened { .. })),
         "one failure is not enough"
     );
-    let again = test.to_start(1)[0];
-    let records = test.report(1, &[], &[(again, fetch_failed(true))]);
+    test.report(2, &[], &[(reduce(1, 1), done())]);
+    let again = test.to_start(2)[0];
+    let records = test.report(2, &[], &[(again, fetch_failed(true))]);
     assert!(records.iter().any(|record| matches!(record, JobEvent::Reopened { .. })), "{records:?}");
-    assert_eq!(test.to_start(1), [map(0, 2)]);
+    assert_eq!(test.to_start(2), [map(0, 2)]);
     assert_eq!(test.core.sources(JOB), None, "the output does not exist yet");
 
     let mut test = TestCoordinator::new(1, 1);
@@ -884,6 +872,8 @@ struct SimulatedWorker {
     up: bool,
     /// Whether it never starts again.
     dead: bool,
+    /// The cause with which all its attempts fail.
+    broken: Option<Cause>,
     running: BTreeMap<Attempt, u32>,
     waiting: BTreeSet<Attempt>,
     ended: Vec<(Attempt, Ending)>,
@@ -905,6 +895,8 @@ struct History {
     reports: Vec<Report>,
     orders: Vec<SentOrders>,
     faults: bool,
+    /// The longest attempt on a worker that is not broken.
+    max_ticks: u32,
 }
 
 impl History {
@@ -917,6 +909,7 @@ impl History {
             incarnation: incarnation(n, 1),
             up: true,
             dead: false,
+            broken: None,
             running: BTreeMap::new(),
             waiting: BTreeSet::new(),
             ended: Vec::new(),
@@ -933,6 +926,7 @@ impl History {
             reports: Vec::new(),
             orders: Vec::new(),
             faults: true,
+            max_ticks: 30,
         };
         history.step(Input::Job { job: JOB, spec, records: Vec::new() });
         history
@@ -960,7 +954,8 @@ impl History {
 
     /// Checks a record against a trivial model, the set of finished tasks, and persists it.
     fn write(&mut self, record: JobEvent) {
-        if let JobEvent::Started { attempt, .. } = &record {
+        if let JobEvent::Started { attempt, by } = &record {
+            self.check_untried_first(*attempt, by.worker);
             assert!(
                 !self.finished().contains_key(&attempt.task),
                 "{attempt} was started, but its task is done"
@@ -1053,7 +1048,9 @@ impl History {
             worker.running.iter().filter(|(_, left)| **left == 0).map(|(a, _)| *a).collect();
         for attempt in done_now {
             worker.running.remove(&attempt);
-            if fails {
+            if let Some(cause) = &worker.broken {
+                worker.ended.push((attempt, Ending::Failed(TaskFailure::new(cause.clone(), "broken"))));
+            } else if fails {
                 worker.ended.push((attempt, failed("random failure")));
             } else {
                 worker.outputs.insert(attempt);
@@ -1112,7 +1109,8 @@ impl History {
                     self.workers[at].waiting.insert(attempt);
                 }
             } else {
-                let ticks = self.random.u32(1..30);
+                let ticks =
+                    if self.workers[at].broken.is_some() { 1 } else { self.random.u32(1..self.max_ticks) };
                 self.workers[at].running.insert(attempt, ticks);
             }
         }

@@ -38,7 +38,8 @@ const AVOIDED_WORKERS: Reason = (
 );
 const OTHER_WORKER: Reason = (
     "other_worker",
-    "failed or lost on the workers that have a free slot, so a busy worker is preferred for up to a minute",
+    "failed or lost on the workers that have a free slot, so a busy worker must try next; see `quorate mr logs \
+     --failures`, and start another worker or cancel the job if that takes too long",
 );
 const RETRY_DELAY: Reason = (
     "retry_delay",
@@ -90,11 +91,12 @@ impl Coordinator {
             Some(if self.workers().all(|(worker, ..)| is_old(worker)) { OLD_WORKERS } else { NO_SLOT })
         } else if free.keys().copied().all(is_old) {
             Some(OLD_WORKERS)
+        } else if free.keys().any(|worker| self.waiting_task(job, *worker).is_some()) {
+            None
         } else if !free.keys().any(|worker| self.is_suitable(job, *worker)) {
             Some(AVOIDED_WORKERS)
         } else {
-            let is_left = free.keys().all(|worker| self.waiting_task(job, *worker, &free).is_none());
-            is_left.then_some(OTHER_WORKER)
+            Some(if self.awaits_workers(job) { FAILOVER } else { OTHER_WORKER })
         }
     }
 }

@@ -120,10 +120,12 @@ fn a_delayed_task_says_so_lets_others_run_and_stays_delayed_after_a_fail_over() 
     test.report(1, &[], &[(map(0, 1), outage())]);
     assert_eq!(test.to_start(1), [map(1, 1)]);
     let next = test.fail_over(spec(2, 0));
-    for mut test in [test, next] {
+    // A new coordinator also waits for other workers.
+    for (mut test, seconds) in [(test, 1), (next, 3)] {
         test.report(1, &[], &[(map(1, 1), done())]);
         assert_eq!(test.waits(), ["1 from map-0: retry_delay"]);
-        test.step_after(Duration::from_secs(1), Input::Tick);
+        test.now += Duration::from_secs(seconds);
+        test.report(1, &[], &[]);
         assert_eq!(test.to_start(1), [map(0, 2)]);
     }
 }
