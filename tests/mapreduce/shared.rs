@@ -128,7 +128,7 @@ fn only_workers_that_see_the_directory_run_the_job() {
     assert_eq!(text::sorted_output(&out), text::word_counts(&files));
     let job = report["job"].to_string();
     let collect =
-        command(&test.cluster, &["mr", "collect", &job]).arg("-o").arg(&out).output().expect("it runs");
+        command(&test.cluster, &["mr", "collect", &job, "-o", "elsewhere"]).output().expect("it runs");
     let message = String::from_utf8_lossy(&collect.stderr).into_owned();
     assert_eq!(message, format!("quorate: the output of job {job} is already in {}\n", out.display()));
     let exists = submit(&test.cluster, &out, &args);
@@ -141,6 +141,25 @@ fn only_workers_that_see_the_directory_run_the_job() {
     assert!(detached.status.success(), "{detached:?}");
     block_until("the output", || out.join("_SUCCESS").exists());
     assert_eq!(text::sorted_output(&out), text::word_counts(&files));
+
+    // `mr collect` waits for such a job, and gives the same answer once it has ended.
+    let (out, gate) = (test.path().join("workers/awaited"), test.path().join("workers/gate"));
+    let mapper = format!("until [ -e {} ]; do sleep 0.01; done; cat", gate.display());
+    let mut detached =
+        command(&test.cluster, &["mr", "run", "--cluster", "--detach", "--shared-output", "--json"]);
+    let detached =
+        detached.args(["--mapper", &mapper, "--reducers", "1", "-i"]).arg(&files[0]).arg("-o").arg(&out);
+    let job = success_report(detached.output().expect("it runs"))["job"].to_string();
+    let collect = || {
+        let mut collect = command(&test.cluster, &["mr", "collect", &job, "--json"]);
+        collect.stdout(Stdio::piped()).spawn().expect("it starts")
+    };
+    let waiting = collect();
+    std::fs::write(gate, "").expect("the file can be written");
+    let finish = |collect: std::process::Child| success_report(collect.wait_with_output().expect("it runs"));
+    for report in [finish(waiting), finish(collect())] {
+        assert_eq!(report["files"], serde_json::json!([out.join("part-r-00000")]));
+    }
 }
 
 /// Returns whether a process on this machine has a connection to this IPv4 address.

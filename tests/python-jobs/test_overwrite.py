@@ -62,3 +62,23 @@ def map(path, line):
     gate.rmdir()
     subprocess.run([PROGRAM, "mr", "collect", number, *cluster], check=True)
     assert (PART.read_text(), sorted(os.listdir("out"))) == ("new\n", ["_SUCCESS", PART.name])
+
+
+@pytest.mark.parametrize("renames", range(6))
+def test_collect_continues_after_a_crash_between_two_renames(renames: int) -> None:
+    output(ECHO, "old\nold\n", *OPTIONS, "--lines-per-task", "1")
+    new = Path("out/_overwrite-0123abcd")
+    output(ECHO, "new\nnew\n", "-r0", "-o", str(new), "--lines-per-task", "1")
+    names = [PART.name, "part-m-00001"]
+    (new / "_replacing").mkdir()
+    os.remove("out/_SUCCESS")
+    steps = [(PART.parent / name, new / "_replacing" / name) for name in names]
+    steps += [(new / "_replacing", new / "_replaced"), *((new / name, PART.parent / name) for name in names)]
+    for source, target in steps[:renames]:
+        source.rename(target)
+    advice = re.findall(r"`quorate (mr collect \S+)`", error(ECHO, None, *OPTIONS))[0]
+    assert "mr collect out" in error(ECHO, None, "-o", "next", name="out")
+    for _ in range(2):
+        subprocess.run([PROGRAM, *advice.split()], check=True)
+        assert sorted(os.listdir("out")) == ["_SUCCESS", *names]
+        assert [(PART.parent / name).read_text() for name in names] == ["new\n"] * 2

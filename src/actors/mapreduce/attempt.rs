@@ -15,7 +15,7 @@ use crate::logic::mapreduce::failure::{Cause, TaskFailure};
 use crate::logic::mapreduce::job::{self, Setup, TaskId};
 use crate::logic::mapreduce::record::TaskResult;
 use crate::logic::mapreduce::report::{Ending, Work, WorkerOutputs};
-use crate::mapreduce::bucket_output::BucketOutput;
+use crate::mapreduce::bucket_output::{BucketOutput, accepted_attempts};
 use crate::mapreduce::disk_reserve::Reserves;
 use crate::mapreduce::function::Functions;
 use crate::mapreduce::map::run_map;
@@ -162,7 +162,9 @@ impl Attempt {
     /// Commits the output of a shared directory or a bucket.
     fn commit_shared(&self, shared: Option<SharedOutput>, accepted: &[u32]) -> Result<TaskResult, Ending> {
         if let Some(bucket) = BucketOutput::of(&self.setup.job) {
-            bucket.commit(&self.setup, accepted, &self.control)?;
+            let accepted = accepted_attempts(&self.setup, accepted);
+            let committed = bucket.commit(&accepted, &self.control);
+            committed.map_err(|failure| Ending::failed(failure, accepted.into_iter()))?;
             return Ok(TaskResult::default());
         }
         let shared =

@@ -55,7 +55,7 @@ pub trait Executor: Unpin + 'static {
     /// Aborts the uploads of a job that has ended.
     fn abort_uploads(&self, job: JobId, output: BucketOutput) {
         let abort = move || {
-            if let Err(error) = output.remove_unaccepted() {
+            if let Err(error) = output.clean_up() {
                 tracing::warn!(%job, error = error.message, "cannot remove unfinished output");
             }
         };

@@ -1,28 +1,21 @@
 //! list, status, logs, cancel, collect: manage submitted jobs.
 
-use std::cell::Cell;
 use std::path::{Path, PathBuf};
 
 use quorate_hadoop::registry::State;
 use serde_json::json;
 
 use super::hadoop::Found;
-use super::overwrite::Replacement;
-use super::pipes::{self, PrintedOutput};
-use super::reading::warn_about_input;
-use super::{hadoop, problems, show, submit, workers};
+use super::{buckets, collect, hadoop, show, workers};
 use crate::cli::cluster::ClusterArgs;
-use crate::cli::output::{Output, print, warn};
-use crate::cli::signals::Signals;
-use crate::cli::text::{aligned, counted};
-use crate::client::Client;
+use crate::cli::output::{Output, print};
+use crate::cli::text::aligned;
 use crate::logic::mapreduce::coordinator::JobState;
 use crate::logic::mapreduce::record::{JobEvent, JobId};
+use crate::logic::mapreduce::split::is_url;
 use crate::mapreduce::bucket_output::BucketOutput;
-use crate::mapreduce::output::OutputDirectory;
 use crate::mapreduce::shared_output::SharedOutput;
 use crate::node::exit::{self, Failure};
-use crate::node::mapreduce::collect::{CollectError, Collected, collect, shared_output};
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
@@ -56,16 +49,23 @@ pub(super) enum Command {
   quorate mr cancel 7")]
     Cancel(JobArgs),
     /// Wait for a job that was submitted with --detach, and fetch its output.
+    ///
+    /// It also completes an --overwrite that was interrupted. For that, it takes the output instead of the job, too,
+    /// and then needs no cluster.
     #[command(after_help = "Examples:
   quorate mr collect 7
-  quorate mr collect 7 --output out")]
+  quorate mr collect 7 --output out
+  quorate mr collect s3://bucket/out    complete an interrupted --overwrite")]
     Collect {
         /// Directory for the output on this machine; it must not exist. - is standard output [default: as given when
         /// the job was submitted]
         #[arg(long, short, value_name = "DIR")]
         output: Option<PathBuf>,
+        /// Number of the job, the ID that a job of `quorate hadoop` has printed, or the output of an --overwrite
+        #[arg(value_parser = parse_collected)]
+        job: Collected,
         #[command(flatten)]
-        args: JobArgs,
+        cluster: ClusterArgs,
     },
     /// List the workers that have recently reported to the cluster, and check that they can be reached.
     #[command(after_help = "Examples:
@@ -116,6 +116,19 @@ fn parse_any_job(text: &str) -> Result<AnyJob, Failure> {
     }
 }
 
+#[derive(Clone, Debug)]
+pub(super) enum Collected {
+    Job(AnyJob),
+    Output(String),
+}
+
+fn parse_collected(text: &str) -> Result<Collected, Failure> {
+    match parse_any_job(text) {
+        Err(_) if is_url(text) || Path::new(text).is_dir() => Ok(Collected::Output(text.to_owned())),
+        job => job.map(Collected::Job),
+    }
+}
+
 impl Command {
     pub(super) fn run(self) -> Result<u8, Failure> {
         match self {
@@ -124,13 +137,17 @@ impl Command {
                 let mut rows =
                     vec![["JOB", "STATE", "MAP", "REDUCE", "SUBMITTED", "NAME"].map(str::to_owned)];
                 rows.extend(jobs.iter().map(show::row));
-                print(cluster.json, aligned(&rows), &jobs.iter().map(show::value).collect())
+                // Only the JSON says whether the output is written, which may take requests to a bucket.
+                let written = buckets::are_written(if cluster.json { &jobs } else { &[] });
+                let values = jobs.iter().zip(written).map(|(job, is_written)| show::value(job, is_written));
+                print(cluster.json, aligned(&rows), &values.collect())
             }
             Self::Status(args) => {
                 let (text, value) = match args.locate()? {
                     Found::OnCluster(cluster, job) => {
                         let job = cluster.run(async |client| Ok(client.job(job).await?))?;
-                        (show::full(&job), show::value(&job))
+                        let is_written = buckets::are_written(std::slice::from_ref(&job))[0];
+                        (show::full(&job, is_written), show::value(&job, is_written))
                     }
                     Found::Recorded(record) => show::recorded(*record),
                 };
@@ -154,8 +171,16 @@ impl Command {
                     )
                 }
             },
-            Self::Collect { args, output } => match args.locate()? {
-                Found::OnCluster(cluster, job) => collect_job(job, &cluster, output),
+            Self::Collect { job: Collected::Output(_), output: Some(_), .. } => {
+                Err(Failure::usage("--output needs the number of a job; see `quorate mr list`"))
+            }
+            Self::Collect { job: Collected::Output(output), cluster, .. } => {
+                collect::finish_replacement(&output, cluster.json)
+            }
+            Self::Collect { job: Collected::Job(job), output, cluster } => match (JobArgs { job, cluster })
+                .locate()?
+            {
+                Found::OnCluster(cluster, job) => collect::collect_job(job, &cluster, output),
                 Found::Recorded(record) => Err(Failure::new(
                     exit::REFUSED,
                     format!("job_{0} has no output on a cluster; see `quorate mr status job_{0}`", record.id),
@@ -210,138 +235,7 @@ fn cancel(job: JobId, cluster: &ClusterArgs) -> Result<u8, Failure> {
     if is_cancelled {
         // Workers do this, too, but only if they have run tasks of the job.
         let _ = SharedOutput::new(&summary.output).map(|output| output.remove_unfinished());
-        submit::abort_uploads(BucketOutput::at(&summary.output).as_ref());
+        buckets::clean_up(BucketOutput::at(&summary.output).as_ref());
     }
     print(cluster.json, state, &json!({"job": job.0, "state": state, "cancelled": is_cancelled}))
-}
-
-fn collect_job(job: JobId, cluster: &ClusterArgs, output: Option<PathBuf>) -> Result<u8, Failure> {
-    let mut summary = cluster.run(async |client| Ok(client.job(job).await?))?;
-    let input_bytes = summary.status.input_bytes;
-    if let Some(bucket) = BucketOutput::at(&summary.output)
-        && matches!(summary.status.state, JobState::Running | JobState::Succeeded)
-        && output.as_ref().is_none_or(|output| output == Path::new(&summary.output.directory))
-        && bucket.awaits_replacement().map_err(submit::store_failure)?
-    {
-        let status = cluster.run(async |client| submit::wait(client, job).await)?.status;
-        problems::warn_of_commands(&status);
-        warn_about_input(&status.counters, true);
-        let parts: Vec<PathBuf> =
-            submit::replace_objects(&bucket, job, input_bytes)?.into_iter().map(Into::into).collect();
-        return print_collected(job, summary.output.directory.as_ref(), &parts, cluster.json);
-    }
-    let is_wanted = |it: &Replacement| {
-        output.as_ref().is_none_or(|output| output.canonicalize().is_ok_and(|output| output == it.old))
-    };
-    let replacement = Replacement::resume(&summary.output.directory).filter(is_wanted);
-    if let Some(replacement) = &replacement {
-        let is_being_written = summary.output.shared.is_some() && summary.status.state == JobState::Running;
-        if is_being_written || replacement.is_ready() {
-            let status = if is_being_written {
-                cluster.run(async |client| submit::wait(client, job).await)?.status
-            } else {
-                summary.status
-            };
-            problems::warn_of_commands(&status);
-            warn_about_input(&status.counters, true);
-            return print_collected(job, &replacement.old, &replacement.complete(input_bytes)?, cluster.json);
-        }
-        summary.output.directory = replacement.old.display().to_string();
-    }
-    // The directory of a shared output exists, and must not be reported as being in the way.
-    if let Some(text) = shared_output(&summary) {
-        return Err(Failure::new(exit::REFUSED, text));
-    }
-    let is_printed = output.as_deref().is_some_and(pipes::is_stdout);
-    if is_printed && cluster.json {
-        return Err(Failure::usage("with --json, the output cannot go to standard output; name a directory"));
-    }
-    let printed = is_printed.then(|| PrintedOutput::create(None)).transpose()?;
-    let directory = match (&printed, &replacement) {
-        (Some(printed), _) => printed.path.clone().into(),
-        (None, Some(replacement)) => replacement.new.clone().into(),
-        (None, None) => output.unwrap_or_else(|| summary.output.directory.into()),
-    };
-    let mut counters = summary.status.counters;
-    let files = with_output_directory(cluster, &directory, &Cell::new(Some(job)), async |client, output| {
-        let files = collect_output(client, job, output).await?;
-        // The output is complete, so the command succeeds even if the cluster does not answer any more.
-        if let Ok(summary) = client.job(job).await {
-            problems::warn_of_commands(&summary.status);
-            warn_about_input(&summary.status.counters, true);
-            counters = summary.status.counters;
-        }
-        Ok(files)
-    })?;
-    if let Some(printed) = printed {
-        return printed.print(&counters);
-    }
-    match replacement {
-        Some(it) => print_collected(job, &it.old, &it.complete(input_bytes)?, cluster.json),
-        None => print_collected(job, &directory, &files, cluster.json),
-    }
-}
-
-fn print_collected(job: JobId, directory: &Path, files: &[PathBuf], is_json: bool) -> Result<u8, Failure> {
-    let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
-    let directory = show::field(&directory.to_string_lossy());
-    let text = format!("job {job}: {} in {directory}", counted(files.len() as u64, "file"));
-    print(is_json, text, &json!({"job": job.0, "files": names}))
-}
-
-/// Creates an output directory and runs `work` to fill it. Removes incomplete output if `work` fails or is interrupted
-/// by SIGINT, SIGTERM or SIGHUP. `job` is for the message then; `work` sets it when it has submitted the job.
-pub(super) fn with_output_directory<T>(
-    cluster: &ClusterArgs,
-    path: &Path,
-    job: &Cell<Option<JobId>>,
-    work: impl AsyncFnOnce(&Client, &OutputDirectory) -> Result<T, Failure>,
-) -> Result<T, Failure> {
-    cluster.run(async |client| {
-        let mut signals = Signals::listen()?;
-        let output = OutputDirectory::create(path).map_err(|error| Failure::new(exit::REFUSED, error))?;
-        let result = signals.interruptible(work(client, &output), || interrupted(&output, job.get())).await;
-        result.inspect_err(|_| {
-            if let Err(error) = output.remove_incomplete() {
-                let path = output.path().display();
-                warn(format_args!("cannot remove the incomplete output directory {path}: {error}"));
-            }
-        })
-    })
-}
-
-fn interrupted(output: &OutputDirectory, job: Option<JobId>) -> String {
-    match job {
-        Some(job) if output.is_complete() => format!(
-            "interrupted, but the output is complete; the cluster may still keep a copy, which `quorate mr cancel \
-             {job}` deletes"
-        ),
-        Some(job) => format!(
-            "interrupted; job {job} continues: fetch its output with `quorate mr collect {job}`, or cancel it with \
-             `quorate mr cancel {job}`"
-        ),
-        None => "interrupted; if the job was submitted, it continues: see `quorate mr list`".to_owned(),
-    }
-}
-
-/// Waits for a job and fetches its output.
-pub(super) async fn collect_output(
-    client: &Client,
-    job: JobId,
-    output: &OutputDirectory,
-) -> Result<Vec<PathBuf>, Failure> {
-    let collected = collect(client, client.transport.clone(), job, output).await;
-    let Collected { files, notify_error } = collected.map_err(|error| match error {
-        CollectError::Cluster(error) => error.into(),
-        CollectError::NoOutput(text) => Failure::new(exit::REFUSED, text),
-        CollectError::Failed(text) => Failure::unavailable(text),
-    })?;
-    if let Some(error) = notify_error {
-        warn(format_args!(
-            "the output is complete, but the cluster could not be notified ({}) and may keep a copy; `quorate mr \
-             cancel {job}` deletes it",
-            Failure::from(error).message
-        ));
-    }
-    Ok(files)
 }

@@ -51,7 +51,7 @@ fn failure(failure: JobFailure) -> Failure {
 }
 
 /// Returns a flag that is set by SIGINT, SIGTERM or SIGHUP. A second signal ends the process immediately.
-fn cancel_on_signals() -> Result<Arc<AtomicBool>, Failure> {
+pub(super) fn cancel_on_signals() -> Result<Arc<AtomicBool>, Failure> {
     let failed = |error| Failure::internal(format!("cannot listen to signals: {error}"));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().map_err(failed)?;
     let mut signals = runtime.block_on(async { Signals::listen() })?;

@@ -5,13 +5,16 @@
 //!   that were not read, and of what commands reported; `pipes.rs`: standard input and output.
 //! * `functions.rs`: jobs that are two functions; `python/`: calls those in Python; `program.rs`: the command line of
 //!   a job in Rust; `executable.rs`: its file; `check.rs`: tries a Python job on a sample.
-//! * `jobs.rs`: list, status, logs, cancel, collect; `worker.rs`: worker; `workers.rs`: workers; `show.rs`:
-//!   formats jobs.
+//! * `jobs.rs`: list, status, logs, cancel; `collect.rs`: collect; `worker.rs`: worker; `workers.rs`: workers;
+//!   `show.rs`: formats jobs.
+//! * `overwrite.rs`: replaces the output in a directory; `buckets.rs`: replaces the output in a bucket.
 //! * `generate.rs`: test input; `cat.rs`: the lines of inputs.
 //! * `hadoop/`: hadoop, which translates the command lines of Hadoop Streaming.
 
+mod buckets;
 mod cat;
 mod check;
+mod collect;
 mod executable;
 mod files;
 pub(super) mod functions;

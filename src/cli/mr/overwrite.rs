@@ -7,10 +7,17 @@ use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
 use crate::cli::output::warn;
+use crate::cli::text::shell_word;
 use crate::logic::mapreduce::job::{Job, SUCCESS};
+use crate::logic::mapreduce::split::is_url;
 use crate::mapreduce::output::{ATTEMPTS, REPLACEMENT, is_part, parts_in};
 use crate::mapreduce::{csv_output, input};
 use crate::node::exit::{self, Failure};
+
+/// The directory within the new output that takes the earlier files, and its name once it has all of them. They tell a
+/// command that continues after a crash which files are new.
+const MOVING_OUT: &str = "_replacing";
+const MOVED_OUT: &str = "_replaced";
 
 pub(super) struct Replacement {
     pub(super) old: PathBuf,
@@ -46,12 +53,48 @@ impl Replacement {
     /// Returns the replacement that a job with this output directory has begun, if any.
     pub(super) fn resume(directory: &str) -> Option<Self> {
         let (old, name) = directory.rsplit_once('/')?;
-        is_new_output(name).then(|| Self { old: old.into(), new: directory.to_owned() })
+        (is_new_output(name) && !is_url(directory))
+            .then(|| Self { old: old.into(), new: directory.to_owned() })
+    }
+
+    /// Returns the replacements that have a directory within an output.
+    fn all_in(old: &Path) -> Vec<Self> {
+        let entries = fs::read_dir(old).into_iter().flatten().flatten();
+        entries.filter_map(|entry| Self::resume(entry.path().to_str()?)).collect()
+    }
+
+    /// Completes the replacement that was interrupted while it moved the files, and returns their paths. Returns `None`
+    /// if the output is complete, and no job is replacing it.
+    pub(super) fn finish(old: &Path) -> Result<Option<Vec<PathBuf>>, Failure> {
+        let all = Self::all_in(old);
+        let is_complete = old.join(SUCCESS).exists();
+        if let Some(replacement) = all.iter().find(|it| !is_complete && it.has_begun()) {
+            return replacement.complete(0).map(Some);
+        }
+        // The directory of a replacement that has ended may remain, with the earlier files.
+        let has_ended = |it: &Self| !it.is_ready() && it.inside(MOVED_OUT).exists();
+        let state = match is_complete {
+            true if all.iter().all(has_ended) => return Ok(None),
+            true => "still has its earlier output, because the new job has not finished",
+            false => "has no complete output, and no job was replacing it",
+        };
+        let text =
+            format!("{} {state}; wait for the job, or if it has ended, run the job again", old.display());
+        Err(Failure::new(exit::REFUSED, text))
+    }
+
+    fn inside(&self, name: &str) -> PathBuf {
+        Path::new(&self.new).join(name)
+    }
+
+    /// Returns whether the moving of the files has begun, and not ended.
+    fn has_begun(&self) -> bool {
+        self.is_ready() && [MOVING_OUT, MOVED_OUT].iter().any(|name| self.inside(name).exists())
     }
 
     /// Returns whether the new output is complete.
     pub(super) fn is_ready(&self) -> bool {
-        Path::new(&self.new).join(SUCCESS).exists()
+        self.inside(SUCCESS).exists()
     }
 
     /// Replaces the earlier files by those of a job with this much input, and returns their paths.
@@ -60,10 +103,19 @@ impl Replacement {
         let shown = old.display();
         let kept =
             |problem: String| Failure::new(exit::REFUSED, format!("{problem}; the new output is in {new}"));
-        let failed = |error: io::Error| kept(format!("cannot replace {shown}: {error}"));
+        let failed = |error: io::Error| {
+            let mut failure = kept(format!("cannot replace {shown}: {error}"));
+            if self.has_begun() && !old.join(SUCCESS).exists() {
+                failure.message += &format!("; {} puts it in place", finishing_command(old));
+            }
+            failure
+        };
         let directory = File::open(old).map_err(failed)?;
-        // Two jobs must not mix their files. Where directories have no locks, removing `_SUCCESS` stops the second.
+        // Two jobs must not mix their files. Where directories have no locks, the missing `_SUCCESS` stops the second.
         let _ = directory.lock();
+        if self.has_begun() && !old.join(SUCCESS).exists() {
+            return self.move_files(&directory).and_then(|()| parts_in(old)).map_err(failed);
+        }
         // The user may have put files there while the job ran.
         check_is_output(old).map_err(|failure| kept(failure.message))?;
         let earlier = parts_in(old).map_err(failed)?;
@@ -80,36 +132,46 @@ impl Replacement {
         if let Some(Err(error)) = earlier.first().map(|model| copy_access(model, &parts)) {
             warn(format_args!("the files in {shown} cannot keep their permissions and their group: {error}"));
         }
-        self.move_files(&directory, &earlier).and_then(|()| parts_in(old)).map_err(failed)
+        fs::create_dir_all(self.inside(MOVING_OUT)).map_err(failed)?;
+        self.move_files(&directory).and_then(|()| parts_in(old)).map_err(failed)
     }
 
-    /// Even after a power failure, the directory has `_SUCCESS` only with all files of one job.
-    fn move_files(&self, directory: &File, earlier: &[PathBuf]) -> io::Result<()> {
+    /// Even after a power failure, the directory has `_SUCCESS` only with all files of one job, and this can continue.
+    fn move_files(&self, directory: &File) -> io::Result<()> {
+        let new = File::open(&self.new)?;
+        let move_to = |files: Vec<PathBuf>, target: &Path| {
+            files
+                .iter()
+                .try_for_each(|file| fs::rename(file, target.join(file.file_name().unwrap_or_default())))?;
+            directory.sync_all()
+        };
+        let success = self.old.join(SUCCESS);
+        if self.inside(MOVING_OUT).exists() {
+            new.sync_all()?;
+            if success.exists() {
+                fs::remove_file(&success)?;
+                directory.sync_all()?;
+            }
+            // Deleting large files takes long, so that waits until the output is complete again.
+            move_to(parts_in(&self.old)?, &self.inside(MOVING_OUT))?;
+            fs::rename(self.inside(MOVING_OUT), self.inside(MOVED_OUT))?;
+            new.sync_all()?;
+        }
         // Commands may have added files and directories of their own.
         let written: io::Result<Vec<_>> = fs::read_dir(&self.new)?.map(|entry| Ok(entry?.path())).collect();
         let mut written = written?;
-        written.retain(|path| !path.ends_with(SUCCESS) && !path.ends_with(ATTEMPTS));
-        let success = self.old.join(SUCCESS);
-        if !earlier.is_empty() || success.exists() {
-            fs::remove_file(&success)?;
-            directory.sync_all()?;
-        }
-        // Deleting large files takes long, so that waits until the output is complete again.
-        let replaced = Path::new(&self.new).join(ATTEMPTS);
-        fs::create_dir_all(&replaced)?;
-        for (files, target) in [(earlier, &replaced), (written.as_slice(), &self.old)] {
-            for file in files {
-                fs::rename(file, target.join(file.file_name().unwrap_or_default()))?;
-            }
-        }
-        directory.sync_all()?;
-        fs::rename(Path::new(&self.new).join(SUCCESS), success)?;
-        directory.sync_all()?;
+        written.retain(|path| ![SUCCESS, ATTEMPTS, MOVED_OUT].iter().any(|name| path.ends_with(name)));
+        move_to(written, &self.old)?;
+        move_to(vec![self.inside(SUCCESS)], &self.old)?;
         if let Err(error) = fs::remove_dir_all(&self.new) {
             warn(format_args!("cannot remove the earlier output in {}: {error}", self.new));
         }
         Ok(())
     }
+}
+
+fn finishing_command(old: &Path) -> String {
+    format!("`quorate mr collect {}`", shell_word(&old.to_string_lossy()))
 }
 
 fn is_new_output(name: &str) -> bool {
@@ -147,6 +209,15 @@ fn check_is_output(directory: &Path) -> Result<(), Failure> {
         );
         Failure::new(exit::REFUSED, text)
     };
+    if !directory.join(SUCCESS).exists() && Replacement::all_in(directory).iter().any(Replacement::has_begun)
+    {
+        let text = format!(
+            "a job was interrupted while it replaced {}; {} completes that",
+            directory.display(),
+            finishing_command(directory)
+        );
+        return Err(Failure::new(exit::REFUSED, text));
+    }
     let entries: io::Result<Vec<_>> = fs::read_dir(directory).and_then(Iterator::collect);
     let mut entries = entries.map_err(|error| refusal(format!("cannot be listed ({error})")))?;
     // The root of a file system has `lost+found`.

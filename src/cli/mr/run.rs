@@ -12,7 +12,7 @@ use super::overwrite::Replacement;
 use super::pipes::{self, PrintedOutput};
 use super::python::{self, PythonArgs};
 use super::reading::{ReadingArgs, warn_about_input};
-use super::{check, files, local, problems, show, submit};
+use super::{buckets, check, files, local, problems, show, submit};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::output::{print, warn};
 use crate::cli::text::parse_size;
@@ -236,7 +236,7 @@ impl Args {
     pub(super) fn run_with(self, functions: Option<&Functions<'_>>) -> Result<u8, Failure> {
         let (mut job, _terminal) = self.job(functions)?;
         if self.python.check {
-            return check::run(job, &self.local_options(), self.cluster.json);
+            return check::run(job, &self.python, &self.local_options(), self.cluster.json);
         }
         self.check_pipes()?;
         let scratch = self.scratch.as_deref();
@@ -248,8 +248,11 @@ impl Args {
         } else {
             None
         };
-        let output = printed.as_ref().map(|printed| &printed.path);
-        let output = output.or(replacement.as_ref().map(|it| &it.new)).unwrap_or(&self.output);
+        let in_bucket = if self.overwrite { buckets::prepare(&job)? } else { None };
+        let staged =
+            in_bucket.as_ref().map(|it| it.staged_url()).or(replacement.as_ref().map(|it| it.new.clone()));
+        let output =
+            printed.as_ref().map(|printed| &printed.path).or(staged.as_ref()).unwrap_or(&self.output);
         job.output.directory.clone_from(output);
         let ships = self.on_cluster || !job.files.is_empty();
         if ships || self.isolate {
@@ -280,6 +283,10 @@ impl Args {
             problems::warn("skipped input files", &report.skipped);
             (None, report)
         };
+        if let Some(replacement) = &in_bucket {
+            buckets::replace(replacement, report.status.input_bytes > 0)?;
+            report.output = self.output.clone().into();
+        }
         if let Some(replacement) = &replacement {
             replacement.complete(report.status.input_bytes)?;
             report.output = self.output.clone().into();
@@ -337,12 +344,7 @@ impl Args {
                 job
             }
         };
-        let is_in_bucket = is_url(&self.output);
-        job.output.shared = (self.shared_output || is_in_bucket).then(|| fastrand::u64(..));
-        job.add_options(JobOptions {
-            replaces_objects: is_in_bucket && self.overwrite,
-            ..JobOptions::default()
-        });
+        job.output.shared = (self.shared_output || is_url(&self.output)).then(|| fastrand::u64(..));
         job.add_options(self.reading.options());
         self.apply_key_fields(&mut job)?;
         self.work.apply(&mut job);

@@ -6,6 +6,7 @@ use std::time::UNIX_EPOCH;
 use quorate_hadoop::registry::{Record, State};
 use serde_json::{Value, json};
 
+use super::buckets;
 use super::submit::Finished;
 use crate::cli::text::{Keep, age_text, counted, printable, size_text};
 use crate::logic::mapreduce::coordinator::{JobState, JobStatus, PhaseProgress, StandardError, Wait};
@@ -79,22 +80,20 @@ fn submitted(job: &JobSummary) -> String {
 }
 
 /// Formats all details of a job.
-pub(super) fn full(job: &JobSummary) -> String {
+pub(super) fn full(job: &JobSummary, is_written: bool) -> String {
     let JobSummary { job: number, status, .. } = job;
     let outcome = match &status.state {
         JobState::Failed { attempt, why } => Some(format!("{attempt} failed: {why}")),
         JobState::Cancelled | JobState::Unreadable { .. } => no_output(*number, status),
-        JobState::Succeeded if !is_output_written(job) => {
+        JobState::Succeeded if !is_written && job.output.shared.is_some() => Some(format!(
+            "the new output was not found in its place; `quorate mr collect {number}` replaces the earlier one"
+        )),
+        JobState::Succeeded if !is_written => {
             Some(format!("the output is still on the workers; fetch it with `quorate mr collect {number}`"))
         }
         JobState::Running | JobState::Succeeded | JobState::Collected => None,
     };
     details(&format!("job {number}"), status.state.name(), outcome.as_deref(), job)
-}
-
-fn is_output_written(job: &JobSummary) -> bool {
-    let state = &job.status.state;
-    *state == JobState::Collected || (*state == JobState::Succeeded && job.output.shared.is_some())
 }
 
 /// Returns the name that `quorate mr` has for the state of a job of `quorate hadoop`.
@@ -121,10 +120,9 @@ pub(super) fn recorded(record: Record) -> (String, Value) {
     let output = Output { directory: output, form: Form::Parts, shared: None };
     let job =
         JobSummary { job: JobId(0), name, output, submitted_ms, skipped: FileProblems::default(), status };
-    let mut value = value(&job);
+    let mut value = value(&job, state == State::Succeeded);
     value["job"] = json!(id);
     value["state"] = json!(state_name(state));
-    value["output_written"] = json!(state == State::Succeeded);
     if let Some(why) = &failure {
         value["failed"]["why"] = json!(why);
     }
@@ -140,7 +138,7 @@ fn details(id: &str, state: &str, outcome: Option<&str>, job: &JobSummary) -> St
         field(&job.name),
         submitted(job),
         size_text(status.input_bytes),
-        field(&job.output.directory),
+        field(&buckets::place(&job.output)),
     );
     text += &format!("  map         {}\n  reduce      {}", phase(&status.map), phase(&status.reduce));
     if status.commit.tasks > 0 {
@@ -271,15 +269,15 @@ pub(super) fn report_value(job: Option<Finished>, report: &JobReport) -> Value {
 }
 
 /// Converts a job to JSON.
-pub(super) fn value(job: &JobSummary) -> Value {
+pub(super) fn value(job: &JobSummary, is_written: bool) -> Value {
     let mut value = status_value(&job.status, &job.skipped);
     value["job"] = json!(job.job.0);
     value["name"] = json!(job.name);
     value["state"] = json!(job.status.state.name());
-    value["output"] = json!(job.output.directory);
+    value["output"] = json!(buckets::place(&job.output));
     value["submitted_ms"] = json!(job.submitted_ms);
     value["shared_output"] = json!(job.output.shared.is_some());
-    value["output_written"] = json!(is_output_written(job));
+    value["output_written"] = json!(is_written);
     value["waiting"] = job.status.waiting.iter().map(wait_value).collect();
     if let JobState::Failed { attempt, why } = &job.status.state {
         value["failed"] = json!({"attempt": attempt.to_string(), "why": why});

@@ -8,15 +8,14 @@ use bytes::Bytes;
 use serde_json::json;
 
 use super::local::progress_summary;
-use super::{jobs, problems};
+use super::{buckets, collect, problems};
 use crate::cli::cluster::ClusterArgs;
-use crate::cli::output::{print, warn};
+use crate::cli::output::print;
 use crate::cli::progress::Progress;
 use crate::cli::signals::Signals;
 use crate::client::Client;
 use crate::logic::clerk_error::ClerkError;
-use crate::logic::mapreduce::coordinator::JobState;
-use crate::logic::mapreduce::failure::{Cause, TaskFailure};
+use crate::logic::mapreduce::coordinator::{JobSpec, JobState};
 use crate::logic::mapreduce::job::{Job, Plan};
 use crate::logic::mapreduce::record::JobId;
 use crate::mapreduce::bucket_output::BucketOutput;
@@ -68,51 +67,20 @@ pub(super) fn run_on_cluster(
 ) -> Result<(Finished, JobReport), Failure> {
     let started = Instant::now();
     let submitted = Cell::new(None);
-    let replaced = BucketOutput::of(&job).filter(BucketOutput::replaces);
     let (summary, files) = match job.output.shared {
         Some(_) => (cluster.run(async |client| run_with_shared_output(client, job, on_submit).await)?, None),
-        None => jobs::with_output_directory(cluster, output, &submitted, async |client, output| {
+        None => collect::with_output_directory(cluster, output, &submitted, async |client, output| {
             let number = submit(client, job).await?;
             submitted.set(Some(number));
             on_submit(number);
             let client = client.with_deadline(QUERY_TIMEOUT);
             let summary = wait(&client, number).await?;
-            Ok((summary, Some(jobs::collect_output(&client, number, output).await?)))
+            Ok((summary, Some(collect::collect_output(&client, number, output).await?)))
         })?,
     };
-    if let Some(bucket) = replaced {
-        replace_objects(&bucket, summary.job, summary.status.input_bytes)?;
-    }
     let JobSummary { job, name, submitted_ms, status, skipped, .. } = summary;
     let report = JobReport { status, elapsed: started.elapsed(), skipped, output: output.to_path_buf() };
     Ok((Finished { job, name, submitted_ms, files }, report))
-}
-
-/// Replaces the output in a bucket by that of a job that has succeeded. Returns the URLs of the parts.
-pub(super) fn replace_objects(
-    bucket: &BucketOutput,
-    job: JobId,
-    input_bytes: u64,
-) -> Result<Vec<String>, Failure> {
-    bucket.replace(input_bytes).map_err(|failure| {
-        let mut failure = store_failure(failure);
-        if failure.code == exit::UNAVAILABLE {
-            failure.message += &format!("; `quorate mr collect {job}` completes the replacement");
-        }
-        failure
-    })
-}
-
-pub(super) fn store_failure(failure: TaskFailure) -> Failure {
-    let code = if failure.cause == Cause::Machine { exit::UNAVAILABLE } else { exit::REFUSED };
-    Failure::new(code, failure.message)
-}
-
-/// Removes what a job that has not succeeded left in a bucket.
-pub(super) fn abort_uploads(bucket: Option<&BucketOutput>) {
-    if let Some(Err(failure)) = bucket.map(BucketOutput::remove_unfinished) {
-        warn(format_args!("{failure}; the next job with --overwrite removes what is left"));
-    }
 }
 
 /// Submits a job, and waits until its workers have written the output. Returns its final status.
@@ -128,7 +96,7 @@ async fn run_with_shared_output(
     on_submit(number);
     let client = client.with_deadline(QUERY_TIMEOUT);
     let interrupted = || {
-        if bucket.as_ref().is_some_and(BucketOutput::replaces) {
+        if bucket.as_ref().and_then(BucketOutput::replacement).is_some() {
             return format!(
                 "interrupted; job {number} continues, and the earlier output stays until `quorate mr collect {number}` \
                  replaces it"
@@ -138,13 +106,17 @@ async fn run_with_shared_output(
             "interrupted; job {number} continues, and its workers write the output: see `quorate mr list`"
         )
     };
-    signals.interruptible(wait(&client, number), interrupted).await.inspect_err(|failure| {
-        if failure.code == exit::REFUSED {
-            // The workers do this, too, but the user may repeat the command at once.
+    let ended = signals.interruptible(wait(&client, number), interrupted).await;
+    // The workers clean up, too, but the user may look at the output or repeat the command at once.
+    match &ended {
+        Ok(_) => buckets::clean_up(bucket.as_ref()),
+        Err(failure) if failure.code == exit::REFUSED => {
             let _ = SharedOutput::new(&output).map(|output| output.remove_unfinished());
-            abort_uploads(bucket.as_ref());
+            buckets::clean_up(bucket.as_ref());
         }
-    })
+        Err(_) => {}
+    }
+    ended
 }
 
 /// Explains that a job continues if the cluster became unavailable.
@@ -165,13 +137,14 @@ async fn submit(client: &Client, job: Job) -> Result<JobId, Failure> {
     let created = output.iter().try_for_each(SharedOutput::create);
     created.map_err(|error| Failure::new(exit::REFUSED, error))?;
     let bucket = BucketOutput::of(&plan.setup.job);
-    bucket.iter().try_for_each(BucketOutput::create).map_err(store_failure)?;
+    let has_input = JobSpec::from(&plan).input_bytes > 0;
+    bucket.iter().try_for_each(|bucket| bucket.create(has_input)).map_err(buckets::failure)?;
     let submitted = client.submit_job(fastrand::u64(..), plan).await.map_err(submit_error);
     submitted.inspect_err(|failure| {
         // If the job may have been submitted, its workers need the directory.
         if failure.code != exit::MAYBE {
             let _ = output.map(|output| output.remove_unfinished());
-            abort_uploads(bucket.as_ref());
+            buckets::clean_up(bucket.as_ref());
         }
     })
 }

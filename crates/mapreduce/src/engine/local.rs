@@ -12,10 +12,9 @@ use super::job_files::JobFiles;
 use super::output::OutputDirectory;
 use super::plan::{Planning, plan};
 use super::scratch::ScratchDirectory;
-use super::task::Control;
 use super::task_pool::TaskPool;
 use super::workspace::Directories;
-use crate::logic::coordinator::JobStatus;
+use crate::logic::coordinator::{JobSpec, JobStatus};
 use crate::logic::counters::TASK;
 use crate::logic::failure::{Cause, TaskFailure};
 use crate::logic::job::{Attempt, Job, Plan};
@@ -82,6 +81,16 @@ pub enum JobFailure {
     /// The job was cancelled. The output was removed.
     #[error("the job was cancelled and its output was removed")]
     Cancelled,
+}
+
+impl JobFailure {
+    /// Converts the failure to claim or to commit an output in an object store.
+    pub(super) fn of_store(failure: TaskFailure) -> Self {
+        match failure.cause {
+            Cause::Machine => Self::Machine(failure.message),
+            _ => Self::Refused(failure.message),
+        }
+    }
 }
 
 /// Describes the number of attempts in an error message.
@@ -155,7 +164,7 @@ fn run_to_directory(
 ) -> Result<JobStatus, JobFailure> {
     let output =
         OutputDirectory::create(plan.setup.job.output.directory.as_ref()).map_err(JobFailure::Refused)?;
-    let finished = run_plan(plan, files, options, slots, &output, cancel, watch).and_then(|(finished, _)| {
+    let finished = run_plan(plan, files, options, slots, &output, cancel, watch).and_then(|finished| {
         let headers = finished.counters.get(TASK, FILES_WITH_HEADER);
         let aligned = csv_output::align(output.path(), &output.attempts(), headers, &|| check(cancel));
         aligned.map_err(|failure| match failure.cause {
@@ -180,33 +189,18 @@ fn run_to_bucket(
     cancel: &AtomicBool,
     watch: &mut dyn FnMut(&JobStatus),
 ) -> Result<JobStatus, JobFailure> {
-    let failed = |failure: TaskFailure| match failure.cause {
-        Cause::Machine => JobFailure::Machine(failure.message),
-        _ => JobFailure::Refused(failure.message),
-    };
     // Each part is here until it has been uploaded.
     let parent = options.scratch.clone().unwrap_or_else(std::env::temp_dir);
     let scratch = ScratchDirectory::create(&parent, "quorate-output");
     let scratch = scratch.map_err(|error| JobFailure::Refused(error.to_string()))?;
     let staging = OutputDirectory::create(&scratch.path().join("parts")).map_err(JobFailure::Machine)?;
-    let setup = plan.setup.clone();
-    bucket.create().map_err(failed)?;
-    let finished =
-        run_plan(plan, files, options, slots, &staging, cancel, watch).and_then(|(finished, accepted)| {
-            // A commit is short, and leaves a mixed output if it is interrupted.
-            bucket.commit(&setup, &accepted, &Control::default()).map_err(failed)?;
-            if bucket.replaces() {
-                bucket.replace(finished.input_bytes).map_err(failed)?;
-            }
-            Ok(finished)
-        });
-    finished.inspect_err(|_| {
-        // Report the failure of the job, not that of the cleanup.
-        let _ = bucket.remove_unfinished();
-    })
+    bucket.create(JobSpec::from(&plan).input_bytes > 0).map_err(JobFailure::of_store)?;
+    let finished = run_plan(plan, files, options, slots, &staging, cancel, watch);
+    // What is left harms no reader, and the next job with `--overwrite` removes it.
+    let _ = bucket.clean_up();
+    finished
 }
 
-/// Returns the final status, and the number of the accepted attempt of each task that writes output.
 fn run_plan(
     plan: Plan,
     files: JobFiles,
@@ -215,7 +209,7 @@ fn run_plan(
     output: &OutputDirectory,
     cancel: &AtomicBool,
     watch: &mut dyn FnMut(&JobStatus),
-) -> Result<(JobStatus, Vec<u32>), JobFailure> {
+) -> Result<JobStatus, JobFailure> {
     let parent = options.scratch.clone().unwrap_or_else(|| output.attempts());
     let scratch = ScratchDirectory::create(&parent, "quorate");
     let scratch = scratch.map_err(|error| JobFailure::Refused(error.to_string()))?;
@@ -223,7 +217,7 @@ fn run_plan(
     let mut pool = TaskPool::new(plan, options, scratch.path().to_owned(), directories, slots, output);
     let result = pool.run(cancel, watch);
     pool.stop_tasks();
-    Ok((result?, pool.accepted.into_values().collect()))
+    result
 }
 
 /// Unpacks the archives of a job, and returns where its commands run.

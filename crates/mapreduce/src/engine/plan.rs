@@ -65,8 +65,8 @@ pub fn plan(
     }
     control.stores.get_or_init(|| StoreVariables::of(&job));
     let mut found = find_formats(&job.inputs, &job.exclude, whole_bytes, &job.output.directory, control)?;
-    if let Some(output) = BucketOutput::of(&job) {
-        output.check_input(&job.inputs, &found.files)?;
+    if let Some(replacement) = BucketOutput::of(&job).and_then(|output| output.replacement()) {
+        replacement.check_input(&job.inputs, &found.files)?;
     }
     check_functions(&job, functions)?;
     check_skipped(&job, &found.skipped)?;

@@ -11,7 +11,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};
 
-use super::bucket_output::BucketOutput;
+use super::bucket_output::{BucketOutput, accepted_attempts};
 use super::local::{JobFailure, LocalOptions};
 use super::map::run_map;
 use super::output::OutputDirectory;
@@ -22,7 +22,7 @@ use super::workspace::{Directories, WORK};
 use crate::logic::coordinator::{Coordinator, Input, JobSpec, JobState, JobStatus, JobTimeouts};
 use crate::logic::failure::{Cause, TaskFailure};
 use crate::logic::job::{Attempt, Phase, Plan, Setup};
-use crate::logic::record::{JobId, WorkerId, WorkerIncarnation};
+use crate::logic::record::{JobId, TaskResult, WorkerId, WorkerIncarnation};
 use crate::logic::report::{Ending, Report, Work};
 use quorate_logic::features::FIRST;
 
@@ -41,7 +41,8 @@ const NO_TIMEOUTS: JobTimeouts = JobTimeouts {
     max_uncollected: usize::MAX,
 };
 
-type EndedAttempt = (Attempt, Result<TaskOutput, TaskFailure>);
+/// The commit task has no output.
+type EndedAttempt = (Attempt, Result<Option<TaskOutput>, TaskFailure>);
 
 /// The running tasks of a job and the output of finished ones.
 pub(super) struct TaskPool<'a> {
@@ -57,8 +58,8 @@ pub(super) struct TaskPool<'a> {
     output: &'a OutputDirectory,
     /// Takes the files of `output` if the job writes to an object store.
     bucket: Option<BucketOutput>,
-    /// The number of the accepted attempt of each task that has uploaded a part, by index.
-    pub(super) accepted: BTreeMap<u32, u32>,
+    /// Why the last attempt of the commit has failed.
+    commit_failure: Option<TaskFailure>,
     running: BTreeMap<Attempt, Arc<Control>>,
     /// The output of finished map tasks, by index.
     map_outputs: BTreeMap<u32, (Attempt, TaskOutput)>,
@@ -75,8 +76,9 @@ impl<'a> TaskPool<'a> {
         slots: u32,
         output: &'a OutputDirectory,
     ) -> Self {
-        // `finish_attempt` commits the output, so no task is needed for that.
-        let spec = JobSpec { commits: 0, ..JobSpec::from(&plan) };
+        // `finish_attempt` commits the output to a directory, so only a bucket needs a task for that.
+        let bucket = BucketOutput::of(&plan.setup.job);
+        let spec = JobSpec { commits: u32::from(bucket.is_some()), ..JobSpec::from(&plan) };
         let mut coordinator = Coordinator::new(NO_TIMEOUTS);
         let input = Input::Job { job: JOB, spec, records: Vec::new() };
         coordinator.receive(Duration::ZERO, input, &mut Vec::new());
@@ -89,8 +91,8 @@ impl<'a> TaskPool<'a> {
             started_at: Instant::now(),
             slots,
             setup: Arc::new(plan.setup.clone()),
-            bucket: BucketOutput::of(&plan.setup.job),
-            accepted: BTreeMap::new(),
+            bucket,
+            commit_failure: None,
             plan,
             options,
             scratch,
@@ -112,10 +114,11 @@ impl<'a> TaskPool<'a> {
         let mut last_update = Instant::now();
         self.report(None);
         loop {
-            if cancel.load(Ordering::Relaxed) {
+            let table = self.coordinator.table(JOB).expect("the coordinator knows the job");
+            // A commit is short, and would leave some of the parts if it were interrupted.
+            if cancel.load(Ordering::Relaxed) && table.phase() != Phase::Commit {
                 return Err(JobFailure::Cancelled);
             }
-            let table = self.coordinator.table(JOB).expect("the coordinator knows the job");
             let done = table.succeeded() || table.outcome().is_some();
             if done || last_update.elapsed() >= POLL_INTERVAL {
                 last_update = Instant::now();
@@ -124,7 +127,13 @@ impl<'a> TaskPool<'a> {
                 match status.state {
                     JobState::Running | JobState::Unreadable { .. } => {}
                     JobState::Succeeded | JobState::Collected => return Ok(status),
-                    JobState::Failed { attempt, why } => return Err(JobFailure::Failed { attempt, why }),
+                    JobState::Failed { attempt, why } => {
+                        let of_commit =
+                            self.commit_failure.take().filter(|_| attempt.task.phase == Phase::Commit);
+                        return Err(
+                            of_commit.map_or(JobFailure::Failed { attempt, why }, JobFailure::of_store)
+                        );
+                    }
                     JobState::Cancelled => return Err(JobFailure::Cancelled),
                 }
             }
@@ -167,30 +176,49 @@ impl<'a> TaskPool<'a> {
     fn finish_attempt(&mut self, (attempt, result): EndedAttempt) -> Option<(Work, Ending)> {
         self.running.remove(&attempt)?;
         let result = result.and_then(|output| {
+            let Some(output) = output else { return Ok(TaskResult::default()) };
             let result = output.result.clone();
-            if self.setup.writes_output(attempt.task) && self.bucket.is_some() {
-                self.accepted.insert(attempt.task.index, attempt.number);
-            } else if self.setup.writes_output(attempt.task) {
-                self.output.commit(&output.path, &self.setup.job.naming().file_name(attempt.task))?;
-            } else {
+            if !self.setup.writes_output(attempt.task) {
                 self.map_outputs.insert(attempt.task.index, (attempt, output));
+            } else if self.bucket.is_none() {
+                self.output.commit(&output.path, &self.setup.job.naming().file_name(attempt.task))?;
             }
             Ok(result)
         });
+        let sources: Vec<Attempt> = match &result {
+            Err(failure) if attempt.task.phase == Phase::Commit => {
+                self.commit_failure = Some(failure.clone());
+                self.accepted()
+            }
+            Err(_) => self.map_outputs.values().map(|(attempt, _)| *attempt).collect(),
+            Ok(_) => Vec::new(),
+        };
         let ending = match result {
             Ok(result) => Ending::Done(result),
             // The coordinator would wait for another worker.
             Err(TaskFailure { cause: Cause::Unsuitable, message }) => {
                 Ending::Failed(TaskFailure::permanent(message))
             }
-            Err(failure) => Ending::failed(failure, self.map_outputs.values().map(|(attempt, _)| *attempt)),
+            Err(failure) => Ending::failed(failure, sources.into_iter()),
         };
         Some((work(attempt), ending))
+    }
+
+    /// Returns the attempts whose output the commit publishes.
+    fn accepted(&self) -> Vec<Attempt> {
+        let numbers = self.coordinator.accepted(JOB).expect("the commit runs after all other tasks");
+        accepted_attempts(&self.setup, &numbers)
     }
 
     fn start(&mut self, attempt: Attempt) {
         let control = Arc::new(Control::default());
         self.running.insert(attempt, control.clone());
+        if attempt.task.phase == Phase::Commit {
+            let bucket = self.bucket.clone().expect("only a job with a bucket has a commit task");
+            let accepted = self.accepted();
+            return self
+                .spawn(attempt, move || catch_panics(|| bucket.commit(&accepted, &control).map(|()| None)));
+        }
         let task = Task { setup: self.setup.clone(), attempt, worker: None };
         let env = Env {
             scratch: self.scratch.join(attempt.to_string()),
@@ -212,8 +240,7 @@ impl<'a> TaskPool<'a> {
         let map_output = self.scratch.join(format!("{attempt}.out"));
         let directories = self.directories.clone();
         let bucket = self.bucket.clone();
-        let sender = self.sender.clone();
-        let spawned = std::thread::Builder::new().name(attempt.to_string()).spawn(move || {
+        self.spawn(attempt, move || {
             let result = catch_panics(|| {
                 fs::create_dir(&env.scratch).map_err(|error| cannot_write(&env.scratch, &error))?;
                 let mut output = directories.run(&env.scratch.join(WORK), &control, || match &split {
@@ -227,12 +254,23 @@ impl<'a> TaskPool<'a> {
                 } else if let Some(bucket) = &bucket {
                     bucket.stage(&task.setup, attempt, &output, &control)?;
                 }
-                Ok(output)
+                Ok(Some(output))
             });
             // What is left is removed with the directory above.
             let _ = fs::remove_dir_all(&env.scratch);
+            result
+        });
+    }
+
+    fn spawn(
+        &self,
+        attempt: Attempt,
+        run: impl FnOnce() -> Result<Option<TaskOutput>, TaskFailure> + Send + 'static,
+    ) {
+        let sender = self.sender.clone();
+        let spawned = std::thread::Builder::new().name(attempt.to_string()).spawn(move || {
             // Sending fails if the job is over.
-            let _ = sender.send((attempt, result));
+            let _ = sender.send((attempt, run()));
         });
         if let Err(error) = spawned {
             let failure = TaskFailure::machine(format!("cannot start a thread: {error}"));
