@@ -1,10 +1,11 @@
 //! backup, restore, check: save and restore all keys and users, and check a data directory for damage.
 //!
-//! `save` takes a backup, and `directory` reads a directory of them, whose `names` have dates. A `medium` keeps them in
-//! `files`, or as `objects` in a bucket.
+//! `save` takes a backup, `directory` reads a directory of them, whose `names` have dates, and `housekeeping` deletes
+//! old ones. A `medium` keeps them in `files`, or as `objects` in a bucket.
 
 mod directory;
 mod files;
+mod housekeeping;
 mod medium;
 mod names;
 #[cfg(feature = "object-store")]

@@ -1,8 +1,9 @@
 //! Reads what a directory of backups contains, for `--list`, `--latest` and `--keep`.
 
+use std::iter;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use serde_json::{Value, json};
 
@@ -26,44 +27,52 @@ pub(super) struct Found {
     pub date: Option<u64>,
     /// What it has, or why that is not known.
     pub contents: Result<(Totals, Option<Label>), String>,
+    /// Whether it is not known because the store did not answer.
+    had_outage: bool,
 }
 
-/// Returns the backups in a directory, sorted by name.
+/// Returns the backups in a directory, sorted by name. A file that cannot be read is no error, unless the store does
+/// not answer for any file.
 pub(super) fn read(medium: &dyn Medium, directory: &Path) -> Result<Vec<Found>, Failure> {
     let progress = Progress::waiting(format!("listing {}", directory.display()));
     let mut files = medium.list(directory).map_err(|error| medium.failure("list", directory, &error))?;
     files.retain(|(name, _)| name.ends_with(names::EXTENSION));
     let next = AtomicUsize::new(0);
-    let read_some = || {
-        let mut found = Vec::new();
-        while let Some((name, size)) = files.get(next.fetch_add(1, Ordering::Relaxed)) {
-            let described = describe(medium, directory, name, *size);
-            found.push(described.inspect_err(|_| next.store(files.len(), Ordering::Relaxed))?);
-        }
-        Ok::<_, Failure>(found)
+    // Each request to a store that does not answer takes long, so the first of them ends the reading.
+    let outage = OnceLock::new();
+    let describe = |(name, size): &(String, u64)| {
+        let path = directory.join(name);
+        let described =
+            outage.get().is_none().then(|| trailer::describe(*size, |offset| medium.read(&path, offset)));
+        let (contents, had_outage) = match described {
+            Some(Err(BackupError::Io(_, error))) if medium.is_outage(&error) => {
+                outage.get_or_init(|| medium.failure("read", &path, &error));
+                (Err(format!("cannot read it: {error}")), true)
+            }
+            Some(described) => (described.map_err(|error| error.to_string()), false),
+            None => (Err("it was not read, because the store did not answer".to_owned()), true),
+        };
+        Found { name: name.clone(), size: *size, date: names::date(name), contents, had_outage }
     };
-    let shares = std::thread::scope(|scope| {
+    let read_some =
+        || iter::from_fn(|| files.get(next.fetch_add(1, Ordering::Relaxed))).map(describe).collect();
+    let shares: Vec<Vec<Found>> = std::thread::scope(|scope| {
         let readers: Vec<_> = (0..READERS.min(files.len())).map(|_| scope.spawn(read_some)).collect();
-        readers
-            .into_iter()
-            .map(|reader| reader.join().expect("it does not panic"))
-            .collect::<Result<Vec<_>, _>>()
-    })?;
+        readers.into_iter().map(|reader| reader.join().expect("it does not panic")).collect()
+    });
     drop(progress);
     let mut found: Vec<Found> = shares.into_iter().flatten().collect();
     found.sort_by(|a, b| a.name.cmp(&b.name));
-    Ok(found)
+    match outage.into_inner() {
+        Some(failure) if found.iter().all(|found| found.had_outage) => Err(failure),
+        _ => Ok(found),
+    }
 }
 
-fn describe(medium: &dyn Medium, directory: &Path, name: &str, size: u64) -> Result<Found, Failure> {
-    let path = directory.join(name);
-    let contents = match trailer::describe(size, |offset| medium.read(&path, offset)) {
-        Err(BackupError::Io(_, error)) if medium.is_outage(&error) => {
-            return Err(medium.failure("read", &path, &error));
-        }
-        described => described.map_err(|error| error.to_string()),
-    };
-    Ok(Found { name: name.to_owned(), size, date: names::date(name), contents })
+/// Returns the files with the names of dated backups whose contents are not known, each with the reason.
+pub(super) fn unreadable(found: &[Found]) -> impl Iterator<Item = (&str, &String)> {
+    let dated = found.iter().filter(|found| found.date.is_some());
+    dated.filter_map(|found| Some((found.name.as_str(), found.contents.as_ref().err()?)))
 }
 
 /// Returns the backups that the rules of series apply to.
@@ -132,9 +141,23 @@ pub(super) fn latest(directory: &Path) -> Result<PathBuf, Failure> {
     let candidates = series::candidates(&entries);
     let newest = candidates.last().map_or(0, |entry| entry.date);
     let is_unreadable = |found: &Found| found.contents.is_err() && found.date > Some(newest);
+    let all = series::all(&entries);
+    let oldest_of_series = all.last().and_then(|series| series.first()).map(|entry| entry.date);
+    let is_undelivered =
+        |found: &Found| found.had_outage && found.date.is_some() && found.date < oldest_of_series;
     let why = match &candidates[..] {
         _ if found.iter().any(is_unreadable) => "the newest file cannot be read",
-        [only] => return Ok(directory.join(&only.name)),
+        // A file that the store fails to deliver now may be the last of another series.
+        _ if found.iter().any(is_undelivered) => "the store does not deliver all files",
+        [only] => {
+            for (name, error) in unreadable(&found) {
+                let name = printable(name, Keep::Nothing);
+                output::warn(format_args!(
+                    "the older {name} was not compared with the latest backup: {error}"
+                ));
+            }
+            return Ok(directory.join(&only.name));
+        }
         [] => "no backup has a name of the form quorate-TIME.backup",
         _ => {
             "the newest is not known to replace the others, as after a cluster was founded again or lost its keys"
@@ -146,8 +169,9 @@ pub(super) fn latest(directory: &Path) -> Result<PathBuf, Failure> {
     }
     let mut choices = numbered(&found);
     if !candidates.is_empty() {
-        choices
-            .retain(|(found, _)| is_unreadable(found) || candidates.iter().any(|it| it.name == found.name));
+        choices.retain(|(found, _)| {
+            is_unreadable(found) || is_undelivered(found) || candidates.iter().any(|it| it.name == found.name)
+        });
     }
     let text = format!(
         "the latest backup in {place} is not clear: {why}. Name one of these files instead of --latest:\n{}\n\
@@ -155,5 +179,6 @@ pub(super) fn latest(directory: &Path) -> Result<PathBuf, Failure> {
         table(&choices),
         shell_word(&place.to_string())
     );
-    Err(Failure::new(exit::REFUSED, text))
+    let had_outage = choices.iter().any(|(found, _)| found.had_outage);
+    Err(Failure::new(if had_outage { exit::UNAVAILABLE } else { exit::REFUSED }, text))
 }

@@ -1,11 +1,11 @@
 //! Backups on a file system. A backup is written under another name, and renamed when it is verified.
 
-use std::fs::{self, DirBuilder, File, TryLockError};
+use std::fs::{self, DirBuilder, File, Metadata, TryLockError};
 use std::io::{self, BufReader, BufWriter, Read, Seek, SeekFrom};
-use std::os::unix::fs::DirBuilderExt;
+use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
 
-use super::medium::{Draft, Medium, Verify};
+use super::medium::{Draft, Medium, Verify, name_is_taken};
 use super::names;
 use crate::cli::output::unwritable;
 use crate::node::exit::{self, Failure};
@@ -35,7 +35,7 @@ impl Medium for Files {
         }
         // A command that was killed has left these. The script of earlier releases wrote to `.unverified`.
         let _ = fs::remove_dir_all(directory.join(".unverified"));
-        for (name, _) in self.list(directory).map_err(failed)? {
+        for (name, _) in self.list(directory).unwrap_or_default() {
             if name.strip_suffix(UNFINISHED).and_then(names::date).is_some() {
                 let _ = fs::remove_file(directory.join(name));
             }
@@ -67,16 +67,17 @@ impl Medium for Files {
         let path = follow_links(file)?;
         let mut temporary = path.clone().into_os_string();
         temporary.push(UNFINISHED);
-        let draft = Unfinished { temporary: temporary.into(), path };
         // A file that a killed backup left may have other permissions.
-        let _ = fs::remove_file(&draft.temporary);
-        let created = private_file().create_new(true).open(&draft.temporary);
-        let out = Target::File(BufWriter::new(created.map_err(|error| unwritable(file, &error))?));
+        let _ = fs::remove_file(&temporary);
+        let failed = |error| unwritable(file, &error);
+        let file = private_file().read(true).create_new(true).open(&temporary).map_err(failed)?;
+        let draft = Unfinished { file, temporary: temporary.into(), path };
+        let out = Target::File(BufWriter::new(draft.file.try_clone().map_err(failed)?));
         Ok((out, Box::new(draft)))
     }
 
-    fn delete(&self, file: &Path) -> io::Result<()> {
-        fs::remove_file(file)
+    fn delete(&self, file: &Path) -> io::Result<bool> {
+        fs::remove_file(file).map(|()| false)
     }
 
     fn failure(&self, action: &str, path: &Path, error: &io::Error) -> Failure {
@@ -111,16 +112,27 @@ fn follow_links(path: &Path) -> Result<PathBuf, Failure> {
 
 /// A temporary file that is deleted unless it is renamed.
 struct Unfinished {
+    file: File,
     temporary: PathBuf,
     path: PathBuf,
 }
 
+impl Unfinished {
+    /// Returns whether a path leads to this very file. A second command for the same name replaces the temporary file.
+    fn is_at(&self, path: &Path) -> bool {
+        let identity = |found: io::Result<Metadata>| found.ok().map(|found| (found.dev(), found.ino()));
+        identity(fs::metadata(path)).is_some_and(|found| Some(found) == identity(self.file.metadata()))
+    }
+}
+
 impl Draft for Unfinished {
-    fn publish(self: Box<Self>, verify: Verify<'_>) -> Result<(), BackupError> {
+    fn publish(mut self: Box<Self>, replaces: bool, verify: Verify<'_>) -> Result<(), BackupError> {
         let failed = |error| BackupError::Io("write", error);
-        let file = File::open(&self.temporary).map_err(failed)?;
-        file.sync_all().map_err(failed)?;
-        verify(Box::new(BufReader::new(file)))?;
+        self.file.sync_all().and_then(|()| self.file.rewind()).map_err(failed)?;
+        verify(&mut BufReader::new(&self.file))?;
+        if !self.is_at(&self.temporary) || (!replaces && self.path.exists()) {
+            return Err(name_is_taken());
+        }
         fs::rename(&self.temporary, &self.path).map_err(failed)?;
         // Makes the new name durable. Some directories cannot be read or synced, which is no reason to fail.
         let _ = File::open(self.path.with_file_name(".")).and_then(|directory| directory.sync_all());
@@ -130,8 +142,9 @@ impl Draft for Unfinished {
 
 impl Drop for Unfinished {
     fn drop(&mut self) {
-        // After a successful backup, the file has been renamed and this fails.
-        let _ = fs::remove_file(&self.temporary);
+        if self.is_at(&self.temporary) {
+            let _ = fs::remove_file(&self.temporary);
+        }
     }
 }
 
@@ -145,11 +158,26 @@ mod tests {
         let file = dir.path().join("one.backup");
         fs::write(&file, "earlier").expect("written");
         let (_, draft) = Files.create(&file).expect("created");
-        let published = draft.publish(&|_| Err(BackupError::Damaged("checksum mismatch".to_owned())));
+        let published = draft.publish(true, &|_| Err(BackupError::Damaged("checksum mismatch".to_owned())));
         assert!(matches!(published, Err(BackupError::Damaged(_))));
         assert_eq!(
             Files.list(dir.path()).expect("listed"),
             [("one.backup".to_owned(), "earlier".len() as u64)]
         );
+    }
+
+    #[test]
+    fn a_command_never_publishes_the_file_of_another() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let file = dir.path().join("one.backup");
+        let is_taken = |published| match published {
+            Err(BackupError::Io(_, error)) => error.kind() == io::ErrorKind::AlreadyExists,
+            _ => false,
+        };
+        let [first, second] = [(); 2].map(|()| Files.create(&file).expect("created").1);
+        assert!(is_taken(first.publish(true, &|_| Ok(()))) && !file.exists());
+        second.publish(false, &|_| Ok(())).expect("the name is free");
+        let (_, third) = Files.create(&file).expect("created");
+        assert!(is_taken(third.publish(false, &|_| Ok(()))));
     }
 }

@@ -12,7 +12,7 @@ use crate::node::exit::Failure;
 use crate::node::maintenance::backup::{BackupError, Target};
 
 /// Reads a whole backup, and fails if it is damaged.
-pub(super) type Verify<'a> = &'a dyn Fn(Box<dyn Read>) -> Result<(), BackupError>;
+pub(super) type Verify<'a> = &'a dyn Fn(&mut dyn Read) -> Result<(), BackupError>;
 
 pub(super) trait Medium: Sync {
     /// Prepares a directory for a new backup. Other commands stay out while the returned file is open, if there is one.
@@ -24,10 +24,16 @@ pub(super) trait Medium: Sync {
     /// Reads a file from an offset.
     fn read(&self, file: &Path, offset: u64) -> io::Result<Box<dyn Read>>;
 
+    /// Checks a name that the user has chosen for a backup. Returns the size of the object that has it now, if any.
+    fn check_name(&self, _file: &Path) -> Result<Option<u64>, Failure> {
+        Ok(None)
+    }
+
     /// Begins a file. It does not appear unless its draft is published.
     fn create(&self, file: &Path) -> Result<(Target, Box<dyn Draft>), Failure>;
 
-    fn delete(&self, file: &Path) -> io::Result<()>;
+    /// Deletes a file. Returns whether the medium keeps it as an earlier version.
+    fn delete(&self, file: &Path) -> io::Result<bool>;
 
     /// Returns the failure of an action such as `"list"`.
     fn failure(&self, action: &str, path: &Path, error: &io::Error) -> Failure;
@@ -39,7 +45,17 @@ pub(super) trait Medium: Sync {
 /// A backup that is being written.
 pub(super) trait Draft {
     /// Makes the backup durable, reads it back, and gives it its name. A damaged backup is deleted.
-    fn publish(self: Box<Self>, verify: Verify<'_>) -> Result<(), BackupError>;
+    ///
+    /// Fails with `AlreadyExists` if another command has taken the name meanwhile, or it is taken and must not be
+    /// replaced.
+    fn publish(self: Box<Self>, replaces: bool, verify: Verify<'_>) -> Result<(), BackupError>;
+}
+
+/// Returns the error of a draft whose name belongs to the backup of another command.
+pub(super) fn name_is_taken() -> BackupError {
+    let text =
+        "another command writes a backup of this name at the same time; give each command its own name";
+    BackupError::Io("write", io::Error::new(io::ErrorKind::AlreadyExists, text))
 }
 
 pub(super) fn is_url(path: &Path) -> bool {

@@ -8,8 +8,9 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use quorate_buckets::{Bucket, Upload};
+use xxhash_rust::xxh3::Xxh3;
 
-use super::medium::{Draft, Medium, Verify};
+use super::medium::{Draft, Medium, Verify, name_is_taken};
 use crate::mapreduce::task::Control;
 use crate::node::exit::{self, Failure};
 use crate::node::maintenance::backup::{BackupError, Target};
@@ -22,6 +23,15 @@ impl Objects {
         let bucket = Bucket::open(&url.to_string_lossy(), &[], move || !control.is_cancelled());
         bucket.map(Objects).map_err(|error| Failure::usage(format!("cannot use the object store: {error}")))
     }
+
+    /// Returns the size of an object. Keys for a prefix need not cover the name of the prefix itself, and keys for
+    /// writing need not allow this request, so a refusal counts as no object.
+    fn size(&self, url: &str) -> io::Result<Option<u64>> {
+        match self.0.size(url).map_err(io::Error::from) {
+            Err(error) if !self.is_outage(&error) => Ok(None),
+            size => size,
+        }
+    }
 }
 
 impl Medium for Objects {
@@ -30,27 +40,53 @@ impl Medium for Objects {
     }
 
     fn list(&self, directory: &Path) -> io::Result<Vec<(String, u64)>> {
-        Ok(self.0.list(&directory.to_string_lossy())?)
+        let directory = directory.to_string_lossy();
+        let files = self.0.list(&directory)?;
+        let name = directory.trim_end_matches('/');
+        let is_bucket = name.matches('/').count() == 2;
+        if files.is_empty() && !is_bucket && self.size(name)?.is_some_and(|size| size > 0) {
+            let text = format!(
+                "{name} is an object, and MinIO then lists nothing below {name}/; move that object to another name"
+            );
+            return Err(io::Error::new(ErrorKind::AlreadyExists, text));
+        }
+        Ok(files)
     }
 
     fn read(&self, file: &Path, offset: u64) -> io::Result<Box<dyn Read>> {
         Ok(Box::new(self.0.read(&file.to_string_lossy(), offset)?))
     }
 
+    fn check_name(&self, file: &Path) -> Result<Option<u64>, Failure> {
+        let url = file.to_string_lossy();
+        let size = self.size(&url).map_err(|error| self.failure("write", file, &error))?;
+        // If the keys do not allow a listing, they are not meant for a directory of backups.
+        let first_below = self.0.entries(&url).ok().and_then(|mut entries| entries.next()?.ok());
+        if first_below.is_some() {
+            let text = format!(
+                "{url} is a directory, and an object of the same name would hide its contents on some stores; to add a \
+                 backup to it, write {url}/"
+            );
+            return Err(Failure::new(exit::REFUSED, text));
+        }
+        Ok(size)
+    }
+
     fn create(&self, file: &Path) -> Result<(Target, Box<dyn Draft>), Failure> {
         let url = file.to_string_lossy().into_owned();
         let upload = self.0.create(&url).map_err(|error| self.failure("write", file, &error.into()))?;
-        let draft = Unfinished { bucket: self.0.clone(), url, upload: Rc::new(RefCell::new(upload)) };
+        let draft =
+            Unfinished { bucket: self.0.clone(), url, upload: Rc::new(RefCell::new(Hashed::new(upload))) };
         Ok((Target::Stream(Box::new(draft.clone())), Box::new(draft)))
     }
 
-    fn delete(&self, file: &Path) -> io::Result<()> {
-        Ok(self.0.delete(&file.to_string_lossy()).map(drop)?)
+    fn delete(&self, file: &Path) -> io::Result<bool> {
+        Ok(self.0.delete(&file.to_string_lossy())?.keeps_version)
     }
 
     fn failure(&self, action: &str, path: &Path, error: &io::Error) -> Failure {
         let code = match error.kind() {
-            ErrorKind::PermissionDenied => exit::REFUSED,
+            ErrorKind::PermissionDenied | ErrorKind::AlreadyExists => exit::REFUSED,
             ErrorKind::NotFound | ErrorKind::InvalidInput => exit::USAGE,
             _ => exit::UNAVAILABLE,
         };
@@ -62,16 +98,35 @@ impl Medium for Objects {
     }
 }
 
+/// A stream, and the hash of the bytes that have passed through it.
+struct Hashed<T> {
+    stream: T,
+    hash: Xxh3,
+}
+
+impl<T> Hashed<T> {
+    fn new(stream: T) -> Self {
+        Self { stream, hash: Xxh3::new() }
+    }
+}
+
+impl<T: Read> Read for Hashed<T> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        self.stream.read(buffer).inspect(|length| self.hash.update(&buffer[..*length]))
+    }
+}
+
 #[derive(Clone)]
 struct Unfinished {
     bucket: Bucket<'static>,
     url: String,
-    upload: Rc<RefCell<Upload<'static>>>,
+    upload: Rc<RefCell<Hashed<Upload<'static>>>>,
 }
 
 impl Write for Unfinished {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.upload.borrow_mut().write(bytes)
+        let Hashed { stream, hash } = &mut *self.upload.borrow_mut();
+        stream.write(bytes).inspect(|length| hash.update(&bytes[..*length]))
     }
 
     fn flush(&mut self) -> io::Result<()> {
@@ -80,15 +135,21 @@ impl Write for Unfinished {
 }
 
 impl Draft for Unfinished {
-    fn publish(self: Box<Self>, verify: Verify<'_>) -> Result<(), BackupError> {
-        self.upload.borrow_mut().complete().map_err(|error| BackupError::Io("write", error.into()))?;
-        let stored =
-            self.bucket.read(&self.url, 0).map_err(|error| BackupError::Io("verify", error.into()))?;
-        let verified = verify(Box::new(stored));
+    fn publish(self: Box<Self>, replaces: bool, verify: Verify<'_>) -> Result<(), BackupError> {
+        let Hashed { stream: upload, hash: written } = &mut *self.upload.borrow_mut();
+        let completed = if replaces { upload.complete() } else { upload.complete_new() };
+        completed.map_err(|error| BackupError::Io("write", error.into()))?;
+        let unreadable = |error| BackupError::Io("verify", error);
+        let mut stored =
+            Hashed::new(self.bucket.read(&self.url, 0).map_err(|error| unreadable(error.into()))?);
+        let verified = verify(&mut stored);
         if matches!(verified, Err(BackupError::Damaged(_))) {
             // If it stays, a restore finds the damage before it writes.
             let _ = self.bucket.delete(&self.url);
         }
-        verified
+        verified?;
+        io::copy(&mut stored, &mut io::sink()).map_err(unreadable)?;
+        // Not every store refuses to replace an object, so a good backup may belong to another command.
+        if stored.hash.digest128() == written.digest128() { Ok(()) } else { Err(name_is_taken()) }
     }
 }

@@ -1,20 +1,22 @@
-//! Takes a backup, verifies it, records it in the cluster, and deletes those that it replaces.
+//! Takes a backup, verifies it, and records it in the cluster.
 
 use std::cell::Cell;
 use std::io::{self, BufWriter, Read};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde_json::json;
 
+use super::directory::Found;
+use super::housekeeping::Housekeeping;
 use super::medium::{self, Medium};
 use super::{contents, directory, names, warn};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::output;
 use crate::cli::progress::Progress;
 use crate::cli::signals::Signals;
-use crate::cli::text::{counted, shell_word};
+use crate::cli::text::counted;
 use crate::client::Client;
 use crate::mapreduce::task::Control;
 use crate::messages::client::Consistency;
@@ -24,6 +26,8 @@ use crate::node::maintenance::backup::{self, BackupError, MAX_ATTEMPTS, Target, 
 use crate::node::maintenance::load::Summary;
 
 const INTERRUPTED: &str = "interrupted; no backup was verified, and none was deleted";
+/// The number of names that a backup tries, if other commands write to its directory at the same time.
+const MAX_NAMES: usize = 20;
 
 /// Writes a backup to standard output. It cannot be read back, so it does not count as verified.
 pub(super) fn to_stdout(consistency: Consistency, cluster: &ClusterArgs) -> Result<u8, Failure> {
@@ -42,11 +46,22 @@ pub(super) fn to_stdout(consistency: Consistency, cluster: &ClusterArgs) -> Resu
 pub(super) fn to_file(file: &Path, consistency: Consistency, cluster: &ClusterArgs) -> Result<u8, Failure> {
     let control = Arc::default();
     let medium = medium::open(file, &control)?;
-    let run = Run { medium: &*medium, control, file, date: SystemTime::now(), others: None };
-    let Saved { summary, .. } = run.execute(consistency, cluster)?;
+    let earlier_size = medium.check_name(file)?;
+    // A name without an extension may be meant as a directory, as it is with `--keep`.
+    let earlier = earlier_size.filter(|_| file.extension().is_none());
+    let earlier = earlier.and_then(|size| trailer::describe(size, |offset| medium.read(file, offset)).ok());
+    let place = Place::Named { earlier: earlier.as_ref().map(|(totals, _)| totals) };
+    let run = Run { medium: &*medium, control, file, date: SystemTime::now(), place };
+    let saved = run.execute(consistency, cluster)?;
+    let Saved { summary, .. } = saved.ok_or_else(|| run.failure(medium::name_is_taken()))?;
     warn(&summary);
-    let text = format!("saved {} to {}", contents(&summary), file.display());
-    output::print(cluster.json, text, &to_json(&summary, file))
+    let mut text = format!("saved {} to {}", contents(&summary), file.display());
+    let mut value = to_json(&summary, file);
+    if earlier_size.is_some() {
+        text += "\nreplaced the earlier object of that name; to keep each backup, end the URL with a slash";
+        value["replaced"] = json!(true);
+    }
+    output::print(cluster.json, text, &value)
 }
 
 pub(super) fn to_directory(
@@ -58,81 +73,53 @@ pub(super) fn to_directory(
     let control: Arc<Control> = Arc::default();
     let medium = medium::open(path, &control)?;
     let _lock = medium.claim(path)?;
-    let found = directory::read(&*medium, path)?;
-    let mut entries = directory::entries(&found);
+    let mut date = 0;
+    for _ in 0..MAX_NAMES {
+        // The earlier backups are needed only for deleting, so a failure to read them does not stop the new one.
+        let found = directory::read(&*medium, path);
+        let earlier = found.as_deref().unwrap_or_default();
+        date = free_date(earlier, date + 1);
+        let name = names::of(date);
+        let file = path.join(&name);
+        let mut entries = directory::entries(earlier);
+        let has_unreadable = directory::unreadable(earlier).next().is_some();
+        let place = Place::Dated { others: found.is_ok().then_some(&entries), has_unreadable };
+        let time = UNIX_EPOCH + Duration::from_secs(date);
+        let run = Run { medium: &*medium, control: control.clone(), file: &file, date: time, place };
+        let Some(Saved { summary, totals, label }) = run.execute(consistency, cluster)? else { continue };
+        entries.push(Entry { name, date, totals, label });
+        let housekeeping =
+            Housekeeping { medium: &*medium, control: &control, directory: path, file: &file, keep };
+        let mut summary = summary;
+        let deleted = housekeeping.run(&found, &entries, &mut summary.warnings);
+        warn(&summary);
+        let deleted = deleted?;
+        let mut lines = vec![format!("saved {} to {}", contents(&summary), file.display())];
+        lines.push(format!("verified {}", file.display()));
+        lines.extend(deleted.iter().map(|old| format!("deleted {}", old.display())));
+        let mut value = to_json(&summary, &file);
+        value["deleted"] = deleted.iter().map(|old| old.to_string_lossy()).collect();
+        return output::print(cluster.json, lines.join("\n"), &value);
+    }
+    let text = format!(
+        "other commands have taken all {MAX_NAMES} names that this backup tried in {}; give each cluster its own path",
+        path.display()
+    );
+    Err(Failure::new(exit::REFUSED, text))
+}
+
+/// Returns the date for the name of a new backup.
+fn free_date(found: &[Found], earliest: u64) -> u64 {
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
     // Runs that follow each other within a second take the next names, so that these still sort by time.
     let recent = found.iter().filter_map(|found| found.date).filter(|date| (now..now + 60).contains(date));
-    let after = recent.max().map_or(now, |date| date + 1);
-    let date =
-        (after..).find(|date| found.iter().all(|it| it.date != Some(*date))).expect("the list is finite");
-    let name = names::of(date);
-    let file = path.join(&name);
-    let time = UNIX_EPOCH + Duration::from_secs(date);
-    let run =
-        Run { medium: &*medium, control: control.clone(), file: &file, date: time, others: Some(&entries) };
-    let Saved { mut summary, totals, label } = run.execute(consistency, cluster)?;
-    entries.push(Entry { name: name.clone(), date, totals, label });
-
-    let pruning = series::prune(&entries, &name, keep.unwrap_or(usize::MAX));
-    if pruning.foreign > 0 {
-        summary.warnings.push(format!(
-            "{} also has {} that the new one does not replace, such as those from before a cluster was restored or \
-             lost its keys. They may be the only copy of that data, so --keep spares them, and --latest asks for a \
-             choice. If this cluster lacks data, restore one of them; see `quorate backup {} --list`",
-            path.display(),
-            counted(pruning.foreign as u64, "backup"),
-            shell_word(&path.to_string_lossy())
-        ));
-    }
-    for found in found.iter().filter(|found| found.date.is_some()) {
-        let problem = found.contents.as_ref().err();
-        summary.warnings.extend(problem.map(|error| format!("{} is left as it is: {error}", found.name)));
-    }
-    warn(&summary);
-    let surplus: Vec<PathBuf> = pruning.surplus.iter().map(|entry| path.join(&entry.name)).collect();
-    delete(&*medium, &surplus, &file, &control)?;
-    let mut lines = vec![format!("saved {} to {}", contents(&summary), file.display())];
-    lines.push(format!("verified {}", file.display()));
-    lines.extend(surplus.iter().map(|old| format!("deleted {}", old.display())));
-    let mut value = to_json(&summary, &file);
-    value["deleted"] = surplus.iter().map(|old| old.to_string_lossy()).collect();
-    output::print(cluster.json, lines.join("\n"), &value)
+    let after = recent.max().map_or(now, |date| date + 1).max(earliest);
+    (after..).find(|date| found.iter().all(|it| it.date != Some(*date))).expect("the list is finite")
 }
 
 fn to_json(summary: &Summary, file: &Path) -> serde_json::Value {
     let Summary { keys, users, warnings } = summary;
     json!({"keys": keys, "users": users, "warnings": warnings, "file": file.to_string_lossy()})
-}
-
-fn delete(
-    medium: &dyn Medium,
-    surplus: &[PathBuf],
-    verified: &Path,
-    control: &Control,
-) -> Result<(), Failure> {
-    let progress = Progress::bar("deleting", surplus.len() as u64);
-    for (done, old) in (1..).zip(surplus) {
-        match medium.delete(old) {
-            _ if control.is_cancelled() => {
-                let text = format!(
-                    "saved and verified {}; interrupted while deleting older backups",
-                    verified.display()
-                );
-                return Err(Failure::new(exit::INTERRUPTED, text));
-            }
-            // Another command may have deleted it.
-            Err(error) if error.kind() != io::ErrorKind::NotFound => {
-                let Failure { code, message } = medium.failure("delete", old, &error);
-                return Err(Failure::new(
-                    code,
-                    format!("saved and verified {}, but {message}", verified.display()),
-                ));
-            }
-            _ => progress.set(done, counted(done, "backup")),
-        }
-    }
-    Ok(())
 }
 
 /// One backup that is read back.
@@ -142,8 +129,15 @@ struct Run<'a> {
     control: Arc<Control>,
     file: &'a Path,
     date: SystemTime,
-    /// The other backups of its directory, if it joins a series.
-    others: Option<&'a [Entry]>,
+    place: Place<'a>,
+}
+
+enum Place<'a> {
+    /// The user has named the file. `earlier` is the backup there, if only one of the same cluster may replace it.
+    Named { earlier: Option<&'a Totals> },
+    /// The file is named after its date. Without the `others` of its directory, it gets no label, and so proves nothing
+    /// about them. The next backup can adopt it.
+    Dated { others: Option<&'a [Entry]>, has_unreadable: bool },
 }
 
 struct Saved {
@@ -153,15 +147,17 @@ struct Saved {
 }
 
 impl Run<'_> {
-    fn execute(&self, consistency: Consistency, cluster: &ClusterArgs) -> Result<Saved, Failure> {
+    /// Returns `None` if the backup of another command has taken the name.
+    fn execute(&self, consistency: Consistency, cluster: &ClusterArgs) -> Result<Option<Saved>, Failure> {
         cluster.run(async |client| {
             let mut signals = Signals::listen()?;
             cancel_at_signal(self.control.clone())?;
             let client = client.with_consistency(consistency);
-            let mut saved = match signals.interruptible(self.save(&client), || INTERRUPTED).await {
+            let saved = match signals.interruptible(self.save(&client), || INTERRUPTED).await {
                 Err(_) if self.control.is_cancelled() => Err(Failure::new(exit::INTERRUPTED, INTERRUPTED)),
                 saved => saved,
-            }?;
+            };
+            let Some(mut saved) = saved? else { return Ok(None) };
             // A stale backup may lack writes of any age.
             if consistency != Consistency::Stale
                 && let Err(error) = record::note(&client, self.date).await
@@ -169,11 +165,11 @@ impl Run<'_> {
                 let text = format!("the backup is verified, but `quorate status` may not show it: {error}");
                 saved.summary.warnings.push(text);
             }
-            Ok(saved)
+            Ok(Some(saved))
         })
     }
 
-    async fn save(&self, client: &Client) -> Result<Saved, Failure> {
+    async fn save(&self, client: &Client) -> Result<Option<Saved>, Failure> {
         for attempt in 1.. {
             let (mut out, draft) = self.medium.create(self.file)?;
             let progress = Progress::bar("saving", 0);
@@ -189,12 +185,33 @@ impl Run<'_> {
                 saved => saved.map_err(|error| self.failure(error))?,
             };
             drop((out, progress));
+            self.check_replacement(&saved.totals)?;
             let _waiting = Progress::waiting(format!("verifying {}", self.file.display()));
-            let verify = |stored| backup::verify(Interruptible(stored, &self.control)).map(drop);
-            draft.publish(&verify).map_err(|error| self.failure(error))?;
-            return Ok(saved);
+            let verify =
+                |stored: &mut dyn Read| backup::verify(Interruptible(stored, &self.control)).map(drop);
+            return match draft.publish(matches!(self.place, Place::Named { .. }), &verify) {
+                Ok(()) => Ok(Some(saved)),
+                Err(BackupError::Io(_, error)) if error.kind() == io::ErrorKind::AlreadyExists => Ok(None),
+                Err(error) => Err(self.failure(error)),
+            };
         }
         unreachable!("the last attempt returns")
+    }
+
+    /// Refuses to replace what may be the only backup of a cluster that was lost.
+    fn check_replacement(&self, totals: &Totals) -> Result<(), Failure> {
+        let Place::Named { earlier: Some(earlier) } = self.place else { return Ok(()) };
+        if earlier.keys == 0 || totals.is_later_than(earlier) {
+            return Ok(());
+        }
+        let text = format!(
+            "{0} is a backup with {1} of another cluster, or from before this one was founded again, so it was not \
+             replaced; restore it if this cluster lacks data. To back up nevertheless, name a directory, such as \
+             {0}-backups/",
+            self.file.display(),
+            counted(earlier.keys, "key"),
+        );
+        Err(Failure::new(exit::REFUSED, text))
     }
 
     async fn write(
@@ -203,24 +220,30 @@ impl Run<'_> {
         out: &mut Target,
         progress: &dyn Fn(u64, u64),
     ) -> Result<Saved, BackupError> {
-        let Some(others) = self.others else {
+        let Place::Dated { others: Some(others), has_unreadable } = self.place else {
             let (summary, totals) = backup::save_with_totals(client, out, Some(self.date), progress).await?;
             return Ok(Saved { summary, totals, label: None });
         };
         let identity = record::identity(client).await?;
         let (summary, totals) = backup::save_with_totals(client, out, Some(self.date), progress).await?;
         let date = self.date.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
-        let label = series::label(others, &identity, &totals, date);
+        let label = series::label(others, has_unreadable, &identity, &totals, date);
         trailer::append(out, &totals, &label)?;
         Ok(Saved { summary, totals, label: Some(label) })
+    }
+
+    /// An upload replaces the object of its name before it can be read back.
+    fn may_have_replaced(&self) -> bool {
+        matches!(self.place, Place::Named { .. }) && medium::is_url(self.file)
     }
 
     fn failure(&self, error: BackupError) -> Failure {
         match error {
             BackupError::Io(action, error) => self.medium.failure(action, self.file, &error),
             BackupError::Damaged(why) => Failure::damaged(format!(
-                "{} is damaged when it is read back: {why}; check its storage. No earlier backup was deleted",
-                self.file.display()
+                "{} is damaged when it is read back: {why}; check its storage{}",
+                self.file.display(),
+                if self.may_have_replaced() { "" } else { ". No earlier backup was deleted" }
             )),
             error => error.into(),
         }
@@ -241,7 +264,7 @@ fn cancel_at_signal(control: Arc<Control>) -> Result<(), Failure> {
     std::thread::Builder::new().name("signals".to_owned()).spawn(wait).map(drop).map_err(failed)
 }
 
-struct Interruptible<'a>(Box<dyn Read>, &'a Control);
+struct Interruptible<'a>(&'a mut dyn Read, &'a Control);
 
 impl Read for Interruptible<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {

@@ -34,8 +34,13 @@ pub(crate) struct Totals {
 impl Totals {
     /// Whether this can be a later state of the same data.
     fn continues(&self, earlier: &Totals) -> bool {
+        self.is_later_than(earlier) && !self.has_lost_all_of(earlier)
+    }
+
+    /// Whether this can be a later state of the same cluster.
+    pub(crate) fn is_later_than(&self, earlier: &Totals) -> bool {
         let is_set_back = self.revisions.iter().zip(&earlier.revisions).any(|(now, then)| now < then);
-        self.cluster == earlier.cluster && !is_set_back && !self.has_lost_all_of(earlier)
+        self.cluster == earlier.cluster && !is_set_back
     }
 
     /// Programs may have written a few keys since the loss. But a cluster in which about as many have taken the place
@@ -92,20 +97,27 @@ impl Identity {
     }
 }
 
-/// Returns the label of a new backup.
-pub(crate) fn label(entries: &[Entry], cluster: &Identity, totals: &Totals, date: u64) -> Label {
+/// Returns the label of a new backup. `has_unreadable`: the directory has backups that are not among the entries.
+pub(crate) fn label(
+    entries: &[Entry],
+    has_unreadable: bool,
+    cluster: &Identity,
+    totals: &Totals,
+    date: u64,
+) -> Label {
     let own = entries.iter().filter_map(|entry| Some((entry, entry.label.as_ref()?)));
     let last = own.filter(|(_, label)| cluster.has_made(label)).max_by_key(|(_, label)| label.sequence);
+    // The date puts the new backup after those that cannot be read now, in case they can be later.
+    let sequence = last.map_or(0, |(_, last)| last.sequence).saturating_add(1).max(date);
     // Series are named without chance, so that two commands that run at the same time agree.
-    let (series, sequence, first_adopted) = match last {
-        Some((entry, last)) if totals.continues(&entry.totals) => {
-            (last.series, last.sequence.saturating_add(1), last.adopts.0)
-        }
-        Some((_, last)) => (hash([last.series, last.sequence]), last.sequence.saturating_add(1), date),
+    let (series, first_adopted) = match last {
+        Some((entry, last)) if totals.continues(&entry.totals) => (last.series, last.adopts.0),
+        Some((_, last)) => (hash([last.series, last.sequence]), date),
         None => {
-            let unique = cluster.stores.is_empty().then_some(date);
+            // The new backup must not join a series with which it was not compared.
+            let unique = (cluster.stores.is_empty() || has_unreadable).then_some(date);
             let series = hash(cluster.stores.iter().copied().chain([cluster.recovery]).chain(unique));
-            (series, 1, first_to_adopt(entries, cluster, totals, date))
+            (series, first_to_adopt(entries, cluster, totals, date))
         }
     };
     let stores = cluster.stores.clone();

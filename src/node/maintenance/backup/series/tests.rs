@@ -5,6 +5,7 @@ const HOUR: u64 = 3600;
 /// A cluster with a schedule. It knows the truth that the rules have to infer.
 struct World {
     entries: Vec<Entry>,
+    has_unreadable: bool,
     identity: Identity,
     totals: Totals,
     /// The clock that names the files.
@@ -23,6 +24,7 @@ impl World {
     fn new() -> World {
         let mut world = World {
             entries: Vec::new(),
+            has_unreadable: false,
             identity: Identity::default(),
             totals: Totals::default(),
             date: 1000 * HOUR,
@@ -81,7 +83,8 @@ impl World {
         self.was_emptied = false;
         let name = format!("b{}", self.truth.len());
         self.truth.insert(name.clone(), (self.era, self.truth.len()));
-        let label = has_label.then(|| label(&self.entries, &self.identity, &self.totals, self.date));
+        let label = has_label
+            .then(|| label(&self.entries, self.has_unreadable, &self.identity, &self.totals, self.date));
         let totals = Totals { oldest_keys: Vec::new(), ..self.totals.clone() };
         self.entries.push(Entry { name: name.clone(), date: self.date, totals, label });
         name
@@ -200,7 +203,7 @@ fn a_clock_that_is_set_back_changes_no_order() {
 #[test]
 fn two_commands_at_the_same_time_choose_one_series() {
     let world = World::new();
-    let [first, second] = [1, 2].map(|date| label(&[], &world.identity, &world.totals, date));
+    let [first, second] = [1, 2].map(|date| label(&[], false, &world.identity, &world.totals, date));
     assert_eq!(first.series, second.series);
 }
 
@@ -239,4 +242,42 @@ fn whatever_happens_only_replaced_backups_are_deleted_and_the_latest_is_never_a_
             }
         }
     }
+}
+
+#[test]
+fn a_backup_comes_after_those_that_could_not_be_read_when_it_was_taken() {
+    let mut world = World::new();
+    world.set_keys(100);
+    (0..3).for_each(|_| drop(world.back_up(9)));
+    let unreadable = world.entries.split_off(1);
+    world.has_unreadable = true;
+    world.back_up(9);
+    world.entries.extend(unreadable);
+    assert_eq!(world.candidates(), ["b3"]);
+}
+
+#[test]
+fn a_backup_that_was_compared_with_no_other_does_not_hide_a_loss() {
+    for has_label in [true, false] {
+        let mut world = World::new();
+        world.set_keys(100);
+        world.back_up(1);
+        let unreadable = std::mem::take(&mut world.entries);
+        world.set_keys(0);
+        world.has_unreadable = true;
+        world.add(has_label);
+        world.entries.extend(unreadable);
+        world.has_unreadable = false;
+        let deleted: Vec<String> = (0..3).flat_map(|_| world.back_up(1)).collect();
+        assert!(!deleted.contains(&"b0".to_owned()) && world.candidates().contains(&"b0"), "{deleted:?}");
+    }
+}
+
+#[test]
+fn the_next_backup_adopts_one_that_was_taken_without_a_listing() {
+    let mut world = World::new();
+    world.set_keys(100);
+    world.back_up(1);
+    world.add(false);
+    assert_eq!(world.back_up(1), ["b0", "b1"]);
 }

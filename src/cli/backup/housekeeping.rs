@@ -1,0 +1,114 @@
+//! What follows a verified backup in a directory: checks that it can be found, and deletes the backups that it replaces.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use super::directory::{self, Found};
+use super::medium::Medium;
+use crate::cli::progress::Progress;
+use crate::cli::text::{counted, shell_word};
+use crate::mapreduce::task::Control;
+use crate::node::exit::{self, Failure};
+use crate::node::maintenance::backup::series::{self, Entry};
+
+pub(super) struct Housekeeping<'a> {
+    pub medium: &'a dyn Medium,
+    pub control: &'a Control,
+    pub directory: &'a Path,
+    /// The new backup.
+    pub file: &'a Path,
+    pub keep: Option<usize>,
+}
+
+impl Housekeeping<'_> {
+    /// Returns the deleted backups. `found` is the directory before the backup, and `entries` ends with the new one.
+    pub(super) fn run(
+        &self,
+        found: &Result<Vec<Found>, Failure>,
+        entries: &[Entry],
+        warnings: &mut Vec<String>,
+    ) -> Result<Vec<PathBuf>, Failure> {
+        let new = entries.last().expect("there is a new backup");
+        let is_alone = match found {
+            Ok(found) if !found.is_empty() => false,
+            _ => self.check_is_listed(&new.name)?,
+        };
+        let found = match found {
+            Ok(found) => found,
+            Err(_) if is_alone => return Ok(Vec::new()),
+            Err(failure) if self.keep.is_some() => return Err(self.after_backup(failure)),
+            Err(failure) => {
+                warnings.push(failure.message.clone());
+                return Ok(Vec::new());
+            }
+        };
+        let pruning = series::prune(entries, &new.name, self.keep.unwrap_or(usize::MAX));
+        if pruning.foreign > 0 {
+            warnings.push(format!(
+                "{} also has {} that the new one does not replace, such as those from before a cluster was restored or \
+                 lost its keys. They may be the only copy of that data, so --keep spares them, and --latest asks for a \
+                 choice. If this cluster lacks data, restore one of them; see `quorate backup {} --list`",
+                self.directory.display(),
+                counted(pruning.foreign as u64, "backup"),
+                shell_word(&self.directory.to_string_lossy())
+            ));
+        }
+        warnings.extend(
+            directory::unreadable(found).map(|(name, error)| format!("{name} is left as it is: {error}")),
+        );
+        let surplus: Vec<PathBuf> =
+            pruning.surplus.iter().map(|entry| self.directory.join(&entry.name)).collect();
+        self.delete(&surplus, warnings).map(|()| surplus)
+    }
+
+    /// Fails if the store hides the new backup, so that `--latest` would not find it. Returns whether the directory is
+    /// known to have no other file.
+    fn check_is_listed(&self, name: &str) -> Result<bool, Failure> {
+        let error = match self.medium.list(self.directory) {
+            Ok(files) if files.iter().any(|(listed, _)| listed == name) => return Ok(files.len() == 1),
+            Ok(_) => {
+                let text = "it does not show the new backup; MinIO hides a path that begins with the name of an object";
+                io::Error::new(io::ErrorKind::AlreadyExists, text)
+            }
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => error,
+            // That says nothing about the backup.
+            Err(_) => return Ok(false),
+        };
+        Err(self.after_backup(&self.medium.failure("list", self.directory, &error)))
+    }
+
+    fn delete(&self, surplus: &[PathBuf], warnings: &mut Vec<String>) -> Result<(), Failure> {
+        let progress = Progress::bar("deleting", surplus.len() as u64);
+        let mut first_failure = None;
+        let mut keeps_versions = false;
+        for (done, old) in (1..).zip(surplus) {
+            match self.medium.delete(old) {
+                _ if self.control.is_cancelled() => {
+                    let failure = Failure::new(exit::INTERRUPTED, "interrupted while deleting older backups");
+                    return Err(self.after_backup(&failure));
+                }
+                Ok(keeps_version) => keeps_versions |= keeps_version,
+                // Another command may have deleted it.
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => {
+                    first_failure.get_or_insert_with(|| self.medium.failure("delete", old, &error));
+                    // One backup that cannot be deleted must not make the later ones pile up.
+                    if self.medium.is_outage(&error) {
+                        break;
+                    }
+                }
+            }
+            progress.set(done, counted(done, "backup"));
+        }
+        if keeps_versions {
+            let text = "the bucket has versioning, so deleted backups remain as noncurrent versions, with all their \
+                        keys, until a lifecycle rule expires those versions";
+            warnings.push(text.to_owned());
+        }
+        first_failure.map_or(Ok(()), |failure| Err(self.after_backup(&failure)))
+    }
+
+    fn after_backup(&self, Failure { code, message }: &Failure) -> Failure {
+        Failure::new(*code, format!("saved and verified {}, but {message}", self.file.display()))
+    }
+}
