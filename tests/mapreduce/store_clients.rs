@@ -5,7 +5,8 @@
 use std::io::{BufRead, BufReader, Write};
 use std::net::TcpListener;
 use std::process::Command;
-use std::sync::OnceLock;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
 use crate::processes;
@@ -139,4 +140,92 @@ fn an_error_of_the_store_repeats_no_credentials() {
         let error = String::from_utf8(run.expect("the binary runs").stderr).expect("UTF-8");
         assert!(error.contains("ExpiredToken") && !error.contains("hidden"), "{error}");
     }
+}
+
+/// Runs a command with only these variables, and returns its error.
+fn refusal(args: &[&str], variables: &[(&str, &str)]) -> String {
+    let run =
+        Command::new(processes::binary()).args(args).env_clear().envs(variables.iter().copied()).output();
+    let run = run.expect("the binary runs");
+    assert!(!run.status.success(), "{args:?}");
+    String::from_utf8(run.stderr).expect("UTF-8")
+}
+
+#[test]
+fn a_pattern_on_azure_finds_the_blob_named_like_its_stem_and_the_marker_of_success() {
+    let server = serve(|request| {
+        let (_, prefix) = request.split_once("prefix=")?;
+        let prefix = prefix.split(['&', ' ']).next()?.replace("%2F", "/");
+        let blob = |name| {
+            format!(
+                "<Blob><Name>{name}</Name><Properties><Last-Modified>{MODIFIED}</Last-Modified>\
+                 <Content-Length>5</Content-Length><Content-Type>text</Content-Type></Properties></Blob>"
+            )
+        };
+        let names = ["d/_SUCCESS", "d/_attempts/1-claim", "d/part-r-00000.txt", "d/part-r-00000.txt.txt"];
+        let blobs: String = names.into_iter().filter(|name| name.starts_with(&prefix)).map(blob).collect();
+        Some((200, format!("<EnumerationResults><Blobs>{blobs}</Blobs></EnumerationResults>")))
+    });
+    let variables = [
+        ("AZURE_STORAGE_ACCOUNT_NAME", "account"),
+        ("AZURE_STORAGE_ACCOUNT_KEY", "a2V5"),
+        ("AZURE_ENDPOINT", &server),
+        ("AZURE_PROXY_URL", &server),
+        ("AZURE_ALLOW_HTTP", "true"),
+    ];
+    for pattern in ["az://container/d/part-r-00000.txt*", "az://container/d/part-*"] {
+        assert_eq!(quorate(&["mr", "cat", pattern], &variables).0, CONTENT.repeat(2), "{pattern}");
+    }
+}
+
+#[test]
+fn rights_below_a_prefix_suffice_for_an_input() {
+    let server = serve(|request| {
+        if request.contains("prefix=in%2F ") {
+            let object = "<Key>in/a.txt</Key><Size>5</Size><LastModified>2024-11-05T15:01:15Z</LastModified>";
+            return Some((
+                200,
+                format!("<ListBucketResult><Contents>{object}</Contents></ListBucketResult>"),
+            ));
+        }
+        (!request.contains("/bucket/in/")).then(|| (403, String::new()))
+    });
+    let variables = [
+        ("AWS_ENDPOINT", server.as_str()),
+        ("AWS_PROXY_URL", &server),
+        ("AWS_ALLOW_HTTP", "true"),
+        ("AWS_ACCESS_KEY_ID", "name"),
+        ("AWS_SECRET_ACCESS_KEY", "secret"),
+    ];
+    assert_eq!(quorate(&["mr", "cat", "s3://bucket/in"], &variables).0, CONTENT);
+    let error = refusal(&["mr", "cat", "s3://bucket/other"], &variables);
+    assert!(error.contains("access denied"), "{error}");
+}
+
+#[test]
+fn the_metadata_service_is_not_asked_if_it_is_disabled() {
+    let asked = Arc::new(AtomicUsize::new(0));
+    let count = asked.clone();
+    let server = serve(move |request| {
+        let credentials = r#"{"AccessKeyId":"name","SecretAccessKey":"secret","Token":"t","Expiration":"2999-01-01T00:00:00Z"}"#;
+        let reply = if request.contains("/security-credentials/role") { credentials } else { "role" };
+        request.contains("/latest/").then(|| {
+            count.fetch_add(1, Ordering::Relaxed);
+            (200, reply.to_owned())
+        })
+    });
+    let variables = |disabled| {
+        [
+            ("AWS_ENDPOINT", server.as_str()),
+            ("AWS_METADATA_ENDPOINT", &server),
+            ("AWS_PROXY_URL", &server),
+            ("AWS_ALLOW_HTTP", "true"),
+            ("AWS_EC2_METADATA_DISABLED", disabled),
+        ]
+    };
+    let cat = ["mr", "cat", "s3://bucket/a.txt"];
+    let error = refusal(&cat, &variables("true"));
+    assert!(error.contains("AWS_ACCESS_KEY_ID") && error.contains("AWS_EC2_METADATA_DISABLED"), "{error}");
+    assert_eq!(asked.load(Ordering::Relaxed), 0);
+    assert_eq!(quorate(&cat, &variables("false")).0, CONTENT);
 }

@@ -181,16 +181,27 @@ fn s3(url: &ObjectUrl, variables: &Variables) -> object_store::Result<Client> {
     variables.iter().try_for_each(|(name, value)| check_endpoint(name, value))?;
     let mut options = options();
     let mut trust_advice = trust_advice("AWS_CA_BUNDLE");
+    let mut bundle_problem = None;
     if let Some(file) = last("aws_ca_bundle").filter(|file| !file.is_empty()) {
         match authorities(file) {
             Ok(found) => options = found.into_iter().fold(options, ClientOptions::with_root_certificate),
             // The variable may be meant for other programs, and the store may not need it.
-            Err(error) => trust_advice = format!("cannot use AWS_CA_BUNDLE={file}: {error}"),
+            Err(error) => {
+                trust_advice = format!("cannot use AWS_CA_BUNDLE={file}: {error}");
+                bundle_problem = Some(&trust_advice);
+            }
         }
     }
     // Rights to a prefix do not cover the deletion of several objects at once on all servers.
     let builder = AmazonS3Builder::new().with_disable_bulk_delete(true);
-    let store = store!(builder, url.root(), options, variables)?;
+    // Without any certificate, no client can be built.
+    let store = store!(builder, url.root(), options, variables).map_err(|error| match bundle_problem {
+        Some(problem) => object_store::Error::Generic {
+            store: "S3",
+            source: format!("{problem}; {}", summary(&error)).into(),
+        },
+        None => error,
+    })?;
     let is_express = EXPRESS_SUFFIXES.iter().any(|suffix| url.bucket.ends_with(suffix));
     let service = if is_express { Service::S3Express } else { Service::S3 };
     Ok(Client {

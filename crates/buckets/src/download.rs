@@ -28,7 +28,7 @@ impl<'a> Bucket<'a> {
     /// Reads an object from an offset. The reader fails if the object is replaced.
     pub fn read(&self, url: &str, offset: u64) -> Result<Download<'a>> {
         let source = Source { path: self.path(url)?, offset, found: None, body: None };
-        let next = Some(source.start(self)?);
+        let next = Ok(Some(source.start(self)?));
         let mut download = Download { bucket: self.clone(), chunk: Bytes::new(), next };
         download.advance()?;
         Ok(download)
@@ -66,12 +66,12 @@ impl<'a> Bucket<'a> {
 pub struct Download<'a> {
     bucket: Bucket<'a>,
     chunk: Bytes,
-    /// `None` at the end of the object.
-    next: Option<Pending<(Source, Bytes)>>,
+    /// `None` at the end of the object. An error stays, so that it is never taken for the end.
+    next: Result<Option<Pending<(Source, Bytes)>>>,
 }
 
 impl Download<'_> {
-    /// Returns the next bytes, which are empty at the end of the object. Nothing may be read after an error.
+    /// Returns the next bytes, which are empty at the end of the object.
     pub fn next_chunk(&mut self) -> Result<Bytes> {
         if self.chunk.is_empty() {
             self.advance()?;
@@ -80,13 +80,16 @@ impl Download<'_> {
     }
 
     fn advance(&mut self) -> Result<()> {
-        let Some(pending) = self.next.take() else { return Ok(()) };
-        let (source, chunk) = self.bucket.wait(pending)?;
-        if !chunk.is_empty() {
-            self.next = Some(source.start(&self.bucket)?);
+        if let Ok(next) = &mut self.next
+            && let Some(pending) = next.take()
+        {
+            self.next = self.bucket.wait(pending).and_then(|(source, chunk)| {
+                let next = (!chunk.is_empty()).then(|| source.start(&self.bucket)).transpose()?;
+                self.chunk = chunk;
+                Ok(next)
+            });
         }
-        self.chunk = chunk;
-        Ok(())
+        self.next.as_ref().map(drop).map_err(Error::clone)
     }
 }
 

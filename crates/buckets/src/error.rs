@@ -151,7 +151,7 @@ impl Error {
             (Raw::InvalidPath { .. } | Raw::NotSupported { .. } | Raw::NotImplemented { .. }, ..) => {
                 Self::invalid(text)
             }
-            (_, 300..400, _) => misconfigured(text),
+            (_, 300..=399, _) => misconfigured(text),
             _ if status == 0 || reply.is_transient() => Self::new(Kind::Unavailable, text),
             _ => Self::new(Kind::Refused, text),
         }

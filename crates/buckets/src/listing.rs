@@ -159,8 +159,8 @@ impl Cursor {
         let page = pages.list_paginated((!prefix.is_empty()).then_some(prefix.as_str()), options).await?;
         self.token = page.page_token.filter(|token| !token.is_empty());
         let mut entries = entries(page.result);
-        // This also drops the object that consoles create for the directory itself.
-        entries.retain(|entry| entry.key.starts_with(&start));
+        // Consoles create an object that stands for the directory itself. To a job, it is an empty input.
+        entries.retain(|entry| entry.key.starts_with(&start) || self.is_recursive && self.stem.is_empty());
         Ok(entries)
     }
 

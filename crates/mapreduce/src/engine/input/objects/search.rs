@@ -49,7 +49,7 @@ pub(super) fn find_objects(
         // Few web servers support listing. The previous request has found no object with content.
         Err(error) if url.is_http() && !is_pattern && error.kind() != Kind::Cancelled => Listed::Nothing,
         Err(error) if error.kind() == Kind::Denied && empty.is_some() => Listed::Nothing,
-        listed => listed.map_err(|error| fail(denial.clone().filter(|_| url.is_http()).unwrap_or(error)))?,
+        listed => listed.map_err(fail)?,
     };
     match (listed, empty, denial) {
         (Listed::Files(files), ..) => Ok(Objects::Found(files)),
