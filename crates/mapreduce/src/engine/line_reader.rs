@@ -12,7 +12,7 @@ use crate::logic::job::Limits;
 use crate::logic::options::JobOptions;
 use crate::logic::reading::{
     FILES_LIKE_UTF16, FILES_WITH_CR, LINES_NOT_UTF8, LINES_WITH_INVALID_CHARACTERS, LINES_WITH_OPEN_QUOTE,
-    PARTS_WITHOUT_HEADER,
+    PARTS_WITHOUT_HEADER, is_header,
 };
 use crate::logic::split::{Compression, FileRange, Format};
 use crate::logic::text::{Encoding, looks_like_utf16};
@@ -82,7 +82,8 @@ struct Doubts {
     invalid_lines: u64,
     lines_not_utf8: u64,
     lines_with_open_quote: u64,
-    lacks_header: bool,
+    /// `None` until it was looked into.
+    lacks_header: Option<bool>,
 }
 
 impl<'a> LineReader<'a> {
@@ -186,12 +187,17 @@ impl<'a> LineReader<'a> {
     /// them. It is not counted.
     pub(super) fn repeat_header(&mut self) -> Result<(), TaskFailure> {
         if self.rules.options.header && self.range.offset > 0 {
-            let start = FileRange { offset: 0, length: 1, ..self.range.clone() };
-            let rules = LineRules { delimiter: &[], ..self.rules };
-            let mut first = LineReader::open(&start, rules, self.control)?;
-            self.queued.extend(first.next()?.map(|(_, line)| (0, line.to_vec())));
+            let first = self.first_line_of_file()?;
+            self.queued.extend(first.map(|line| (0, line)));
         }
         Ok(())
+    }
+
+    fn first_line_of_file(&self) -> Result<Option<Vec<u8>>, TaskFailure> {
+        let start = FileRange { offset: 0, length: 1, ..self.range.clone() };
+        let rules = LineRules { delimiter: &[], ..self.rules };
+        let mut first = LineReader::open(&start, rules, self.control)?;
+        Ok(first.next()?.map(|(_, line)| line.to_vec()))
     }
 
     /// Returns the next line in UTF-8 without its line ending, and its offset. Returns `None` after the last line of
@@ -317,8 +323,18 @@ impl<'a> LineReader<'a> {
             self.doubts.lines_with_open_quote +=
                 count(|line| memchr::memchr_iter(b'"', line).count() % 2 == 1);
         }
-        self.doubts.lacks_header =
-            (is_named("csv") || is_named("tsv")) && self.range.offset > 0 && !self.rules.options.header;
+        let is_table = is_named("csv") || is_named("tsv");
+        if self.doubts.lacks_header.is_none()
+            && is_table
+            && self.range.offset > 0
+            && !self.rules.options.header
+        {
+            let row = lines.split(|it| *it == b'\n').next().unwrap_or_default();
+            // A warning is not worth the failure of a task.
+            let first = self.first_line_of_file().ok().flatten();
+            self.doubts.lacks_header =
+                Some(first.is_some_and(|first| is_header(&first, row, is_named("tsv"))));
+        }
     }
 
     /// Returns the counters, with their amounts, of what the user should be warned about.
@@ -331,7 +347,7 @@ impl<'a> LineReader<'a> {
             (LINES_WITH_INVALID_CHARACTERS, invalid_lines),
             (LINES_NOT_UTF8, self.doubts.lines_not_utf8),
             (LINES_WITH_OPEN_QUOTE, self.doubts.lines_with_open_quote),
-            (PARTS_WITHOUT_HEADER, u64::from(self.doubts.lacks_header)),
+            (PARTS_WITHOUT_HEADER, u64::from(self.doubts.lacks_header == Some(true))),
         ];
         all.into_iter().filter(|(_, amount)| *amount > 0)
     }

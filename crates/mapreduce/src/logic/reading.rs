@@ -12,12 +12,30 @@ pub const LINES_WITH_INVALID_CHARACTERS: &str = "input lines with invalid charac
 pub const FILES_WITH_CR: &str = "input files with CR in a line";
 /// Counts the files that look like UTF-16, but have no byte order mark.
 pub const FILES_LIKE_UTF16: &str = "input files that look like UTF-16";
-/// Counts the parts of CSV and TSV files that a job of functions has read without the first line of their file.
+/// Counts the parts of CSV and TSV files that a job of functions has read without the header of their file.
 #[doc(hidden)]
 pub const PARTS_WITHOUT_HEADER: &str = "parts of CSV files without the header";
 /// Counts the lines of CSV files with an odd number of quotes that a job of functions has read.
 #[doc(hidden)]
 pub const LINES_WITH_OPEN_QUOTE: &str = "CSV lines with an open quote";
+
+/// Returns whether the first line of a table looks like the names of the columns of a later row: it has text above a
+/// number. In CSV, where a header is the custom, a first line without numbers is enough.
+pub(crate) fn is_header(first: &[u8], row: &[u8], is_tsv: bool) -> bool {
+    let separators: &[u8] = if is_tsv { b"\t" } else { b",;\t|" };
+    // For each field, whether it is a number or a date. `None` if it is blank.
+    let kinds = |line: &[u8]| -> Vec<Option<bool>> {
+        let kind = |field: &[u8]| {
+            let has_digit = field.iter().any(u8::is_ascii_digit);
+            let has_text = field.iter().any(|it| it.is_ascii_alphabetic() || !it.is_ascii());
+            (has_digit || has_text).then_some(!has_text)
+        };
+        line.split(|it| separators.contains(it)).map(kind).collect()
+    };
+    let names = kinds(first);
+    let is_above_number = |(name, value)| (name, value) == (Some(false), Some(true));
+    (!is_tsv && !names.contains(&Some(true))) || names.into_iter().zip(kinds(row)).any(is_above_number)
+}
 
 impl Job {
     /// Gives the mapper of each part of a divided file the first line of the file before its own lines.
