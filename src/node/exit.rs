@@ -13,6 +13,8 @@ pub const USAGE: u8 = 2;
 pub const UNAVAILABLE: u8 = 3;
 /// A write may or may not have taken effect.
 pub const MAYBE: u8 = 4;
+/// `mr run --check` has neither confirmed nor refuted a job.
+pub const INCONCLUSIVE: u8 = 5;
 /// Data on disk is damaged. A restart does not help.
 pub const DAMAGED: u8 = 65;
 /// The node was removed from its cluster. A restart does not help.

@@ -58,3 +58,9 @@ def error(job: str, data: object, *options: str, name: str = "input") -> str:
     code, stdout, stderr = run(job, data, *options, name=name)
     assert code != 0, stdout
     return stderr
+
+
+def code_of_manual(words: str) -> str:
+    page = (Path(__file__).parents[2] / "docs/mapreduce-data.md").read_text()
+    [code] = [block.removeprefix("python\n") for block in page.split("```")[1::2] if words in block]
+    return code

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from running import ECHO, PROGRAM, SUM, error, run
+from running import ECHO, PROGRAM, SUM, code_of_manual, error, output, run
 
 # Three keys that repeat with the period of the check's tasks.
 LINES = "".join(f"{'abc'[number % 3]} {number * number % 17 / 10}\n" for number in range(60))
@@ -35,6 +35,13 @@ def finding(job: str, data: object, *options: str, name: str = "input") -> str:
     code, stdout, stderr = run(job, data, "--check", *options, name=name)
     assert code == 1, stdout + stderr
     assert "only a sample" in stdout
+    return stdout
+
+
+def inconclusive(job: str, data: object, *options: str, name: str = "input") -> str:
+    code, stdout, stderr = run(job, data, "--check", *options, name=name)
+    assert code == 5, stdout + stderr
+    assert "The check is inconclusive" in stdout
     return stdout
 
 
@@ -139,8 +146,86 @@ def test_a_failure_is_shown_with_the_run_that_has_it() -> None:
     assert "has ended before" in finding("import os\n" + reducing("os._exit(0)"), None)
     assert "iter(values)" in finding(reducing("list(iter(lambda: list(islice(values, 7)), []))"), None)
     assert "is not JSON" in finding(ECHO, None, "-r0", "--format", "jsonl")
-    assert "nothing to check" in finding(ECHO, "\n", "-r0", "--format", "jsonl")
-    assert "nothing to check" in error(ECHO, "", "-r0", "--check")
+
+
+def test_a_check_that_has_compared_nothing_is_inconclusive() -> None:
+    assert "nothing to check" in inconclusive(ECHO, "\n", "-r0", "--format", "jsonl")
+    assert "nothing to check" in inconclusive(ECHO, "", "-r0")
+    threshold = "def map(_, line): yield line, 1\ndef reduce(key, ones): yield from [key] * (sum(ones) > 10_000)"
+    assert "nothing to compare" in inconclusive(threshold, "a\n" * 20_000)
+    assert json.loads(run(threshold, None, "--check", "--json")[1])["result"] == "inconclusive"
+
+
+# Few keys keep the checks of long tables short.
+SOME_USERS = """
+def map(path, row):
+    if row["user"].endswith("00"): yield int(row["user"]), row.get("name")
+"""
+JOIN = f"""{SOME_USERS}
+def reduce(user, values):
+    values = list(values)
+    yield user, values.count(None), next(name for name in values if name)
+"""
+SECOND_PASS = SOME_USERS + "def reduce(user, values): yield user, next(filter(None, values)), len(list(values))"
+NUMBERED = JOIN.replace("yield user,", "yield next(numbers),") + "numbers = iter(range(99_999))"
+
+
+def tables(orders: range, users: range, note: str = "") -> None:
+    Path("data").mkdir()
+    Path("data/orders.csv").write_text("user,note\n" + "".join(f"{user},{note}\n" for user in orders))
+    Path("data/users.csv").write_text("user,name\n" + "".join(f"{user},n{user}\n" for user in users))
+
+
+@pytest.mark.parametrize("inputs", [["data/orders.csv", "-i", "data/users.csv"], ["data"]])
+@pytest.mark.parametrize("split", [[], ["--split-csv"]])
+def test_a_large_file_does_not_hide_the_other_side_of_a_join(inputs: list[str], split: list[str]) -> None:
+    tables(range(400), range(400), note="x" * 90_000)
+    options = [*inputs[1:], "--format", "csv", *split]
+    assert "from 2 files" in passes(JOIN, None, *options, name=inputs[0])
+    assert "give different output" in finding(SECOND_PASS, None, *options, name=inputs[0])
+
+
+def test_a_failure_that_the_sample_may_explain_is_inconclusive() -> None:
+    tables(range(5_000, 12_000), range(12_000))
+    options = ["-i", "data/users.csv", "--format", "csv"]
+    text = inconclusive(JOIN, None, *options, name="data/orders.csv")
+    assert "reduce fails at 20 of the 119 keys" in text
+    assert "StopIteration" in text
+    assert "7000 records of " in text
+    # The keys that have their partners still count.
+    assert "give different output" in finding(SECOND_PASS, None, *options, name="data/orders.csv")
+    inconclusive(NUMBERED, None, *options, "-r1", "--reverse", name="data/orders.csv")
+    Path("data/users.csv").write_text("user,name\n1,ann\n")
+    assert "fails as a plain loop" in finding(JOIN, None, *options, name="data/orders.csv")
+
+
+def test_each_input_has_its_share_of_the_files_and_pairs() -> None:
+    Path("many").mkdir()
+    for number in range(1100):
+        Path(f"many/{number:04}").write_text("a\n")
+    Path("last").write_text("b\nb\n")
+    Path("unwanted.tmp").write_text("c\n")
+    job = "def map(path, line): yield from [(line, 1)] * 400" + SUM
+    others = ["-i", "*.tmp", "--exclude", "*.tmp", "-i", "last"]
+    report = json.loads(run(job, None, *others, "--check", "--json", name="many")[1])
+    many, unwanted, last = (one["records"] for one in report["inputs"])
+    assert (report["result"], unwanted, last) == ("same", 0, 2)
+    assert 0 < many < 1000
+    assert "says nothing about a join" in report["text"]
+
+
+def test_the_join_of_the_manual(place: list[str]) -> None:
+    Path("join.py").write_text(code_of_manual('row["user"]'))
+    environment = {**os.environ, "PATH": f"{Path(PROGRAM).parent}{os.pathsep}{os.environ['PATH']}"}
+    script = code_of_manual("mr run join.py").removeprefix("sh\n")
+    done = subprocess.run(["sh", "-ec", script], env=environment, capture_output=True, text=True, check=True)
+    assert (done.stdout, done.stderr) == (code_of_manual("unknown,9").removeprefix("text\n"), "")
+    job = Path("join.py").read_text()
+    options = ["--format", "csv", "-i", "orders.csv"]
+    passes(job, None, *options, name="users.csv")
+    Path("orders.csv").write_text("user,amount\n" + "1,5\n2,5\n" * 1000)
+    names = output(job, None, *options, "--split-csv", "--split", "2K", *place, name="users.csv")
+    assert (names.count("Ann"), names.count("Bob")) == (1000, 1000)
 
 
 def test_the_tasks_follow_the_options_of_the_job() -> None:

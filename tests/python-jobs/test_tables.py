@@ -14,7 +14,7 @@ import duckdb
 import pandas
 import pytest
 
-from running import ECHO, SUM, error, output, run, seeds, warning
+from running import ECHO, SUM, code_of_manual, error, output, run, seeds, warning
 
 READ = ["--format", "csv", "-r0", "--output-format", "jsonl"]
 COPY = ["--format", "csv", "-r0", "--output-format", "csv"]
@@ -174,12 +174,6 @@ def test_parts_with_different_columns_stay_as_they_are_with_a_warning(rows: str,
     assert parts == [first, "b\n2\n", "a\n" if "a" in first else ""]
 
 
-def code_of_manual(words: str) -> str:
-    page = (Path(__file__).parents[2] / "docs/mapreduce-data.md").read_text()
-    [code] = [block.removeprefix("python\n") for block in page.split("```")[1::2] if words in block]
-    return code
-
-
 @pytest.mark.parametrize("reducers", ["2", "3", "7"])
 def test_the_calls_of_the_manual_read_quotes_numbers_and_numeric_names(reducers: str) -> None:
     job = "def map(_, line): yield line, 1\ndef reduce(city, ones): yield {'city': city, 2020: sum(ones)}"
@@ -294,3 +288,27 @@ def test_a_short_row_does_not_settle_an_ambiguous_separator() -> None:
     assert "the separator could be" in error(ECHO, text, *READ)
     assert "the separator could be" in error(ECHO, "Sales, by city\n" + text.replace(", EUR", ""), *READ)
     assert read_each([text], "tsv")[0][0] == {"item": "hat", "price, EUR": "1,5", "city": "Ulm"}
+
+
+@pytest.mark.parametrize("separator", [*"\x01\x1f\x7f\xa0\u200b\t\\'-$é", "\U000e0001"], ids=ascii)
+def test_the_advised_options_work_with_any_separator(separator: str) -> None:
+    text = "a,b\n1,2\n3,4,5\n".replace(",", separator)
+    [advice] = re.findall("`(--.*?)`", error(ECHO, text, *READ, f"--delimiter={separator}"))
+    assert read(text, *shlex.split(advice))[0][1] == {"a": "3", "b": "4", "Unnamed: 2": "5"}
+
+
+@pytest.mark.parametrize(
+    ("name", "first", "row", "warns"),
+    [
+        ("a.tsv", "city\tamount", "Oslo\t2.5", True),
+        ("a.tsv", "Rome\t1", "Oslo\t2.5", False),
+        ("a.tsv", "Rome\tItaly", "Oslo\tNorway", False),
+        ("a.tsv", "Rome\t", "Oslo\t2.5", False),
+        ("a.csv", "city,country", "Oslo,Norway", True),
+        ("a.csv", "city,amount,2020", "Oslo,2.5,1", True),
+        ("a.csv", "Rome,2020-01-01", "Oslo,2020-01-02", False),
+    ],
+)
+def test_only_a_header_is_missed_in_the_parts_of_a_file(name: str, first: str, row: str, warns: bool) -> None:
+    stderr = warning(ECHO, f"{first}\n" + f"{row}\n" * 100, "-r0", "--lines-per-task", "60", name=name)
+    assert ("without the header" in stderr, bool(stderr)) == (warns, warns)

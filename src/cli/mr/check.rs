@@ -1,19 +1,32 @@
 //! mr run --check: runs a Python job on a sample, and prints the report of `python/_quorate_job/check.py`.
+//!
+//! The check is two local jobs, which share a directory. The tasks of the first one store samples of the input there,
+//! so that the check reads each format as the job does. The only task of the second one runs the functions.
+
+mod sample;
+
+use std::collections::BTreeSet;
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
 use super::pipes::{self, PrintedOutput};
+use super::python::PythonArgs;
 use super::reading::warn_about_input;
 use super::{local, problems, show};
-use crate::cli::output::print;
+use crate::cli::output::{print, unwritable};
 use crate::cli::text::{Keep, counted, printable};
+use crate::logic::mapreduce::coordinator::JobStatus;
 use crate::logic::mapreduce::job::Job;
+use crate::logic::mapreduce::options::JobOptions;
 use crate::mapreduce::local::LocalOptions;
 use crate::node::exit::{self, Failure};
 
-/// Names the file to which the task writes its [`Report`].
-const REPORT_VARIABLE: &str = "QUORATE_CHECK_REPORT";
+/// Names the directory of the check.
+const DIRECTORY_VARIABLE: &str = "QUORATE_CHECK_DIRECTORY";
+/// Is `sample` or `compare`.
+const STEP_VARIABLE: &str = "QUORATE_CHECK_STEP";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
@@ -22,6 +35,8 @@ enum Outcome {
     Different,
     /// The input is malformed, or the plain loop has failed.
     Failed,
+    /// Nothing was compared, or the sample may explain a failure.
+    Inconclusive,
 }
 
 #[derive(Debug, Deserialize)]
@@ -33,6 +48,14 @@ struct Report {
     /// The size of the sample.
     records: u64,
     files: u64,
+    inputs: Vec<InputReport>,
+}
+
+/// The size of the sample of one `--input`.
+#[derive(Debug, Deserialize, Serialize)]
+struct InputReport {
+    input: String,
+    records: u64,
 }
 
 impl Report {
@@ -45,41 +68,80 @@ impl Report {
                 text += cause;
             }
         }
-        format!(
-            "{text}\n\nThe check saw only a sample: {} from {}. It wrote no output.",
+        text += &format!(
+            "\n\nThe check saw only a sample: {} from {}. It wrote no output.",
             counted(self.records, "record"),
             counted(self.files, "file")
-        )
+        );
+        for InputReport { input, records } in self.inputs.iter().filter(|_| self.inputs.len() > 1) {
+            text += &format!("\n  {} of {input}", counted(*records, "record"));
+        }
+        text
     }
 }
 
-/// Runs a job whose only task is the check. Its output directory is replaced by a temporary one.
-pub(super) fn run(mut job: Job, options: &LocalOptions, json: bool) -> Result<u8, Failure> {
+/// Checks a job whose mapper is the check. Its output directory is replaced by a temporary one.
+pub(super) fn run(
+    mut job: Job,
+    python: &PythonArgs,
+    options: &LocalOptions,
+    json: bool,
+) -> Result<u8, Failure> {
     let scratch = options.scratch.as_deref();
     let _stdin = pipes::copy_stdin(&mut job.inputs, scratch)?;
     for input in &mut job.inputs {
         *input = super::run::absolute(input)?;
     }
-    let output = PrintedOutput::create(scratch)?;
-    let path = format!("{}.json", output.path);
-    job.output.directory.clone_from(&output.path);
-    job.environment.push((REPORT_VARIABLE.to_owned(), path.clone()));
-    let ended = local::run_locally(job, options, false, &mut |_| true)?;
-    problems::warn("skipped input files", &ended.skipped);
-    problems::warn("damaged input files, read up to the damage", &ended.status.damaged);
-    warn_about_input(&ended.status.counters, true);
-    problems::warn_of_commands(&ended.status);
-    if ended.status.map.tasks == 0 {
-        return Err(Failure::new(exit::REFUSED, "the input is empty, so there is nothing to check"));
-    }
+    let temporary = PrintedOutput::create(scratch)?;
+    let directory = &temporary.path;
+    job.output.directory.clone_from(directory);
+    job.add_options(JobOptions { whole_files: true, ..JobOptions::default() });
+    let reads_files = job.options().map_err(Failure::usage)?.whole_bytes && !python.reads_csv();
+    let (inputs, skipped) =
+        sample::choose(&job, reads_files).map_err(|error| Failure::new(exit::REFUSED, error))?;
+    problems::warn("skipped input files", &skipped);
 
+    std::fs::create_dir(directory).map_err(|error| unwritable(Path::new(directory), &error))?;
+    let create = |name: &str, text: String| {
+        let path = format!("{directory}/{name}");
+        std::fs::write(&path, text).map_err(|error| unwritable(Path::new(&path), &error)).map(|()| path)
+    };
+    create("inputs.json", json!(inputs).to_string())?;
+    let step = |name: &str, inputs: Vec<String>| -> Result<JobStatus, Failure> {
+        let mut job = Job { inputs, exclude: Vec::new(), ..job.clone() };
+        job.output.directory = format!("{directory}/{name}");
+        job.limits.split_bytes = Some(sample::TASK_BYTES);
+        job.environment.push((DIRECTORY_VARIABLE.to_owned(), directory.clone()));
+        job.environment.push((STEP_VARIABLE.to_owned(), name.to_owned()));
+        Ok(local::run_locally(job, options, false, &mut |_| true)?.status)
+    };
+    let files: BTreeSet<&String> =
+        inputs.iter().flat_map(|input| &input.files).map(|file| &file.path).collect();
+    let mut warnings = Vec::new();
+    if !files.is_empty() {
+        let sampled = step("sample", files.into_iter().cloned().collect())?;
+        problems::warn("damaged input files, read up to the damage", &sampled.damaged);
+        warn_about_input(&sampled.counters, true);
+        problems::warn_of_commands(&sampled);
+        warnings = show::warnings(&sampled);
+    }
+    // A job without input would have no task.
+    let compared = step("compare", vec![create("unread", "text".to_owned())?])?;
+    problems::warn_of_commands(&compared);
+    warnings.extend(show::warnings(&compared));
+
+    let path = format!("{directory}/report.json");
     let unreadable = |error: String| Failure::internal(format!("cannot read the report in {path}: {error}"));
     let bytes = std::fs::read(&path).map_err(|error| unreadable(error.to_string()))?;
     let report: Report = serde_json::from_slice(&bytes).map_err(|error| unreadable(error.to_string()))?;
     let value = json!({
-        "result": report.result, "text": report.text, "causes": report.causes,
-        "sample": {"records": report.records, "files": report.files}, "warnings": show::warnings(&ended.status),
+        "result": report.result, "text": report.text, "causes": report.causes, "warnings": warnings,
+        "sample": {"records": report.records, "files": report.files}, "inputs": report.inputs,
     });
     print(json, printable(&report.description(), Keep::Lines), &value)?;
-    Ok(if report.result == Outcome::Same { exit::OK } else { exit::REFUSED })
+    Ok(match report.result {
+        Outcome::Same => exit::OK,
+        Outcome::Different | Outcome::Failed => exit::REFUSED,
+        Outcome::Inconclusive => exit::INCONCLUSIVE,
+    })
 }

@@ -82,7 +82,7 @@ pub(super) struct PythonArgs {
     /// each whole file [default: lines, or file if the job has only map_file]
     #[arg(long, help_heading = HEADING)]
     format: Option<Format>,
-    /// Separator of CSV input [default: found in each file]
+    /// Separator of CSV input: a character, or an escape such as \t or \x01 [default: found in each file]
     #[arg(long, value_name = "C", value_parser = parse_delimiter, help_heading = HEADING)]
     delimiter: Option<char>,
     /// Line of CSV input with the names of the columns; with 0, map gets each row as a list [default: found in each
@@ -114,17 +114,24 @@ pub(super) struct PythonArgs {
     /// Run all functions in one process with this terminal, for print and breakpoint(). All pairs must fit into memory
     #[arg(long, conflicts_with = "on_cluster", help_heading = HEADING)]
     pub(super) inline: bool,
-    /// Write no output, but run the job on a sample, as a plain loop and as several tasks, and show the first
-    /// difference
+    /// Write no output, but run the job on a sample of each input, as a plain loop and as several tasks, and show the
+    /// first difference. The exit code is 5 if the check is inconclusive
     #[arg(long, conflicts_with_all = ["on_cluster", "inline"], help_heading = HEADING)]
     pub(super) check: bool,
 }
 
+/// Accepts a character also in the form that Python's `repr` gives it, because errors advise that.
 fn parse_delimiter(text: &str) -> Result<char, Failure> {
-    let parsed = if text == "\\t" { Ok('\t') } else { text.parse() };
-    parsed.ok().filter(|it| !"\"\r\n".contains(*it)).ok_or_else(|| {
+    let parsed = match text.as_bytes() {
+        b"\\t" => Some('\t'),
+        b"\\\\" => Some('\\'),
+        [b'\\', b'x' | b'u' | b'U', ..] => u32::from_str_radix(&text[2..], 16).ok().and_then(char::from_u32),
+        _ => text.parse().ok(),
+    };
+    parsed.filter(|it| !"\"\r\n".contains(*it)).ok_or_else(|| {
         Failure::usage(format!(
-            "{text:?} is not a single character that can separate fields; write a tab as \\t"
+            "{text:?} is not a single character that can separate fields; write a tab as \\t, and other control \
+             characters like \\x01"
         ))
     })
 }
@@ -140,6 +147,10 @@ impl PythonArgs {
             "--format, --delimiter, --header-line, --quoting, --keep-blank-rows, --split-csv, --output-format, \
              --keep-formulas, --python, --inline and --check are only for Python files; leave them out",
         ))
+    }
+
+    pub(super) fn reads_csv(&self) -> bool {
+        self.format == Some(Format::Csv)
     }
 
     /// Returns the number of records that a job may skip. Other jobs only warn, because all once had the option.
@@ -191,7 +202,8 @@ impl PythonArgs {
             return Err(Failure::usage(text));
         }
         let max_bad_records = self.max_bad_records(format);
-        let csv_split = self.split_csv.then(|| CsvSplit {
+        // A check reads only the start of a file, and divides that itself.
+        let csv_split = (self.split_csv && !self.check).then(|| CsvSplit {
             delimiter: self.delimiter,
             header_line: self.header_line.unwrap_or(0).into(),
             ignores_quotes: self.quoting == Some(Quoting::None),

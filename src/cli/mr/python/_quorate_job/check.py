@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import io
 import json
 import os
@@ -9,8 +10,8 @@ import os
 from .difference import first_difference, first_unequal
 from .functions import hide_unrelated
 from .pairs import decode_key
-from .report import SHOWN_CHARACTERS, InputError, shown, tell
-from .sample import take_sample
+from .report import SHOWN_CHARACTERS, shown, tell
+from .sample import Sample, store_samples
 from .tasks import INPUT_DESCRIPTOR, reader
 from .trials import TrialError, Trials
 
@@ -21,7 +22,9 @@ if TYPE_CHECKING:
 
     from .trials import Output
 
-REPORT_VARIABLE = "QUORATE_CHECK_REPORT"
+    # The result, its description, and the usual causes of a difference.
+    Result = tuple[str, str, list[str]]
+
 CAUSES_IN_MAP = [
     "map keeps something from earlier records, such as a `seen` set, but tasks share no variables. Yield it as a key,"
     " and decide in reduce. If map needs only the earlier lines of the same file, use --whole-files.",
@@ -35,6 +38,7 @@ CAUSES_IN_COMBINE = [
     "combine runs on any portions of the values, or not at all, so reduce must give the same with and without it."
     " Combine sums and counts instead of averages and lengths, yield what map yields, or remove combine.",
 ]
+SMALLER_INPUT = "Check the job on a small input that has all the records of some keys, and gives some output."
 CHANCE = "The output depends on random numbers, the time or the order of a set, so any two runs can differ."
 
 
@@ -73,37 +77,83 @@ def indented(text: str) -> str:
     return "\n".join("  " + line for line in text.split("\n"))
 
 
-def compare(trials: Trials) -> tuple[str, str, list[str]]:
-    """Returns the result, its description, and the usual causes of a difference."""
-    if not trials.records:
-        return "failed", "The input has no records, so there is nothing to check.", []
+def inconclusive(text: str) -> Result:
+    return "inconclusive", f"The check is inconclusive: {text}", []
+
+
+def compare(trials: Trials) -> Result:
+    sample = trials.sample
+    if sample.errors:
+        return "failed", f"The input cannot be read: {sample.errors[0]}", []
+    if not sample.records:
+        return inconclusive("the sample has no records, so there is nothing to check.")
     try:
-        expected = trials.plain_loop()
+        expected = trials.first_plain_loop()
     except TrialError as error:
         return "failed", f"The job fails as a plain loop:\n\n{indented(str(error))}", []
+    if not trials.failed_keys:
+        return find_difference(expected, trials) or without_difference(expected, trials)
+    try:
+        trials.plain_loop(left_out=set())
+        failure = "  reduce has failed in one of two runs"
+    except TrialError as error:
+        failure = indented(str(error))
+    if not sample.partial:
+        return "failed", f"The job fails as a plain loop:\n\n{failure}", []
+    # The other keys can still refute the job. The failed calls may have changed its variables, so it runs again.
+    with contextlib.suppress(TrialError):
+        if found := find_difference(trials.plain_loop(left_out=trials.failed_keys), trials):
+            return found
+    return inconclusive(
+        f"reduce fails at {len(trials.failed_keys)} of the {len(trials.failed_keys) + len(expected)} keys of the"
+        " sample. That may be a mistake of the job, or the sample may lack values that the whole input has, such as"
+        f" the partners of a join.\n\n{failure}\n\n{SMALLER_INPUT}"
+    )
+
+
+def find_difference(expected: Output, trials: Trials) -> Result | None:
     if text := difference(expected, trials.tasks, "several tasks", trials):
         return "different", text, [*CAUSES_IN_MAP, *(CAUSES_IN_REDUCE if trials.has_reducers else []), CHANCE]
     has_combiner = trials.has_reducers and trials.has_combiner
     if has_combiner and (text := difference(expected, trials.tasks_with_combiner, "tasks with the combiner", trials)):
         return "different", text, CAUSES_IN_COMBINE
+    return None
+
+
+def without_difference(expected: Output, trials: Trials) -> Result:
+    sample = trials.sample
     if not any(expected.values()):
-        return "same", "Neither a plain loop nor several tasks give any output, so there was nothing to compare.", []
-    return "same", "A plain loop and several tasks give the same output.", []
+        return inconclusive(f"the sample gives no output, so there was nothing to compare.\n\n{SMALLER_INPUT}")
+    if unseen := sample.partial.difference(sample.inputs):
+        return inconclusive(f"the sampled files of {sample.names[min(unseen)]} have no records.\n\n{SMALLER_INPUT}")
+    text = "A plain loop and several tasks give the same output."
+    if trials.has_reducers and sample.partial and len(set(sample.inputs)) > 1 and not trials.joins_inputs:
+        text += " No key of the sample has values from two inputs, so this says nothing about a join of them."
+    return "same", text, []
 
 
 def check(file: str, settings_text: str) -> None:
     settings = json.loads(settings_text)
-    report_path = os.environ.pop(REPORT_VARIABLE)
-    records = []
-    try:
-        records = take_sample(reader(settings), INPUT_DESCRIPTOR)
+    directory = os.environ.pop("QUORATE_CHECK_DIRECTORY")
+    if os.environ.pop("QUORATE_CHECK_STEP") == "sample":
+        store_samples(reader({**settings, "split_csv": False, "whole_files": True}), INPUT_DESCRIPTOR, directory)
+    else:
+        sample = Sample(directory)
         hide_unrelated(settings["neighbours"])
-        result, text, causes = compare(Trials(file, settings, records))
-    except InputError as error:
-        result, text, causes = "failed", f"The input cannot be read: {error}", []
-    files = len({path for path, _ in records})
-    # Bytes that are not UTF-8 have become surrogates, which JSON cannot hold.
-    text = text.encode(errors="backslashreplace").decode()
-    with open(report_path, "w") as report:
-        json.dump({"result": result, "text": text, "causes": causes, "records": len(records), "files": files}, report)
+        write_report(f"{directory}/report.json", compare(Trials(file, settings, sample)), sample)
     tell("reporter:status:complete")
+
+
+def write_report(path: str, outcome: Result, sample: Sample) -> None:
+    result, text, causes = outcome
+    report = {
+        "result": result,
+        # Bytes that are not UTF-8 have become surrogates, which JSON cannot hold.
+        "text": text.encode(errors="backslashreplace").decode(),
+        "causes": causes,
+        "records": len(sample.records),
+        "files": len({path for path, _ in sample.records}),
+        "inputs": [{"input": name, "records": sample.inputs.count(at)} for at, name in enumerate(sample.names)],
+    }
+    with open(path, "w") as file:
+        json.dump(report, file)

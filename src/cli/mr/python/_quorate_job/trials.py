@@ -22,18 +22,20 @@ from .tasks import check_pair, fail_at_record, find_map, run_map, run_map_only, 
 
 TYPE_CHECKING = False
 if TYPE_CHECKING:
-    from collections.abc import Callable, Iterator
+    from collections.abc import Callable, Iterable, Iterator
     from typing import Any, BinaryIO
 
-    from .sample import Record
+    from .sample import Sample
 
     # The lines of the output for the text of each key. Without reducers, those for the number of each record.
     Output = dict[Any, list[str]]
+    # For equal keys, the text of the first one, and all values.
+    Groups = dict[str, tuple[str, list[Any]]]
 
 TASKS = 3
-# The plain loop ends the sample when it has this many pairs. No call of map gives more, either.
+# The plain loop shortens the sample to about this many pairs. No call of map gives more, either.
 MAX_PAIRS = 300_000
-# It also ends the sample when map has taken this long, and leaves out further keys when reduce has.
+# It also shortens the sample to this time in map, and leaves out further keys when reduce has taken as long.
 MAX_SECONDS = 10
 # The passes over a list, beyond one for each value, after which a loop counts as endless.
 SPARE_PASSES = 100
@@ -118,10 +120,11 @@ class Functions:
 
 
 class Trials:
-    def __init__(self, file: str, settings: dict[str, Any], records: list[Record]) -> None:
+    def __init__(self, file: str, settings: dict[str, Any], sample: Sample) -> None:
         self.file = file
         self.settings = settings
-        self.records = records
+        self.sample = sample
+        self.records = sample.records
         self.has_reducers = settings["reducers"] != 0
         # The lines of CSV depend on which row is the first of a file.
         self.line_of = json_line if settings["output_format"] == "jsonl" else text_line
@@ -129,6 +132,9 @@ class Trials:
         self.pairs = 0
         self.has_combiner = False
         self.last_key: str | None = None
+        self.joins_inputs = False
+        # The keys at which reduce fails in the plain loop.
+        self.failed_keys: set[str] = set()
 
     def in_process(self, work: Callable[..., Any], *arguments: Any, is_task: bool = True) -> Any:
         """Calls `work` in a new process that imports the job. Passes on the warnings of a task."""
@@ -169,49 +175,86 @@ class Trials:
         pickle.dump(outcome, result)
         result.flush()
 
-    def plain_loop(self) -> Output:
-        """Returns the output of one process with lists. Shortens the sample to what that has had room and time for."""
-        output, used, self.pairs, self.has_combiner, self.last_key = self.in_process(self.loop, is_task=False)
-        del self.records[used:]
+    def first_plain_loop(self) -> Output:
+        """Returns the output of one process with lists, without the keys at which reduce fails. Shortens the sample to
+        what that has had room and time for."""
+        output, used, found = self.in_process(self.first_loop, is_task=False)
+        self.sample.keep(used)
+        self.pairs, self.has_combiner, self.last_key, self.joins_inputs, self.failed_keys = found
         return dict(output)
 
-    def loop(self, functions: Functions) -> tuple[Output, int, int, bool, str | None]:
-        output: Output = {}
-        groups: dict[str, tuple[str, list[Any]]] = {}
-        pairs = 0
-        used = 0
+    def first_loop(self, functions: Functions) -> tuple[Output, list[int], tuple[Any, ...]]:
+        output, groups, used = self.map_loop(functions, self.sample.allowances())
         deadline = None
-        for path, record in self.records:
+        for group in self.in_order(groups):
+            try:
+                output[group] = self.reduced(functions, *groups[group])
+            except BaseException:
+                self.failed_keys.add(group)
+            deadline = deadline or time.monotonic() + MAX_SECONDS
+            if time.monotonic() > deadline:
+                self.last_key = group
+                break
+        has_combiner = functions.combine is not None
+        return output, used, (self.pairs, has_combiner, self.last_key, self.joins_inputs, self.failed_keys)
+
+    def plain_loop(self, left_out: set[str]) -> Output:
+        """Repeats the plain loop without some keys, and fails if reduce does."""
+        return dict(self.in_process(self.loop, left_out, is_task=False))
+
+    def loop(self, functions: Functions, left_out: set[str]) -> Output:
+        output, groups, _ = self.map_loop(functions, [math.inf] * len(self.records))
+        for group in self.in_order(groups.keys() - left_out):
+            try:
+                output[group] = self.reduced(functions, *groups[group])
+            except BaseException as error:
+                fail(error, f"in reduce, at the key {shown(decode_key(groups[group][0]))}")
+        return output
+
+    def map_loop(self, functions: Functions, allowances: list[float]) -> tuple[Output, Groups, list[int]]:
+        """Returns the output of a job without reducers, the values of each key, and the records that were used."""
+        output: Output = {}
+        groups: Groups = {}
+        first_inputs: dict[str, int] = {}
+        used: list[int] = []
+        inputs = self.sample.inputs
+        self.pairs = 0
+        began = None
+        spent = 0.0
+        for number, (path, record) in enumerate(self.records):
+            if spent >= allowances[number] and inputs[number] == inputs[used[-1]]:
+                continue
             try:
                 for item in functions.map(path, record):
-                    pairs += 1
+                    self.pairs += 1
                     if self.has_reducers:
                         check_pair(item)
                         key, value = item
                         text = encode_key(key)
+                        group = group_of(text)
                         # A job may rely on the copy that a task makes at the `yield`.
-                        groups.setdefault(group_of(text), (text, []))[1].append(decode_value(encode_value(value)))
+                        groups.setdefault(group, (text, []))[1].append(decode_value(encode_value(value)))
+                        self.joins_inputs |= first_inputs.setdefault(group, inputs[number]) != inputs[number]
                     else:
-                        output.setdefault(used, []).extend(self.line_of(item).split("\n"))
+                        output.setdefault(len(used), []).extend(self.line_of(item).split("\n"))
             except BaseException as error:
                 fail_at_record(error, path, record)
-            used += 1
+            used.append(number)
             # The first call may load a table.
-            deadline = deadline or time.monotonic() + MAX_SECONDS
-            if pairs >= MAX_PAIRS or time.monotonic() > deadline:
-                break
-        deadline = None
-        for group in sorted(groups, reverse=self.settings["reverse"]):
-            text, values = groups[group]
-            try:
-                items = functions.reduce(decode_key(text), ValuesList(values))
-                output[group] = [line for item in items for line in self.line_of(item).split("\n")]
-            except BaseException as error:
-                fail(error, f"in reduce, at the key {shown(decode_key(text))}")
-            deadline = deadline or time.monotonic() + MAX_SECONDS
-            if time.monotonic() > deadline:
-                return output, used, pairs, functions.combine is not None, group
-        return output, used, pairs, functions.combine is not None, None
+            began = began or time.monotonic()
+            spent = max(self.pairs / MAX_PAIRS, (time.monotonic() - began) / MAX_SECONDS)
+        return output, groups, used
+
+    def reduced(self, functions: Functions, text: str, values: list[Any]) -> list[str]:
+        items = functions.reduce(decode_key(text), ValuesList(values))
+        return [line for item in items for line in self.line_of(item).split("\n")]
+
+    def in_order(self, keys: Iterable[str]) -> list[str]:
+        """Sorts keys, and drops those for which the plain loop has had no time."""
+        is_reversed = self.settings["reverse"]
+        last = self.last_key
+        in_time = (key for key in keys if last is None or (key >= last if is_reversed else key <= last))
+        return sorted(in_time, reverse=is_reversed)
 
     def shares(self) -> list[list[int]]:
         """Returns the numbers of the records of each map task. Divides only the files that the job may divide."""
@@ -277,8 +320,7 @@ class Trials:
         groups: dict[str, list[str]] = {}
         for line in sorted(lines, key=lambda line: line.partition("\t")[0], reverse=is_reversed):
             groups.setdefault(group_of(line.partition("\t")[0]), []).append(line)
-        last = self.last_key
-        keys = [key for key in groups if last is None or (key >= last if is_reversed else key <= last)]
+        keys = self.in_order(groups.keys() - self.failed_keys)
         reducers = 1 if self.settings["reducers"] == 1 else TASKS
         output: Output = {}
         for first in range(min(reducers, len(keys))):

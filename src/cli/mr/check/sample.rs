@@ -1,0 +1,102 @@
+//! Chooses the files that `--check` samples, and how much of each. `python/_quorate_job/sample.py` reads them.
+//!
+//! Each input gets an equal share, so that a large one cannot crowd out the other side of a join.
+
+use serde::Serialize;
+
+use crate::logic::mapreduce::job::{Job, Plan};
+use crate::logic::mapreduce::problems::FileProblems;
+use crate::logic::mapreduce::split::{Compression, FileRange, Split};
+use crate::mapreduce::function::Functions;
+use crate::mapreduce::plan::plan;
+use crate::mapreduce::task::Control;
+
+const MAX_RECORDS: u64 = 30_000;
+const MAX_RECORDS_OF_FILE: u64 = 10_000;
+const MAX_BYTES: u64 = 32 << 20;
+const MAX_FILES_OF_INPUT: usize = 1000;
+/// A task reads files until they have this size. So it can stop in a file of this size, which is its last one.
+pub(super) const TASK_BYTES: u64 = 1 << 20;
+/// The assumed growth of a compressed file.
+const COMPRESSION_RATIO: u64 = 4;
+
+/// The sample of one `--input`.
+#[derive(Debug, Serialize)]
+pub(super) struct InputSample {
+    name: String,
+    has_all_files: bool,
+    pub(super) files: Vec<FileSample>,
+}
+
+/// A file, and the limits for its records.
+#[derive(Debug, Serialize)]
+pub(super) struct FileSample {
+    pub(super) path: String,
+    records: u64,
+    bytes: u64,
+    ends_task: bool,
+}
+
+/// Returns the sample of each input, and the files that the job would skip. `reads_files`: a record is a whole file.
+pub(super) fn choose(job: &Job, reads_files: bool) -> Result<(Vec<InputSample>, FileProblems), String> {
+    let (all, skipped) = find(job.clone())?;
+    let shares = job.inputs.len() as u64;
+    let of_inputs = if shares == 1 { vec![all] } else { by_input(job, all.len())? };
+    let sample = |(name, files): (&String, Vec<FileRange>)| {
+        let chosen = spread(&files, MAX_BYTES / shares, reads_files);
+        let parts = shares * chosen.len() as u64;
+        let limits = |file: &&FileRange| FileSample {
+            path: file.file.clone(),
+            records: MAX_RECORDS.div_ceil(parts).min(MAX_RECORDS_OF_FILE),
+            bytes: MAX_BYTES.div_ceil(parts),
+            ends_task: file.length >= TASK_BYTES,
+        };
+        let has_all_files = chosen.len() == files.len();
+        InputSample { name: name.clone(), has_all_files, files: chosen.iter().map(limits).collect() }
+    };
+    Ok((job.inputs.iter().zip(of_inputs).map(sample).collect(), skipped))
+}
+
+/// Returns the files that a job reads, and those that it skips.
+fn find(job: Job) -> Result<(Vec<FileRange>, FileProblems), String> {
+    let Plan { splits, skipped, .. } =
+        plan(String::new(), job, 1, &Functions::builtin(), &Control::default())?;
+    let files: Result<_, _> = splits.iter().flat_map(Split::ranges).collect();
+    Ok((files.map_err(|error| error.to_string())?, skipped))
+}
+
+/// Returns the files of each input of a job that has `total` files.
+fn by_input(job: &Job, total: usize) -> Result<Vec<Vec<FileRange>>, String> {
+    let mut first_error = None;
+    let mut of_inputs = Vec::new();
+    for input in &job.inputs {
+        match find(Job { inputs: vec![input.clone()], ..job.clone() }) {
+            Ok((files, _)) => of_inputs.push(files),
+            Err(error) => {
+                first_error.get_or_insert(error);
+                of_inputs.push(Vec::new());
+            }
+        }
+    }
+    // An input whose files are all excluded or skipped is an error only by itself.
+    match first_error {
+        Some(error) if of_inputs.iter().map(Vec::len).sum::<usize>() < total => Err(error),
+        _ => Ok(of_inputs),
+    }
+}
+
+/// Returns as many files as fit into `max_bytes`, at even distances from the first to the last, and at least one.
+fn spread(files: &[FileRange], max_bytes: u64, reads_files: bool) -> Vec<&FileRange> {
+    let cost = |file: &&FileRange| match file.compression {
+        _ if !reads_files => file.length.min(TASK_BYTES),
+        Compression::Plain => file.length,
+        _ => file.length.saturating_mul(COMPRESSION_RATIO),
+    };
+    let pick = |count: usize| -> Vec<&FileRange> {
+        (0..count).map(|at| &files[at * (files.len() - 1) / (count - 1).max(1)]).collect()
+    };
+    let fits = |chosen: &Vec<&FileRange>| {
+        chosen.len() == 1 || chosen.iter().map(cost).fold(0, u64::saturating_add) <= max_bytes
+    };
+    (1..=files.len().min(MAX_FILES_OF_INPUT)).rev().map(pick).find(fits).unwrap_or_default()
+}
