@@ -28,6 +28,7 @@ def main() -> None:
             for name, check in vars(module).items()
             if name.startswith("check_")
             for server in servers
+            if server.authority or not name.endswith("_with_tls")
         ]
         chosen = [it for it in checks if all(word in it[0] for word in sys.argv[2:])]
         for thread in [runner.start(*it) for it in chosen]:

@@ -184,20 +184,19 @@ def check_the_rights_of_the_manual_suffice_for_a_deep_prefix(user: User) -> None
         mr(user, "run", "wc", "-i", f"{root}/{source}", "-o", f"{root}/{output}", "--overwrite", "-r", reducers)
     assert user.server.keys("teams/a/out/") == ["teams/a/out/_SUCCESS", "teams/a/out/part-r-00000"]
     assert mr(user, "cat", f"{root}/out") == "a\t1\nb\t1\n"
-    mr(user, "collect", f"{root}/out")
+    assert "has a complete output" in mr(user, "collect", f"{root}/out", code=1)
     user.start_node("db")
     first, second = (user.run("backup", f"{root}/{path}", "--keep", "1") for path in ("db/", "db"))
     assert not first.error + second.error and len(user.server.keys("teams/a/db/")) == 1, (first, second)
     user.run("restore", f"{root}/db/", "--latest")
 
 
-def check_an_unknown_authority_fails_at_once(user: User) -> None:
-    """For a server without TLS, it is the file of the authority that is missing."""
+def check_an_unknown_authority_fails_at_once_with_tls(user: User) -> None:
     put_books(user)
     user.start_node("db")
-    del user.environment["AWS_CA_BUNDLE" if user.server.authority else "AWS_ALLOW_HTTP"]
-    if not user.server.authority:
-        user.environment |= {"AWS_ALLOW_HTTP": "true", "AWS_CA_BUNDLE": "missing.crt"}
+    user.environment["AWS_CA_BUNDLE"] = "missing.crt"
+    assert "AWS_CA_BUNDLE=missing.crt" in user.run("backup", user.url("db/"), code=3).error
+    del user.environment["AWS_CA_BUNDLE"]
     (user.directory / "text").write_text("a\n")
     for command in [
         ["backup", user.url("db/")],

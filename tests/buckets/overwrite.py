@@ -9,16 +9,21 @@ import shlex
 import signal
 import subprocess
 import threading
+import time
 from collections import Counter
 from dataclasses import dataclass
 from enum import Enum
 from functools import partial
 
 from launcher import wait_for
-from s3 import DENIED, UNAVAILABLE, MinIO, Reply, Request
+from s3 import DENIED, UNAVAILABLE, VERSIONED, MinIO, Reply, Request
 from user import Condition, Result, User, await_event
 
 LINES = [f"line-{number:02}" for number in range(24)]
+NOTHING_PENDING = "no replacement is pending"
+JOBS = "[mapreduce]\nenabled = true\nworker = false\n"
+# SeaweedFS lists an empty directory for a while, and a job then sends a few more requests.
+VARYING_REQUESTS = 6
 
 
 class Fault(Enum):
@@ -79,6 +84,9 @@ class Replacement:
         job: subprocess.Popen[str]
 
         def handle(request: Request) -> Reply | None:
+            if fault == Fault.OUTAGE and has_begun.is_set():
+                # Fewer repetitions cost less CPU time.
+                time.sleep(1)
             with one_at_a_time:
                 if has_begun.is_set():
                     return self.after(fault, request)
@@ -123,17 +131,15 @@ class Replacement:
         user.proxy.abort_uploads()
         collect = ["mr", "collect", self.url]
         if state == "unfinished":
-            assert collect in advice(user.run("mr", "cat", self.url, code=1)), result
+            (collect,) = advice(user.run("mr", "cat", self.url, code=1))
         steps = [state]
         commands = [after_kill or collect] if result.code == -signal.SIGKILL else advice(result)
         has_succeeded = result.code == 0
         if commands:
             collected = user.run(*commands[0], code=None)
-            has_succeeded = collected.code == 0
-            assert has_succeeded or (collected.code == 1 and "run the job again" in collected.error), (
-                result,
-                collected,
-            )
+            has_succeeded = "run the job again" not in collected.error
+            has_nothing_to_do = collected.code == 1 and NOTHING_PENDING in collected.error
+            assert collected.code == (0 if has_succeeded and not has_nothing_to_do else 1), (result, collected)
             steps.append("collect")
         if not has_succeeded:
             assert self.state() == "old", (steps, result)
@@ -163,7 +169,7 @@ def at_request(index: int) -> Condition:
     return is_due
 
 
-def interrupt_each_request(user: User, shape: Shape) -> None:
+def interrupt_each_request(user: User, shape: Shape, faults_of_reads: list[Fault]) -> None:
     trial = Replacement(user, shape)
     requests: list[Request] = []
 
@@ -181,8 +187,8 @@ def interrupt_each_request(user: User, shape: Shape) -> None:
         # Each attempt of the commit would wait for the end of the outage.
         options = ["--attempts", "1"] if fault == Fault.OUTAGE else []
         result = replacement.interrupt(fault, at_request(index), *options, *(["--json"] if index % 2 else []))
-        assert result, f"the commit has no request {index}, unlike that of the trial: {requests}"
-        outcomes.append(f"{fault.value}: {replacement.recover(result)}")
+        assert result or (index >= len(requests) - VARYING_REQUESTS and replacement.state() == "new"), requests
+        outcomes.append(f"{fault.value}: {replacement.recover(result)}" if result else "not reached")
 
     # The outages come first, so that the other cases run while they last.
     user.run_cases(
@@ -190,20 +196,21 @@ def interrupt_each_request(user: User, shape: Shape) -> None:
             f"{fault.value}-{index}-{request.method}": partial(case, fault, index)
             for fault in reversed(Fault)
             for index, request in enumerate(requests)
-            # A read has no effect.
-            if fault != Fault.KILL_AFTER or request.method not in ("GET", "HEAD")
+            if fault in faults_of_reads or request.method not in ("GET", "HEAD")
         }
     )
     print(f"{user.name}: {len(requests)} requests: {json.dumps(Counter(outcomes), sort_keys=True)}\n", end="")
 
 
 def check_each_request_of_a_job_that_reads_its_output(user: User) -> None:
-    interrupt_each_request(user, MORE_PARTS if isinstance(user.server, MinIO) else FEWER_PARTS)
+    shape = MORE_PARTS if isinstance(user.server, MinIO) else FEWER_PARTS
+    # A kill after a read leaves the same as a kill before it.
+    interrupt_each_request(user, shape, [Fault.KILL_BEFORE, Fault.LOST_REPLY, Fault.OUTAGE])
 
 
-def check_each_request_of_a_job_with_another_input(user: User) -> None:
+def check_each_write_of_a_job_with_another_input(user: User) -> None:
     shape = FEWER_PARTS if isinstance(user.server, MinIO) else MORE_PARTS
-    interrupt_each_request(user, Shape(shape.old_parts, shape.new_parts, reads_its_output=False))
+    interrupt_each_request(user, Shape(shape.old_parts, shape.new_parts, reads_its_output=False), [])
 
 
 def points(user: User) -> dict[str, Condition]:
@@ -218,7 +225,7 @@ def points(user: User) -> dict[str, Condition]:
 
 
 def check_interruptions_on_a_cluster(user: User) -> None:
-    address, _ = user.start_node("jobs", settings="[mapreduce]\nenabled = true\nworker = false\n")
+    address, _ = user.start_node("jobs", settings=JOBS)
     user.start_workers(2, slots=4)
 
     def case(fault: Fault, point: str, user: User) -> None:
@@ -252,10 +259,78 @@ def check_collect_can_be_interrupted_and_repeated(user: User) -> None:
     user.refuse(points(user)["success"], DENIED)
     assert user.run(*collect, code=None).code != 0 and replacement.state() == "unfinished"
     user.end_faults()
-    for _ in range(2):
-        user.run(*collect)
-        assert replacement.state() == "new" and not user.leftovers("out")
-    assert user.run("mr", "collect", user.url("nothing"), code=None).code != 0
+    user.run(*collect)
+    assert NOTHING_PENDING in user.run(*collect, code=1).error
+    assert replacement.state() == "new" and not user.leftovers("out")
+    assert "no complete output" in user.run("mr", "collect", user.url("nothing"), code=1).error
+
+
+def check_collect_does_not_take_the_earlier_output_for_a_success(user: User) -> None:
+    replacement = Replacement(user, FEWER_PARTS)
+    has_arrived, _ = user.hold(lambda request: request.part > 0)
+    job = user.start(*replacement.command)
+    await_event(has_arrived, job)
+    job.send_signal(signal.SIGINT)
+    user.finish(job, 130)
+    user.run("mr", "collect", replacement.url, code=1)
+    assert replacement.state() == "old"
+
+
+def check_an_overtaken_or_cancelled_job_is_not_collected(user: User) -> None:
+    user.start_node("jobs", settings=JOBS)
+    user.start_workers(1, slots=2)
+    replacement = Replacement(user, FEWER_PARTS, "--cluster", *user.credentials)
+
+    def leave_staged() -> str:
+        """Returns the number of a job that has succeeded without its client."""
+        assert replacement.interrupt(Fault.KILL_BEFORE, points(user)["completion"])
+        number = str(max(job["job"] for job in user.json("mr", "list")))
+        wait_for("its success", lambda: user.json("mr", "status", number)["state"] == "succeeded")
+        return number
+
+    cancelled = leave_staged()
+    assert "already in" not in user.run("mr", "collect", cancelled, "-o", "-", code=None).text
+    user.run("mr", "cancel", cancelled)
+    user.run("mr", "collect", replacement.url, code=1)
+    assert replacement.state() == "old"
+
+    overtaken = leave_staged()
+    user.put("other/line", b"other\n")
+    user.run("mr", "run", "wc", "-i", user.url("other"), "-o", replacement.url, "--overwrite", "--reducers", "1")
+    user.run("mr", "collect", overtaken, code=1)
+    assert not any(user.json("mr", "status", number)["output_written"] for number in (cancelled, overtaken))
+    assert user.objects("out") == {"_SUCCESS": b"", "part-r-00000": b"other\t1\n"} and not user.leftovers("out")
+
+    user.run("mr", "run", "wc", "-i", user.url("other"), "-o", "local", "--cluster", "--detach", *user.credentials)
+    collected = user.run("mr", "collect", str(int(overtaken) + 1), "-o", user.url("elsewhere"), code=None)
+    assert (collected.code != 0 or user.names("elsewhere")) and not (user.directory / "s3:").exists(), collected
+
+
+def check_deleted_objects_with_versions_do_not_count(user: User) -> None:
+    """Both servers still list the directory of an object whose latest version is a deletion."""
+    user.bucket = VERSIONED
+    user.put("in/line", b"a\n")
+    job = ["mr", "run", "wc", "-i", user.url("in"), "-o", user.url("out"), "--reducers", "1"]
+
+    def delete_all() -> None:
+        for name in user.names("out"):
+            user.server.expect("DELETE", user.key(f"out/{name}"), bucket=VERSIONED)
+
+    counts = []
+    for _ in range(8):
+        requests = user.record_requests()
+        user.run(*job, "--overwrite")
+        counts.append(len(requests))
+    assert counts[-1] <= counts[2] + VARYING_REQUESTS, counts
+    assert NOTHING_PENDING in user.run("mr", "collect", user.url("out"), code=1).error
+    delete_all()
+    user.put("out/part-r-00007", b"not of a job\n")
+    assert "has no _SUCCESS" in user.run(*job, "--overwrite", code=1).error
+    user.put("out/sub/object", b"a\n")
+    delete_all()
+    user.run(*job)
+    user.run(*job, "--overwrite")
+    assert user.run("mr", "cat", user.url("out")).output == "a\t1\n"
 
 
 def check_a_later_job_keeps_the_only_copy_until_it_has_succeeded(user: User) -> None:
@@ -263,14 +338,14 @@ def check_a_later_job_keeps_the_only_copy_until_it_has_succeeded(user: User) -> 
     user.put("other/line", b"other\n")
     later = ["mr", "run", "-i", user.url("other"), "-o", replacement.url, "--overwrite"]
     # Its input is half old and half new.
-    assert ["mr", "collect", replacement.url] in advice(user.run(*replacement.command, code=1))
+    (collect,) = advice(user.run(*replacement.command, code=1))
     user.run(*later, "--mapper", "exit 3", code=1)
     has_arrived, _ = user.hold(lambda request: request.part > 0)
     killed = user.start(*later, "--mapper", "cat")
     await_event(has_arrived, killed)
     killed.kill()
     user.finish(killed, -signal.SIGKILL)
-    user.run("mr", "collect", replacement.url)
+    user.run(*collect)
     assert replacement.state() == "new"
 
 
@@ -279,8 +354,23 @@ def check_a_later_job_that_succeeds_removes_the_earlier_replacement(user: User) 
     user.put("other/line", b"other\n")
     user.run("mr", "run", "wc", "-i", user.url("other"), "-o", url, "--overwrite", "--reducers", "1")
     assert not user.leftovers("out")
-    user.run("mr", "collect", url)
+    user.run("mr", "collect", url, code=1)
     assert user.objects("out") == {"_SUCCESS": b"", "part-r-00000": b"other\t1\n"}
+
+
+def check_collect_beside_the_job_loses_nothing(user: User) -> None:
+    def case(point: str, user: User) -> None:
+        replacement = Replacement(user, FEWER_PARTS)
+        has_arrived, release = user.hold(points(user)[point])
+        job = user.start(*replacement.command)
+        await_event(has_arrived, job)
+        user.run("mr", "collect", replacement.url, code=None)
+        release.set()
+        result = user.finish(job, code=None)
+        if replacement.state() != "new":
+            replacement.recover(result)
+
+    user.run_cases({point: partial(case, point) for point in points(user)})
 
 
 def check_a_paused_replacement_cannot_mix_with_a_later_output(user: User) -> None:

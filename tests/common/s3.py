@@ -81,7 +81,6 @@ class Server:
         process = self.start(launcher)
         wait_for(self.name, lambda: self.request("PUT", "").status == 200)
         self.add_users()
-        wait_for(f"a write to {self.name}", lambda: self.request("PUT", "ready", b"ready").status == 200)
         self.expect("PUT", "", bucket=VERSIONED)
         versioning = b"<VersioningConfiguration><Status>Enabled</Status></VersioningConfiguration>"
         self.expect("PUT", "", versioning, {"versioning": ""}, bucket=VERSIONED)
@@ -91,6 +90,8 @@ class Server:
             b"<Mode>COMPLIANCE</Mode><Days>1</Days></DefaultRetention></Rule></ObjectLockConfiguration>"
         )
         self.expect("PUT", "", lock, {"object-lock": ""}, bucket=LOCKED)
+        for bucket in (BUCKET, VERSIONED, LOCKED):
+            self.expect("PUT", "ready", b"ready", bucket=bucket)
         hosts = bound_hosts(process)
         if not hosts or not all(host.is_loopback for host in hosts):
             raise Failure(f"{self.name} must listen only on loopback, but has sockets at {hosts}")
@@ -160,6 +161,11 @@ class Server:
     def expect(self, *arguments: Any, **options: Any) -> Reply:
         """Like `request`, but fails unless the request succeeds."""
         reply = self.request(*arguments, **options)
+        # S3's clients must repeat a request after this error. SeaweedFS may give it soon after its start.
+        end = time.monotonic() + DEADLINE_S
+        while reply.status == 500 and time.monotonic() < end:
+            time.sleep(0.1)
+            reply = self.request(*arguments, **options)
         assert reply.status < 300, (self.name, arguments[:2], reply)
         return reply
 
