@@ -441,6 +441,7 @@ mod tests {
             exit::USAGE,
             exit::UNAVAILABLE,
             exit::MAYBE,
+            exit::INCONCLUSIVE,
             exit::DAMAGED,
             exit::REMOVED,
             exit::OUTDATED,
