@@ -25,7 +25,7 @@ use super::cluster::ClusterArgs;
 use super::output;
 use super::progress::Progress;
 use super::reshard::PortArgs;
-use super::text::{Keep, counted, parse_bytes, printable};
+use super::text::{Keep, counted, parse_bytes, printable, shell_word};
 use super::undo::{self, Consent};
 use super::{input, times};
 use crate::logic::kv::limits::caps;
@@ -164,7 +164,7 @@ impl Command {
         self.execute().map_err(|failure| match chosen_in {
             Some(dir) if failure.code == exit::DAMAGED => Failure::damaged(format!(
                 "{failure}; name an earlier one of those that `quorate backup {} --list` shows",
-                dir.display()
+                shell_word(&dir.to_string_lossy())
             )),
             _ => failure,
         })
@@ -273,9 +273,10 @@ fn is_pipe(path: &Path) -> bool {
 
 fn not_a_file(directory: &Path) -> Failure {
     Failure::usage(format!(
-        "{0} is a directory; name one of the files that `quorate backup {0} --list` shows, or use --latest with \
+        "{} is a directory; name one of the files that `quorate backup {} --list` shows, or use --latest with \
          `quorate restore` or `quorate check`",
-        directory.display()
+        directory.display(),
+        shell_word(&directory.to_string_lossy())
     ))
 }
 

@@ -78,7 +78,7 @@ def test_collect_continues_after_a_crash_between_two_renames(renames: int) -> No
         source.rename(target)
     advice = re.findall(r"`quorate (mr collect \S+)`", error(ECHO, None, *OPTIONS))[0]
     assert "mr collect out" in error(ECHO, None, "-o", "next", name="out")
-    for _ in range(2):
-        subprocess.run([PROGRAM, *advice.split()], check=True)
+    for code in (0, 1):
+        assert subprocess.run([PROGRAM, *advice.split()]).returncode == code
         assert sorted(os.listdir("out")) == ["_SUCCESS", *names]
         assert [(PART.parent / name).read_text() for name in names] == ["new\n"] * 2

@@ -1,10 +1,11 @@
 //! The client of a bucket, and its single requests.
 
+use std::borrow::Cow;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use object_store::ObjectStoreExt as _;
 use object_store::path::Path;
+use object_store::{Attribute, Attributes, GetOptions, ObjectStoreExt as _};
 
 use crate::background::{self, Pending};
 use crate::clients::{self, Client, REMOTE_SCHEMES};
@@ -13,6 +14,9 @@ use crate::listing::Entry;
 use crate::retry::{Attempts, Patience, Work};
 use crate::transport::reply_header;
 use crate::url::ObjectUrl;
+
+/// Azure takes no hyphen in the name of metadata.
+const LABEL: Attribute = Attribute::Metadata(Cow::Borrowed("quoratejob"));
 
 /// The client of one bucket. Its methods take whole URLs in that bucket, block, and repeat failed requests.
 #[derive(Clone)]
@@ -97,6 +101,25 @@ impl<'a> Bucket<'a> {
             let content = content.clone();
             async move { client.objects.put(&path, content.into()).await.map(drop) }
         })
+    }
+
+    /// Writes an empty object with a label of ASCII letters and digits, which is in its metadata.
+    pub fn put_label(&self, url: &str, label: &str) -> Result<()> {
+        let attributes = Attributes::from_iter([(LABEL, label.to_owned())]);
+        self.call(Work::Query, url, move |client, path| {
+            let options = attributes.clone().into();
+            async move { client.objects.put_opts(&path, Bytes::new().into(), options).await.map(drop) }
+        })
+    }
+
+    /// Returns the label of an object, if the object exists. It is empty if the object has none.
+    pub fn label(&self, url: &str) -> Result<Option<String>> {
+        let head = self.call(Work::Query, url, |client, path| async move {
+            let found =
+                client.objects.get_opts(&path, GetOptions { head: true, ..GetOptions::default() }).await?;
+            Ok(found.attributes.get(&LABEL).map(|label| label.to_string()).unwrap_or_default())
+        });
+        self.if_present(url, head)
     }
 
     /// Deletes an object, if it exists.

@@ -65,7 +65,7 @@
 //! | deletion | silent about versions (?) | a batch of one (s), silent about versions (?) |
 //!
 //! S3 denies access to a missing object unless the credentials may list the bucket (d). MinIO and SeaweedFS deny access
-//! to `out` if the rights cover only `out/*` (t).
+//! to `out` if the rights cover only `out/*` (t). Both may still list a directory whose objects were deleted (t).
 
 #![cfg(feature = "object-store")]
 

@@ -1,4 +1,4 @@
-//! What follows a verified backup in a directory: checks that it can be found, and deletes the backups that it replaces.
+//! After a backup to a directory: checks that it can be found, and deletes the backups that it replaces.
 
 use std::io;
 use std::path::{Path, PathBuf};

@@ -65,7 +65,7 @@ pub(super) fn replace(replacement: &Replacement, has_input: bool) -> Result<Vec<
         },
     );
     drop(progress);
-    let Replaced { parts, cleanup_failure } = replaced.map_err(|mut error| {
+    let Replaced { parts, has_emptied, cleanup_failure } = replaced.map_err(|mut error| {
         if error.cause == Cause::Cancelled {
             "interrupted".clone_into(&mut error.message);
         }
@@ -74,16 +74,29 @@ pub(super) fn replace(replacement: &Replacement, has_input: bool) -> Result<Vec<
         }
         failure(error)
     })?;
+    if has_emptied {
+        warn(format_args!(
+            "the job has written nothing, so the parts in {} are now empty",
+            replacement.url()
+        ));
+    }
     if let Some(error) = cleanup_failure {
         warn(format_args!("the output is complete, but a copy of it remains: {error}; {command} removes it"));
     }
     Ok(parts.into_iter().map(Into::into).collect())
 }
 
-/// Completes the replacement that is ready at a URL, if there is one.
-pub(super) fn finish(url: &str) -> Result<Option<Vec<PathBuf>>, Failure> {
-    let replacement = Replacement::find(url).map_err(failure)?;
-    replacement.map(|replacement| replace(&replacement, false)).transpose()
+/// Completes the replacement that was interrupted at a URL.
+pub(super) fn finish(url: &str) -> Result<Vec<PathBuf>, Failure> {
+    replace(&Replacement::find(url).map_err(failure)?, false)
+}
+
+/// Keeps the output of a job that has succeeded from replacing the earlier one.
+pub(super) fn cancel(output: &Output) {
+    let replacement = BucketOutput::at(output).and_then(|bucket| bucket.replacement());
+    if let Some(Err(failure)) = replacement.map(|replacement| replacement.cancel()) {
+        warn(format_args!("{failure}; `quorate mr collect` can still replace the earlier output"));
+    }
 }
 
 /// Puts the output of a job that has succeeded in place, unless it is there. Returns `None` if it is gone.
@@ -91,7 +104,7 @@ pub(super) fn collect(bucket: &BucketOutput, status: &JobStatus) -> Result<Optio
     if let Some(replacement) = bucket.pending_replacement().map_err(failure)? {
         return replace(&replacement, status.input_bytes > 0).map(Some);
     }
-    let parts = bucket.written_parts(status, &Control::default()).map_err(failure)?;
+    let parts = bucket.written_parts(&Control::default()).map_err(failure)?;
     Ok(parts.map(|parts| parts.into_iter().map(Into::into).collect()))
 }
 
@@ -102,7 +115,7 @@ pub(super) fn are_written(jobs: &[JobSummary]) -> Vec<bool> {
     let is_written = |JobSummary { job, output, status, .. }: &JobSummary| {
         let staged = BucketOutput::at(output).filter(|bucket| bucket.replacement().is_some());
         match (&status.state, staged) {
-            (JobState::Succeeded, Some(staged)) => match staged.written_parts(status, &control) {
+            (JobState::Succeeded, Some(staged)) => match staged.written_parts(&control) {
                 Ok(parts) => parts.is_some(),
                 Err(error) => {
                     let why =

@@ -14,6 +14,7 @@ use crate::cli::output::{print, warn};
 use crate::cli::signals::Signals;
 use crate::cli::text::counted;
 use crate::client::Client;
+use crate::logic::mapreduce::coordinator::JobState;
 use crate::logic::mapreduce::record::JobId;
 use crate::logic::mapreduce::split::is_url;
 use crate::mapreduce::bucket_output::BucketOutput;
@@ -24,14 +25,11 @@ use crate::node::mapreduce::collect::{CollectError, Collected, collect, shared_o
 
 /// Completes the `--overwrite` that was interrupted at an output. It needs no cluster.
 pub(super) fn finish_replacement(output: &str, is_json: bool) -> Result<u8, Failure> {
+    let output = output.strip_prefix("file://").unwrap_or(output);
     let files = if is_url(output) { buckets::finish(output)? } else { Replacement::finish(output.as_ref())? };
-    let shown = show::field(output);
-    let text = match &files {
-        Some(files) => format!("{} in {shown}", counted(files.len() as u64, "file")),
-        None => format!("{shown} has a complete output, and no job is replacing it"),
-    };
-    let names: Vec<String> = files.iter().flatten().map(|file| file.display().to_string()).collect();
-    print(is_json, text, &json!({"output": output, "replaced": files.is_some(), "files": names}))
+    let text = format!("{} in {}", counted(files.len() as u64, "file"), show::field(output));
+    let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
+    print(is_json, text, &json!({"output": output, "files": names}))
 }
 
 /// Waits for a job whose workers write the output themselves, and completes its `--overwrite`.
@@ -55,8 +53,8 @@ fn await_shared_output(
     };
     let Some(files) = files else {
         let text = format!(
-            "job {job} has succeeded, but has left nothing to collect, and this machine cannot confirm that {} \
-             contains its output",
+            "job {job} has succeeded, but this machine cannot confirm that {} contains its output; a later job may \
+             have replaced it",
             place.display()
         );
         return Err(Failure::new(exit::REFUSED, text));
@@ -73,12 +71,23 @@ pub(super) fn collect_job(job: JobId, cluster: &ClusterArgs, output: Option<Path
     let is_to_place = output
         .as_ref()
         .is_none_or(|output| *output == place || output.canonicalize().is_ok_and(|it| it == place));
+    let may_be_staged = place != Path::new(&summary.output.directory);
     summary.output.directory = place.display().to_string();
     if let Some(text) = shared_output(&summary) {
         if is_to_place {
             return await_shared_output(job, &place, replacement, cluster);
         }
+        if may_be_staged && summary.status.state == JobState::Succeeded {
+            let text =
+                format!("the output of job {job} can go only to {}; leave out --output", place.display());
+            return Err(Failure::new(exit::REFUSED, text));
+        }
         return Err(Failure::new(exit::REFUSED, text));
+    }
+    if output.as_ref().is_some_and(|output| is_url(&output.to_string_lossy())) {
+        return Err(Failure::usage(
+            "--output must be a directory; only `quorate mr run` can write to a bucket",
+        ));
     }
     let replacement = replacement.filter(|_| is_to_place);
     if let Some(replacement) = replacement.as_ref().filter(|it| it.is_ready()) {

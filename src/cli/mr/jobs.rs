@@ -237,5 +237,6 @@ fn cancel(job: JobId, cluster: &ClusterArgs) -> Result<u8, Failure> {
         let _ = SharedOutput::new(&summary.output).map(|output| output.remove_unfinished());
         buckets::clean_up(BucketOutput::at(&summary.output).as_ref());
     }
+    buckets::cancel(&summary.output);
     print(cluster.json, state, &json!({"job": job.0, "state": state, "cancelled": is_cancelled}))
 }

@@ -63,23 +63,14 @@ impl Replacement {
         entries.filter_map(|entry| Self::resume(entry.path().to_str()?)).collect()
     }
 
-    /// Completes the replacement that was interrupted while it moved the files, and returns their paths. Returns `None`
-    /// if the output is complete, and no job is replacing it.
-    pub(super) fn finish(old: &Path) -> Result<Option<Vec<PathBuf>>, Failure> {
-        let all = Self::all_in(old);
+    /// Completes the replacement that was interrupted while it moved the files, and returns their paths.
+    pub(super) fn finish(old: &Path) -> Result<Vec<PathBuf>, Failure> {
         let is_complete = old.join(SUCCESS).exists();
-        if let Some(replacement) = all.iter().find(|it| !is_complete && it.has_begun()) {
-            return replacement.complete(0).map(Some);
+        if let Some(replacement) = Self::all_in(old).iter().find(|it| !is_complete && it.has_begun()) {
+            return replacement.complete(0);
         }
-        // The directory of a replacement that has ended may remain, with the earlier files.
-        let has_ended = |it: &Self| !it.is_ready() && it.inside(MOVED_OUT).exists();
-        let state = match is_complete {
-            true if all.iter().all(has_ended) => return Ok(None),
-            true => "still has its earlier output, because the new job has not finished",
-            false => "has no complete output, and no job was replacing it",
-        };
-        let text =
-            format!("{} {state}; wait for the job, or if it has ended, run the job again", old.display());
+        let state = if is_complete { "a complete output" } else { "no complete output" };
+        let text = format!("no replacement is pending in {}, which has {state}", old.display());
         Err(Failure::new(exit::REFUSED, text))
     }
 

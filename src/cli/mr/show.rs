@@ -86,7 +86,7 @@ pub(super) fn full(job: &JobSummary, is_written: bool) -> String {
         JobState::Failed { attempt, why } => Some(format!("{attempt} failed: {why}")),
         JobState::Cancelled | JobState::Unreadable { .. } => no_output(*number, status),
         JobState::Succeeded if !is_written && job.output.shared.is_some() => Some(format!(
-            "the new output was not found in its place; `quorate mr collect {number}` replaces the earlier one"
+            "its output is not in place; unless a later job has taken over, `quorate mr collect {number}` moves it"
         )),
         JobState::Succeeded if !is_written => {
             Some(format!("the output is still on the workers; fetch it with `quorate mr collect {number}`"))

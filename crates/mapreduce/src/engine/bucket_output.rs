@@ -13,7 +13,7 @@
 //! time, so a job writes like this only to an empty prefix, and a task whose upload is gone runs again.
 //!
 //! * `records`: the claim and the records of uploads. `commit`: publishes the uploads.
-//! * `replacement`: `--overwrite`. `compat`: the `--overwrite` of clients of 0.7.0.
+//! * `replacement` and `copying`: `--overwrite`. `compat`: the `--overwrite` of clients of 0.7.0.
 //!
 //! Invariants:
 //!
@@ -26,6 +26,7 @@
 
 mod commit;
 mod compat;
+mod copying;
 mod records;
 mod replacement;
 #[cfg(test)]
@@ -33,18 +34,18 @@ mod tests;
 
 use std::fs;
 
-use self::records::{Session, Upload, is_attempts, parts};
+use self::records::{Session, Success, Upload, is_attempts};
 use super::csv_output::{self, FILES_WITH_HEADER};
 use super::run_file::cannot_write;
 use super::task::{Control, TaskOutput};
-use crate::logic::coordinator::JobStatus;
 use crate::logic::counters::{OUTPUT_RECORDS, TASK};
 use crate::logic::failure::{Cause, TaskFailure};
 use crate::logic::job::{Attempt, Job, Output, Phase, SUCCESS, Setup, TaskId};
 use crate::logic::split::is_url;
 use crate::logic::stores::StoreVariables;
 
-pub use self::replacement::{Replaced, Replacement};
+pub use self::copying::Replaced;
+pub use self::replacement::Replacement;
 
 /// The output of a job in an object store.
 #[derive(Clone, Debug)]
@@ -142,20 +143,12 @@ impl BucketOutput {
     }
 
     /// Returns the URLs of the parts of a job that has succeeded, or `None` unless its whole output is in place.
-    pub fn written_parts(
-        &self,
-        status: &JobStatus,
-        control: &Control,
-    ) -> Result<Option<Vec<String>>, TaskFailure> {
-        let replacement = self.replacement();
-        let session = replacement.as_ref().map_or(self, Replacement::target).open(control)?;
-        let is_pending = replacement.is_some() && replacement::is_pending(&session)?;
-        let entries = session.entries()?;
-        let parts = parts(&entries);
-        let is_empty = status.input_bytes == 0 && status.counters.get(TASK, OUTPUT_RECORDS) == 0;
-        let was_kept = is_empty && replacement.is_some() && !replacement::are_empty(&session, &parts)?;
-        let is_written = !is_pending && !was_kept && entries.iter().any(|(name, _)| name == SUCCESS);
-        Ok(is_written.then(|| parts.iter().map(|(name, _)| format!("{}/{name}", session.url)).collect()))
+    pub fn written_parts(&self, control: &Control) -> Result<Option<Vec<String>>, TaskFailure> {
+        let (session, expected) = match self.replacement() {
+            Some(replacement) => (replacement.target.open(control)?, Success::Of(self.job)),
+            None => (self.open(control)?, Success::Unlabelled),
+        };
+        (session.success()? == expected).then(|| session.part_urls()).transpose()
     }
 
     /// Aborts the uploads of a job that has ended, and deletes its records. It changes no object of the output, and

@@ -37,12 +37,8 @@ pub(super) fn is_accepted(session: &Session<'_>) -> Result<bool, TaskFailure> {
     session.exists(&session.record(ACCEPTED))
 }
 
-/// Does the work of a client that was interrupted, and returns the names of the parts.
-pub(super) fn replace(
-    session: &Session<'_>,
-    earlier: &[Entry],
-    has_input: bool,
-) -> Result<Vec<String>, TaskFailure> {
+/// Does the work of a client that was interrupted.
+pub(super) fn replace(session: &Session<'_>, earlier: &[Entry], has_input: bool) -> Result<(), TaskFailure> {
     let claim = session.claim()?;
     let accepted: Accepted = session.read(ACCEPTED)?.ok_or_else(|| session.revoked())?;
     let uploads = session.uploads(&accepted.attempts)?;
@@ -59,10 +55,8 @@ pub(super) fn replace(
         session.write(ACCEPTED, &Accepted { has_begun: true, ..accepted })?;
     }
     session.publish_parts(&uploads, &BTreeSet::new())?;
-    let names: Vec<String> = uploads.into_iter().map(|upload| upload.name).collect();
-    let new: BTreeSet<&String> = names.iter().collect();
+    let new: BTreeSet<&String> = uploads.iter().map(|upload| &upload.name).collect();
     let surplus: Vec<_> = earlier.iter().filter(|(name, _)| is_part(name) && !new.contains(name)).collect();
     in_parallel(&surplus, |(name, _)| session.delete(name))?;
-    session.publish_success()?;
-    Ok(names)
+    session.publish_success().map(drop)
 }

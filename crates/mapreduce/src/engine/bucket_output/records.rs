@@ -27,6 +27,16 @@ pub(super) const UNFINISHED: &str = "_attempts/unfinished";
 /// The name and the size of an object. The name of a directory ends with a slash.
 pub(super) type Entry = (String, u64);
 
+/// The `_SUCCESS` of a prefix.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Success {
+    Missing,
+    /// Workers have written it, or a client of 0.7.0.
+    Unlabelled,
+    /// It has ended the replacement by this job.
+    Of(u64),
+}
+
 /// Only 0.7.0 needs these fields.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Claim {
@@ -72,12 +82,22 @@ impl Session<'_> {
         self.folder.list("", self.control)
     }
 
+    pub(super) fn part_urls(&self) -> Result<Vec<String>, TaskFailure> {
+        Ok(parts(&self.entries()?).iter().map(|(name, _)| format!("{}/{name}", self.url)).collect())
+    }
+
     pub(super) fn exists(&self, name: &str) -> Result<bool, TaskFailure> {
         Ok(self.folder.size(name, self.control)?.is_some())
     }
 
     pub(super) fn delete(&self, name: &str) -> Result<(), TaskFailure> {
         self.folder.delete(name, self.control)
+    }
+
+    /// Returns whose `_SUCCESS` the prefix has.
+    pub(super) fn success(&self) -> Result<Success, TaskFailure> {
+        let Some(label) = self.folder.label(SUCCESS, self.control)? else { return Ok(Success::Missing) };
+        Ok(u64::from_str_radix(&label, 16).map_or(Success::Unlabelled, Success::Of))
     }
 
     /// Fails if the URL names an object. As an input, it would stand for that object.

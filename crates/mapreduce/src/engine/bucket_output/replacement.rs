@@ -6,6 +6,8 @@
 //! out/_attempts/3f9c21d07b5e8a64/_SUCCESS
 //! ```
 //!
+//! `copying` has the step of the client.
+//!
 //! Completing open uploads over the earlier parts would save the copy. But if the store dropped some of these uploads,
 //! neither output would be whole.
 //!
@@ -14,48 +16,36 @@
 //! * The earlier output is not touched until the staged one has its `_SUCCESS`.
 //! * A complete staged output is deleted only when a whole output exists that is at least as new: its copy, or the
 //!   staged output of a later job. So the copying can be repeated at any time, by any process.
-//! * `_SUCCESS` is deleted before the first copy, and is the last object to be copied.
+//! * A staged output without its marker replaces no complete output: its job was cancelled, or has been overtaken.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::{Cursor, Read};
 
 use serde::{Deserialize, Serialize};
 
-use super::records::{Entry, Session, UNFINISHED, in_parallel, is_attempts, parts};
+use super::records::{Entry, Session, Success, UNFINISHED, in_parallel, is_attempts, parts};
 use super::{BucketOutput, compat};
-use crate::engine::decompress;
 use crate::engine::output::{ATTEMPTS, is_part};
 use crate::engine::task::Control;
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::{Job, SUCCESS};
-use crate::logic::split::{Format, InputFile};
+use crate::logic::split::InputFile;
 
-const MARKER: &str = "replacement";
-/// No codec makes a larger file of no data.
-const MAX_EMPTY_BYTES: u64 = 64;
+pub(super) const MARKER: &str = "replacement";
+const RUN_AGAIN: &str = "wait for the job, or if it has ended, run the job again with --overwrite";
 
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default)]
-struct Marker {
-    has_input: bool,
+pub(super) struct Marker {
+    pub(super) has_input: bool,
     /// The jobs whose staged output was complete when this job began.
-    supersedes: Vec<u64>,
+    pub(super) supersedes: Vec<u64>,
 }
 
 /// The replacement of an output in an object store by the output of one job.
 #[derive(Clone, Debug)]
 pub struct Replacement {
     /// The earlier output, with the ID of the new job.
-    target: BucketOutput,
-}
-
-/// A new output that is in place.
-#[derive(Debug)]
-pub struct Replaced {
-    /// The URLs of its parts.
-    pub parts: Vec<String>,
-    /// Why its staged copy remains.
-    pub cleanup_failure: Option<TaskFailure>,
+    pub(super) target: BucketOutput,
 }
 
 impl BucketOutput {
@@ -80,47 +70,61 @@ impl Replacement {
         Ok((!is_empty).then_some(Self { target }))
     }
 
-    /// Returns the replacement that is ready at a URL, or `None` if its output is complete and no job is unfinished.
-    pub fn find(url: &str) -> Result<Option<Self>, TaskFailure> {
+    /// Returns the replacement that was interrupted at a URL.
+    ///
+    /// # Errors
+    /// Also if there is none. The message then says what the prefix has.
+    pub fn find(url: &str) -> Result<Self, TaskFailure> {
         let control = Control::default();
         let any = Self { target: BucketOutput::new(url, 0) };
         let session = any.target.open(&control)?;
         let url = &session.url;
-        let mut ready = BTreeMap::new();
-        let mut superseded = BTreeSet::new();
-        let mut is_unfinished = false;
         let jobs = jobs_in(&session)?;
+        let mut markers = BTreeMap::new();
+        let mut ready = BTreeSet::new();
         for job in &jobs {
-            let replacement = any.of_job(*job);
-            let marker: Option<Marker> = replacement.target.open(&control)?.read(MARKER)?;
-            is_unfinished |= marker.is_some();
-            if replacement.is_ready()? {
-                superseded.extend(marker.unwrap_or_default().supersedes);
-                ready.insert(*job, replacement);
+            let marker: Option<Marker> = any.of_job(*job).target.open(&control)?.read(MARKER)?;
+            markers.extend(marker.map(|marker| (*job, marker)));
+            if any.of_job(*job).is_ready()? {
+                ready.insert(*job);
             }
         }
-        ready.retain(|job, _| !superseded.contains(job));
-        if ready.len() > 1 {
-            let staged: Vec<String> = ready.values().map(Self::staged_url).collect();
-            return Err(TaskFailure::permanent(format!(
+        // This comes last, because a replacement that ends meanwhile writes it before it removes the others.
+        let success = session.success()?;
+        // The user means the latest job. An earlier one is taken only if it is the way back to a whole output.
+        let overtakes = |job: &u64| success != Success::Missing || ready.contains(job);
+        let later = markers.iter().filter(|(job, _)| overtakes(job));
+        let overtaken: BTreeSet<&u64> = later.flat_map(|(_, marker)| &marker.supersedes).collect();
+        let latest: Vec<Self> =
+            ready.iter().filter(|job| !overtaken.contains(job)).map(|job| any.of_job(*job)).collect();
+        let is_unfinished = markers.keys().any(|job| !ready.contains(job) && success != Success::Of(*job));
+        let text = match (&latest[..], success) {
+            ([only], _) => return Ok(only.clone()),
+            ([], Success::Missing) => {
+                format!("{url} has no complete output, and no job has staged one; {RUN_AGAIN}")
+            }
+            ([], _) if is_unfinished => {
+                format!(
+                    "{url} still has its earlier output, because the new job has not finished; {RUN_AGAIN}"
+                )
+            }
+            // Only its cleanup is left.
+            ([], Success::Of(job)) if jobs.contains(&job) => return Ok(any.of_job(job)),
+            ([], _) => format!("no replacement is pending in {url}, which has a complete output"),
+            _ => format!(
                 "several jobs have a complete output for {url}: {}; remove those that you do not want",
-                staged.join(", ")
-            )));
-        }
-        if let Some((_, replacement)) = ready.pop_first() {
-            return Ok(Some(replacement));
-        }
-        let state = match (session.exists(SUCCESS)?, is_unfinished) {
-            (true, false) => {
-                // A command was interrupted while it deleted its staged output.
-                return jobs.iter().try_for_each(|job| any.of_job(*job).remove_staged()).map(|()| None);
-            }
-            (true, true) => "still has its earlier output, because the new job has not finished",
-            (false, _) => "has no complete output, and no job has staged one",
+                latest.iter().map(Self::staged_url).collect::<Vec<_>>().join(", ")
+            ),
         };
-        Err(TaskFailure::permanent(format!(
-            "{url} {state}; wait for the job, or if it has ended, run the job again with --overwrite"
-        )))
+        Err(TaskFailure::permanent(text))
+    }
+
+    /// Gives up a replacement, unless it has begun. The next replacement deletes the staged output, which a client may
+    /// be about to copy.
+    pub fn cancel(&self) -> Result<(), TaskFailure> {
+        let control = Control::default();
+        let session = self.target.open(&control)?;
+        if session.success()? == Success::Missing { Ok(()) } else { session.delete(&session.record(MARKER)) }
     }
 
     /// Returns the URL of the output that is replaced.
@@ -133,15 +137,11 @@ impl Replacement {
         format!("{}/{}", self.target.url, staging_directory(self.target.job))
     }
 
-    pub(super) fn target(&self) -> &BucketOutput {
-        &self.target
-    }
-
-    fn staged(&self) -> BucketOutput {
+    pub(super) fn staged(&self) -> BucketOutput {
         BucketOutput { url: self.staged_url(), ..self.target.clone() }
     }
 
-    fn of_job(&self, job: u64) -> Self {
+    pub(super) fn of_job(&self, job: u64) -> Self {
         Self { target: BucketOutput { job, ..self.target.clone() } }
     }
 
@@ -212,12 +212,8 @@ impl Replacement {
 
     /// Removes all that the job has in `_attempts`. The marker goes first, because a marker beside an incomplete staged
     /// output says that the job must run again.
-    fn remove(&self) -> Result<(), TaskFailure> {
+    pub(super) fn remove(&self) -> Result<(), TaskFailure> {
         self.target.open(&Control::default())?.clean_up()?;
-        self.remove_staged()
-    }
-
-    fn remove_staged(&self) -> Result<(), TaskFailure> {
         let control = Control::default();
         let staged = self.staged().open(&control)?;
         staged.clean_up()?;
@@ -228,84 +224,9 @@ impl Replacement {
         in_parallel(&parts(&entries), |(name, _)| staged.delete(name))?;
         if entries.iter().any(|(name, _)| is_attempts(name)) { staged.delete(UNFINISHED) } else { Ok(()) }
     }
-
-    /// Replaces the earlier output. After a failure or a crash, any process can call it again. `control` counts the
-    /// copied bytes. `has_input`: the caller knows that the job had input, which a job of 0.7.0 has not recorded.
-    pub fn complete(&self, has_input: bool, control: &Control) -> Result<Replaced, TaskFailure> {
-        let session = self.target.open(control)?;
-        let earlier = session.entries()?;
-        // The user may have put objects there while the job ran.
-        check_is_output(&session, &earlier).map_err(|failure| {
-            TaskFailure::permanent(format!("{failure}; the new output is in {}", self.staged_url()))
-        })?;
-        let names = if compat::is_accepted(&session)? {
-            compat::replace(&session, &earlier, has_input)?
-        } else {
-            self.copy_into_place(&session, &earlier)?
-        };
-        Ok(Replaced {
-            parts: names.iter().map(|name| format!("{}/{name}", self.url())).collect(),
-            cleanup_failure: session.delete(UNFINISHED).and_then(|()| self.remove()).err(),
-        })
-    }
-
-    fn copy_into_place(&self, session: &Session<'_>, earlier: &[Entry]) -> Result<Vec<String>, TaskFailure> {
-        let control = session.control;
-        let staged = self.staged().open(control)?;
-        let check_is_staged = || if staged.exists(SUCCESS)? { Ok(()) } else { Err(self.taken_over()) };
-        let marker: Option<Marker> = session.read(MARKER)?;
-        // `_SUCCESS` is the last object to appear and the first to go, so a listing between these checks is whole.
-        check_is_staged()?;
-        let new = parts(&staged.entries()?);
-        check_is_staged()?;
-        let marker = match marker {
-            Some(marker) => marker,
-            // Readers need the marker to refuse the mixture.
-            None => session.write(MARKER, &Marker::default()).map(|()| Marker::default())?,
-        };
-        if !marker.has_input && are_empty(&staged, &new)? && !are_empty(session, &parts(earlier))? {
-            self.remove()?;
-            return Err(TaskFailure::permanent(format!(
-                "the input is empty, so {} was kept; check --input, or remove the output",
-                self.url()
-            )));
-        }
-        marker.supersedes.iter().try_for_each(|job| self.of_job(*job).remove())?;
-
-        let copy = |name: &str, size: u64| {
-            let source = format!("{}/{name}", staging_directory(session.job));
-            if !session.folder.copy(&source, name, size, control)? {
-                return Err(self.taken_over());
-            }
-            control.add_done(size);
-            Ok(())
-        };
-        control.expect_bytes(new.iter().map(|(_, size)| size).sum());
-        session.delete(SUCCESS)?;
-        in_parallel(&new, |(name, size)| copy(name, *size))?;
-        let present: BTreeMap<String, u64> = parts(&session.entries()?).into_iter().collect();
-        // A later job may have taken over during the copying, and its parts must not count as surplus.
-        check_is_staged()?;
-        if let Some((name, _)) = new.iter().find(|(name, size)| present.get(name) != Some(size)) {
-            return Err(TaskFailure::machine(format!("{}/{name} differs from its original", self.url())));
-        }
-        let names: BTreeSet<&String> = new.iter().map(|(name, _)| name).collect();
-        let surplus: Vec<&String> = present.keys().filter(|name| !names.contains(name)).collect();
-        in_parallel(&surplus, |name| session.delete(name))?;
-        copy(SUCCESS, 0)?;
-        Ok(new.into_iter().map(|(name, _)| name).collect())
-    }
-
-    fn taken_over(&self) -> TaskFailure {
-        TaskFailure::permanent(format!(
-            "the new output is no longer in {}: another command has completed the replacement, or a later job with \
-             --overwrite has taken over",
-            self.staged_url()
-        ))
-    }
 }
 
-fn staging_directory(job: u64) -> String {
+pub(super) fn staging_directory(job: u64) -> String {
     format!("{ATTEMPTS}/{job:016x}")
 }
 
@@ -315,27 +236,7 @@ fn jobs_in(session: &Session<'_>) -> Result<BTreeSet<u64>, TaskFailure> {
     Ok(session.folder.list(ATTEMPTS, session.control)?.into_iter().filter_map(job).collect())
 }
 
-/// Returns whether the job of this session has begun a replacement, and not ended it.
-pub(super) fn is_pending(session: &Session<'_>) -> Result<bool, TaskFailure> {
-    session.exists(&session.record(MARKER))
-}
-
-pub(super) fn are_empty(session: &Session<'_>, parts: &[Entry]) -> Result<bool, TaskFailure> {
-    if parts.iter().any(|(_, size)| *size > MAX_EMPTY_BYTES) {
-        return Ok(false);
-    }
-    for (name, size) in parts.iter().filter(|(_, size)| *size > 0) {
-        let bytes = session.folder.get(name, session.control)?.unwrap_or_default();
-        let content =
-            decompress::content(Format::of_name(name), Box::new(Cursor::new(bytes)), *size as usize);
-        if !matches!(content.and_then(|mut content| content.read(&mut [0])), Ok(0)) {
-            return Ok(false);
-        }
-    }
-    Ok(true)
-}
-
-fn check_is_output(session: &Session<'_>, entries: &[Entry]) -> Result<(), TaskFailure> {
+pub(super) fn check_is_output(session: &Session<'_>, entries: &[Entry]) -> Result<(), TaskFailure> {
     match entries.iter().find(|(name, _)| name != SUCCESS && !is_attempts(name) && !is_part(name)) {
         Some((name, _)) => Err(not_an_output(session, &format!("contains {name:?}"))),
         None => Ok(()),

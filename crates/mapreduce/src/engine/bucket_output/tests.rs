@@ -18,6 +18,8 @@ struct Store {
     next_upload: u64,
     /// The number of requests that still arrive before their process crashes.
     requests_left: Option<usize>,
+    /// What another process does before the request with this number.
+    interruption: Option<(usize, Box<dyn FnOnce() + Send>)>,
     /// Whether some output must be whole at all times.
     checks_loss: bool,
 }
@@ -54,6 +56,11 @@ pub(super) fn open_folder(url: &str) -> Option<Box<dyn Folder>> {
 
 impl Prefix {
     fn request<T>(&self, name: &str, serve: impl FnOnce(&mut Store, String) -> T) -> Result<T, TaskFailure> {
+        let interruption = self.0.lock().interruption.take_if(|(requests, _)| {
+            *requests = requests.saturating_sub(1);
+            *requests == 0
+        });
+        interruption.into_iter().for_each(|(_, other_process)| other_process());
         let mut store = self.0.lock();
         if let Some(left) = &mut store.requests_left {
             *left = left.checked_sub(1).ok_or_else(|| TaskFailure::machine("crashed"))?;
@@ -90,6 +97,14 @@ impl Folder for Prefix {
 
     fn put(&self, name: &str, content: Vec<u8>, _: &Control) -> Result<(), TaskFailure> {
         self.request(name, |store, key| drop(store.objects.insert(key, content)))
+    }
+
+    fn put_label(&self, name: &str, label: &str, control: &Control) -> Result<(), TaskFailure> {
+        self.put(name, label.into(), control)
+    }
+
+    fn label(&self, name: &str, control: &Control) -> Result<Option<String>, TaskFailure> {
+        Ok(self.get(name, control)?.map(|label| String::from_utf8(label).expect("it is text")))
     }
 
     fn copy(&self, from: &str, to: &str, _: u64, _: &Control) -> Result<bool, TaskFailure> {
@@ -220,12 +235,14 @@ fn after_any_crash_the_advice_leads_to_the_new_output() {
                 break;
             }
             match Replacement::find(&test.url) {
-                Ok(Some(replacement)) => {
+                Ok(replacement) => {
                     drop(replacement.complete(false, &Control::default()).expect("it is staged"))
                 }
-                Ok(None) if test.output() == Some(2) => {}
-                // The job has left no marker, or says that it must run again. That is safe even if it reads its output.
-                Ok(None) | Err(_) => {
+                Err(failure) if test.output() == Some(2) => {
+                    assert!(!failure.message.contains("again"), "{failure}")
+                }
+                // Running the job again is safe, even if it reads its output.
+                Err(_) => {
                     assert_eq!(test.output(), Some(1), "after {requests} requests");
                     run(&test.overwriting(2 + 256), parts).expect("nothing is in the way");
                 }
@@ -243,10 +260,11 @@ fn a_second_job_that_crashes_too_leaves_a_whole_output() {
     for _ in 0..400 {
         let test = Test::with_output();
         for job in [2, 3] {
-            test.crash(job, random.u8(1..5), random.usize(30..120));
+            test.crash(job, random.u8(1..5), random.usize(30..140));
         }
-        if let Ok(Some(replacement)) = Replacement::find(&test.url) {
-            replacement.complete(false, &Control::default()).expect("it is staged");
+        if let Ok(replacement) = Replacement::find(&test.url) {
+            // It fails for a job that was overtaken.
+            let _ = replacement.complete(false, &Control::default());
         }
         outputs.insert(test.output().expect("one command gives a whole output"));
         run(&test.overwriting(4), 2).expect("nothing is in the way");
@@ -302,5 +320,52 @@ fn the_job_of_an_interrupted_older_client_is_published_unless_its_uploads_have_e
         }
         assert_eq!(replacement.complete(true, &control).is_err(), has_expired);
         assert_eq!(test.output(), Some(if has_expired { 1 } else { 2 }));
+    }
+}
+
+/// Returns a replacement by job 2 that is ready.
+fn staged(test: &Test) -> Replacement {
+    let output = test.overwriting(2);
+    let accepted = run_tasks(&output, 1).expect("nothing is in the way");
+    output.commit(&accepted, &Control::default()).and_then(|()| output.clean_up()).expect("it is staged");
+    output.replacement().expect("it replaces an output")
+}
+
+#[test]
+fn two_processes_can_complete_one_replacement_at_once() {
+    for requests in 1.. {
+        let test = Test::with_output();
+        let replacement = staged(&test);
+        let (other, store) = (replacement.clone(), test.store.clone());
+        let overtake = move || {
+            // The first process is held back, so the second would wait for it until it counts as dead.
+            if !store.lock().objects.keys().any(|key| key.contains("-deleting-")) {
+                other.complete(true, &Control::default()).expect("the second succeeds");
+            }
+        };
+        test.store.lock().interruption = Some((requests, Box::new(overtake)));
+        replacement.complete(true, &Control::default()).expect("the first succeeds");
+        assert_eq!(test.output(), Some(2), "at request {requests}");
+        test.assert_is_clean();
+        if test.store.lock().interruption.is_some() {
+            break;
+        }
+    }
+}
+
+#[test]
+fn an_output_that_was_cancelled_or_overtaken_is_neither_published_nor_reported() {
+    let control = Control::default();
+    for event in ["cancelled", "later job has crashed", "later job has succeeded"] {
+        let test = Test::with_output();
+        let replacement = staged(&test);
+        match event {
+            "cancelled" => replacement.cancel().expect("the store answers"),
+            "later job has crashed" => drop(run_tasks(&test.overwriting(3), 2).expect("it takes over")),
+            _ => run(&test.overwriting(3), 2).expect("it takes over"),
+        }
+        let expected = test.output();
+        Replacement::find(&test.url).and_then(|it| it.complete(false, &control)).expect_err(event);
+        assert_eq!((test.output(), test.overwriting(2).written_parts(&control)), (expected, Ok(None)));
     }
 }

@@ -8,7 +8,7 @@ use crate::logic::failure::TaskFailure;
 /// The objects below a prefix. Names are relative to it. All methods block, and outlast a short outage of the store.
 pub(crate) trait Folder: Send + Sync {
     /// Returns the names and sizes of the entries right below a directory, which is empty for the folder itself. The
-    /// name of a directory ends with a slash.
+    /// name of a directory ends with a slash. Only directories that contain an object count.
     fn list(&self, directory: &str, control: &Control) -> Result<Vec<(String, u64)>, TaskFailure>;
 
     /// Returns the size of an object, if it exists. The empty name is the prefix itself, which counts as missing if the
@@ -23,6 +23,12 @@ pub(crate) trait Folder: Send + Sync {
 
     /// Writes a small object.
     fn put(&self, name: &str, content: Vec<u8>, control: &Control) -> Result<(), TaskFailure>;
+
+    /// Writes an empty object with a label in its metadata.
+    fn put_label(&self, name: &str, label: &str, control: &Control) -> Result<(), TaskFailure>;
+
+    /// Returns the label of an object, if the object exists. It is empty if the object has none.
+    fn label(&self, name: &str, control: &Control) -> Result<Option<String>, TaskFailure>;
 
     /// Replaces `to` atomically by a copy of `from`, which must have this size. Returns false if `from` does not exist.
     /// The store makes the copy if it can. Otherwise it passes through this process, in bounded memory.

@@ -7,6 +7,7 @@ use quorate_buckets::{Bucket, Error, Kind, ObjectUrl};
 
 use super::unusable;
 use crate::engine::input::Folder;
+use crate::engine::output::ATTEMPTS;
 use crate::engine::task::Control;
 use crate::logic::failure::{Cause, TaskFailure};
 use crate::logic::stores::StoreVariables;
@@ -66,21 +67,43 @@ impl Prefix {
     }
 }
 
+fn list_top(bucket: &Bucket<'_>, url: &str) -> Result<Vec<(String, u64)>, Error> {
+    let mut entries = BTreeSet::new();
+    // One directory of the user is enough to refuse the prefix, so further ones are not looked into.
+    let mut has_other_directory = false;
+    for entry in bucket.entries(url)? {
+        let entry = entry?;
+        let name = entry.name();
+        if !entry.is_directory {
+            entries.insert((name.to_owned(), entry.size));
+        } else if has_other_directory
+            || bucket.objects(&format!("{url}/{name}"), &[""])?.next().transpose()?.is_some()
+        {
+            has_other_directory |= name != ATTEMPTS;
+            entries.insert((format!("{name}/"), 0));
+        }
+    }
+    Ok(entries.into_iter().collect())
+}
+
+fn list_whole(bucket: &Bucket<'_>, url: &str) -> Result<Vec<(String, u64)>, Error> {
+    let prefix = format!("{}/", ObjectUrl::parse("the output", url)?.path()?);
+    let mut entries = BTreeSet::new();
+    for object in bucket.objects(url, &[""])? {
+        let object = object?;
+        let name = object.key.strip_prefix(&prefix).and_then(|path| path.split_inclusive('/').next());
+        entries.extend(name.map(|name| (name.to_owned(), if name.ends_with('/') { 0 } else { object.size })));
+    }
+    Ok(entries.into_iter().collect())
+}
+
 impl Folder for Prefix {
     fn list(&self, directory: &str, control: &Control) -> Result<Vec<(String, u64)>, TaskFailure> {
         self.call("list", directory, control, |bucket, url| {
-            let mut objects = Vec::new();
-            let mut directories = BTreeSet::new();
-            for entry in bucket.entries(url)? {
-                let entry = entry?;
-                if entry.is_directory {
-                    directories.insert((format!("{}/", entry.name()), 0));
-                } else {
-                    objects.push((entry.name().to_owned(), entry.size));
-                }
-            }
-            objects.extend(directories);
-            Ok(objects)
+            let url = url.trim_end_matches('/');
+            // With versioning, stores also list the directories of deleted objects, and each job leaves one in
+            // `_attempts`. So that is listed whole. The folder itself may be any part of a huge bucket.
+            if directory.is_empty() { list_top(bucket, url) } else { list_whole(bucket, url) }
         })
     }
 
@@ -119,6 +142,14 @@ impl Folder for Prefix {
 
     fn put(&self, name: &str, content: Vec<u8>, control: &Control) -> Result<(), TaskFailure> {
         self.call("write", name, control, |bucket, url| bucket.put(url, content.into()))
+    }
+
+    fn put_label(&self, name: &str, label: &str, control: &Control) -> Result<(), TaskFailure> {
+        self.call("write", name, control, |bucket, url| bucket.put_label(url, label))
+    }
+
+    fn label(&self, name: &str, control: &Control) -> Result<Option<String>, TaskFailure> {
+        self.call("find", name, control, |bucket, url| bucket.label(url))
     }
 
     fn copy(&self, from: &str, to: &str, size: u64, control: &Control) -> Result<bool, TaskFailure> {

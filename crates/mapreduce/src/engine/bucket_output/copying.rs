@@ -1,0 +1,166 @@
+//! The last step of a replacement: the client copies the staged output into place.
+//!
+//! `_SUCCESS` is deleted before the first copy, and written last, with the ID of the job as its label. The label is the
+//! only lasting evidence of whose output is in place.
+//!
+//! Several processes may do this at once for one job, because they write the same bytes. But a late deletion of
+//! `_SUCCESS` would hit the new one, so each process announces it in a record, and the others wait for that to go.
+
+use std::collections::BTreeMap;
+use std::io::{Cursor, Read};
+use std::time::Duration;
+
+use super::compat;
+use super::records::{Entry, Session, Success, UNFINISHED, in_parallel, parts};
+use super::replacement::{MARKER, Marker, Replacement, check_is_output, staging_directory};
+use crate::engine::decompress;
+use crate::engine::task::Control;
+use crate::logic::failure::TaskFailure;
+use crate::logic::job::SUCCESS;
+use crate::logic::split::Format;
+
+/// Begins the name of the record of a process that is deleting `_SUCCESS`.
+const DELETING: &str = "deleting-";
+/// A process whose record outlasts these polls counts as dead.
+const POLLS: u32 = if cfg!(test) { 2 } else { 60 };
+const POLL_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 250 });
+/// No codec makes a larger file of no data.
+const MAX_EMPTY_BYTES: u64 = 64;
+
+/// A new output that is in place.
+#[derive(Debug)]
+pub struct Replaced {
+    /// The URLs of its parts.
+    pub parts: Vec<String>,
+    /// Whether it is empty, and the earlier one was not.
+    pub has_emptied: bool,
+    /// Why its staged copy remains.
+    pub cleanup_failure: Option<TaskFailure>,
+}
+
+/// How the copying has ended.
+enum Copied {
+    Whole {
+        has_emptied: bool,
+    },
+    /// Another process has completed this replacement, or has revoked it.
+    Overtaken,
+}
+
+impl Replacement {
+    /// Replaces the earlier output. After a failure or a crash, any process can call it again. `control` counts the
+    /// copied bytes. `has_input`: the caller knows that the job had input, which a job of 0.7.0 has not recorded.
+    pub fn complete(&self, has_input: bool, control: &Control) -> Result<Replaced, TaskFailure> {
+        let session = self.target.open(control)?;
+        let earlier = session.entries()?;
+        // The user may have put objects there while the job ran.
+        check_is_output(&session, &earlier).map_err(|failure| {
+            TaskFailure::permanent(format!("{failure}; the new output is in {}", self.staged_url()))
+        })?;
+        let copied = if compat::is_accepted(&session)? {
+            compat::replace(&session, &earlier, has_input).map(|()| Copied::Whole { has_emptied: false })?
+        } else {
+            self.copy_into_place(&session, &parts(&earlier))?
+        };
+        if matches!(copied, Copied::Overtaken) && session.success()? != Success::Of(session.job) {
+            self.remove()?;
+            return Err(TaskFailure::permanent(format!(
+                "the new output has not replaced {}: its job was cancelled, or a later job with --overwrite has taken \
+                 over",
+                self.url()
+            )));
+        }
+        Ok(Replaced {
+            parts: session.part_urls()?,
+            has_emptied: matches!(copied, Copied::Whole { has_emptied: true }),
+            cleanup_failure: session.delete(UNFINISHED).and_then(|()| self.remove()).err(),
+        })
+    }
+
+    fn copy_into_place(&self, session: &Session<'_>, earlier: &[Entry]) -> Result<Copied, TaskFailure> {
+        let control = session.control;
+        let staged = self.staged().open(control)?;
+        let marker: Option<Marker> = session.read(MARKER)?;
+        // The staged `_SUCCESS` is the last object to appear and the first to go, so a listing between two sightings of
+        // it is whole.
+        let was_staged = staged.exists(SUCCESS)?;
+        let new = parts(&staged.entries()?);
+        let success = session.success()?;
+        let is_revoked = marker.is_none() && success != Success::Missing;
+        if is_revoked || success == Success::Of(session.job) || !was_staged || !staged.exists(SUCCESS)? {
+            return Ok(Copied::Overtaken);
+        }
+        let marker = match marker {
+            Some(marker) => marker,
+            // Readers need the marker to refuse the mixture.
+            None => session.write(MARKER, &Marker::default()).map(|()| Marker::default())?,
+        };
+        let has_emptied = are_empty(&staged, &new)? && !are_empty(session, earlier)?;
+        if has_emptied && !marker.has_input {
+            self.remove()?;
+            return Err(TaskFailure::permanent(format!(
+                "the input is empty, so {} was kept; check --input, or remove the output",
+                self.url()
+            )));
+        }
+        marker.supersedes.iter().try_for_each(|job| self.of_job(*job).remove())?;
+        if success != Success::Missing {
+            delete_earlier_success(session)?;
+        }
+
+        control.expect_bytes(new.iter().map(|(_, size)| size).sum());
+        let sources_exist = in_parallel(&new, |(name, size)| {
+            let source = format!("{}/{name}", staging_directory(session.job));
+            session.folder.copy(&source, name, *size, control).inspect(|_| control.add_done(*size))
+        })?;
+        await_deletions(session)?;
+        let mut surplus: BTreeMap<String, u64> = parts(&session.entries()?).into_iter().collect();
+        // A later job may have taken over during the copying, and its parts must not count as surplus.
+        if sources_exist.contains(&false) || !staged.exists(SUCCESS)? {
+            return Ok(Copied::Overtaken);
+        }
+        if let Some((name, _)) = new.iter().find(|(name, size)| surplus.remove(name) != Some(*size)) {
+            return Err(TaskFailure::machine(format!("{}/{name} differs from its original", self.url())));
+        }
+        in_parallel(&Vec::from_iter(surplus.keys()), |name| session.delete(name))?;
+        session.folder.put_label(SUCCESS, &format!("{:016x}", session.job), control)?;
+        Ok(Copied::Whole { has_emptied })
+    }
+}
+
+/// Deletes `_SUCCESS`, unless another process has already completed the replacement.
+fn delete_earlier_success(session: &Session<'_>) -> Result<(), TaskFailure> {
+    let record = format!("{DELETING}{:016x}", fastrand::u64(..));
+    session.write(&record, &())?;
+    if ![Success::Missing, Success::Of(session.job)].contains(&session.success()?) {
+        session.delete(SUCCESS)?;
+    }
+    session.delete(&session.record(&record))
+}
+
+/// Waits for the processes that may have seen the earlier `_SUCCESS`. Those that announce themselves later do not.
+fn await_deletions(session: &Session<'_>) -> Result<(), TaskFailure> {
+    for _ in 0..POLLS {
+        if !session.records()?.iter().any(|(job, name)| *job == session.job && name.starts_with(DELETING)) {
+            break;
+        }
+        std::thread::sleep(POLL_INTERVAL);
+    }
+    Ok(())
+}
+
+fn are_empty(session: &Session<'_>, parts: &[Entry]) -> Result<bool, TaskFailure> {
+    if parts.iter().any(|(_, size)| *size > MAX_EMPTY_BYTES) {
+        return Ok(false);
+    }
+    for (name, size) in parts.iter().filter(|(_, size)| *size > 0) {
+        // An object that is gone says nothing. The copying then finds out why.
+        let Some(bytes) = session.folder.get(name, session.control)? else { return Ok(false) };
+        let content =
+            decompress::content(Format::of_name(name), Box::new(Cursor::new(bytes)), *size as usize);
+        if !matches!(content.and_then(|mut content| content.read(&mut [0])), Ok(0)) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
