@@ -77,7 +77,7 @@ def test_collect_continues_after_a_crash_between_two_renames(renames: int) -> No
     for source, target in steps[:renames]:
         source.rename(target)
     advice = re.findall(r"`quorate (mr collect \S+)`", error(ECHO, None, *OPTIONS))[0]
-    assert "mr collect out" in error(ECHO, None, "-o", "next", name="out")
+    assert "`quorate mr collect " in error(ECHO, None, "-o", "next", name="out")
     for code in (0, 1):
         assert subprocess.run([PROGRAM, *advice.split()]).returncode == code
         assert sorted(os.listdir("out")) == ["_SUCCESS", *names]

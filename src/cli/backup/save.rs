@@ -76,7 +76,11 @@ pub(super) fn to_directory(
     let mut date = 0;
     for _ in 0..MAX_NAMES {
         // The earlier backups are needed only for deleting, so a failure to read them does not stop the new one.
-        let found = directory::read(&*medium, path);
+        let found = match directory::read(&*medium, path) {
+            // Some servers would create a mistyped bucket at the first write.
+            Err(failure) if failure.code == exit::USAGE => return Err(failure),
+            found => found,
+        };
         let earlier = found.as_deref().unwrap_or_default();
         date = free_date(earlier, date + 1);
         let name = names::of(date);

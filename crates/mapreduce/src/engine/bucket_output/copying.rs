@@ -3,12 +3,12 @@
 //! `_SUCCESS` is deleted before the first copy, and written last, with the ID of the job as its label. The label is the
 //! only lasting evidence of whose output is in place.
 //!
-//! Several processes may do this at once for one job, because they write the same bytes. But a late deletion of
-//! `_SUCCESS` would hit the new one, so each process announces it in a record, and the others wait for that to go.
+//! Several processes may do this at once for one job, because they write the same bytes. Only a late deletion of
+//! `_SUCCESS` does harm. So a process announces its deletion in a record. A process that finds such a record when all
+//! parts are in place says so in `_attempts/copied`, and the late process then writes `_SUCCESS` again.
 
 use std::collections::BTreeMap;
 use std::io::{Cursor, Read};
-use std::time::Duration;
 
 use super::compat;
 use super::records::{Entry, Session, Success, UNFINISHED, in_parallel, parts};
@@ -21,9 +21,8 @@ use crate::logic::split::Format;
 
 /// Begins the name of the record of a process that is deleting `_SUCCESS`.
 const DELETING: &str = "deleting-";
-/// A process whose record outlasts these polls counts as dead.
-const POLLS: u32 = if cfg!(test) { 2 } else { 60 };
-const POLL_INTERVAL: Duration = Duration::from_millis(if cfg!(test) { 1 } else { 250 });
+/// Contains the ID of a job whose parts are all in place.
+pub(super) const COPIED: &str = "_attempts/copied";
 /// No codec makes a larger file of no data.
 const MAX_EMPTY_BYTES: u64 = 64;
 
@@ -104,8 +103,8 @@ impl Replacement {
             )));
         }
         marker.supersedes.iter().try_for_each(|job| self.of_job(*job).remove())?;
-        if success != Success::Missing {
-            delete_earlier_success(session)?;
+        if success != Success::Missing && !delete_earlier_success(session)? {
+            return Ok(Copied::Overtaken);
         }
 
         control.expect_bytes(new.iter().map(|(_, size)| size).sum());
@@ -113,7 +112,6 @@ impl Replacement {
             let source = format!("{}/{name}", staging_directory(session.job));
             session.folder.copy(&source, name, *size, control).inspect(|_| control.add_done(*size))
         })?;
-        await_deletions(session)?;
         let mut surplus: BTreeMap<String, u64> = parts(&session.entries()?).into_iter().collect();
         // A later job may have taken over during the copying, and its parts must not count as surplus.
         if sources_exist.contains(&false) || !staged.exists(SUCCESS)? {
@@ -123,30 +121,35 @@ impl Replacement {
             return Err(TaskFailure::machine(format!("{}/{name} differs from its original", self.url())));
         }
         in_parallel(&Vec::from_iter(surplus.keys()), |name| session.delete(name))?;
-        session.folder.put_label(SUCCESS, &format!("{:016x}", session.job), control)?;
+        if session.records()?.iter().any(|(job, name)| *job == session.job && name.starts_with(DELETING)) {
+            session.folder.put(COPIED, label(session).into(), control)?;
+        }
+        session.folder.put_label(SUCCESS, &label(session), control)?;
         Ok(Copied::Whole { has_emptied })
     }
 }
 
-/// Deletes `_SUCCESS`, unless another process has already completed the replacement.
-fn delete_earlier_success(session: &Session<'_>) -> Result<(), TaskFailure> {
-    let record = format!("{DELETING}{:016x}", fastrand::u64(..));
-    session.write(&record, &())?;
-    if ![Success::Missing, Success::Of(session.job)].contains(&session.success()?) {
-        session.delete(SUCCESS)?;
-    }
-    session.delete(&session.record(&record))
+fn label(session: &Session<'_>) -> String {
+    format!("{:016x}", session.job)
 }
 
-/// Waits for the processes that may have seen the earlier `_SUCCESS`. Those that announce themselves later do not.
-fn await_deletions(session: &Session<'_>) -> Result<(), TaskFailure> {
-    for _ in 0..POLLS {
-        if !session.records()?.iter().any(|(job, name)| *job == session.job && name.starts_with(DELETING)) {
-            break;
-        }
-        std::thread::sleep(POLL_INTERVAL);
+/// Deletes `_SUCCESS`. Returns false if another process has completed the replacement meanwhile.
+fn delete_earlier_success(session: &Session<'_>) -> Result<bool, TaskFailure> {
+    let record = format!("{DELETING}{:016x}", fastrand::u64(..));
+    session.write(&record, &())?;
+    // A process that has missed the record has deleted the earlier `_SUCCESS` before this look.
+    let success = session.success()?;
+    if ![Success::Missing, Success::Of(session.job)].contains(&success) {
+        session.delete(SUCCESS)?;
     }
-    Ok(())
+    session.delete(&session.record(&record))?;
+    let is_copied =
+        session.folder.get(COPIED, session.control)?.is_some_and(|job| job == label(session).as_bytes());
+    if is_copied {
+        session.folder.put_label(SUCCESS, &label(session), session.control)?;
+        session.delete(COPIED)?;
+    }
+    Ok(!is_copied && success != Success::Of(session.job))
 }
 
 fn are_empty(session: &Session<'_>, parts: &[Entry]) -> Result<bool, TaskFailure> {

@@ -22,6 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::copying::COPIED;
 use super::records::{Entry, Session, Success, UNFINISHED, in_parallel, is_attempts, parts};
 use super::{BucketOutput, compat};
 use crate::engine::output::{ATTEMPTS, is_part};
@@ -178,6 +179,9 @@ impl Replacement {
             let mut marker = Marker { has_input, supersedes: Vec::new() };
             self.staged().open(&control)?.write_claim()?;
             session.write(MARKER, &marker)?;
+            if session.exists(COPIED)? {
+                session.delete(COPIED)?;
+            }
             // Of two jobs that start at once, at least one sees the other now.
             for other in jobs_in(&session)?.into_iter().filter(|job| *job != session.job) {
                 if self.of_job(other).revoke()? {

@@ -248,6 +248,8 @@ fn after_any_crash_the_advice_leads_to_the_new_output() {
                 }
             }
             assert_eq!(test.output(), Some(2));
+            // It is meant for the process that has crashed.
+            test.store.lock().objects.remove("out/_attempts/copied");
             test.assert_is_clean();
         }
     }
@@ -336,13 +338,8 @@ fn two_processes_can_complete_one_replacement_at_once() {
     for requests in 1.. {
         let test = Test::with_output();
         let replacement = staged(&test);
-        let (other, store) = (replacement.clone(), test.store.clone());
-        let overtake = move || {
-            // The first process is held back, so the second would wait for it until it counts as dead.
-            if !store.lock().objects.keys().any(|key| key.contains("-deleting-")) {
-                other.complete(true, &Control::default()).expect("the second succeeds");
-            }
-        };
+        let other = replacement.clone();
+        let overtake = move || drop(other.complete(true, &Control::default()).expect("the second succeeds"));
         test.store.lock().interruption = Some((requests, Box::new(overtake)));
         replacement.complete(true, &Control::default()).expect("the first succeeds");
         assert_eq!(test.output(), Some(2), "at request {requests}");
