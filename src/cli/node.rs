@@ -88,8 +88,8 @@ enum Action {
     /// Move all replicas away from a node, so that it can be shut down.
     ///
     /// The replicas move to a node that has none and answers, if possible in a zone that their group lacks. With
-    /// --wait, the node can be shut down afterwards. No later drain chooses it, but `quorate group replace` and
-    /// `quorate group add` can give it replicas again. The command can be interrupted and repeated.
+    /// --wait, the node can be shut down afterwards. A later drain chooses it only if it still answers, and there is no
+    /// other spare. The command names the nodes that must keep running, and can be interrupted and repeated.
     #[command(after_help = "Examples:
   quorate node drain 3 --wait")]
     Drain {

@@ -304,6 +304,21 @@ async fn a_node_is_not_given_up_for_one_that_is_down() {
     assert!(stray.log().contains("the cluster has no node n42"), "{}", stray.log());
 }
 
+#[tokio::test]
+async fn drains_rotate_through_one_spare() {
+    let cluster = Cluster::start_without_launcher(3, CONFIG).await;
+    let (client, endpoints) = (cluster.client().await, cluster.addresses.join(","));
+    let mut spare = Machine::new(&cluster, "spare", None);
+    spare.start(&endpoints);
+    let new = wait_for_member(&client, spare.address()).await;
+    wait_for_state(&endpoints, new, Some("up")).await;
+    for (node, needed) in [("3", "n1, n2, n4"), ("2", "n1, n3, n4"), ("4", "n1, n2, n3")] {
+        let arguments = ["node", "drain", node, "--wait", "--timeout", "60s"];
+        let (code, stdout, stderr) = common::run(&mut common::quorate(&cluster.addresses, &arguments));
+        assert!(code == Some(0) && stdout.contains(&format!("keep {needed} running")), "{stdout}{stderr}");
+    }
+}
+
 /// A cluster whose nodes are replaced.
 struct ChangingCluster {
     cluster: Cluster,

@@ -145,6 +145,30 @@ impl Change {
     }
 }
 
+/// Returns the configuration after a drain that has no other spare than nodes which were drained themselves, as when an
+/// operator rotates through one spare. The operator may instead be about to switch those nodes off, so each changed
+/// group must have a majority without them.
+fn drain_to_drained(
+    newest: &Configuration,
+    change: &ClusterChange,
+    down: &BTreeSet<NodeId>,
+) -> Option<Configuration> {
+    let ClusterChange::Drain { node, .. } = change else { return None };
+    let mut open = newest.clone();
+    let drained = std::mem::take(&mut open.catalog.drained);
+    let mut next = open.change_map(change, down).ok()?;
+    let doubtful = down | &drained;
+    let has_majority = |group| {
+        let nodes = &next.map.groups[&group].nodes;
+        2 * nodes.intersection(&doubtful).count() < nodes.len()
+    };
+    if !newest.map.groups_of(*node).all(has_majority) {
+        return None;
+    }
+    next.catalog.drained.extend(drained.into_iter().filter(|other| next.map.is_unassigned(*other)));
+    Some(next)
+}
+
 impl Controller {
     /// Creates a controller.
     pub fn new(spec: ControllerSpec) -> Self {
@@ -505,7 +529,9 @@ impl Task {
             require(&rights, &self.by, change.need(&rights))?;
             let down = self.down(&newest.map);
             let next = match &change {
-                Change::Map(change) => newest.change_map(change, &down),
+                Change::Map(change) => newest
+                    .change_map(change, &down)
+                    .or_else(|refusal| drain_to_drained(&newest, change, &down).ok_or(refusal)),
                 Change::Catalog(request, start @ CatalogChange::Member(MemberChange::Start { .. })) => {
                     let known = newest.with_stores(|node| self.router.store_of(node));
                     known.change_catalog(*request, start, &down)
