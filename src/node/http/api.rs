@@ -217,7 +217,7 @@ async fn serve(
         ("/v1/locks", _) => only("GET, HEAD, POST"),
         ("/v1/leases", Method::POST) if !call.parameters.has("lease") => call.grant(body).await,
         ("/v1/leases", _) if !call.parameters.has("lease") => only("POST"),
-        ("/v1/leases", Method::PUT) => call.without_body(body).await?.renew().await,
+        ("/v1/leases", Method::PUT) => call.renew(body).await,
         ("/v1/leases", Method::DELETE) => call.revoke().await,
         ("/v1/leases", _) => only("PUT, DELETE"),
         ("/v1/watch", Method::GET) => call.without_body(body).await?.watch(activity).await,

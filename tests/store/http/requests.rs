@@ -33,7 +33,9 @@ fn a_body_of_parameters_is_refused_and_changes_nothing() {
             ("POST /v1/locks/l?wait=1s", r#"{"ttl_ms": 600000}"#, "?ttl="),
             ("POST /v1/locks/l?ttl=1m", "wait=30s", "?wait="),
             ("POST /v1/leases?key=k", "ttl=10m", "?ttl="),
-            (&renew, r#"{"TTL": "10m"}"#, "keeps the ttl"),
+            (&renew, r#"{"TTL": "61m"}"#, "keeps the ttl"),
+            (&renew, "ttl=3601", "keeps the ttl"),
+            ("DELETE /v1/kv/k", "cas=0", "If-Match"),
             ("DELETE /v1/kv/k", "cas=7", "If-Match"),
             ("DELETE /v1/kv/k", "recurse=true", "?prefix="),
             ("GET /v1/kv", "prefix=a/&limit=1", "?prefix="),
@@ -46,6 +48,31 @@ fn a_body_of_parameters_is_refused_and_changes_nothing() {
         }
         world.expect(404, "GET /v1/locks/l", "").await;
         assert!(world.client.get("k").await.unwrap().is_some());
+    });
+}
+
+#[test]
+fn a_body_of_parameters_is_accepted_if_the_request_does_what_they_ask_for() {
+    simulate(async || {
+        let world = World::start(8).await;
+        let (_, held) = world.ask(200, "POST /v1/locks/l?ttl=30s", &[], "me").await;
+        let renew = format!("PUT /v1/leases/{}", held["lease"].as_str().unwrap());
+        let form = "--x\r\nContent-Disposition: form-data; name=\"ttl\"\r\n\r\n30s\r\n--x--\r\n";
+        let objects = [r#"{"ttl_ms": 30000}"#, r#"{"ID": "1:2", "TTL": 30}"#, r#"{"ttl": null}"#];
+        for body in ["ttl=30s", "ttl=10s", "owner=me&ttl=30", form].into_iter().chain(objects) {
+            assert_eq!(world.ask(200, &renew, &[], body).await.1["ttl_ms"], 30_000, "{body}");
+        }
+        world.client.put("k", "v").await.unwrap();
+        for (request, body) in [
+            ("POST /v1/locks/a", "ttl=10s"),
+            ("POST /v1/locks/b", r#"{"owner": "me", "ttl_ms": 5000, "wait": 0}"#),
+            ("GET /v1/kv", r#"{"prefix": "", "after": null, "limit": 100, "keys_only": false}"#),
+            ("GET /v1/kv/k", "index=0&recurse=false"),
+            ("GET /v1/history/k", "upto=0"),
+            ("DELETE /v1/kv/k", r#"{"recurse": false}"#),
+        ] {
+            assert_eq!(world.ask(200, request, &[], body).await.1.get("warning"), None, "{body}");
+        }
     });
 }
 

@@ -2,19 +2,22 @@
 //!
 //! Only the URL has parameters. Ignoring those in a body would end a lock early, or delete a key without its condition.
 //! But the body of a lock is its value, and clients may send a body where none is needed. So a body is refused only if
-//! it consists of nothing but parameters.
+//! it consists of nothing but parameters, and one of them asks for something that the request does not do anyway.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::body::{Body, HttpBody, to_bytes};
 use axum::http::Method;
-use serde::de::IgnoredAny;
+use serde_json::Value;
 use tokio::time::timeout;
 
 use super::error::Error;
+use super::leases::DEFAULT_TTL_MS;
 use super::parameters::advice_for;
+use super::reads::DEFAULT_LIMIT;
 use super::{Call, SMALL_BYTES};
+use crate::logic::notation::parse_ms;
 
 /// The fields that accompany parameters in the requests of Consul and etcd, and the usual words for a holder.
 const COMPANIONS: [&str; 14] = [
@@ -56,55 +59,112 @@ impl Call {
 
     /// Refuses a body of parameters. Returns a warning if the body names a parameter among other fields.
     pub(super) fn check_body(&self, body: &[u8]) -> Result<Option<String>, Error> {
+        self.check_fields(&fields_of(body), Duration::from_millis(DEFAULT_TTL_MS))
+    }
+
+    /// Like [`check_body`](Self::check_body), for a request whose lease has this time to live.
+    pub(super) fn check_fields(&self, fields: &[Field], ttl: Duration) -> Result<Option<String>, Error> {
         let parameters = self.effective_parameters();
-        let fields = fields_of(body);
-        let is_missing = |name: &&str| !self.parameters.has(name) && fields.iter().any(|field| field == name);
-        let Some(name) = parameters.iter().copied().find(is_missing) else { return Ok(None) };
+        let is_missed = |name: &&str| {
+            !self.parameters.has(name) && fields.iter().any(|field| field.name == *name && !field.is_met(ttl))
+        };
+        let Some(name) = parameters.iter().copied().find(is_missed) else { return Ok(None) };
         let advice = match self.operation.1 {
             "/v1/locks" => {
                 format!("the body is the value of the lock; put {name} into the URL, as in ?{name}=30s")
             }
             "/v1/leases" => {
-                "a renewal takes no body, and keeps the ttl with which the lease was granted".to_owned()
+                format!("a renewal keeps the ttl with which the lease was granted, which is {ttl:?}")
             }
             _ => advice_for(name)
                 .map_or_else(|| format!("put it into the URL, as in ?{name}=..."), str::to_owned),
         };
         let text = format!("`{name}` has no effect in the body; {advice}");
-        let is_parameter = |field: &String| parameters.contains(&&**field) || COMPANIONS.contains(&&**field);
+        let is_parameter =
+            |field: &Field| parameters.contains(&&*field.name) || COMPANIONS.contains(&&*field.name);
         if fields.iter().all(is_parameter) { Err(Error::usage(text)) } else { Ok(Some(text)) }
     }
 
     /// Like [`check_body`](Self::check_body), for a request that has no use for a body.
     pub(super) async fn without_body(self, body: Body) -> Result<Call, Error> {
-        if body.is_end_stream() || body.size_hint().lower() > SMALL_BYTES as u64 {
-            return Ok(self);
-        }
-        if let Ok(Ok(body)) = timeout(PATIENCE, to_bytes(body, SMALL_BYTES)).await {
-            self.check_body(&body)?;
-        }
+        self.check_fields(&unneeded_fields(body).await, Duration::ZERO)?;
         Ok(self)
     }
 }
 
-/// Returns the names of the fields of a JSON object or a form, in lower case and without the unit `_ms`.
+/// A field of a JSON object or a form.
+pub(super) struct Field {
+    /// In lower case, and without the unit `_ms`.
+    name: String,
+    /// With that unit, and empty for `null`.
+    value: String,
+}
+
+impl Field {
+    fn new(name: &str, value: &str) -> Field {
+        let name = name.trim().to_ascii_lowercase();
+        let value = value.trim().to_ascii_lowercase();
+        match name.strip_suffix("_ms") {
+            Some(name) if !value.is_empty() => Field { name: name.to_owned(), value: value + "ms" },
+            stripped => Field { name: stripped.unwrap_or(&name).to_owned(), value },
+        }
+    }
+
+    /// Whether the request does what this parameter asks for, although it ignores the parameter.
+    fn is_met(&self, ttl: Duration) -> bool {
+        let value = self.value.as_str();
+        // Consul and etcd take a number without a unit for seconds.
+        let ms = || parse_ms(value).or_else(|_| parse_ms(&format!("{value}s"))).ok();
+        match self.name.as_str() {
+            "ttl" => value.is_empty() || ms().is_some_and(|ms| Duration::from_millis(ms) <= ttl),
+            "wait" => value.is_empty() || ms() == Some(0),
+            "recurse" | "keys_only" | "count" | "initial" => matches!(value, "false" | "0"),
+            "index" | "upto" => matches!(value, "" | "0"),
+            "limit" => value.is_empty() || value.parse() == Ok(DEFAULT_LIMIT),
+            _ => value.is_empty(),
+        }
+    }
+}
+
+/// Returns the fields of a body that the request does not need.
+pub(super) async fn unneeded_fields(body: Body) -> Vec<Field> {
+    if body.is_end_stream() || body.size_hint().lower() > SMALL_BYTES as u64 {
+        return Vec::new();
+    }
+    match timeout(PATIENCE, to_bytes(body, SMALL_BYTES)).await {
+        Ok(Ok(body)) => fields_of(&body),
+        _ => Vec::new(),
+    }
+}
+
+/// Returns the fields of a JSON object or a form.
 ///
 /// The `Content-Type` does not tell them apart, because `curl -d` calls everything a form.
-fn fields_of(body: &[u8]) -> Vec<String> {
+fn fields_of(body: &[u8]) -> Vec<Field> {
     let text = String::from_utf8_lossy(body);
     let text = text.trim_start_matches('\u{feff}').trim();
-    let normal = |name: &str| name.trim().to_ascii_lowercase().trim_end_matches("_ms").to_owned();
-    if let Ok(object) = serde_json::from_str::<BTreeMap<String, IgnoredAny>>(text) {
-        return object.keys().map(|name| normal(name)).collect();
+    if let Ok(object) = serde_json::from_str::<BTreeMap<String, Value>>(text) {
+        let field = |(name, value): (String, Value)| match value {
+            Value::Null => Field::new(&name, ""),
+            Value::String(text) => Field::new(&name, &text),
+            other => Field::new(&name, &other.to_string()),
+        };
+        return object.into_iter().map(field).collect();
     }
     if text.starts_with("--") {
-        let parts = text.split("form-data; name=\"").skip(1);
-        return parts.map(|part| normal(part.split('"').next().unwrap_or_default())).collect();
+        let field = |part: &str| {
+            let value = part.lines().skip_while(|line| !line.is_empty()).nth(1);
+            Field::new(part.split('"').next().unwrap_or_default(), value.unwrap_or_default())
+        };
+        return text.split("form-data; name=\"").skip(1).map(field).collect();
     }
     // A single word is the name of a holder.
     if !text.contains('=') {
         return Vec::new();
     }
     let pairs = text.trim_start_matches('?').split('&').filter(|pair| !pair.is_empty());
-    pairs.map(|pair| normal(pair.split('=').next().unwrap_or_default())).collect()
+    pairs
+        .map(|pair| pair.split_once('=').unwrap_or((pair, "")))
+        .map(|(name, value)| Field::new(name, value))
+        .collect()
 }

@@ -10,6 +10,7 @@ use futures_util::future::join;
 use serde_json::{Value, json};
 use tokio::time::Instant;
 
+use super::bodies::unneeded_fields;
 use super::conditions::FENCE;
 use super::error::Error;
 use super::{Call, SMALL_BYTES};
@@ -19,7 +20,7 @@ use crate::logic::access::Principal;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::clients::Requests;
 
-const DEFAULT_TTL_MS: u64 = 10_000;
+pub(super) const DEFAULT_TTL_MS: u64 = 10_000;
 const MAX_WAIT_MS: u64 = 3_600_000;
 /// How long a renewal waits to learn whether its lock was deleted.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -44,19 +45,18 @@ impl Call {
         let _slot = (wait_ms > 0).then(|| self.state.api.waiters.take(&self)).transpose()?;
         let (value, _) = self.receive(body, SMALL_BYTES as u64, "the limit for the value of a lock").await?;
         let warning = self.check_body(&value)?;
-        let ticket =
-            Ticket::take(self.named(&value)?.lock(&*name).with_owner(value).with_ttl(self.ttl()?)).await?;
-        let mut reply = json_of(ticket.lease());
-        let acquired = ticket.acquire(began + Duration::from_millis(wait_ms)).await;
+        let lock = self.named(&value)?.lock(&*name).with_owner(value).with_ttl(self.ttl()?);
+        let acquired = Ticket::wait_for(lock, began + Duration::from_millis(wait_ms)).await;
         if acquired == Err(ClerkError::LeaseExpired) {
             let text = "this request has left the queue, or its lock has ended; ask again, with a new Idempotency-Key";
             return Err(Error::refused(StatusCode::CONFLICT, text));
         }
-        let Some((fence, left)) = acquired? else {
+        let Some((lease, fence, left)) = acquired? else {
             let text =
                 format!("another client holds the lock {name:?}; try again later, or with a longer `wait`");
             return Err(Error::refused(StatusCode::LOCKED, text));
         };
+        let mut reply = json_of(lease);
         reply["fence"] = format!("{}:{}", String::from_utf8_lossy(&fence.place), fence.token).into();
         if let Some(warning) = warning {
             reply["warning"] = warning.into();
@@ -94,7 +94,8 @@ impl Call {
         Ok(Json(json_of(lease)).into_response())
     }
 
-    pub(super) async fn renew(self) -> Result<Response, Error> {
+    pub(super) async fn renew(self, body: Body) -> Result<Response, Error> {
+        let fields = unneeded_fields(body).await;
         let id = self.lease_to_change().await?;
         // The gate gets one request for the renewals of all hosts.
         self.account.count(Requests { writes: 1, ..Requests::default() });
@@ -109,6 +110,8 @@ impl Call {
             let text = "the lock of this lease was deleted, and another client may hold it; stop its work";
             return Err(Error::refused(StatusCode::CONFLICT, text));
         }
+        // Only the renewal tells the time to live. A client that counts on a longer one would renew too late.
+        self.check_fields(&fields, lease.ttl)?;
         Ok(Json(json_of(lease)).into_response())
     }
 

@@ -14,7 +14,7 @@ use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Audit, Revisions};
 use crate::node::http::keys::readable_keys;
 
-const DEFAULT_LIMIT: usize = 100;
+pub(super) const DEFAULT_LIMIT: usize = 100;
 const MAX_LIMIT: usize = 1000;
 
 impl Call {
