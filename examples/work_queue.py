@@ -7,6 +7,9 @@
 Items are numbered, and a worker draws the next number with `incr`. So workers never compete for an item, and an item
 costs them three requests: the ticket, a read and a deletion. An item that is still there some time after its number was
 drawn has failed, or its worker has died. It then moves to the end of the queue. So **an item can run more than once**.
+
+An idle worker has drawn its number ahead, and may have been stopped since. So an item that gets such a number is only
+*offered*. The worker must accept it, or it moves much sooner.
 """
 
 import contextlib
@@ -33,7 +36,7 @@ class Queue:
         self.last_drawn = f"{{{name}}}/last-drawn"
 
     def add(self, task: str) -> None:
-        self.db.transact(self._append, {"task": task})
+        self.db.transact(self._append, {"task": task}, number(self.db.get(self.last_drawn)))
 
     def work(self, handle: Callable[[str], object]) -> None:
         """Calls `handle` with one task after the other, forever. Any number of threads can do so."""
@@ -47,14 +50,19 @@ class Queue:
     def watch_over(self) -> None:
         """Moves overdue items to the end of the queue, forever. Run it in each process, so that one always does."""
         earlier: set[quorate.Record] = set()
+        offered: set[quorate.Record] = set()
         while True:
             earlier = self.sweep(earlier)
-            time.sleep(self.retry_after)
+            for _ in range(10):
+                offered = self.sweep(offered, only_offered=True)
+                time.sleep(self.retry_after / 10)
 
-    def sweep(self, earlier: set[quorate.Record]) -> set[quorate.Record]:
+    def sweep(self, earlier: set[quorate.Record], *, only_offered: bool = False) -> set[quorate.Record]:
         """Returns the items whose number was drawn, and moves those that an earlier sweep has returned too."""
         last_drawn = number(self.db.get(self.last_drawn))
         drawn = set(self.db.list(self.items, end=self._key(last_drawn + 1)))
+        if only_offered:
+            drawn = {record for record in drawn if "offered" in json.loads(record.text)}
         for record in drawn & earlier:
             with contextlib.suppress(quorate.OutcomeUnknown):
                 self.db.transact(self._move, record, last_drawn)
@@ -63,11 +71,11 @@ class Queue:
     def _key(self, ticket: int) -> str:
         return f"{self.items}{ticket:020}"
 
-    def _append(self, txn: quorate.Transaction, item: dict[str, object], after: int = 0) -> None:
+    def _append(self, txn: quorate.Transaction, item: dict[str, object], last_drawn: int, after: int = 0) -> None:
         """The number and the item appear together, so a producer that dies leaves no gap."""
         ticket = max(number(txn.get(self.last_added)), after) + 1
         txn.put(self.last_added, str(ticket))
-        txn.put(self._key(ticket), json.dumps(item))
+        txn.put(self._key(ticket), json.dumps({**item, "offered": True} if ticket <= last_drawn else item))
 
     def _wait_for(self, ticket: int) -> quorate.Record | None:
         """Returns None if a move has skipped this number, or has taken its item away."""
@@ -79,7 +87,9 @@ class Queue:
 
     def _run(self, record: quorate.Record, handle: Callable[[str], object]) -> None:
         item = json.loads(record.text)
-        if "retries" in item:
+        if item.pop("offered", False):
+            self.db.put(record.key, json.dumps(item), if_unchanged=record)
+        elif "retries" in item:
             # A retry is counted before it runs, because it may kill its worker.
             self.db.put(record.key, json.dumps({**item, "retries": item["retries"] + 1}), if_unchanged=record)
         try:
@@ -93,10 +103,11 @@ class Queue:
         if txn.get(record.key) != record:
             return
         txn.delete(record.key)
-        item = {"retries": 0, **json.loads(record.text)}
-        if item["retries"] < self.retries:
+        item = json.loads(record.text)
+        # An item that no worker has accepted has not run yet.
+        if item.pop("offered", False) or item.setdefault("retries", 0) < self.retries:
             # The numbers that were drawn ahead may be those of idle workers that have been stopped since.
-            self._append(txn, item, after=last_drawn)
+            self._append(txn, item, last_drawn, after=last_drawn)
         else:
             txn.put(self.failed + record.key.removeprefix(self.items), item["task"])
 

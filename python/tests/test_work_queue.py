@@ -66,8 +66,8 @@ def test_each_item_runs_once_and_takes_few_requests(is_backlog: bool, most: int)
                 if not is_backlog:
                     producer.add(task)
                 results.append(done.get(timeout=PATIENCE))
-            # A producer reads the last number, and commits.
-            of_workers = requests() - before - (0 if is_backlog else 2 * ITEMS)
+            # A producer reads the last two numbers, and commits.
+            of_workers = requests() - before - (0 if is_backlog else 3 * ITEMS)
             wait_until(lambda: db.count(queue.items) == 0)
     print(f"{of_workers / ITEMS:.2f} requests an item")
     assert sorted(results) == sorted(tasks)
@@ -104,12 +104,34 @@ def test_items_survive_failures_kills_and_abandoned_tickets(db: Client) -> None:
         return drawn == max(added, 21) + 3
 
     with serving(client, [lambda: queue.work(handle)] * 3):
-        for _ in range(4):
+        for _ in range(5):
             wait_until(are_idle)
             queue.sweep(queue.sweep(set()))
     assert db.count(queue.items) == 0
-    assert runs == {"killer": 1, "flaky": 2, "hopeless": 3}
+    assert runs == {"killer": 1, "flaky": 2, "hopeless": 4}
     assert [record.text for record in db.list(queue.failed)] == ["hopeless"]
+
+
+def test_only_an_item_for_a_stopped_worker_moves_soon(db: Client) -> None:
+    def handle(task: str) -> None:
+        started.put(task)
+        finish.wait()
+
+    client = Client(timeout=PATIENCE)
+    queue = Queue(client, "q", retry_after=0.2, retries=0)
+    started, finish = SimpleQueue(), threading.Event()
+    # The ticket of an idle worker that has been stopped.
+    db.incr(queue.last_drawn)
+    with serving(client, [lambda: queue.work(handle)] * 2), contextlib.ExitStack() as stack:
+        stack.callback(finish.set)
+        wait_until(lambda: db.get(queue.last_drawn).text == "3")
+        queue.add("stranded")
+        queue.add("slow")
+        assert started.get(timeout=PATIENCE) == "slow"
+        assert len(queue.sweep(queue.sweep(set(), only_offered=True), only_offered=True)) == 1
+        assert started.get(timeout=PATIENCE) == "stranded"
+        assert not queue.sweep(set(), only_offered=True)
+    assert db.count(queue.failed) == 0
 
 
 @pytest.mark.usefixtures("db")
