@@ -113,8 +113,11 @@ class Connection:
     def acquire(
         self, scope: Scope, name: bytes, owner: bytes, ttl_ms: int, patience_ms: int | None, limit: int
     ) -> Call[Fence | None]: ...
-    def once(self, scope: Scope, name: bytes, period_ms: int) -> Call[None]:
-        """Reads the clock for `is_due` and `record`, which take the ID of this call and the scope of a held lock."""
+    def once(self, scope: Scope, name: bytes, period_ms: int, ttl_ms: int | None) -> Call[int | None]:
+        """Reads the clock for `is_due` and `record`, which take the ID of this call and the scope of a held lock.
+
+        With the lock's time to live, the result is how many milliseconds to wait for the lock.
+        """
     def is_due(self, scope: Scope, once: int) -> Call[bool]: ...
     def record(self, scope: Scope, once: int) -> Call[None]: ...
     def lost(self, hold: int) -> Call[None]: ...

@@ -9,10 +9,11 @@ from typing import TYPE_CHECKING, Concatenate, Generic, ParamSpec, TypeVar
 
 from . import _arguments as check
 from ._arguments import Seconds
-from ._async_locks import AsyncHeld, AsyncLock
-from ._errors import LockLost
+from ._async_locks import AsyncHeld, AsyncLock, current_task
+from ._errors import LockLost, LockTimeout, LockUnavailable
 from ._link import Channel, async_channel
 from ._locks import Held, Lock
+from ._logging import LOGGER
 
 if TYPE_CHECKING:
     from ._native import Call
@@ -27,11 +28,28 @@ class BaseOnce(Generic[L]):
         self._period_ms = check.milliseconds(period, "period")
         self.name: str = lock.name
 
-    def _begin(self, channel: Channel, job: object) -> Call[None]:
-        """Reads the clock, so that the wait for the lock does not move the call into a later period."""
+    def _begin(self, channel: Channel, job: object) -> Call[int | None]:
+        """Notes the time of the call. Without a timeout, the result is how many milliseconds to wait for the lock."""
         if not callable(job):
             raise TypeError(f"the job must be a function, not {type(job).__name__}")
-        return channel.native.once(self._lock._scope, self._lock._name, self._period_ms)
+        ttl_ms = self._lock._ttl_ms if self._lock._timeout is None else None
+        return channel.native.once(self._lock._scope, self._lock._name, self._period_ms, ttl_ms)
+
+    def _patience(self, patience_ms: int | None) -> float | None:
+        return self._lock._timeout if patience_ms is None else patience_ms / 1000
+
+    def _gives_up(self, error: LockTimeout) -> bool:
+        """Raises the error if the caller has set the timeout. Without one, it waits through an outage."""
+        if self._lock._timeout is not None:
+            raise error
+        if isinstance(error, LockUnavailable):
+            return False
+        LOGGER.warning(
+            "the job %r was not run, because its lock has been held for a whole period; if the holder is stuck, end it,"
+            " and otherwise choose a longer period",
+            self.name,
+        )
+        return True
 
     def __repr__(self) -> str:
         return f"<quorate.{type(self).__name__} {self.name!r} period={self._period_ms / 1000:g}>"
@@ -55,8 +73,15 @@ class Once(BaseOnce[Lock]):
         """
         channel = self._lock._link.channel()
         call = self._begin(channel, job)
-        channel.run(call)
-        with self._lock as held:
+        patience = self._patience(channel.run(call))
+        while True:
+            try:
+                held = self._lock._require(self._lock._claim(patience), patience)
+                break
+            except LockTimeout as error:
+                if self._gives_up(error):
+                    return False
+        with held:
             is_due = channel.run(channel.native.is_due(held._scope, call.id))
             if is_due:
                 check_finished(job(held, *args, **kwargs))
@@ -79,8 +104,15 @@ class AsyncOnce(BaseOnce[AsyncLock]):
         """
         channel = async_channel(self._lock._link)
         call = self._begin(channel, job)
-        await channel.run_async(call)
-        async with self._lock as held:
+        patience = self._patience(await channel.run_async(call))
+        while True:
+            try:
+                held = await self._lock._acquire(current_task(), patience)
+                break
+            except LockTimeout as error:
+                if self._gives_up(error):
+                    return False
+        async with held:
             is_due = await channel.run_async(channel.native.is_due(held._scope, call.id))
             if is_due:
                 result = job(held, *args, **kwargs)

@@ -384,13 +384,15 @@ impl Connection {
 
     fn ephemeral(&self, scope: Scope, key: Vec<u8>, value: Vec<u8>, ttl_ms: u64, is_exclusive: bool) -> Call {
         self.submit(true, async move |context, id| {
-            let (_, _turn) = scope.turn(context).await?;
+            let turn = scope.turn(context).await;
+            // In an outage, no call gets its turn, and that must not be an error for a key that can be put later.
+            let _turn = if is_exclusive { Some(turn?) } else { turn.ok() };
             let client = scope.client(context).with_consistency(Consistency::Linearizable);
             let ttl = Duration::from_millis(ttl_ms);
             let put = if is_exclusive {
                 client.exclusive_ephemeral(key, value, ttl).await
             } else {
-                client.ephemeral(key, value, ttl).await
+                client.eventual_ephemeral(key.into(), value.into(), ttl).await
             };
             match put {
                 Ok(key) => context.calls.store(id, Resource::Ephemeral(Box::new(key))),
@@ -440,18 +442,20 @@ impl Connection {
             let patience = patience_ms.map(Duration::from_millis);
             // A call that waits for another holder must not keep other calls waiting.
             let _turn = if patience_ms == Some(0) { Some(scope.turn(context).await?) } else { None };
-            let Some(guard) = holds::acquire(&client, &lock, patience).await? else { return Ok(Value::None) };
+            let Some(guard) = holds::acquire(&lock, patience).await? else { return Ok(Value::None) };
             let Fence { place, token } = guard.fence();
             context.calls.store(id, Resource::Lock(guard));
             Ok(Value::Tuple(vec![Value::Bytes(place), Value::Unsigned(token)]))
         })
     }
 
-    fn once(&self, scope: Scope, name: Vec<u8>, period_ms: u64) -> Call {
+    fn once(&self, scope: Scope, name: Vec<u8>, period_ms: u64, ttl_ms: Option<u64>) -> Call {
         self.submit(false, async move |context, id| {
-            let call = scope.client(context).once(name, Duration::from_millis(period_ms)).call()?;
-            context.calls.store(id, Resource::Once(Box::new(call)));
-            Ok(Value::None)
+            let once = scope.client(context).once(name, Duration::from_millis(period_ms));
+            context.calls.store(id, Resource::Once(Box::new(once.call()?)));
+            let Some(ttl_ms) = ttl_ms else { return Ok(Value::None) };
+            let patience = once.with_ttl(Duration::from_millis(ttl_ms)).patience().await?;
+            Ok(Value::Unsigned(patience.as_millis() as u64))
         })
     }
 

@@ -49,9 +49,9 @@ def test_the_cron_example_hands_over_and_repeats_no_period(db: Client) -> None:
 def test_the_cron_example_runs_the_job_of_a_process_that_has_died(db: Client) -> None:
     # As the process that has won this period, and then dies in its job.
     dying = db.lock("cron", ttl=LONG).acquire()
-    with running(sys.executable, ROOT / "examples/cron.py", "1") as second:
+    with running(sys.executable, ROOT / "examples/cron.py", "4") as second:
         wait_until(lambda: len(queue_of(db, "cron")) == 2)
-        begun = int(time.time())
+        begun = int(time.time()) // 4
         revoke(dying)
         assert int(second.stdout.readline().split()[-1]) <= begun
 

@@ -55,9 +55,21 @@ def test_a_run_without_a_success_is_repeated(db: Client) -> None:
 
 @pytest.mark.quorate(nodes=1)
 def test_a_success_that_cannot_be_recorded_has_an_unknown_outcome(quorate_cluster: Cluster) -> None:
-    once = quorate_cluster.client(timeout=3).once("nightly", DAY, ttl=LONG)
+    once = quorate_cluster.client(timeout=3).once("nightly", DAY, ttl=5)
     with pytest.raises(quorate.OutcomeUnknown, match="the job has run"):
         once.run(lambda held: quorate_cluster.kill(1))
+
+
+def test_callers_do_not_pile_up_behind_a_stuck_job(db: Client, caplog: pytest.LogCaptureFixture) -> None:
+    async def call() -> bool:
+        async with quorate.AsyncClient(timeout=PATIENCE) as client:
+            return await client.once("often", 0.05, ttl=1).run(lambda held: held.incr("runs"))
+
+    with db.lock("often", ttl=LONG):
+        assert not db.once("often", 0.05, ttl=1).run(lambda held: held.incr("runs"))
+        assert not asyncio.run(call())
+    assert caplog.text.count("has been held for a whole period") == 2
+    assert db.get("runs") is None
 
 
 def test_a_cancelled_job_is_repeated_with_asyncio(db: Client) -> None:

@@ -1,8 +1,11 @@
 //! lock: runs a command while holding a lock.
 
+mod once;
+mod unrevoked;
+
 use std::ffi::OsString;
 use std::future::pending;
-use std::io::{IsTerminal, Write};
+use std::io::Write;
 use std::os::unix::process::ExitStatusExt;
 use std::process::Command;
 use std::time::Duration;
@@ -16,15 +19,15 @@ use super::process_tree::{ProcessTree, exit_code, signal_exit_code};
 use super::progress::Progress;
 use super::relay::{CaughtStops, Relay, STOPS};
 use super::text::{Keep, escape, fence_text, parse_duration, parse_ttl};
-use crate::client::environment::{CERTIFICATES_VARIABLE, ENDPOINTS_VARIABLE};
-use crate::client::{Client, Lifetime, Lock, LockGuard, LockHolder, LockQueue, LockStatus, OnceCall, Range};
+use crate::client::environment::{
+    CERTIFICATES_VARIABLE, ENDPOINTS_VARIABLE, FENCE_VARIABLE, OUTER_FENCES_VARIABLE, inherited_fences,
+};
+use crate::client::{Client, Lifetime, Lock, LockGuard, LockHolder, LockQueue, LockStatus, Once, Range};
 use crate::launcher::end_with_parent;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::quoted;
 use crate::node::exit::{self, Failure};
 
-/// Gives the command its fence, for `--fence`.
-const FENCE_VARIABLE: &str = "QUORATE_FENCE";
 /// Gives the command the fencing token alone.
 const TOKEN_VARIABLE: &str = "QUORATE_FENCING_TOKEN";
 /// The time limit for leaving the queue, and then again for finding out who holds the lock.
@@ -74,7 +77,7 @@ pub(super) struct Args {
     /// Free the lock if its holder does not renew it for this time (500ms, 30s, 5m)
     #[arg(long, value_name = "TIME", default_value = "10s", value_parser = parse_ttl)]
     ttl: Duration,
-    /// Wait for the lock at most this long
+    /// Wait for the lock this long, also while the cluster does not answer
     #[arg(long, value_name = "TIME", value_parser = parse_duration)]
     wait: Option<Duration>,
     /// Do not wait for the lock
@@ -82,10 +85,14 @@ pub(super) struct Args {
     no_wait: bool,
     /// Run the command only if it has not yet succeeded in this period (10m, 1h, 1d)
     ///
-    /// Periods count from the first success, and a call up to a quarter of a period early counts for the next one. Only
-    /// exit code 0 is recorded, in the key NAME/once, so the next caller repeats a run that has failed or was killed.
-    /// A run that was asked to end, as by SIGTERM or Ctrl-C, counts as killed even if it exits with 0.
-    #[arg(long, value_name = "PERIOD", value_parser = parse_ttl, conflicts_with_all = ["limit", "status"])]
+    /// The command succeeds once in each period of the local clock, such as each day from midnight, and the repeat of a
+    /// failed run counts for the period of that run. Whatever the clock says, a call is skipped for 35% of a period
+    /// after a successful run began, and runs after 65% of a period without any call.
+    ///
+    /// Only exit code 0 is recorded, in the key NAME/once, so the next caller repeats a run that has failed or was
+    /// killed. A run that was asked to end, as by SIGTERM or Ctrl-C, counts as killed even if it exits with 0. Without
+    /// --wait, a caller waits for one period and --ttl, and then exits with 1.
+    #[arg(long, value_name = "PERIOD", value_parser = parse_ttl, conflicts_with = "limit")]
     once_per: Option<Duration>,
     /// Let up to N callers hold the lock at a time; all must give the same N
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
@@ -96,7 +103,7 @@ pub(super) struct Args {
     /// Time between SIGTERM and SIGKILL; at most a quarter of --ttl if the lock cannot be renewed
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = parse_duration)]
     grace: Duration,
-    /// Show the holder and the number of waiting clients, and exit
+    /// Show the holder, the number of waiting clients, and a job's last success and next run, and exit
     #[arg(long)]
     status: bool,
     #[command(flatten)]
@@ -111,7 +118,7 @@ impl Args {
                 return self.show(client).await;
             }
             let ended = self.run_locked(client, &target).await;
-            super::unrevoked::revoke_after_exit(client, &target, self.ttl);
+            unrevoked::report(client, self.ttl);
             ended
         })
     }
@@ -123,33 +130,42 @@ impl Args {
                 "a client of etcd holds a lock of this name; the two locks do not exclude each other",
             );
         }
-        output::print(self.cluster.json, status_text(&queue), &status_json(&queue))
+        let (mut text, mut value) = (status_text(&queue), status_json(&queue));
+        self.add_job_status(client, &mut text, &mut value).await?;
+        output::print(self.cluster.json, text, &value)
     }
 
     async fn run_locked(&self, client: &Client, target: &Target) -> Result<u8, Failure> {
         let mut relay = Relay::listen()?;
         let owner = self.owner.clone().unwrap_or_else(this_process);
         let lock = client.lock(self.name.clone()).with_owner(owner).with_ttl(self.ttl).with_limit(self.limit);
-        let once = self.once_per.map(|period| client.once(self.name.clone(), period).call()).transpose()?;
+        let once = self.once_per.map(|period| client.once(self.name.clone(), period).with_ttl(self.ttl));
+        let call = once.as_ref().map(Once::call).transpose()?;
         let guard = tokio::select! {
-            guard = self.acquire(&lock, client) => guard?,
+            guard = self.acquire(&lock, once.as_ref(), client) => guard?,
             number = relay.interruption() => {
                 // If this fails, the entry in the queue expires after its time to live.
                 let _ = leave_queue(client).await;
                 return Ok(signal_exit_code(number));
             }
         };
-        if let Some(call) = once {
+        if let Some(call) = call {
             let ended = self.run_once(&call, &guard, target, &mut relay).await;
             // The record decides the outcome. A lock that cannot be released expires.
             let _ = guard.release().await;
+            unrevoked::linger(client, self.ttl, &ended, &mut relay).await;
             return ended;
         }
         let ended = self.run_command(&guard, target, &mut relay).await;
         let released = guard.release_checked().await;
+        unrevoked::linger(client, self.ttl, &ended, &mut relay).await;
         let code = ended?;
         match released {
-            Ok(()) => Ok(code),
+            // The client has kept trying, and reports a lease that is left.
+            Ok(())
+            | Err(ClerkError::Timeout { .. } | ClerkError::Unavailable(_) | ClerkError::Overloaded { .. }) => {
+                Ok(code)
+            }
             Err(ClerkError::LockLost { .. }) => Err(self.lost("before the command ended")),
             Err(error) => {
                 // The command has finished, so a failure to print the warning does not matter.
@@ -163,52 +179,21 @@ impl Args {
         }
     }
 
-    /// Runs the command if the period has no success yet, and records its success.
-    async fn run_once(
-        &self,
-        call: &OnceCall,
-        guard: &LockGuard,
-        target: &Target,
-        relay: &mut Relay,
-    ) -> Result<u8, Failure> {
-        if !call.is_due(guard.fence()).await? {
-            if self.cluster.json {
-                return output::print(true, "", &json!({"skipped": true}));
-            }
-            // Cron would mail each line.
-            if std::io::stderr().is_terminal() {
-                output::note(format!(
-                    "{} has already succeeded in this period, as the key {} records; nothing was run",
-                    self.name_text(),
-                    quoted(call.key())
-                ));
-            }
-            return Ok(0);
-        }
-        let code = self.run_command(guard, target, relay).await?;
-        if code != 0 {
-            return Ok(code);
-        }
-        call.record(guard.fence()).await.map_err(|error| {
-            Failure::unavailable(format!(
-                "the command has succeeded, but recording that has failed, so the next caller may run it again: {}",
-                Failure::from(error).message
-            ))
-        })?;
-        Ok(0)
-    }
-
     /// Acquires the lock, waiting as long as the arguments allow.
-    async fn acquire(&self, lock: &Lock, client: &Client) -> Result<LockGuard, Failure> {
+    async fn acquire(&self, lock: &Lock, once: Option<&Once>, client: &Client) -> Result<LockGuard, Failure> {
         if self.no_wait || self.wait.is_some_and(|wait| wait.is_zero()) {
             return lock.try_acquire().await?.ok_or_else(|| self.held());
         }
         let _progress = Progress::waiting(format!("waiting for the lock {}", self.name_text()));
-        let Some(wait) = self.wait else { return Ok(lock.acquire().await?) };
-        let Ok(acquired) = timeout(wait, lock.acquire()).await else {
-            return Err(self.timed_out(client).await);
-        };
-        Ok(acquired?)
+        if let (Some(once), None) = (once, self.wait) {
+            return self.acquire_for_period(lock, once, client).await;
+        }
+        match lock.acquire_within(self.wait).await {
+            Ok(Some(guard)) => Ok(guard),
+            Ok(None) => Err(self.timed_out(client).await),
+            Err(ClerkError::Timeout { .. }) if self.wait.is_some() => Err(self.timed_out(client).await),
+            Err(error) => Err(error.into()),
+        }
     }
 
     /// Finds out why the wait for the lock timed out: the lock may be held, or the cluster may not answer.
@@ -266,6 +251,10 @@ impl Args {
         let mut command = Command::new(program);
         command.args(arguments);
         command.env(FENCE_VARIABLE, fence_text(&guard.fence()));
+        let outer_fences = Vec::from_iter(inherited_fences().iter().map(fence_text));
+        if !outer_fences.is_empty() {
+            command.env(OUTER_FENCES_VARIABLE, outer_fences.join("\n"));
+        }
         command.env(TOKEN_VARIABLE, guard.token().to_string());
         command.envs(crate::compat::commands::lock_variables(&self.name, guard.token()));
         command.env(ENDPOINTS_VARIABLE, target.endpoints.join(","));

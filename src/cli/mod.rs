@@ -80,7 +80,6 @@ mod text;
 mod times;
 mod top;
 mod undo;
-mod unrevoked;
 mod up;
 mod user;
 mod verify;

@@ -11,6 +11,7 @@ use tokio::sync::{Semaphore, SemaphorePermit, oneshot};
 use tokio::time::Instant;
 
 use super::Client;
+use super::once::{Zone, system_zone};
 use super::runtime::{ClerkRuntime, unavailable};
 use crate::logic::clerk_error::ClerkError;
 use crate::net::tls::random_secret;
@@ -102,6 +103,11 @@ impl Client {
             return SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         };
         (epoch.elapsed().as_millis() as u64).saturating_add_signed(error_ms.load(Ordering::Relaxed))
+    }
+
+    /// Returns the time zone. A simulated client has UTC.
+    pub(super) fn zone(&self) -> Zone {
+        if self.runtime.simulated.get().is_some() { |_| 0 } else { system_zone }
     }
 
     /// Whether this client may start threads. A local or simulated one stays on the thread of its caller.

@@ -177,6 +177,8 @@ pub(crate) use self::lock::{Limited, Ticket};
 pub(crate) use self::lock::{SEPARATOR, queue_of_lock};
 #[cfg(feature = "server")]
 pub(crate) use self::moment::Moment;
+#[cfg(feature = "cli")]
+pub(crate) use self::once::LastSuccess;
 pub use self::once::Once;
 pub use self::pages::{Page, Pages};
 pub use self::receipt::{Receipt, ReceiptError, Settlement};

@@ -1,28 +1,38 @@
 //! Jobs that succeed once in each period, however many callers start them.
 //!
-//! A caller takes the ordinary lock of the job, and reads the key `NAME/once`. Unless that records the caller's period,
-//! the caller runs the job, and writes the key with its fence. `periods` decides which period a call belongs to.
+//! A caller takes the ordinary lock of the job, and reads the key `NAME/once`. If the job is due, the caller runs it,
+//! and writes the key with its fence. Until then, `NAME/once/tried` says when the first attempt was called, so that a
+//! repeat counts for the same period. `periods` has the rule, and `record` the format.
 
+mod calendar;
 mod periods;
+mod record;
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 
-use self::periods::{Decision, Success};
+pub(super) use self::calendar::{Zone, system_zone};
+use self::periods::Rule;
+use self::record::Success;
 use super::{Client, Fence, IntoBytes, Lock};
 use crate::logic::clerk_error::ClerkError;
+use crate::logic::kv::op::Revision;
 use crate::logic::kv::quoted;
 use crate::messages::client::Consistency;
 
 /// The key that records the last success of a job is the job's name with this suffix.
 const RECORD_SUFFIX: &[u8] = b"/once";
+/// The key of an attempt is that of the record with this suffix. So the record exists only after a success.
+const ATTEMPT_SUFFIX: &[u8] = b"/tried";
 
 /// A job that succeeds once in each period, as returned by [`Client::once`].
 ///
-/// The periods count from the first success, by the callers' clocks. A call up to a quarter of a period early counts
-/// for the next period. So callers that start at about the same time agree, and a daily job also runs on a day of 23
-/// hours.
+/// The job succeeds once in each period of the local clock, such as each day from midnight, and the repeat of a failed
+/// run counts for the period of that run. Whatever the clock says, a call is skipped for 35% of a period after a
+/// successful run began, and runs after 65% of a period without any call.
 ///
 /// ```no_run
 /// # async fn demo(client: quorate::Client) -> Result<(), quorate::Error> {
@@ -65,7 +75,8 @@ impl Once {
     }
 
     /// Waits for the lock, and runs the job with its fence, unless the period of this call has a success already. Then
-    /// the result is `None`.
+    /// the result is `None`. So it is, with a warning in the log, if others keep the lock for a whole period and its
+    /// time to live: the callers of the next period take over.
     ///
     /// Only a job that returns `Ok` is recorded. After an error, a panic or a crash, the next caller runs the job
     /// again. The job's future is dropped if the lock is lost.
@@ -79,7 +90,14 @@ impl Once {
         E: From<ClerkError>,
     {
         let call = self.call()?;
-        let guard = self.lock.acquire().await?;
+        let Some(guard) = self.lock.acquire_within(self.patience().await?).await? else {
+            self.client.warn(format!(
+                "the job {} was not run, because its lock has been held for a whole period; if the holder is stuck, \
+                 end it, and otherwise choose a longer period",
+                quoted(&self.name)
+            ));
+            return Ok(None);
+        };
         let outcome = async {
             if !call.is_due(guard.fence()).await? {
                 return Ok(None);
@@ -98,87 +116,248 @@ impl Once {
         outcome
     }
 
-    /// Begins a call whose caller takes the lock itself. The call belongs to the present period, however long it then
-    /// waits for the lock.
+    /// Returns how long a caller waits for the lock. The time to live lets it outlast a holder that has crashed.
+    ///
+    /// It fails if the client has never reached a node, because a wrong address must not go unnoticed for that long.
+    #[doc(hidden)]
+    pub async fn patience(&self) -> Result<Duration, ClerkError> {
+        let is_overloaded = |error: &ClerkError| matches!(error, ClerkError::Overloaded { .. });
+        self.client.through_outages(|| self.client.sharding(), is_overloaded).await?;
+        Ok(self.period.saturating_add(self.lock.ttl))
+    }
+
+    /// Begins a call whose caller takes the lock itself.
     #[doc(hidden)]
     pub fn call(&self) -> Result<OnceCall, ClerkError> {
-        let period_ms = u64::try_from(self.period.as_millis()).unwrap_or(u64::MAX);
-        if !(1..=periods::LONGEST_MS).contains(&period_ms) {
-            let text = format!("the period must be between 1 ms and 100 years, not {:?}", self.period);
-            return Err(ClerkError::Invalid(text));
-        }
-        let key = [&self.name, RECORD_SUFFIX].concat().into();
-        Ok(OnceCall { client: self.client.clone(), key, period_ms, called_ms: self.client.unix_time_ms() })
+        Ok(OnceCall {
+            keys: Keys::of(&self.client, &self.name),
+            rule: rule_of(&self.client, self.period)?,
+            period: self.period,
+            called_ms: self.client.unix_time_ms(),
+            success: Arc::default(),
+        })
     }
 }
 
-/// One call of a [`Once`]. Its methods need the fence of the job's lock.
+fn rule_of(client: &Client, period: Duration) -> Result<Rule, ClerkError> {
+    let rule =
+        u64::try_from(period.as_millis()).ok().and_then(|period_ms| Rule::new(period_ms, client.zone()));
+    rule.ok_or_else(|| {
+        ClerkError::Invalid(format!("the period must be between 1 ms and 100 years, not {period:?}"))
+    })
+}
+
+/// The last success of a job.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg(feature = "cli")]
+pub(crate) struct LastSuccess {
+    /// When the run began, as a Unix time.
+    pub began_ms: u64,
+    pub token: Revision,
+    /// Empty if the holder had no name, or was a caller of 0.7.0.
+    pub owner: Bytes,
+    /// When the next call runs the job, if there is none before and at the latest. A record of 0.7.0 lacks the period.
+    pub due_ms: Option<(u64, u64)>,
+}
+
+#[cfg(feature = "cli")]
+impl LastSuccess {
+    fn of(success: Success, rule: Option<Rule>) -> LastSuccess {
+        let due_ms = rule.map(|rule| rule.due(&success)).map(|due| (due.at_ms, due.latest_ms));
+        LastSuccess { began_ms: success.began_ms, token: success.token, owner: success.owner, due_ms }
+    }
+}
+
+#[cfg(feature = "cli")]
+impl Client {
+    /// Returns the last success of a job, and the time of the first call since then that has not succeeded.
+    pub(crate) async fn job_status(
+        &self,
+        name: &str,
+        period: Option<Duration>,
+    ) -> Result<(Option<LastSuccess>, Option<u64>), ClerkError> {
+        let keys = Keys::of(self, name.as_bytes());
+        let given = period.map(|period| rule_of(self, period)).transpose()?;
+        let last = keys.last_success().await?;
+        let is_open = |tried_ms: &u64| last.as_ref().is_none_or(|last| last.began_ms < *tried_ms);
+        let tried_ms = keys.attempt().await?.time_ms().filter(is_open);
+        let recorded = last.as_ref().and_then(|last| Rule::new(last.schedule?.period_ms, self.zone()));
+        Ok((last.map(|last| LastSuccess::of(last, given.or(recorded))), tried_ms))
+    }
+}
+
+/// The keys of a job.
+#[derive(Clone, Debug)]
+struct Keys {
+    client: Client,
+    record: Bytes,
+    attempt: Bytes,
+}
+
+/// What the key of an attempt contains.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Attempt {
+    None,
+    CalledAt(u64),
+    /// The key has other data, or the user may use only the key that 0.7.0 needed. A repeat then counts for itself.
+    Unusable,
+}
+
+impl Attempt {
+    fn time_ms(self) -> Option<u64> {
+        if let Attempt::CalledAt(time_ms) = self { Some(time_ms) } else { None }
+    }
+}
+
+impl Keys {
+    fn of(client: &Client, name: &[u8]) -> Keys {
+        let record = [name, RECORD_SUFFIX].concat();
+        Keys {
+            client: client.clone(),
+            attempt: [&record, ATTEMPT_SUFFIX].concat().into(),
+            record: record.into(),
+        }
+    }
+
+    async fn last_success(&self) -> Result<Option<Success>, ClerkError> {
+        let Some(record) = self.client.get(self.record.clone()).await? else { return Ok(None) };
+        Success::parse(&record.value).map(Some).ok_or_else(|| {
+            ClerkError::Invalid(format!(
+                "the key {} is needed for the last success of the job, but contains something else; give the job \
+                 another name, or move the value to another key",
+                quoted(&self.record)
+            ))
+        })
+    }
+
+    async fn attempt(&self) -> Result<Attempt, ClerkError> {
+        match self.client.get(self.attempt.clone()).await {
+            Ok(None) => Ok(Attempt::None),
+            Ok(Some(found)) => {
+                Ok(record::number(&found.value, "tried").map_or(Attempt::Unusable, Attempt::CalledAt))
+            }
+            Err(ClerkError::PermissionDenied(_)) => Ok(Attempt::Unusable),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// One call of a [`Once`]. Its methods need the fence of the job's lock, and wait through outages while it is held.
 #[doc(hidden)]
 #[derive(Clone, Debug)]
 pub struct OnceCall {
-    client: Client,
-    key: Bytes,
-    period_ms: u64,
+    keys: Keys,
+    rule: Rule,
+    period: Duration,
     called_ms: u64,
+    /// The success that this call has found, or that its run will be. Clones share it.
+    success: Arc<Mutex<Option<Planned>>>,
+}
+
+#[derive(Clone, Debug)]
+struct Planned {
+    success: Success,
+    has_attempt: bool,
 }
 
 impl OnceCall {
-    /// Whether the period of this call has no success yet.
+    /// Whether the caller must now run the job.
     pub async fn is_due(&self, fence: Fence) -> Result<bool, ClerkError> {
-        let last = self.last_success().await?;
-        match periods::decide(last, self.period_ms, self.called_ms) {
-            Decision::Run(_) => Ok(true),
-            Decision::Skip(None) => Ok(false),
-            Decision::Skip(Some(updated)) => {
-                // If this is lost, the next period may begin early, and still has one success.
-                let _ = self.client.fenced(fence).put(self.key.clone(), updated.to_string()).await;
-                Ok(false)
+        let Keys { client, record, attempt: attempt_key } = &self.keys;
+        let fenced = client.fenced(fence.clone());
+        let last = self.while_held(&fence, || self.keys.last_success()).await?;
+        if let Some(last) = &last {
+            self.check_clock(last)?;
+            if !self.rule.is_due(Some(last), self.called_ms) {
+                let updated = self.rule.after_skip(last, self.called_ms);
+                if let Some(updated) = &updated {
+                    // If this is lost, a later call may mistake the time since the last one for a pause.
+                    let _ = fenced.put(record.clone(), updated.to_string()).await;
+                }
+                let success = updated.unwrap_or_else(|| last.clone());
+                *self.success.lock() = Some(Planned { success, has_attempt: false });
+                return Ok(false);
             }
         }
+        let place = self.while_held(&fence, || client.get(fence.place.clone())).await?;
+        let owner = place.ok_or_else(|| fence.lost())?.value;
+        let attempt = self.while_held(&fence, || self.keys.attempt()).await?;
+        let success = self.rule.run(last.as_ref(), attempt.time_ms(), self.called_ms, client.unix_time_ms());
+        let schedule = success.schedule.expect("a new record has a schedule");
+        if attempt != Attempt::Unusable && attempt != Attempt::CalledAt(schedule.first_ms) {
+            // If this is lost and the run fails, its repeat counts for its own period.
+            let _ = fenced.put(attempt_key.clone(), format!("tried={}", schedule.first_ms)).await;
+        }
+        let success = Success { token: fence.token, owner, ..success };
+        *self.success.lock() = Some(Planned { success, has_attempt: attempt != Attempt::Unusable });
+        if let Some(warning) = self.warning() {
+            client.warn(warning);
+        }
+        Ok(true)
     }
 
-    /// Records that the job has succeeded.
+    /// Returns what is wrong with the schedule of a call that is due.
+    pub(crate) fn warning(&self) -> Option<String> {
+        self.success.lock().as_ref()?.success.schedule.filter(|schedule| schedule.runs_too_often())?;
+        Some(format!(
+            "the job {} runs more often than once in each period, because its calls are only a little less than a \
+             period apart; call it once in each period, or at least twice",
+            quoted(&self.keys.record[..self.keys.record.len() - RECORD_SUFFIX.len()])
+        ))
+    }
+
+    /// Records that the job has succeeded, after [`is_due`](Self::is_due) has returned true.
     pub async fn record(&self, fence: Fence) -> Result<(), ClerkError> {
-        let fenced = self.client.fenced(fence.clone());
-        loop {
-            let last = self.last_success().await?;
-            if last.is_some_and(|last| last.token == fence.token) {
-                return Ok(());
-            }
-            // Another caller can only have written the key if this one has lost the lock.
-            let Decision::Run(mut success) = periods::decide(last, self.period_ms, self.called_ms) else {
-                return Err(fence.lost());
-            };
-            success.token = fence.token;
-            match fenced.put(self.key.clone(), success.to_string()).await {
+        let planned = self.success.lock().clone().filter(|planned| planned.success.token == fence.token);
+        let Planned { success, has_attempt } = planned.expect("only a call that was due records a success");
+        let fenced = self.keys.client.fenced(fence.clone());
+        self.while_held(&fence, || self.write(&fenced, &success, fence.token)).await?;
+        if has_attempt {
+            // If this is lost, the key is ignored, because it is older than the success.
+            let _ = fenced.delete(self.keys.attempt.clone()).await;
+        }
+        Ok(())
+    }
+
+    async fn write(&self, fenced: &Client, success: &Success, token: Revision) -> Result<(), ClerkError> {
+        // An earlier attempt may have succeeded unnoticed, and the lock may have been lost since.
+        while self.keys.last_success().await?.is_none_or(|last| last.token != token) {
+            match fenced.put(self.keys.record.clone(), success.to_string()).await {
                 Err(ClerkError::Maybe) => {}
                 outcome => return outcome.map(drop),
             }
         }
+        Ok(())
+    }
+
+    /// Returns the success for which this call was skipped, or which it has recorded.
+    #[cfg(feature = "cli")]
+    pub(crate) fn last_success(&self) -> Option<LastSuccess> {
+        self.success.lock().clone().map(|planned| LastSuccess::of(planned.success, Some(self.rule)))
     }
 
     /// Returns the key of the record.
     pub fn key(&self) -> &[u8] {
-        &self.key
+        &self.keys.record
     }
 
-    async fn last_success(&self) -> Result<Option<Success>, ClerkError> {
-        let Some(record) = self.client.get(self.key.clone()).await? else { return Ok(None) };
-        let key = quoted(&self.key);
-        let Some(last) = Success::parse(&record.value) else {
-            return Err(ClerkError::Invalid(format!(
-                "the key {key} is needed for the last success of the job, but contains something else; give the job \
-                 another name, or move the value to another key"
-            )));
-        };
-        // One wrong clock must not keep all other callers from running the job, in silence.
-        if let Some(ahead) = last.ahead_of(self.client.unix_time_ms(), self.period_ms) {
-            return Err(ClerkError::Invalid(format!(
-                "the last success of the job is dated {} s in the future; correct the clock of this machine or of the \
-                 one that ran the job. If that one was wrong, delete the key {key}, and the next call runs the job",
-                ahead.as_secs()
-            )));
-        }
-        Ok(Some(last))
+    async fn while_held<T, F>(&self, fence: &Fence, attempt: impl FnMut() -> F) -> Result<T, ClerkError>
+    where
+        F: Future<Output = Result<T, ClerkError>>,
+    {
+        let client = &self.keys.client;
+        client.through_outages(attempt, |_| client.runtime.held.lock().contains(&fence.place)).await
+    }
+
+    /// One wrong clock must not keep all other callers from running the job, in silence.
+    fn check_clock(&self, last: &Success) -> Result<(), ClerkError> {
+        let now_ms = self.keys.client.unix_time_ms();
+        let Some(ahead) = last.ahead_of(now_ms, self.period.as_millis() as u64) else { return Ok(()) };
+        Err(ClerkError::Invalid(format!(
+            "the last success of the job is dated {} s in the future; correct the clock of this machine or of the one \
+             that ran the job. If that one was wrong, delete the key {}, and the next call runs the job",
+            ahead.as_secs(),
+            quoted(&self.keys.record)
+        )))
     }
 }

@@ -2,9 +2,12 @@
 //! itself is stopped or killed.
 
 use std::ffi::OsStr;
+use std::fs::File;
 use std::io::{BufRead, BufReader};
+use std::os::fd::FromRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::process::{Child, Command, Stdio};
+use std::ptr::null_mut;
 use std::time::Duration;
 
 use common::wait::block_until;
@@ -53,11 +56,15 @@ fn lock_runs_a_command() {
     the_command_gets_its_fence_and_the_endpoints(&cluster);
     the_exit_code_is_that_of_the_command(&cluster);
     waiting_for_a_held_lock_is_optional(&cluster);
+    a_deletion_by_the_command_spares_its_locks(&cluster);
     a_stopped_holder_loses_the_lock_and_terminates_its_command(&cluster);
     the_command_ends_with_a_killed_holder(&cluster);
     signals_are_forwarded(&cluster);
     arguments_may_be_any_bytes(&cluster);
     a_job_succeeds_once_in_its_period(&cluster);
+    a_record_of_0_7_0_keeps_its_meaning(&cluster);
+    periods_follow_the_time_zone(&cluster);
+    a_caller_waits_only_for_one_period(&cluster);
     a_limit_admits_that_many_holders(&cluster);
 }
 
@@ -70,8 +77,20 @@ fn a_job_succeeds_once_in_its_period(cluster: &Cluster) {
     let (mut cancelled, _) = start_locked(cluster, "nightly", &daily, shuts_down);
     assert!(signal(cancelled.id(), libc::SIGTERM));
     assert_eq!(cancelled.wait().expect("it ends").code(), Some(143));
-    assert_eq!(locked(cluster, "nightly", &daily, "echo ran"), silent(0, "ran\n"));
+    let failed = status(cluster, "nightly")["once"].take();
+    assert!(failed["last_success"].is_null() && failed["tried"].is_string(), "{failed}");
+    assert_eq!(
+        locked(cluster, "nightly", &["--once-per", "1d", "--owner", "ann"], "echo ran"),
+        silent(0, "ran\n")
+    );
     assert_eq!(locked(cluster, "nightly", &daily, "echo ran"), silent(0, ""));
+    let done = status(cluster, "nightly")["once"].take();
+    assert!(done["last_success"]["owner"] == "ann" && done["tried"].is_null(), "{done}");
+    assert!(done["last_success"]["began"].as_str() < done["next_due"].as_str(), "{done}");
+    let shown = run(cluster, &["lock", "nightly", "--status"]).1;
+    assert!(shown.contains(" by ann, ") && shown.contains("\nnext due: 2"), "{shown}");
+    let said = on_terminal(quorate(cluster, &["lock", "nightly", "--once-per", "1d", "--", "false"]));
+    assert!(said.contains("is not due") && said.contains(" by ann, ") && said.contains("next due"), "{said}");
     let (_, stdout, _) = locked(cluster, "nightly", &["--once-per", "1d", "--json"], "echo ran");
     assert_eq!(serde_json::from_str::<Value>(&stdout).expect("JSON"), json!({"skipped": true}));
     assert_eq!(run(cluster, &["del", "nightly/once"]).0, Some(0));
@@ -81,6 +100,78 @@ fn a_job_succeeds_once_in_its_period(cluster: &Cluster) {
         locked(cluster, "nightly", &daily, &format!("{binary} del ${{QUORATE_FENCE%:*}}"));
     assert_eq!(code, Some(3), "{stderr}");
     assert_eq!(locked(cluster, "nightly", &daily, "echo ran"), silent(0, "ran\n"));
+}
+
+/// Returns what a successful command prints on its standard error, if that is a terminal.
+fn on_terminal(mut command: Command) -> String {
+    let (mut screen, mut terminal) = (0, 0);
+    // SAFETY: the pointers are valid or null, and nothing else owns the new descriptors.
+    let (screen, terminal) = unsafe {
+        assert_eq!(libc::openpty(&mut screen, &mut terminal, null_mut(), null_mut(), null_mut()), 0);
+        (File::from_raw_fd(screen), File::from_raw_fd(terminal))
+    };
+    assert!(command.stderr(terminal).status().expect("it starts").success());
+    // Other tests' children may have inherited the terminal, so its end may not come.
+    let lines = BufReader::new(screen).lines().map_while(Result::ok);
+    lines.take_while(|line| !line.contains("quorate del")).collect()
+}
+
+fn a_record_of_0_7_0_keeps_its_meaning(cluster: &Cluster) {
+    // 2026-01-01, 02:00 UTC.
+    let record = "start=1767232800000 called=1767232800000 token=7 polled=0";
+    assert_eq!(run(cluster, &["put", "old/once", record]).0, Some(0));
+    assert!(status(cluster, "old")["once"]["next_due"].is_null());
+    let shown = run(cluster, &["lock", "old", "--status", "--once-per", "1d"]).1;
+    assert!(shown.ends_with("next due: 2026-01-01 20:00:00Z\n"), "{shown}");
+    assert_eq!(run(cluster, &["put", "old/once", "other data"]).0, Some(0));
+    assert_eq!(status(cluster, "old"), json!({"holder": null, "waiting": 0}));
+}
+
+fn periods_follow_the_time_zone(cluster: &Cluster) {
+    // Of two zones that are half a day apart, at least one has its midnight more than 35% of a day away.
+    let ends_at_midnight = |(zone, midnight): (&str, &str)| {
+        let mut command = quorate(cluster, &["lock", zone, "--once-per", "1d", "--", "true"]);
+        assert_eq!(common::run(command.env("TZ", zone)).0, Some(0));
+        status(cluster, zone)["once"]["next_due_at_latest"].as_str().expect("a time").ends_with(midnight)
+    };
+    assert!([("EAST-5", "T19:00:00Z"), ("WEST7", "T07:00:00Z")].into_iter().any(ends_at_midnight));
+}
+
+fn a_caller_waits_only_for_one_period(cluster: &Cluster) {
+    let (mut stuck, _) = start_locked(cluster, "stuck", &[], "echo begun; exec sleep 600");
+    let (code, stdout, stderr) = locked(cluster, "stuck", &["--once-per", "1s", "--ttl", "2s"], "echo ran");
+    assert_eq!((code, &*stdout), (Some(1), ""), "{stderr}");
+    assert!(stderr.contains("has been held for a whole period"), "{stderr}");
+    assert!(signal(stuck.id(), libc::SIGTERM));
+    stuck.wait().expect("it ends");
+}
+
+#[test]
+fn an_outage_leaves_no_process_behind_and_the_lease_is_named() {
+    let cluster = Cluster::start(1, "");
+    let node = NodeId(1);
+    let (mut holder, _) = start_locked(&cluster, "left", &["--ttl", "1h"], "echo begun; exec sleep 600");
+    let marker = format!("LEFT_BY={}", holder.id());
+    let mut waiter = quorate(&cluster, &["lock", "left", "--ttl", "1h", "--", "true"]);
+    let waiter = waiter.env("LEFT_BY", holder.id().to_string()).spawn().expect("it starts");
+    block_until("the queue", || status(&cluster, "left")["waiting"] == 1);
+    assert!(cluster.signal(node, libc::SIGSTOP));
+    assert!(signal(waiter.id(), libc::SIGINT));
+    let output = waiter.wait_with_output().expect("it ends");
+    let has_marker = |process: &std::fs::DirEntry| {
+        let variables = std::fs::read(process.path().join("environ")).unwrap_or_default();
+        variables.split(|byte| *byte == 0).any(|variable| variable == marker.as_bytes())
+    };
+    let left = std::fs::read_dir("/proc").into_iter().flatten().flatten().find(has_marker);
+    assert!(cluster.signal(node, libc::SIGCONT));
+    assert!(left.is_none(), "{left:?}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    let remedy = stderr.split('`').nth(1).and_then(|it| it.strip_prefix("quorate ")).expect("a command");
+    // The node may still read the revocation that was sent to it.
+    assert!(matches!(run(&cluster, &Vec::from_iter(remedy.split(' '))).0, Some(0 | 1)), "{remedy}");
+    assert_eq!(status(&cluster, "left")["waiting"], 0);
+    assert!(signal(holder.id(), libc::SIGTERM));
+    holder.wait().expect("it ends");
 }
 
 fn a_limit_admits_that_many_holders(cluster: &Cluster) {
@@ -148,6 +239,22 @@ fn the_exit_code_is_that_of_the_command(cluster: &Cluster) {
     // These fail if a command above did not release the lock.
     assert_eq!(locked(cluster, "codes", &["--no-wait"], "true").0, Some(0));
     assert_eq!(locked(cluster, "codes", &["--wait", "0s"], "true").0, Some(0));
+}
+
+fn a_deletion_by_the_command_spares_its_locks(cluster: &Cluster) {
+    let binary = env!("CARGO_BIN_EXE_quorate");
+    let script = r#""$0" put catalog/item old && "$0" del --prefix catalog/ &&
+        echo 'del --prefix catalog/' | "$0" batch && "$0" range --prefix catalog/ --count"#;
+    let inner = [binary, "lock", "catalog/part", "--limit", "2", "--", "sh", "-c", script, binary];
+    let (code, stdout, stderr) = run(cluster, &[&["lock", "catalog", "--"][..], &inner].concat());
+    assert_eq!((code, &*stdout), (Some(0), "version 1\ndeleted 1 key\ndeleted 0 keys\n2\n"), "{stderr}");
+
+    // A process that a former holder has left behind is no holder.
+    let (_, fence, _) = locked(cluster, "catalog", &[], r#"printf %s "$QUORATE_FENCE""#);
+    let (mut holder, _) = start_locked(cluster, "catalog", &[], "echo begun; exec sleep 600");
+    let mut deletion = quorate(cluster, &["del", "--prefix", "catalog/"]);
+    assert_eq!(common::run(deletion.env("QUORATE_FENCE", fence)).1, "deleted 1 key\n");
+    assert_eq!(holder.wait().expect("it ends").code(), Some(3));
 }
 
 fn waiting_for_a_held_lock_is_optional(cluster: &Cluster) {

@@ -17,6 +17,7 @@ const CALLERS: usize = 5;
 const SPREAD_MS: u64 = 30_000;
 /// Callers agree if they start within a quarter of it.
 const PERIOD: Duration = Duration::from_secs(125);
+const HOUR: Duration = Duration::from_secs(3600);
 const LONGEST_JOB_MS: u64 = 4000;
 
 /// What the callers of the present period have done.
@@ -136,5 +137,66 @@ fn a_foreign_record_or_one_from_the_future_is_an_error_and_stays() {
         }
         let outcome = client.once("other", Duration::ZERO).run(async |_| Ok::<_, Error>(())).await;
         assert!(matches!(outcome, Err(Error::Invalid(_))));
+    });
+}
+
+#[test]
+fn a_success_is_recorded_after_an_outage_that_its_lock_has_survived() {
+    TestCluster::simulate(0, 1, async |cluster| {
+        let node = cluster.nodes()[0];
+        let client = cluster.client().await.with_deadline(Duration::from_secs(5));
+        for (name, ttl_s, is_recorded) in [("long", 120, true), ("short", 10, false)] {
+            let once = client.once(name, HOUR).with_ttl(Duration::from_secs(ttl_s));
+            let job = async |_| {
+                cluster.kill(node).await;
+                Ok::<_, Error>(())
+            };
+            let restart = async {
+                sleep(Duration::from_secs(40)).await;
+                cluster.restart(node).await;
+            };
+            let (outcome, ()) = join(once.run(job), restart).await;
+            assert_eq!(outcome.is_ok(), is_recorded, "{outcome:?}");
+            assert_eq!(once.run(async |_| Ok::<_, Error>(())).await, Ok((!is_recorded).then_some(())));
+        }
+    });
+}
+
+#[test]
+fn callers_neither_pile_up_behind_a_stuck_job_nor_run_in_a_burst() {
+    TestCluster::simulate(0, 1, async |cluster| {
+        let client = cluster.client().await;
+        let stuck = client.lock("job").acquire().await.expect("a free lock");
+        let call = async |period: u32| {
+            sleep(PERIOD * period).await;
+            client.once("job", PERIOD).run(async |_| Ok::<_, Error>(())).await.expect("no error")
+        };
+        let end = async {
+            sleep(PERIOD * 6 + Duration::from_secs(5)).await;
+            let waiting = client.lock_status("job").await.expect("a status").waiting;
+            stuck.release().await.expect("it was held");
+            waiting
+        };
+        let (runs, waiting) = join(join_all((0..14).map(|caller| call(caller / 2))), end).await;
+        assert_eq!((runs.iter().flatten().count(), waiting), (1, 4));
+    });
+}
+
+#[test]
+fn the_repeat_of_a_failed_run_counts_for_the_period_of_that_run() {
+    TestCluster::simulate(0, 1, async |cluster| {
+        let client = cluster.client().await;
+        // Each phase of the clock, so that some repeats are in the next period.
+        for _ in 0..10 {
+            let once = client.once("job", PERIOD);
+            let failure = Error::Invalid("the job failed".to_owned());
+            assert_eq!(once.run(async |_| Err::<(), _>(failure.clone())).await, Err(failure));
+            for pause in [PERIOD / 2, PERIOD * 51 / 100] {
+                sleep(pause).await;
+                assert_eq!(once.run(async |_| Ok::<_, Error>(())).await, Ok(Some(())));
+            }
+            assert_eq!(client.get("job/once/tried").await, Ok(None));
+            sleep(PERIOD * 109 / 100).await;
+        }
     });
 }
