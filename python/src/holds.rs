@@ -3,30 +3,19 @@
 use std::time::Duration;
 
 use quorate::client::{Client, Consistency, Ephemeral, Error, Lock, LockGuard};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
 use crate::calls::Resource;
 use crate::outcome::{Failure, Kind, Outcome, Value};
 use crate::thread::Context;
 
-const RETRY_DELAY: Duration = Duration::from_millis(250);
-
 /// Returns `None` if another client has kept the lock for all of `patience`.
-pub async fn acquire(
-    client: &Client,
-    lock: &Lock,
-    patience: Option<Duration>,
-) -> Result<Option<LockGuard>, Failure> {
-    if patience == Some(Duration::ZERO) {
-        return Ok(lock.try_acquire().await?);
-    }
-    match timeout(patience.unwrap_or(Duration::MAX), wait_for(client, lock)).await {
-        Ok(acquired) => Ok(Some(acquired?)),
-        Err(_) if lock.is_queued() => Ok(None),
-        Err(_) => Err(Failure::new(
-            Kind::LockUnavailable,
-            "the cluster has not said in time whether the lock is free",
-        )),
+pub async fn acquire(lock: &Lock, patience: Option<Duration>) -> Result<Option<LockGuard>, Failure> {
+    match lock.acquire_within(patience).await {
+        Err(Error::Timeout { cause, .. }) if patience.is_some_and(|patience| !patience.is_zero()) => {
+            Err(Failure::new(Kind::LockUnavailable, cause))
+        }
+        acquired => Ok(acquired?),
     }
 }
 
@@ -35,25 +24,6 @@ pub async fn explain_taken(client: &Client, error: Error) -> Result<Outcome, Err
     let Error::VersionMismatch { key, .. } = error else { return Err(error) };
     let current = client.with_consistency(Consistency::Linearizable).get(&key).await?;
     Ok(Err(Failure::conflict(&key, "already exists, and is exclusive", current.into())))
-}
-
-/// Waits through outages, so that a standby is still there afterwards. But a wrong address is an error.
-async fn wait_for(client: &Client, lock: &Lock) -> Result<LockGuard, Error> {
-    loop {
-        match client.sharding().await {
-            Ok(_) => break,
-            Err(Error::Overloaded { .. }) => sleep(RETRY_DELAY).await,
-            Err(error) => return Err(error),
-        }
-    }
-    loop {
-        match lock.acquire().await {
-            Err(Error::Timeout { .. } | Error::Unavailable(_) | Error::Overloaded { .. }) => {
-                sleep(RETRY_DELAY).await
-            }
-            outcome => return outcome,
-        }
-    }
 }
 
 /// Waits until the lock or the ephemeral key of a call is lost or released.

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::ClientOptions;
+use super::{ClientOptions, Fence};
 use crate::logic::access::Token;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::notation::parse_endpoint;
@@ -16,6 +16,10 @@ use crate::net::transport::Transport;
 pub const ENDPOINTS_VARIABLE: &str = "QUORATE_ENDPOINTS";
 /// The path of the certificates.
 pub(crate) const CERTIFICATES_VARIABLE: &str = "QUORATE_CERTIFICATES";
+/// The fence that `quorate lock` gives its command.
+pub(crate) const FENCE_VARIABLE: &str = "QUORATE_FENCE";
+/// The fences of the locks under which that `quorate lock` runs itself, one on each line.
+pub(crate) const OUTER_FENCES_VARIABLE: &str = "QUORATE_OUTER_FENCES";
 const TOKEN_FILE_VARIABLE: &str = "QUORATE_TOKEN_FILE";
 
 /// The nodes of `quorate up`.
@@ -51,6 +55,12 @@ impl ClientOptions {
         }
         Ok(options)
     }
+}
+
+/// Returns the fences of each `quorate lock` under which this process was started. The locks may have ended since.
+pub(crate) fn inherited_fences() -> Vec<Fence> {
+    let texts = [OUTER_FENCES_VARIABLE, FENCE_VARIABLE].map(|name| std::env::var(name).unwrap_or_default());
+    texts.iter().flat_map(|text| text.lines()).filter_map(|line| Fence::parse(line).ok()).collect()
 }
 
 fn invalid(variable: &str, error: impl std::fmt::Display) -> ClerkError {

@@ -5,6 +5,7 @@ use std::time::Duration;
 use tokio::sync::oneshot;
 
 use super::errors::detailed_reply;
+use super::lock::OwnQueues;
 use super::{Client, Fence, IntoBytes, RequestError, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
@@ -155,7 +156,23 @@ impl Client {
     /// # Ok(())
     /// # }
     /// ```
-    pub async fn txn(&self, mut txn: Txn) -> Result<(bool, Vec<OpResult>), ClerkError> {
+    pub async fn txn(&self, txn: Txn) -> Result<(bool, Vec<OpResult>), ClerkError> {
+        if txn.ops().any(|op| matches!(op, Op::DeleteRange { .. })) {
+            // Boxed, so that the futures of all other writes stay small.
+            return Box::pin(self.txn_sparing_locks(txn)).await;
+        }
+        self.txn_with_fence(txn).await
+    }
+
+    async fn txn_sparing_locks(&self, txn: Txn) -> Result<(bool, Vec<OpResult>), ClerkError> {
+        let ops = Vec::from_iter(txn.ops());
+        let spared = self.own_queues(&ops).await?.spare(&txn);
+        let (succeeded, mut results) = self.txn_with_fence(spared).await?;
+        OwnQueues::merge_results(&txn, succeeded, &mut results)?;
+        Ok((succeeded, results))
+    }
+
+    async fn txn_with_fence(&self, mut txn: Txn) -> Result<(bool, Vec<OpResult>), ClerkError> {
         let Some(fence) = &self.fence else { return outcome(self.change(Command::Txn(txn)).await?) };
         let only_reads =
             |op: &Op| if let Op::Txn(txn) = op { txn.ops().all(Op::is_read) } else { op.is_read() };
@@ -237,7 +254,12 @@ impl Client {
     /// # Errors
     /// See [`ClerkError`].
     pub async fn execute(&self, op: Op) -> Result<OpResult, ClerkError> {
-        if self.fence.is_none() {
+        let sweeps_lock = match &op {
+            Op::DeleteRange { .. } => !Box::pin(self.own_queues(&[&op])).await?.is_empty(),
+            Op::Txn(txn) => !Box::pin(self.own_queues(&Vec::from_iter(txn.ops()))).await?.is_empty(),
+            _ => false,
+        };
+        if self.fence.is_none() && !sweeps_lock {
             return Ok(self.change(Command::Do(op)).await?.result);
         }
         only(self.batch(vec![op]).await)

@@ -4,7 +4,8 @@
 //! oldest key holds the lock, and the revision that created it is the fencing token. So the store needs no special
 //! support for locks. etcd's clients work the same way. `queue` is that algorithm. `claim` runs it for a caller
 //! in this process, and `ticket` for a client of the HTTP port. `election` uses a lock to elect a leader, and
-//! `limit` uses several to admit more than one holder.
+//! `limit` and `slots` use several to admit more than one holder. `wait` outlasts outages, and `spare` keeps a holder
+//! from deleting its own lock.
 //!
 //! Two slashes keep the queue apart from the keys that the lock protects, such as `NAME/newest`, and from the queue of
 //! the lock `NAME/part`.
@@ -14,8 +15,11 @@ mod election;
 mod fence;
 mod limit;
 mod queue;
+mod slots;
+mod spare;
 #[cfg(feature = "server")]
 mod ticket;
+mod wait;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -28,6 +32,7 @@ use self::claim::{CheckFirst, Claim, SharedState, State};
 pub use self::election::{Election, Leader, Leadership, Observer};
 pub use self::fence::Fence;
 pub(crate) use self::limit::Limited;
+pub(super) use self::spare::OwnQueues;
 #[cfg(feature = "server")]
 pub(crate) use self::ticket::Ticket;
 use super::clock::LeaseClock;
@@ -101,11 +106,10 @@ pub struct Lock {
     name: Bytes,
     /// The number of clients that may hold it at a time.
     limit: u32,
-    /// If this is the gate or a slot of a lock with a limit: what follows that lock's queue in its keys.
-    part: Bytes,
     owner: Bytes,
-    ttl: Duration,
+    pub(super) ttl: Duration,
     pub(super) clock: LeaseClock,
+    /// Whether the call that is waiting has an entry behind that of another client. If not, it waits for the cluster.
     is_queued: Arc<AtomicBool>,
 }
 
@@ -119,7 +123,6 @@ impl Client {
             client,
             name: name.into_bytes(),
             limit: 1,
-            part: Bytes::new(),
             owner: Bytes::new(),
             ttl: DEFAULT_TTL,
             clock: LeaseClock::SYSTEM,
@@ -131,18 +134,6 @@ impl Client {
     /// unless the fence still holds its lock. Reads and lease operations are not affected.
     pub fn fenced(&self, fence: Fence) -> Client {
         Client { fence: Some(Arc::new(fence)), ..self.clone() }
-    }
-
-    /// Returns the queue that a deletion of this range must spare: that of the fence, or that of a held lock with the
-    /// name of the prefix. A range that names the queue itself is meant to delete it.
-    pub(super) fn own_queue_within(&self, range: &Range) -> Option<Range> {
-        let named =
-            Range::prefix([range.start.strip_suffix(b"/").unwrap_or(&range.start), SEPARATOR].concat());
-        let is_held = self.runtime.held.lock().range(named.start.clone()..named.end.clone()).next().is_some();
-        let of_fence = self.fence.as_ref().map(|fence| Range::prefix(fence.queue()));
-        let is_within =
-            |queue: &Range| range.start < queue.start && (range.end.is_empty() || queue.end <= range.end);
-        of_fence.into_iter().chain(is_held.then_some(named)).find(is_within)
     }
 
     /// Warns once if the keys of a folder include the queue of the lock with the same name.
@@ -220,7 +211,7 @@ impl Lock {
     ///
     /// # Errors
     /// See [`ClerkError`]; [`Timeout`](ClerkError::Timeout) if the cluster does not respond within the client's
-    /// deadline.
+    /// deadline. [`acquire_within`](Self::acquire_within) also waits through outages.
     pub async fn acquire(&self) -> Result<LockGuard, ClerkError> {
         self.claim(true).await?.ok_or_else(client_closed)
     }
@@ -233,18 +224,8 @@ impl Lock {
         self.claim(false).await
     }
 
-    /// Whether the call that is waiting has an entry behind that of another client. If not, it waits for the cluster.
-    #[doc(hidden)]
-    pub fn is_queued(&self) -> bool {
-        self.is_queued.load(Ordering::Relaxed)
-    }
-
     async fn claim(&self, wait: bool) -> Claimed {
-        // The box keeps the future of a plain lock small.
-        if self.limit == 1 { self.claim_entry(wait).await } else { Box::pin(self.claim_slot(wait)).await }
-    }
-
-    async fn claim_entry(&self, wait: bool) -> Claimed {
+        self.check_limit()?;
         let (claim, acquired) = self.prepare(wait, Arc::default()).await?;
         self.client.runtime.run_keeper(claim)?;
         acquired.await
@@ -278,8 +259,7 @@ impl Lock {
             let text = "the name of a lock must not end with `/` or contain `//`";
             return Err(ClerkError::Invalid(text.to_owned()));
         }
-        let queue = queue_of_lock(&self.name, self.client.sharding().await?);
-        Ok([queue, self.part.clone()].concat().into())
+        Ok(queue_of_lock(&self.name, self.client.sharding().await?))
     }
 
     /// Returns all entries of the queue. The first one holds the lock.

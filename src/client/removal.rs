@@ -1,6 +1,5 @@
 //! Removes many things with one request: the keys of a range, or old revisions.
 
-use bytes::Bytes;
 use futures_util::future::join_all;
 
 use super::moment::Moment;
@@ -40,7 +39,8 @@ impl Client {
     /// limits of the range. Returns their number. Each shard deletes its keys atomically, independently of the others,
     /// unless the client is [atomic](Self::atomic) or [fenced](Self::fenced): then the deletion is one transaction.
     ///
-    /// It spares the lock of the fence, and a lock of this client whose name is the prefix, such as `jobs` for `jobs/`.
+    /// It spares the locks that the caller holds, with their other holders and waiters: those of this client and its
+    /// fence, and of each `quorate lock` under which the process runs. A range that begins within a queue deletes it.
     ///
     /// # Errors
     /// See [`ClerkError`]. [`is_maybe`](ClerkError::is_maybe) also holds if only some shards have deleted their keys.
@@ -51,13 +51,8 @@ impl Client {
     /// Like [`delete_range`](Self::delete_range). With `is_traced`, a transaction also takes a moment, which needs the
     /// right to read the keys.
     pub(crate) async fn delete_keys(&self, range: Range, is_traced: bool) -> Result<Deletion, ClerkError> {
-        let deletion =
-            |start: &Bytes, end: &Bytes| Op::DeleteRange { start: start.clone(), end: end.clone() };
-        let op = &deletion(&range.start, &range.end);
-        let parts = match self.own_queue_within(&range) {
-            Some(queue) => vec![deletion(&range.start, &queue.start), deletion(&queue.end, &range.end)],
-            None => vec![op.clone()],
-        };
+        let op = &Op::DeleteRange { start: range.start.clone(), end: range.end.clone() };
+        let parts = self.own_queues(&[op]).await?.parts_of(op);
         let shards = self.shards_of_range(op).await?;
         if self.fence.is_some() || (self.is_atomic && shards.len() > 1) {
             let client = Client { shard: None, ..self.clone() };
@@ -71,13 +66,20 @@ impl Client {
         if parts.len() > 1 && self.shard.is_none() {
             return self.delete_together(&range, parts, is_traced).await;
         }
-        let delete = |shard| async move {
-            let Reply { revision, result } = self.with_shard(shard).change(Command::Do(op.clone())).await?;
+        let delete = |shard, part| async move {
+            let Reply { revision, result } = self.with_shard(shard).change(Command::Do(part)).await?;
             Ok::<_, ClerkError>((count_of(result)?, shard, revision))
         };
-        let outcomes = join_all(shards.into_iter().map(delete)).await;
+        let mut deletions = Vec::new();
+        for shard in shards {
+            for part in &parts {
+                deletions.push(delete(shard, part.clone()));
+            }
+        }
+        let outcomes = join_all(deletions).await;
         let changed = outcomes.iter().flatten().filter(|(count, ..)| *count > 0);
-        let before = changed.map(|(_, shard, revision)| (*shard, revision.saturating_sub(1))).collect();
+        // Of several parts in one shard, the first counts.
+        let before = changed.rev().map(|(_, shard, revision)| (*shard, revision.saturating_sub(1))).collect();
         let count = total(outcomes.into_iter().map(|outcome| outcome.map(|(count, ..)| count)).collect())?;
         Ok(Deletion { count, before })
     }

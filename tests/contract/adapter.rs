@@ -28,11 +28,12 @@ impl Adapter {
                 let guard = lock.acquire().await?;
                 return Ok(self.lock.insert(guard).token().to_string());
             }
-            "attempt" => {
+            "attempt" | "outwait" => {
                 let wait = Duration::from_secs(var("WAIT")?.parse()?);
                 let lock = client.lock(key).with_ttl(self.ttl);
-                self.lock = Some(tokio::time::timeout(wait, lock.acquire()).await??);
+                self.lock = Some(lock.acquire_within(wait).await?.ok_or("it is held")?);
             }
+            "clear" => drop(client.delete_prefix(&key[..=key.rfind('/').ok_or("no folder")?]).await?),
             "lost" => self.lock.as_ref().ok_or("no lock")?.lost().await,
             "fenced" => {
                 client.fenced(self.lock.as_ref().ok_or("no lock")?.fence()).put(key, "written").await?;

@@ -52,6 +52,12 @@ class LockAdapter(Adapter, Protocol):
     def attempt(self, name: str) -> None:
         """Waits for a lock for a limited time."""
 
+    def outwait(self, name: str) -> None:
+        """Like `attempt`, with one call that the adapter never repeats."""
+
+    def clear(self, name: str) -> None:
+        """Deletes the folder that contains the held lock."""
+
     def lost(self, name: str) -> None:
         """Returns when the interface says that the lock is lost."""
 
@@ -74,6 +80,10 @@ def keep_renewing(renew: Callable[[], object]) -> queue.Queue[Refused]:
 
     threading.Thread(target=run, daemon=True).start()
     return refusals
+
+
+def folder_of(key: str) -> str:
+    return key[: key.rindex("/") + 1]
 
 
 def begun(values: Iterator[str]) -> Iterator[str]:
@@ -130,6 +140,11 @@ class Python:
     def attempt(self, name: str) -> None:
         self.db.lock(name, timeout=WAIT, **self.ttl).acquire()
 
+    outwait = attempt
+
+    def clear(self, name: str) -> None:
+        self.db.delete_prefix(folder_of(name))
+
     def lost(self, name: str) -> None:
         self.held.lost.wait()
 
@@ -173,6 +188,13 @@ class Commands:
 
     def attempt(self, name: str) -> None:
         self.run("lock", name, f"--ttl={TTL}s", f"--wait={WAIT}s", "--", "true")
+
+    outwait = attempt
+
+    def clear(self, name: str) -> None:
+        # As in the command of `quorate lock`.
+        os.environ["QUORATE_FENCE"] = self.fence
+        self.run("del", "--prefix", folder_of(name))
 
     def lost(self, name: str) -> None:
         try:
@@ -239,6 +261,16 @@ class Http:
     def attempt(self, name: str) -> None:
         # The node's answer must end the request, and not a timeout of the socket.
         self.open(f"POST locks/{name}?ttl={TTL}s&wait={WAIT}s", "", {}, 10 * WAIT).read()
+
+    def outwait(self, name: str) -> None:
+        connection = HTTPConnection(self.nodes.all[self.nodes.current])
+        connection.request("POST", f"/v1/locks/{name}?wait={WAIT}s")
+        response = connection.getresponse()
+        if response.status != 200:
+            raise Refused(f"{response.status} {response.read().decode()}")
+
+    def clear(self, name: str) -> None:
+        self.open(f"DELETE kv?prefix={folder_of(name)}", "", {"Quorate-Fence": self.held["fence"]}).read()
 
     def lost(self, name: str) -> None:
         refusal = self.held["refusals"].get()

@@ -287,6 +287,17 @@ def deleted_lock(stage: Stage) -> None:
     stage.check(Guarantee.LOSS_NOTICED, stage.spawn(), learns)
 
 
+def own_deletion(stage: Stage) -> None:
+    def spares(client: Client) -> None:
+        client.call("lock", "lock")
+        client.call("fenced", "report")
+        client.call("clear", "lock")
+        expect(stage.read(client.stored("report")), None, "the key in the folder")
+        client.call("fenced", "report")
+
+    stage.check(Guarantee.OWN_DELETION, stage.spawn(), spares)
+
+
 def outage(stage: Stage) -> None:
     """No node reaches another one until the waiters have failed, and their first attempts to leave have, too.
 
@@ -308,14 +319,18 @@ def outage(stage: Stage) -> None:
 
     stage.check(guarantee, stage.spawn(TTL=str(LONG_TTL_S)), hold)
     waiters = stage.spawn(TTL=str(LONG_TTL_S), PATIENCE=str(SHORT_PATIENCE_S))
+    patient = stage.spawn(PATIENCE=str(SHORT_PATIENCE_S), WAIT=str(LONG_TTL_S))
     # All processes must have started before the first begins to wait.
     stage.check(guarantee, waiters, lambda client: client.call("incr", "count"))
     stage.check(guarantee, waiters, wait_in_queue)
     stage.network.separated = {*Nodes.NODES}
+    stage.check(Guarantee.WAIT_LASTS, patient, lambda client: client.send("outwait", "free"))
     stage.check(guarantee, waiters, lambda client: expect(client.replies.qsize(), 0, "the replies before the outage"))
     stage.check(guarantee, waiters, lambda client: expect(client.reply().split()[0], "failed", "the outcome"))
     time.sleep(SHORT_PATIENCE_S)
+    stage.check(Guarantee.WAIT_LASTS, patient, lambda client: expect(list(client.replies.queue), [], "the replies"))
     stage.network.heal()
+    stage.check(Guarantee.WAIT_LASTS, patient, lambda client: result_of(client.reply()))
     stage.check(guarantee, waiters, has_left)
 
 
@@ -392,6 +407,6 @@ CLUSTERS = {
     # With the usual timeout of tests, an election would take most of the time that a holder has for a renewal.
     "cuts": Cluster(1000, [lost_reply, cut_off, one_node, outage]),
     "slow": Cluster(ELECTION_TIMEOUT_MS, [lost_link, revoked_user, slow_disks]),
-    "losses": Cluster(ELECTION_TIMEOUT_MS, [full_disk, slow_links, deleted_lock, pause, restore, wipe]),
+    "losses": Cluster(ELECTION_TIMEOUT_MS, [full_disk, slow_links, deleted_lock, own_deletion, pause, restore, wipe]),
 }
 FAULTS = {fault.__name__: fault for cluster in CLUSTERS.values() for fault in cluster.faults}

@@ -27,6 +27,8 @@ class Guarantee(Enum):
     KEY_RETURNS = "a process is paused", "its key returns when it continues", "commands", "http", "etcd"
     CATCHES_UP = "a process is paused", "its watch then gets the changes that it has missed"
     LOSS_NOTICED = "the key of a lock is deleted", "its holder learns that within its time to live", "etcd"
+    OWN_DELETION = "a holder deletes the folder of its lock", "it keeps the lock", "etcd"
+    WAIT_LASTS = "an outage outlasts the timeout of a call", "a wait for a lock lasts as long as asked", "etcd"
     HOLDS_NOTHING = "an acquisition fails in an outage", "it holds nothing once the cluster answers again", "etcd"
     DENIED = "a user is removed", "its next call is refused, and its watch ends without a further change"
     RELEASED = "a user is removed", "its lock and its key expire"

@@ -221,8 +221,9 @@ fn a_request_for_a_lock_that_ends_in_an_outage_holds_nothing_afterwards() {
         let guard = world.client.lock("job").with_ttl(3600 * SECOND).acquire().await.unwrap();
         let waiting = async || world.client.lock_status("job").await.unwrap().waiting;
         let request = "POST /v1/locks/job?ttl=1h&wait=1h";
-        let waiters = [("", 100), ("refused", 100), ("", 5), ("gone", 5)]
-            .map(|(key, patience_s)| timeout(patience_s * SECOND, world.send(1, request, key, "")));
+        let short = "POST /v1/locks/job?ttl=1h&wait=30s";
+        let waiters = [(short, "", 100), (request, "refused", 100), (request, "", 5), (request, "gone", 5)]
+            .map(|(request, key, patience_s)| timeout(patience_s * SECOND, world.send(1, request, key, "")));
         let others = &world.cluster.nodes()[1..];
         let outage = async {
             sleep(2 * SECOND).await;
@@ -241,6 +242,30 @@ fn a_request_for_a_lock_that_ends_in_an_outage_holds_nothing_afterwards() {
         guard.release().await.unwrap();
         let held = world.expect(200, request, "refused").await;
         assert_eq!(world.expect(200, "GET /v1/locks/job", "").await["token"], held["token"]);
+    });
+}
+
+#[test]
+fn a_request_without_a_key_waits_for_its_lock_through_an_outage() {
+    simulate(async || {
+        let world = World::start(7).await;
+        let guard = world.client.lock("job").with_ttl(3600 * SECOND).acquire().await.unwrap();
+        let others = &world.cluster.nodes()[1..];
+        let outage = async {
+            sleep(2 * SECOND).await;
+            others.iter().for_each(|node| world.cluster.crash(*node));
+            let restart = async {
+                sleep(120 * SECOND).await;
+                others.iter().for_each(|node| world.cluster.start_node(*node));
+                guard.release().await.unwrap();
+            };
+            tokio::join!(world.send(1, "POST /v1/locks/other?wait=10m", "", ""), restart).0
+        };
+        let replies = tokio::join!(world.send(1, "POST /v1/locks/job?ttl=1h&wait=10m", "", ""), outage);
+        for (status, reply) in [replies.0.unwrap(), replies.1.unwrap()] {
+            assert_eq!(status, 200, "{reply}");
+        }
+        assert_eq!(world.expect(200, "GET /v1/locks/job", "").await["waiting"], 0);
     });
 }
 

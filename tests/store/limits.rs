@@ -1,15 +1,16 @@
 //! Locks with a limit, in virtual time.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::{join, join_all};
-use quorate::client::{Fence, LockGuard, Op, OpResult, Txn};
+use quorate::client::{Fence, LeaseId, Lifetime, LockGuard, Op, OpResult, Txn};
 use quorate::sim::{Simulation, TestCluster};
 use quorate::{Client, Error};
 use tokio::task::spawn_local;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 const LIMIT: u32 = 3;
 const CALLERS: usize = 50;
@@ -43,25 +44,57 @@ struct Observations {
     /// The fences that were handed out, unless they were found invalid.
     fences: RefCell<Vec<Fence>>,
     most_valid: Cell<usize>,
+    tokens: RefCell<BTreeSet<u64>>,
     acquisitions: Cell<usize>,
     /// The most acquisitions by others while one caller waited.
     longest_wait: Cell<usize>,
 }
 
-async fn build(client: &Client, seen: &Observations) {
+/// Holds the lock once, and checks the order of the tokens.
+async fn build(client: &Client, seen: &Observations) -> Result<(), Error> {
     let before = seen.acquisitions.get();
+    let highest = seen.tokens.borrow().last().copied();
     let lock = client.lock("builds").with_limit(LIMIT).with_ttl(Duration::from_secs(5));
-    let guard = lock.acquire().await.expect("a majority runs");
+    let at_once = if fastrand::bool() { lock.try_acquire().await? } else { None };
+    let guard = match at_once {
+        Some(guard) => guard,
+        None => lock.acquire_within(None).await?.expect("it waits forever"),
+    };
+    assert!(Some(guard.token()) > highest, "an earlier holder had the token {highest:?}: {guard:?}");
+    assert!(seen.tokens.borrow_mut().insert(guard.token()), "two holders have the token of {guard:?}");
     seen.longest_wait.update(|longest| longest.max(seen.acquisitions.get() - before));
     seen.acquisitions.update(|count| count + 1);
     // The number of valid fences rises only here.
     seen.fences.borrow_mut().push(guard.fence());
     let checked = seen.fences.borrow().clone();
-    let still_valid = valid(client, &checked).await;
+    let still_valid = valid(&client.with_deadline(None), &checked).await;
     seen.fences.borrow_mut().retain(|fence| still_valid.contains(fence) || !checked.contains(fence));
     seen.most_valid.update(|most| most.max(still_valid.len()));
     sleep(Duration::from_millis(fastrand::u64(..2000))).await;
-    guard.release().await.expect("the lock was held");
+    guard.release().await
+}
+
+#[test]
+fn the_limit_and_the_order_of_tokens_hold_through_faults_and_no_slot_is_lost() {
+    Simulation::new().seeds(seeds::draw(3)).shards(2).run(async |cluster| {
+        let seen = Rc::new(Observations::default());
+        let start = |number| {
+            let seen = seen.clone();
+            cluster.process(&format!("caller-{number}"), async move |client| {
+                while seen.acquisitions.get() < 100 {
+                    if let Err(error) = build(&client, &seen).await {
+                        assert!(!matches!(error, Error::Invalid(_)), "{error}");
+                    }
+                }
+            })
+        };
+        let callers: Vec<_> = (0..4 * LIMIT).map(start).collect();
+        cluster.with_faults(join_all(callers.iter().map(|caller| caller.finished()))).await;
+        assert_eq!(seen.most_valid.get(), LIMIT as usize);
+        let client = cluster.client().await;
+        let attempts = join_all((0..=LIMIT).map(|_| try_acquire(&client, LIMIT))).await;
+        assert_eq!(attempts.iter().flatten().flatten().count(), LIMIT as usize);
+    });
 }
 
 #[test]
@@ -73,7 +106,7 @@ fn at_most_three_fences_are_valid_and_nobody_starves() {
             let rounds = Rc::new(Cell::new(0));
             cluster.process(&format!("caller-{number}"), async move |client| {
                 while rounds.get() < ROUNDS {
-                    build(&client, &seen).await;
+                    build(&client, &seen).await.expect("a majority runs");
                     rounds.update(|rounds| rounds + 1);
                 }
             })
@@ -166,6 +199,160 @@ fn callers_that_do_not_wait_get_all_free_slots() {
         let attempts = join_all((0..20).map(|_| try_acquire(&client, 7))).await;
         let guards: Vec<_> = attempts.into_iter().filter_map(|guard| guard.expect("an answer")).collect();
         assert_eq!(guards.len(), 7);
+    });
+}
+
+#[test]
+fn a_caller_that_does_not_wait_gets_the_slot_beside_a_new_holder() {
+    TestCluster::simulate(0, 3, async |cluster| {
+        let client = cluster.client().await;
+        for _ in 0..50 {
+            let first = acquire(&client, 2).await.expect("it is free");
+            let second = try_acquire(&client, 2).await.expect("an answer").expect("one slot is free");
+            first.release().await.expect("it is held");
+            second.release().await.expect("it is held");
+        }
+    });
+}
+
+#[test]
+fn short_holds_use_most_slots() {
+    // The second crowd counts only the slots that it has got through the queue.
+    for (callers, hold_ms, rounds) in [(200, 50, 1), (400, 250, 2)] {
+        TestCluster::simulate(0, 3, async move |cluster| {
+            let client = cluster.client().await;
+            let holding = Cell::new(0);
+            let most = Cell::new(0);
+            let call = async |_| {
+                for round in 1..=rounds {
+                    let guard = acquire(&client, 200).await.expect("a slot");
+                    holding.update(|count| count + 1);
+                    if round == rounds {
+                        most.update(|most| most.max(holding.get()));
+                    }
+                    sleep(Duration::from_millis(hold_ms)).await;
+                    holding.update(|count| count - 1);
+                    guard.release().await.expect("it is held");
+                }
+            };
+            join_all((0..callers).map(call)).await;
+            println!("{} of {callers} callers held at once", most.get());
+            assert!((150..=200).contains(&most.get()), "{} of {callers} callers held at once", most.get());
+        });
+    }
+}
+
+/// Puts the key of a client that is dead, or of 0.7.0. `part` is a slot, or `gate` for the queue.
+async fn plant(client: &Client, limit: u32, part: &str) -> LeaseId {
+    let lease = client.grant_lease(HOUR).await.expect("a lease").id;
+    let key = format!("builds//limit={limit}/{part}//{lease}");
+    client.put_for(key, "", Lifetime::Lease(lease)).await.expect("it is put");
+    lease
+}
+
+#[test]
+fn each_dead_waiter_costs_one_slot_wherever_it_waits() {
+    const SLOTS: u32 = 4;
+    // The last pairs are all that one waiter far back waits for, so it needs its periodic check.
+    let cases = [&[0][..], &[3], &[4], &[9], &[0, 1, 2], &[5, 6, 7], &[0, 3], &[4, 7]];
+    for dead in cases {
+        TestCluster::simulate(0, 3, async move |cluster| {
+            let client = cluster.client().await;
+            let holders = join_all((0..SLOTS).map(|_| acquire(&client, SLOTS))).await;
+            let (sender, mut guards) = tokio::sync::mpsc::unbounded_channel();
+            for place in 0..20 {
+                if dead.contains(&place) {
+                    plant(&client, SLOTS, "gate").await;
+                    continue;
+                }
+                let (client, sender) = (client.clone(), sender.clone());
+                spawn_local(async move { sender.send(acquire(&client, SLOTS).await.expect("a slot")) });
+                sleep(Duration::from_millis(200)).await;
+            }
+            let mut holders = Vec::from_iter(holders.into_iter().map(|guard| guard.expect("a slot")));
+            let pause = Duration::from_secs(if dead.len() == 2 { 11 } else { 1 });
+            let mut left = 20 - dead.len();
+            while left > 0 {
+                join_all(holders.drain(..).map(LockGuard::release)).await;
+                sleep(pause).await;
+                holders.extend(std::iter::from_fn(|| guards.try_recv().ok()));
+                assert!(
+                    holders.len() >= left.min(SLOTS as usize - dead.len()),
+                    "{dead:?}: {}",
+                    holders.len()
+                );
+                left -= holders.len();
+            }
+        });
+    }
+}
+
+#[test]
+fn a_free_slot_is_kept_for_each_waiter_and_the_others_are_handed_out() {
+    TestCluster::simulate(0, 3, async |cluster| {
+        let client = cluster.client().await;
+        plant(&client, 4, "2").await;
+        let waiter = plant(&client, 4, "gate").await;
+        let attempts = join_all((0..20).map(|_| try_acquire(&client, 4))).await;
+        let guards: Vec<_> = attempts.into_iter().filter_map(|guard| guard.expect("an answer")).collect();
+        assert_eq!(guards.len(), 2);
+        let mut next = std::pin::pin!(acquire(&client, 4));
+        timeout(Duration::from_secs(30), &mut next)
+            .await
+            .expect_err("the last slot is due to the older waiter");
+        client.revoke_lease(waiter).await.expect("it exists");
+        timeout(Duration::from_secs(1), next).await.expect("the waiter has left").expect("a slot");
+    });
+}
+
+#[test]
+fn a_release_costs_the_same_in_a_longer_queue() {
+    let requests_with = |waiters: usize, releases: usize| {
+        TestCluster::simulate(0, 3, async move |cluster| {
+            let client = cluster.client().await;
+            let (sender, mut guards) = tokio::sync::mpsc::unbounded_channel();
+            for _ in 0..waiters {
+                let (client, sender) = (client.clone(), sender.clone());
+                spawn_local(async move { sender.send(acquire(&client, LIMIT).await.expect("a slot")) });
+            }
+            // The waiters repeat their requests after 10 s, and the count covers the last 5 s.
+            sleep(Duration::from_secs(7)).await;
+            let release = async {
+                for _ in 0..releases {
+                    guards.recv().await.expect("a holder").release().await.expect("it is held");
+                }
+            };
+            join(release, sleep(Duration::from_secs(2))).await;
+            requests(&cluster, &client).await
+        })
+    };
+    let [short, long] = [30, 300].map(|waiters| requests_with(waiters, 10) - requests_with(waiters, 0));
+    println!("10 releases take {short} requests in the short queue, and {long} in the long one");
+    assert!(
+        short > 10 && long < 2 * short,
+        "{short} requests in the short queue, and {long} in the long one"
+    );
+}
+
+#[test]
+fn waiters_outlast_callers_with_another_limit_and_the_deletion_of_their_keys() {
+    TestCluster::simulate(0, 3, async |cluster| {
+        let client = cluster.client().await;
+        let holders = join_all((0..2).map(|_| acquire(&client, 2))).await;
+        let waiters = (0..10).map(async |_| acquire(&client, 2).await?.release().await);
+        let disturb = async {
+            sleep(Duration::from_secs(1)).await;
+            assert_eq!(client.delete_prefix("builds//limit=2/gate//").await, Ok(10));
+            drop(holders);
+            for limit in [1, 1, 1, 3, 1] {
+                // It is refused, unless all waiters have finished.
+                drop(
+                    client.lock("builds").with_limit(limit).acquire_within(Duration::from_millis(100)).await,
+                );
+            }
+        };
+        let (outcomes, ()) = join(join_all(waiters), disturb).await;
+        assert!(outcomes.iter().all(Result::is_ok), "{outcomes:?}");
     });
 }
 

@@ -9,7 +9,9 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
+use super::limit::Ranges;
 use super::queue::Entry;
+use super::slots::Contender;
 use super::{Fence, Lock, client_closed};
 use crate::client::keeper::Keeper;
 use crate::logic::clerk_error::ClerkError;
@@ -130,7 +132,21 @@ impl Claim {
         }
         let keeper = Keeper::grant(client, &self.prefix, *ttl, *clock).await?;
         *self.last_lease.lock() = Some(keeper.lease().id);
-        Ok(Entry::new(self.lock.clone(), self.prefix.clone(), keeper))
+        let queue = self.ranges().map_or_else(|| self.prefix.clone(), |ranges| ranges.waiting());
+        Ok(Entry::new(self.lock.clone(), queue, keeper))
+    }
+
+    /// Returns the parts of the queue, if the lock has a limit.
+    fn ranges(&self) -> Option<Ranges> {
+        (self.lock.limit > 1).then(|| Ranges::new(&self.prefix, self.lock.limit))
+    }
+
+    async fn acquire(&self, entry: &Entry) -> Result<Option<Fence>, ClerkError> {
+        match self.ranges() {
+            // The box keeps the future of a plain lock small.
+            Some(ranges) => Box::pin(Contender::new(entry, ranges).acquire(self.wait)).await,
+            None => entry.acquire((!self.wait).then(Instant::now)).await,
+        }
     }
 
     /// Maintains an entry until the lock is released or lost. Returns `None` if the lease was lost before the caller
@@ -143,7 +159,7 @@ impl Claim {
             biased;
             _ = &mut *released => Ok(None),
             () = &mut lapsed => return None,
-            acquired = entry.acquire((!self.wait).then(Instant::now)) => acquired,
+            acquired = self.acquire(entry) => acquired,
         };
         let fence = match acquired {
             Ok(Some(fence)) if keeper.time_left().is_some() => fence,
@@ -154,22 +170,21 @@ impl Claim {
                 return Some(not_acquired.map(drop));
             }
         };
-        let token = fence.token;
         client.runtime.held.lock().insert(fence.place.clone());
-        self.state.set(State::Held { fence, keeper: keeper.clone() });
+        self.state.set(State::Held { fence: fence.clone(), keeper: keeper.clone() });
         let check = tokio::select! {
             biased;
             check = released => check,
             // The lease is left to expire, because the holder may need its margin to stop.
             () = lapsed => return Some(Err(self.lost())),
-            () = entry.deleted(token) => {
+            () = entry.deleted(&fence) => {
                 client.revoke_in_background(keeper.lease().id);
                 return Some(Err(self.lost()));
             }
         };
         let was_deleted = check.is_ok() && {
-            let found = client.with_deadline(CHECK_TIMEOUT).get(entry.key.clone()).await;
-            found.is_ok_and(|found| found.is_none_or(|record| record.created != token))
+            let found = client.with_deadline(CHECK_TIMEOUT).get(fence.place.clone()).await;
+            found.is_ok_and(|found| found.is_none_or(|record| record.created != fence.token))
         };
         Some(match keeper.end(client).await {
             _ if was_deleted => Err(self.lost()),

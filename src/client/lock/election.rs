@@ -58,6 +58,19 @@ impl Election {
         Ok(Leadership { guard: self.lock.clone().with_owner(value).acquire().await? })
     }
 
+    /// Like [`campaign`](Self::campaign), but waits as [`Lock::acquire_within`] does: for this time, and through
+    /// outages. Returns `None` if another candidate still leads then.
+    ///
+    /// # Errors
+    /// As for [`Lock::acquire_within`].
+    pub async fn campaign_within<K>(
+        &self,
+        value: impl IntoBytes<K>,
+        wait: impl Into<Option<Duration>>,
+    ) -> Result<Option<Leadership>, ClerkError> {
+        Ok(self.lock.clone().with_owner(value).acquire_within(wait).await?.map(|guard| Leadership { guard }))
+    }
+
     /// Returns the current leader, if there is one.
     ///
     /// # Errors

@@ -6,7 +6,7 @@
 
 use bytes::Bytes;
 
-use super::SEPARATOR;
+use super::{Limited, SEPARATOR};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Compare, LeaseId, Record, Relation, Revision, Target};
 
@@ -34,7 +34,6 @@ impl Fence {
     }
 
     /// Parses the holder's key in the queue of a lock, a colon and the fencing token.
-    #[cfg(feature = "server")]
     pub(crate) fn parse(text: &str) -> Result<Fence, String> {
         let parts = text.rsplit_once(':').and_then(|(place, token)| Some((place, token.parse().ok()?)));
         match parts {
@@ -81,8 +80,14 @@ impl Fence {
     }
 
     /// Returns the common prefix of all keys in the queue of the lock.
-    pub(super) fn queue(&self) -> Bytes {
+    fn queue(&self) -> Bytes {
         self.place.slice(..self.name_length().map_or(0, |length| length + SEPARATOR.len()))
+    }
+
+    /// Like [`queue`](Self::queue). For a lock with a limit, it covers all slots and the waiting clients.
+    pub(super) fn whole_queue(&self) -> Bytes {
+        let limited = Limited::parse(&self.place);
+        limited.map_or_else(|| self.queue(), |slot| self.place.slice(..slot.name_length + SEPARATOR.len()))
     }
 
     /// Returns the length of the lock's name, which is the part of the key before the separator.

@@ -1,5 +1,6 @@
 //! The queue of a lock: how an entry joins it, waits for its turn, and notices that it was deleted.
 
+use std::cmp::Reverse;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -39,10 +40,14 @@ pub(super) struct Entry {
     pub is_shared: bool,
 }
 
+fn key_of(queue: &[u8], keeper: &Keeper) -> Bytes {
+    [queue, keeper.lease().id.to_string().as_bytes()].concat().into()
+}
+
 impl Entry {
     pub fn new(mut lock: Lock, queue: Bytes, keeper: Keeper) -> Entry {
         let is_shared = lock.client.request_name.take().is_some();
-        let key = [&queue, keeper.lease().id.to_string().as_bytes()].concat().into();
+        let key = key_of(&queue, &keeper);
         Entry { lock, queue, key, keeper: Arc::new(keeper), is_shared }
     }
 
@@ -51,8 +56,17 @@ impl Entry {
     }
 
     pub fn put(&self) -> Op {
+        self.put_in(&self.queue)
+    }
+
+    /// Returns the key that this client has in another queue.
+    pub fn key_in(&self, queue: &[u8]) -> Bytes {
+        key_of(queue, &self.keeper)
+    }
+
+    pub fn put_in(&self, queue: &[u8]) -> Op {
         let lifetime = Lifetime::Lease(self.keeper.lease().id);
-        Op::Put { key: self.key.clone(), value: self.lock.owner.clone(), lifetime }
+        Op::Put { key: self.key_in(queue), value: self.lock.owner.clone(), lifetime }
     }
 
     /// Joins the queue, and waits until this entry is the oldest. Returns `None` if another one still is at `until`.
@@ -75,7 +89,7 @@ impl Entry {
             self.lock.is_queued.store(true, Ordering::Relaxed);
             loop {
                 // This is read even if the entry was next, because its lease may have been revoked in the meantime.
-                let mut entries = self.newest_entries(token).await?;
+                let mut entries = self.newest_entries(token, 2).await?.0.into_iter();
                 if entries.next().is_none_or(|own| own.key != self.key) {
                     continue 'join;
                 }
@@ -121,31 +135,35 @@ impl Entry {
         }
     }
 
-    /// Returns at least the two newest entries that were created up to a revision, the newest first.
-    async fn newest_entries(
+    /// Returns at least the `count` newest entries that were created up to a revision, the newest first, and a revision
+    /// that is no later than the read.
+    pub async fn newest_entries(
         &self,
         max: Revision,
-    ) -> Result<impl Iterator<Item = Record> + use<>, ClerkError> {
+        count: u32,
+    ) -> Result<(Vec<Record>, Revision), ClerkError> {
         let range = Range { keys_only: true, ..Range::prefix(self.queue.clone()) };
         let select = Select {
             order: Order::Created,
             reverse: true,
             created: Revisions { min: 0, max },
-            ..Range { max_keys: 2, ..range.clone() }.into()
+            ..Range { max_keys: count, ..range.clone() }.into()
         };
-        let mut entries = match self.client().select_once(&select).await.map_err(ClerkError::from) {
-            Ok(page) if page.records.len() == 2 || page.rest.is_none() => page.records,
+        let selected = self.client().select_once(&select).await.map_err(ClerkError::from);
+        let revision = selected.as_ref().map_or(max, |page| page.revision);
+        let mut entries = match selected {
+            Ok(page) if page.records.len() == count as usize || page.rest.is_none() => page.records,
             // The feature level is too low to sort, or the page is too small. With another cause, this fails, too.
             Ok(_) | Err(ClerkError::Invalid(_)) => self.client().pages(range).all().await?,
             Err(error) => return Err(error),
         };
         entries.retain(|entry| entry.created <= max);
-        entries.sort_unstable_by_key(|entry| entry.created);
-        Ok(entries.into_iter().rev())
+        entries.sort_unstable_by_key(|entry| Reverse(entry.created));
+        Ok((entries, revision))
     }
 
     /// Waits until an entry is gone, or until the cluster does not answer, which the next request then reports.
-    async fn wait_behind(&self, ahead: &Record) {
+    pub async fn wait_behind(&self, ahead: &Record) {
         let shard = self.keeper.lease().id.shard;
         loop {
             match wait_until_deleted(self.client(), &ahead.key, ahead.created, shard).await {
@@ -157,11 +175,12 @@ impl Entry {
     }
 
     /// Waits until the key of a holder is deleted. Its lease can still be renewed then, so no renewal shows that.
-    pub async fn deleted(&self, token: Revision) {
+    pub async fn deleted(&self, fence: &Fence) {
         let lease = self.keeper.lease();
         loop {
             sleep(WATCH_DELAY.min(lease.ttl / 3)).await;
-            if wait_until_deleted(self.client(), &self.key, token, lease.id.shard).await == Ok(true) {
+            if wait_until_deleted(self.client(), &fence.place, fence.token, lease.id.shard).await == Ok(true)
+            {
                 return;
             }
         }

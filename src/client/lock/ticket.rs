@@ -44,8 +44,28 @@ enum Exit {
     Withdraw,
 }
 
+/// A lock that was handed out: its lease, its fence, and for how long the lease is certain to last.
+type Granted = (Lease, Fence, Duration);
+
 impl Ticket {
-    pub async fn take(lock: Lock) -> Result<Ticket, ClerkError> {
+    /// Waits for a lock. Returns `None` if another client still has it at `until`.
+    ///
+    /// A node cannot tell an outage of the cluster from being cut off itself. So a named request ends with the first
+    /// error: its caller repeats it, and keeps its place if another node can serve it. Any other request waits on.
+    pub async fn wait_for(lock: Lock, until: Instant) -> Result<Option<Granted>, ClerkError> {
+        let goes_on = || lock.client.request_name.is_none() && Instant::now() < until;
+        let attempt = || async {
+            loop {
+                match async { Ticket::take(lock.clone()).await?.acquire(until).await }.await {
+                    Err(ClerkError::LeaseExpired | ClerkError::Maybe) if goes_on() => {}
+                    outcome => return outcome,
+                }
+            }
+        };
+        lock.client.through_outages(attempt, |_| goes_on()).await
+    }
+
+    async fn take(lock: Lock) -> Result<Ticket, ClerkError> {
         let queue = lock.prefix().await?;
         let named = lock.client.clone();
         let shard = named.sharding().await?.shard_of(&queue);
@@ -59,12 +79,11 @@ impl Ticket {
         Ok(Ticket { entry: Entry::new(lock, queue, keeper), named, exit: Some(Exit::GiveUp) })
     }
 
-    pub fn lease(&self) -> Lease {
+    fn lease(&self) -> Lease {
         self.entry.keeper.lease()
     }
 
-    /// Returns the fence, and for how long the lease is certain to last; or `None` if another client has the lock.
-    pub async fn acquire(mut self, until: Instant) -> Result<Option<(Fence, Duration)>, ClerkError> {
+    async fn acquire(mut self, until: Instant) -> Result<Option<Granted>, ClerkError> {
         let acquired = tokio::select! {
             biased;
             acquired = self.acquire_or_give_up(until) => acquired,
@@ -83,7 +102,7 @@ impl Ticket {
                 return Ok(None);
             }
         }
-        Ok(acquired?.map(|fence| (fence, self.entry.keeper.time_left().unwrap_or_default())))
+        Ok(acquired?.map(|fence| (self.lease(), fence, self.entry.keeper.time_left().unwrap_or_default())))
     }
 
     async fn acquire_or_give_up(&self, until: Instant) -> Result<Option<Fence>, ClerkError> {

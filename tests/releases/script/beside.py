@@ -4,6 +4,8 @@ import gzip
 import json
 import sys
 from contextlib import nullcontext
+from functools import partial
+from itertools import accumulate
 
 import beside_logins
 from cluster import DEADLINE_S, SMALL_FILES, Cluster, Program, expect, wait_for
@@ -24,6 +26,7 @@ def check(old: Program, new: Program) -> None:
                 share_locks(cluster, old, new)
                 if old.has_limits_and_periods:
                     share_limit_and_period(cluster, clients, nodes)
+                    share_queue_of_limit(cluster, old, new)
                 use_python_client(cluster, clients)
                 run_job(cluster, clients)
                 if old.has_level_6:
@@ -111,6 +114,33 @@ def share_limit_and_period(cluster: Cluster, first: Program, second: Program) ->
         expect(done.returncode, code, f"exit code of {len(callers)} holders with a limit of 2 ({done.stderr})")
     expect_output(cluster, first, "lock daily --once-per 1d -- echo ran", "ran\n")
     expect_output(cluster, second, "lock daily --once-per 1d -- echo ran", "")
+
+
+def share_queue_of_limit(cluster: Cluster, old: Program, new: Program) -> None:
+    """Callers of both programs wait for the slots of one lock, and note when they begin and end."""
+    script = 'echo "+1 $QUORATE_FENCING_TOKEN" >> pool; cat; echo "-1 0" >> pool'
+    words = ["lock", "pool", "--limit", "3", "--ttl", "5m", "--", "sh", "-c", script]
+
+    def notes() -> list[list[int]]:
+        file = cluster.directory / "pool"
+        return [list(map(int, line.split())) for line in file.read_text().splitlines()] if file.exists() else []
+
+    def has_state(begun: int, waiting: int) -> bool:
+        found = sum(step > 0 for step, _ in notes()), cluster.json(old, "lock", "pool", "--status")["waiting"]
+        return found == (begun, waiting)
+
+    callers = []
+    for program in [old, new, old, new, old, old, new, new, old, new]:
+        callers.append(cluster.spawn(program, "pool", *words))
+        wait_for("the caller", partial(has_state, min(len(callers), 3), max(len(callers) - 3, 0)))
+    # Each caller ends when its input is closed, so this hangs unless they get their slots in order.
+    for ended, caller in enumerate(callers, 1):
+        caller.communicate(timeout=DEADLINE_S)
+        expect(caller.returncode, 0, "exit code of a caller of the lock with a limit")
+        wait_for("the next holder", partial(has_state, min(ended + 3, len(callers)), max(len(callers) - ended - 3, 0)))
+    expect(max(accumulate(step for step, _ in notes())), 3, "the most holders of both programs")
+    tokens = [token for step, token in notes() if step > 0]
+    expect(tokens, sorted(set(tokens)), "the fencing tokens of both programs")
 
 
 def python_client(cluster: Cluster, program: Program) -> list[str]:
