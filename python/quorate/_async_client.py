@@ -104,10 +104,12 @@ class AsyncClient(BaseClient, AsyncKeys):
     ) -> Entering[AsyncEphemeral]:
         """Puts a key that expires `ttl` after this process has died or is cut off.
 
-        While the process runs, a missing key returns with its last value, which `set` of the result changes.
+        While the process runs, a missing key returns with its last value, which `set` of the result changes. If the
+        cluster does not answer within the client's timeout, this logs a warning and returns, and the key is put later.
 
         Args:
-            exclusive: Raises `Conflict` if the key exists, and never replaces the key of another process.
+            exclusive: Raises `Conflict` if the key exists, and never replaces the key of another process. Also raises
+                an exception in an outage.
         """
         put = self._ephemeral(check.key(key), check.value(value), check.milliseconds(ttl, "ttl"), bool(exclusive))
         return Entering("AsyncClient.ephemeral", put)

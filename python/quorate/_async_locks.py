@@ -107,7 +107,8 @@ class AsyncLock(BaseLock[AsyncHeld]):
     async def _claim(self, caller: object, patience: float | None) -> AsyncHeld | None:
         channel = async_channel(self._link)
         call = self._start(channel, current_task(), patience)
-        fence = await channel.run_async(call)
+        with self._waits.including(call, self.name):
+            fence = await channel.run_async(call)
         return None if fence is None else self._hold(channel, caller, call, fence)._keep()
 
     async def _acquire(self, caller: object, patience: float | None) -> AsyncHeld:
@@ -151,9 +152,9 @@ class AsyncElection(BaseElection):
 
         Args:
             value: What others see of the leader, such as its address. Default: the host and the process ID.
-            timeout: Raises `LockTimeout` after this time. By default, it waits forever, also through outages.
+            timeout: Raises `LockTimeout` after this time, but not earlier in an outage. By default, it waits forever.
         """
-        return AsyncLock(self._link, self._scope, self._name, self._ttl, timeout, value).acquire()
+        return AsyncLock(self._link, self._scope, self._name, self._ttl, timeout, value, waits=self._waits).acquire()
 
     async def leader(self) -> Holder | None:
         """Returns the present leader, or None."""

@@ -59,7 +59,7 @@ class InvalidRequest(Error, ValueError):
 
 
 class Closed(Error, RuntimeError):
-    """The client or watch was closed, or the object was inherited through a fork."""
+    """The client or watch was closed, a wait was cancelled, or the object was inherited through a fork."""
 
 
 KINDS: dict[str, type[Error]] = {kind.__name__: kind for kind in (*Error.__subclasses__(), LockUnavailable)}

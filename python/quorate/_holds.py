@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
+import contextlib
 import math
 import os
 import socket
 import threading
 import warnings
+from collections.abc import Iterator
 from types import FrameType
 from typing import TYPE_CHECKING, Generic, NoReturn, TypeVar
 
 from . import _arguments as check
 from ._arguments import UNSET, Key, Seconds, Unset, Value
-from ._errors import LockLost, LockTimeout
+from ._errors import Closed, LockLost, LockTimeout
 from ._link import Channel, Link
 from ._records import key_text
 from ._requests import Scoped
@@ -93,6 +95,43 @@ class BaseLoss:
         return f"<lost: {self.is_set()}>"
 
 
+class Waits:
+    """The acquisitions through one lock or election object. Takes no lock, because a signal handler may cancel them."""
+
+    def __init__(self) -> None:
+        self.is_cancelled = False
+        # Whichever side removes a call decides its outcome, so a lock that was returned is never cancelled.
+        self.calls: dict[int, Call[object]] = {}
+
+    def cancel(self) -> None:
+        self.is_cancelled = True
+        for number in self.calls.copy():
+            if call := self.calls.pop(number, None):
+                call.cancel()
+
+    def check(self, name: str) -> None:
+        if self.is_cancelled:
+            raise Closed(f"the wait for {name!r} was cancelled; to wait again, create a new lock or election") from None
+
+    @contextlib.contextmanager
+    def including(self, call: Call[object], name: str) -> Iterator[None]:
+        self.calls[call.id] = call
+        try:
+            if self.is_cancelled:
+                self.cancel()
+            yield
+        except Closed:
+            self.check(name)
+            raise
+        finally:
+            was_cancelled = self.calls.pop(call.id, None) is None
+        if was_cancelled:
+            self.check(name)
+
+    def __reduce__(self) -> tuple[type[Waits], tuple[()]]:
+        return Waits, ()
+
+
 class BaseLock(Generic[H]):
     """Threads and tasks can share a lock object. Each is a *caller*, and releases only what it has acquired."""
 
@@ -107,7 +146,9 @@ class BaseLock(Generic[H]):
         timeout: Seconds | None,
         owner: Value | None,
         limit: int = 1,
+        waits: Waits | None = None,
     ) -> None:
+        self._waits = waits or Waits()
         self._link = link
         self._scope = scope
         self._name = check.lock_name(name)
@@ -120,10 +161,18 @@ class BaseLock(Generic[H]):
         self._entered: dict[H, FrameType] = {}
         self.name = key_text(self._name)
 
+    def cancel(self) -> None:
+        """Makes all waiting and later acquisitions through this object raise `Closed`. A held lock stays held.
+
+        Any thread or signal handler can call it.
+        """
+        self._waits.cancel()
+
     def _patience(self, timeout: Seconds | Unset | None) -> float | None:
         return self._timeout if timeout is UNSET else check.patience(timeout)
 
     def _start(self, channel: Channel, waiter: object, patience: float | None) -> Call[Fence | None]:
+        self._waits.check(self.name)
         if patience is None and self._limit == 1 and channel.holders.get(self.name, UNSET) == waiter:
             text = f"this thread or task waits for the lock {self.name!r}, which it holds; locks are not reentrant"
             warnings.warn(text, RuntimeWarning, stacklevel=4)
@@ -191,7 +240,15 @@ class BaseElection:
         self._scope = scope
         self._name = check.lock_name(name)
         self._ttl = ttl
+        self._waits = Waits()
         self.name = key_text(self._name)
+
+    def cancel(self) -> None:
+        """Makes all waiting and later campaigns through this object raise `Closed`. A leader stays the leader.
+
+        Any thread or signal handler can call it.
+        """
+        self._waits.cancel()
 
     def __repr__(self) -> str:
         return f"<quorate.{type(self).__name__} {self.name!r}>"

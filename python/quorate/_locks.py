@@ -56,7 +56,8 @@ class Lock(BaseLock[Held]):
     def _claim(self, patience: float | None) -> Held | None:
         channel = self._link.channel()
         call = self._start(channel, threading.get_ident(), patience)
-        fence = channel.run(call)
+        with self._waits.including(call, self.name):
+            fence = channel.run(call)
         return None if fence is None else self._hold(channel, threading.get_ident(), call, fence)
 
     def acquire(self, *, timeout: Seconds | Unset | None = UNSET) -> Held:
@@ -95,9 +96,9 @@ class Election(BaseElection):
 
         Args:
             value: What others see of the leader, such as its address. Default: the host and the process ID.
-            timeout: Raises `LockTimeout` after this time. By default, it waits forever, also through outages.
+            timeout: Raises `LockTimeout` after this time, but not earlier in an outage. By default, it waits forever.
         """
-        return Lock(self._link, self._scope, self._name, self._ttl, timeout, value).acquire()
+        return Lock(self._link, self._scope, self._name, self._ttl, timeout, value, waits=self._waits).acquire()
 
     def leader(self) -> Holder | None:
         """Returns the present leader, or None."""

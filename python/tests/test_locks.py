@@ -199,12 +199,62 @@ def test_an_outage_neither_blocks_nor_fails_a_release(quorate_cluster: Cluster) 
 
 
 @pytest.mark.quorate(nodes=1)
-def test_an_unanswered_ephemeral_key_has_an_unknown_outcome(quorate_cluster: Cluster) -> None:
+def test_an_unanswered_exclusive_key_has_an_unknown_outcome(quorate_cluster: Cluster) -> None:
     db = quorate_cluster.client(timeout=PATIENCE)
     db.put("w", "earlier")
     quorate_cluster.freeze(1)
     with pytest.raises(quorate.OutcomeUnknown):
-        db.with_options(timeout=1).ephemeral("w", "")
+        db.with_options(timeout=1).ephemeral("w", "", exclusive=True)
+
+
+@pytest.mark.quorate(nodes=1)
+def test_an_ephemeral_key_that_begins_in_an_outage_is_put_afterwards(
+    quorate_cluster: Cluster, caplog: pytest.LogCaptureFixture
+) -> None:
+    db = quorate_cluster.client(timeout=PATIENCE)
+    db.put("w", "earlier")
+    quorate_cluster.kill(1)
+    with quorate_cluster.client(timeout=0.2) as worker, worker.ephemeral("w", "mine", ttl=LONG):
+        wait_until(lambda: '"w" will be put when the cluster answers' in caplog.text)
+        quorate_cluster.recover()
+        wait_until(lambda: db.get("w").text == "mine")
+
+
+def test_another_thread_cancels_a_campaign(db: Client) -> None:
+    election = db.election("cron", ttl=LONG)
+    leader = election.campaign("a")
+    other = quorate.AsyncClient(timeout=PATIENCE).election("cron", ttl=LONG)
+    with ThreadPoolExecutor(2) as threads:
+        candidates = [threads.submit(election.campaign, "b"), threads.submit(asyncio.run, other.campaign("c"))]
+        wait_until(lambda: len(queue_of(db, "cron")) == 3)
+        election.cancel()
+        other.cancel()
+        for candidate in candidates:
+            with pytest.raises(quorate.Closed, match="was cancelled"):
+                candidate.result(PATIENCE)
+    wait_until(lambda: len(queue_of(db, "cron")) == 1)
+    leader.put("k", "still the leader")
+    leader.release()
+    # A thread may begin its campaign just after the cancellation.
+    with pytest.raises(quorate.Closed, match="was cancelled"):
+        election.campaign("late")
+    db.election("cron").campaign("again", timeout=PATIENCE).release()
+
+
+def test_a_signal_handler_cancels_a_wait(db: Client) -> None:
+    waiter = """
+        lock = db.lock("job", ttl=3600)
+        signal.signal(signal.SIGTERM, lambda *_: lock.cancel())
+        try:
+            lock.acquire()
+        except quorate.Closed:
+            print("cancelled")
+    """
+    with db.lock("job", ttl=LONG), script(waiter) as process:
+        wait_until(lambda: len(queue_of(db, "job")) == 2)
+        process.terminate()
+        assert process.communicate() == ("cancelled\n", "")
+        wait_until(lambda: len(queue_of(db, "job")) == 1)
 
 
 @pytest.mark.quorate(nodes=1)

@@ -13,6 +13,7 @@ use tokio::sync::oneshot;
 use self::own_key::OwnKey;
 pub use self::writes::OwnKeys;
 use self::writes::Registration;
+use super::keeper::is_outage;
 use super::runtime::unavailable;
 use super::{Client, IntoBytes, Keeper, LeaseClock};
 use crate::logic::clerk_error::ClerkError;
@@ -31,6 +32,15 @@ pub struct Ephemeral {
     deleted: oneshot::Receiver<Result<(), ClerkError>>,
 }
 
+/// How an ephemeral key begins.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Start {
+    Now,
+    Exclusive,
+    /// Now, or else after the outage.
+    Eventually,
+}
+
 impl Client {
     /// Puts a key under a lease that the client renews. The key expires `ttl` after the program has died or lost its
     /// connection. While the program runs, it puts a missing key back, with its last value.
@@ -46,7 +56,18 @@ impl Client {
         value: impl IntoBytes<V>,
         ttl: Duration,
     ) -> Result<Ephemeral, ClerkError> {
-        self.start_ephemeral(key.into_bytes(), value.into_bytes(), ttl, false).await
+        self.start_ephemeral(key.into_bytes(), value.into_bytes(), ttl, Start::Now).await
+    }
+
+    /// Like [`ephemeral`](Self::ephemeral), but an outage is no error: the client logs it, and puts the key afterwards.
+    #[doc(hidden)]
+    pub async fn eventual_ephemeral(
+        &self,
+        key: Bytes,
+        value: Bytes,
+        ttl: Duration,
+    ) -> Result<Ephemeral, ClerkError> {
+        self.start_ephemeral(key, value, ttl, Start::Eventually).await
     }
 
     /// Like [`ephemeral`](Self::ephemeral), but never replaces a key that another client has put. Another client can
@@ -60,7 +81,7 @@ impl Client {
         value: impl IntoBytes<V>,
         ttl: Duration,
     ) -> Result<Ephemeral, ClerkError> {
-        self.start_ephemeral(key.into_bytes(), value.into_bytes(), ttl, true).await
+        self.start_ephemeral(key.into_bytes(), value.into_bytes(), ttl, Start::Exclusive).await
     }
 
     async fn start_ephemeral(
@@ -68,11 +89,17 @@ impl Client {
         key: Bytes,
         value: Bytes,
         ttl: Duration,
-        is_exclusive: bool,
+        start: Start,
     ) -> Result<Ephemeral, ClerkError> {
+        let is_exclusive = start == Start::Exclusive;
+        let may_postpone =
+            |error: &ClerkError| start == Start::Eventually && (is_outage(error) || error.is_maybe());
         let client = Client { unsettled: None, own_keys: None, ..self.clone() };
         let clock = if is_exclusive { LeaseClock::SYSTEM } else { LeaseClock::AWAKE };
-        let keeper = Keeper::grant(&client, &key, ttl, clock).await?;
+        let (keeper, granted) = match Keeper::grant(&client, &key, ttl, clock).await {
+            Err(error) if may_postpone(&error) => (Keeper::without_lease(ttl, clock), Err(error)),
+            granted => (granted?, Ok(())),
+        };
         let own = Arc::new(OwnKey::new(key, value, keeper, is_exclusive));
         let registration = self.own_keys.as_ref().map(|keys| keys.register(&own));
         let (keep, dropped) = oneshot::channel();
@@ -81,7 +108,10 @@ impl Client {
         let keeper = own.clone().keep_until(client.clone(), dropped);
         // The caller may not wait for the result.
         self.runtime.run_keeper(async move { drop(report.send(keeper.await)) })?;
-        own.start(&client).await?;
+        match if granted.is_ok() { own.start(&client).await } else { granted } {
+            Err(error) if may_postpone(&error) => own.postpone(&client, &error),
+            started => started?,
+        }
         Ok(Ephemeral { client, own, registration, keep, deleted })
     }
 }

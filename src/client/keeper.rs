@@ -13,6 +13,7 @@ use tokio::time::Instant;
 use super::clock::LeaseClock;
 use super::{Client, Lease};
 use crate::logic::clerk_error::ClerkError;
+use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, LeaseId};
 use crate::messages::call::Action;
 use crate::messages::clerk::{Invoke, InvokeAs};
@@ -21,6 +22,8 @@ use crate::messages::clerk::{Invoke, InvokeAs};
 const MAX_TTL: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// The pause after a request that has failed.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// Stands for a lease that is still to be granted. No shard grants this number.
+const NO_LEASE: LeaseId = LeaseId { shard: ShardId(1), revision: 0 };
 
 /// Keeps one lease at a time. Each call takes a client, so that it has the deadline and the rights of its caller.
 #[derive(Debug)]
@@ -76,6 +79,15 @@ impl Keeper {
     /// Keeps an existing lease. `sent` is when the request that granted it was sent.
     pub(super) fn of(lease: Lease, sent: Instant, clock: LeaseClock) -> Keeper {
         Keeper { clock, state: Mutex::new(State::new(lease, sent)) }
+    }
+
+    /// Returns a keeper that gets its first lease from [`replace`](Self::replace).
+    pub(super) fn without_lease(ttl: Duration, clock: LeaseClock) -> Keeper {
+        Keeper::of(Lease { id: NO_LEASE, ttl }, clock.now(), clock)
+    }
+
+    pub(super) fn has_lease(&self) -> bool {
+        self.lease().id != NO_LEASE
     }
 
     pub fn lease(&self) -> Lease {
@@ -157,7 +169,7 @@ impl Keeper {
     /// Ends the lease for good; see [`Client::abandon_lease`].
     pub async fn end(&self, client: &Client) -> Result<(), ClerkError> {
         self.state.lock().has_ended = true;
-        client.abandon_lease(self.lease().id).await
+        if self.has_lease() { client.abandon_lease(self.lease().id).await } else { Ok(()) }
     }
 }
 

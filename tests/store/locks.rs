@@ -6,7 +6,7 @@ use std::time::Duration;
 use common::wait::wait_for;
 
 use crate::support::{Embedded, HOSTS, NODES};
-use quorate::logic::ids::NodeId;
+use quorate::logic::ids::{NodeId, ShardId};
 use quorate::logic::kv::op::{Compare, Lifetime, Op, OpResult, Range, Record, Txn};
 use quorate::node::client::{Fence, LockGuard};
 use quorate::{Client, Error};
@@ -457,6 +457,99 @@ fn an_acquisition_that_ends_in_an_outage_holds_nothing_afterwards() {
         cluster.leader().await;
         sleep(Duration::from_secs(5)).await;
         assert_eq!(client.lock_status("l").await.expect("a majority runs").waiting, 0);
+    });
+}
+
+#[test]
+fn a_wait_lasts_as_long_as_asked_through_an_outage() {
+    quorate::sim::TestCluster::simulate(1, 3, async |cluster| {
+        let client = cluster.client().await;
+        let _holder = acquire(&client, "held", LONG).await;
+        let minute = Duration::from_secs(60);
+        assert!(matches!(client.lock("held").acquire_within(minute).await, Ok(None)));
+        for node in cluster.nodes() {
+            cluster.kill(node).await;
+        }
+        let newcomer = cluster.client().await;
+        let locks =
+            [client.lock("a"), client.lock("b").with_limit(2), newcomer.lock("c"), newcomer.lock("d")];
+        let election = newcomer.election("e");
+        let outage = async {
+            let mut short = std::pin::pin!(locks[3].acquire_within(minute));
+            timeout(minute - SHORT, &mut short).await.expect_err("it still waits");
+            assert!(matches!(short.await, Err(Error::Timeout { maybe: false, .. })));
+            let unreached = locks[3].acquire_within(None).await;
+            assert!(matches!(unreached, Err(Error::Timeout { .. })), "the address may be wrong");
+            for node in cluster.nodes() {
+                cluster.restart(node).await;
+            }
+        };
+        let (a, b, c, leadership, ()) = tokio::join!(
+            locks[0].acquire_within(None),
+            locks[1].acquire_within(10 * minute),
+            locks[2].acquire_within(Duration::MAX),
+            election.campaign_within("me", 10 * minute),
+            outage
+        );
+        assert!(matches!((a, b, c, leadership), (Ok(Some(_)), Ok(Some(_)), Ok(Some(_)), Ok(Some(_)))));
+    });
+}
+
+#[test]
+fn a_deletion_by_a_holder_spares_its_locks_with_all_their_clients() {
+    quorate::sim::TestCluster::simulate(1, 1, async |cluster| {
+        let client = cluster.client().await;
+        let other = cluster.client().await;
+        let pool = |client: &Client| client.lock("f/pool").with_limit(2).with_ttl(LONG);
+        let own = pool(&client).acquire().await.expect("it is free");
+        let _beside = pool(&other).acquire().await.expect("it has two slots");
+        let waiter = pool(&other);
+        let _waiter = tokio::task::spawn_local(async move { waiter.acquire().await });
+        wait_for_queue(&client, "f/pool", 1).await;
+        let helper = cluster.client().await.fenced(own.fence());
+        let nested = || Op::Txn(Box::new(Txn { then: vec![Op::delete_prefix("f/")], ..Txn::default() }));
+        let deleted = || OpResult::DeletedRange(3);
+        for (deleter, entries) in [(&helper, 3), (&client, 4)] {
+            let _plain = if entries == 4 { Some(acquire(&client, "f", LONG).await) } else { None };
+            for way in 0..5 {
+                other.put_many([("f/!", ""), ("f/k", ""), ("f/z", "")]).await.expect("they are put");
+                match way {
+                    0 => assert_eq!(deleter.delete_prefix("f/").await, Ok(3)),
+                    1 => assert_eq!(deleter.with_shard(ShardId(1)).delete_prefix("f").await, Ok(3)),
+                    2 => assert_eq!(deleter.execute(Op::delete_prefix("f/")).await, Ok(deleted())),
+                    3 => assert_eq!(deleter.batch(vec![Op::delete_prefix("f/")]).await, Ok(vec![deleted()])),
+                    _ => assert_eq!(
+                        deleter.execute(nested()).await,
+                        Ok(OpResult::Txn { succeeded: true, results: vec![deleted()] })
+                    ),
+                }
+                assert_eq!(other.count(Range::prefix("f/"), 0).await, Ok(entries), "{way}");
+            }
+        }
+        cluster.client().await.delete_prefix("f/").await.expect("they are deleted");
+        timeout(LONG, own.lost()).await.expect("the deletion by another client takes the lock away");
+    });
+}
+
+#[test]
+fn an_ephemeral_key_that_begins_in_an_outage_is_put_afterwards() {
+    quorate::sim::TestCluster::simulate(1, 1, async |cluster| {
+        let other = cluster.client().await;
+        other.put("k", "earlier").await.expect("it is put");
+        cluster.kill(NodeId(1)).await;
+        let client = cluster.client().await;
+        let start = async |key: &'static str| {
+            client.eventual_ephemeral(key.into(), "mine".into(), LONG).await.expect("an outage is no error")
+        };
+        let key = start("k").await;
+        start("withdrawn").await.delete().await.expect("there is nothing to delete");
+        timeout(SHORT, key.lost()).await.expect_err("it has not begun");
+        cluster.restart(NodeId(1)).await;
+        sleep(Duration::from_secs(10)).await;
+        assert_eq!(other.get("k").await.expect("a read").expect("it exists").value, "mine");
+        assert!(!key.is_lost());
+        key.delete().await.expect("it is deleted");
+        assert_eq!(other.count(Range::default(), 0).await, Ok(0));
     });
 }
 

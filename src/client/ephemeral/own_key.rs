@@ -2,9 +2,10 @@
 
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::future::join;
+use futures_util::future::join3;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
@@ -17,6 +18,8 @@ use crate::net::wait::wait_until;
 
 /// A change gives up if this many new leases have expired before it could use them.
 pub(super) const MAX_NEW_LEASES: usize = 3;
+/// The pause after a postponed start has failed.
+const START_DELAY: Duration = Duration::from_secs(1);
 
 type Outcome = Result<(), ClerkError>;
 
@@ -49,9 +52,17 @@ impl State {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tenure {
     Starting,
+    /// The first put has failed in an outage, and is repeated in the background.
+    Postponed,
     Held,
     Lost,
     Deleted,
+}
+
+impl Tenure {
+    fn has_begun(self) -> bool {
+        !matches!(self, Tenure::Starting | Tenure::Postponed)
+    }
 }
 
 /// A value that is being written. If the outcome stays unknown, or the call is cancelled, the key returns with this
@@ -102,9 +113,41 @@ impl OwnKey {
         if self.keeper.time_left().is_none() {
             let _ = self.keeper.renew(client).await;
         }
-        *self.tenure.lock() = Tenure::Held;
-        self.tenure_changed.notify_waiters();
+        self.set_tenure(Tenure::Held);
         Ok(())
+    }
+
+    /// Leaves the first put to the task that keeps the key.
+    pub fn postpone(&self, client: &Client, error: &ClerkError) {
+        client.warn(format!(
+            "the ephemeral key {} will be put when the cluster answers: {error}",
+            quoted(&self.key)
+        ));
+        self.set_tenure(Tenure::Postponed);
+    }
+
+    async fn start_if_postponed(self: &Arc<Self>, client: &Client) {
+        self.wait_until(|tenure| tenure != Tenure::Starting).await;
+        let mut is_failing = false;
+        while *self.tenure.lock() == Tenure::Postponed {
+            // The value may change during the wait for the lease.
+            let started = async {
+                self.grant_first_lease(client).await?;
+                self.start(client).await
+            };
+            if let Err(error) = started.await {
+                if !std::mem::replace(&mut is_failing, true) {
+                    client.warn(format!("cannot put the ephemeral key {}: {error}", quoted(&self.key)));
+                }
+                tokio::time::sleep(START_DELAY).await;
+            }
+        }
+    }
+
+    /// Does nothing unless the start was postponed before there was a lease.
+    pub async fn grant_first_lease(&self, client: &Client) -> Outcome {
+        let lease = self.lease();
+        if self.keeper.has_lease() { Ok(()) } else { self.replace_lease(client, lease).await }
     }
 
     pub fn is_lost(&self) -> bool {
@@ -117,16 +160,21 @@ impl OwnKey {
 
     /// Waits until the key is lost or deleted.
     pub async fn ended(&self) {
-        self.wait_while(Tenure::Held).await;
+        self.wait_until(|tenure| matches!(tenure, Tenure::Lost | Tenure::Deleted)).await;
     }
 
-    async fn wait_while(&self, tenure: Tenure) {
-        wait_until(&self.tenure_changed, || (*self.tenure.lock() != tenure).then_some(())).await;
+    async fn wait_until(&self, holds: impl Fn(Tenure) -> bool) {
+        wait_until(&self.tenure_changed, || holds(*self.tenure.lock()).then_some(())).await;
+    }
+
+    fn set_tenure(&self, tenure: Tenure) {
+        *self.tenure.lock() = tenure;
+        self.tenure_changed.notify_waiters();
     }
 
     fn end_tenure(&self, end: Tenure) {
         let mut tenure = self.tenure.lock();
-        if *tenure == Tenure::Held {
+        if *tenure == Tenure::Held || (*tenure == Tenure::Postponed && end == Tenure::Deleted) {
             *tenure = end;
             self.tenure_changed.notify_waiters();
         }
@@ -174,6 +222,7 @@ impl OwnKey {
 
     /// Puts the key with this value.
     pub async fn put(self: &Arc<Self>, client: &Client, value: Bytes) -> Outcome {
+        self.grant_first_lease(client).await?;
         let mut expects_key = self.state.lock().modified(self.lease()).is_some();
         let mut new_leases = 0;
         loop {
@@ -225,14 +274,16 @@ impl OwnKey {
         tokio::select! {
             biased;
             _ = dropped => {}
-            (never, ()) = join(self.keep(&patient), self.notice_lapse()) => match never {},
+            (never, (), ()) = join3(self.keep(&patient), self.notice_lapse(), self.start_if_postponed(&patient)) => {
+                match never {}
+            }
         }
         self.end_tenure(Tenure::Deleted);
         self.keeper.end(&client).await
     }
 
     async fn notice_lapse(&self) {
-        self.wait_while(Tenure::Starting).await;
+        self.wait_until(Tenure::has_begun).await;
         self.keeper.lapsed().await;
         self.end_tenure(Tenure::Lost);
     }
@@ -251,6 +302,9 @@ impl OwnKey {
             }
             is_failing = outcome.is_err();
         };
+        if !self.keeper.has_lease() {
+            self.wait_until(Tenure::has_begun).await;
+        }
         loop {
             self.keeper.due().await;
             match self.renew(client).await {
@@ -279,7 +333,7 @@ impl OwnKey {
             Lifetime::Lease(other) => self.is_exclusive && other != self.lease(),
             Lifetime::Forever | Lifetime::Ttl(_) => true,
         };
-        let has_started = *self.tenure.lock() != Tenure::Starting;
+        let has_started = self.tenure.lock().has_begun();
         let found = client.get_promptly(&self.key).await?;
         if has_started && found.as_ref().is_none_or(is_taken) {
             self.end_tenure(Tenure::Lost);

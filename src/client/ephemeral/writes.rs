@@ -89,6 +89,9 @@ impl Client {
         command: Command,
         keys: BTreeMap<Bytes, Arc<OwnKey>>,
     ) -> Result<Reply, ClerkError> {
+        for own in keys.values() {
+            own.grant_first_lease(self).await?;
+        }
         let mut new_leases = 0;
         loop {
             let keys = keys.iter().map(|(key, own)| (key.clone(), (own.clone(), own.lease()))).collect();
