@@ -49,6 +49,8 @@ const MODULES: &[(&str, &[&str])] = &[
 /// Where the pure cores are, and the plain data that they use.
 const CORES: &[&str] = &[
     "src/actors/clerk/core/",
+    "src/client/once/periods",
+    "src/client/once/record.rs",
     "src/logic/",
     "src/messages/admin.rs",
     "src/messages/call.rs",
