@@ -175,7 +175,7 @@ def test_refusals_have_their_own_exceptions(db: Client) -> None:
         (quorate.Unavailable, lambda db: db.put("k", "v")),
         (quorate.Unavailable, lambda db: db.watch("k")),
         (quorate.Unavailable, lambda db: db.lock("k").acquire()),
-        (quorate.Unavailable, lambda db: db.ephemeral("k", "v")),
+        (quorate.Unavailable, lambda db: db.ephemeral("k", "v", exclusive=True)),
     ],
 )
 def test_errors_without_a_cluster(nowhere: Client, error: type[Exception], call: Callable[[Client], object]) -> None:
