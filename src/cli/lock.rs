@@ -118,7 +118,7 @@ impl Args {
                 return self.show(client).await;
             }
             let ended = self.run_locked(client, &target).await;
-            unrevoked::report(client, self.ttl);
+            unrevoked::hand_over(client, &target, self.ttl);
             ended
         })
     }

@@ -147,29 +147,25 @@ fn a_caller_waits_only_for_one_period(cluster: &Cluster) {
 }
 
 #[test]
-fn an_outage_leaves_no_process_behind_and_the_lease_is_named() {
+fn the_process_that_outlives_a_caller_in_an_outage_is_named_and_ends() {
     let cluster = Cluster::start(1, "");
     let node = NodeId(1);
     let (mut holder, _) = start_locked(&cluster, "left", &["--ttl", "1h"], "echo begun; exec sleep 600");
-    let marker = format!("LEFT_BY={}", holder.id());
-    let mut waiter = quorate(&cluster, &["lock", "left", "--ttl", "1h", "--", "true"]);
-    let waiter = waiter.env("LEFT_BY", holder.id().to_string()).spawn().expect("it starts");
+    let waiter =
+        quorate(&cluster, &["lock", "left", "--ttl", "1h", "--", "true"]).spawn().expect("it starts");
     block_until("the queue", || status(&cluster, "left")["waiting"] == 1);
     assert!(cluster.signal(node, libc::SIGSTOP));
     assert!(signal(waiter.id(), libc::SIGINT));
     let output = waiter.wait_with_output().expect("it ends");
-    let has_marker = |process: &std::fs::DirEntry| {
-        let variables = std::fs::read(process.path().join("environ")).unwrap_or_default();
-        variables.split(|byte| *byte == 0).any(|variable| variable == marker.as_bytes())
-    };
-    let left = std::fs::read_dir("/proc").into_iter().flatten().flatten().find(has_marker);
-    assert!(cluster.signal(node, libc::SIGCONT));
-    assert!(left.is_none(), "{left:?}");
     let stderr = String::from_utf8_lossy(&output.stderr);
-    let remedy = stderr.split('`').nth(1).and_then(|it| it.strip_prefix("quorate ")).expect("a command");
-    // The node may still read the revocation that was sent to it.
-    assert!(matches!(run(&cluster, &Vec::from_iter(remedy.split(' '))).0, Some(0 | 1)), "{remedy}");
-    assert_eq!(status(&cluster, "left")["waiting"], 0);
+    let process = stderr.split_once("; process ").and_then(|(_, rest)| rest.split(' ').next());
+    // A process that has ended has no arguments, even before it is reaped.
+    let arguments = || std::fs::read_to_string(format!("/proc/{}/cmdline", process?)).ok();
+    let is_revoking = || arguments().is_some_and(|arguments| arguments.contains("revoke"));
+    let was_revoking = is_revoking();
+    assert!(cluster.signal(node, libc::SIGCONT));
+    assert!(was_revoking, "{stderr}");
+    block_until("the revocation", || status(&cluster, "left")["waiting"] == 0 && !is_revoking());
     assert!(signal(holder.id(), libc::SIGTERM));
     holder.wait().expect("it ends");
 }

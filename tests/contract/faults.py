@@ -2,7 +2,6 @@
 
 import contextlib
 import json
-import re
 import signal
 import threading
 import time
@@ -304,12 +303,8 @@ def outage(stage: Stage) -> None:
 
     This must be the last fault of its cluster, because `keeping` does not expect its long leases.
     """
+    guarantee = Guarantee.HOLDS_NOTHING
     held: dict[str, list[str]] = {}
-    failures: dict[str, str] = {}
-
-    def check(clients: list[Client], holds: Callable[[Client], object]) -> None:
-        for guarantee in Guarantee.HOLDS_NOTHING, Guarantee.LEASE_NAMED:
-            stage.check(guarantee, clients, holds)
 
     def hold(client: Client) -> None:
         client.call("lock", "lock")
@@ -319,34 +314,24 @@ def outage(stage: Stage) -> None:
         client.send("attempt", "lock")
         wait_for("a waiter", lambda: len(queue_of(stage, client)) == 2, PATIENCE_S)
 
-    def fails(client: Client) -> None:
-        failures[client.interface] = client.reply()
-        expect(failures[client.interface].split()[0], "failed", "the outcome")
-
-    def follow_advice(client: Client) -> None:
-        leases = re.findall(r"`quorate lease revoke (\S+)`", failures[client.interface])
-        expect(len(leases), 1, f"the leases in {failures[client.interface]!r}")
-        stage.quorate("lease", "revoke", *leases)
-
     def has_left(client: Client) -> None:
         wait_for("the waiter to leave", lambda: queue_of(stage, client) == held[client.interface], PATIENCE_S)
 
-    check(stage.spawn(TTL=str(LONG_TTL_S)), hold)
+    stage.check(guarantee, stage.spawn(TTL=str(LONG_TTL_S)), hold)
     waiters = stage.spawn(TTL=str(LONG_TTL_S), PATIENCE=str(SHORT_PATIENCE_S))
     patient = stage.spawn(PATIENCE=str(SHORT_PATIENCE_S), WAIT=str(LONG_TTL_S))
     # All processes must have started before the first begins to wait.
-    check(waiters, lambda client: client.call("incr", "count"))
-    check(waiters, wait_in_queue)
+    stage.check(guarantee, waiters, lambda client: client.call("incr", "count"))
+    stage.check(guarantee, waiters, wait_in_queue)
     stage.network.separated = {*Nodes.NODES}
     stage.check(Guarantee.WAIT_LASTS, patient, lambda client: client.send("outwait", "free"))
-    check(waiters, lambda client: expect(client.replies.qsize(), 0, "the replies before the outage"))
-    check(waiters, fails)
+    stage.check(guarantee, waiters, lambda client: expect(client.replies.qsize(), 0, "the replies before the outage"))
+    stage.check(guarantee, waiters, lambda client: expect(client.reply().split()[0], "failed", "the outcome"))
     time.sleep(SHORT_PATIENCE_S)
     stage.check(Guarantee.WAIT_LASTS, patient, lambda client: expect(list(client.replies.queue), [], "the replies"))
     stage.network.heal()
     stage.check(Guarantee.WAIT_LASTS, patient, lambda client: result_of(client.reply()))
-    stage.check(Guarantee.LEASE_NAMED, waiters, follow_advice)
-    check(waiters, has_left)
+    stage.check(guarantee, waiters, has_left)
 
 
 def revoked_user(stage: Stage) -> None:

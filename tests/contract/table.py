@@ -29,16 +29,7 @@ class Guarantee(Enum):
     LOSS_NOTICED = "the key of a lock is deleted", "its holder learns that within its time to live", "etcd"
     OWN_DELETION = "a holder deletes the folder of its lock", "it keeps the lock", "etcd"
     WAIT_LASTS = "an outage outlasts the timeout of a call", "a wait for a lock lasts as long as asked", "etcd"
-    HOLDS_NOTHING = (
-        "an acquisition fails in an outage",
-        "it holds nothing once the cluster answers again",
-        *("commands", "etcd"),
-    )
-    LEASE_NAMED = (
-        "an acquisition fails in an outage",
-        "a process that exits names the lease whose revocation frees its place",
-        *("rust", "python", "http", "etcd"),
-    )
+    HOLDS_NOTHING = "an acquisition fails in an outage", "it holds nothing once the cluster answers again", "etcd"
     DENIED = "a user is removed", "its next call is refused, and its watch ends without a further change"
     RELEASED = "a user is removed", "its lock and its key expire"
     TOKENS_GROW = "a backup is restored", "fences from after the backup are refused, and new tokens are higher"

@@ -1,20 +1,25 @@
 //! The leases that an outage has kept `quorate lock` from revoking.
 //!
-//! The client keeps trying while this process runs. No lease expires during an outage, so a lease that is left can hold
-//! the lock afterwards, for its whole time to live.
+//! No lease expires during an outage, so a lease that is left would hold the lock afterwards, for its whole time to
+//! live. The client keeps trying while this process runs. If the process must exit first, another one takes over.
 
+use std::io;
+use std::os::unix::process::CommandExt;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
 use super::POLL_INTERVAL;
+use crate::cli::cluster::Target;
 use crate::cli::output;
 use crate::cli::relay::Relay;
 use crate::cli::text::age_text;
-use crate::client::Client;
+use crate::client::environment::{CERTIFICATES_VARIABLE, ENDPOINTS_VARIABLE};
+use crate::client::{Client, LeaseId};
 use crate::node::exit::Failure;
 
-/// The longest time for which a release delays the exit.
+/// The longest time for which a release delays the exit, and what the other process tries beyond the time to live.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Larger exit codes say that a signal has ended the command.
 const SIGNALLED: u8 = 128;
@@ -36,13 +41,34 @@ pub(super) async fn linger(client: &Client, ttl: Duration, ended: &Result<u8, Fa
     }
 }
 
-/// Names the leases that are left, and the remedy.
-pub(super) fn report(client: &Client, ttl: Duration) {
+/// Starts `quorate lease revoke` for each lease that is left, and says so.
+pub(super) fn hand_over(client: &Client, target: &Target, ttl: Duration) {
+    let patience = ttl.saturating_add(PATIENCE);
     for lease in client.unrevoked_leases() {
-        output::warn(format_args!(
-            "cannot release the lock, because the cluster does not answer; once it does, the lock may stay held for \
-             up to {}, or until `quorate lease revoke {lease}`",
-            age_text((ttl.as_millis() as u64).max(1000))
-        ));
+        let remedy = match start(lease, target, patience) {
+            Ok(process) => {
+                format!(
+                    "process {process} tries `quorate lease revoke {lease}` for {}",
+                    age_text(patience.as_millis() as u64)
+                )
+            }
+            Err(_) => {
+                format!("once it does, run `quorate lease revoke {lease}`, or wait for the lease to expire")
+            }
+        };
+        output::warn(format_args!("cannot release the lock, because the cluster does not answer; {remedy}"));
     }
+}
+
+/// Returns the ID of the new process.
+fn start(lease: LeaseId, target: &Target, timeout: Duration) -> io::Result<u32> {
+    let mut command = Command::new(std::env::current_exe()?);
+    command.args(["lease", "revoke", &lease.to_string(), &format!("--timeout={}s", timeout.as_secs())]);
+    command.env(ENDPOINTS_VARIABLE, target.endpoints.join(","));
+    if let Some(certificates) = &target.certificates {
+        command.env(CERTIFICATES_VARIABLE, certificates);
+    }
+    // A caller that reads the output of this program must not wait for the process.
+    command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null());
+    command.process_group(0).spawn().map(|process| process.id())
 }
