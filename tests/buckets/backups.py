@@ -302,7 +302,12 @@ def check_failed_housekeeping_never_prevents_a_backup(user: User) -> None:
             result = user.run("backup", user.url("db/"), "--keep", "1", code=None)
         user.end_faults()
         assert ("list" if is_listing else "delete") in result.error, result
-        assert listed(user, "db/") == [first, latest(user, "db/")], result
+        earlier, second = listed(user, "db/")
+        assert earlier == first
+        user.run("check", second)
+        # A backup that could not see the earlier ones joins their series with the next one.
+        third = user.json("backup", user.url("db/"), "--keep", "1")
+        assert third["deleted"] == [first, second] and latest(user, "db/") == third["file"], third
 
     user.run_cases(
         {

@@ -147,9 +147,13 @@ class Replacement:
             steps.append("run again")
         assert self.state() == "new", (steps, result)
         if "--cluster" in self.command:
-            wait_for("the cleanup", lambda: not user.leftovers("out"))
-        assert not user.leftovers("out"), (user.leftovers("out"), steps, result)
-        return ", ".join(steps)
+            wait_for("the cleanup", lambda: not self.leftovers())
+        assert not self.leftovers(), (self.leftovers(), steps, result)
+        return ", ".join(steps + user.leftovers("out"))
+
+    def leftovers(self) -> list[str]:
+        """Leaves out the note for a command that ended while it deleted `_SUCCESS`, and might only be slow."""
+        return [name for name in self.user.leftovers("out") if name != "copied"]
 
 
 def advice(result: Result) -> list[list[str]]:
@@ -261,7 +265,7 @@ def check_collect_can_be_interrupted_and_repeated(user: User) -> None:
     user.end_faults()
     user.run(*collect)
     assert NOTHING_PENDING in user.run(*collect, code=1).error
-    assert replacement.state() == "new" and not user.leftovers("out")
+    assert replacement.state() == "new" and not replacement.leftovers()
     assert "no complete output" in user.run("mr", "collect", user.url("nothing"), code=1).error
 
 
@@ -387,7 +391,8 @@ def check_a_paused_replacement_cannot_mix_with_a_later_output(user: User) -> Non
         if user.objects("out") != later:
             assert replacement.state() == "new", result
         else:
-            assert result.code != 0, result
+            # At its last step, the paused job had all its parts in place before the later one began.
+            assert result.code != 0 or point == "success", result
 
     # A deletion that is on its way cannot be revoked.
     user.run_cases({point: partial(case, point) for point in points(user) if point != "deletion"})

@@ -40,9 +40,7 @@ def check_backups_of_0_7_0_are_listed_pruned_and_restored(user: User) -> None:
 
     # The data directory fixes the address of the node. Whoever uses that address holds the guard.
     host, port = recording["guard"].split(":")
-    with user.waiting():
-        guard = wait_for("the address of the recording", lambda: socket.create_server((host, int(port))))
-    with guard:
+    with wait_for("the address of the recording", lambda: socket.create_server((host, int(port)))):
         (user.directory / "old.toml").write_text("\n".join(recording["config"]))
         node = user.launcher.start("old", [user.runner.binary, "node", "--config=old.toml", "--id=1", "--data=data"])
         try:
