@@ -206,7 +206,7 @@ impl Args {
             return unknown("the cluster did not answer in time. Is it running? See `quorate status`");
         }
         match client.with_deadline(LEAVE_TIMEOUT).lock_status(self.name.clone()).await {
-            Ok(LockStatus { holder: Some(_), .. }) => self.held(),
+            Ok(LockStatus { holder: Some(_), .. } | LockStatus { waiting: 1.., .. }) => self.held(),
             Ok(LockStatus { holder: None, .. }) => {
                 let text = format!("timed out waiting for the lock {}, which is free now", self.name_text());
                 Failure::unavailable(format!("{text}; try again"))
@@ -216,8 +216,12 @@ impl Args {
     }
 
     fn held(&self) -> Failure {
-        let text =
-            format!("the lock {} is held; `quorate lock NAME --status` shows the holder", self.name_text());
+        let state =
+            if self.limit > 1 { "held, or its free slots are kept for earlier waiters" } else { "held" };
+        let text = format!(
+            "the lock {} is {state}; `quorate lock NAME --status` shows the holder",
+            self.name_text()
+        );
         Failure::new(exit::REFUSED, text)
     }
 

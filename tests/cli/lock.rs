@@ -57,6 +57,7 @@ fn lock_runs_a_command() {
     the_exit_code_is_that_of_the_command(&cluster);
     waiting_for_a_held_lock_is_optional(&cluster);
     a_deletion_by_the_command_spares_its_locks(&cluster);
+    a_broken_lock_is_not_taken_for_an_outage(&cluster);
     a_stopped_holder_loses_the_lock_and_terminates_its_command(&cluster);
     the_command_ends_with_a_killed_holder(&cluster);
     signals_are_forwarded(&cluster);
@@ -66,6 +67,7 @@ fn lock_runs_a_command() {
     periods_follow_the_time_zone(&cluster);
     a_caller_waits_only_for_one_period(&cluster);
     a_limit_admits_that_many_holders(&cluster);
+    slots_that_are_kept_for_killed_waiters_count_as_held(&cluster);
 }
 
 fn a_job_succeeds_once_in_its_period(cluster: &Cluster) {
@@ -251,6 +253,29 @@ fn a_deletion_by_the_command_spares_its_locks(cluster: &Cluster) {
     let mut deletion = quorate(cluster, &["del", "--prefix", "catalog/"]);
     assert_eq!(common::run(deletion.env("QUORATE_FENCE", fence)).1, "deleted 1 key\n");
     assert_eq!(holder.wait().expect("it ends").code(), Some(3));
+}
+
+fn a_broken_lock_is_not_taken_for_an_outage(cluster: &Cluster) {
+    let binary = env!("CARGO_BIN_EXE_quorate");
+    let script = format!("env -u QUORATE_FENCE {binary} del --prefix broken/; exec sleep 600");
+    let (code, _, stderr) = locked(cluster, "broken", &[], &script);
+    assert!(code == Some(3) && stderr.contains("was lost") && !stderr.contains("warning"), "{stderr}");
+}
+
+fn slots_that_are_kept_for_killed_waiters_count_as_held(cluster: &Cluster) {
+    let two = ["--limit", "2", "--ttl", "1h"];
+    let holders = [(); 2].map(|()| start_locked(cluster, "kept", &two, "echo begun; exec sleep 600").0);
+    let waiter = [&["lock", "kept"], &two[..], &["--", "true"]].concat();
+    let waiters = [(); 2].map(|()| quorate(cluster, &waiter).spawn().expect("it starts"));
+    block_until("the queue", || status(cluster, "kept")["waiting"] == 2);
+    for (processes, number) in [(waiters, libc::SIGKILL), (holders, libc::SIGTERM)] {
+        for mut process in processes {
+            assert!(signal(process.id(), number));
+            process.wait().expect("it ends");
+        }
+    }
+    let (code, _, stderr) = locked(cluster, "kept", &["--limit", "2", "--wait", "1s"], "true");
+    assert!(code == Some(1) && stderr.contains("kept for earlier waiters"), "{stderr}");
 }
 
 fn waiting_for_a_held_lock_is_optional(cluster: &Cluster) {

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::POLL_INTERVAL;
+use super::{LEAVE_TIMEOUT, POLL_INTERVAL};
 use crate::cli::cluster::Target;
 use crate::cli::output;
 use crate::cli::relay::Relay;
@@ -24,11 +24,11 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// Larger exit codes say that a signal has ended the command.
 const SIGNALLED: u8 = 128;
 
-/// Waits for the release of the lock after its command has `ended` by itself, until a signal arrives.
+/// Waits for the release of the lock, until a signal arrives. Unless the command has `ended` by itself, it waits only
+/// as long as a cluster that answers needs.
 pub(super) async fn linger(client: &Client, ttl: Duration, ended: &Result<u8, Failure>, relay: &mut Relay) {
-    if !ended.as_ref().is_ok_and(|code| *code <= SIGNALLED) {
-        return;
-    }
+    let has_exited = ended.as_ref().is_ok_and(|code| *code <= SIGNALLED);
+    let patience = if has_exited { ttl.min(PATIENCE) } else { LEAVE_TIMEOUT };
     let revoked = async {
         while !client.unrevoked_leases().is_empty() {
             sleep(POLL_INTERVAL).await;
@@ -36,7 +36,7 @@ pub(super) async fn linger(client: &Client, ttl: Duration, ended: &Result<u8, Fa
     };
     tokio::select! {
         biased;
-        _ = timeout(ttl.min(PATIENCE), revoked) => {}
+        _ = timeout(patience, revoked) => {}
         _ = relay.interruption() => {}
     }
 }
