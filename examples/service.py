@@ -9,6 +9,7 @@
 It is plain WSGI. In Flask or Django, the same lines go into a view.
 """
 
+import contextlib
 import logging
 import os
 import socket
@@ -24,7 +25,11 @@ flags = db.cache("flags/")
 
 def flag(name: str, default: str) -> str:
     """Reads from memory, also during an outage."""
-    found = flags.get(f"flags/{name}")
+    try:
+        found = flags.get(f"flags/{name}")
+    except quorate.Unavailable:
+        # The service has started during the outage, and gets its flags afterwards.
+        return default
     return found.text if found else default
 
 
@@ -51,6 +56,7 @@ def create_app() -> Callable[..., list[bytes]]:
     """With --preload, this runs in gunicorn's master, so the registration outlives each worker."""
     logging.basicConfig(level=logging.INFO)
     # A worker that starts during an outage inherits these flags.
-    flags.sync()
+    with contextlib.suppress(quorate.Unavailable):
+        flags.sync()
     db.ephemeral(f"services/web/{socket.gethostname()}-{os.getpid()}", os.environ.get("ADDRESS", "localhost:8000"))
     return app

@@ -9,7 +9,7 @@ import pytest
 
 from quorate import Client
 from quorate.testing import Cluster
-from support import LONG, ROOT, command, gunicorn, queue_of, revoke, running, wait_until
+from support import LONG, PATIENCE, ROOT, command, gunicorn, queue_of, revoke, running, wait_until
 
 
 def blocks(text: str) -> str:
@@ -73,3 +73,14 @@ def test_the_service_example(db: Client) -> None:
         db.put("flags/requests-per-minute", "3")
         wait_until(lambda: request("/")[0] == 429)
     wait_until(lambda: db.count("services/web/") == 0)
+
+
+@pytest.mark.quorate(nodes=1)
+def test_the_service_example_starts_during_an_outage(quorate_cluster: Cluster) -> None:
+    db = quorate_cluster.client(timeout=PATIENCE)
+    db.put("flags/greeting", "Howdy")
+    quorate_cluster.kill(1)
+    with gunicorn(ROOT / "examples", "service:create_app()") as request:
+        assert request("/") == (200, "Hello, world\n")
+        quorate_cluster.recover()
+        wait_until(lambda: db.count("services/web/") == 1 and request("/") == (200, "Howdy, world\n"))
