@@ -79,6 +79,6 @@ def test_collect_continues_after_a_crash_between_two_renames(renames: int) -> No
     advice = re.findall(r"`quorate (mr collect \S+)`", error(ECHO, None, *OPTIONS))[0]
     assert "`quorate mr collect " in error(ECHO, None, "-o", "next", name="out")
     for code in (0, 1):
-        assert subprocess.run([PROGRAM, *advice.split()]).returncode == code
+        assert subprocess.run([PROGRAM, *advice.split()], check=False).returncode == code
         assert sorted(os.listdir("out")) == ["_SUCCESS", *names]
         assert [(PART.parent / name).read_text() for name in names] == ["new\n"] * 2

@@ -54,7 +54,13 @@ pub(super) fn replace(session: &Session<'_>, earlier: &[Entry], has_input: bool)
         session.delete(SUCCESS)?;
         session.write(ACCEPTED, &Accepted { has_begun: true, ..accepted })?;
     }
-    session.publish_parts(&uploads, &BTreeSet::new())?;
+    session.publish_parts(&uploads, &BTreeSet::new()).map_err(|failure| match failure.cause {
+        Cause::Lost { .. } => TaskFailure::permanent(format!(
+            "{failure}, and the client of 0.7.0 had already begun to replace the earlier output; neither is whole, so \
+             run the job again with --overwrite"
+        )),
+        _ => failure,
+    })?;
     let new: BTreeSet<&String> = uploads.iter().map(|upload| &upload.name).collect();
     let surplus: Vec<_> = earlier.iter().filter(|(name, _)| is_part(name) && !new.contains(name)).collect();
     in_parallel(&surplus, |(name, _)| session.delete(name))?;

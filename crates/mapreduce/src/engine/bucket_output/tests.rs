@@ -325,6 +325,20 @@ fn the_job_of_an_interrupted_older_client_is_published_unless_its_uploads_have_e
     }
 }
 
+#[test]
+fn an_older_client_that_has_lost_both_outputs_is_not_told_to_collect_again() {
+    let test = Test::new();
+    let control = Control::default();
+    let old = test.plain(2);
+    let accepted = run_tasks(&old, 1).expect("the prefix is empty");
+    let record = serde_json::json!({"attempts": [accepted[0].to_string()], "has_begun": true});
+    old.open(&control).and_then(|session| session.write("accepted", &record)).expect("written");
+    test.store.lock().uploads.clear();
+    let failure =
+        Replacement::find(&test.url).and_then(|it| it.complete(true, &control)).expect_err("it is lost");
+    assert!(failure.cause == Cause::Permanent && failure.message.contains("run the job again"), "{failure}");
+}
+
 /// Returns a replacement by job 2 that is ready.
 fn staged(test: &Test) -> Replacement {
     let output = test.overwriting(2);
