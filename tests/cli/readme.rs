@@ -420,8 +420,8 @@ fn blocks_have_known_languages_and_named_tests_exist() {
         for name in text.split("--test ").skip(1) {
             let name: String = name.chars().take_while(|c| c.is_alphanumeric() || *c == '_').collect();
             let is_there = |file: String| project_file(&file).exists();
-            let of_crates =
-                ["logic", "mapreduce", "storage", "supervision"].map(|it| format!("crates/{it}/tests"));
+            let of_crates = ["buckets", "logic", "mapreduce", "storage", "supervision"]
+                .map(|it| format!("crates/{it}/tests"));
             let mut folders = of_crates.iter().map(String::as_str).chain(["tests", "tests/tidy"]);
             let found = folders.any(|folder| {
                 is_there(format!("{folder}/{name}.rs")) || is_there(format!("{folder}/{name}/main.rs"))

@@ -61,7 +61,13 @@ impl Replacement {
         } else {
             self.copy_into_place(&session, &parts(&earlier))?
         };
-        if matches!(copied, Copied::Overtaken) && session.success()? != Success::Of(session.job) {
+        let is_in_place = matches!(copied, Copied::Whole { .. })
+            || match session.success()? {
+                // The process that has deleted it late has crashed.
+                Success::Missing => restore_success(&session)?,
+                success => success == Success::Of(session.job),
+            };
+        if !is_in_place {
             self.remove()?;
             return Err(TaskFailure::permanent(format!(
                 "the new output has not replaced {}: its job was cancelled, or a later job with --overwrite has taken \
@@ -143,13 +149,23 @@ fn delete_earlier_success(session: &Session<'_>) -> Result<bool, TaskFailure> {
         session.delete(SUCCESS)?;
     }
     session.delete(&session.record(&record))?;
-    let is_copied =
-        session.folder.get(COPIED, session.control)?.is_some_and(|job| job == label(session).as_bytes());
+    Ok(!restore_success(session)? && success != Success::Of(session.job))
+}
+
+/// Returns the job whose parts a process has found in place while another one was deleting `_SUCCESS`.
+pub(super) fn copied_job(session: &Session<'_>) -> Result<Option<u64>, TaskFailure> {
+    let content = session.folder.get(COPIED, session.control)?;
+    Ok(content.and_then(|label| u64::from_str_radix(str::from_utf8(&label).ok()?, 16).ok()))
+}
+
+/// Writes `_SUCCESS` if the parts of the job are known to be in place, and returns whether they are.
+fn restore_success(session: &Session<'_>) -> Result<bool, TaskFailure> {
+    let is_copied = copied_job(session)? == Some(session.job);
     if is_copied {
         session.folder.put_label(SUCCESS, &label(session), session.control)?;
         session.delete(COPIED)?;
     }
-    Ok(!is_copied && success != Success::Of(session.job))
+    Ok(is_copied)
 }
 
 fn are_empty(session: &Session<'_>, parts: &[Entry]) -> Result<bool, TaskFailure> {

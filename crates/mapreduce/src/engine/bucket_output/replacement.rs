@@ -22,7 +22,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
-use super::copying::COPIED;
+use super::copying::{COPIED, copied_job};
 use super::records::{Entry, Session, Success, UNFINISHED, in_parallel, is_attempts, parts};
 use super::{BucketOutput, compat};
 use crate::engine::output::{ATTEMPTS, is_part};
@@ -101,9 +101,10 @@ impl Replacement {
         let is_unfinished = markers.keys().any(|job| !ready.contains(job) && success != Success::Of(*job));
         let text = match (&latest[..], success) {
             ([only], _) => return Ok(only.clone()),
-            ([], Success::Missing) => {
-                format!("{url} has no complete output, and no job has staged one; {RUN_AGAIN}")
-            }
+            ([], Success::Missing) => match copied_job(&session)? {
+                Some(job) => return Ok(any.of_job(job)),
+                None => format!("{url} has no complete output, and no job has staged one; {RUN_AGAIN}"),
+            },
             ([], _) if is_unfinished => {
                 format!(
                     "{url} still has its earlier output, because the new job has not finished; {RUN_AGAIN}"
@@ -173,12 +174,15 @@ impl Replacement {
         let has_parts = entries.iter().any(|(name, _)| is_part(name));
         let is_complete = entries.iter().any(|(name, _)| name == SUCCESS);
         if has_parts && !is_complete && jobs_in(&session)?.is_empty() && !session.is_marked_unfinished()? {
-            return Err(not_an_output(&session, &format!("has no {SUCCESS}")));
+            let job =
+                copied_job(&session)?.ok_or_else(|| not_an_output(&session, &format!("has no {SUCCESS}")))?;
+            self.of_job(job).complete(false, &control)?;
         }
         let take_over = || {
             let mut marker = Marker { has_input, supersedes: Vec::new() };
             self.staged().open(&control)?.write_claim()?;
             session.write(MARKER, &marker)?;
+            // A late process of an earlier job must not write `_SUCCESS` while this job copies.
             if session.exists(COPIED)? {
                 session.delete(COPIED)?;
             }

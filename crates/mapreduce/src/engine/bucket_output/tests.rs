@@ -28,17 +28,27 @@ impl Store {
     /// Returns the job whose whole output is below a prefix, with `_SUCCESS`. Each part has its job and their number.
     fn whole_output(&self, prefix: &str) -> Option<u8> {
         self.objects.get(&format!("{prefix}{SUCCESS}"))?;
+        Some(self.job_of_parts(prefix))
+    }
+
+    fn job_of_parts(&self, prefix: &str) -> u8 {
         let parts = self.objects.iter().filter(|(key, _)| key.starts_with(&format!("{prefix}part-")));
         let parts: Vec<&Vec<u8>> = parts.map(|(_, content)| content).collect();
         let job = parts.first().expect("`_SUCCESS` has parts")[0];
         assert!(parts.iter().all(|part| **part == [job, parts.len() as u8]), "a mixture: {:?}", self.objects);
-        Some(job)
+        job
     }
 
     fn check(&self) {
         let prefixes = self.objects.keys().filter_map(|key| key.strip_suffix(SUCCESS));
         let outputs = prefixes.filter_map(|prefix| self.whole_output(prefix)).count();
-        assert!(outputs > 0 || !self.checks_loss, "no output is whole: {:?}", self.objects);
+        // This record promises what `_SUCCESS` does.
+        let copied = self.objects.get("out/_attempts/copied").map(|_| self.job_of_parts("out/"));
+        assert!(
+            outputs > 0 || copied.is_some() || !self.checks_loss,
+            "no output is whole: {:?}",
+            self.objects
+        );
         let has = |start: &str| self.objects.keys().any(|key| key.starts_with(start));
         let is_record =
             |key: &String| key.strip_prefix("out/_attempts/").is_some_and(|name| !name.contains('/'));
@@ -361,6 +371,27 @@ fn two_processes_can_complete_one_replacement_at_once() {
         if test.store.lock().interruption.is_some() {
             break;
         }
+    }
+}
+
+#[test]
+fn a_crash_after_a_late_deletion_can_be_repaired() {
+    for requests in 1.. {
+        let test = Test::with_output();
+        let replacement = staged(&test);
+        let (other, store) = (replacement.clone(), test.store.clone());
+        let overtake = move || {
+            other.complete(true, &Control::default()).expect("the second succeeds");
+            store.lock().requests_left = Some(1);
+        };
+        test.store.lock().interruption = Some((requests, Box::new(overtake)));
+        let _ = replacement.complete(true, &Control::default());
+        if test.store.lock().requests_left.take().is_none() {
+            break;
+        }
+        // It fails if nothing is left to do.
+        let _ = Replacement::find(&test.url).and_then(|it| it.complete(false, &Control::default()));
+        assert_eq!(test.output(), Some(2), "at request {requests}");
     }
 }
 
