@@ -12,7 +12,7 @@
 //! * Every wait ends after some silence, and soon after the caller has given up.
 //! * All data of a [`Download`] is from one version of the object.
 //! * Error messages contain no credentials: URLs with credentials are rejected, and clients omit them.
-//! * The ID of an upload and the tags of its parts are those of `object_store`, so other releases can complete it.
+//! * Upload IDs and part tags keep the format of `object_store`, so other releases can complete an upload.
 //!
 //! # What backups need
 //!

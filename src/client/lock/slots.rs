@@ -18,7 +18,7 @@ use crate::client::{Cursor, WatchOptions, unexpected_response, without_position}
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Command, Compare, Event, Op, OpResult, Range, Record, Revision, Target, Txn};
 
-/// One request tries this many slots, so that clients that arrive together seldom need a second one.
+/// The number of slots that one request tries, so that clients that arrive together seldom need a second request.
 const CHOICES: usize = 8;
 /// A client that has lost the listed slots to others this often joins the queue, so that it cannot starve.
 const LISTINGS_BEFORE_JOINING: usize = 2;

@@ -16,7 +16,7 @@ pub(super) const LONGEST_MS: u64 = 100 * 366 * super::calendar::DAY_MS;
 /// any call, the next call runs. Since both add up to a period, two lines of a crontab yield one run. For a day,
 /// neither is a whole or half hour, at which jitter would decide. And two hours are such a pause for a period of three.
 const REST_PERCENT: u64 = 35;
-/// A run is early after less than this part of a period. February is more than that of 31 days.
+/// A run is early after less than this part of a period. February is longer than 90% of 31 days.
 const EARLY_PERCENT: u64 = 90;
 /// This many early runs in a row are no effect of summer time or of a call by hand.
 const EARLY_RUNS: u64 = 3;

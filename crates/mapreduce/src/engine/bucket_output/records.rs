@@ -31,9 +31,9 @@ pub(super) type Entry = (String, u64);
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Success {
     Missing,
-    /// Workers have written it, or a client of 0.7.0.
+    /// A worker or a client of 0.7.0 wrote it.
     Unlabelled,
-    /// It has ended the replacement by this job.
+    /// A client wrote it after copying the staged output of this job.
     Of(u64),
 }
 

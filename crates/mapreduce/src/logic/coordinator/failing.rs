@@ -1,4 +1,4 @@
-//! Finds the workers whose tasks fail where those of other workers succeed, so that users can repair them.
+//! Finds the workers that fail tasks which other workers then finish, so that users can repair them.
 //!
 //! Each phase of each job counts by itself. A worker that cannot read the input of one job still finishes other tasks.
 
