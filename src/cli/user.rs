@@ -3,12 +3,15 @@
 mod apply;
 mod plan;
 mod rotate;
+mod token_file;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::json;
 
+use self::token_file::{TokenFile, print_token};
 use super::cluster::ClusterArgs;
 use super::output::{print, warn};
 use super::role::shown;
@@ -47,6 +50,7 @@ enum Action {
   quorate user add backend --write app/ --read config/   write keys under app/, read keys under config/
   quorate user add reports --read '' --jobs              read all keys, run jobs
   quorate user add alice --admin                         do everything
+  quorate user add app --write app/ --output app-token   save the token in a private file
   quorate user add prometheus                            see the status and the metrics, as all users
   quorate user add ops@example.org --password            ask for a password; roles give permissions
 
@@ -72,6 +76,9 @@ enum Action {
         /// Give it neither a token nor a password; it logs in at the etcd port with a certificate
         #[arg(long, conflicts_with_all = ["read", "write", "jobs", "password"])]
         no_password: bool,
+        /// Save the token in this new file, which only you can read, instead of printing it
+        #[arg(long, value_name = "FILE", conflicts_with_all = ["password", "no_password"])]
+        output: Option<PathBuf>,
     },
     Rotate(rotate::Args),
     /// Replace the password or the token of a user with the password on standard input.
@@ -165,15 +172,20 @@ impl Args {
                 })?;
                 print(json, if is_on { "logins are on" } else { "logins are off" }, &json!({"logins": is_on}))
             }
-            Action::Add { name, read, write, jobs, admin, .. } => {
+            Action::Add { name, read, write, jobs, admin, output, .. } => {
                 let read = read.into_iter().collect();
                 let write = write.into_iter().collect();
                 let access = Access { read, write, jobs, admin, ..Access::default() };
                 let token = Token::new(random_secret());
                 let user = User { token: token.digest(), access };
                 let change = ClusterChange::AddUser { name: name.clone(), user };
+                let file = output.as_deref().map(|path| TokenFile::stage_first(path, &token)).transpose()?;
                 self.cluster.run(async |client| Ok(client.change_cluster(change).await?))?;
-                print(json, token.expose(), &json!({"user": name, "token": token.expose()}))
+                file.map(TokenFile::publish).transpose().map_err(|Failure { message, .. }| {
+                    let remedy = "the user was added, and `quorate user rotate` gives it another token";
+                    Failure::new(exit::MAYBE, format!("{message}; {remedy}"))
+                })?;
+                print_token(json, &token, output.as_deref(), json!({"user": name}))
             }
             Action::Remove { name } => {
                 self.cluster.run(async |client| {
@@ -184,14 +196,21 @@ impl Args {
                         return Err(Failure::new(exit::REFUSED, text));
                     };
                     // The user may remove itself, and the removal must not depend on the data shards.
-                    let leases = client.with_deadline(LIST_TIMEOUT).leases().await.unwrap_or_default();
+                    let leases = client.with_deadline(LIST_TIMEOUT).leases().await;
                     // Only the answer to this kind of change can name the shards that have not confirmed it.
                     if user.access.etcd_rules || map.level >= RIGHTS {
                         client.change_accounts(AccountChange::RemoveUser { user: name.clone() }).await?;
                     } else {
                         client.change_cluster(ClusterChange::RemoveUser { name: name.clone() }).await?;
                     }
-                    if let count @ 1.. = leases.iter().filter(|lease| lease::belongs_to(lease, &name)).count() {
+                    if let Err(error @ (ClerkError::Timeout { .. } | ClerkError::Unavailable(_))) = &leases {
+                        warn(format!(
+                            "the user may have left leases, which could not be listed ({error}); see `quorate lease \
+                             list --owner NAME`"
+                        ));
+                    }
+                    let left = leases.iter().flatten().filter(|lease| lease::belongs_to(lease, &name));
+                    if let count @ 1.. = left.count() {
                         warn(format!(
                             "the user has left {}, which stay until they expire; `quorate lease revoke --owner NAME` \
                              ends them now, which also deletes their keys and releases their locks",

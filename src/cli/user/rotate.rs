@@ -1,12 +1,14 @@
-//! user rotate: gives a user a new token, prints it, and only then ends the earlier ones.
+//! user rotate: gives a user a new token, prints or saves it, and only then ends the earlier ones.
 
+use std::path::PathBuf;
 use std::time::Duration;
 
 use serde_json::json;
 
 use super::plan::is_declared;
+use super::token_file::{TokenFile, print_token};
 use crate::cli::cluster::{ClusterArgs, Target};
-use crate::cli::output::{note, print, warn};
+use crate::cli::output::{note, warn};
 use crate::cli::role::shown;
 use crate::cli::text::parse_duration;
 use crate::client::Client;
@@ -18,33 +20,48 @@ use crate::node::exit::{self, Failure};
 /// Give a user a new token and print it. Its permissions, locks and leases stay.
 ///
 /// The earlier tokens are refused from then on, also on open connections. Clients that have QUORATE_TOKEN_FILE continue
-/// with the new token as soon as it is in that file. If the command is interrupted, the earlier tokens stay valid:
-/// repeat it.
+/// with the new token as soon as it is in that file. The earlier tokens end only after the new one is printed or saved,
+/// so an interrupted command can be repeated.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
-  quorate user rotate backend                after a leak: the old token ends at once
-  quorate user rotate backend --overlap 1h   the clients have an hour to get the new token
+  quorate user rotate backend                  after a leak: the old token ends at once
+  quorate user rotate backend --overlap 1h     the clients have an hour to get the new token
+  quorate user rotate backend --output token   replace the token in this file
 
-To save the token, write it to a new file and rename that. The shell would empty the command's own token file.")]
+Do not save the token with `>`: the shell would first empty the file, and may let other users read it.")]
 pub(super) struct Args {
     /// Name of the user
     name: String,
     /// Accept the earlier tokens for this time (90s, 30m, 1h)
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_duration)]
     overlap: Duration,
+    /// Save the token in this file instead of printing it; the file keeps its owner and group, and is not public
+    #[arg(long, value_name = "FILE")]
+    output: Option<PathBuf>,
 }
 
 impl Args {
     pub(super) fn run(self, cluster: &ClusterArgs) -> Result<u8, Failure> {
-        let Args { name, overlap } = self;
+        let Args { name, overlap, output } = self;
         let overlap_ms = overlap.as_millis() as u64;
         let token = Token::new(random_secret());
         let digest = TokenDigest(token.digest());
         let mut target = cluster.target()?;
+        let file = output.as_deref().map(|path| TokenFile::stage(path, &token)).transpose()?;
         let before =
             cluster.run_at(&target, async |client| add_token(client, &name, digest.clone()).await)?;
-        let value = json!({"user": name, "token": token.expose(), "overlap_ms": overlap_ms});
-        print(cluster.json, token.expose(), &value)?;
+        file.map(TokenFile::publish).transpose().map_err(|Failure { message, .. }| {
+            Failure::new(
+                exit::MAYBE,
+                format!("{message}; the earlier token is still valid, so repeat the command"),
+            )
+        })?;
+        print_token(
+            cluster.json,
+            &token,
+            output.as_deref(),
+            json!({"user": name, "overlap_ms": overlap_ms}),
+        )?;
         if is_declared(&before, &name) {
             warn(
                 "Helm manages this user; put the token into its Secret, or an upgrade brings the old one back",
@@ -57,7 +74,9 @@ impl Args {
         let retire = AccountChange::RetireTokens { user: name.clone(), newer: digest, overlap_ms, now_ms: 0 };
         let retired = cluster.run_at(&target, async |client| Ok(client.change_accounts(retire).await?));
         retired.map_err(|Failure { code, message }| {
-            let text = "keep the printed token, which is valid; `quorate user list` shows the earlier ones";
+            let which = if output.is_some() { "saved" } else { "printed" };
+            let text =
+                format!("keep the {which} token, which is valid; `quorate user list` shows the earlier ones");
             Failure::new(code, format!("{message}; {text}"))
         })?;
         if !cluster.json && !overlap.is_zero() {
