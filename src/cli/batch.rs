@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::io::Read;
 use std::path::PathBuf;
 
+use bytes::Bytes;
 use clap::{CommandFactory, FromArgMatches};
 use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
@@ -14,13 +15,14 @@ use super::entries::Entries;
 use super::input;
 use super::kv::{ChangeCommand, Conditions, KeyArgs, OnCluster, execute, execute_batch};
 use super::output::{Output, warn};
-use super::text::parse_revision;
+use super::revisions::{Named, check_shard};
 use crate::client::{Client, key_at, without_position};
 use crate::compat::commands::Fields;
 use crate::compat::commands::batch::{Batch, translate};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
-use crate::logic::kv::op::{Lifetime, Op, OpResult, Record, Revision, Txn, Version};
+use crate::logic::ids::ShardId;
+use crate::logic::kv::op::{Lifetime, Op, OpResult, Record, Txn, Version};
 use crate::node::exit::{self, Failure, no_thread};
 use crate::node::text_input::TextError;
 
@@ -35,6 +37,8 @@ type Parsed = (usize, Result<Step, Failure>);
 /// The operation of a line with its condition.
 #[derive(Default)]
 struct Step {
+    /// The key of the line, and the shard that its revision names.
+    named_shard: Option<(Bytes, ShardId)>,
     txn: Txn,
     /// Whether the line was printed by `quorate range --json`.
     is_exported: bool,
@@ -104,8 +108,8 @@ enum Line {
     Get {
         #[command(flatten)]
         key: KeyArgs,
-        #[arg(long, value_parser = parse_revision)]
-        at: Option<Revision>,
+        #[arg(long, value_parser = Named::parse)]
+        at: Option<Named>,
     },
     Check {
         #[command(flatten)]
@@ -130,14 +134,20 @@ impl Args {
             return self.common.run(async |client| apply_lines(client, lines, out).await);
         }
         let parsed = parse_all(&input::read(self.file.as_deref())?, self.syntax);
-        let (Batch { txn, checks }, note) = parsed.map_err(|problems| Failure::usage(problems.join("\n")))?;
+        let Atomic { batch: Batch { txn, checks }, named_shards, note } =
+            parsed.map_err(|problems| Failure::usage(problems.join("\n")))?;
         note.iter().for_each(warn);
         if txn.is_empty() && checks.is_empty() {
             return Err(Failure::usage(
                 "the input has no operations; see `quorate batch --help` for the format",
             ));
         }
-        let results = self.common.run(async |client| Ok(apply(client, txn).await?))?;
+        let results = self.common.run(async |client| {
+            for (key, shard) in &named_shards {
+                check_shard(client, key, *shard).await?;
+            }
+            Ok(apply(client, txn).await?)
+        })?;
         let mut out = Output::new(self.common.cluster.json);
         if results
             .iter()
@@ -287,6 +297,9 @@ impl Step {
         number: usize,
         changed: &Cell<bool>,
     ) -> Result<Vec<OpResult>, ClerkError> {
+        if let Some((key, shard)) = &self.named_shard {
+            check_shard(client, key, *shard).await?;
+        }
         let op = self.txn.then.first().expect("lines without an operation are not applied");
         let key = op.key().clone();
         let writes = !op.is_read();
@@ -335,11 +348,26 @@ fn at_line(number: usize, last: usize, Failure { code, message }: Failure) -> Fa
 /// # Errors
 /// A message for each invalid line, with its number.
 pub fn parse(text: &str) -> Result<Txn, Vec<String>> {
-    parse_all(text.as_bytes(), Syntax::Auto).map(|(batch, _)| batch.txn)
+    let Atomic { batch, named_shards, .. } = parse_all(text.as_bytes(), Syntax::Auto)?;
+    if !named_shards.is_empty() {
+        return Err(vec![
+            "a transaction cannot check the shard of a revision; write only its number".to_owned(),
+        ]);
+    }
+    Ok(batch.txn)
 }
 
-/// Like [`parse`]. Also returns a warning if a line has two meanings.
-fn parse_all(input: &[u8], syntax: Syntax) -> Result<(Batch, Option<String>), Vec<String>> {
+/// All lines of an atomic batch.
+#[derive(Debug, Default)]
+struct Atomic {
+    batch: Batch,
+    /// Keys, and the shards that their revisions name.
+    named_shards: Vec<(Bytes, ShardId)>,
+    /// A warning if a line has two meanings.
+    note: Option<String>,
+}
+
+fn parse_all(input: &[u8], syntax: Syntax) -> Result<Atomic, Vec<String>> {
     let mut command = Line::command();
     let mut lines = Vec::new();
     let mut problems = Vec::new();
@@ -366,19 +394,20 @@ fn parse_all(input: &[u8], syntax: Syntax) -> Result<(Batch, Option<String>), Ve
                  and is stored with its quotes; quote line {invalid} as in a shell, and add `--syntax shell`"
             )
         });
-        return Ok((batch, note));
+        return Ok(Atomic { batch, note, ..Atomic::default() });
     }
-    let mut batch = Batch::default();
+    let mut all = Atomic::default();
     for (number, parsed, line) in lines {
         match parsed.or_else(|problem| earlier_form(&line, syntax, problem)) {
-            Ok(Step { txn, .. }) => {
-                batch.txn.compare.extend(txn.compare);
-                batch.txn.then.extend(txn.then);
+            Ok(Step { txn, named_shard, .. }) => {
+                all.batch.txn.compare.extend(txn.compare);
+                all.batch.txn.then.extend(txn.then);
+                all.named_shards.extend(named_shard);
             }
             Err(problem) => problems.push(format!("line {number}: {problem}")),
         }
     }
-    if problems.is_empty() { Ok((batch, None)) } else { Err(problems) }
+    if problems.is_empty() { Ok(all) } else { Err(problems) }
 }
 
 /// Parses a line that has a problem today in the syntax of earlier releases.
@@ -410,7 +439,7 @@ fn parse_json(line: &str) -> Result<Step, Failure> {
     const FIELDS: [&str; 7] = ["key", "value", "lifetime", "ttl_ms", "version", "created", "modified"];
     let problem = |error: serde_json::Error| Failure::usage(error.to_string());
     let step =
-        |then, is_exported| Step { txn: Txn { then, ..Txn::default() }, is_exported, is_atomic: false };
+        |then, is_exported| Step { txn: Txn { then, ..Txn::default() }, is_exported, ..Step::default() };
     let mut object: Map<String, Value> = serde_json::from_str(line).map_err(problem)?;
     if !object.contains_key("key") {
         return Ok(step(vec![serde_json::from_value(object.into()).map_err(problem)?], false));
@@ -450,7 +479,13 @@ fn parse_command(command: &mut clap::Command, line: &str) -> Result<Step, Failur
     }
     let mut txn = Txn::default();
     let mut is_atomic = false;
-    match Line::from_arg_matches(&matches).map_err(first_paragraph)? {
+    let line = Line::from_arg_matches(&matches).map_err(first_paragraph)?;
+    let shard = match &line {
+        Line::Change(command) => command.named_shard(),
+        Line::Get { at, .. } => at.and_then(|at| at.shard),
+        Line::Check { only_if, .. } => only_if.shard(),
+    };
+    match line {
         Line::Change(command) => {
             is_atomic = command.is_atomic();
             let (op, compare, ()) = command.read()?;
@@ -458,10 +493,13 @@ fn parse_command(command: &mut clap::Command, line: &str) -> Result<Step, Failur
             txn.then.push(op);
         }
         Line::Get { key, at: None } => txn.then.push(Op::Get { key: key.read()? }),
-        Line::Get { key, at: Some(at) } => txn.then.push(Op::Select(Box::new(key_at(key.read()?, at)))),
+        Line::Get { key, at: Some(at) } => {
+            txn.then.push(Op::Select(Box::new(key_at(key.read()?, at.revision))))
+        }
         Line::Check { key, version, only_if } => txn.compare = only_if.on(&key.read()?, version, key.hex)?,
     }
-    Ok(Step { txn, is_exported: false, is_atomic })
+    let key = txn.then.first().map(Op::key).or(txn.compare.first().map(|compare| &compare.key));
+    Ok(Step { named_shard: key.cloned().zip(shard), txn, is_exported: false, is_atomic })
 }
 
 #[cfg(test)]
@@ -469,7 +507,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::logic::ids::ShardId;
     use crate::logic::kv::op::{Compare, LeaseId, Lifetime};
 
     fn put(key: &'static str, value: &'static str, lifetime: Lifetime) -> Op {

@@ -1,6 +1,5 @@
 //! put, append, cas, del, expire, incr, get: commands for a single key, and `del --prefix`.
 
-use std::io::IsTerminal;
 use std::mem::take;
 use std::path::PathBuf;
 use std::time::Duration;
@@ -8,15 +7,14 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::cluster::ClusterArgs;
-use super::output::{Output, note, warn};
+use super::output::{Output, warn};
+use super::revisions::{Named, Point, check_shard};
 use super::text::{self, Keep, escape};
-use super::{backup, input, undo};
+use super::{backup, deletion, input};
 use crate::client::{Client, Fence, only};
 use crate::logic::clerk_error::ClerkError;
-use crate::logic::ids::NodeId;
-use crate::logic::kv::op::{
-    Compare, LeaseId, Lifetime, Op, OpResult, Range, Record, Revision, Target, Version,
-};
+use crate::logic::ids::{NodeId, ShardId};
+use crate::logic::kv::op::{Compare, LeaseId, Lifetime, Op, OpResult, Range, Record, Target, Version};
 use crate::logic::kv::quoted;
 use crate::messages::client::Consistency;
 use crate::node::exit::Failure;
@@ -95,6 +93,7 @@ pub(super) enum ChangeCommand<T: clap::Args> {
     /// With --prefix, deletes all keys that start with it, except those of the cluster itself, and prints their number.
     /// Each shard deletes its keys atomically, but independently of the other shards. With --atomic or --fence,
     /// the deletion is one transaction over all shards. On a terminal, it also prints the command that undoes it.
+    /// After a large deletion, it always does, and says for how long the history keeps the deletion.
     #[command(after_help = "Examples:
   quorate del greeting
   quorate del greeting --version 2    only if it has version 2
@@ -169,12 +168,17 @@ pub(super) struct Conditions {
     /// Only if the key has this value now
     #[arg(long = "value", value_name = "OLD", allow_negative_numbers = true)]
     expected: Option<String>,
-    /// Only if the key was last changed at this revision, as `get --json` shows it; 0: only if it does not exist
-    #[arg(long, value_name = "REV")]
-    modified: Option<Revision>,
+    /// Only if the key was last changed at this revision (42, or SHARD:42); 0: only if it does not exist
+    #[arg(long, value_name = "REV", value_parser = Named::parse_or_zero)]
+    modified: Option<Named>,
 }
 
 impl Conditions {
+    /// Returns the shard that `--modified` names.
+    pub(super) fn shard(&self) -> Option<ShardId> {
+        self.modified?.shard
+    }
+
     pub(super) fn on(
         self,
         key: &Bytes,
@@ -182,8 +186,11 @@ impl Conditions {
         hex: bool,
     ) -> Result<Vec<Compare>, Failure> {
         let value = self.expected.map(|value| text::parse_bytes(&value, hex)).transpose()?;
-        let targets =
-            [version.map(Target::Version), self.modified.map(Target::Modified), value.map(Target::Value)];
+        let targets = [
+            version.map(Target::Version),
+            self.modified.map(|named| Target::Modified(named.revision)),
+            value.map(Target::Value),
+        ];
         Ok(targets.into_iter().flatten().map(|target| Compare::new(key.clone(), target)).collect())
     }
 }
@@ -242,9 +249,9 @@ async fn resolve(client: &Client, fence: &Fence) -> Result<Fence, ClerkError> {
 pub(super) struct GetArgs {
     #[command(flatten)]
     key: KeyArgs,
-    /// Read the key as it was at this revision of its shard
-    #[arg(long, value_name = "REV", value_parser = text::parse_revision)]
-    at: Option<Revision>,
+    /// Read the key as it was at this revision of its shard: 42, or SHARD:42 as `quorate history --verbose` shows it
+    #[arg(long, value_name = "REV", value_parser = Point::parse)]
+    at: Option<Point>,
     /// Read the key from this backup instead of a cluster; `-` for standard input
     #[arg(long, value_name = "FILE", conflicts_with_all = ["at", "consistency", "node", "shard"])]
     backup: Option<PathBuf>,
@@ -393,6 +400,18 @@ impl<T: clap::Args> ChangeCommand<T> {
         matches!(self, Self::Del { atomic: true, .. })
     }
 
+    /// Returns the shard that a condition names for the key.
+    pub(super) fn named_shard(&self) -> Option<ShardId> {
+        match self {
+            Self::Put { only_if, .. }
+            | Self::Append { only_if, .. }
+            | Self::Del { only_if, .. }
+            | Self::Expire { only_if, .. }
+            | Self::Incr { only_if, .. } => only_if.shard(),
+            Self::Cas { .. } => None,
+        }
+    }
+
     /// Returns the operation, its conditions, and the common arguments.
     pub(super) fn read(mut self) -> Result<(Op, Vec<Compare>, T), Failure> {
         let (conditions, hex) = match &mut self {
@@ -456,26 +475,28 @@ impl ChangeCommand<OnCluster> {
                 );
             }
         }
+        let named_shard = self.named_shard();
         let (op, compare, args) = self.read()?;
-        let mut undo = None;
+        let mut deleted = None;
         let result = args.run(async |client| {
+            if let Some(shard) = named_shard {
+                check_shard(client, op.key(), shard).await?;
+            }
             let client = &if is_atomic { client.atomic() } else { client.clone() };
             Ok(match op {
                 _ if !compare.is_empty() => only(execute_batch(client, compare, vec![op]).await)?,
-                Op::DeleteRange { start, .. } if std::io::stderr().is_terminal() => {
-                    let (count, hint) = undo::delete_prefix(client, start, &args.cluster).await?;
-                    undo = hint;
-                    OpResult::DeletedRange(count)
+                Op::DeleteRange { start, .. } => {
+                    let done = deletion::delete_prefix(client, start, &args.cluster).await?;
+                    OpResult::DeletedRange(deleted.insert(done).count)
                 }
                 op => execute(client, op).await?,
             })
         })?;
+        if let Some(deleted) = deleted {
+            return deleted.print(args.cluster.json);
+        }
         let mut out = Output::new(args.cluster.json);
         out.result(&result)?;
-        out.flush()?;
-        if let Some(command) = undo {
-            note(format_args!("To take this back, while the history has it:\n  {command}"));
-        }
         out.finish()
     }
 }
@@ -526,8 +547,11 @@ impl GetArgs {
         }
         self.cluster.run(async |client| {
             let client = self.read.apply(client)?;
-            Ok(match self.at {
-                Some(at) => client.get_at(key.clone(), at).await.map_err(ClerkError::from)?,
+            Ok(match &self.at {
+                Some(at) => {
+                    let at = at.of_key(&client, key).await?;
+                    client.get_at(key.clone(), at).await.map_err(ClerkError::from)?
+                }
                 None => client.get(key.clone()).await?,
             })
         })

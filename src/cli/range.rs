@@ -9,12 +9,16 @@ use super::backup;
 use super::cluster::ClusterArgs;
 use super::kv::ReadArgs;
 use super::output::{Output, print, warn};
+use super::revisions::Point;
 use super::text::{self, Keep, escape};
-use crate::client::Client;
+use crate::client::{Client, RequestError};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::RESERVED_KEYS;
-use crate::logic::kv::op::{Order, Range, Record, Revision, Select};
+use crate::logic::kv::op::{Order, Range, Record, Select};
 use crate::node::exit::Failure;
+
+/// In requests, revision 0 means the current one.
+const NOW: Point = Point::Plain(0);
 
 /// List keys and their values in byte order.
 ///
@@ -56,9 +60,9 @@ pub(super) struct Args {
     /// List keys without their values
     #[arg(long)]
     keys_only: bool,
-    /// List the keys as they were at this revision; they must be in one shard
-    #[arg(long, value_name = "REV", value_parser = text::parse_revision)]
-    at: Option<Revision>,
+    /// List the keys as they were at this revision; for keys in several shards, name one for each, as in 1:7,2:12
+    #[arg(long, value_name = "REV", value_parser = Point::parse)]
+    at: Option<Point>,
     /// Show a consistent snapshot of all shards
     #[arg(long)]
     atomic: bool,
@@ -105,6 +109,19 @@ impl From<Field> for Order {
     }
 }
 
+async fn count(client: &Client, range: Range, at: Point) -> Result<u64, RequestError> {
+    match at {
+        Point::Plain(at) => client.count(range, at).await,
+        Point::OfShards(moment) => {
+            let mut sum = 0;
+            for (shard, at) in moment {
+                sum += client.with_shard(shard).count(range.clone(), at).await?;
+            }
+            Ok(sum)
+        }
+    }
+}
+
 impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let bytes = |text: &Option<String>| text::parse_bytes(text.as_deref().unwrap_or_default(), self.hex);
@@ -119,10 +136,16 @@ impl Args {
         }
         self.cluster.run(async |client| {
             let client = self.read.apply(&if self.atomic { client.atomic() } else { client.clone() })?;
-            if !self.count {
-                return self.list(&client, range).await;
+            let at = self.at.clone().unwrap_or(NOW).of_range(&client, &range).await?;
+            if self.atomic && matches!(at, Point::OfShards(_)) {
+                return Err(Failure::usage(
+                    "--atomic chooses the revisions of the shards itself; leave out --at",
+                ));
             }
-            let count = client.count(range, self.at.unwrap_or(0)).await.map_err(ClerkError::from)?;
+            if !self.count {
+                return self.list(&client, range, at).await;
+            }
+            let count = count(&client, range, at).await.map_err(ClerkError::from)?;
             print(self.cluster.json, count, &json!({"count": count}))
         })
     }
@@ -141,7 +164,7 @@ impl Args {
         out.finish()
     }
 
-    async fn list(&self, client: &Client, range: Range) -> Result<u8, Failure> {
+    async fn list(&self, client: &Client, range: Range, at: Point) -> Result<u8, Failure> {
         let mut out = Output::new(self.cluster.json);
         let mut remaining = self.limit.unwrap_or(usize::MAX);
         // Returns whether more records are wanted.
@@ -152,10 +175,13 @@ impl Args {
             out.flush()?;
             Ok(remaining > 0)
         };
-        let at = self.at.unwrap_or(0);
         let order = self.sort.map_or(Order::Key, Order::from);
-        if at != 0 || order != Order::Key || self.reverse {
-            let mut selection = client.select(Select { at, order, reverse: self.reverse, ..range.into() });
+        if at != NOW || order != Order::Key || self.reverse {
+            let select = Select { order, reverse: self.reverse, ..range.into() };
+            let mut selection = match at {
+                Point::Plain(at) => client.select(Select { at, ..select }),
+                Point::OfShards(moment) => client.select_at(select, moment),
+            };
             while print_page(selection.next().await.map_err(ClerkError::from)?)? {}
             return out.finish();
         }

@@ -24,15 +24,6 @@ pub(super) fn parse_ttl(text: &str) -> Result<Duration, Failure> {
     }
 }
 
-/// Parses a revision. In requests, 0 would mean the current one.
-pub(super) fn parse_revision(text: &str) -> Result<u64, Failure> {
-    text.parse().ok().filter(|revision| *revision > 0).ok_or_else(|| {
-        Failure::usage(format!(
-            "{text:?} is not a revision; write a number above 0, such as `modified` in `quorate get KEY --json`"
-        ))
-    })
-}
-
 /// Parses a fence: the holder's key in the queue of a lock, a colon and the fencing token.
 pub(super) fn parse_fence(text: &str) -> Result<Fence, Failure> {
     Fence::parse(text).map_err(Failure::usage)

@@ -59,11 +59,17 @@ impl Client {
     /// ```
     pub fn select(&self, select: Select) -> Selection {
         let select = Select { count: false, count_only: false, ..select };
-        Selection { client: self.clone(), select, cursors: None }
+        Selection { client: self.clone(), select, moment: None, cursors: None }
+    }
+
+    /// Like [`select`](Self::select), at a revision for each shard of the range.
+    #[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only commands name several revisions"))]
+    pub(crate) fn select_at(&self, select: Select, moment: Moment) -> Selection {
+        Selection { moment: Some(moment), ..self.select(select) }
     }
 
     /// Returns the shards that may have keys for an operation on a range.
-    pub(super) async fn shards_of_range(&self, op: &Op) -> Result<Vec<ShardId>, ClerkError> {
+    pub(crate) async fn shards_of_range(&self, op: &Op) -> Result<Vec<ShardId>, ClerkError> {
         if let Some(shard) = self.shard {
             return Ok(vec![shard]);
         }
@@ -148,6 +154,8 @@ pub struct Selection {
     client: Client,
     /// Its `offset` is the number of merged records that are still to be dropped.
     select: Select,
+    /// The revisions that the caller has named.
+    moment: Option<Moment>,
     /// `None` until the shards are known.
     cursors: Option<Vec<Cursor>>,
 }
@@ -175,7 +183,7 @@ impl Selection {
         if self.cursors.is_none() {
             self.start().await?;
         }
-        let Selection { client, select, cursors } = self;
+        let Selection { client, select, cursors, .. } = self;
         let cursors = cursors.as_mut().expect("the selection has started");
         cursors.retain(|cursor| cursor.rest.is_some() || !cursor.records.is_empty());
         if cursors.is_empty() {
@@ -207,7 +215,10 @@ impl Selection {
 
     async fn start(&mut self) -> Result<(), ClerkError> {
         let shards = self.client.shards_of_select(&self.select).await?;
-        let moment = self.client.moment_of(&self.select.range).await?;
+        let moment = match &self.moment {
+            Some(moment) => moment.clone(),
+            None => self.client.moment_of(&self.select.range).await?,
+        };
         let mut first = self.select.clone();
         if shards.len() == 1 {
             self.select.offset = 0;
