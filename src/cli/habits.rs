@@ -1,6 +1,7 @@
 //! Accepts the forms of a command line that people know from etcdctl and other programs.
 //!
-//! They are rewritten before the parser sees them. Only command lines that the parser would reject are changed.
+//! They are rewritten before the parser sees them. Only command lines that the parser would reject are changed, and
+//! those in which it would take a printed time for a key.
 
 use std::ffi::OsString;
 
@@ -8,8 +9,10 @@ use clap::error::{ContextKind, ContextValue};
 use clap::{Args, Command};
 
 use super::cluster::ClusterArgs;
+use super::times;
 
 const PREFIX: &str = "--prefix";
+const TIME_OPTIONS: [&str; 3] = ["--since", "--after", "--until"];
 
 /// Commands of other programs, each with the command that does the same here.
 pub const OTHER_NAMES: [(&str, &str); 20] = [
@@ -45,6 +48,9 @@ pub fn rewrite(root: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
         && ["range", "del", "watch", "history", "undo"].contains(&command.get_name())
     {
         take_key_as_prefix(command, &mut words);
+        if join_times(command, &mut words) {
+            take_key_as_prefix(command, &mut words);
+        }
     }
     words
 }
@@ -97,6 +103,36 @@ fn move_connection_options(root: &Command, words: &mut [OsString]) {
     if end > leading {
         words[..end].rotate_left(leading);
     }
+}
+
+/// Returns the options that name a time, each with its value and the position of the word after that.
+pub(super) fn time_options(words: &[OsString]) -> Vec<(&str, &str, usize)> {
+    let option = |at: usize| {
+        let word = words[at].to_str()?;
+        let (name, value, next) = match word.split_once('=') {
+            Some((name, value)) => (name, value, at + 1),
+            None => (word, words.get(at + 1)?.to_str()?, at + 2),
+        };
+        TIME_OPTIONS.contains(&name).then_some((name, value, next))
+    };
+    (0..options(words).count()).filter_map(option).collect()
+}
+
+/// Turns `--since DAY TIME`, a copy without quotes, into `--since 'DAY TIME'`. Returns whether it has changed a word.
+fn join_times(command: &Command, words: &mut Vec<OsString>) -> bool {
+    let is_rejected = || command.clone().try_get_matches_from(words.iter()).is_err();
+    let second_half = |(_, day, next): (&str, &str, usize)| {
+        let time = words.get(next)?.to_str()?;
+        // A key may look like `12:30`.
+        (times::is_day_and_time(day, time) && (times::has_zone(time) || is_rejected())).then_some(next)
+    };
+    let halves: Vec<usize> = time_options(words).into_iter().filter_map(second_half).collect();
+    for &at in halves.iter().rev() {
+        let time = words.remove(at);
+        words[at - 1].push(" ");
+        words[at - 1].push(time);
+    }
+    !halves.is_empty()
 }
 
 /// Turns `KEY --prefix` into `--prefix=KEY`.

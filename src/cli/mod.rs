@@ -15,7 +15,7 @@
 //!   `reshard.rs`: reshard, read-only; `settle.rs`: settle; `version.rs`: version.
 //! * `habits.rs` accepts the forms of etcdctl; `overview.rs` groups the commands in the help.
 //! * Shared: `cluster.rs` (finds and calls the cluster), `input.rs`, `output.rs`, `progress.rs`, `signals.rs`,
-//!   `text.rs`.
+//!   `text.rs`, `revisions.rs` (reads `2:6`), `difference.rs` (shows where two values differ).
 //! * For child processes: `process_tree.rs` (finds and reaps them), `relay.rs` (receives their signals), `init.rs`
 //!   (process 1 of a container).
 //!
@@ -41,9 +41,12 @@ mod chaos;
 mod cluster;
 mod compact;
 mod config;
+mod deletion;
+mod difference;
 mod du;
 mod entries;
 mod etcd;
+mod execution;
 mod generate;
 mod group;
 mod habits;
@@ -63,12 +66,14 @@ mod mr;
 mod node;
 mod output;
 mod overview;
+mod partial_restore;
 mod password;
 mod process_tree;
 mod progress;
 mod range;
 mod relay;
 mod reshard;
+mod revisions;
 mod role;
 mod salvage;
 mod selection;
@@ -226,6 +231,11 @@ pub fn main() -> ExitCode {
         Err(error) => return ExitCode::from(handle_parse_error(&error)),
     };
     translation.notes.iter().for_each(output::warn);
+    if matches!(cli.command, Command::History(_) | Command::Undo(_)) {
+        for (name, time, _) in habits::time_options(&translation.words) {
+            times::explain_local(name, time);
+        }
+    }
     output::OLD_FIELDS.get_or_init(|| translation.fields);
     let serves = cli.command.serves();
     let outcome = init::run_as_init().unwrap_or_else(|| cli.command.run());

@@ -1,9 +1,18 @@
-//! Reads times as people type them, and writes them in UTC.
+//! Reads times as people type them, and writes them so that they can be typed back.
+//!
+//! A typed time without a zone is local. So a terminal shows local times, whose digits mean the same with and without
+//! their offset. Programs get UTC.
 
+use std::io::{self, IsTerminal};
+use std::sync::LazyLock;
 use std::time::UNIX_EPOCH;
 
-use chrono::{DateTime, Days, FixedOffset, Local, NaiveDate, NaiveTime, SecondsFormat, TimeZone, Utc};
+use chrono::{
+    DateTime, Datelike, Days, FixedOffset, Local, NaiveDate, NaiveDateTime, NaiveTime, Offset, SecondsFormat,
+    TimeDelta, TimeZone, Utc,
+};
 
+use super::output::note;
 use super::text::{age_text, parse_ms};
 use crate::node::exit::Failure;
 
@@ -28,6 +37,28 @@ pub(super) fn parse(text: &str) -> Result<Span, Failure> {
              with or without a zone ('2027-01-02 14:30', 2027-01-02T14:30:00Z, 2027-01-02T14:30+01:00)"
         ))
     })
+}
+
+/// Says on a terminal what a time without a zone was taken for. Its digits may come from a pipe or a log, in UTC.
+pub(super) fn explain_local(name: &str, text: &str) {
+    let now_ms = now_ms();
+    if io::stderr().is_terminal()
+        && let (Ok(local), Ok(in_utc)) = (parse_at(text, now_ms, &Local), parse_at(text, now_ms, &Utc))
+        && local != in_utc
+        && text.contains(':')
+    {
+        note(format_args!("{name} is local time, {}; for UTC, add Z", text_in(local.first_ms, &Local)));
+    }
+}
+
+/// Whether two words are a day and a time of that day, as a copy without quotes gives them.
+pub(super) fn is_day_and_time(day: &str, time: &str) -> bool {
+    !day.contains(':') && time.contains(':') && parse_at(&format!("{day} {time}"), now_ms(), &Utc).is_ok()
+}
+
+/// Whether a time ends with a zone, as all times do that commands print.
+pub(super) fn has_zone(text: &str) -> bool {
+    split_zone(text).1.is_some()
 }
 
 fn parse_at(text: &str, now_ms: u64, local: &impl TimeZone) -> Result<Span, String> {
@@ -72,6 +103,11 @@ fn split_zone(text: &str) -> (&str, Option<FixedOffset>) {
 
 /// Parses a day, a time of today, or both. The error has a reason if the text has the right form.
 fn parse_in(text: &str, now_ms: u64, zone: &impl TimeZone) -> Result<Span, Option<&'static str>> {
+    // The names of backups have this form.
+    let compact = NaiveDateTime::parse_from_str(text, "%Y%m%dT%H%M%S").ok();
+    if let Some(time) = compact.filter(|time| time.format("%Y%m%dT%H%M%S").to_string() == text) {
+        return parse_in(&time.to_string(), now_ms, zone);
+    }
     let today = zone.timestamp_millis_opt(now_ms as i64).single().ok_or(None)?.date_naive();
     let (day, time) = if let Some(time) = text.strip_prefix("TODAY") {
         (today, time)
@@ -93,8 +129,8 @@ fn parse_in(text: &str, now_ms: u64, zone: &impl TimeZone) -> Result<Span, Optio
     };
     let time = time.strip_prefix('T').unwrap_or(time).trim();
     if time.is_empty() {
-        let next_ms = unix_ms(day + Days::new(1), NaiveTime::MIN)?;
-        return Ok(Span { first_ms: unix_ms(day, NaiveTime::MIN)?, last_ms: next_ms - 1 });
+        let next_ms = start_of(day + Days::new(1), zone).ok_or(None)?;
+        return Ok(Span { first_ms: start_of(day, zone).ok_or(None)?, last_ms: next_ms - 1 });
     }
     let forms = [
         ("%H:%M", 60 * SECOND_MS),
@@ -109,16 +145,52 @@ fn parse_in(text: &str, now_ms: u64, zone: &impl TimeZone) -> Result<Span, Optio
     Ok(Span { first_ms, last_ms: first_ms + length_ms - 1 })
 }
 
+/// Returns the first millisecond of a day. In some zones, the clocks skip or repeat midnight.
+fn start_of(day: NaiveDate, zone: &impl TimeZone) -> Option<u64> {
+    let candidates = [0, 1]
+        .map(|hours| zone.from_local_datetime(&(day.and_time(NaiveTime::MIN) + TimeDelta::hours(hours))));
+    let moments =
+        candidates.into_iter().flat_map(|found| [found.clone().earliest(), found.latest()]).flatten();
+    // At the moment of a change, chrono also offers the reading that the clocks have just lost.
+    let of_day = moments.filter(|moment| moment.with_timezone(zone).date_naive() == day);
+    of_day.map(|moment| moment.timestamp_millis()).min()?.try_into().ok()
+}
+
 fn utc(unix_ms: u64) -> DateTime<Utc> {
     i64::try_from(unix_ms).ok().and_then(DateTime::from_timestamp_millis).unwrap_or(DateTime::<Utc>::MAX_UTC)
 }
 
-/// Formats a time for a table, such as `2027-01-02 14:31:40Z`.
-pub(super) fn text(unix_ms: u64) -> String {
-    utc(unix_ms).format("%Y-%m-%d %H:%M:%SZ").to_string()
+/// Returns a time with the offset that a zone has then.
+fn in_zone(unix_ms: u64, zone: &impl TimeZone) -> DateTime<FixedOffset> {
+    let time = utc(unix_ms);
+    // An offset could move the last time beyond what chrono can format.
+    if time.year() > 9999 {
+        return time.fixed_offset();
+    }
+    time.with_timezone(&zone.offset_from_utc_datetime(&time.naive_utc()).fix())
 }
 
-/// Formats a time for an option or for JSON: as one word, and without rounding.
+/// Whether times are shown in the zone of this machine.
+fn shows_local() -> bool {
+    static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
+    *IS_TERMINAL
+}
+
+/// Formats a time for people: `2027-01-02 15:31:40+01:00` on a terminal, and otherwise `2027-01-02 14:31:40Z`.
+pub(super) fn text(unix_ms: u64) -> String {
+    if shows_local() { text_in(unix_ms, &Local) } else { text_in(unix_ms, &Utc) }
+}
+
+fn text_in(unix_ms: u64, zone: &impl TimeZone) -> String {
+    in_zone(unix_ms, zone).to_rfc3339_opts(SecondsFormat::Secs, true).replacen('T', " ", 1)
+}
+
+/// Formats a time that names only its millisecond, also as `--until` and at a full second.
+pub(super) fn instant(unix_ms: u64) -> String {
+    utc(unix_ms).to_rfc3339_opts(SecondsFormat::Millis, true)
+}
+
+/// Formats a time for JSON or for `--since`: in UTC, as one word, and without rounding.
 pub(super) fn exact(unix_ms: u64) -> String {
     utc(unix_ms).to_rfc3339_opts(SecondsFormat::AutoSi, true)
 }
@@ -128,7 +200,13 @@ pub(super) fn reach_text(since_ms: u64) -> String {
     if since_ms == 0 {
         return "has all changes so far".to_owned();
     }
-    format!("reaches back {}, to {}", age_text(now_ms().saturating_sub(since_ms)), exact(since_ms))
+    // A time that is rounded down would be refused as `--since`.
+    let since = if shows_local() {
+        in_zone(since_ms, &Local).to_rfc3339_opts(SecondsFormat::AutoSi, true)
+    } else {
+        exact(since_ms)
+    };
+    format!("reaches back {}, to {since}", age_text(now_ms().saturating_sub(since_ms)))
 }
 
 #[cfg(test)]
@@ -155,6 +233,7 @@ mod tests {
                     "2027-01-02 15:02:11",
                     "14:02:11 UTC",
                     "@1798898531",
+                    "20270102T140211Z",
                 ],
                 "02T14:02:11",
                 "02T14:02:11.999",
@@ -180,7 +259,24 @@ mod tests {
                 assert_eq!(span(text), Ok([first, last].map(|it| format!("2027-01-{it}Z"))), "{text}");
             }
         }
-        assert_eq!(text(NOW_MS), "2027-01-02 14:31:40Z");
+    }
+
+    #[test]
+    fn a_shown_time_covers_its_moment_with_and_without_its_zone() {
+        for (offset, shown) in [(0, "14:31:40Z"), (3600, "15:31:40+01:00"), (-12_600, "11:01:40-03:30")] {
+            let zone = FixedOffset::east_opt(offset).expect("a valid offset");
+            let second = Ok(Span { first_ms: NOW_MS, last_ms: NOW_MS + 999 });
+            for unix_ms in [NOW_MS, NOW_MS + 999] {
+                let text = text_in(unix_ms, &zone);
+                assert_eq!(text, format!("2027-01-02 {shown}"));
+                for typed in [&text[..], &text[..19], &text[11..], &text[11..19]] {
+                    assert_eq!(parse_at(typed, NOW_MS, &zone), second, "{typed}");
+                }
+                let only = Span { first_ms: unix_ms, last_ms: unix_ms };
+                assert_eq!(parse_at(&instant(unix_ms), NOW_MS, &zone), Ok(only));
+            }
+            assert!(text_in(u64::MAX, &zone).ends_with('Z'));
+        }
     }
 
     #[test]

@@ -3,6 +3,7 @@
 mod backups;
 mod binary;
 mod config;
+mod deletions;
 mod deployment;
 mod election;
 mod examples;
@@ -18,6 +19,7 @@ mod operations;
 mod python;
 mod readme;
 mod restarts;
+mod retyping;
 mod runbooks;
 mod sim;
 mod stalled;
