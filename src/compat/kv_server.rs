@@ -46,6 +46,9 @@ impl KvServer {
             numbers_terms: false,
             total_limit: None,
             history_share: None,
+            resident: Default::default(),
+            compaction: None,
+            kept_deletions: Default::default(),
         };
         KvServer::from_spec(replica, spec)
     }

@@ -15,6 +15,7 @@ use crate::logic::integrity::Integrity;
 use crate::logic::is_default;
 use crate::logic::kv::op::{LeaseId, Range, Reply, Revision};
 use crate::logic::kv::{HeldLock, TxnStatus};
+use crate::logic::requests::keeping::KeptDeletions;
 
 /// A query or command for a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -216,6 +217,9 @@ pub struct Usage {
     pub limit: String,
     /// The clock of the leader.
     pub unix_ms: Option<u64>,
+    /// See [`ShardStatus::kept_deletions`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_deletions: Option<Box<KeptDeletions>>,
 }
 
 /// The numbers of requests that a node has answered since it started, by their duration. Element `i` counts those that
@@ -348,6 +352,10 @@ pub struct ShardStatus {
     /// none, and `None` below feature level 13.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history_since_ms: Option<u64>,
+    /// On the leader: the large deletions of the last hour, and how long the history keeps them.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kept_deletions: Option<KeptDeletions>,
     /// The watchers that wait for a change at this replica.
     #[serde(default)]
     pub watchers: u64,

@@ -252,10 +252,10 @@ impl CapacityPlan {
     }
 
     /// Returns the memory for work, given the size of all stores of the node, and that of their histories. A history
-    /// grows with age, so its [share](history_share) must not take what a new node has granted to its clients.
+    /// grows with age, so its share must not take what a new node has granted to its clients.
     #[doc(hidden)]
     pub fn work_bytes(&self, stored: u64, history: u64) -> u64 {
-        let share = history_share(self.store_memory() / MEMORY_TENTHS * 10, stored);
+        let share = history_room(self.store_memory() / MEMORY_TENTHS * 10, stored);
         let stored = stored.saturating_add(history.saturating_sub(share));
         let unused = self.store_memory().saturating_sub((stored / 10).saturating_mul(MEMORY_TENTHS));
         self.kept_for_work() + unused / 8
@@ -277,9 +277,20 @@ impl CapacityPlan {
 
 /// Returns the size of the histories that leaves the memory for work alone, if the stores have `stored` bytes and may
 /// have `limit`. Work can take a little less than half of what the stores leave free.
+fn history_room(limit: u64, stored: u64) -> u64 {
+    (limit.saturating_sub(stored) / 2).max(limit / 32)
+}
+
+/// Returns the size of the histories on a node with an etcd port, unless they keep a large deletion.
 #[doc(hidden)]
 pub fn history_share(limit: u64, stored: u64) -> u64 {
-    (limit.saturating_sub(stored) / 2).clamp(limit / 32, limit / 4)
+    history_room(limit, stored).min(limit / 4)
+}
+
+/// Returns the least that all stores of a node may still grow by, if its limit for one of them leaves `free` bytes.
+#[doc(hidden)]
+pub fn free_of_node(free: u64, shards: u64) -> u64 {
+    free.saturating_mul(shards.min(GROWING_SHARDS))
 }
 
 /// Returns the largest power of two that is at most `number`; 0 for 0.
@@ -564,6 +575,13 @@ mod tests {
             for stored in [0, full / 2, full] {
                 let aged = plan.work_bytes(stored, history_share(plan.total(100 * GIB).bytes, stored));
                 assert_eq!(aged, plan.work_bytes(stored, 0), "age must take nothing from {memory_bytes}");
+            }
+            for freed in [full / 10, full / 2] {
+                let kept = plan.work_bytes(0, full / 2 + freed);
+                assert!(
+                    kept >= plan.work_bytes(freed, 0),
+                    "a kept deletion must take nothing from {memory_bytes}"
+                );
             }
             assert!(
                 plan.work_bytes(0, full) < plan.work_bytes(0, 0),

@@ -310,6 +310,8 @@ async fn status(
         status.watchers = watches.waiting.load(Ordering::Relaxed);
         status.watch_events = watches.events.load(Ordering::Relaxed);
         status.transactions = spec.host_state.transactions(ports.shard).lock().clone();
+        status.kept_deletions =
+            spec.host_state.kept_deletions(ports.shard).lock().filter(|_| status.is_leader());
         status.etcd_port = etcd_ports.remove(&ports.shard);
         status.capacity = capacities.as_ref().and_then(|it| it.of(ports.shard));
         shards.push(status);

@@ -11,6 +11,7 @@ use crate::logic::founding::Founding;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::TxnStatus;
 use crate::logic::raft::entry::Incarnation;
+use crate::logic::requests::keeping::KeptDeletions;
 use crate::messages::wire::Packet;
 use crate::net::link::LinkEvent;
 
@@ -51,6 +52,7 @@ pub struct HostState {
     received_map: Mutex<Option<ClusterMap>>,
     watches: Mutex<BTreeMap<ShardId, Arc<WatchCounts>>>,
     transactions: Mutex<BTreeMap<ShardId, Arc<Mutex<TxnStatus>>>>,
+    kept_deletions: Mutex<BTreeMap<ShardId, Arc<Mutex<Option<KeptDeletions>>>>>,
 }
 
 impl HostState {
@@ -72,6 +74,11 @@ impl HostState {
     /// Returns the status of the transactions of a shard, which its KV server updates.
     pub(crate) fn transactions(&self, shard: ShardId) -> Arc<Mutex<TxnStatus>> {
         self.transactions.lock().entry(shard).or_default().clone()
+    }
+
+    /// Returns the large deletions that the history of a shard keeps, which its KV server updates.
+    pub(crate) fn kept_deletions(&self, shard: ShardId) -> Arc<Mutex<Option<KeptDeletions>>> {
+        self.kept_deletions.lock().entry(shard).or_default().clone()
     }
 
     /// Records an event on the link to a node. Returns whether the host should act on it immediately.

@@ -60,6 +60,8 @@ pub(crate) struct Caller {
     kind: Kind,
     /// Measures the time to the answer, or counts a failure.
     timer: Option<(Instant, Arc<Meter>)>,
+    /// Whether its command may delete a range.
+    pub(crate) deletes_range: bool,
 }
 
 /// Where the requests of one kind are counted.
@@ -89,7 +91,7 @@ pub(crate) enum Kind {
 
 impl Caller {
     pub(crate) fn new(reply: Responder, id: u64, kind: Kind) -> Self {
-        Caller { reply: Some(reply), id, kind, timer: None }
+        Caller { reply: Some(reply), id, kind, timer: None, deletes_range: false }
     }
 
     /// Measures the time to the answer, or counts a failure.
@@ -104,7 +106,7 @@ impl Caller {
 
     /// Returns a caller for commands that the server proposes itself, which need no answer.
     pub(crate) fn none() -> Self {
-        Caller { reply: None, id: 0, kind: Kind::Stateless, timer: None }
+        Caller { reply: None, id: 0, kind: Kind::Stateless, timer: None, deletes_range: false }
     }
 
     /// Returns whether no answer is needed: this is [`Caller::none`], or was answered.

@@ -250,7 +250,7 @@ impl Applier {
         self.send_report();
         let machine = &self.state.machine;
         self.replica.size.set(stats.bytes);
-        self.replica.size.set_history(stats.history_bytes);
+        self.replica.size.set_history(stats.history_bytes, machine.deletions());
         let applied = Applied {
             outcomes,
             upto: self.state.last,

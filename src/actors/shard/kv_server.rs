@@ -22,6 +22,7 @@ mod writing;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use actix::prelude::*;
@@ -36,11 +37,12 @@ use crate::actors::common::clock::WallClock;
 use crate::actors::common::timings::Timings;
 pub use crate::compat::kv_server::KvServerSpec;
 use crate::logic::ids::{Index, LogPosition, ShardId, Term};
-use crate::logic::kv::op::{Command, KvError, Outcome};
+use crate::logic::kv::op::{Command, KvError, Op, Outcome};
 use crate::logic::kv::two_phase::{Queue, Transactions};
 use crate::logic::kv::{Limits, Sharding, Stats, TxnStatus};
 use crate::logic::requests::clock::{IdleTime, LogClock};
 use crate::logic::requests::expiry::Expiry;
+use crate::logic::requests::keeping::{Compaction, KeptDeletions};
 use crate::logic::requests::pacing::Pacer;
 use crate::logic::requests::pending::Pending;
 use crate::logic::requests::retention::Retention;
@@ -115,6 +117,12 @@ pub(crate) struct KvSpec {
     pub(crate) total_limit: Option<TotalLimit>,
     /// If the history is sized by that limit: its configured size, and the number of shards that share the node's part.
     pub(crate) history_share: Option<(u64, u64)>,
+    /// The size of all stores of the node with their histories.
+    pub(crate) resident: Arc<AtomicU64>,
+    /// When the etcd port compacts the history, if one serves the shard.
+    pub(crate) compaction: Option<Compaction>,
+    /// Where the node finds the large deletions that the history keeps.
+    pub(crate) kept_deletions: Arc<Mutex<Option<KeptDeletions>>>,
 }
 
 /// The KV server of a shard. All its state belongs to requests in flight, so it starts empty after a restart.
@@ -243,7 +251,8 @@ impl KvServer {
                             | Command::Succession(_)
                     );
                 let kind = if is_repeatable { Kind::Stamped } else { Kind::Stateless };
-                let caller = caller(kind).timed(&self.write_meter);
+                let mut caller = caller(kind).timed(&self.write_meter);
+                caller.deletes_range = command.ops().any(|op| matches!(op, Op::DeleteRange { .. }));
                 self.handle_write(caller, stamp, command);
             }
             RequestBody::Read { op, consistency, wait_ms } => {
@@ -446,6 +455,7 @@ impl KvServer {
         self.expiry.observe(applied.stats.time_ms, applied.next_deadline);
         self.stats = applied.stats;
         self.retention.observe(self.stats, self.replica.clock.now());
+        self.keep_deletions();
         self.catch_up(applied.upto.index);
         self.note_position(applied.upto);
         self.note_deleted(&applied.deleted, self.stats.revision);
@@ -556,6 +566,7 @@ impl Handler<ServerMessage> for KvServer {
             ServerMessage::Role(now) => self.change_role(now),
             ServerMessage::Limits(limits) => {
                 self.set_limits(limits);
+                self.keep_deletions();
                 if self.quota.full_disk.is_some() {
                     self.idle.restart(self.replica.clock.now());
                 }
@@ -579,7 +590,7 @@ mod tests {
     use super::*;
     use crate::actors::common::clock::NodeClock;
     use crate::logic::ids::NodeId;
-    use crate::logic::kv::op::{LeaseId, Op, OpResult, Reply};
+    use crate::logic::kv::op::{LeaseId, OpResult, Reply};
     use crate::messages::client::{Answer, Response};
     use crate::messages::shard::PeerMessage;
     use crate::net::router::Responder;

@@ -3,7 +3,10 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use parking_lot::Mutex;
+
 use crate::logic::capacity::{StoreLimit, Stored};
+use crate::logic::kv::Deletions;
 
 /// Returns the limit of all stores of the node together.
 pub(crate) type TotalLimit = Arc<dyn Fn() -> StoreLimit + Send + Sync>;
@@ -13,13 +16,14 @@ pub(crate) type TotalLimit = Arc<dyn Fn() -> StoreLimit + Send + Sync>;
 pub struct StoreSize {
     own: AtomicU64,
     history: AtomicU64,
+    deletions: Mutex<Deletions>,
     node: Arc<AtomicU64>,
 }
 
 impl StoreSize {
     /// Creates the size of an empty store, which is counted in `node`.
     pub fn new(node: Arc<AtomicU64>) -> StoreSize {
-        StoreSize { own: AtomicU64::new(0), history: AtomicU64::new(0), node }
+        StoreSize { own: AtomicU64::new(0), history: AtomicU64::new(0), deletions: Mutex::default(), node }
     }
 
     /// Sets the size of the store in bytes.
@@ -28,9 +32,14 @@ impl StoreSize {
         self.node.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
     }
 
-    /// Sets the size of its history in bytes, which the node's total does not include.
-    pub(crate) fn set_history(&self, bytes: u64) {
+    /// Sets the size of its history in bytes, which the node's total does not include, and the deletions in it.
+    pub(crate) fn set_history(&self, bytes: u64, deletions: &Deletions) {
         self.history.store(bytes, Ordering::Relaxed);
+        self.deletions.lock().clone_from(deletions);
+    }
+
+    pub(crate) fn deletions(&self) -> Deletions {
+        self.deletions.lock().clone()
     }
 
     /// Returns the size of the store with its history.

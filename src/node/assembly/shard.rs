@@ -233,6 +233,9 @@ impl Shard {
             wall_clock: Some(self.shared.wall_clock.clone()),
             numbers_terms: crate::node::etcd::has_port(config, replica.shard),
             total_limit: Some(self.shared.total_limit.clone()),
+            resident: self.shared.resident.clone(),
+            compaction: settings::compaction(config, replica.shard),
+            kept_deletions: self.shared.host_state.kept_deletions(replica.shard),
         };
         let build = move |_: &_| KvServer::from_spec(replica.clone(), spec.clone());
         Child::new("kv", build).slot(&self.server)

@@ -15,6 +15,7 @@ use crate::logic::kv::Limits;
 use crate::logic::kv::limits::caps;
 use crate::logic::mapreduce::coordinator::JobTimeouts;
 use crate::logic::raft::{self, Timeouts};
+use crate::logic::requests::keeping::Compaction;
 use crate::logic::restart::RestartPolicy;
 use crate::net::NetSettings;
 use crate::net::clients::Thresholds;
@@ -155,6 +156,13 @@ pub(crate) fn history_sharers(config: &Config, shard: ShardId) -> Option<u64> {
     let others = shards_of_node(config).saturating_sub(ports);
     let has_port = crate::node::etcd::has_port(config, shard);
     Some(if others == 0 { ports } else { 2 * if has_port { ports } else { others } })
+}
+
+/// Returns when the etcd port of a shard compacts its history, if the shard has a port.
+pub(crate) fn compaction(config: &Config, shard: ShardId) -> Option<Compaction> {
+    let compaction =
+        Compaction { keep_ms: config.etcd.keep_history_ms, keep_revisions: config.etcd.keep_revisions };
+    crate::node::etcd::has_port(config, shard).then_some(compaction)
 }
 
 pub(crate) fn request_thresholds(config: &Config) -> Thresholds {

@@ -10,6 +10,7 @@ use std::ops::Bound;
 use arrayvec::ArrayVec;
 use imbl::OrdMap;
 
+use super::deletions::Deletions;
 use super::journal::{Change, Journal, State};
 use super::key::{Key, is_reserved};
 use super::op::{KvError, Record, Revision};
@@ -40,6 +41,8 @@ pub(super) struct History {
     /// The sum of the digests of the changes.
     digest: u128,
     bytes: u64,
+    /// Follows the changes after `oldest`.
+    deletions: Deletions,
 }
 
 /// A record as of some revision.
@@ -113,6 +116,10 @@ impl History {
         }
     }
 
+    pub(super) fn deletions(&self) -> &Deletions {
+        &self.deletions
+    }
+
     pub(super) fn digest(&self) -> u128 {
         self.digest
     }
@@ -135,6 +142,9 @@ impl History {
             position = if revision == Some(change.revision) { position + 1 } else { 0 };
             revision = Some(change.revision);
             self.derive_from(&mut change, position);
+            if change.revision > self.oldest {
+                self.deletions.add(&change);
+            }
             self.journal.changes.push_back(change);
         }
     }
@@ -157,6 +167,9 @@ impl History {
         if is_new {
             // The changes of the revision `below` stay, so that a watch can still start there.
             self.forget_while(|revision, _| revision < below);
+            for change in self.journal.from(0).take_while(|change| change.revision == below) {
+                self.deletions.forget(change);
+            }
             self.journal.floor = below - 1;
             self.oldest = below;
             if let Some(first) = self.journal.changes.front().filter(|first| first.revision == below) {
@@ -210,6 +223,7 @@ impl History {
     /// Forgets the oldest revisions as long as a condition holds for the next one and the size of the history.
     pub(super) fn forget_while(&mut self, is_unwanted: impl Fn(Revision, u64) -> bool) {
         let mut forgotten = 0;
+        let oldest = self.oldest;
         for change in &self.journal.changes {
             // The condition is checked only at the first change of a revision, so no revision is kept in part.
             if change.revision > self.journal.floor {
@@ -219,6 +233,9 @@ impl History {
                 self.journal.floor = change.revision;
                 self.oldest = self.oldest.max(change.revision);
                 self.since_ms = time_after(change).unwrap_or(self.since_ms);
+            }
+            if change.revision > oldest {
+                self.deletions.forget(change);
             }
             self.bytes -= u64::from(change.bytes);
             forgotten += 1;

@@ -42,6 +42,18 @@ pub(super) fn is_reserved(key: &[u8]) -> bool {
     key.starts_with(RESERVED_KEYS.as_bytes())
 }
 
+/// Whether a key has the form `NAME/{NAME}/...`. The keys of a machine or an actor are valid only all together, and in
+/// the order of their revisions.
+pub fn is_managed(key: &[u8]) -> bool {
+    let mut parts = key.splitn(3, |byte| b"{}".contains(byte));
+    let (Some(before), Some(name), Some(rest)) = (parts.next(), parts.next(), parts.next()) else {
+        return false;
+    };
+    !name.is_empty()
+        && before.strip_suffix(b"/").is_some_and(|it| it.ends_with(name))
+        && rest.starts_with(b"/")
+}
+
 /// Quotes a key or value for an error message, truncated if it is long.
 pub fn quoted(bytes: &[u8]) -> String {
     const MAX_LENGTH: usize = 64;

@@ -1,7 +1,7 @@
 //! When a revision was made, and by whom.
 //!
 //! The leader writes a [`Label`] into each entry, and the history keeps it beside the changes of that entry. A label is
-//! for people: it decides nothing, so the clocks of the nodes may be wrong.
+//! for people. It decides only how long the leader keeps a large deletion, so the clocks of the nodes may be wrong.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -2,6 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::deletions::Deletions;
 use super::history::History;
 use super::journal::{Change, Journal};
 use super::key::Key;
@@ -322,6 +323,12 @@ impl Machine {
     /// Returns the keys that have changed within the history. Cloning it is cheap.
     pub fn journal(&self) -> &Journal {
         self.history.journal()
+    }
+
+    /// Returns the recent deletions in the history.
+    #[doc(hidden)]
+    pub fn deletions(&self) -> &Deletions {
+        self.history.deletions()
     }
 
     /// Returns the last index that was applied or skipped; initially 0.

@@ -16,7 +16,8 @@
 //! * `read`: reads, with a size limit and a cursor. `read_txn`: several at once. `scans`: which of them may take long.
 //! * `journal`, `history`: the changes of keys, and the past records that they lead to. `select` and `changes` read
 //!   them, with the arguments in `query`. `walk` finds and counts the records of a selection, and `sorting` sorts them.
-//! * `label`: the time and the author of each change. `audit` reads the changes with them.
+//! * `label`: the time and the author of each change. `audit` reads the changes with them. `deletions` finds the large
+//!   deletions among them.
 //! * [`snapshot`]: takes a copy of the state without blocking, and encodes and restores it in chunks.
 //!   `by_revision` reads such a copy in the order of its changes.
 //! * `seed`: builds a store from data that comes from elsewhere. `load`: fills a running one, through its log.
@@ -55,6 +56,7 @@ mod audit;
 pub(crate) mod blob;
 mod by_revision;
 mod changes;
+pub(crate) mod deletions;
 mod execute;
 mod history;
 mod holdings;
@@ -98,7 +100,11 @@ mod walk;
 pub use by_revision::ByRevision;
 #[doc(hidden)]
 pub use changes::{Excerpt, Found, Position};
+#[doc(hidden)]
+pub use deletions::Deletions;
 pub use journal::Journal;
+#[doc(hidden)]
+pub use key::is_managed;
 pub use key::quoted;
 pub use limits::Limits;
 pub(crate) use load::CLOSED_AT_START;

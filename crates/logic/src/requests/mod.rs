@@ -5,7 +5,8 @@
 //!   `batcher`: how long writes wait for others.
 //! * [`clock`]: the log clock. `expiry`: when the leader writes its time into the log.
 //! * `lag`: whether the replica is behind. `mark`: what its etcd port has returned.
-//! * [`retention`]: when the history of the store is started and shortened.
+//! * [`retention`]: when the history of the store is started and shortened. `keeping`: which large deletions
+//!   it keeps beyond its budget.
 //! * [`waits`]: clients that wait until a key is deleted.
 //!
 //! Invariants:
@@ -22,6 +23,8 @@ pub mod batching;
 pub mod clock;
 #[doc(hidden)]
 pub mod expiry;
+#[doc(hidden)]
+pub mod keeping;
 #[doc(hidden)]
 pub mod lag;
 #[doc(hidden)]

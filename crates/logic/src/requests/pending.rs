@@ -62,6 +62,12 @@ impl<C> Pending<C> {
         self.len() == 0
     }
 
+    /// Returns the callers of the commands in flight.
+    #[doc(hidden)]
+    pub fn callers(&self) -> impl Iterator<Item = &C> {
+        self.proposed.values().chain(self.placed.values()).map(|waiting| &waiting.caller)
+    }
+
     /// Adds a caller and returns the number of its proposal. A command larger than the byte limit is accepted if it
     /// is the only one.
     ///

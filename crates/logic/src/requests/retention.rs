@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::time::Duration;
 
+use super::keeping::large_bytes;
 use crate::features::Level;
 use crate::kv::{Limits, Stats};
 
@@ -25,6 +26,16 @@ const STEPS: u64 = 16;
 /// A full store keeps a history of this part of its limit, so that its watchers can follow.
 const LEAST_PART: u64 = 32;
 
+/// Returns what the limit of a store leaves for its history.
+pub(super) fn free_bytes(stats: &Stats, limits: &Limits) -> u64 {
+    limits.max_store_bytes.saturating_sub(stats.bytes).max(limits.max_store_bytes / LEAST_PART)
+}
+
+/// Returns how far below its allowed size a history is shortened.
+pub(super) fn step_bytes(allowed: u64, limits: &Limits) -> u64 {
+    allowed.min(limits.history_bytes) / STEPS
+}
+
 /// Follows the size of a store and its history.
 #[derive(Debug, Default)]
 pub struct Retention {
@@ -39,6 +50,8 @@ pub struct Retention {
     /// The times of the recent moments, each with the value of `added` then.
     moments: VecDeque<(Duration, u64)>,
     is_disk_taken: bool,
+    /// The size that the history may have because of large deletions.
+    for_deletions: u64,
 }
 
 impl Retention {
@@ -58,6 +71,12 @@ impl Retention {
     #[doc(hidden)]
     pub fn set_disk_taken(&mut self, is_taken: bool) {
         self.is_disk_taken = is_taken;
+    }
+
+    /// Notes the size that the history may have because of large deletions; 0 if it has none.
+    #[doc(hidden)]
+    pub fn keep(&mut self, history_bytes: u64) {
+        self.for_deletions = history_bytes;
     }
 
     /// Notes that a client takes a moment, and will read the store at the current revision.
@@ -94,25 +113,38 @@ impl Retention {
 
     /// Returns the size to which the leader should limit the history now, if it should.
     pub fn due(&mut self, limits: &Limits, now: Duration) -> Option<u64> {
+        self.due_beside(limits, now, || false)
+    }
+
+    /// Like [`due`](Self::due). `may_delete` tells whether entries that are not applied yet may delete a range. A limit
+    /// would be applied after them, and drop a large deletion at once. So it waits, up to half of the budget.
+    #[doc(hidden)]
+    pub fn due_beside(
+        &mut self,
+        limits: &Limits,
+        now: Duration,
+        may_delete: impl FnOnce() -> bool,
+    ) -> Option<u64> {
         self.pass_time(now);
         let Stats { bytes, history_bytes, oldest_revision, .. } = self.stats;
         // The history of a deleted record needs less than twice its size.
         let grace = 2 * self.peaks[0].max(self.peaks[1]).saturating_sub(bytes);
-        let free = limits.max_store_bytes.saturating_sub(bytes).max(limits.max_store_bytes / LEAST_PART);
+        let free = free_bytes(&self.stats, limits);
         // Twice what has changed since the moment, because more is written before a limit reaches the log.
         let for_moments = self.moments.front().map_or(0, |(_, added)| 2 * (self.added - added));
         let wanted = limits.history_bytes.saturating_add(grace).saturating_add(for_moments);
+        let wanted = wanted.max(self.for_deletions);
         let allowed = if self.is_disk_taken { wanted } else { wanted.min(free) };
         if self.is_waiting(now) || (oldest_revision > 0 && history_bytes <= allowed) {
             return None;
         }
+        let can_wait = history_bytes <= allowed.saturating_add(limits.history_bytes / 2).min(free);
+        if oldest_revision > 0 && bytes >= large_bytes(limits) && can_wait && may_delete() {
+            return None;
+        }
         self.proposed = Some(now);
         // Before the first statistics, the store may have a history that the limits would allow.
-        Some(if oldest_revision == 0 {
-            u64::MAX
-        } else {
-            allowed - allowed.min(limits.history_bytes) / STEPS
-        })
+        Some(if oldest_revision == 0 { u64::MAX } else { allowed - step_bytes(allowed, limits) })
     }
 }
 
@@ -165,6 +197,19 @@ mod tests {
         assert!(retention.due(&limits(), RETRY).is_some());
         retention.observe(Stats { oldest_revision: 9, ..stats(0, 1700) }, RETRY);
         assert!(retention.due(&limits(), RETRY).is_some());
+    }
+
+    #[test]
+    fn a_limit_waits_for_a_deletion_in_flight_but_not_forever() {
+        let limits = Limits { max_store_bytes: 1 << 30, ..limits() };
+        let due = |stats| {
+            let mut retention = Retention::default();
+            retention.observe(stats, Duration::ZERO);
+            retention.due_beside(&limits, Duration::ZERO, || true)
+        };
+        assert_eq!(due(stats(1 << 20, 2400)), None);
+        assert_eq!(due(stats(1 << 20, 2401)), Some(1500));
+        assert_eq!(due(stats(100, 1601)), Some(1500), "no deletion in this store can be large");
     }
 
     #[test]

@@ -1,5 +1,7 @@
 //! The history of the store: starting it, keeping it within its budget, and requests that need it.
 
+use std::time::Duration;
+
 use actix::Context;
 
 use super::KvServer;
@@ -7,6 +9,7 @@ use crate::actors::common::caller::Caller;
 use crate::logic::features::{HISTORY, LABELS, Level, STORE_LEVELS};
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, KvError, Op};
+use crate::logic::requests::keeping::Keeping;
 use crate::messages::client::ServerError;
 use crate::net::admission::{self, Refusal};
 
@@ -24,13 +27,42 @@ impl KvServer {
         let now = self.replica.clock.now();
         let command = if level >= STORE_LEVELS && self.retention.is_level_due(level, now) {
             Command::UseLevel { level, closed: self.spec.starts_closed }
-        } else if let Some(bytes) = self.retention.due(&self.spec.limits, now) {
+        } else if let Some(bytes) = self.history_limit(now) {
             Command::LimitHistory { bytes }
         } else {
             return;
         };
         self.propose(Caller::none(), None, None, command);
         self.flush_later(ctx);
+    }
+
+    /// Returns the size to which the history should be limited now, if it should.
+    fn history_limit(&mut self, now: Duration) -> Option<u64> {
+        // The log of an earlier leader may have a large deletion that is not applied yet, above all after a restart.
+        if self.stats.oldest_revision > 0 && self.applied_term != self.leadership.term {
+            return None;
+        }
+        let may_delete =
+            || self.pending.callers().any(|caller| caller.deletes_range) || self.transactions.deletes_range();
+        self.retention.due_beside(&self.spec.limits, now, may_delete)
+    }
+
+    /// Lets the history grow for its large deletions, and publishes them. A follower does this too, because it may
+    /// become the leader.
+    pub(super) fn keep_deletions(&mut self) {
+        let Some(wall_clock) = &self.spec.wall_clock else { return };
+        let deletions = self.replica.size.deletions();
+        let space = || self.space_of_histories();
+        let keeping = Keeping::of(
+            &deletions,
+            &self.stats,
+            &self.spec.limits,
+            space,
+            self.spec.compaction,
+            wall_clock(),
+        );
+        self.retention.keep(keeping.map_or(0, |keeping| keeping.history_bytes));
+        *self.spec.kept_deletions.lock() = keeping.map(|keeping| keeping.report);
     }
 
     /// Checks that no request of a client overtakes the entry that closes a new store. `passes_load` tells whether a

@@ -1,14 +1,16 @@
 //! The size limit of the store: refusing commands, and warning the operator before the store is full.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use super::KvServer;
 use crate::actors::common::caller::Caller;
-use crate::logic::capacity::{Bound, StoreLimit, common_limit, history_share, load_reserve};
+use crate::logic::capacity::{Bound, StoreLimit, common_limit, free_of_node, history_share, load_reserve};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Stats;
 use crate::logic::kv::limits::Exceeded;
 use crate::logic::kv::op::{Command, KvError};
+use crate::logic::requests::keeping::Space;
 use crate::messages::admin::{AdminReply, Usage};
 use crate::messages::client::ServerError;
 use crate::messages::shard::StoreLimits;
@@ -32,6 +34,8 @@ pub(super) struct Quota {
     pub(super) full_disk: Option<NodeId>,
     /// When an entry was last applied, or none was in flight.
     progress_at: Duration,
+    /// Whether other programs have left too little disk for the records alone.
+    is_disk_taken: bool,
     was_near: bool,
     was_full: bool,
 }
@@ -58,6 +62,7 @@ impl KvServer {
             max_bytes: self.spec.limits.max_store_bytes,
             limit: self.spec.limits.store_limit.clone(),
             unix_ms: self.spec.wall_clock.as_ref().map(|clock| clock()),
+            kept_deletions: self.spec.kept_deletions.lock().map(Box::new),
         })));
     }
 
@@ -75,6 +80,7 @@ impl KvServer {
         let total = self.spec.total_limit.as_ref().filter(|_| counts).map(|total| total());
         self.quota.total = total.filter(|total| total.bytes > 0);
         let is_disk_taken = limit.by == Bound::Disk && limit.is_far_below(self.stats.bytes);
+        self.quota.is_disk_taken = is_disk_taken;
         self.retention.set_disk_taken(is_disk_taken);
         if !is_disk_taken {
             self.size_history();
@@ -100,6 +106,23 @@ impl KvServer {
         };
         let share = history_share(total.bytes, self.replica.size.stored().node) / shards;
         self.spec.limits.history_bytes = configured.min(share.max(LEAST_HISTORY_BYTES));
+    }
+
+    /// Returns the space that this history shares with the others, on the smallest node that the shard needs.
+    pub(super) fn space_of_histories(&self) -> Space {
+        let shards = self.spec.sharding.all().count() as u64;
+        let stored = self.replica.size.stored();
+        let of_smallest =
+            free_of_node(self.spec.limits.max_store_bytes.saturating_sub(self.stats.bytes), shards);
+        let here = self.quota.total.map_or(u64::MAX, |total| total.bytes.saturating_sub(stored.node));
+        let others =
+            self.spec.resident.load(Ordering::Relaxed).saturating_sub(self.replica.size.with_history());
+        Space {
+            free: of_smallest.min(here),
+            of_others: others.saturating_sub(stored.node.saturating_sub(stored.shard)),
+            shards,
+            is_disk_taken: self.quota.is_disk_taken,
+        }
     }
 
     /// Whether a refused command may free as much space as it takes, which only the store can tell. On a full disk, the

@@ -3,6 +3,7 @@
 pub(super) mod arbitrary;
 mod audits;
 mod clients;
+mod deletions;
 mod history;
 mod load;
 mod model;

@@ -15,7 +15,7 @@ use crate::ids::ShardId;
 use crate::is_default;
 use crate::kv::Sharding;
 use crate::kv::limits::caps;
-use crate::kv::op::{Label, LeaseId, Txn};
+use crate::kv::op::{Label, LeaseId, Op, Txn};
 use crate::kv::row::RECORD_OVERHEAD;
 use crate::messagepack;
 
@@ -142,6 +142,12 @@ impl Transactions {
     /// Whether any part is prepared.
     pub fn has_parts(&self) -> bool {
         !self.held.is_empty()
+    }
+
+    /// Whether a prepared part may delete a range.
+    #[doc(hidden)]
+    pub fn deletes_range(&self) -> bool {
+        self.held.values().flat_map(|held| held.part.ops()).any(|op| matches!(op, Op::DeleteRange { .. }))
     }
 
     /// Returns the memory of the transactions and parts. Counting it for the store reserves the space for the parts.
