@@ -34,6 +34,7 @@ import check_kubeadm
 import check_kubernetes
 import check_kubernetes_faults
 import check_leases
+import check_namespace
 import check_patroni
 import check_patroni_faults
 import check_recovery
@@ -70,6 +71,7 @@ PARTS: dict[str, Callable[[Context], str]] = {
     "import-kubernetes": check_import.run_kubernetes,
     "takeover-kubernetes": check_takeover.run_kubernetes,
     "recovery-kubernetes": check_recovery.run,
+    "undo-kubernetes": check_namespace.run,
     "small-kubernetes": check_small.run,
     "kubernetes-faults": check_kubernetes_faults.run,
     "patroni": check_patroni.run,

@@ -15,11 +15,14 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
-from launcher import DEADLINE_S, ELECTION_TIMEOUT_MS, SHORT_ELECTION_TIMEOUT_MS, Failure, wait_for
+from launcher import DEADLINE_S, ELECTION_TIMEOUT_MS, SHORT_ELECTION_TIMEOUT_MS, Failure, Process, wait_for
 from support import Cluster, Context, execute, expect
 
 TOKEN = "token-of-the-test"
 KILLS = 10
+CONTROLLERS = (
+    "deployment,replicaset,statefulset,namespace,serviceaccount,garbagecollector,job,pvc-protection,disruption"
+)
 MAPS = "/api/v1/namespaces/default/configmaps"
 MANIFEST = Path(__file__).resolve().parents[2] / "contrib/kubernetes.yml"
 
@@ -38,7 +41,7 @@ def create_certificates(context: Context) -> None:
 
 
 class ApiServer:
-    def __init__(self, context: Context, name: str, endpoints: list[str]) -> None:
+    def __init__(self, context: Context, name: str, endpoints: list[str], *overrides: str) -> None:
         port, program = context.port(), context.kubernetes_program("kube-apiserver")
         self.url = f"https://127.0.0.1:{port}"
         tls = ssl.create_default_context(cafile=context.directory / "ca.crt")
@@ -54,7 +57,7 @@ class ApiServer:
             --service-account-issuer={self.url} --service-account-key-file=tls.key
             --service-account-signing-key-file=tls.key --token-auth-file=tokens --authorization-mode=RBAC
             --event-ttl=10s --lease-reuse-duration-seconds=1"""
-        self.process = context.start(name, [program, *options.split()])
+        self.process = context.start(name, [program, *options.split(), *overrides])
         wait_for(name, lambda: self.open("GET", "/readyz").read() == b"ok", 600)
 
     def open(self, method: str, path: str, body: object = None) -> Any:
@@ -81,7 +84,7 @@ class ApiServer:
         return len(self.call("GET", path)["items"])
 
 
-def start_controllers(context: Context, api: ApiServer) -> None:
+def start_controllers(context: Context, api: ApiServer, controllers: str = CONTROLLERS) -> Process:
     config = {
         "apiVersion": "v1",
         "kind": "Config",
@@ -91,11 +94,8 @@ def start_controllers(context: Context, api: ApiServer) -> None:
         "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
     }
     (context.directory / "kubeconfig").write_text(json.dumps(config))
-    controllers = (
-        "deployment,replicaset,statefulset,namespace,serviceaccount,garbagecollector,job,pvc-protection,disruption"
-    )
     options = ["--kubeconfig=kubeconfig", "--secure-port=0", "--leader-elect=false", f"--controllers={controllers}"]
-    context.start("controllers", [context.kubernetes_program("kube-controller-manager"), *options])
+    return context.start("controllers", [context.kubernetes_program("kube-controller-manager"), *options])
 
 
 def named(name: str, **fields: object) -> dict[str, object]:
