@@ -169,6 +169,8 @@ def check_outage(cluster: Cluster, browser: Browser, screenshots: pathlib.Path) 
         cluster.kill(node)
     wait_for("the page shows the outage", lambda: shows("not ready", "number of keys unknown", "tolerated failures: 0"))
     assert not shows("Moves in progress")
+    gaps = ["The locks of s1 are missing", "The actors of n2, n3 are missing", "The clients of n2, n3 are missing"]
+    wait_for("the page says what it lacks", lambda: shows(*gaps, "The jobs are missing", "at only 1 of 3 nodes"))
     put = [cluster.binary, "put", "k", "v", "--timeout", "3s", "--endpoints", cluster.native[1]]
     assert subprocess.run(put, capture_output=True, check=False).returncode != 0
     wait_for("a line of failures", lambda: browser.run("document.querySelector('path.failures').getBBox().height"))

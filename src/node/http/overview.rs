@@ -17,7 +17,7 @@ use crate::logic::integrity::Integrity;
 use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};
 use crate::messages::mapreduce::JobSummary;
 use crate::node::monitoring::cluster_status::{
-    NodeResponse, ask_all, ask_statuses, shards, step, transaction_totals,
+    NodeResponse, ask_all, ask_statuses, leaders, shards, step, transaction_totals,
 };
 use crate::node::monitoring::survey::Survey;
 
@@ -27,6 +27,10 @@ const CACHE_TIME: Duration = Duration::from_millis(400);
 const MAX_ACTORS: usize = 50;
 /// Maximum number of jobs that are shown, newest first.
 const MAX_JOBS: usize = 20;
+/// The number of locks at which the status of a shard ends its list.
+const MAX_LOCKS: usize = 1000;
+/// Maximum number of shards or nodes that a sentence names.
+const MAX_NAMES: usize = 8;
 
 /// The newest result, with the time at which it was determined.
 pub(super) type Cache = Mutex<Option<(Instant, Arc<str>)>>;
@@ -51,7 +55,6 @@ pub(super) async fn json(state: &AppState) -> Arc<str> {
     if let Some((_, text)) = last.as_ref().filter(|(at, _)| at.elapsed() < CACHE_TIME) {
         return text.clone();
     }
-    // Without MapReduce, or without a leader, there are no jobs to show.
     // All users share the result, so it names no client.
     let (asked, jobs) = tokio::join!(ask(state, false), state.client.jobs());
     let value = match asked {
@@ -60,7 +63,11 @@ pub(super) async fn json(state: &AppState) -> Arc<str> {
             let up = survey.asked.iter().filter(|asked| asked.answer.is_ok());
             let up: Vec<_> = up.map(|asked| (asked.node, asked.address.clone())).collect();
             let trees = ask_all(&state.client, &up, tree).await;
-            overview(&map, &survey, &trees, &jobs.unwrap_or_default())
+            // Without MapReduce, there are no jobs to miss.
+            let jobs = jobs.ok().or_else(|| (!state.shared.config.mapreduce.enabled).then(Vec::new));
+            let mut value = overview(&map, &survey, &trees, jobs.as_deref().unwrap_or_default());
+            value["incomplete"] = gaps(&map, &survey, &trees, jobs.as_deref());
+            value
         }
         Err(error) => json!({"error": error.to_string()}),
     };
@@ -115,6 +122,52 @@ fn overview(
         "locks": locks.collect::<Value>(),
         "jobs": jobs.iter().rev().take(MAX_JOBS).map(job_value).collect::<Value>(),
     })
+}
+
+/// Says for each list of the page what it lacks. `jobs` is `None` if the coordinator has not answered.
+fn gaps(
+    map: &ClusterMap,
+    survey: &Survey,
+    trees: &[NodeResponse<ActorStatus>],
+    jobs: Option<&[JobSummary]>,
+) -> Value {
+    let leaders = leaders(&survey.asked);
+    let unled = names(map.all_shards().filter(|shard| !leaders.contains_key(shard)));
+    let cut = leaders.iter().filter(|(_, (_, status))| status.locks.len() >= MAX_LOCKS);
+    let cut = names(cut.map(|(shard, _)| shard));
+    let has_tree = |node: &NodeId| trees.iter().any(|tree| tree.node == *node && tree.answer.is_ok());
+    let silent = names(survey.asked.iter().map(|asked| asked.node).filter(|node| !has_tree(node)));
+    let actors = trees.iter().flat_map(|tree| tree.answer.iter().flat_map(with_paths));
+    let restarted = actors.filter(|(_, actor)| actor.restarts > 0).count();
+    let uncounted = unled.as_ref().filter(|_| map.shards > 1);
+    let sentences = |all: [Option<String>; 2]| Value::from_iter(all.into_iter().flatten());
+    json!({
+        "locks": sentences([
+            unled.as_ref().map(|shards| format!("The locks of {shards} are missing: no leader answers.")),
+            cut.map(|shards| format!("Only the first {MAX_LOCKS} locks of {shards} are shown.")),
+        ]),
+        "transactions": Value::from_iter(
+            uncounted.map(|shards| format!("Those of {shards} may be missing: no leader answers."))
+        ),
+        "restarted": sentences([
+            silent.map(|nodes| format!("The actors of {nodes} are missing: no answer.")),
+            (restarted > MAX_ACTORS).then(|| format!("Only {MAX_ACTORS} of {restarted} actors are shown.")),
+        ]),
+        "jobs": Value::from_iter(match jobs.map(<[JobSummary]>::len) {
+            None => Some("The jobs are missing: the coordinator does not answer.".to_owned()),
+            Some(all) => (all > MAX_JOBS).then(|| format!("Only the newest {MAX_JOBS} of {all} jobs are shown.")),
+        }),
+    })
+}
+
+/// Names the first few shards or nodes. Returns `None` if there is none.
+fn names(all: impl Iterator<Item = impl ToString>) -> Option<String> {
+    let mut names = Vec::from_iter(all.map(|name| name.to_string()));
+    if let more @ 1.. = names.len().saturating_sub(MAX_NAMES) {
+        names.truncate(MAX_NAMES);
+        names.push(format!("and {more} more"));
+    }
+    (!names.is_empty()).then(|| names.join(", "))
 }
 
 /// Returns each holder of a lock. The store sees a lock with a limit as slots, and a gate at which clients wait.

@@ -69,7 +69,10 @@ pub(super) async fn samples(State(state): State<Arc<AppState>>) -> Json<Value> {
         json!({"age_ms": age_ms, "reads": reads, "writes": writes, "failures": {"per_second": failures}})
     });
     let nodes = traffic.last.as_ref().map_or(0, |(_, counters)| counters.len());
-    Json(json!({"span_ms": SPAN.as_millis() as u64, "nodes": nodes, "samples": samples.collect::<Value>()}))
+    let members = state.shared.router.map().map(|map| map.members().count());
+    Json(json!({
+        "span_ms": SPAN.as_millis() as u64, "nodes": nodes, "members": members, "samples": samples.collect::<Value>(),
+    }))
 }
 
 impl Traffic {
