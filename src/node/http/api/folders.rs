@@ -12,6 +12,7 @@ use crate::client::level::{Entry, Level, json_of_name};
 use crate::client::{
     Limited, Op, OpResult, Range, Record, SEPARATOR, Select, queue_of_lock, unexpected_response,
 };
+use crate::logic::access::{Need, Principal};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::features::CLIENTS;
 use crate::logic::kv::Sharding;
@@ -75,13 +76,22 @@ impl Call {
             return Ok((Vec::new(), false));
         }
         let level = Level { prefix: [b"{", &prefix[..]].concat().into(), ..folder.clone() };
-        let (entries, next) = match level.read(&self.client).await {
-            // The right to a prefix does not include these keys.
-            Err(ClerkError::PermissionDenied(_)) => return Ok((Vec::new(), false)),
-            page => page?,
-        };
+        // The right to a prefix includes the queue of each of its locks, but not the range in which they are. So the
+        // node finds the queues, and the user reads them.
+        let node = self.state.api.client_of(&self.state.shared, Principal::Node.into()).await?;
+        let reader = if self.may_read(&level.prefix) { &self.client } else { &node };
+        let (entries, next) = level.read(reader).await?;
         let with_queue = |entry: &Entry| Some((level.queue_of(entry.name())?, entry.name().clone()));
-        Ok((entries.iter().filter_map(with_queue).collect(), next.is_some()))
+        let locks =
+            Vec::from_iter(entries.iter().filter_map(with_queue).filter(|(queue, _)| self.may_read(queue)));
+        let may_be_more = next.is_some() && (!locks.is_empty() || self.may_read(&level.prefix));
+        Ok((locks, may_be_more))
+    }
+
+    /// Whether the user may read all keys with a prefix. A read that only tries would be logged as a refusal.
+    fn may_read(&self, prefix: &Bytes) -> bool {
+        let read = Op::Range(Range::prefix(prefix.clone()));
+        self.state.shared.router.rights().decide(&self.principal, Need::Op(&read)).is_ok()
     }
 
     /// Describes the lock that has this queue, and this key in it. Returns `None` if the lock has become free.
