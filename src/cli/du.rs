@@ -1,20 +1,26 @@
 //! du: shows which folders and keys take the space.
 
 use super::cluster::ClusterArgs;
-use super::output::{print, warn};
+use super::output::{note, print, warn};
 use super::progress::Progress;
 use super::text::{Keep, aligned, counted, escape, parse_bytes, size_text};
+use crate::client::Client;
 use crate::client::sizes::{Size, Sizes, Tally};
 use crate::logic::clerk_error::ClerkError;
 use crate::node::exit::Failure;
+use crate::node::monitoring::cluster_status::leaders;
 
 /// The number of largest keys that are shown, unless `--limit` is lower.
 const KEYS: usize = 10;
 
+/// The space beside the keys that is worth a remark, if it is also a tenth of theirs. Every store has a little.
+const NOTABLE_BYTES: u64 = 64 << 10;
+
 /// Show which folders and keys take the most space.
 ///
 /// A key counts with its name, its value and 128 bytes, as it does for the limit of the store. The history is not
-/// included. The command reads the size of every key with the prefix, but no values.
+/// included. The command reads the size of every key with the prefix, but no values. It fails if a shard does not
+/// answer.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   quorate du
@@ -54,17 +60,19 @@ impl Args {
         let has_prefix = !prefix.is_empty();
         let depth = if self.summarize { 0 } else { self.depth.into() };
         let tally = Tally::new(prefix, self.separator.into(), depth, limit, limit.min(KEYS));
-        let sizes = self.cluster.run(async |client| {
+        let (sizes, store_bytes) = self.cluster.run(async |client| {
             let progress = Progress::waiting("measuring".to_owned());
             let show = |Size { bytes, keys }| {
                 progress.set(keys, format!("measured {} with {}", counted(keys, "key"), size_text(bytes)));
             };
-            Ok(tally.measure(client, show).await.map_err(|error| match error {
+            let sizes = tally.measure(client, show).await.map_err(|error| match error {
                 ClerkError::PermissionDenied(text) => ClerkError::PermissionDenied(format!(
                     "{text}; use --prefix for keys that this user may read"
                 )),
                 error => error,
-            })?)
+            })?;
+            let is_whole = !has_prefix && self.cluster.namespace.is_none();
+            Ok((sizes, if is_whole { store_bytes(client, &self.cluster).await } else { None }))
         })?;
         if has_prefix && sizes.total.keys == 0 {
             warn(
@@ -72,11 +80,43 @@ impl Args {
                  folders",
             );
         }
-        print(self.cluster.json, text(&sizes), &sizes.json())
+        let mut object = sizes.json();
+        object["store_bytes"] = store_bytes.into();
+        let code = print(self.cluster.json, text(&sizes), &object)?;
+        if !self.cluster.json {
+            gaps(&sizes, store_bytes).for_each(note);
+        }
+        Ok(code)
     }
 }
 
-fn text(Sizes { total, folders, others, largest_keys }: &Sizes) -> String {
+/// Returns the size of the measured shards, as their limits count it. Returns `None` unless all their leaders answer.
+async fn store_bytes(client: &Client, cluster: &ClusterArgs) -> Option<u64> {
+    let map = client.cluster().await.ok()?;
+    let sharding = client.sharding().await.ok()?;
+    let asked = cluster.statuses(client, &map).await;
+    let leaders = leaders(&asked);
+    let measured = sharding.all().filter(|shard| cluster.shard.is_none_or(|chosen| chosen == shard.0));
+    measured.map(|shard| Some(leaders.get(&shard)?.1.bytes)).sum()
+}
+
+/// Says what the tables do not show.
+fn gaps(sizes: &Sizes, store_bytes: Option<u64>) -> impl Iterator<Item = String> {
+    let folders = (sizes.omitted_folders > 0).then(|| {
+        format!("not shown: {}; raise --limit to see more", counted(sizes.omitted_folders, "smaller folder"))
+    });
+    let rest = store_bytes.unwrap_or(0).saturating_sub(sizes.total.bytes);
+    let rest = (rest >= NOTABLE_BYTES.max(sizes.total.bytes / 10)).then(|| {
+        format!(
+            "not counted: {} that the store uses for the cluster's own keys, stored replies and open transactions, or \
+             for keys that were written meanwhile",
+            size_text(rest)
+        )
+    });
+    folders.into_iter().chain(rest)
+}
+
+fn text(Sizes { total, folders, others, largest_keys, .. }: &Sizes) -> String {
     let row = |size: &Size, name: String| [size_text(size.bytes), size.keys.to_string(), name];
     let mut rows = vec![["SIZE", "KEYS", "FOLDER"].map(str::to_owned), row(total, "(total)".to_owned())];
     rows.extend(folders.iter().map(|(name, size)| row(size, escape(name, Keep::Nothing))));

@@ -32,6 +32,8 @@ pub(crate) struct Size {
 pub(crate) struct Sizes {
     pub total: Size,
     pub folders: Vec<(Vec<u8>, Size)>,
+    /// The number of smaller folders that the list leaves out.
+    pub omitted_folders: u64,
     /// The keys that are in none of these folders.
     pub others: Size,
     pub largest_keys: Vec<(Vec<u8>, Size)>,
@@ -55,6 +57,8 @@ type Ranked = (u64, Reverse<Vec<u8>>, u64);
 
 struct Largest {
     most: usize,
+    /// The number of all entries, also of those that were dropped.
+    count: u64,
     /// The smallest is on top.
     entries: BinaryHeap<Reverse<Ranked>>,
 }
@@ -72,6 +76,7 @@ impl Size {
 
 impl Largest {
     fn add(&mut self, name: &[u8], Size { bytes, keys }: Size) {
+        self.count += 1;
         let is_full = self.entries.len() >= self.most;
         if is_full && self.entries.peek().is_none_or(|Reverse((least, ..))| bytes < *least) {
             return;
@@ -92,7 +97,8 @@ impl Tally {
     /// Measures the folders down to `depth` levels below the prefix. It keeps this many folders and keys.
     pub(crate) fn new(prefix: Bytes, separator: Bytes, depth: usize, folders: usize, keys: usize) -> Tally {
         let depth = if separator.is_empty() { 0 } else { depth };
-        let [folders, keys] = [folders, keys].map(|most| Largest { most, entries: BinaryHeap::new() });
+        let [folders, keys] =
+            [folders, keys].map(|most| Largest { most, count: 0, entries: BinaryHeap::new() });
         Tally { prefix, separator, depth, total: Size::default(), open: Vec::new(), folders, keys }
     }
 
@@ -116,13 +122,14 @@ impl Tally {
 
     fn finish(mut self) -> Sizes {
         self.close_from(0);
+        let omitted_folders = self.folders.count - self.folders.entries.len() as u64;
         let folders = self.folders.into_list();
         let mut others = self.total;
         let is_outermost = |name: &[u8]| find_iter(&name[self.prefix.len()..], &self.separator).count() == 1;
         for (_, size) in folders.iter().filter(|(name, _)| is_outermost(name)) {
             others = Size { bytes: others.bytes - size.bytes, keys: others.keys - size.keys };
         }
-        Sizes { total: self.total, folders, others, largest_keys: self.keys.into_list() }
+        Sizes { total: self.total, folders, omitted_folders, others, largest_keys: self.keys.into_list() }
     }
 
     /// Reads the size of every key. `progress` gets the total so far.
@@ -170,6 +177,7 @@ impl Sizes {
         json!({
             "total": self.total.json(), "folders": self.folders.iter().map(folder).collect::<Value>(),
             "others": self.others.json(), "largest_keys": self.largest_keys.iter().map(key).collect::<Value>(),
+            "omitted_folders": self.omitted_folders,
         })
     }
 }
@@ -201,12 +209,13 @@ mod tests {
             }
             let mut expected = Vec::from_iter(folders);
             expected.sort_by_key(|(_, size)| Reverse(size.bytes));
+            let omitted = expected.len().saturating_sub(most) as u64;
             expected.truncate(most);
             let is_listed = |key: &&String| expected.iter().any(|(folder, _)| key.as_bytes().starts_with(folder));
             let others = keys.len() - keys.keys().filter(is_listed).count();
             let sizes = tally.finish();
             prop_assert_eq!((sizes.total.keys, sizes.others.keys), (keys.len() as u64, others as u64));
-            prop_assert_eq!(sizes.folders, expected);
+            prop_assert_eq!((sizes.folders, sizes.omitted_folders), (expected, omitted));
             prop_assert_eq!(sizes.largest_keys.len(), most.min(keys.len()));
         }
     }
