@@ -1,17 +1,20 @@
 //! Carries a plan out. Each write has a condition, so a key that has changed since the plan stays as it is.
 
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::UndoError;
 use super::plan::{Plan, Seen, Step};
+use super::trail::{Guard, Trail};
 use crate::client::{Client, unexpected_response, without_position};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
+use crate::logic::kv::Sharding;
 use crate::logic::kv::limits::{Exceeded, Limit};
-use crate::logic::kv::op::{Audit, Compare, Op, OpResult, Range, Relation, Txn};
+use crate::logic::kv::op::{Compare, Op, OpResult, Relation, Txn};
 
 /// The largest plan that is offered to the cluster as one transaction. Its own limits are usually lower.
 const ATOMIC_KEYS: u64 = 8000;
@@ -24,6 +27,13 @@ const BATCH_BYTES: u64 = 512 << 10;
 /// The size of the unfinished parts of all shards at which they are sent.
 const PENDING_BYTES: u64 = 8 << 20;
 
+/// The number of parts after which a trail is followed. Their changes take a sixth of the smallest history.
+const FOLLOW_PARTS: u64 = 8;
+
+/// How long a part waits for a full store, and between its attempts. A shard gets more of its node's space each second.
+const FULL_WAIT: Duration = Duration::from_secs(5);
+const FULL_PAUSE: Duration = Duration::from_millis(250);
+
 /// The number of changed keys that are named.
 const EXAMPLES: usize = 5;
 
@@ -34,11 +44,32 @@ pub(crate) struct Tally {
     /// The number of keys that have changed since the plan, and the first few of them.
     pub changed: u64,
     pub examples: Vec<Bytes>,
+    /// The number of written keys that were absent, but may have come and gone since the plan.
+    pub unchecked: u64,
+}
+
+impl Tally {
+    /// Says which guarantee has not held for the unchecked keys.
+    pub(crate) fn warning(&self) -> Option<String> {
+        (self.unchecked > 0).then(|| {
+            format!(
+                "the history has lost changes that were made after the plan, so {} of the keys were restored only on \
+                 the condition that they were absent. If a client has created and deleted one of them meanwhile, \
+                 delete that key again",
+                self.unchecked
+            )
+        })
+    }
 }
 
 pub(crate) struct Writer<'a> {
     client: &'a Client,
+    sharding: Sharding,
     began: Option<Instant>,
+    trails: BTreeMap<ShardId, Trail>,
+    /// The number of parts so far, and its value when each trail was last followed.
+    parts: u64,
+    followed: BTreeMap<ShardId, u64>,
     /// Whether the whole plan is one transaction.
     pub is_atomic: bool,
     pub tally: Tally,
@@ -61,6 +92,10 @@ fn is_too_large(error: &ClerkError) -> bool {
     matches!(Exceeded::of(limit), Exceeded::Limit(Limit::TxnOps | Limit::TxnBytes))
 }
 
+fn is_full(error: &ClerkError) -> bool {
+    matches!(error, ClerkError::Limit { limit, .. } if Exceeded::of(limit).is_store_size())
+}
+
 fn writes_of(plan: &mut Plan) -> Result<Vec<Step>, UndoError> {
     let mut items = plan.steps.items()?;
     let mut writes = Vec::new();
@@ -74,14 +109,26 @@ impl<'a> Writer<'a> {
     /// Checks that the user may make all writes of a plan, and whether they fit into one transaction. No key changes.
     pub(crate) async fn prepare(client: &'a Client, plan: &mut Plan) -> Result<Writer<'a>, UndoError> {
         let may_fit = plan.writes() <= ATOMIC_KEYS && plan.bytes <= ATOMIC_BYTES;
-        let mut writer = Writer { client, began: plan.began, is_atomic: true, tally: Tally::default() };
+        let mut writer = Writer {
+            client,
+            sharding: client.sharding().await?,
+            began: plan.began,
+            trails: BTreeMap::new(),
+            parts: 0,
+            followed: BTreeMap::new(),
+            is_atomic: true,
+            tally: Tally::default(),
+        };
         if may_fit {
             let steps = writes_of(plan)?;
             let Some(first) = steps.first() else { return Ok(writer) };
             let mut trial = writer.transaction(&steps);
             trial.compare[0] = never(first);
             match client.txn(trial).await.map_err(without_position) {
-                Ok(_) => return Ok(writer),
+                Ok(_) => {
+                    steps.iter().for_each(|step| writer.expect(writer.shard_of(step), step));
+                    return Ok(writer);
+                }
                 Err(error) if is_too_large(&error) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -99,23 +146,29 @@ impl<'a> Writer<'a> {
         let mut steps = writes_of(plan)?;
         while !steps.is_empty() {
             if self.client.txn(self.transaction(&steps)).await.map_err(without_position)?.0 {
-                self.tally.written = steps.len() as u64;
+                self.by_shard(steps).iter().for_each(|(shard, part)| self.note_written(*shard, part));
                 break;
             }
-            // The rest is again one transaction. A changed key never passes again, so this ends.
-            let sharding = self.client.sharding().await?;
-            let mut by_shard: BTreeMap<ShardId, Vec<Step>> = BTreeMap::new();
-            for step in std::mem::take(&mut steps) {
-                let shard = sharding.shard_of(&self.client.key_in_store(step.key.clone()));
-                by_shard.entry(shard).or_default().push(step);
-            }
-            for part in by_shard.into_values() {
-                let holds = self.send(&part, |step| (step.condition(), None)).await?;
-                self.note_changed(&part, &holds).await?;
-                steps.extend(part.into_iter().zip(holds).filter(|(_, holds)| *holds).map(|(step, _)| step));
+            // The rest is again one transaction. A changed key never passes again, and the last condition for an absent
+            // key needs no history, so this ends.
+            for (shard, part) in self.by_shard(std::mem::take(&mut steps)) {
+                let holds = self.send(&part, |step| (self.guard(shard, step).conditions(step), None)).await?;
+                let (unchanged, failed) = split(part, &holds);
+                steps.extend(unchanged);
+                steps.extend(self.note_failed(shard, failed).await?);
             }
         }
         Ok(())
+    }
+
+    fn shard_of(&self, step: &Step) -> ShardId {
+        self.sharding.shard_of(&self.client.key_in_store(step.key.clone()))
+    }
+
+    fn by_shard(&self, steps: Vec<Step>) -> BTreeMap<ShardId, Vec<Step>> {
+        let mut by_shard: BTreeMap<ShardId, Vec<Step>> = BTreeMap::new();
+        steps.into_iter().for_each(|step| by_shard.entry(self.shard_of(&step)).or_default().push(step));
+        by_shard
     }
 
     fn elapsed_ms(&self) -> u64 {
@@ -125,12 +178,12 @@ impl<'a> Writer<'a> {
     fn transaction(&self, steps: &[Step]) -> Txn {
         let elapsed_ms = self.elapsed_ms();
         let then = steps.iter().map(|step| step.op(elapsed_ms)).collect();
-        Txn { compare: steps.iter().map(Step::condition).collect(), then, or_else: Vec::new() }
+        let compare = steps.iter().flat_map(|step| self.guard(self.shard_of(step), step).conditions(step));
+        Txn { compare: compare.collect(), then, or_else: Vec::new() }
     }
 
     /// Goes through the writes in parts that each concern one shard.
     async fn pass(&mut self, plan: &mut Plan, pass: Pass, progress: &dyn Fn(u64)) -> Result<(), UndoError> {
-        let sharding = self.client.sharding().await?;
         let mut items = plan.steps.items()?;
         let mut pending: BTreeMap<ShardId, (Vec<Step>, u64)> = BTreeMap::new();
         let mut pending_bytes = 0;
@@ -139,7 +192,7 @@ impl<'a> Writer<'a> {
             let is_last = next.is_none();
             let mut full = None;
             if let Some(step) = next.filter(Step::is_write) {
-                let shard = sharding.shard_of(&self.client.key_in_store(step.key.clone()));
+                let shard = self.shard_of(&step);
                 let (part, bytes) = pending.entry(shard).or_default();
                 *bytes += step.bytes();
                 pending_bytes += step.bytes();
@@ -147,13 +200,13 @@ impl<'a> Writer<'a> {
                 full = (part.len() >= BATCH_KEYS || *bytes >= BATCH_BYTES).then_some(shard);
             }
             let due = if is_last || pending_bytes >= PENDING_BYTES {
-                Vec::from_iter(std::mem::take(&mut pending).into_values())
+                Vec::from_iter(std::mem::take(&mut pending))
             } else {
-                Vec::from_iter(full.and_then(|shard| pending.remove(&shard)))
+                Vec::from_iter(full.and_then(|shard| pending.remove_entry(&shard)))
             };
-            for (part, bytes) in due {
+            for (shard, (part, bytes)) in due {
                 pending_bytes -= bytes;
-                self.handle(pass, &part).await?;
+                self.handle(pass, shard, part).await?;
                 progress(self.tally.written + self.tally.changed);
             }
             if is_last {
@@ -162,29 +215,44 @@ impl<'a> Writer<'a> {
         }
     }
 
-    async fn handle(&mut self, pass: Pass, part: &[Step]) -> Result<(), UndoError> {
+    async fn handle(&mut self, pass: Pass, shard: ShardId, mut part: Vec<Step>) -> Result<(), UndoError> {
         if pass == Pass::CheckRights {
-            self.send(part, |step| (never(step), Some(Op::Delete { key: step.key.clone() }))).await?;
+            part.iter().for_each(|step| self.expect(shard, step));
+            self.send(&part, |step| (vec![never(step)], Some(Op::Delete { key: step.key.clone() }))).await?;
             return Ok(());
         }
-        let elapsed_ms = self.elapsed_ms();
-        let holds = self.send(part, |step| (step.condition(), Some(step.op(elapsed_ms)))).await?;
-        self.tally.written += holds.iter().filter(|holds| **holds).count() as u64;
-        self.note_changed(part, &holds).await
+        self.parts += 1;
+        if let (Some(trail), Some(first)) = (self.trails.get_mut(&shard), part.first()) {
+            trail.skip_to(&first.key);
+            if self.followed.get(&shard).is_none_or(|at| self.parts >= at + FOLLOW_PARTS) {
+                self.followed.insert(shard, self.parts);
+                trail.follow().await?;
+            }
+        }
+        while !part.is_empty() {
+            let elapsed_ms = self.elapsed_ms();
+            let write = |step: &Step| (self.guard(shard, step).conditions(step), Some(step.op(elapsed_ms)));
+            let holds = self.send(&part, write).await?;
+            let (written, failed) = split(part, &holds);
+            self.note_written(shard, &written);
+            part = self.note_failed(shard, failed).await?;
+        }
+        Ok(())
     }
 
-    /// Sends a condition and its write for each of some keys in one shard. Returns which conditions have held.
+    /// Sends the conditions and the write for each of some keys in one shard. Returns for which keys they have held.
     async fn send(
         &self,
         part: &[Step],
-        of: impl Fn(&Step) -> (Compare, Option<Op>),
+        of: impl Fn(&Step) -> (Vec<Compare>, Option<Op>),
     ) -> Result<Vec<bool>, ClerkError> {
         let nested = |step| {
             let (compare, op) = of(step);
-            Op::Txn(Box::new(Txn { compare: vec![compare], then: Vec::from_iter(op), or_else: Vec::new() }))
+            Op::Txn(Box::new(Txn { compare, then: Vec::from_iter(op), or_else: Vec::new() }))
         };
         let mut holds = Vec::new();
         let mut most = part.len();
+        let mut waited = Duration::ZERO;
         while holds.len() < part.len() {
             let ops = part[holds.len()..].iter().take(most).map(nested).collect();
             match self.client.batch(ops).await.map_err(without_position) {
@@ -193,33 +261,60 @@ impl<'a> Writer<'a> {
                         .extend(results.iter().map(|it| matches!(it, OpResult::Txn { succeeded: true, .. })));
                 }
                 Ok(_) => return Err(unexpected_response()),
-                Err(error) if is_too_large(&error) && most > 1 => most /= 2,
+                Err(error) if is_too_large(&error) && most > 1 => most = most.div_ceil(2),
+                Err(error) if is_full(&error) && waited < FULL_WAIT => {
+                    waited += FULL_PAUSE;
+                    tokio::time::sleep(FULL_PAUSE).await;
+                }
                 Err(error) => return Err(error),
             }
         }
         Ok(holds)
     }
 
-    /// Counts the keys whose conditions have failed. That of an absent key also fails when the history has lost the
-    /// revision of the plan. It may not have changed then, so that is an error.
-    async fn note_changed(&mut self, part: &[Step], holds: &[bool]) -> Result<(), UndoError> {
-        let failed = || part.iter().zip(holds).filter(|(_, holds)| !**holds).map(|(step, _)| step);
-        let absent = failed().filter_map(|step| match step.seen {
-            Seen::AbsentAt(revision) => Some((revision, &step.key)),
-            Seen::Modified(_) => None,
-        });
-        if let Some((seen, key)) = absent.min() {
-            let Range { start, end, .. } = Range::version_of(key);
-            for reader in self.client.audits(Audit { start, end, ..Audit::default() }).await? {
-                let oldest = reader.reach().await?.oldest;
-                if oldest > seen {
-                    return Err(UndoError::RevisionLost { shard: reader.shard, oldest });
-                }
-            }
+    /// Notes a write of the plan. They come in the order of their keys.
+    fn expect(&mut self, shard: ShardId, step: &Step) {
+        if let Seen::AbsentAt(seen) = step.seen {
+            let new = || Trail::new(self.client.with_shard(shard), &step.key, seen);
+            self.trails.entry(shard).or_insert_with(new).extend(&step.key, seen);
         }
-        self.tally.changed += failed().count() as u64;
+    }
+
+    fn guard(&self, shard: ShardId, step: &Step) -> Guard {
+        self.trails.get(&shard).map_or(Guard::Planned, |trail| trail.guard(step, self.is_atomic))
+    }
+
+    fn note_written(&mut self, shard: ShardId, steps: &[Step]) {
+        self.tally.written += steps.len() as u64;
+        self.tally.unchecked +=
+            steps.iter().filter(|step| self.guard(shard, step) == Guard::Absent).count() as u64;
+    }
+
+    /// Counts the keys whose conditions have failed. That of an absent key also fails when the history has lost its
+    /// revision. Returns those steps, which now have another condition.
+    async fn note_failed(&mut self, shard: ShardId, mut failed: Vec<Step>) -> Result<Vec<Step>, UndoError> {
+        let mut again = Vec::new();
+        let guards = Vec::from_iter(failed.iter().map(|step| self.guard(shard, step)));
+        if let Some(trail) = self.trails.get_mut(&shard)
+            && let Some(absent) = failed.iter().find(|step| matches!(step.seen, Seen::AbsentAt(_)))
+        {
+            trail.check_history(&absent.key).await?;
+            let is_outdated = failed.iter().zip(guards).map(|(step, guard)| trail.is_outdated(step, guard));
+            let is_outdated = Vec::from_iter(is_outdated);
+            (again, failed) = split(failed, &is_outdated);
+        }
+        self.tally.changed += failed.len() as u64;
         let wanted = EXAMPLES - self.tally.examples.len();
-        self.tally.examples.extend(failed().take(wanted).map(|step| step.key.clone()));
-        Ok(())
+        self.tally.examples.extend(failed.into_iter().take(wanted).map(|step| step.key));
+        Ok(again)
     }
 }
+
+/// Returns the steps whose flag is set, and the others.
+fn split(steps: Vec<Step>, flags: &[bool]) -> (Vec<Step>, Vec<Step>) {
+    let mut flags = flags.iter();
+    steps.into_iter().partition(|_| flags.next() == Some(&true))
+}
+
+#[cfg(test)]
+mod tests;
