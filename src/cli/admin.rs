@@ -6,9 +6,9 @@ use serde_json::json;
 
 use super::cluster::{ClusterArgs, parse_node};
 use super::group::POLL_INTERVAL;
-use super::output;
 use super::text::{Keep, age_text, aligned, counted, printable, size_text};
 use super::times;
+use super::{deletion, output};
 use crate::client::Client;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::{CatalogChange, ClusterMap};
@@ -198,6 +198,7 @@ fn status_text(survey: &Survey, replicas: bool) -> String {
     lines.extend(
         history_reach(asked).map(|(since_ms, _)| format!("history: {}", times::reach_text(since_ms))),
     );
+    lines.extend(deletion::status_lines(asked));
     lines.extend(survey.upgrade().iter().flat_map(Upgrade::lines));
     if let Some(unix_ms) = survey.last_backup_unix_ms() {
         let age = age_text(times::now_ms().saturating_sub(unix_ms));

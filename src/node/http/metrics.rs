@@ -139,6 +139,11 @@ fn shards(metrics: &Metrics, shards: &[ShardStatus]) {
     let help = "The oldest revision that can be read or watched; 0 until the shard keeps a history.";
     of_store("quorate_oldest_revision", help, |shard| shard.oldest_revision);
     of_store("quorate_history_bytes", "Bytes of memory for past revisions.", |shard| shard.history_bytes);
+    let help =
+        "On the leader: how much longer the history keeps its newest large deletion; 0 if it keeps none.";
+    gauge("quorate_history_undoable_seconds", help, |shard| {
+        shard.kept_deletions.map_or(0, |kept| kept.newest.left_ms / 1000)
+    });
     gauge("quorate_watchers", "Watchers that wait for a change at this node.", |shard| shard.watchers);
     let help = "Transactions across shards of which this shard is the home.";
     gauge("quorate_transactions_open", help, |shard| shard.transactions.open);

@@ -13,6 +13,7 @@ use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::{ClusterMap, Zones};
 use crate::logic::features::ZONES;
 use crate::logic::ids::{Index, NodeId, ShardId};
+use crate::logic::requests::keeping::KeptDeletions;
 use crate::messages::admin::{AdminReply, AdminRequest, NodeStatus, ShardStatus};
 use crate::net::absence::Absence;
 
@@ -241,6 +242,14 @@ pub(crate) fn history_reach(asked: &[NodeResponse<NodeStatus>]) -> Option<(u64, 
     let reaches: Option<Vec<_>> =
         replicas.map(|status| Some((status.history_since_ms?, status.shard))).collect();
     reaches?.into_iter().max()
+}
+
+/// Returns the large deletions that the leaders report.
+pub(crate) fn kept_deletions(asked: &[NodeResponse<NodeStatus>]) -> BTreeMap<ShardId, KeptDeletions> {
+    leaders(asked)
+        .into_iter()
+        .filter_map(|(shard, (_, leader))| Some((shard, leader.kept_deletions?)))
+        .collect()
 }
 
 /// Returns the leader of each shard, or else the replica that has applied the most.

@@ -9,8 +9,8 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::cluster_status::{
-    MOVE_COMPLETE, NodeResponse, ask_all, closed, history_reach, leaders, notes, replaced_by, shards,
-    transaction_totals,
+    MOVE_COMPLETE, NodeResponse, ask_all, closed, history_reach, kept_deletions, leaders, notes, replaced_by,
+    shards, transaction_totals,
 };
 use super::upgrade::{NodeLevels, Upgrade};
 use super::{certificates, next_step};
@@ -342,6 +342,9 @@ impl Survey {
         value["last_backup_unix_ms"] = json!(self.last_backup_unix_ms());
         if let Some((since_ms, _)) = history_reach(&self.asked) {
             value["history_since_ms"] = since_ms.into();
+        }
+        if let Some(left_ms) = kept_deletions(&self.asked).values().map(|kept| kept.oldest.left_ms).min() {
+            value["undoable_ms"] = left_ms.into();
         }
         if let Some(upgrade) = self.upgrade() {
             value["upgrade"] = json!(upgrade);

@@ -1,0 +1,259 @@
+//! `del --prefix`: deletes keys, and says how and for how long that can be taken back. Also that line of `status`.
+
+use std::collections::BTreeMap;
+use std::io::{self, IsTerminal};
+use std::time::Duration;
+
+use bytes::Bytes;
+use futures_util::future::join_all;
+use serde_json::json;
+
+use super::cluster::ClusterArgs;
+use super::output::{note, print, warn};
+use super::selection::{Keys, command_line, words_of};
+use super::text::{age_text, counted, size_text};
+use super::times;
+use crate::client::{Client, Moment, RequestError, unexpected_response};
+use crate::logic::clerk_error::ClerkError;
+use crate::logic::ids::ShardId;
+use crate::logic::kv::op::{Audit, Changes, Op, OpResult, Range, Record, Revision, Revisions};
+use crate::logic::requests::keeping::{Compaction, KeptDeletion, KeptDeletions};
+use crate::messages::admin::{AdminReply, AdminRequest, NodeStatus};
+use crate::node::exit::Failure;
+use crate::node::maintenance::undo::Selection;
+use crate::node::monitoring::cluster_status::{NodeResponse, addresses, ask_all, kept_deletions};
+
+/// How long a finished deletion waits for what the leaders say about it.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A large deletion has more than this time left only while it may still grow.
+const HOUR_MS: u64 = 3_600_000;
+
+/// From this number of keys on, a script is warned, too, if the history has dropped its deletion.
+const MANY_KEYS: u64 = 1000;
+
+/// How long the histories of some shards keep their large deletions.
+#[derive(Debug, PartialEq)]
+struct Promise {
+    /// 0 if a history has no room.
+    left_ms: u64,
+    spare_bytes: u64,
+    compaction: Option<Compaction>,
+    /// Whether some node would not keep them as a leader.
+    has_older_nodes: bool,
+}
+
+impl Promise {
+    /// Returns what holds in all shards for the deletion that `which` selects.
+    fn of(shards: &[KeptDeletions], which: fn(&KeptDeletions) -> KeptDeletion) -> Option<Promise> {
+        Some(Promise {
+            left_ms: shards.iter().map(|kept| which(kept).left_ms).min()?,
+            spare_bytes: shards.iter().map(|kept| which(kept).spare_bytes).min()?,
+            compaction: shards.iter().find_map(|kept| kept.compaction),
+            has_older_nodes: false,
+        })
+    }
+
+    fn text(&self) -> String {
+        let compaction = match self.compaction {
+            None => "a client compacts it".to_owned(),
+            Some(Compaction { keep_ms: 0, keep_revisions: count @ 1.. }) => {
+                format!(
+                    "{} follow (etcd.keep_revisions), or a client compacts it",
+                    counted(count, "revision")
+                )
+            }
+            Some(_) => "a client compacts it, as Kubernetes does every five minutes".to_owned(),
+        };
+        let older =
+            if self.has_older_nodes { "a node of an earlier release becomes the leader, " } else { "" };
+        format!(
+            "for {}, until {}, unless {older}later writes need more than {} in a shard, or {compaction}",
+            age_text(self.left_ms),
+            times::text(times::now_ms().saturating_add(self.left_ms)),
+            size_text(self.spare_bytes)
+        )
+    }
+}
+
+/// Whether a node runs a release before 0.8.0.
+fn is_older(status: &NodeStatus) -> bool {
+    let minor =
+        status.version.strip_prefix("0.").and_then(|rest| rest.split('.').next()?.parse::<u32>().ok());
+    minor.is_some_and(|minor| minor < 8)
+}
+
+/// Returns the lines of `status` about large deletions.
+pub(super) fn status_lines(asked: &[NodeResponse<NodeStatus>]) -> Vec<String> {
+    /// The shards make their parts of one deletion at slightly different times.
+    const SAME_MS: u64 = 60_000;
+    let kept = kept_deletions(asked);
+    let has_older_nodes = asked.iter().any(|asked| asked.answer.as_ref().is_ok_and(is_older));
+    let line = |name: &str, unix_ms: u64, which: fn(&KeptDeletions) -> KeptDeletion| {
+        let parts = kept.values().filter(|kept| which(kept).unix_ms.abs_diff(unix_ms) < SAME_MS);
+        let parts = Vec::from_iter(parts.copied());
+        let promise = Promise { has_older_nodes, ..Promise::of(&parts, which)? };
+        let size = size_text(parts.iter().map(|kept| which(kept).bytes).sum());
+        let what = format!("{size} in {} at {}", counted(parts.len() as u64, "shard"), times::text(unix_ms));
+        Some(match promise.left_ms {
+            0 => format!("{name}: {what}; the history may drop it at any moment"),
+            _ => format!("{name}: {what}; the history keeps it {}", promise.text()),
+        })
+    };
+    let first_ms = kept.values().map(|kept| kept.oldest.unix_ms).min().unwrap_or(0);
+    let last_ms = kept.values().map(|kept| kept.newest.unix_ms).max().unwrap_or(0);
+    if last_ms.abs_diff(first_ms) < SAME_MS {
+        return Vec::from_iter(line("large deletion", first_ms, |kept| kept.oldest));
+    }
+    let oldest = line("oldest large deletion", first_ms, |kept| kept.oldest);
+    oldest.into_iter().chain(line("newest large deletion", last_ms, |kept| kept.newest)).collect()
+}
+
+/// What `del --prefix` has done.
+pub(super) struct Deleted {
+    pub count: u64,
+    /// The command that takes exactly this deletion back.
+    undo: Option<String>,
+    /// `None` unless all its shards keep it as a large deletion.
+    promise: Option<Promise>,
+    /// Whether a history has already dropped it.
+    is_lost: bool,
+}
+
+impl Deleted {
+    pub(super) fn print(&self, json: bool) -> Result<u8, Failure> {
+        let mut object = json!(OpResult::DeletedRange(self.count));
+        let left_ms = if self.is_lost { Some(0) } else { self.promise.as_ref().map(|it| it.left_ms) };
+        if let Some(left_ms) = left_ms {
+            object["undoable_ms"] = left_ms.into();
+        }
+        let code = print(json, format_args!("deleted {}", counted(self.count, "key")), &object)?;
+        if self.is_lost {
+            warn("the history has already dropped this deletion, so only a backup can bring all keys back");
+            return Ok(code);
+        }
+        match &self.promise {
+            _ if json && self.undo.is_none() => {}
+            Some(Promise { left_ms: 0, .. }) => {
+                warn("the history has no room for this deletion, and may drop it at any moment");
+            }
+            Some(promise) => note(format_args!("The history keeps this deletion {}.", promise.text())),
+            None => {}
+        }
+        if let Some(command) = &self.undo {
+            note(format_args!("To take this back, while the history has it:\n  {command}"));
+        }
+        Ok(code)
+    }
+}
+
+/// Deletes the keys with a prefix. Looks for the command that takes this back if the user can read the history, and
+/// either is at a terminal or has deleted much.
+pub(super) async fn delete_prefix(
+    client: &Client,
+    prefix: Bytes,
+    cluster: &ClusterArgs,
+) -> Result<Deleted, ClerkError> {
+    let keys = Keys::prefix(prefix);
+    let range = keys.range();
+    let request = Audit { start: range.start.clone(), end: range.end.clone(), ..Audit::default() };
+    let readers = client.audits(request.clone()).await?;
+    let is_terminal = io::stderr().is_terminal();
+    let is_traced = match readers.first() {
+        Some(reader) if is_terminal => reader.reach().await.is_ok(),
+        _ => false,
+    };
+    let deletion = client.delete_keys(range.clone(), is_traced).await?;
+    let mut deleted = Deleted { count: deletion.count, undo: None, promise: None, is_lost: false };
+    if deletion.count == 0 {
+        return Ok(deleted);
+    }
+    // The deletion is done, so from here on a failure only costs the advice.
+    let find = async || selection_of(client, request.clone(), &range, &deletion.before).await;
+    let mut selection = if is_traced { Some(find().await) } else { None };
+    // A transaction without a trace does not tell which of its shards had keys.
+    let shards = readers.iter().map(|reader| reader.shard);
+    let shards = shards.filter(|shard| deletion.before.is_empty() || deletion.before.contains_key(shard));
+    let keeps = async |shard| {
+        let kept = kept_in(client, shard).await?;
+        let revision = deletion.before.get(&shard).map(|before| before + 1);
+        let KeptDeletion { revision: first, left_ms, .. } = kept.newest;
+        // The history also keeps a small deletion that follows a large one, but a script need not hear of that.
+        let is_part = revision == Some(first) || left_ms > HOUR_MS;
+        (revision.is_none_or(|revision| first <= revision) && (is_part || is_terminal)).then_some(kept)
+    };
+    let kept = join_all(shards.map(keeps));
+    let kept: Option<Vec<_>> = kept.await.into_iter().collect();
+    deleted.promise = kept.and_then(|kept| Promise::of(&kept, |kept| kept.newest));
+    if let Some(promise) = &mut deleted.promise {
+        promise.has_older_nodes = has_older_nodes(client).await;
+    }
+    if selection.is_none() && (deleted.promise.is_some() || deletion.count >= MANY_KEYS) {
+        selection = Some(find().await);
+    }
+    match selection {
+        Some(Ok(selection)) if is_terminal || (deleted.promise.is_some() && !cluster.json) => {
+            deleted.undo = Some(command_line("undo", words_of(&keys, &selection), cluster))
+        }
+        Some(Err(RequestError::Compacted { .. })) => deleted.is_lost = true,
+        _ => {}
+    }
+    Ok(deleted)
+}
+
+async fn has_older_nodes(client: &Client) -> bool {
+    let client = client.with_deadline(REPORT_TIMEOUT);
+    let Ok(map) = client.cluster().await else { return false };
+    let asked = ask_all(&client, &addresses(&map), async |client, node| client.status(node).await).await;
+    asked.iter().any(|asked| asked.answer.as_ref().is_ok_and(is_older))
+}
+
+/// Returns the large deletions that the leader of a shard reports. Leaders before 0.8.0 report none.
+async fn kept_in(client: &Client, shard: ShardId) -> Option<KeptDeletions> {
+    let client = client.with_shard(shard).with_deadline(REPORT_TIMEOUT);
+    let AdminReply::Usage(usage) = client.admin(None, AdminRequest::Usage).await.ok()? else { return None };
+    usage.kept_deletions.map(|kept| *kept)
+}
+
+/// Finds the revisions of a deletion that was the first change of its range after `before`.
+async fn selection_of(
+    client: &Client,
+    request: Audit,
+    range: &Range,
+    before: &Moment,
+) -> Result<Selection, RequestError> {
+    let mut revisions = BTreeMap::new();
+    for reader in client.audits(request.clone()).await? {
+        let Some(before) = before.get(&reader.shard) else { continue };
+        // Unlike a read of changes, this waits until the shard has applied its part of a transaction.
+        reader.reach().await?;
+        // If the shard had no keys, its next change is that of another client, and creates one.
+        let first = first_change(&client.with_shard(reader.shard), range, *before).await?;
+        if let Some(Record { version: 0, modified, .. }) = first {
+            revisions.insert(reader.shard, Revisions { min: modified, max: modified });
+        }
+    }
+    if revisions.is_empty() {
+        return Err(unexpected_response().into());
+    }
+    Ok(Selection { request, revisions, ..Selection::default() })
+}
+
+async fn first_change(
+    client: &Client,
+    range: &Range,
+    after: Revision,
+) -> Result<Option<Record>, RequestError> {
+    let mut request = Changes { max_bytes: 1, ..Changes::of(range, after) };
+    loop {
+        let reply = client.try_read(Op::Changes(Box::new(request.clone()))).await?;
+        let OpResult::Changes { events, upto, skip } = reply.result else {
+            return Err(unexpected_response().into());
+        };
+        if !events.is_empty() || upto >= reply.revision {
+            return Ok(events.into_iter().next().map(|event| event.record));
+        }
+        request.after = upto;
+        request.skip = skip;
+    }
+}
