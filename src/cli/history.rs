@@ -3,6 +3,7 @@
 use clap::builder::RangedU64ValueParser;
 
 use super::cluster::ClusterArgs;
+use super::difference::quoted_pair;
 use super::output::{Output, note, printable_json, warn};
 use super::progress::Progress;
 use super::selection::{Keys, SelectionArgs};
@@ -11,24 +12,26 @@ use super::times;
 use crate::client::{Audits, json_of_change};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
-use crate::logic::kv::op::{AuditEntry, AuditPage, Label, Lifetime};
+use crate::logic::kv::op::{AuditEntry, Lifetime, Revision};
 use crate::logic::kv::quoted;
-use crate::logic::terminal::field;
 use crate::node::exit::{self, Failure};
+use crate::node::maintenance::undo::{Coverage, Gap, Selection, Start, author};
 
 /// Show who has changed keys, and when.
 ///
-/// Prints one line for each change, the oldest first: the time in UTC, the user, the operation, the key, and the
-/// beginning of the value. In a cluster without users, the host of the client stands for the user. With --json, prints
-/// one object per line, with the whole records before and after the change.
+/// Prints one line for each change, the oldest first: the time (local on a terminal, otherwise UTC), the user, the
+/// operation, the key, and the beginning of the value. In a cluster without users, the host of the client stands for
+/// the user. With --json, prints one object per line, with the whole records before and after the change.
 ///
-/// The history has a limited size; `quorate status` says how far back it reaches. `quorate undo` takes the same
-/// options, and takes the changes back.
+/// The history has a limited size; `quorate status` says how far back it reaches. The command warns if that of one
+/// shard ends after changes that it shows from others. `quorate undo` takes the same options, and takes the changes
+/// back.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   quorate history app/db/host
   quorate history --prefix app/ --since 1h
   quorate history --prefix app/ --since 14:00 --until 14:30 --by alice
+  quorate history --prefix app/ --match 'teams/*/config'
   quorate history --limit 20 --verbose    the last changes of any key, with revisions and replaced values")]
 pub(super) struct Args {
     #[command(flatten)]
@@ -36,7 +39,7 @@ pub(super) struct Args {
     /// Show only the last N changes
     #[arg(long, short = 'n', value_name = "N", value_parser = RangedU64ValueParser::<usize>::from(1..))]
     limit: Option<usize>,
-    /// Also show the shard and revision of each change, and the value that it has replaced
+    /// Also show the shard and revision of each change, and the value that it has replaced, or where a long one differs
     #[arg(long, short)]
     verbose: bool,
     #[command(flatten)]
@@ -45,20 +48,14 @@ pub(super) struct Args {
 
 /// A change, without the values that are not shown.
 struct Line {
+    shard: ShardId,
+    revision: Revision,
     unix_ms: Option<u64>,
+    /// Whether a client has deleted the key.
+    is_deletion: bool,
     by: String,
     /// The whole line if the output is JSON.
     rest: String,
-}
-
-/// Returns the name for the author of a change.
-pub(super) fn author(label: Option<&Label>) -> String {
-    match label {
-        None => "unknown".to_owned(),
-        Some(label) if label.is_expiry => "(expiry)".to_owned(),
-        Some(label) if label.by.is_empty() => "(cluster)".to_owned(),
-        Some(label) => field(&label.by),
-    }
 }
 
 /// Explains a refusal to read a history.
@@ -73,67 +70,89 @@ pub(super) fn explain(error: ClerkError) -> ClerkError {
 
 impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
-        let keys = self.selection.keys()?.unwrap_or(Keys::Prefix(Default::default()));
-        let mut request = self.selection.request(&keys)?;
-        request.max_changes = self.limit.and_then(|limit| limit.try_into().ok()).unwrap_or(0);
-        let asked_ms = request.since_ms;
+        let keys = self.selection.keys()?.unwrap_or_else(|| Keys::prefix(Default::default()));
+        let mut selection = self.selection.selection(&keys)?;
+        // Pages of a few changes would be slow if a pattern drops most of them.
+        if selection.patterns.iter().all(|it| it.as_prefix().is_some() || it.parts().len() == 1) {
+            selection.request.max_changes = self.limit.and_then(|limit| limit.try_into().ok()).unwrap_or(0);
+        }
         let mut shards = Vec::new();
-        // The time from which on all shards that were read to their end have all changes.
-        let mut since_ms = 0;
-        self.cluster.run(async |client| {
+        let (selection, mut coverage) = self.cluster.run(async |client| {
             let progress = Progress::waiting("reading the history".to_owned());
-            let selection = self.selection.resolve(client, request).await?;
-            for mut reader in selection.readers(client).await? {
-                let (lines, last_page) = self.read(&mut reader, &progress).await.map_err(explain)?;
-                let is_cut =
-                    |page: &AuditPage| page.next.is_none() && reader.request.revisions.min <= page.oldest;
-                since_ms = since_ms.max(last_page.filter(is_cut).and_then(|page| page.since_ms).unwrap_or(0));
+            let selection = self.selection.resolve(client, selection).await?;
+            let (readers, mut coverage) = selection.readers(client).await?;
+            for readers in readers.into_values() {
+                let mut lines = Vec::new();
+                for reader in readers {
+                    lines.extend(
+                        self.read(reader, &selection, &mut coverage, &progress).await.map_err(explain)?,
+                    );
+                }
+                lines.sort_by_key(|line| std::cmp::Reverse(line.revision));
                 shards.push(lines);
             }
-            Ok(())
+            Ok((selection, coverage))
         })?;
         let lines = merge(shards);
         let lines = &lines[lines.len().saturating_sub(self.limit.unwrap_or(usize::MAX))..];
-        self.print(lines)?;
-        if asked_ms.is_some_and(|asked_ms| asked_ms < since_ms) {
-            warn(format_args!("earlier changes may be missing: the history {}", times::reach_text(since_ms)));
+        for line in lines {
+            if let Some(unix_ms) = line.unix_ms {
+                coverage.note_time(line.shard, unix_ms, line.is_deletion);
+            }
+        }
+        let has_start = selection.request.since_ms.is_some() || !selection.revisions.is_empty();
+        let start =
+            if has_start && self.limit != Some(lines.len()) { selection.start() } else { Start::FirstShown };
+        let gaps = coverage.gaps(start, &selection.revisions);
+        self.print(lines, &gaps)?;
+        if !gaps.is_empty() {
+            warn(format_args!("earlier changes may be missing: {}", keys.explain_gaps(&gaps)));
         } else if lines.is_empty() {
-            let reach = if asked_ms.is_some() {
+            let reach = if has_start {
                 String::new()
             } else {
-                format!("; it {}", times::reach_text(since_ms))
+                format!("; it {}", times::reach_text(coverage.since_ms()))
             };
             note(format_args!("the history has no such change{reach}{}", keys.other_spellings()));
         }
         Ok(exit::OK)
     }
 
-    /// Returns the changes of a shard, the newest first, and its last page without them.
+    /// Returns the selected changes of a range in a shard, the newest first.
     async fn read(
         &self,
-        reader: &mut Audits,
+        mut reader: Audits,
+        selection: &Selection,
+        coverage: &mut Coverage,
         progress: &Progress,
-    ) -> Result<(Vec<Line>, Option<AuditPage>), ClerkError> {
+    ) -> Result<Vec<Line>, ClerkError> {
         let mut lines = Vec::new();
-        let mut last_page = None;
         while lines.len() < self.limit.unwrap_or(usize::MAX)
-            && let Some(mut page) = reader.next().await?
+            && let Some(page) = reader.next().await?
         {
-            lines.extend(page.entries.drain(..).map(|entry| self.line(reader.shard, &entry)));
+            coverage.note_page(reader.shard, &page);
+            let selected = page.entries.iter().filter(|entry| selection.selects(&entry.event.record.key));
+            lines.extend(selected.map(|entry| self.line(reader.shard, entry)));
             progress.set(0, format!("read {} of {}", counted(lines.len() as u64, "change"), reader.shard));
-            last_page = Some(page);
         }
-        Ok((lines, last_page))
+        Ok(lines)
     }
 
     fn line(&self, shard: ShardId, entry: &AuditEntry) -> Line {
         let AuditEntry { event, label, .. } = entry;
         let unix_ms = label.as_ref().map(|label| label.unix_ms);
+        let is_deletion = event.is_deletion() && label.as_ref().is_none_or(|label| !label.is_expiry);
+        let line = |by, rest| Line { shard, revision: event.revision(), unix_ms, is_deletion, by, rest };
         if self.cluster.json {
             let mut object = json_of_change(shard, entry);
-            object["time"] = unix_ms.map(times::exact).into();
-            return Line { unix_ms, by: String::new(), rest: printable_json(object.to_string()) };
+            object["time"] = unix_ms.map(times::instant).into();
+            return line(String::new(), printable_json(object.to_string()));
         }
+        let [value, before] = match event.previous.as_ref().filter(|_| self.verbose) {
+            Some(previous) if event.is_deletion() => [String::new(), quoted(&previous.value)],
+            Some(previous) => quoted_pair(&event.record.value, &previous.value),
+            None => [quoted(&event.record.value), "absent".to_owned()],
+        };
         let key = escape(&event.record.key, Keep::Nothing);
         let mut rest = if event.is_deletion() {
             format!("del  {key}")
@@ -143,24 +162,30 @@ impl Args {
                 Lifetime::Ttl(_) => "  with a time to live",
                 Lifetime::Lease(_) => "  with a lease",
             };
-            format!("put  {key}  {}{lifetime}", quoted(&event.record.value))
+            format!("put  {key}  {value}{lifetime}")
         };
         if self.verbose {
-            let before = event.previous.as_ref().map_or("absent".to_owned(), |record| quoted(&record.value));
             rest = format!("{}:{}  {rest}  (was {before})", shard.0, event.revision());
         }
-        Line { unix_ms, by: author(label.as_ref()), rest }
+        line(author(label.as_ref()), rest)
     }
 
-    fn print(&self, lines: &[Line]) -> Result<(), Failure> {
+    fn print(&self, lines: &[Line], gaps: &[Gap]) -> Result<(), Failure> {
         let mut out = Output::new(self.cluster.json);
         let width = lines.iter().map(|line| line.by.chars().count()).max().unwrap_or(0);
-        for Line { unix_ms, by, rest } in lines {
-            if out.json {
+        let times = lines.iter().filter(|_| !out.json).filter_map(|line| line.unix_ms);
+        let time_width = times.map(|unix_ms| times::text(unix_ms).len()).max().unwrap_or(0);
+        let incomplete = serde_json::to_string(gaps).expect("plain data can be serialized");
+        for Line { unix_ms, by, rest, .. } in lines {
+            if !out.json {
+                let time = unix_ms.map_or("unknown".to_owned(), times::text);
+                out.line(format_args!("{time:time_width$}  {by:width$}  {rest}"))?;
+            } else if gaps.is_empty() {
                 out.line(rest)?;
             } else {
-                let time = unix_ms.map_or("unknown".to_owned(), times::text);
-                out.line(format_args!("{time:20}  {by:width$}  {rest}"))?;
+                // Programs take every line for a change, so the gaps cannot have one of their own.
+                let fields = rest.strip_suffix('}').expect("a change is an object");
+                out.line(format_args!(r#"{fields},"incomplete":{incomplete}}}"#))?;
             }
         }
         out.flush()

@@ -1,10 +1,11 @@
-//! The options with which history and undo select changes, and the command line that selects them again.
+//! The options that select keys and changes, and the command line that selects them again.
 
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::text::{self, option, shell_word};
+use super::cluster::ClusterArgs;
+use super::text::{self, counted, option, shell_word};
 use super::times::{self, Span};
 use crate::client::Client;
 use crate::logic::cluster::RESERVED_KEYS;
@@ -12,15 +13,21 @@ use crate::logic::hex;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Audit, Range, Revisions};
 use crate::node::exit::Failure;
-use crate::node::maintenance::undo::Selection;
+use crate::node::maintenance::undo::{Gap, Pattern, Selection};
+
+/// The number of shards with a short history that a warning names.
+const SHOWN_GAPS: usize = 4;
 
 #[derive(Debug, clap::Args)]
 pub(super) struct SelectionArgs {
     /// Only changes of this key
     key: Option<String>,
-    /// Only changes of keys that start with this prefix
+    /// Only changes of keys that start with this prefix; can be repeated
     #[arg(long, conflicts_with = "key")]
-    prefix: Option<String>,
+    prefix: Vec<String>,
+    /// Only changes of keys that match this pattern as a whole, where * is any text, even with slashes; can be repeated
+    #[arg(long = "match", value_name = "PATTERN", conflicts_with = "key")]
+    patterns: Vec<String>,
     /// Only changes from this time on: a duration before now (15m, 2h), or a date and time (14:30, '2027-01-02 14:30Z')
     #[arg(long, alias = "after", value_name = "TIME", value_parser = times::parse, allow_hyphen_values = true)]
     since: Option<Span>,
@@ -33,16 +40,16 @@ pub(super) struct SelectionArgs {
     /// Only changes of these revisions, such as 42 or 40..50; with several shards, SHARD:42,SHARD:17
     #[arg(long, alias = "rev", value_name = "REVISIONS", value_delimiter = ',', value_parser = parse_revisions)]
     revision: Vec<(Option<ShardId>, Revisions)>,
-    /// Read the key or prefix as hexadecimal
+    /// Read the key, prefixes and patterns as hexadecimal
     #[arg(long)]
     hex: bool,
 }
 
-/// A key, or all keys with a prefix.
+/// A key, or all keys that match one of some patterns.
 #[derive(Clone, Debug)]
 pub(super) enum Keys {
     One(Bytes),
-    Prefix(Bytes),
+    Matching(Vec<Pattern>),
 }
 
 /// A script may have forgotten to set a variable.
@@ -70,50 +77,152 @@ fn parse_revisions(text: &str) -> Result<(Option<ShardId>, Revisions), Failure> 
     })
 }
 
-impl Keys {
-    pub(super) fn range(&self) -> Range {
-        match self {
-            Keys::One(key) => Range { keys_only: false, ..Range::version_of(key) },
-            Keys::Prefix(prefix) => Range::prefix(prefix.clone()),
+/// Parses a pattern. In text, a backslash makes a star or a backslash literal.
+fn parse_pattern(text: &str, is_hex: bool) -> Result<Pattern, Failure> {
+    if text.is_empty() {
+        return Err(Failure::usage("the pattern is empty; write one such as 'app/*/config'"));
+    }
+    let mut parts = Vec::new();
+    let mut part = String::new();
+    let mut chars = text.chars();
+    while let Some(next) = chars.next() {
+        match next {
+            '*' => parts.push(std::mem::take(&mut part)),
+            '\\' if !is_hex => part.push(chars.next().filter(|it| r"*\".contains(*it)).ok_or_else(|| {
+                Failure::usage(
+                    r"the pattern has a single backslash; write \\ for a backslash, and \* for a star",
+                )
+            })?),
+            next => part.push(next),
         }
+    }
+    parts.push(part);
+    Ok(Pattern::new(parts.iter().map(|part| text::parse_bytes(part, is_hex)).collect::<Result<_, _>>()?))
+}
+
+fn refuse_reserved(start: &[u8]) -> Result<(), Failure> {
+    if start.starts_with(RESERVED_KEYS.as_bytes()) {
+        return Err(Failure::usage(format!(
+            "keys that start with {RESERVED_KEYS} belong to the cluster and its jobs, and have no history"
+        )));
+    }
+    Ok(())
+}
+
+fn is_plain(bytes: &[u8]) -> bool {
+    str::from_utf8(bytes).is_ok_and(|text| !text.starts_with('-') && !text.contains(char::is_control))
+}
+
+fn text_of(bytes: &[u8], is_hex: bool) -> String {
+    if is_hex { hex::write(bytes) } else { String::from_utf8_lossy(bytes).into_owned() }
+}
+
+fn option_of(pattern: &Pattern, is_hex: bool) -> String {
+    if let Some(prefix) = pattern.as_prefix() {
+        return option("prefix", &text_of(prefix, is_hex));
+    }
+    let escaped = |part: &Bytes| text_of(part, is_hex).replace('\\', r"\\").replace('*', r"\*");
+    option("match", &Vec::from_iter(pattern.parts().iter().map(escaped)).join("*"))
+}
+
+impl Keys {
+    pub(super) fn prefix(prefix: Bytes) -> Keys {
+        Keys::Matching(vec![Pattern::prefix(prefix)])
+    }
+
+    /// Parses the values of `--prefix` and `--match`. Returns `None` if there are none.
+    pub(super) fn parse(
+        prefixes: &[String],
+        patterns: &[String],
+        is_hex: bool,
+    ) -> Result<Option<Keys>, Failure> {
+        let prefixes = prefixes.iter().map(|prefix| text::parse_bytes(prefix, is_hex).map(Pattern::prefix));
+        let patterns = patterns.iter().map(|pattern| parse_pattern(pattern, is_hex));
+        let all = prefixes.chain(patterns).collect::<Result<Vec<_>, _>>()?;
+        Ok((!all.is_empty()).then_some(Keys::Matching(all)))
+    }
+
+    pub(super) fn patterns(&self) -> Vec<Pattern> {
+        match self {
+            Keys::One(key) => vec![Pattern::new(vec![key.clone()])],
+            Keys::Matching(patterns) => patterns.clone(),
+        }
+    }
+
+    /// Returns one range that covers the keys. It may have others, too.
+    pub(super) fn range(&self) -> Range {
+        Pattern::span(&self.patterns())
+    }
+
+    pub(super) fn are_all(&self) -> bool {
+        self.patterns().iter().any(Pattern::matches_all)
     }
 
     /// Returns what may be the reason that these keys have no changes, as the end of a message.
     pub(super) fn other_spellings(&self) -> &'static str {
+        let patterns = self.patterns();
         match self {
             Keys::One(key) if key.ends_with(b"/") => ". For the keys in a folder, use --prefix",
-            Keys::One(key) | Keys::Prefix(key) if key.starts_with(b"/") => {
+            _ if patterns.iter().filter_map(Pattern::as_prefix).any(|prefix| prefix.contains(&b'*')) => {
+                ". A star in a prefix is a plain character; for a pattern, use --match"
+            }
+            _ if patterns.iter().any(|pattern| pattern.parts()[0].starts_with(b"/")) => {
                 ". If an etcd port has a name, its keys begin with {NAME}"
             }
             _ => "",
         }
     }
 
-    /// Returns the words that name these keys on a command line.
-    pub(super) fn words(&self) -> Vec<String> {
-        let (Keys::One(bytes) | Keys::Prefix(bytes)) = self;
-        let is_plain = |text: &&str| !text.starts_with('-') && !text.contains(char::is_control);
-        let plain = str::from_utf8(bytes).ok().filter(is_plain);
-        let text = plain.map_or_else(|| hex::write(bytes), str::to_owned);
-        let mut words =
-            vec![if let Keys::One(_) = self { shell_word(&text) } else { option("prefix", &text) }];
-        words.extend(plain.is_none().then(|| "--hex".to_owned()));
-        words.extend(matches!(self, Keys::Prefix(prefix) if prefix.is_empty()).then(|| "--all".to_owned()));
+    /// Returns the words that name these keys for `history`.
+    pub(super) fn names(&self) -> Vec<String> {
+        let is_hex = !self.patterns().iter().flat_map(Pattern::parts).all(|part| is_plain(part));
+        let mut words = match self {
+            Keys::One(key) => vec![shell_word(&text_of(key, is_hex))],
+            Keys::Matching(patterns) => patterns.iter().map(|pattern| option_of(pattern, is_hex)).collect(),
+        };
+        words.extend(is_hex.then(|| "--hex".to_owned()));
         words
+    }
+
+    /// Returns the words that name these keys for a command that changes them.
+    pub(super) fn words(&self) -> Vec<String> {
+        self.names().into_iter().chain(self.are_all().then(|| "--all".to_owned())).collect()
+    }
+
+    /// Returns the remedy for a history that is too short.
+    pub(super) fn backup_advice(&self) -> String {
+        let words = Keys::Matching(self.patterns()).words().join(" ");
+        format!("take the keys from a backup with `quorate restore FILE {words}`")
+    }
+
+    /// Says which histories are too short, and what helps.
+    pub(super) fn explain_gaps(&self, gaps: &[Gap]) -> String {
+        let reach = |Gap { shard, since_ms }: &Gap| match since_ms {
+            Some(since_ms) => format!("the history of {shard} {}", times::reach_text(*since_ms)),
+            None => format!("{shard} has not said how far back its history reaches"),
+        };
+        let mut shortest = gaps.to_vec();
+        shortest.sort_by_key(|gap| std::cmp::Reverse(gap.since_ms.unwrap_or(u64::MAX)));
+        let mut parts = Vec::from_iter(shortest.iter().take(SHOWN_GAPS).map(reach));
+        if gaps.len() > SHOWN_GAPS {
+            parts.push(format!(
+                "it is also too short in {}",
+                counted((gaps.len() - SHOWN_GAPS) as u64, "other shard")
+            ));
+        }
+        format!("{}. For what happened before, {}", parts.join("; "), self.backup_advice())
     }
 }
 
 impl SelectionArgs {
-    /// Returns `None` if the command line has neither a key nor a prefix.
+    /// Returns `None` if the command line has neither a key, nor a prefix, nor a pattern.
     pub(super) fn keys(&self) -> Result<Option<Keys>, Failure> {
-        let Some(name) = self.key.as_ref().or(self.prefix.as_ref()) else { return Ok(None) };
-        let name = text::parse_bytes(name, self.hex)?;
-        if name.starts_with(RESERVED_KEYS.as_bytes()) {
-            return Err(Failure::usage(format!(
-                "keys that start with {RESERVED_KEYS} belong to the cluster and its jobs, and have no history"
-            )));
-        }
-        Ok(Some(if self.key.is_some() { Keys::One(name) } else { Keys::Prefix(name) }))
+        let keys = match &self.key {
+            Some(key) => Some(Keys::One(text::parse_bytes(key, self.hex)?)),
+            None => Keys::parse(&self.prefix, &self.patterns, self.hex)?,
+        };
+        keys.iter().flat_map(Keys::patterns).try_for_each(|pattern| refuse_reserved(&pattern.parts()[0]))?;
+        Ok(keys)
     }
 
     /// Whether the options bound the changes in more than their keys.
@@ -126,8 +235,8 @@ impl SelectionArgs {
         self.since.is_some() || self.by.is_some() || !self.revision.is_empty()
     }
 
-    /// Returns the request, without the revisions.
-    pub(super) fn request(&self, keys: &Keys) -> Result<Audit, Failure> {
+    /// Returns the selection, without the revisions.
+    pub(super) fn selection(&self, keys: &Keys) -> Result<Selection, Failure> {
         let since_ms = self.since.map(|span| span.first_ms);
         let until_ms = self.until.map(|span| span.last_ms);
         // A command that was printed for finishing has the times of the leaders, whose clocks may be ahead.
@@ -149,16 +258,18 @@ impl SelectionArgs {
             )));
         }
         let Range { start, end, .. } = keys.range();
-        Ok(Audit { start, end, since_ms, until_ms, by: self.by.clone(), ..Audit::default() })
+        let request = Audit { start, end, since_ms, until_ms, by: self.by.clone(), ..Audit::default() };
+        Ok(Selection { request, revisions: BTreeMap::new(), patterns: keys.patterns() })
     }
 
-    /// Adds the revisions to a request.
-    pub(super) async fn resolve(&self, client: &Client, request: Audit) -> Result<Selection, Failure> {
+    /// Adds the revisions to a selection.
+    pub(super) async fn resolve(&self, client: &Client, selection: Selection) -> Result<Selection, Failure> {
+        let shards = Vec::from_iter(selection.readers(client).await?.0.into_keys());
         let mut revisions = BTreeMap::new();
         for (shard, bounds) in &self.revision {
-            let shard = match (shard, &client.audits(request.clone()).await?[..]) {
+            let shard = match (shard, &shards[..]) {
                 (Some(shard), _) => *shard,
-                (None, [only]) => only.shard,
+                (None, [only]) => *only,
                 (None, _) => {
                     return Err(Failure::usage(
                         "each shard has revisions of its own; write SHARD:REVISION, as `quorate history --verbose` \
@@ -173,22 +284,27 @@ impl SelectionArgs {
                 )));
             }
         }
-        Ok(Selection { request, revisions })
+        Ok(Selection { revisions, ..selection })
     }
 }
 
 /// Returns the options that make the same selection at any later time.
-pub(super) fn words_of(keys: &Keys, Selection { request, revisions }: &Selection) -> Vec<String> {
+pub(super) fn words_of(keys: &Keys, Selection { request, revisions, .. }: &Selection) -> Vec<String> {
     let of_shard = |(shard, Revisions { min, max }): (&ShardId, &Revisions)| {
         if min == max { format!("{}:{min}", shard.0) } else { format!("{}:{min}..{max}", shard.0) }
     };
     let revisions = revisions.iter().map(of_shard).collect::<Vec<_>>().join(",");
     let options = [
         ("since", request.since_ms.map(times::exact)),
-        ("until", request.until_ms.map(times::exact)),
+        ("until", request.until_ms.map(times::instant)),
         ("by", request.by.clone()),
         ("revision", Some(revisions).filter(|text| !text.is_empty())),
     ];
     let options = options.into_iter().filter_map(|(name, value)| Some(option(name, &value?)));
     keys.words().into_iter().chain(options).collect()
+}
+
+/// Returns a command for the same cluster.
+pub(super) fn command_line(name: &str, words: Vec<String>, cluster: &ClusterArgs) -> String {
+    format!("quorate {name} {}", [words, cluster.words()].concat().join(" "))
 }

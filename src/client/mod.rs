@@ -180,6 +180,8 @@ pub(crate) use self::moment::Moment;
 #[cfg(feature = "cli")]
 pub(crate) use self::once::LastSuccess;
 pub use self::once::Once;
+#[cfg(feature = "server")]
+pub(crate) use self::once::{JobKey, job_key};
 pub use self::pages::{Page, Pages};
 pub use self::receipt::{Receipt, ReceiptError, Settlement};
 pub(crate) use self::runtime::Relay;

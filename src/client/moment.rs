@@ -42,7 +42,13 @@ impl Client {
     }
 
     pub(crate) async fn take_moment(&self, range: &Range) -> Result<Moment, ClerkError> {
-        let then = vec![Op::Moment { start: range.start.clone(), end: range.end.clone() }];
+        self.take_moment_of_ranges(std::slice::from_ref(range)).await
+    }
+
+    /// Returns one moment of the shards of several ranges. It needs no right to the keys between them.
+    pub(crate) async fn take_moment_of_ranges(&self, ranges: &[Range]) -> Result<Moment, ClerkError> {
+        let moment_of = |range: &Range| Op::Moment { start: range.start.clone(), end: range.end.clone() };
+        let then = ranges.iter().map(moment_of).collect();
         let reply = self.write(Command::Txn(Txn { then, ..Txn::default() })).await;
         // The refusal of the server is meant for transactions that users write.
         if matches!(reply, Err(ClerkError::Invalid(_)))
@@ -53,10 +59,12 @@ impl Client {
                  `quorate status` names the nodes with an older version"
             )));
         }
-        let OpResult::Txn { mut results, .. } = reply?.result else { return Err(unexpected_response()) };
-        match results.pop() {
-            Some(OpResult::Moment(revisions)) => Ok(revisions.into_iter().collect()),
-            _ => Err(unexpected_response()),
+        let OpResult::Txn { results, .. } = reply?.result else { return Err(unexpected_response()) };
+        let mut moment = Moment::new();
+        for result in results {
+            let OpResult::Moment(revisions) = result else { return Err(unexpected_response()) };
+            moment.extend(revisions);
         }
+        if moment.is_empty() { Err(unexpected_response()) } else { Ok(moment) }
     }
 }

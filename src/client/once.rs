@@ -19,6 +19,8 @@ use self::periods::Rule;
 use self::record::Success;
 use super::{Client, Fence, IntoBytes, Lock};
 use crate::logic::clerk_error::ClerkError;
+#[cfg(feature = "server")]
+use crate::logic::kv::op::Record;
 use crate::logic::kv::op::Revision;
 use crate::logic::kv::quoted;
 use crate::messages::client::Consistency;
@@ -183,6 +185,26 @@ impl Client {
         let tried_ms = keys.attempt().await?.time_ms().filter(is_open);
         let recorded = last.as_ref().and_then(|last| Rule::new(last.schedule?.period_ms, self.zone()));
         Ok((last.map(|last| LastSuccess::of(last, given.or(recorded))), tried_ms))
+    }
+}
+
+/// The kinds of keys that a job writes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg(feature = "server")]
+pub(crate) enum JobKey {
+    Success,
+    Attempt,
+}
+
+/// Returns what a record is to a job. Its value decides too, because an application may have a key of such a name.
+#[cfg(feature = "server")]
+pub(crate) fn job_key(Record { key, value, .. }: &Record) -> Option<JobKey> {
+    match key.strip_suffix(ATTEMPT_SUFFIX) {
+        Some(rest) if rest.ends_with(RECORD_SUFFIX) => {
+            record::number(value, "tried").map(|_| JobKey::Attempt)
+        }
+        _ if key.ends_with(RECORD_SUFFIX) => Success::parse(value).map(|_| JobKey::Success),
+        _ => None,
     }
 }
 

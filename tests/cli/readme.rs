@@ -230,7 +230,9 @@ fn check_step(stage: &Stage, step: &Step) {
             .any(|command| step.command.starts_with(command));
     let same: &dyn Fn(&str, &str) -> bool = match step.command.as_str() {
         "quorate status" | "quorate node list" | "quorate shard list" => &same_status,
-        command if command.starts_with("quorate history") => &same_but_numbers,
+        command if command.starts_with("quorate history") || command.starts_with("quorate undo") => {
+            &same_but_numbers
+        }
         // Revisions depend on other entries in the log.
         _ => &|shown, real| shown.split(",\"created\":").next() == real.split(",\"created\":").next(),
     };

@@ -67,6 +67,19 @@ impl Shell {
             .collect()
     }
 
+    /// Returns standard output and standard error of a script that succeeds.
+    #[track_caller]
+    fn outputs(&self, script: &str) -> (String, String) {
+        let (code, stdout, stderr) = run(&mut self.command(script));
+        assert_eq!(code, Some(0), "{script}\n{stdout}{stderr}");
+        (stdout, stderr)
+    }
+
+    /// Returns the last object of a plan.
+    fn report(&self, line: &str) -> Value {
+        self.json(line).pop().expect("a report")
+    }
+
     /// Runs a script with standard input and standard error on a terminal. Returns what the terminal has shown.
     fn on_terminal(&self, script: &str, typed: &str) -> String {
         let mut descriptors = [0; 2];
@@ -202,8 +215,14 @@ fn history_names_the_users_and_undo_keeps_later_changes() {
     let before = deploy.run("quorate range");
     deploy.fails(undo, 1, "add --yes");
     assert!(deploy.on_terminal(undo, "n\n").contains("Restore 1 key and delete 1 key? [y/N]"));
+    let shown = deploy.run(&format!("{undo} --dry-run"));
+    let (heading, plan) = shown.split_once('\n').expect("a heading");
+    assert!(
+        heading.starts_with("selected 4 changes of 4 keys, ") && heading.ends_with("Z, by alice"),
+        "{heading}"
+    );
     assert_eq!(
-        deploy.run(&format!("{undo} --dry-run")),
+        plan,
         "restore  app/db/host  \"10.0.0.7\"\nkeep     app/gone     changed later by deploy\n\
          keep     app/motd     changed later by deploy\ndelete   app/new\nwould restore 1 key and delete 1 key\n"
     );
@@ -300,6 +319,13 @@ fn bad_input_names_its_remedy_and_changes_nothing() {
         ("undo --prefix app/ --revision 1:2..3,2:2..3", 1, "`quorate restore FILE --prefix app/`"),
         ("undo --prefix app/ --by nobody", 1, "see `quorate history --prefix app/`"),
         ("undo --prefix '' --since 1h", 2, "add --all"),
+        ("undo --prefix app/ --match '*' --since 1h", 2, "add --all"),
+        ("undo --match '' --since 1h", 2, "the pattern is empty"),
+        (r"undo --match 'a\b' --since 1h", 2, "for a backslash"),
+        ("undo --match '6*1' --hex --since 1h", 2, "not hexadecimal"),
+        ("undo --prefix 'app/*' --by nobody", 1, "use --match"),
+        ("restore good --match 'app/*/x'", 1, "--keys-only` lists its keys"),
+        ("restore good --match '**'", 2, "add --all"),
         ("undo --since 1h", 2, "name a KEY or a --prefix"),
         ("undo --prefix app/", 2, "--since, --by or --revision"),
         ("undo --prefix app/ --by ''", 2, "`quorate history` shows"),
@@ -373,7 +399,9 @@ fn the_keys_of_each_released_format_of_backups_are_read_and_restored() {
             serde_json::from_str(&shell.run(r#""$QUORATE" check keys.backup --json"#)).expect("JSON");
         let saved = shell.json("quorate range --backup keys.backup");
         assert_eq!((&checked["keys"], &checked["time"]), (&json!(saved.len()), &Value::Null));
-        shell.run("quorate del --prefix '' --all; quorate restore keys.backup --prefix '' --all --yes");
+        let (plan, said) = shell
+            .outputs("quorate del --prefix '' --all; quorate restore keys.backup --prefix '' --all --yes");
+        assert_eq!(said.contains("the backup has no date"), plan.contains("expires in"), "{plan}{said}");
         let permanent = |records: Vec<Value>| {
             let records = records.into_iter().filter(|record| record["lifetime"].is_null());
             Vec::from_iter(records.map(|record| (record["key"].clone(), record["value"].clone())))
@@ -384,6 +412,180 @@ fn the_keys_of_each_released_format_of_backups_are_read_and_restored() {
             "format {format}"
         );
     }
+}
+
+#[test]
+fn history_and_undo_say_that_one_shard_has_lost_its_part_of_a_deletion() {
+    let cluster = Cluster::launch(3, &[1], "", |_| {});
+    let shell = Shell::new(&cluster);
+    shell.run(
+        "for n in {1..12}; do quorate put app/$n 1; done; quorate backup file; quorate del --prefix app/",
+    );
+    let deletions = |changes: Vec<Value>| {
+        let deletions = changes.into_iter().filter(|change| change["op"] == "del");
+        Vec::from_iter(BTreeSet::from_iter(deletions.map(|it| format!("{}:{}", it["shard"], it["revision"]))))
+    };
+    let all = deletions(shell.json("quorate history --prefix app/"));
+    assert_eq!(all.len(), 3);
+    let undo =
+        |revisions: &[String]| format!("quorate undo --prefix app/ --revision {}", revisions.join(","));
+    assert_eq!(shell.outputs(&format!("{} --dry-run", undo(&all[..2]))).1, "", "all histories are whole");
+    shell.run(&format!("quorate compact {} --shard 3", &all[2][2..]));
+
+    let warning = shell.outputs("quorate history --prefix app/").1;
+    assert!(
+        warning.contains("history of s3 reaches") && warning.contains("restore FILE --prefix app/"),
+        "{warning}"
+    );
+    let changes = shell.json("quorate history --prefix app/");
+    assert!(changes.iter().all(|change| change["incomplete"][0]["shard"] == 3), "{changes:?}");
+    let key = changes[0]["key"].as_str().expect("text");
+    assert_eq!(shell.outputs(&format!("quorate history {key}; quorate undo {key} --dry-run")).1, "");
+    assert_eq!(deletions(changes), all[..2]);
+
+    let undo = undo(&all[..2]);
+    let asked = shell.on_terminal(&undo, "n\n");
+    assert!(
+        asked.split_once("[y/N]").is_some_and(|(before, _)| before.contains("may be incomplete")),
+        "{asked}"
+    );
+    assert_eq!(shell.report(&format!("{undo} --dry-run"))["incomplete"][0]["shard"], 3);
+    assert!(shell.run(&format!("{undo} --yes")).ends_with("because the history of s3 is too short\n"));
+    shell.run("quorate restore file --prefix app/ --yes");
+    assert_eq!(shell.run("quorate range --count"), "12\n");
+    assert_eq!(
+        shell.outputs("quorate history --prefix app/ --limit 1").1,
+        "",
+        "all reach back to that change"
+    );
+}
+
+#[test]
+fn the_undo_of_a_key_skips_writes_that_repeat_its_value() {
+    let cluster = Cluster::start(1, "");
+    let shell = Shell::new(&cluster);
+    for (key, option) in [("plain", ""), ("timed", "--ttl 1h")] {
+        shell
+            .run(&format!("quorate put {key} good; for n in 1 2 3; do quorate put {key} bad {option}; done"));
+        let (plan, said) = shell.outputs(&format!("quorate undo {key} --yes"));
+        assert!(plan.starts_with("selected 3 changes of 1 key, ") && said.is_empty(), "{plan}{said}");
+        let values = format!("quorate get {key}; quorate undo {key} --yes > /dev/null; quorate get {key}");
+        assert_eq!(shell.run(&values), "goodbad");
+    }
+    shell.run("quorate put timed bad --ttl 1m; quorate undo timed --yes");
+    assert!(
+        shell.json("quorate get timed")[0]["lifetime"]["ttl_ms"].as_u64() > Some(60_000),
+        "that was no repeat"
+    );
+
+    shell.run("quorate put plain bad");
+    let newest = &shell.json("quorate history --limit 1")[0]["revision"];
+    let said = shell.outputs(&format!("quorate undo plain --revision {newest} --yes")).1;
+    assert!(said.contains("had the same value before") && !said.contains("created"), "{said}");
+    shell.run(&format!("quorate compact {newest}; quorate put plain bad"));
+    shell.fails("quorate undo plain --yes", 1, "`quorate restore FILE --match plain`");
+}
+
+#[test]
+fn a_plan_names_its_selection_and_shows_where_long_values_differ() {
+    let cluster = Cluster::start(1, "");
+    let [root, ann] = Shell::of_users(&cluster, ["root --admin", "ann --write app/"]);
+    let put = |pool: &str| format!("quorate put app/config '{} pool = {pool}'", "option = on; ".repeat(20));
+    root.run(&format!("{}; quorate backup file; quorate put app/a 1", put("twenty")));
+    ann.run(&format!("quorate put app/b 1; {}", put("two")));
+    for line in [
+        "history app/config -v -n 1",
+        "undo app/config --dry-run",
+        "restore file --prefix app/ --overwrite --check",
+    ] {
+        let shown = root.run(&format!("quorate {line}"));
+        assert!(shown.contains("pool = twenty") && shown.contains("pool = two"), "{shown}");
+    }
+    let changes = root.json("quorate history --prefix app/");
+    let undo = format!("quorate undo --prefix app/ --since {} --dry-run", changes[1]["time"]);
+    assert!(root.run(&undo).lines().next().is_some_and(|line| line.ends_with(", by ann (2), root (1)")));
+    let expected = json!({
+        "changes": 3, "keys": 3, "first_time": changes[1]["time"], "last_time": changes[3]["time"], "authors": 2,
+        "by": [{"name": "ann", "changes": 2}, {"name": "root", "changes": 1}], "unmatched": [],
+    });
+    assert_eq!(root.report(&undo)["selected"], expected);
+}
+
+#[test]
+fn patterns_select_a_namespace_of_kubernetes() {
+    let cluster = Cluster::launch(2, &[1], "[limits]\nmax_txn_ops = 4\n", |_| {});
+    let shell = Shell::new(&cluster);
+    let wanted =
+        "/r/example.com/widgets/shop/x\n/r/namespaces/shop\n/r/pods/shop/it's*\n/r/services/specs/shop/web\n";
+    let others = "/r/namespaces/shop2 /r/pods/shop2/web /r/pods/other/shop";
+    for key in wanted.lines().chain(others.split(' ')) {
+        shell.run(&format!("quorate put \"{key}\" 1"));
+    }
+    shell.run("quorate backup file; quorate del --prefix /r/");
+    let keys = "--match '/r/*/shop/*' --match /r/namespaces/shop --prefix /r/pods/shop/";
+    let changes = shell.json(&format!("quorate history {keys}"));
+    assert_eq!(changes.len(), 8, "overlaps count once");
+    assert_eq!(shell.json(&format!("quorate history {keys} --limit 5"))[0], changes[3]);
+    assert_eq!(shell.json(r"quorate history --match '*\*'").len(), 2);
+    assert_eq!(shell.json("quorate history --hex --match '2f72*2a' --prefix ff").len(), 2);
+
+    let undo = format!("quorate undo {keys} --since {}", changes[4]["time"]);
+    let asked = shell.on_terminal(&undo, "n\n");
+    let finish =
+        asked.lines().find(|line| line.starts_with("  quorate undo ")).unwrap_or_else(|| panic!("{asked}"));
+    assert_eq!(shell.run(&format!("{finish} > /dev/null; quorate range --keys-only")), wanted);
+
+    shell.run("quorate del --prefix /r/");
+    let report = shell.report(&format!("quorate restore file {keys} --prefix /typo/ --yes"));
+    assert_eq!(report["selected"]["unmatched"], json!(["--prefix /typo/"]));
+    assert!(report["warnings"][0].as_str().is_some_and(|text| text.contains("/typo/")), "{report}");
+    assert_eq!(shell.run("quorate range --keys-only"), wanted);
+}
+
+#[test]
+fn several_prefixes_need_no_right_to_the_keys_between_them() {
+    let cluster = Cluster::launch(2, &[1], "", |_| {});
+    let [root, ann, bob] =
+        Shell::of_users(&cluster, ["root --admin", "ann --write a/ --write c/", "bob --read a/ --read c/"]);
+    root.run("for key in {a,b,c}/{1,2}; do quorate put $key 1; done; quorate backup file");
+    let keys = "--prefix c/ --match 'a/*1'";
+    assert_eq!(bob.json(&format!("quorate history {keys}")).len(), 3);
+    assert_eq!(bob.report(&format!("quorate undo {keys} --by root --dry-run"))["plan"]["delete"], 3);
+    assert_eq!(ann.report(&format!("quorate undo {keys} --by root --yes"))["written"], 3);
+    assert_eq!(root.run("quorate range --keys-only"), "a/2\nb/1\nb/2\n");
+    assert_eq!(ann.report(&format!("quorate restore file {keys} --yes"))["written"], 3);
+}
+
+#[test]
+fn neither_undo_nor_restore_lets_a_daily_job_run_again() {
+    let cluster = Cluster::start(1, "");
+    let shell = Shell::new(&cluster);
+    let job = "quorate lock app/job --once-per 1d -- sh -c 'echo ran >> runs'";
+    shell.run("quorate put app/once mine; quorate put app/once/tried mine");
+    shell.run("quorate lock app/job --once-per 1d -- false || true; quorate backup file");
+    let undo = "quorate undo --prefix app/ --since 1h --yes";
+    let (plan, said) = shell.outputs(&format!("{job}; {undo}"));
+    assert!(plan.contains("left out: 2 keys of jobs with --once-per") && said.is_empty(), "{plan}{said}");
+    assert_eq!(shell.run("quorate range --keys-only"), "app/job/once\n");
+    shell.run(&format!(
+        "quorate del --prefix app/; {undo}; quorate restore file --prefix app/ --overwrite --yes"
+    ));
+    assert_eq!(shell.run("quorate range --keys-only"), "app/job/once\napp/once\napp/once/tried\n");
+    assert_eq!(shell.run(&format!("{job}; cat runs")), "ran\n");
+}
+
+#[test]
+fn a_restored_key_expires_when_it_would_have() {
+    let cluster = Cluster::start(1, "");
+    let shell = Shell::new(&cluster);
+    shell.run("quorate put app/long 1 --ttl 1h; quorate put app/short 1 --ttl 2s; quorate backup file");
+    block_until("the expiry", || shell.run("quorate history app/short").contains("(expiry)"));
+    let left_ms = |line: &str| shell.json(line)[0]["lifetime"]["ttl_ms"].as_u64().expect("a time to live");
+    // On a slow machine, the key may have expired before the backup.
+    std::thread::sleep(Duration::from_millis(500));
+    shell.run("quorate del app/long; quorate restore file --prefix app/ --yes");
+    assert_eq!(shell.run("quorate range --keys-only"), "app/long\n");
+    assert!(left_ms("quorate get app/long") + 400 < left_ms("quorate range --backup file"));
 }
 
 #[test]

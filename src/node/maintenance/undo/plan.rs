@@ -7,7 +7,10 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
+use super::{Gap, Pattern, Summary};
+use crate::client::{JobKey, job_key};
 use crate::logic::ids::ShardId;
+use crate::logic::kv::is_managed;
 use crate::logic::kv::op::{Compare, Label, Lifetime, Op, Record, Relation, Revision, Revisions, Target};
 use crate::node::maintenance::spool::Spool;
 
@@ -38,6 +41,8 @@ pub(crate) enum Kept {
     Leased,
     /// It belongs to a replicated machine or an actor.
     Managed,
+    /// It records the runs of a job that succeeds once in each period. An earlier state would make the job run again.
+    Once,
 }
 
 /// The state of a key that a write depends on.
@@ -66,42 +71,45 @@ pub(crate) struct Counts {
     pub expired: u64,
     pub leased: u64,
     pub managed: u64,
+    pub once: u64,
 }
 
 pub(crate) struct Plan {
     /// The writes, and the keys that stay because they have changed. The other keys are only counted.
     pub steps: Spool<Step>,
+    /// Each key that is restored although it exists, with its present value.
+    pub replaced: Spool<(Bytes, Bytes)>,
     pub counts: Counts,
+    /// The number of keys among `counts.same` that the selected changes have created and then deleted, except locks.
+    pub came_and_went: u64,
+    /// The selected changes. A plan from a backup has none.
+    pub summary: Summary,
+    /// The patterns that have selected no key.
+    pub unmatched: Vec<Pattern>,
     /// The size of the keys and values that it writes.
     pub(super) bytes: u64,
     /// The revisions of each shard that have the changes which it takes back.
     pub revisions: BTreeMap<ShardId, Revisions>,
-    /// The time from which on the history is complete, if it has lost changes that may be selected.
-    pub partial_since_ms: Option<u64>,
+    /// The shards that may have lost changes which should have been selected.
+    pub gaps: Vec<Gap>,
+    /// The number of keys that get the whole time to live that they had in a backup, because its age is unknown.
+    pub undated: u64,
     /// When the times to live began to run; `None` if they begin with the write.
     pub(super) began: Option<Instant>,
 }
 
-/// Whether a key has the form `NAME/{NAME}/...`. The keys of a machine or an actor are valid only all together, and in
-/// the order of their revisions.
-fn is_managed(key: &[u8]) -> bool {
-    let mut parts = key.splitn(3, |byte| b"{}".contains(byte));
-    let (Some(before), Some(name), Some(rest)) = (parts.next(), parts.next(), parts.next()) else {
-        return false;
-    };
-    !name.is_empty()
-        && before.strip_suffix(b"/").is_some_and(|it| it.ends_with(name))
-        && rest.starts_with(b"/")
-}
-
 impl Action {
     /// Decides how a key gets from its present record to a wanted one.
-    pub(super) fn between(key: &[u8], present: Option<&Record>, wanted: Option<&Record>) -> Action {
+    pub(crate) fn between(key: &[u8], present: Option<&Record>, wanted: Option<&Record>) -> Action {
         if is_managed(key) {
             return Action::Keep(Kept::Managed);
         }
         if present.into_iter().chain(wanted).any(|record| matches!(record.lifetime, Lifetime::Lease(_))) {
             return Action::Keep(Kept::Leased);
+        }
+        // A success that is missing may come back: that can only keep its job from running twice.
+        if present.and_then(job_key).is_some() || wanted.and_then(job_key) == Some(JobKey::Attempt) {
+            return Action::Keep(Kept::Once);
         }
         let ttl_of =
             |record: &Record| if let Lifetime::Ttl(ttl_ms) = record.lifetime { Some(ttl_ms) } else { None };
@@ -154,13 +162,18 @@ impl Step {
 }
 
 impl Plan {
-    pub(super) fn new(began: Option<Instant>) -> Plan {
+    pub(super) fn new(began: Option<Instant>, patterns: &[Pattern]) -> Plan {
         Plan {
             steps: Spool::new(),
+            replaced: Spool::new(),
             counts: Counts::default(),
+            came_and_went: 0,
+            summary: Summary::default(),
+            unmatched: patterns.to_vec(),
             bytes: 0,
             revisions: BTreeMap::new(),
-            partial_since_ms: None,
+            gaps: Vec::new(),
+            undated: 0,
             began,
         }
     }
@@ -169,12 +182,23 @@ impl Plan {
         self.counts.restore + self.counts.delete
     }
 
-    /// Whether it has met no key at all.
-    pub(crate) fn is_empty(&self) -> bool {
-        self.counts == Counts::default()
+    /// Returns the number of selected keys.
+    pub(crate) fn keys(&self) -> u64 {
+        let Counts { restore, delete, keep, same, expired, leased, managed, once } = self.counts;
+        restore + delete + keep + same + expired + leased + managed + once
     }
 
-    pub(super) fn add(&mut self, step: &Step) -> io::Result<()> {
+    /// Whether it has met no key at all.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.keys() == 0
+    }
+
+    /// Adds the step of a key, which has this record now.
+    pub(super) fn add(&mut self, step: &Step, present: Option<&Record>) -> io::Result<()> {
+        self.unmatched.retain(|pattern| !pattern.matches(&step.key));
+        if let (Action::Restore { .. }, Some(present)) = (&step.action, present) {
+            self.replaced.push(&step.key, &(step.key.clone(), present.value.clone()))?;
+        }
         let counts = &mut self.counts;
         let (count, is_listed) = match &step.action {
             Action::Restore { .. } => (&mut counts.restore, true),
@@ -184,6 +208,7 @@ impl Plan {
             Action::Keep(Kept::Expired) => (&mut counts.expired, false),
             Action::Keep(Kept::Leased) => (&mut counts.leased, false),
             Action::Keep(Kept::Managed) => (&mut counts.managed, false),
+            Action::Keep(Kept::Once) => (&mut counts.once, false),
         };
         *count += 1;
         if step.is_write() {

@@ -1,73 +1,94 @@
 //! Makes plans from the history, and from the keys of a backup.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use tokio::time::Instant;
 
+use super::coverage::Reach;
 use super::plan::{Action, Kept, Plan, Seen, Step};
-use super::runs::Runs;
-use super::{Selection, UndoError};
-use crate::client::{Audits, Client, Moment, RequestError};
-use crate::logic::kv::op::{AuditPage, Lifetime, Range, Record, Revision, Revisions};
+use super::runs::{Runs, is_repeat};
+use super::{Pattern, Selection, UndoError};
+use crate::client::{Audits, Client, Moment, Pages, RequestError, job_key};
+use crate::logic::clerk_error::ClerkError;
+use crate::logic::kv::op::{AuditEntry, AuditPage, Lifetime, Range, Record, Revisions};
 use crate::node::maintenance::spool::Spool;
 
-/// Plans to take the selected changes back. With `max_changes` in the request, it reads only one page of them.
-/// `progress` gets the number of changes so far.
+/// The number of changes of a key that are read at a time, to find the last one that has changed something.
+const LAST_CHANGES: u32 = 16;
+
+/// Narrows the selection of one key to its last change that has changed something, and the repeats after that.
+/// Returns `None` if the history has no change of the key.
+pub(crate) async fn last_change(
+    client: &Client,
+    selection: &Selection,
+) -> Result<Option<Selection>, UndoError> {
+    let (readers, _) = selection.readers(client).await?;
+    let mut reader = readers.into_values().flatten().next().expect("a key has a shard");
+    reader.request.max_changes = LAST_CHANGES;
+    let mut max = 0;
+    let mut first: Option<AuditEntry> = None;
+    'pages: while let Some(page) = next_page(&mut reader).await? {
+        for entry in page.entries {
+            if first.as_ref().is_some_and(|first| !is_repeat(first, &entry)) {
+                break 'pages;
+            }
+            max = max.max(entry.event.revision());
+            first = Some(entry);
+        }
+    }
+    let revisions = first.map(|first| Revisions { min: first.event.revision(), max });
+    Ok(revisions.map(|it| Selection { revisions: BTreeMap::from([(reader.shard, it)]), ..selection.clone() }))
+}
+
+/// Plans to take the selected changes back. `progress` gets the number of changes that it has read.
 pub(crate) async fn from_history(
     client: &Client,
     selection: &Selection,
     progress: &dyn Fn(u64),
 ) -> Result<Plan, UndoError> {
-    let mut readers = selection.readers(client).await?;
+    let (shards, mut coverage) = selection.readers(client).await?;
     // The shard with the shortest history decides, so the error must name that one.
     let mut reaches = Vec::new();
-    for reader in &readers {
-        reaches.push((reader, reader.reach().await?));
+    for readers in shards.values() {
+        reaches.push((&readers[0], readers[0].reach().await?));
     }
     reaches.sort_by_key(|(_, page)| std::cmp::Reverse(page.since_ms.unwrap_or(u64::MAX)));
     reaches.iter().try_for_each(|(reader, page)| check_reach(reader, page))?;
 
     // Without a common end, the plan could have only a part of a transaction that commits meanwhile.
+    let ranges = selection.ranges();
     let mut ends = Moment::new();
-    if readers.len() > 1 {
-        let request = &selection.request;
-        let range = Range { start: request.start.clone(), end: request.end.clone(), ..Range::default() };
-        ends = client.take_moment(&range).await?;
+    if shards.values().flatten().count() > 1 {
+        ends = client.take_moment_of_ranges(&ranges).await?;
     }
+    let is_one_key = matches!(&ranges[..], [range] if range.end == Range::version_of(&range.start).end);
+    let mut is_whole = false;
     let began = Instant::now();
-    let mut plan = Plan::new(Some(began));
+    let mut plan = Plan::new(Some(began), &selection.patterns);
     let mut changes = 0;
-    for reader in &mut readers {
-        if reader.request.revisions.max == 0 {
-            reader.request.revisions.max = ends.get(&reader.shard).copied().unwrap_or(0);
-        }
-        let request = &reader.request;
-        let is_open = request.since_ms.is_none() && request.revisions.min == 0 && request.max_changes == 0;
+    for (shard, readers) in shards {
         let mut runs = Runs::default();
-        while let Some(page) = next_page(reader).await? {
-            let read_ms = began.elapsed().as_millis() as u64;
-            if is_open && page.since_ms != Some(0) {
-                plan.partial_since_ms = plan.partial_since_ms.max(page.since_ms);
+        for mut reader in readers {
+            if reader.request.revisions.max == 0 {
+                reader.request.revisions.max = ends.get(&shard).copied().unwrap_or(0);
             }
-            changes += page.entries.len() as u64;
-            progress(changes);
-            page.entries.into_iter().for_each(|entry| runs.add(entry, reader.revision, read_ms));
-            if reader.request.max_changes > 0 {
-                break;
-            }
-        }
-        // A repeated command must see every run whole, also one that has changed nothing in the end.
-        let mut all = Revisions { min: Revision::MAX, max: 0 };
-        let earlier_writes = plan.writes();
-        for (step, revisions) in runs.steps() {
-            plan.add(&step)?;
-            if let Some(Revisions { min, max }) = revisions {
-                all = Revisions { min: all.min.min(min), max: all.max.max(max) };
+            while let Some(page) = next_page(&mut reader).await? {
+                let read_ms = began.elapsed().as_millis() as u64;
+                coverage.note_page(shard, &page);
+                changes += page.entries.len() as u64;
+                progress(changes);
+                for entry in page.entries.into_iter().filter(|it| selection.selects(&it.event.record.key)) {
+                    coverage.note_change(shard, &entry);
+                    plan.summary.add(entry.label.as_ref());
+                    runs.add(entry, reader.revision, read_ms);
+                }
+                is_whole = is_one_key && runs.all_follow(page.oldest);
             }
         }
-        if plan.writes() > earlier_writes {
-            plan.revisions.insert(reader.shard, all);
-        }
+        runs.plan(shard, &mut plan)?;
+    }
+    if !is_whole {
+        plan.gaps = coverage.gaps(selection.start(), &selection.revisions);
     }
     Ok(plan)
 }
@@ -86,61 +107,93 @@ async fn next_page(reader: &mut Audits) -> Result<Option<AuditPage>, UndoError> 
 
 /// Checks that the history has all changes that a reader asks for.
 fn check_reach(Audits { shard, request, .. }: &Audits, page: &AuditPage) -> Result<(), UndoError> {
+    let reach = Reach::of(page);
     match (request.revisions.min, request.since_ms) {
-        // The first change of a shard has revision 2.
-        (min @ 1.., _) if min.max(2) <= page.oldest => {
+        (min @ 1.., _) if !reach.has_revision(min) => {
             Err(UndoError::RevisionLost { shard: *shard, oldest: page.oldest })
         }
-        (0, Some(asked_ms)) if page.since_ms.is_none_or(|since_ms| asked_ms < since_ms) => {
+        (0, Some(asked_ms)) if !reach.has_time(asked_ms) => {
             Err(UndoError::TimeLost { shard: *shard, since_ms: page.since_ms })
         }
         _ => Ok(()),
     }
 }
 
-/// Plans to write the saved records of a range that the cluster lacks, and with `overwrites` also those that differ.
-/// `progress` gets the number of records so far.
+/// What is taken from a backup.
+pub(crate) struct Restoration {
+    pub patterns: Vec<Pattern>,
+    /// Whether keys that differ are written too, and not only those that the cluster lacks.
+    pub overwrites: bool,
+    /// The time since the backup was taken, if it has a date.
+    pub age_ms: Option<u64>,
+}
+
+/// Reads the present records of some ranges, in the order of their keys.
+struct Present {
+    ranges: VecDeque<Pages>,
+    records: VecDeque<Record>,
+}
+
+impl Present {
+    /// Returns the record of a key, which must not be smaller than that of the last call.
+    async fn get(&mut self, key: &[u8]) -> Result<Option<&Record>, ClerkError> {
+        loop {
+            while self.records.pop_front_if(|record| *record.key < *key).is_some() {}
+            let Some(pages) = self.ranges.front_mut().filter(|_| self.records.is_empty()) else { break };
+            match pages.next().await? {
+                Some(records) => self.records = records.into(),
+                None => drop(self.ranges.pop_front()),
+            }
+        }
+        Ok(self.records.front().filter(|record| record.key == key))
+    }
+}
+
+/// Plans to write the selected ones of the saved records. `progress` gets the number of records so far.
 pub(crate) async fn from_backup(
     client: &Client,
     saved: &mut Spool<Record>,
-    range: Range,
-    overwrites: bool,
+    Restoration { patterns, overwrites, age_ms }: &Restoration,
     progress: &dyn Fn(u64),
 ) -> Result<Plan, UndoError> {
-    let mut plan = Plan::new(None);
-    let mut pages = client.pages(range).without_reserved_keys();
-    let mut present = VecDeque::<Record>::new();
+    let mut plan = Plan::new(age_ms.map(|_| Instant::now()), patterns);
+    let ranges =
+        Pattern::ranges(patterns).into_iter().map(|range| client.pages(range).without_reserved_keys());
+    let mut present = Present { ranges: ranges.collect(), records: VecDeque::new() };
     let mut saved = saved.items()?;
     let mut count = 0;
     while let Some(mut wanted) = saved.next()? {
-        loop {
-            while present.pop_front_if(|record| record.key < wanted.key).is_some() {}
-            if !present.is_empty() {
-                break;
-            }
-            let Some(records) = pages.next().await? else { break };
-            present = records.into();
+        count += 1;
+        if count % 1024 == 0 {
+            progress(count);
         }
-        let found = present.front().filter(|record| record.key == wanted.key);
-        if let (Some(found), Lifetime::Ttl(_)) = (found, wanted.lifetime)
-            && matches!(found.lifetime, Lifetime::Ttl(_))
-            && found.value == wanted.value
-        {
-            // Only the time has passed.
-            wanted.lifetime = found.lifetime;
+        if !patterns.iter().any(|pattern| pattern.matches(&wanted.key)) {
+            continue;
+        }
+        let found = present.get(&wanted.key).await?;
+        if let Lifetime::Ttl(left_ms) = wanted.lifetime {
+            wanted.lifetime = match found {
+                // Only the time has passed.
+                Some(Record { value, lifetime: lifetime @ Lifetime::Ttl(_), .. })
+                    if *value == wanted.value =>
+                {
+                    *lifetime
+                }
+                _ => Lifetime::Ttl(left_ms.saturating_sub(age_ms.unwrap_or(0))),
+            };
         }
         let action = match Action::between(&wanted.key, found, Some(&wanted)) {
+            // The backup may be of another cluster, whose runs must not count here.
+            _ if job_key(&wanted).is_some() => Action::Keep(Kept::Once),
             // A restore deletes nothing.
             Action::Delete => Action::Keep(Kept::Expired),
             Action::Restore { .. } if found.is_some() && !overwrites => Action::Keep(Kept::Differs),
             action => action,
         };
+        plan.undated +=
+            u64::from(age_ms.is_none() && matches!(action, Action::Restore { ttl_ms: Some(_), .. }));
         let seen = Seen::Modified(found.map_or(0, |record| record.modified));
-        plan.add(&Step { key: wanted.key, action, seen })?;
-        count += 1;
-        if count % 1024 == 0 {
-            progress(count);
-        }
+        plan.add(&Step { key: wanted.key, action, seen }, found)?;
     }
     Ok(plan)
 }

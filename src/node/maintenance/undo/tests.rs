@@ -14,6 +14,15 @@ use crate::sim::{Cluster, ClusterOptions, simulate};
 const KEYS: [&str; 6] = ["a/1", "a/2", "a/3", "a/4", "a/m/{a/m}/head", "b/1"];
 const USERS: [&str; 2] = ["ann", "bob"];
 
+/// Patterns, and the indexes of the keys that they select. Without any, the range of the request is `a/`.
+const PATTERNS: [(&[&str], &[usize]); 5] = [
+    (&[], &[0, 1, 2, 3, 4]),
+    (&["a/2", "a/*", "a/*3"], &[0, 1, 2, 3, 4]),
+    (&["b/*", "a/3*", "a/1"], &[0, 2, 5]),
+    (&["*/1", "a/4"], &[0, 3, 5]),
+    (&["a/1", "a/2", "a/3"], &[0, 1, 2]),
+];
+
 /// Each act begins this long after the last, so that a selection by time names whole acts.
 const ACT_MS: u64 = 10_000;
 /// The times to live. Both end in the middle between two acts.
@@ -32,7 +41,20 @@ enum Act {
     /// A transaction of a user that puts or deletes keys.
     Write(usize, BTreeMap<usize, Option<(u8, Life)>>),
     DeletePrefix(usize),
-    Compact,
+    /// Ends the histories of the shards whose bits are set.
+    Compact(u8),
+}
+
+/// How the first selected change is named.
+#[derive(Clone, Copy, Debug, PartialEq)]
+enum Naming {
+    Time,
+    /// By the revisions that the histories still show, as the manual advises.
+    Revisions,
+    /// Not at all, as with only `--by`.
+    Open,
+    /// As the last change of this key.
+    Last(usize),
 }
 
 /// A value, and the number of the act before which it expires.
@@ -88,8 +110,22 @@ impl Model {
             Act::DeletePrefix(user) => {
                 (0..KEYS.len() - 1).for_each(|key| self.set(key, number, Some(*user), None))
             }
-            Act::Compact => {}
+            Act::Compact(_) => {}
         }
+    }
+
+    /// Returns the act of the last change of a key that did not repeat the one before it, and the act of that one.
+    fn last_effect(&self, key: usize) -> (usize, usize) {
+        let written =
+            |state: &Option<State>| state.map(|it| (it.value, it.life)).filter(|it| it.1 != Life::Leased);
+        let mut changes = &self.changes[key][..];
+        while let [.., (.., earlier), (.., state)] = changes
+            && written(state).is_some_and(|it| Some(it) == written(earlier))
+        {
+            changes = &changes[..changes.len() - 1];
+        }
+        let act = |back: usize| changes.iter().rev().nth(back).map(|(act, ..)| *act);
+        (act(0).unwrap_or(0), act(1).or(act(0)).unwrap_or(0))
     }
 
     /// Returns the state of a key after an undo in the act `now`.
@@ -103,7 +139,7 @@ impl Model {
         }
         let wanted = changes.last().and_then(|(.., state)| *state);
         let is_leased = [present, wanted].iter().flatten().any(|state| state.life == Life::Leased);
-        if is_leased || key >= 4 {
+        if is_leased || key == 4 {
             present
         } else {
             wanted.filter(|it| it.ends_before.is_none_or(|end| end > now))
@@ -115,12 +151,34 @@ fn act() -> impl Strategy<Value = Act> {
     let life =
         prop_oneof![6 => Just(Life::Forever), 2 => (0..2usize).prop_map(Life::Ttl), 1 => Just(Life::Leased)];
     let writes =
-        prop::collection::btree_map(0..KEYS.len(), prop::option::weighted(0.7, (0..3u8, life)), 1..4);
+        prop::collection::btree_map(0..KEYS.len(), prop::option::weighted(0.7, (0..2u8, life)), 1..4);
     prop_oneof![
         30 => (0..2usize, writes).prop_map(|(user, writes)| Act::Write(user, writes)),
         4 => (0..2usize).prop_map(Act::DeletePrefix),
-        1 => Just(Act::Compact),
+        4 => (1..8u8).prop_map(Act::Compact),
     ]
+}
+
+fn has(bits: u8, shard: ShardId) -> bool {
+    bits & (1 << (shard.0 - 1)) != 0
+}
+
+/// Returns the revisions of the selected changes that the histories show, and the time of the first.
+async fn shown(client: &Client, selection: &Selection) -> (BTreeMap<ShardId, Revisions>, Option<u64>) {
+    let mut revisions = BTreeMap::new();
+    let mut times_ms = Vec::new();
+    for mut reader in selection.readers(client).await.expect("the shards").0.into_values().flatten() {
+        while let Some(page) = reader.next().await.expect("it is read") {
+            for entry in page.entries.iter().filter(|entry| selection.selects(&entry.event.record.key)) {
+                let Some(label) = entry.label.as_ref().filter(|label| !label.is_expiry) else { continue };
+                let at = entry.event.revision();
+                let all = revisions.entry(reader.shard).or_insert(Revisions { min: at, max: at });
+                *all = Revisions { min: all.min.min(at), max: all.max.max(at) };
+                times_ms.push(label.unix_ms);
+            }
+        }
+    }
+    (revisions, times_ms.into_iter().min())
 }
 
 async fn perform(clients: &[Client], act: &Act) {
@@ -146,8 +204,8 @@ async fn perform(clients: &[Client], act: &Act) {
             client.batch(ops).await.expect("it is written");
         }
         Act::DeletePrefix(user) => drop(clients[*user].delete_prefix("a/").await.expect("they are deleted")),
-        Act::Compact => {
-            for shard in clients[0].sharding().await.expect("the shards").all() {
+        Act::Compact(bits) => {
+            for shard in clients[0].sharding().await.expect("the shards").all().filter(|it| has(*bits, *it)) {
                 let client = clients[0].with_shard(shard);
                 let revision = client.read(Op::LoadStatus).await.expect("it is read").revision;
                 client.compact(revision).await.expect("it is compacted");
@@ -157,17 +215,24 @@ async fn perform(clients: &[Client], act: &Act) {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { cases: 150, failure_persistence: None, ..ProptestConfig::default() })]
+    #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// `late` acts happen between the plan and its writes.
+    /// `late` acts happen between the plan and its writes. A result is complete, or says that it may not be.
     #[test]
     fn an_undo_gives_the_state_of_the_model(
         acts in prop::collection::vec(act(), 1..16),
-        late in prop::collection::vec(act().prop_filter("a write", |act| !matches!(act, Act::Compact)), 0..3),
-        since in 0..12usize,
+        late in prop::collection::vec(act().prop_filter("a write", |act| !matches!(act, Act::Compact(_))), 0..3),
+        since in 0..8usize,
+        naming in prop_oneof![
+            3 => Just(Naming::Time),
+            4 => Just(Naming::Revisions),
+            1 => Just(Naming::Open),
+            2 => (0..4usize).prop_map(Naming::Last),
+        ],
+        (patterns, selected) in prop::sample::select(PATTERNS.to_vec()),
         until in prop::option::weighted(0.3, 0..16usize),
         by in prop::option::of(0..2usize),
-        shards in prop::sample::select(vec![1, 3]),
+        shards in prop::sample::select(vec![1, 3, 3]),
         max_txn_ops in prop::sample::select(vec![4, 1024]),
     ) {
         simulate(async || {
@@ -206,20 +271,57 @@ proptest! {
                 max_bytes: 300,
                 ..Audit::default()
             };
-            let planned = from_history(&clients[0], &Selection { request, ..Selection::default() }, &|_| {}).await;
-            // A compaction loses every change before it.
-            let compacted = acts.iter().rposition(|act| matches!(act, Act::Compact)).unwrap_or(0);
-            let is_lost = model.changes.iter().flatten().any(|(act, ..)| (since..compacted).contains(act));
-            let mut plan = match planned {
-                Err(UndoError::TimeLost { .. }) if is_lost => return,
+            let pattern = |text: &&'static str| Pattern::new(text.split('*').map(Bytes::from).collect());
+            let patterns = patterns.iter().map(pattern).collect();
+            let mut selection = Selection { request, patterns, ..Selection::default() };
+            let (mut since, mut until, mut by, mut selected) = (since, until, by, selected.to_vec());
+
+            // A compaction loses every change of its shard before it.
+            let sharding = clients[0].sharding().await.expect("the shards");
+            let shard_of = |key: usize| sharding.shard_of(KEYS[key].as_bytes());
+            let has_lost = |key: usize, since: usize| {
+                let is_compaction = |act: &Act| matches!(act, Act::Compact(bits) if has(*bits, shard_of(key)));
+                let compacted = acts.iter().rposition(is_compaction).unwrap_or(0);
+                model.changes[key].iter().any(|(act, ..)| (since..compacted).contains(act))
+            };
+            match naming {
+                Naming::Time => {}
+                Naming::Revisions => {
+                    let (revisions, Some(first_ms)) = shown(&clients[0], &selection).await else { return };
+                    selection.revisions = revisions;
+                    (selection.request.since_ms, selection.request.until_ms) = (None, None);
+                    since = (first_ms / ACT_MS) as usize - 1;
+                }
+                Naming::Open => (selection.request.since_ms, since) = (None, 0),
+                Naming::Last(key) => {
+                    let (effect, earlier) = model.last_effect(key);
+                    let of_key = Selection { patterns: vec![pattern(&KEYS[key])], ..Selection::default() };
+                    let last = last_change(&clients[0], &of_key).await.expect("it is read");
+                    if model.changes[key].is_empty() || has_lost(key, earlier) {
+                        return;
+                    }
+                    selection = last.expect("the key has changed");
+                    (since, until, by, selected) = (effect, None, None, vec![key]);
+                }
+            }
+            let has_shard_lost = |shard| (0..KEYS.len()).any(|key| shard_of(key) == shard && has_lost(key, since));
+            let mut plan = match from_history(&clients[0], &selection, &|_| {}).await {
+                Err(UndoError::TimeLost { shard, .. }) if has_shard_lost(shard) => return,
                 planned => planned.expect("the history reaches back"),
             };
-            assert!(!is_lost, "a part would be undone in silence");
+            assert!(plan.gaps.iter().all(|gap| has_shard_lost(gap.shard)), "a false alarm: {:?}", plan.gaps);
+            if naming == Naming::Time {
+                assert!(!selected.iter().any(|key| has_lost(*key, since)), "a part would be undone");
+            }
+            if !plan.gaps.is_empty() {
+                return;
+            }
 
             let is_selected = |act, user| {
                 act >= since && until.is_none_or(|until| act <= until) && by.is_none_or(|by| by == user)
             };
-            let mut expected = Vec::from_iter((0..KEYS.len()).map(|key| model.undone(key, now, is_selected)));
+            let undone = |key| model.undone(key, now, |act, user| selected.contains(&key) && is_selected(act, user));
+            let mut expected = Vec::from_iter((0..KEYS.len()).map(undone));
             let mut writer = Writer::prepare(&clients[0], &mut plan).await.expect("it is allowed");
             let planned_changes = model.changes.clone().map(|changes| changes.len());
             for act in &late {

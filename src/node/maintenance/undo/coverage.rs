@@ -1,0 +1,220 @@
+//! Decides whether an answer that joins the histories of several shards may lack changes.
+//!
+//! Each history loses its oldest changes independently of the others. So one of them may have lost its part of a
+//! deletion that the others still show.
+
+use std::collections::BTreeMap;
+
+use serde::Serialize;
+
+use crate::logic::ids::ShardId;
+use crate::logic::kv::op::{AuditEntry, AuditPage, Revision, Revisions};
+
+/// How far apart the times of one deletion may be in its shards. Unless it is atomic, each leader gives it its own.
+const DELETION_SPREAD_MS: u64 = 2000;
+
+/// The revision of the first change of a shard.
+const FIRST_REVISION: Revision = 2;
+
+/// Where the changes begin that an answer is meant to have.
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub(crate) enum Start {
+    /// With the oldest change that it shows.
+    FirstShown,
+    Time(u64),
+    /// With the first change that ever fitted the selection.
+    Beginning,
+}
+
+/// A shard whose history may have lost changes that belong into an answer.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+pub(crate) struct Gap {
+    pub shard: ShardId,
+    /// The time from which on the history has all changes, if that is known.
+    pub since_ms: Option<u64>,
+}
+
+/// How far back the history of a shard reaches.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reach {
+    /// See [`AuditPage`].
+    pub oldest: Revision,
+    pub since_ms: Option<u64>,
+}
+
+#[derive(Debug, Default)]
+struct Shard {
+    /// `None` if the shard has not answered.
+    reach: Option<Reach>,
+    /// The times of its oldest change in the answer, and of its oldest deletion there.
+    first_ms: Option<u64>,
+    first_deletion_ms: Option<u64>,
+}
+
+/// What is known about the histories from which an answer was made.
+#[derive(Debug, Default)]
+pub(crate) struct Coverage {
+    shards: BTreeMap<ShardId, Shard>,
+}
+
+impl Reach {
+    pub(super) fn of(page: &AuditPage) -> Reach {
+        Reach { oldest: page.oldest, since_ms: page.since_ms }
+    }
+
+    /// Whether the history has all changes from this revision on.
+    pub(super) fn has_revision(self, min: Revision) -> bool {
+        min.max(FIRST_REVISION) > self.oldest
+    }
+
+    /// Whether the history has all changes from this time on.
+    pub(super) fn has_time(self, unix_ms: u64) -> bool {
+        self.since_ms.is_some_and(|since_ms| since_ms <= unix_ms)
+    }
+}
+
+impl Coverage {
+    /// Notes how far back a history reaches. It goes on losing changes while it is read, so the last page counts.
+    pub(crate) fn note_page(&mut self, shard: ShardId, page: &AuditPage) {
+        self.shards.entry(shard).or_default().reach = Some(Reach::of(page));
+    }
+
+    /// Notes a shard that may have keys of the answer, and has not said how far back its history reaches.
+    pub(crate) fn note_silence(&mut self, shard: ShardId) {
+        self.shards.entry(shard).or_default();
+    }
+
+    /// Notes a change that is part of the answer.
+    pub(crate) fn note_change(&mut self, shard: ShardId, AuditEntry { event, label, .. }: &AuditEntry) {
+        if let Some(label) = label {
+            self.note_time(shard, label.unix_ms, event.is_deletion() && !label.is_expiry);
+        }
+    }
+
+    /// Like [`note_change`](Self::note_change), for a caller that has kept only the time. An expiry is no deletion.
+    pub(crate) fn note_time(&mut self, shard: ShardId, unix_ms: u64, is_deletion: bool) {
+        let shard = self.shards.entry(shard).or_default();
+        let earlier =
+            |first_ms: Option<u64>| Some(first_ms.map_or(unix_ms, |first_ms| first_ms.min(unix_ms)));
+        shard.first_ms = earlier(shard.first_ms);
+        if is_deletion {
+            shard.first_deletion_ms = earlier(shard.first_deletion_ms);
+        }
+    }
+
+    /// Returns the time from which on all histories have all changes, as far as they have said.
+    pub(crate) fn since_ms(&self) -> u64 {
+        self.shards.values().filter_map(|shard| shard.reach?.since_ms).max().unwrap_or(0)
+    }
+
+    /// Returns the shards whose histories may have lost a part of the answer. `revisions` are those that were asked
+    /// for, if any. A shard that they leave out may have been left out because its history no longer showed the change.
+    pub(crate) fn gaps(&self, start: Start, revisions: &BTreeMap<ShardId, Revisions>) -> Vec<Gap> {
+        let has_gap = |id: &ShardId, shard: &Shard| {
+            let Some(reach) = shard.reach else { return self.others(*id).any(|it| it.first_ms.is_some()) };
+            let named = revisions.get(id);
+            let asked_ms = if let Start::Time(asked_ms) = start { asked_ms } else { 0 };
+            if reach.has_time(asked_ms) {
+                return false;
+            }
+            if named.is_some_and(|named| reach.has_revision(named.min)) {
+                return self.begins_after_others(*id, shard) && self.ends_after_others(*id, shard, reach);
+            }
+            let is_asked_for = start != Start::FirstShown && (named.is_some() || revisions.is_empty());
+            is_asked_for || self.ends_after_others(*id, shard, reach)
+        };
+        let gaps = self.shards.iter().filter(|(id, shard)| has_gap(id, shard));
+        gaps.map(|(id, shard)| Gap { shard: *id, since_ms: shard.reach.and_then(|it| it.since_ms) }).collect()
+    }
+
+    fn others(&self, id: ShardId) -> impl Iterator<Item = &Shard> {
+        self.shards.iter().filter(move |(other, _)| **other != id).map(|(_, shard)| shard)
+    }
+
+    /// Whether the part of a shard in the answer begins clearly later than that of another shard.
+    fn begins_after_others(&self, id: ShardId, shard: &Shard) -> bool {
+        let is_earlier = |first_ms: u64| {
+            shard.first_ms.is_none_or(|own_ms| own_ms.saturating_sub(first_ms) > DELETION_SPREAD_MS)
+        };
+        self.others(id).any(|other| other.first_ms.is_some_and(is_earlier))
+    }
+
+    /// Whether a history has lost changes that are as new as one that the answer has from another shard.
+    fn ends_after_others(&self, id: ShardId, shard: &Shard, reach: Reach) -> bool {
+        // A shard without a time has had no change since the times began.
+        let Some(since_ms) = reach.since_ms.filter(|_| !reach.has_revision(0)) else { return false };
+        let may_lack_deletion = |deletion_ms: u64| {
+            since_ms > deletion_ms.saturating_sub(DELETION_SPREAD_MS)
+                && shard
+                    .first_deletion_ms
+                    .is_none_or(|own_ms| own_ms.abs_diff(deletion_ms) > DELETION_SPREAD_MS)
+        };
+        self.others(id).any(|other| {
+            other.first_ms.is_some_and(|first_ms| first_ms < since_ms)
+                || other.first_deletion_ms.is_some_and(may_lack_deletion)
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Shard 1 has its whole history, and shows a change at 60 s. Shard 2 has all changes after revision 9.
+    fn coverage(is_deletion: bool, since_ms: Option<u64>) -> Coverage {
+        let mut coverage = Coverage::default();
+        coverage.note_page(ShardId(1), &AuditPage { since_ms: Some(0), ..AuditPage::default() });
+        coverage.note_time(ShardId(1), 60_000, is_deletion);
+        coverage.note_page(ShardId(2), &AuditPage { oldest: 9, since_ms, ..AuditPage::default() });
+        coverage
+    }
+
+    fn shards(coverage: &Coverage, start: Start, named: &[(u32, Revision)]) -> Vec<u32> {
+        let named = named.iter().map(|&(shard, min)| (ShardId(shard), Revisions { min, max: min }));
+        coverage.gaps(start, &named.collect()).iter().map(|gap| gap.shard.0).collect()
+    }
+
+    #[test]
+    fn a_history_has_a_gap_only_if_it_ends_after_the_start_of_the_answer() {
+        for (since_ms, start, named, has_gap) in [
+            (Some(60_000), Start::FirstShown, &[][..], false),
+            (Some(60_001), Start::FirstShown, &[], true),
+            (None, Start::FirstShown, &[], false),
+            (Some(50_000), Start::Time(50_000), &[], false),
+            (Some(50_000), Start::Time(49_999), &[], true),
+            (None, Start::Time(70_000), &[], true),
+            (Some(1), Start::Beginning, &[], true),
+            (Some(50_000), Start::Beginning, &[(1, 5)], false),
+            (Some(70_000), Start::Beginning, &[(1, 5)], true),
+            (Some(50_000), Start::Beginning, &[(1, 5), (2, 10)], false),
+            (Some(70_000), Start::Beginning, &[(1, 5), (2, 10)], true),
+            (Some(50_000), Start::Beginning, &[(1, 5), (2, 9)], true),
+        ] {
+            let found = shards(&coverage(false, since_ms), start, named);
+            assert_eq!(found, Vec::from_iter(has_gap.then_some(2)), "{since_ms:?} {start:?} {named:?}");
+        }
+    }
+
+    #[test]
+    fn the_lost_part_of_a_deletion_may_be_a_little_older_than_the_others() {
+        assert!(shards(&coverage(true, Some(58_000)), Start::FirstShown, &[]).is_empty());
+        let mut coverage = coverage(true, Some(59_990));
+        assert_eq!(shards(&coverage, Start::FirstShown, &[]), [2]);
+        coverage.note_time(ShardId(2), 60_005, true);
+        assert!(shards(&coverage, Start::FirstShown, &[]).is_empty(), "it has its part");
+    }
+
+    #[test]
+    fn a_history_may_begin_with_the_named_deletion() {
+        let mut coverage = coverage(true, Some(60_004));
+        coverage.note_time(ShardId(2), 60_005, true);
+        assert!(shards(&coverage, Start::Beginning, &[(1, 5), (2, 10)]).is_empty());
+    }
+
+    #[test]
+    fn a_shard_that_does_not_answer_proves_nothing() {
+        let mut coverage = coverage(false, Some(0));
+        coverage.note_silence(ShardId(3));
+        assert_eq!(shards(&coverage, Start::Beginning, &[(1, 5)]), [3]);
+    }
+}
