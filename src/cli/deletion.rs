@@ -122,18 +122,14 @@ pub(super) struct Deleted {
 
 impl Deleted {
     pub(super) fn print(&self, json: bool) -> Result<u8, Failure> {
-        let mut object = json!(OpResult::DeletedRange(self.count));
-        let left_ms = if self.is_lost { Some(0) } else { self.promise.as_ref().map(|it| it.left_ms) };
-        if let Some(left_ms) = left_ms {
-            object["undoable_ms"] = left_ms.into();
-        }
+        // Programs decode this object as an `OpResult`, which allows no second field.
+        let object = json!(OpResult::DeletedRange(self.count));
         let code = print(json, format_args!("deleted {}", counted(self.count, "key")), &object)?;
         if self.is_lost {
             warn("the history has already dropped this deletion, so only a backup can bring all keys back");
             return Ok(code);
         }
         match &self.promise {
-            _ if json && self.undo.is_none() => {}
             Some(Promise { left_ms: 0, .. }) => {
                 warn("the history has no room for this deletion, and may drop it at any moment");
             }
