@@ -162,15 +162,86 @@ def check_many_keys(stage: Stage) -> None:
     stage.expect_names([f"{n:06}" for n in range(100, 200)])
     stage.press("#prefix", "087654" + ENTER)
     stage.expect_names(["087654"])
-    stage.press("#entries a", ENTER)
+    stage.expect("$('searched').textContent", "Found 0 keys among only the first 50,000.")
+    stage.open("prefix=app/")
+    stage.press("#prefix", "87654" + ENTER)
+    stage.expect("$('searched').textContent", "Found 0 keys among only the first 50,000.")
+    stage.press("#further", ENTER)
+    stage.expect("$('searched').textContent", "Found 1 key among all 100,000.")
+    stage.press("#matches a", ENTER)
     stage.save(" edited")
     assert stage.value("app/087654") == b"v edited"
     stage.press("#delete", ENTER)
     stage.browser.request("POST", "/alert/accept", {})
     wait_for("the deletion", lambda: stage.value("app/087654") is None)
+    stage.expect("$('message').textContent", "Deleted app/087654. Restore it from its history")
     stage.press("#new", ENTER)
     stage.press("#name", r"\\srv\share" + TAB + "é" + CONTROL + ENTER)
     wait_for("the new key", lambda: stage.value(r"app/\\srv\share") == "é".encode())
+
+
+def check_many_deleted_keys(stage: Stage) -> None:
+    """Deletes and restores the folder of `check_many_keys`."""
+    stage.put("app/087654", b"v")
+    stage.cluster.run("del", "--prefix", "app/0")
+    stage.open("prefix=app/")
+    stage.press("#switch", ENTER)
+    stage.expect("$('count').textContent", "100,000 deleted keys can be restored")
+    assert stage.browser.run("$('deletions').rows.length") < 30
+    stage.picture("deleted-many")
+    stage.put("app/000007", b"later")
+    stage.press("#deletions button", ENTER)
+    stage.answer("Restore 100,000 keys in app/, deleted by 127.0.0.1")
+    stage.expect("$('message').textContent.split('.')[0]", "Restored 99,999 of 100,000 keys")
+    stage.expect("$('count').textContent", "0 deleted keys can be restored")
+    assert (stage.value("app/000007"), stage.value("app/099999")) == (b"later", b"v")
+    assert stage.cluster.run("range", "--prefix", "app/0", "--count").stdout == b"100000\n"
+
+
+def check_deleted_keys(stage: Stage) -> None:
+    markup = "<img src=x onerror=alert(1)>"
+    stage.put(f"shop/{markup}", b"\0\xffsecret", ttl="1h")
+    stage.put("shop/expired", b"v", ttl="1ms")
+    for name in ["banner", "db/host", "db/password", "prices/eu", "prices/us", "theme"]:
+        stage.put(f"shop/{name}", b"secret")
+    wait_for("the expiry", lambda: stage.value("shop/expired") is None)
+    stage.open("prefix=shop/")
+    stage.press("#prefix", "PRICES" + ENTER)
+    stage.expect("[...$('matches').querySelectorAll('a')].map(a => a.textContent)", ["prices/eu", "prices/us"])
+    stage.picture("find-desktop")
+    stage.open("prefix=shop/<IMG&in=shop/", "phone")
+    stage.expect("[$('matches').textContent, document.images.length]", [markup, 0])
+    stage.picture("find-phone")
+    stage.open("prefix=shop/", "phone")
+    stage.press("#purge", ENTER)
+    stage.answer("Delete 7 keys")
+    stage.expect("$('message').className", "good")
+    stage.picture("after-delete")
+    stage.press("#message a", ENTER)
+    stage.expect("$('count').textContent", "7 deleted keys can be restored")
+    for size in SIZES:
+        stage.open("prefix=shop/&deleted=true", size)
+        stage.expect("$('remarks').textContent", "Left out: 1 key that expired, or would have by now. ")
+        assert stage.browser.run("[$('deletions').querySelector('a').textContent, document.images.length]") == [
+            markup,
+            0,
+        ]
+        assert "secret" not in stage.browser.run("$('deleted').innerHTML")
+        stage.picture(f"deleted-{size}")
+    stage.press("#deletions .member button", ENTER)
+    stage.answer(f"Restore shop/{markup}")
+    stage.expect("$('count').textContent", "6 deleted keys can be restored")
+    assert stage.value(f"shop/{markup}") == b"\0\xffsecret"
+    assert json.loads(stage.cluster.run("get", f"shop/{markup}", "--json").stdout)["lifetime"]["ttl_ms"] < 3_600_000
+
+    # One shard forgets its part of the deletion.
+    change = json.loads(stage.cluster.run("history", "shop/theme", "--limit", "1", "--json").stdout)
+    stage.cluster.run("compact", str(change["revision"]), "--shard", str(change["shard"]))
+    stage.open("prefix=shop/&deleted=true", "phone")
+    stage.expect("$('deletions').textContent.includes('may have lost a part of this deletion')", True)
+    stage.picture("deleted-part")
+    stage.open("key=shop/theme")
+    stage.expect("$('reach').textContent.split(':')[0]", "Earlier changes may be missing")
 
 
 def check_saving(stage: Stage) -> None:
@@ -197,7 +268,7 @@ def check_lifetimes_and_folders(stage: Stage) -> None:
     stage.open("prefix=old/")
     stage.press("#purge", ENTER)
     stage.answer("Delete 2 keys in old/")
-    stage.expect("$('message').textContent", "Deleted 2 keys.")
+    stage.expect("$('message').firstChild?.textContent", "Deleted 2 keys. ")
     assert (stage.value("old/b/c"), stage.value("older")) == (None, b"v")
 
 
@@ -244,7 +315,7 @@ def check_locks(stage: Stage) -> None:
         stage.open("prefix=%7bwork/")
         stage.press("#purge", ENTER)
         stage.answer("Delete 1 key in {work/ and its subfolders, in the cluster demo? Its locks stay.")
-        stage.expect("$('message').textContent", "Deleted 1 key.")
+        stage.expect("$('message').firstChild?.textContent", "Deleted 1 key. ")
         stage.open("")
         names = f"{cells}.map(row => row[0]).filter(name => name.startsWith('work/'))"
         stage.expect(names, ["work/builds", "work/report"])
@@ -261,10 +332,16 @@ def check_history(stage: Stage) -> None:
     """A deleted key shows its past, and gets a value back."""
     stage.put("past", b"<b>first</b>\r\n\xff", ttl="1h")
     stage.put("past", b"second")
-    stage.cluster.run("del", "past")
     stage.open("key=past", "phone")
+    stage.press("#delete", ENTER)
+    stage.answer("Delete past?")
+    stage.press("#message a", ENTER)
     rows = "[...$('changes').rows].map(row => [...row.cells].slice(1, 3).map(cell => cell.textContent))"
     first = ["127.0.0.1", "<b>first</b>\\x0d\\n\\xff"]
+    stage.expect(rows + ".map(row => row[1])", ["deleted", "6 B, hidden", "15 B, hidden"])
+    assert "second" not in stage.browser.run("document.querySelector('main').innerHTML")
+    stage.picture("history-hidden")
+    stage.press("#reveal", ENTER)
     stage.expect(rows, [["127.0.0.1", "deleted"], ["127.0.0.1", "second"], first])
     stage.picture("history")
     stage.press("#changes tr:nth-child(3) button", ENTER)
@@ -272,6 +349,27 @@ def check_history(stage: Stage) -> None:
     stage.expect(rows + "[0]", first)
     assert stage.value("past") == b"<b>first</b>\r\n\xff"
     assert json.loads(stage.cluster.run("get", "past", "--json").stdout)["lifetime"]["ttl_ms"] < 3_600_000
+
+
+def check_differences(stage: Stage) -> None:
+    """Long values show where they differ, and the author has room."""
+    settings = {f"option_{n}": "on" for n in range(40)}
+    for change in [{}, {"option_30": "<b>off</b>"}, {"option_3": "auto", "option_38": "off"}]:
+        settings |= change
+        stage.put("settings.json", json.dumps(settings).encode())
+    marked = "[...$('changes').rows].map(row => [...row.querySelectorAll('del, ins')].map(it => it.textContent))"
+    for size in SIZES:
+        stage.open("key=settings.json", size)
+        stage.press("#reveal", ENTER)
+        stage.expect(marked, [["on", "auto", "on", "off"], ["on", "<b>off</b>"], []])
+        assert stage.browser.run("$('changes').querySelector('.by').offsetHeight") < 30, "the author is wrapped"
+        stage.picture(f"differences-{size}")
+    stage.press("#changes summary", ENTER)
+    stage.expect("$('changes').querySelector('pre').textContent", json.dumps(settings))
+    # Whatever differs, something is marked.
+    pairs = [("", "a"), ("a", ""), ("a\r\n", "a\n"), ("x" * 5000, "x" * 2500 + "y" + "x" * 2499), ("a " * 900, "b,")]
+    for old, new in pairs:
+        assert stage.browser.run(f"difference({json.dumps(old)}, {json.dumps(new)}).querySelector('del, ins') !== null")
 
 
 def check_idle_tabs(stage: Stage) -> None:
@@ -327,11 +425,22 @@ def check_limited_user(stage: Stage) -> None:
         "user logins on",
     ]:
         stage.cluster.run(*command.split(), input=b"example\n")
+    stage.browser.errors()
     stage.browser.open(f"http://bob:example@{stage.cluster.web[0]}/browse", SIZES["desktop"])
     stage.expect_names(["teams/a/", "motd"])
     stage.expect("[$('user').textContent, $('trouble').textContent]", ["user bob", ""])
     stage.press("#entries a", ENTER)
     stage.expect_names(["x"])
+    stage.press("#switch", ENTER)
+    stage.expect("$('count').textContent", "0 deleted keys can be restored")
+    stage.press("#crumbs a", ENTER)
+    stage.expect_names(["teams/a/", "motd"])
+    stage.press("#prefix", "X" + ENTER)
+    stage.expect("[$('matches').textContent, $('trouble').textContent]", ["teams/a/x", ""])
+    stage.browser.run("location.hash = 'prefix=config/'")
+    stage.expect("$('trouble').textContent", "The user bob may not read these keys.")
+    refusals = [line for line in stage.browser.errors() if "status of 403" in line["message"]]
+    assert not refusals, refusals
 
 
 def check_conflict(stage: Stage) -> None:
@@ -434,8 +543,8 @@ def main() -> None:
         stack.callback(browser.stop)
         stage = Stage(cluster, browser, Path(sys.argv[2] if len(sys.argv) > 2 else launcher.directory))
         checks = [check_manual, check_many_keys, check_saving, check_conflict, check_markup, check_other_origin]
-        checks += [check_values, check_locks]
-        checks += [check_lifetimes_and_folders, check_history, check_idle_tabs, check_stalled_watches, check_proxy]
+        checks += [check_values, check_locks, check_lifetimes_and_folders, check_history, check_differences]
+        checks += [check_deleted_keys, check_many_deleted_keys, check_idle_tabs, check_stalled_watches, check_proxy]
         for check in [*checks, check_description, check_limited_user]:
             check(stage)
             print(check.__name__, "passed", flush=True)

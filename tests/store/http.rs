@@ -1,5 +1,6 @@
 //! Tests of the HTTP API in virtual time: repeated requests, locks, and nodes that are cut off.
 
+mod deleted;
 mod page;
 mod requests;
 
@@ -27,10 +28,14 @@ impl World {
     }
 
     async fn with_shards(seed: u64, shards: u32) -> World {
+        World::with_options(seed, |options| options.config.cluster.shards = shards).await
+    }
+
+    async fn with_options(seed: u64, adjust: impl FnOnce(&mut ClusterOptions)) -> World {
         // The clients of the HTTP port draw their delays from the generator of the thread.
         fastrand::seed(seed);
         let mut options = ClusterOptions::new(seed, 3);
-        options.config.cluster.shards = shards;
+        adjust(&mut options);
         options.config.http.address = "n{id}:80".to_owned();
         options.config.http_api.api = HttpApi::Write;
         let cluster = Cluster::start(options);

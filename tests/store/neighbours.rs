@@ -402,3 +402,36 @@ fn idempotency_keys_neither_fill_the_store_nor_block_a_release() {
         }
     });
 }
+
+#[test]
+fn a_limited_user_browses_its_folder_and_its_locks_without_a_refusal() {
+    simulate(async || {
+        let world = World::start(true, 1, |config| {
+            config.cluster.shards = 4;
+            config.etcd = Config::default().etcd;
+        })
+        .await;
+        world.root.put("good/key", "v").await.unwrap();
+        let _own = world.root.lock("good/lock").acquire().await.unwrap();
+        let _foreign = world.root.lock("careless/lock").acquire().await.unwrap();
+        let good = world.app(Port::Http, "good").await;
+        let folder = good.json("GET /page/folder?prefix=good/&separator=/").await.unwrap();
+        assert_eq!([&folder["keys"][0]["key"], &folder["locks"][0]["name"]], ["good/key", "good/lock"]);
+        for route in
+            ["find?prefix=good/&text=k", "deleted?prefix=good/", "sizes?prefix=676f6f642f&separator=2f"]
+        {
+            assert!(good.json(&format!("GET /page/{route}")).await.is_some(), "{route}");
+        }
+        let refusals = async || {
+            sleep(2 * SECOND).await;
+            let top = world.app(Port::Http, "root").await.json("GET /page/clients").await.unwrap();
+            let row = top["clients"].as_array().unwrap().iter().find(|row| row["user"] == "good");
+            row.unwrap()["refusals_per_s"].as_f64().unwrap()
+        };
+        assert_eq!(refusals().await, 0.0);
+        for route in ["folder?prefix=careless/", "find?prefix=careless/&text=k", "deleted?prefix=careless/"] {
+            assert_eq!(good.json(&format!("GET /page/{route}")).await, None, "{route}");
+        }
+        assert!(refusals().await > 0.0);
+    });
+}

@@ -4,11 +4,13 @@
 //! This file admits requests. `parameters` parses their URLs, `reads`, `writes`, `leases` and `watch` serve them, and
 //! `error` refuses them. `conditions` turns headers into conditions and names, and `progress` confirms watches.
 //! `bodies` finds misplaced parameters, and `pool` limits watches and waiters. `openapi.json` describes all routes
-//! but those of the web page, which `folders` and `purge` serve.
+//! but those of the web page, which `folders`, `find`, `purge` and `deleted` serve.
 
 mod bodies;
 mod conditions;
+mod deleted;
 mod error;
+mod find;
 mod folders;
 mod leases;
 mod parameters;
@@ -55,7 +57,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 /// A body up to this size needs no share of a budget, so that slow clients never keep it waiting.
 const SMALL_BYTES: usize = 16 << 10;
 const JSON: &str = "application/json";
-const ROUTES: [&str; 8] = [
+const ROUTES: [&str; 10] = [
     "/v1/kv",
     "/v1/history",
     "/v1/txn",
@@ -63,7 +65,9 @@ const ROUTES: [&str; 8] = [
     "/v1/leases",
     "/v1/openapi.json",
     "/page/folder",
+    "/page/find",
     "/page/purge",
+    "/page/deleted",
 ];
 /// The routes whose paths go on with the value of a parameter.
 const NAMING_ROUTES: [(&str, &str); 4] =
@@ -128,7 +132,9 @@ pub(super) fn routes() -> axum::Router<Arc<AppState>> {
     axum::Router::new()
         .route("/v1/{*rest}", any(respond))
         .route("/page/folder", get(respond))
+        .route("/page/find", get(respond))
         .route("/page/purge", get(respond).delete(respond))
+        .route("/page/deleted", get(respond).put(respond))
 }
 
 async fn respond(
@@ -228,6 +234,9 @@ async fn serve(
         ("/page/folder", _) => call.folder().await,
         ("/page/purge", Method::DELETE) => call.purge().await,
         ("/page/purge", _) => call.count_purge().await,
+        ("/page/find", _) => call.find().await,
+        ("/page/deleted", Method::PUT) => call.restore_deleted().await,
+        ("/page/deleted", _) => call.deleted().await,
         _ => Err(Error::usage("there is no such route; see /v1/openapi.json").with(StatusCode::NOT_FOUND)),
     }
 }

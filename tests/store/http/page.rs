@@ -188,3 +188,22 @@ fn a_folder_is_deleted_in_as_many_transactions_as_its_leases_need() {
         assert_eq!(client.count(Range::default(), 0).await.unwrap(), 0);
     });
 }
+
+#[test]
+fn a_search_finds_a_part_of_a_name_and_goes_on_where_it_has_stopped() {
+    simulate(async || {
+        let world = World::start(16).await;
+        let hosts = Vec::from_iter((100..250).map(|number| format!("app/{number}/Host")));
+        world.client.put_many(hosts.iter().map(|key| (&**key, ""))).await.unwrap();
+        world.client.put_many(["app/host", "app/port", "other/host"].map(|key| (key, ""))).await.unwrap();
+        let search = "GET /page/find?prefix=app/&text=hOST&except=app/h";
+        let first = world.expect(200, search, "").await;
+        assert_eq!(first, json!({"keys": hosts[..100], "searched": 100, "next": hosts[99]}));
+        let second = world.expect(200, &format!("{search}&after={}", hosts[99]), "").await;
+        assert_eq!(second, json!({"keys": hosts[100..], "searched": 52, "next": null}));
+        assert_eq!(world.expect(200, "GET /page/find?prefix=app/&text=app", "").await["keys"], json!([]));
+        for query in ["prefix=app/", "prefix=app/&text=a&after=a"] {
+            world.expect(400, &format!("GET /page/find?{query}"), "").await;
+        }
+    });
+}

@@ -75,7 +75,9 @@ impl Call {
         let page = reader.next().await?.expect("there is a first page");
         let changes = Vec::from_iter(page.entries.iter().map(|entry| json_of_change(reader.shard, entry)));
         let next = page.next.map(|(revision, _)| revision);
-        let page = json!({"changes": changes, "next": next, "since_ms": page.since_ms});
+        let page = json!({
+            "changes": changes, "next": next, "since_ms": page.since_ms, "complete": page.since_ms == Some(0),
+        });
         Ok(([(CONTENT_TYPE, JSON)], self.counted(page.to_string().into())?).into_response())
     }
 
