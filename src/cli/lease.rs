@@ -1,25 +1,37 @@
 //! lease: grants, renews, revokes and shows leases, which delete their keys when they expire.
 
+use std::io::{self, IsTerminal};
+use std::str::FromStr;
 use std::time::Duration;
 
 use clap::builder::NonEmptyStringValueParser;
-use futures_util::{StreamExt, stream};
+use futures_util::future::try_join_all;
+use futures_util::{StreamExt, TryStreamExt, stream};
 use serde_json::{Value, json};
 
 use super::cluster::ClusterArgs;
-use super::output::{Output, print, warn};
+use super::execution::confirm;
+use super::output::{Output, note, print, warn};
 use super::progress::Progress;
 use super::text::{Keep, age_text, aligned, counted, escape, parse_ttl};
-use crate::client::{Client, Lease};
+use crate::client::{Client, Lease, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
+use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::hex;
-use crate::logic::kv::op::{LeaseId, LeaseStatus, Range};
+use crate::logic::ids::ShardId;
+use crate::logic::kv::op::{LeaseId, LeaseStatus, Op, OpResult, Range};
 use crate::node::exit::{self, Failure};
 
-/// The number of revocations in flight.
-const REVOCATIONS: usize = 256;
+/// The number of requests for leases in flight.
+const IN_FLIGHT: usize = 256;
+
+/// The number of leases that are shown before a confirmation, and of keys that are shown of each.
+const SHOWN_LEASES: usize = 40;
+const SHOWN_KEYS: u32 = 2;
 
 /// Grant, renew, revoke and show leases.
+///
+/// An ID is SHARD:NUMBER, such as 1:42, or an ID of etcd as etcdctl prints it, such as 694d77aa9e38260f.
 #[derive(Debug, clap::Args)]
 pub(super) struct Args {
     #[command(subcommand)]
@@ -45,26 +57,35 @@ enum Action {
         key: Option<String>,
         /// Give the lease this ID, SHARD:NUMBER; fails if it is in use
         #[arg(long, value_name = "LEASE", conflicts_with = "key")]
-        id: Option<LeaseId>,
+        id: Option<Id>,
     },
     /// Renew a lease, which restarts its time.
     #[command(after_help = "Examples:
   quorate lease renew 1:42")]
     Renew {
         /// ID of the lease
-        lease: LeaseId,
+        lease: Id,
     },
     /// End a lease and delete its keys.
+    ///
+    /// On a terminal, --owner shows the leases and asks first. Without a terminal, it revokes them at once.
     #[command(after_help = "Examples:
   quorate lease revoke 1:42
-  quorate lease revoke --owner bob         all leases of a user or host, which also releases its locks")]
+  quorate lease revoke --owner bob         all leases of a user or host, which also releases its locks
+  quorate lease revoke --owner 10.0.0.7 --dry-run")]
     Revoke {
         /// ID of the lease
         #[arg(required_unless_present = "owner")]
-        lease: Option<LeaseId>,
+        lease: Option<Id>,
         /// End all leases of this user or client host
         #[arg(long, value_name = "NAME", conflicts_with = "lease", value_parser = NonEmptyStringValueParser::new())]
         owner: Option<String>,
+        /// Revoke without asking
+        #[arg(long, short)]
+        yes: bool,
+        /// Only show the leases of --owner, with their first keys
+        #[arg(long, conflicts_with_all = ["lease", "yes"])]
+        dry_run: bool,
     },
     /// Show the time that a lease has left, its owner and its keys.
     #[command(after_help = "Examples:
@@ -72,7 +93,7 @@ enum Action {
   quorate lease show 1:42 --prefix app/    for a user that may read only these keys")]
     Show {
         /// ID of the lease
-        lease: LeaseId,
+        lease: Id,
         /// Show only keys that start with this prefix
         #[arg(long)]
         prefix: Option<String>,
@@ -89,28 +110,104 @@ enum Action {
     },
 }
 
+/// A lease as the user names it.
+#[derive(Clone, Copy, Debug)]
+enum Id {
+    Native(LeaseId),
+    /// The number of a lease, from an ID of etcd, which names no shard.
+    Etcd(u64),
+}
+
+impl FromStr for Id {
+    type Err = String;
+
+    /// etcdctl prints 16 hexadecimal digits, and a decimal number in JSON. A shorter word is rather a mistake.
+    fn from_str(text: &str) -> Result<Id, String> {
+        let of_etcd = match text.len() {
+            16 if text.bytes().all(|byte| byte.is_ascii_hexdigit()) => i64::from_str_radix(text, 16).ok(),
+            17.. if text.bytes().all(|byte| byte.is_ascii_digit()) => text.parse().ok(),
+            _ => None,
+        };
+        match of_etcd {
+            Some(id) => Ok(Id::Etcd(Keyspace::plain().lease(id).revision)),
+            None => {
+                text.parse().map(Id::Native).map_err(|error| format!("{error}, or the 16 digits of etcdctl"))
+            }
+        }
+    }
+}
+
+impl Id {
+    /// Returns the leases that it may stand for. `shard` is the choice of the user.
+    async fn candidates(self, client: &Client, shard: Option<u32>) -> Result<Vec<LeaseId>, ClerkError> {
+        Ok(match (self, shard) {
+            (Id::Native(lease), _) => vec![lease],
+            (Id::Etcd(revision), Some(shard)) => vec![LeaseId { shard: ShardId(shard), revision }],
+            (Id::Etcd(revision), None) => {
+                client.sharding().await?.all().map(|shard| LeaseId { shard, revision }).collect()
+            }
+        })
+    }
+
+    /// Returns the existing lease that it stands for.
+    async fn find(self, client: &Client, shard: Option<u32>) -> Result<LeaseId, Failure> {
+        let candidates = self.candidates(client, shard).await?;
+        if let [only] = candidates[..] {
+            return Ok(only);
+        }
+        let found = try_join_all(candidates.iter().map(|lease| client.lease_status(*lease))).await?;
+        match Vec::from_iter(found.into_iter().flatten().map(|status| status.lease))[..] {
+            [] => Err(ClerkError::LeaseExpired.into()),
+            [only] => Ok(only),
+            [one, other, ..] => Err(Failure::usage(format!(
+                "several shards have a lease with this ID; name one of them, such as {one} or {other}"
+            ))),
+        }
+    }
+}
+
 impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let json = self.cluster.json;
+        let shard = self.cluster.shard;
         self.cluster.run(async |client| {
             let Lease { id, ttl } = match self.action {
                 Action::Grant { ttl, id: Some(id), .. } => {
+                    let [id] = id.candidates(client, shard).await?[..] else {
+                        return Err(Failure::usage("an ID of etcd names no shard; choose one with --shard"));
+                    };
                     client.grant_lease_with_id(id, ttl).await.map_err(ClerkError::from)?
                 }
                 Action::Grant { ttl, key: Some(key), .. } => {
                     client.grant_lease_for(key.as_bytes(), ttl).await?
                 }
                 Action::Grant { ttl, .. } => client.grant_lease(ttl).await?,
-                Action::Renew { lease } => client.renew_lease(lease).await?,
-                Action::Revoke { owner: Some(owner), .. } => return revoke_all(client, &owner, json).await,
+                Action::Renew { lease } => client.renew_lease(lease.find(client, shard).await?).await?,
+                Action::Revoke { owner: Some(owner), yes, dry_run, .. } => {
+                    let owned = Owned::list(client, &owner).await?;
+                    if dry_run {
+                        return owned.preview(client, json).await;
+                    }
+                    if !yes && io::stdin().is_terminal() && io::stderr().is_terminal() {
+                        owned.ask(client).await?;
+                    }
+                    return owned.revoke(client, json).await;
+                }
                 Action::Revoke { lease, .. } => {
-                    client.revoke_lease(lease.expect("the command needs a lease or an owner")).await?;
+                    let lease = lease.expect("the command needs a lease or an owner");
+                    client.revoke_lease(lease.find(client, shard).await?).await?;
                     return print(json, "revoked", &json!({"revoked": true}));
                 }
-                Action::Show { lease, prefix } => return show(client, lease, prefix, json).await,
-                Action::List { owner } => {
-                    let mut leases = client.leases().await?;
-                    leases.retain(|lease| owner.as_ref().is_none_or(|owner| belongs_to(lease, owner)));
+                Action::Show { lease, prefix } => {
+                    return show(client, lease.find(client, shard).await?, prefix, json).await;
+                }
+                Action::List { owner: Some(owner) } => {
+                    let Owned { leases, unknown } = Owned::list(client, &owner).await?;
+                    let object = json!({"leases": leases, "leases_without_client": unknown});
+                    return print(json, list(&leases), &object);
+                }
+                Action::List { owner: None } => {
+                    let leases = client.leases().await?;
                     return print(json, list(&leases), &json!({"leases": leases}));
                 }
             };
@@ -124,31 +221,111 @@ pub(super) fn belongs_to(lease: &LeaseStatus, name: &str) -> bool {
     [&lease.owner, &lease.user, &lease.host].into_iter().any(|known| known == name)
 }
 
-async fn revoke_all(client: &Client, owner: &str, json: bool) -> Result<u8, Failure> {
-    let mut leases = client.leases().await?;
-    leases.retain(|lease| belongs_to(lease, owner));
-    if leases.is_empty() {
-        warn("no lease has this user or host; `quorate lease list` shows them, and a host has no port");
-    }
-    let progress = Progress::bar("revoking", leases.len() as u64);
-    let revoke = |status: &LeaseStatus| client.revoke_lease(status.lease);
-    let mut outcomes = stream::iter(&leases).map(revoke).buffer_unordered(REVOCATIONS);
-    let mut revoked = 0;
-    while let Some(outcome) = outcomes.next().await {
-        match outcome {
-            Ok(()) => revoked += 1,
-            Err(ClerkError::LeaseExpired) => {}
-            // Others may have been revoked, which only this exit code allows.
-            Err(error) => {
-                let text =
-                    format!("{error}; revoked {} so far, so repeat the command", counted(revoked, "lease"));
-                return Err(Failure::new(exit::MAYBE, text));
-            }
+/// The leases of a user or a host.
+struct Owned {
+    leases: Vec<LeaseStatus>,
+    /// The number of other leases whose client is not known, so that they may be of this user or host, too.
+    unknown: u64,
+}
+
+impl Owned {
+    /// Lists the leases, and warns of what the list may lack.
+    async fn list(client: &Client, owner: &str) -> Result<Owned, Failure> {
+        let (leases, others): (Vec<_>, Vec<_>) =
+            client.leases().await?.into_iter().partition(|lease| belongs_to(lease, owner));
+        let unknown =
+            others.iter().filter(|lease| lease.user.is_empty() && lease.host.is_empty()).count() as u64;
+        if unknown > 0 {
+            warn(format_args!(
+                "the list may be incomplete: it leaves out {} without a known client, as after an upgrade, an import \
+                 or a restore; `quorate lease list` shows all",
+                counted(unknown, "lease")
+            ));
+        } else if leases.is_empty() {
+            warn(
+                "no lease has this user or host; `quorate lease list` shows them, and a host has no port. Sessions \
+                 are not listed; `quorate top` counts them",
+            );
         }
-        progress.set(revoked, format!("{revoked} of {}", leases.len()));
+        Ok(Owned { leases, unknown })
     }
-    drop(progress);
-    print(json, format_args!("revoked {}", counted(revoked, "lease")), &json!({"revoked_leases": revoked}))
+
+    async fn preview(&self, client: &Client, json: bool) -> Result<u8, Failure> {
+        let table = if json { String::new() } else { with_keys(client, &self.leases).await? };
+        let text = format!("{table}\nwould revoke {}", counted(self.leases.len() as u64, "lease"));
+        let object =
+            json!({"leases": self.leases, "leases_without_client": self.unknown, "revoked_leases": 0});
+        print(json, text, &object)
+    }
+
+    /// Shows the leases on the terminal, and fails unless the user confirms their revocation.
+    async fn ask(&self, client: &Client) -> Result<(), Failure> {
+        if self.leases.is_empty() {
+            return Ok(());
+        }
+        let (shown, rest) = self.leases.split_at(self.leases.len().min(SHOWN_LEASES));
+        note(with_keys(client, shown).await?);
+        if !rest.is_empty() {
+            note(format_args!("... and {} more; --dry-run lists all", rest.len()));
+        }
+        let leases = counted(self.leases.len() as u64, "lease");
+        if confirm(format!("revoke {leases}, which deletes their keys and releases their locks")).await {
+            Ok(())
+        } else {
+            Err(Failure::new(exit::REFUSED, "nothing was changed"))
+        }
+    }
+
+    async fn revoke(&self, client: &Client, json: bool) -> Result<u8, Failure> {
+        let progress = Progress::bar("revoking", self.leases.len() as u64);
+        let revoke = |status: &LeaseStatus| client.revoke_lease(status.lease);
+        let mut outcomes = stream::iter(&self.leases).map(revoke).buffer_unordered(IN_FLIGHT);
+        let mut revoked = 0;
+        while let Some(outcome) = outcomes.next().await {
+            match outcome {
+                Ok(()) => revoked += 1,
+                Err(ClerkError::LeaseExpired) => {}
+                // Others may have been revoked, which only this exit code allows.
+                Err(error) => {
+                    let text = format!(
+                        "{error}; revoked {} so far, so repeat the command",
+                        counted(revoked, "lease")
+                    );
+                    return Err(Failure::new(exit::MAYBE, text));
+                }
+            }
+            progress.set(revoked, format!("{revoked} of {}", self.leases.len()));
+        }
+        drop(progress);
+        let object = json!({"revoked_leases": revoked, "leases_without_client": self.unknown});
+        print(json, format_args!("revoked {}", counted(revoked, "lease")), &object)
+    }
+}
+
+/// Returns a table of leases with their first keys, which tell the applications of one host apart.
+async fn with_keys(client: &Client, leases: &[LeaseStatus]) -> Result<String, ClerkError> {
+    let row_of = async |status: &LeaseStatus| {
+        let keys = Some(Box::new(Range { max_keys: SHOWN_KEYS, ..Range::default() }));
+        let reply = client.read(Op::Lease { lease: status.lease, keys }).await?;
+        let OpResult::LeaseStatus { records, next, .. } = reply.result else {
+            return Err(unexpected_response());
+        };
+        let mut keys = Vec::from_iter(records.iter().map(|record| escape(&record.key, Keep::Nothing)));
+        keys.extend((!next.is_empty()).then(|| "...".to_owned()));
+        let [lease, ttl, left, owner] = row(status);
+        Ok([
+            lease,
+            ttl,
+            left,
+            owner,
+            client_of(status),
+            if keys.is_empty() { name("") } else { keys.join(" ") },
+        ])
+    };
+    let mut rows: Vec<_> = stream::iter(leases).map(row_of).buffered(IN_FLIGHT).try_collect().await?;
+    let [lease, ttl, left, owner] = HEADER;
+    rows.insert(0, [lease, ttl, left, owner, "CLIENT", "KEYS"].map(str::to_owned));
+    Ok(aligned(&rows))
 }
 
 async fn show(client: &Client, lease: LeaseId, prefix: Option<String>, json: bool) -> Result<u8, Failure> {
@@ -189,16 +366,14 @@ fn row(LeaseStatus { lease, ttl_ms, left_ms, owner, .. }: &LeaseStatus) -> [Stri
     [lease.to_string(), time(*ttl_ms), time(*left_ms), name(owner)]
 }
 
+fn client_of(LeaseStatus { user, host, .. }: &LeaseStatus) -> String {
+    if user.is_empty() { name(host) } else { format!("{}@{}", name(user), name(host)) }
+}
+
 fn list(leases: &[LeaseStatus]) -> String {
     let with_client =
         |[lease, ttl, left, owner]: [String; 4], client: String| [lease, ttl, left, owner, client];
-    let rows = leases.iter().map(|status| {
-        let host = name(&status.host);
-        with_client(
-            row(status),
-            if status.user.is_empty() { host } else { format!("{}@{host}", name(&status.user)) },
-        )
-    });
+    let rows = leases.iter().map(|status| with_client(row(status), client_of(status)));
     let header = with_client(HEADER.map(str::to_owned), "CLIENT".to_owned());
     aligned(&std::iter::once(header).chain(rows).collect::<Vec<_>>())
 }

@@ -1,9 +1,13 @@
 //! The commands and log lines that name a client or a key, and the memory of a node whose data changes.
 
-use std::io::{Seek, Write};
+use std::fs::File;
+use std::io::{BufRead, BufReader, Seek, Write};
+use std::os::fd::FromRawFd;
+use std::ptr::null_mut;
 
 use common::wait::block_until;
 use common::{Cluster, quorate, run};
+use quorate::logic::ids::NodeId;
 use serde_json::{Value, json};
 
 /// Runs a command line with a token and an input.
@@ -24,6 +28,26 @@ fn output(cluster: &Cluster, token: &str, line: &str) -> String {
 #[track_caller]
 fn json(cluster: &Cluster, token: &str, line: &str) -> Value {
     serde_json::from_str(&output(cluster, token, &format!("{line} --json"))).expect("JSON")
+}
+
+/// Runs a command line that asks on a terminal, and answers. Returns the exit code, and what was shown.
+fn answering(cluster: &Cluster, line: &str, answer: &str) -> (Option<i32>, String) {
+    let mut descriptors = [0; 2];
+    let [keyboard, terminal] = &mut descriptors;
+    // SAFETY: the pointers are valid or null, and nothing else owns the new descriptors.
+    let [mut keyboard, mut terminal] = unsafe {
+        assert_eq!(libc::openpty(keyboard, terminal, null_mut(), null_mut(), null_mut()), 0);
+        descriptors.map(|descriptor| File::from_raw_fd(descriptor))
+    };
+    writeln!(keyboard, "{answer}").expect("the terminal is open");
+    let copy = || terminal.try_clone().expect("a second descriptor");
+    let mut command = quorate(&cluster.addresses, &["--timeout", "60s"]);
+    let output = command.args(line.split(' ')).env("TERM", "dumb").stdin(copy()).stderr(copy()).output();
+    // Other tests' children may have inherited the terminal, so its end may not come.
+    writeln!(terminal, "\nFINISHED").expect("the terminal is open");
+    let lines = BufReader::new(keyboard).lines().map(|line| line.expect("the terminal is open"));
+    let shown = Vec::from_iter(lines.take_while(|line| line != "FINISHED")).join("\n");
+    (output.expect("it starts").status.code(), shown)
 }
 
 fn put_all(cluster: &Cluster, records: impl Iterator<Item = (String, String)>) {
@@ -63,6 +87,113 @@ fn du_adds_up_the_folders_of_all_shards() {
         ["FOLDER", "(total)", "app/cache/", "(others)", "", "KEYS", "app/logs/today"],
         "{text}"
     );
+    assert_eq!([&sizes["omitted_folders"], &json(&cluster, "", "du --limit 1")["omitted_folders"]], [0, 2]);
+    assert!(execute(&cluster, "", "du --limit 1", "").2.contains("not shown: 2 smaller folders"));
+    assert_eq!(execute(&cluster, "", "du", "").2, "");
+}
+
+#[test]
+fn du_names_the_space_that_no_key_explains() {
+    let cluster = Cluster::start(1, "");
+    // The store keeps the earlier cluster maps, each with all users.
+    let rights = String::from_iter((0..10).map(|number| format!(" --read {number:0>1000}")));
+    for number in 0..5 {
+        output(&cluster, "", &format!("user add u{number}{rights}"));
+    }
+    let sizes = json(&cluster, "", "du");
+    assert!(sizes["total"]["bytes"] == 0 && sizes["store_bytes"].as_u64() > Some(100_000), "{sizes}");
+    assert!(execute(&cluster, "", "du", "").2.contains("not counted: "));
+    assert_eq!(json(&cluster, "", "du app/")["store_bytes"], Value::Null);
+}
+
+#[tokio::test]
+async fn no_command_reports_the_shards_that_answer_as_all() {
+    let mut cluster = Cluster::start_sharded(2, &[1, 2], "").await;
+    for shard in 1..=2 {
+        output(&cluster, "", &format!("lease grant 1h --id {shard}:7000"));
+    }
+    cluster.kill_node(NodeId(2));
+    let lines = [
+        "du",
+        "ls",
+        "range --count",
+        "lease list",
+        "lease list --owner 127.0.0.1",
+        "lease revoke --owner 127.0.0.1",
+        "lease show 4000000000001b58",
+        "actor list",
+        "machine list",
+    ];
+    std::thread::scope(|scope| {
+        for line in lines {
+            let mut command = quorate(&cluster.addresses[..1], &["--timeout", "1s"]);
+            scope.spawn(move || {
+                let (code, stdout, stderr) = run(command.args(line.split(' ')));
+                assert_eq!((code, &*stdout), (Some(3), ""), "{line}: {stderr}");
+            });
+        }
+    });
+    assert!(output(&cluster, "", "lease list --shard 1").contains("1:7000"));
+    let (_, stdout, stderr) = execute(&cluster, "", "top --json", "");
+    assert!(
+        stdout.contains("\"node\":2") && stderr.contains("the clients of n2 are missing"),
+        "{stdout}{stderr}"
+    );
+}
+
+#[tokio::test]
+async fn leases_without_a_known_client_make_the_list_of_an_owner_incomplete() {
+    let cluster = Cluster::start_at_level(12, 1, &[1], "").await;
+    output(&cluster, "", "lease grant 1h");
+    for verb in ["list", "revoke"] {
+        let line = format!("lease {verb} --owner 127.0.0.1");
+        let (code, _, stderr) = execute(&cluster, "", &line, "");
+        assert!(code == Some(0) && stderr.contains("leaves out 1 lease without a known client"), "{stderr}");
+        assert_eq!(json(&cluster, "", &line)["leases_without_client"], 1);
+    }
+}
+
+#[test]
+fn revoking_the_leases_of_a_host_shows_them_and_asks_on_a_terminal() {
+    let cluster = Cluster::start(1, "");
+    let lease = output(&cluster, "", "lease grant 1h");
+    for key in ["a", "b", "c"] {
+        output(&cluster, "", &format!("put workers/{key} v --lease {}", lease.trim()));
+    }
+    let count = || json(&cluster, "", "lease list")["leases"].as_array().expect("a list").len();
+    let line = "lease revoke --owner 127.0.0.1";
+    let plan = output(&cluster, "", &format!("{line} --dry-run"));
+    assert!(plan.ends_with("workers/a workers/b ...\nwould revoke 1 lease\n"), "{plan}");
+    assert_eq!(json(&cluster, "", &format!("{line} --dry-run"))["leases"][0]["lease"], lease.trim());
+    assert_eq!(execute(&cluster, "", &format!("lease revoke {} --dry-run", lease.trim()), "").0, Some(2));
+    let (code, shown) = answering(&cluster, line, "");
+    assert!(code == Some(1) && shown.contains("workers/a") && shown.contains("Revoke 1 lease"), "{shown}");
+    assert_eq!(count(), 1);
+    assert_eq!((answering(&cluster, line, "y").0, count()), (Some(0), 0));
+    output(&cluster, "", "lease grant 1h");
+    assert_eq!((answering(&cluster, &format!("{line} --yes"), "n").0, count()), (Some(0), 0));
+}
+
+#[test]
+fn lease_commands_take_the_ids_that_etcdctl_prints() {
+    let cluster = Cluster::launch(4, &[1], "", |_| {});
+    let fails = |line: &str, expected: i32, text: &str| {
+        let (code, _, stderr) = execute(&cluster, "", line, "");
+        assert!(code == Some(expected) && stderr.contains(text), "{line}: {code:?} {stderr}");
+    };
+    output(&cluster, "", "lease grant 1h --id 3:7000");
+    for id in ["4000000000001b58", "4611686018427394904"] {
+        assert_eq!(json(&cluster, "", &format!("lease show {id}"))["lease"], "3:7000");
+    }
+    assert_eq!(output(&cluster, "", "lease renew 4000000000001b58"), "3:7000\n");
+    fails("lease show 7000", 2, "is not a lease ID");
+    fails("lease show 0000000000000001", 1, "expired or never existed");
+    fails("lease grant 1h --id 4000000000001b58", 2, "--shard");
+    assert_eq!(output(&cluster, "", "lease grant 1h --id 4000000000001b58 --shard 2"), "2:7000\n");
+    fails("lease revoke 4000000000001b58", 2, "2:7000 or 3:7000");
+    output(&cluster, "", "lease revoke 4000000000001b58 --shard 2");
+    output(&cluster, "", "lease revoke 4000000000001b58");
+    assert_eq!(json(&cluster, "", "lease list")["leases"], json!([]));
 }
 
 #[test]
@@ -126,7 +257,7 @@ fn the_log_names_user_and_key_but_no_value_or_secret() {
 #[test]
 fn the_memory_of_deleted_values_is_returned() {
     let cluster = Cluster::start(1, "[history]\nmax_bytes = 1048576\n");
-    let pid = cluster.pid(quorate::logic::ids::NodeId(1)).expect("it runs");
+    let pid = cluster.pid(NodeId(1)).expect("it runs");
     let memory_mib = || {
         let status = std::fs::read_to_string(format!("/proc/{pid}/status")).expect("it runs");
         let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:")).expect("Linux reports it");
