@@ -1,7 +1,7 @@
 //! backup, restore, check: save and restore all keys and users, and check a data directory for damage.
 //!
 //! `save` takes a backup, `directory` reads a directory of them, whose `names` have dates, and `housekeeping` deletes
-//! old ones. A `medium` keeps them in `files`, or as `objects` in a bucket.
+//! old ones, apart from the `spared`. A `medium` keeps them in `files`, or as `objects` in a bucket.
 
 mod directory;
 mod files;
@@ -11,6 +11,7 @@ mod names;
 #[cfg(feature = "object-store")]
 mod objects;
 mod save;
+mod spared;
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, Read, Seek, Write};
@@ -19,20 +20,22 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use quorate_etcd::files::snapshot::Snapshot;
-use serde_json::json;
+use serde_json::{Value, json};
 
+use self::directory::Latest;
 use super::cluster::ClusterArgs;
 use super::output;
+use super::partial_restore::PartArgs;
 use super::progress::Progress;
 use super::reshard::PortArgs;
-use super::text::{Keep, counted, parse_bytes, printable, shell_word};
-use super::undo::{self, Consent};
+use super::text::{Keep, counted, printable, shell_word};
 use super::{input, times};
+use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::kv::limits::caps;
 use crate::logic::kv::op::{Range, Record};
 use crate::messages::client::Consistency;
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::backup::{self, BackupError, Contents, ETCD_FORMAT, Options};
+use crate::node::maintenance::backup::{self, BackupError, Contents, ETCD_FORMAT, Listed, Options};
 use crate::node::maintenance::check::{self, Checked};
 use crate::node::maintenance::import::{self, Stage};
 use crate::node::maintenance::load::Summary;
@@ -47,8 +50,9 @@ pub(super) enum Command {
     /// complete, and only its owner can read it. The command reads it back, and `quorate status` then shows its age.
     ///
     /// In a directory, the file is named after its date. --keep deletes older backups only when the new one is
-    /// verified, and only those of the same cluster. A cluster that was founded again, or has lost all its keys, spares
-    /// the earlier ones.
+    /// verified, and only those of the same cluster. When the number of keys falls to half of its peak or less, it
+    /// spares the last backup before that fall, and the fullest one. They stay until the number has risen above half of
+    /// that peak, and falls again. Keys that never expire are also counted on their own.
     ///
     /// A bucket is configured by the environment, such as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and
     /// AWS_ENDPOINT_URL.
@@ -61,7 +65,7 @@ pub(super) enum Command {
     Backup {
         /// File or directory to write, or its URL; `-` for standard output. A new directory ends with a slash
         file: PathBuf,
-        /// Delete all but the newest N backups of this cluster in the directory
+        /// Delete all but the newest N backups of this cluster in the directory, and those that are spared
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         keep: Option<u32>,
         /// Only list the backups in the directory; needs no cluster
@@ -82,8 +86,9 @@ pub(super) enum Command {
     /// The snapshot of one of several etcd ports fills only the shard of that port, if it is read from a file. A
     /// snapshot in etcd's format must be a file, and is restored as by `quorate import`.
     ///
-    /// With --prefix, the cluster keeps working, and gets the keys with that prefix that it lacks. As `quorate undo`
-    /// does, the command shows its plan and asks first, and spares keys that change meanwhile. It deletes no key.
+    /// With --prefix or --match, the cluster keeps working, and gets those keys that it lacks. As `quorate undo`
+    /// does, the command shows its plan and asks first, and spares keys that change meanwhile. It deletes no key,
+    /// and restores none whose time to live has ended since the backup.
     #[command(after_help = "Examples:
   quorate restore monday.backup
   quorate restore monday.backup --check
@@ -94,7 +99,8 @@ pub(super) enum Command {
     Restore {
         /// File to read, or its URL; `-` for standard input
         file: PathBuf,
-        /// Take the latest backup in this directory; fails with the choices if they are of different clusters
+        /// Take the latest backup in this directory; warns if half of the keys were lost before it, and fails with the
+        /// choices if all were, or if the backups are of different clusters
         #[arg(long)]
         latest: bool,
         #[command(flatten)]
@@ -132,27 +138,6 @@ pub(super) enum Command {
     },
 }
 
-// The options for restoring some keys into a running cluster.
-#[derive(Debug, clap::Args)]
-#[command(next_help_heading = "Into a running cluster")]
-#[group(requires = "prefix", multiple = true, args = ["overwrite", "all", "hex", "yes", "dry_run"])]
-pub(super) struct PartArgs {
-    /// Restore only the keys that start with this prefix
-    #[arg(long, conflicts_with_all = ["port", "port_prefix", "above_revision", "shard"])]
-    prefix: Option<String>,
-    /// Also restore the keys that exist with another value
-    #[arg(long)]
-    overwrite: bool,
-    /// Allow an empty prefix, which selects all keys
-    #[arg(long)]
-    all: bool,
-    /// Read the prefix as hexadecimal
-    #[arg(long)]
-    hex: bool,
-    #[command(flatten)]
-    consent: Consent,
-}
-
 impl Command {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let chosen_in = match &self {
@@ -188,20 +173,16 @@ impl Command {
                 }
             }
             Self::Restore { file, latest, port, check, above_revision, part, cluster, .. } => {
-                let file = choose(&file, latest, cluster.json)?;
-                let Some(prefix) = &part.prefix else {
-                    return restore(&file, &port, check, above_revision, &cluster);
-                };
-                if prefix.is_empty() && !part.all {
-                    return Err(Failure::usage("the prefix is empty; to restore all keys, add --all"));
+                let (file, latest) = choose(&file, latest, cluster.json)?;
+                match part.keys()? {
+                    Some(keys) => part.run(&file, &keys, port.port.as_deref(), check, &cluster),
+                    None => restore(&file, latest, &port, check, above_revision, &cluster),
                 }
-                let consent = Consent { dry_run: check || part.consent.dry_run, ..part.consent };
-                undo::restore_prefix(&file, parse_bytes(prefix, part.hex)?, part.overwrite, consent, &cluster)
             }
             Self::Check { dir, latest, json } => {
-                let path = choose(&dir, latest, json)?;
+                let (path, latest) = choose(&dir, latest, json)?;
                 if path == Path::new("-") || medium::is_url(&path) || path.is_file() || is_pipe(&path) {
-                    return check_file(&path, json);
+                    return check_file(&path, latest, json);
                 }
                 check(&path, json)
                     .map_err(|failure| if has_backups(&path) { not_a_file(&path) } else { failure })
@@ -239,17 +220,29 @@ fn has_backups(path: &Path) -> bool {
     fs::read_dir(path).is_ok_and(|entries| entries.flatten().any(is_backup))
 }
 
-/// Returns the backup that the arguments name.
-fn choose(path: &Path, is_latest: bool, json: bool) -> Result<PathBuf, Failure> {
+/// Returns the backup that the arguments name, and what is known about it if it is the latest.
+fn choose(path: &Path, is_latest: bool, json: bool) -> Result<(PathBuf, Option<Latest>), Failure> {
     if !is_latest {
-        return Ok(medium::without_file_scheme(path).to_owned());
+        return Ok((medium::without_file_scheme(path).to_owned(), None));
     }
-    let file = directory::latest(as_directory(path)?)?;
+    let latest = directory::latest(as_directory(path)?)?;
     if !json {
         // If it turns out to be damaged, the user must know which one to avoid.
-        let _ = writeln!(io::stderr(), "quorate: the latest backup is {}", file.display());
+        let _ = writeln!(io::stderr(), "quorate: the latest backup is {}", latest.file.display());
     }
-    Ok(file)
+    // They come before the work, so that the user can still interrupt it.
+    print_warnings(&latest.warnings);
+    Ok((latest.file.clone(), Some(latest)))
+}
+
+/// Adds to a result what is known about the choice of its backup.
+fn with_choice(mut result: Value, latest: Option<Latest>) -> Value {
+    if let Some(Latest { warnings, spared, .. }) = latest {
+        let others = result["warnings"].as_array().into_iter().flatten().cloned();
+        result["warnings"] = warnings.into_iter().map(Value::from).chain(others).collect();
+        result["spared"] = spared;
+    }
+    result
 }
 
 pub(super) fn contents(summary: &Summary) -> String {
@@ -260,8 +253,12 @@ pub(super) fn contents(summary: &Summary) -> String {
 }
 
 pub(super) fn warn(summary: &Summary) {
-    for warning in &summary.warnings {
-        // The work is done, so a failure to print the warning does not matter.
+    print_warnings(&summary.warnings);
+}
+
+fn print_warnings(warnings: &[String]) {
+    for warning in warnings {
+        // A failure to print the warning must not fail the command.
         let _ = writeln!(io::stderr(), "quorate: warning: {}", printable(warning, Keep::Lines));
     }
 }
@@ -292,12 +289,22 @@ fn open_backup(path: &Path) -> Result<Box<dyn Read>, Failure> {
     Ok(Box::new(BufReader::new(input::open(Some(path))?.1)))
 }
 
-/// Reads the records of a range from a backup.
+/// Reads the records of a range from a backup, or from a snapshot in etcd's format.
 pub(super) fn list(path: &Path, range: &Range) -> Result<Spool<Record>, Failure> {
-    if open_etcd_snapshot(path)?.is_some() {
+    Ok(list_dated(path, range, None)?.records)
+}
+
+/// Like [`list`], but also returns what the file says about itself. The keys of a snapshot belong to `port`.
+pub(super) fn list_dated(path: &Path, range: &Range, port: Option<&Keyspace>) -> Result<Listed, Failure> {
+    if let Some(mut snapshot) = open_etcd_snapshot(path)? {
+        print_warnings(&snapshot.warnings);
+        let _waiting = Progress::waiting(format!("reading {}", path.display()));
+        return backup::list_snapshot(&mut snapshot, port.unwrap_or(&Keyspace::plain()), range);
+    }
+    if port.is_some() {
         return Err(Failure::usage(
-            "this file is a snapshot in etcd's format; restore it to a new cluster, such as that of `quorate up`, and \
-             use a backup of that cluster",
+            "the keys of this backup have the names of their ports already; leave out --port, which is only for a \
+             snapshot in etcd's format",
         ));
     }
     let progress = Progress::waiting(format!("reading {}", path.display()));
@@ -351,6 +358,7 @@ fn download_etcd_snapshot(url: &Path) -> Result<Option<Snapshot<'static>>, Failu
 
 fn restore(
     file: &Path,
+    latest: Option<Latest>,
     port: &PortArgs,
     only_checks: bool,
     seen_revision: Option<u64>,
@@ -376,21 +384,27 @@ fn restore(
             restore_backup(file, &options, only_checks, cluster)?
         }
     };
-    if only_checks {
-        return print_check(&restored, cluster);
-    }
     warn(&restored);
+    if only_checks {
+        let (text, value) = check_result(&restored);
+        return output::print(cluster.json, text, &with_choice(value, latest));
+    }
     let Summary { keys, users, warnings } = &restored;
     let value = json!({"keys": keys, "users": users, "warnings": warnings, "file": file.to_string_lossy()});
-    output::print(cluster.json, format_args!("restored {}", contents(&restored)), &value)
+    output::print(cluster.json, format_args!("restored {}", contents(&restored)), &with_choice(value, latest))
 }
 
 /// Prints the result of `--check` for a restore or an import.
 pub(super) fn print_check(summary: &Summary, cluster: &ClusterArgs) -> Result<u8, Failure> {
     warn(summary);
+    let (text, value) = check_result(summary);
+    output::print(cluster.json, text, &value)
+}
+
+fn check_result(summary: &Summary) -> (String, Value) {
     let value =
         json!({"keys": summary.keys, "users": summary.users, "warnings": summary.warnings, "done": false});
-    output::print(cluster.json, format_args!("{} can move; nothing was changed", contents(summary)), &value)
+    (format!("{} can move; nothing was changed", contents(summary)), value)
 }
 
 fn restore_etcd_snapshot(
@@ -451,7 +465,7 @@ impl From<BackupError> for Failure {
     }
 }
 
-fn check_file(path: &Path, json: bool) -> Result<u8, Failure> {
+fn check_file(path: &Path, latest: Option<Latest>, json: bool) -> Result<u8, Failure> {
     let name = path.display();
     if let Some(Snapshot { revision, warnings: notes, .. }) = open_etcd_snapshot(path)? {
         let mut lines = notes.clone();
@@ -472,7 +486,7 @@ fn check_file(path: &Path, json: bool) -> Result<u8, Failure> {
         "good": true, "format": "quorate", "keys": keys, "cluster": cluster, "time": time, "notes": [],
         "file": path.to_string_lossy(),
     });
-    output::print(json, text, &value)
+    output::print(json, text, &with_choice(value, latest))
 }
 
 fn check(dir: &Path, json: bool) -> Result<u8, Failure> {

@@ -156,6 +156,14 @@ def restore_a_lost_cluster(user: User, old: Nodes) -> None:
     assert user.run("get", f"large/{LARGE_VALUES - 1}").output.strip() == LARGE_VALUE
 
 
+def check_a_snapshot_of_etcd_gives_keys_as_a_backup_does(user: User) -> None:
+    start_small(user)
+    user.put("db/etcd.db", (Path(__file__).resolve().parents[1] / "cluster/etcd/snapshot.db").read_bytes())
+    assert user.run("get", "k02", "--backup", user.url("db/etcd.db")).output.strip() == "again"
+    user.run("restore", user.url("db/etcd.db"), "--prefix", "k02", "--yes")
+    assert user.run("get", "k02").output.strip() == "again"
+
+
 def check_denied_access_fails_at_once(user: User) -> None:
     start_small(user)
     requests: list[str] = []

@@ -4,10 +4,12 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use common::wait::wait_until;
-use common::{Cluster, quorate, run};
+use base64::Engine;
+use base64::prelude::BASE64_STANDARD;
+use common::wait::{wait_for, wait_until};
+use common::{Cluster, project_file, quorate, run};
 use quorate::logic::ids::NodeId;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// Runs commands in a directory, against a cluster.
 struct Operator<'a> {
@@ -21,7 +23,8 @@ impl<'a> Operator<'a> {
     }
 
     fn attempt(&self, line: &str) -> (Option<i32>, String, String) {
-        let patience = if line.starts_with("check") { "" } else { " --timeout 60s" };
+        let patience =
+            if line.starts_with("check") || line.contains("--timeout") { "" } else { " --timeout 60s" };
         let line = format!("{line}{patience}");
         run(quorate(&self.addresses, &Vec::from_iter(line.split(' '))).current_dir(self.dir))
     }
@@ -107,6 +110,130 @@ async fn a_cluster_that_has_lost_all_its_keys_spares_the_backups_with_them() {
     operator.fails("restore backups/ --latest --prefix app/ --yes", 1);
     operator.run(&format!("restore file://{} --prefix app/ --yes", operator.path(&good).display()));
     assert_eq!(operator.run("get app/a"), "precious");
+}
+
+#[tokio::test]
+async fn the_backup_before_a_large_fall_is_spared_and_named() {
+    let cluster = Cluster::start_without_launcher(1, "").await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let operator = Operator::new(&cluster, dir.path());
+    // In the first case, a key of bookkeeping survives. In the second, all keys have a time to live.
+    for (directory, option, survivor) in [("kept", "", "compact_rev_key"), ("expiring", " --ttl 1h", "app/c")]
+    {
+        operator.run("del --prefix compact_");
+        for key in ["app/a", "app/b", survivor] {
+            operator.run(&format!("put {key} precious{option}"));
+        }
+        let back_up = format!("backup {directory}/ --keep 1");
+        let good = operator.json(&back_up)["file"].as_str().expect("it is a text").to_owned();
+        let names_it = |warning: &str| warning.contains(&format!("restore {good} with 3 keys"));
+        operator.run("del --prefix app/");
+        let (_, stdout, stderr) = operator.attempt(&back_up);
+        assert!(stdout.contains(&format!("\nspared {good}: ")) && names_it(&stderr), "{stdout}{stderr}");
+        let done = operator.json(&back_up);
+        assert_eq!((&done["spared"], done["deleted"].as_array().map(Vec::len)), (&json!([good]), Some(1)));
+
+        let list = format!("backup {directory}/ --list");
+        let listed = operator.json(&list);
+        assert_eq!([0, 1].map(|at| &listed["backups"][at]["spared"]), [true, false]);
+        assert!(operator.run(&list).contains(".backup is spared: the last backup before a fall from 3 keys"));
+
+        let (code, _, stderr) =
+            operator.attempt(&format!("restore {directory}/ --latest --prefix app/ --yes"));
+        assert!(names_it(&stderr), "{code:?} {stderr}");
+        operator.run("del --prefix compact_");
+        for command in ["check", "restore --check", "restore"] {
+            let (code, stdout, stderr) = operator.attempt(&format!("{command} {directory}/ --latest --json"));
+            assert!(code == Some(0) && names_it(&stderr), "{command}: {stderr}");
+            let result: Value = serde_json::from_str(&stdout).expect("it is JSON");
+            assert!(result["warnings"][0].as_str().is_some_and(names_it), "{result}");
+            assert_eq!(result["spared"], json!([good]));
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_cluster_keeps_its_backups_in_one_series_when_all_its_disks_are_replaced() {
+    let mut cluster = Cluster::start_sharded(2, &[1, 1, 1], "").await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let operator = Operator::new(&cluster, dir.path());
+    let is_healthy = async || operator.attempt("status").0 == Some(0);
+    operator.run("put config precious");
+    wait_until("the cluster to be healthy", is_healthy).await;
+    operator.back_up(1);
+    let client = cluster.client().await;
+    let store_of = async |node| client.cluster_at(u64::MAX).await.ok().map(|map| map.nodes[&node].store);
+    for node in cluster.nodes() {
+        let old = cluster.wait_for("the map", async || store_of(node).await).await;
+        cluster.kill_node(node);
+        fs::remove_dir_all(cluster.data_dir(node)).expect("the directory can be deleted");
+        cluster.start_node(node);
+        wait_until("the node to heal", async || store_of(node).await.is_some_and(|new| new != old)).await;
+        wait_until("the cluster to be healthy", is_healthy).await;
+    }
+    let (second, deleted) = operator.back_up(1);
+    assert_eq!((deleted, &operator.json("check backups --latest")["file"]), (1, &json!(second)));
+}
+
+#[tokio::test]
+async fn a_stale_backup_of_a_lagging_replica_is_not_the_latest_and_begins_no_series() {
+    let mut cluster = Cluster::start_without_launcher(3, "").await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let operator = Operator::new(&cluster, dir.path());
+    operator.run("put config old");
+    cluster.settled(&cluster.client().await).await;
+    cluster.kill_node(NodeId(3));
+    operator.run("put config new");
+    // A backup waits for a node that is down until its timeout.
+    let back_up = async |options: &str| {
+        let line = format!("backup backups/ --keep 1 --json --timeout 2s{options}");
+        let attempt = async || serde_json::from_str::<Value>(&operator.attempt(&line).1).ok();
+        wait_for("a backup", async || attempt().await.filter(|done| done["file"].is_string())).await
+    };
+    let good = back_up("").await;
+    cluster.kill_node(NodeId(1));
+    cluster.kill_node(NodeId(2));
+    cluster.start_node(NodeId(3));
+    let stale = back_up(" --stale").await;
+    assert!(stale["warnings"].to_string().contains("--latest does not take this one"), "{stale}");
+    assert_eq!(operator.json("check backups --latest")["file"], good["file"]);
+    cluster.start_node(NodeId(1));
+    cluster.start_node(NodeId(2));
+    assert_eq!(operator.back_up(1).1, 2);
+}
+
+#[tokio::test]
+async fn keys_are_read_and_restored_from_a_snapshot_of_etcd() {
+    let cluster = Cluster::start_without_launcher(1, "").await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let operator = Operator::new(&cluster, dir.path());
+    // The file has overwritten and deleted keys, and etcd has listed those that are left.
+    let snapshot = project_file("tests/cluster/etcd/snapshot.db");
+    fs::copy(&snapshot, operator.path("etcd.db")).expect("it can be copied");
+    let listed = fs::read(snapshot.with_extension("json")).expect("it can be read");
+    let listed: Vec<Value> = serde_json::from_slice(&listed).expect("it is JSON");
+    let read = operator.run("range --backup etcd.db --json");
+    let read: Vec<Value> = read.lines().map(|line| serde_json::from_str(line).expect("it is JSON")).collect();
+    let revisions: Vec<_> = listed.iter().map(|record| record["mod_revision"].clone()).collect();
+    assert_eq!(Vec::from_iter(read.iter().map(|record| json!(record["modified"].to_string()))), revisions);
+
+    let permanent = listed.iter().find(|record| record["lease"].is_null()).expect("there is one");
+    let [key, value] = ["key", "value"].map(|field| {
+        let bytes = BASE64_STANDARD.decode(permanent[field].as_str().expect("a text")).expect("base64");
+        String::from_utf8(bytes).expect("UTF-8")
+    });
+    assert_eq!(operator.run(&format!("get {key} --backup etcd.db")), value);
+    operator.run(&format!("restore etcd.db --prefix {key} --yes"));
+    assert_eq!(operator.run(&format!("get {key}")), value);
+
+    let sharded = Cluster::start_sharded(2, &[1], "").await;
+    let operator = Operator::new(&sharded, dir.path());
+    assert!(operator.fails(&format!("restore etcd.db --prefix {key} --yes"), 2).contains("pass --port"));
+    assert!(operator.fails(&format!("restore etcd.db --port k8s --prefix {key} --yes"), 1).contains("{k8s}"));
+    operator.run(&format!("restore etcd.db --port k8s --prefix {{k8s}}{key} --yes"));
+    assert_eq!(operator.run(&format!("get {{k8s}}{key}")), value);
+    operator.run("backup own.backup");
+    assert!(operator.fails("restore own.backup --port k8s --prefix k --yes", 2).contains("leave out --port"));
 }
 
 #[tokio::test]

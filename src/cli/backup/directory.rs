@@ -1,5 +1,6 @@
 //! Reads what a directory of backups contains, for `--list`, `--latest` and `--keep`.
 
+use std::collections::BTreeMap;
 use std::iter;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,13 +9,13 @@ use std::sync::{Arc, OnceLock};
 use serde_json::{Value, json};
 
 use super::medium::{self, Medium};
-use super::names;
+use super::{names, spared};
 use crate::cli::progress::Progress;
 use crate::cli::text::{Keep, aligned, printable, shell_word, size_text};
 use crate::cli::{output, times};
 use crate::node::exit::{self, Failure};
 use crate::node::maintenance::backup::series::{self, Entry, Label, Totals};
-use crate::node::maintenance::backup::{BackupError, trailer};
+use crate::node::maintenance::backup::{BackupError, falls, trailer};
 
 /// The number of files that are read at the same time. In a bucket, each takes a round trip.
 const READERS: usize = 8;
@@ -87,37 +88,50 @@ pub(super) fn entries(found: &[Found]) -> Vec<Entry> {
 /// Prints the backups of a directory.
 pub(super) fn list(directory: &Path, json: bool) -> Result<u8, Failure> {
     let found = read(&*medium::open(directory, &Arc::default())?, directory)?;
-    let rows = numbered(&found);
-    let objects = rows.iter().map(|(found, series)| {
+    let rows = rows(&found);
+    let objects = rows.iter().map(|Row { found, series, spared }| {
         let totals = found.contents.as_ref().ok().map(|(totals, _)| totals);
         json!({
             "name": found.name, "file": directory.join(&found.name).to_string_lossy(), "bytes": found.size,
             "time": found.date.map(|date| times::exact(date * 1000)), "series": series,
             "cluster": totals.map(|it| &it.cluster), "keys": totals.map(|it| it.keys),
-            "error": found.contents.as_ref().err(),
+            "error": found.contents.as_ref().err(), "spared": spared.is_some(),
         })
     });
     let text = if rows.is_empty() { format!("{} has no backups", directory.display()) } else { table(&rows) };
     output::print(json, text, &json!({"backups": objects.collect::<Value>()}))
 }
 
-/// Returns each backup with the number of its series.
-fn numbered(found: &[Found]) -> Vec<(&Found, Option<usize>)> {
-    let entries = entries(found);
-    let mut rows: Vec<_> = found.iter().map(|found| (found, None)).collect();
-    for (number, series) in (1..).zip(series::all(&entries)) {
-        for entry in series {
-            let at = found.binary_search_by(|found| found.name.cmp(&entry.name)).expect("it was found");
-            rows[at].1 = Some(number);
-        }
-    }
-    rows
+/// A backup in a list.
+struct Row<'a> {
+    found: &'a Found,
+    /// The number of its series.
+    series: Option<usize>,
+    /// Why it is spared, if it is.
+    spared: Option<String>,
 }
 
-fn table(rows: &[(&Found, Option<usize>)]) -> String {
+fn rows(found: &[Found]) -> Vec<Row<'_>> {
+    let entries = entries(found);
+    let mut numbers = BTreeMap::new();
+    for (number, series) in (1..).zip(series::all(&entries)) {
+        numbers.extend(series.into_iter().map(|entry| (&entry.name, number)));
+    }
+    let falls = series::all_falls(&entries);
+    let mut reasons: BTreeMap<_, _> =
+        spared::reasons(&falls).map(|(entry, why)| (&entry.name, why)).collect();
+    let rows = found.iter().map(|found| Row {
+        found,
+        series: numbers.get(&found.name).copied(),
+        spared: reasons.remove(&found.name),
+    });
+    rows.collect()
+}
+
+fn table(rows: &[Row<'_>]) -> String {
     let mut table = vec![["DATE", "CLUSTER", "SERIES", "KEYS", "SIZE", "FILE"].map(str::to_owned)];
-    let mut problems = Vec::new();
-    for (found, series) in rows {
+    let mut notes = Vec::new();
+    for Row { found, series, spared } in rows {
         let totals = found.contents.as_ref().ok().map(|(totals, _)| totals);
         let name = printable(&found.name, Keep::Nothing);
         let cells = [
@@ -129,35 +143,57 @@ fn table(rows: &[(&Found, Option<usize>)]) -> String {
             Some(name.clone()),
         ];
         table.push(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned())));
-        problems.extend(found.contents.as_ref().err().map(|error| format!("\n{name}: {error}")));
+        notes.extend(found.contents.as_ref().err().map(|error| format!("\n{name}: {error}")));
+        notes.extend(spared.as_ref().map(|reason| format!("\n{name} is spared: {reason}")));
     }
-    aligned(&table) + &problems.concat()
+    aligned(&table) + &notes.concat()
+}
+
+/// The latest backup of a directory.
+pub(super) struct Latest {
+    pub file: PathBuf,
+    /// The reasons for which the user may want another one.
+    pub warnings: Vec<String>,
+    /// The backups from before its number of keys fell, as a JSON list.
+    pub spared: Value,
+}
+
+impl Latest {
+    fn new(directory: &Path, found: &[Found], entries: &[Entry], latest: &Entry) -> Latest {
+        let history = series::history_of(entries, &latest.name);
+        let (falls, _) = falls::find(&history);
+        let mut warnings: Vec<_> =
+            falls.iter().map(|fall| spared::warning(directory, fall, latest)).collect();
+        for ahead in
+            history.iter().filter(|entry| entry.is_behind() && !latest.totals.is_later_than(&entry.totals))
+        {
+            let file = directory.join(&ahead.name);
+            warnings
+                .push(format!("the stale {} is newer in some shards, and older in others", file.display()));
+        }
+        warnings.extend(unreadable(found).map(|(name, error)| {
+            format!("the older {name} was not compared with the latest backup: {error}")
+        }));
+        Latest { file: directory.join(&latest.name), warnings, spared: spared::files(directory, &falls) }
+    }
 }
 
 /// Returns the latest backup of a directory. It fails if that is a matter of choice.
-pub(super) fn latest(directory: &Path) -> Result<PathBuf, Failure> {
+pub(super) fn latest(directory: &Path) -> Result<Latest, Failure> {
     let found = read(&*medium::open(directory, &Arc::default())?, directory)?;
     let entries = entries(&found);
     let candidates = series::candidates(&entries);
     let newest = candidates.last().map_or(0, |entry| entry.date);
     let is_unreadable = |found: &Found| found.contents.is_err() && found.date > Some(newest);
     let all = series::all(&entries);
-    let oldest_of_series = all.last().and_then(|series| series.first()).map(|entry| entry.date);
+    let oldest_of_series = all.last().and_then(|series| series.iter().map(|entry| entry.date).min());
     let is_undelivered =
         |found: &Found| found.had_outage && found.date.is_some() && found.date < oldest_of_series;
     let why = match &candidates[..] {
         _ if found.iter().any(is_unreadable) => "the newest file cannot be read",
         // A file that the store fails to deliver now may be the last of another series.
         _ if found.iter().any(is_undelivered) => "the store does not deliver all files",
-        [only] => {
-            for (name, error) in unreadable(&found) {
-                let name = printable(name, Keep::Nothing);
-                output::warn(format_args!(
-                    "the older {name} was not compared with the latest backup: {error}"
-                ));
-            }
-            return Ok(directory.join(&only.name));
-        }
+        [only] => return Ok(Latest::new(directory, &found, &entries, only)),
         [] => "no backup has a name of the form quorate-TIME.backup",
         _ => {
             "the newest is not known to replace the others, as after a cluster was founded again or lost its keys"
@@ -167,10 +203,11 @@ pub(super) fn latest(directory: &Path) -> Result<PathBuf, Failure> {
     if found.is_empty() {
         return Err(Failure::new(exit::REFUSED, format!("{place} has no backups; check the path")));
     }
-    let mut choices = numbered(&found);
+    let mut choices = rows(&found);
     if !candidates.is_empty() {
-        choices.retain(|(found, _)| {
-            is_unreadable(found) || is_undelivered(found) || candidates.iter().any(|it| it.name == found.name)
+        choices.retain(|Row { found, spared, .. }| {
+            let is_candidate = spared.is_some() || candidates.iter().any(|it| it.name == found.name);
+            is_candidate || is_unreadable(found) || is_undelivered(found)
         });
     }
     let text = format!(
@@ -179,6 +216,6 @@ pub(super) fn latest(directory: &Path) -> Result<PathBuf, Failure> {
         table(&choices),
         shell_word(&place.to_string())
     );
-    let had_outage = choices.iter().any(|(found, _)| found.had_outage);
+    let had_outage = choices.iter().any(|row| row.found.had_outage);
     Err(Failure::new(if had_outage { exit::UNAVAILABLE } else { exit::REFUSED }, text))
 }

@@ -5,10 +5,12 @@ use std::path::{Path, PathBuf};
 
 use super::directory::{self, Found};
 use super::medium::Medium;
+use super::spared;
 use crate::cli::progress::Progress;
 use crate::cli::text::{counted, shell_word};
 use crate::mapreduce::task::Control;
 use crate::node::exit::{self, Failure};
+use crate::node::maintenance::backup::falls::{Counts, Fall};
 use crate::node::maintenance::backup::series::{self, Entry};
 
 pub(super) struct Housekeeping<'a> {
@@ -20,14 +22,21 @@ pub(super) struct Housekeeping<'a> {
     pub keep: Option<usize>,
 }
 
+/// What has become of the earlier backups.
+#[derive(Default)]
+pub(super) struct Outcome<'a> {
+    pub deleted: Vec<PathBuf>,
+    pub falls: Vec<Fall<'a>>,
+}
+
 impl Housekeeping<'_> {
-    /// Returns the deleted backups. `found` is the directory before the backup, and `entries` ends with the new one.
-    pub(super) fn run(
+    /// Deletes what the new backup replaces. `found` is the directory before it, and `entries` ends with it.
+    pub(super) fn run<'e>(
         &self,
         found: &Result<Vec<Found>, Failure>,
-        entries: &[Entry],
+        entries: &'e [Entry],
         warnings: &mut Vec<String>,
-    ) -> Result<Vec<PathBuf>, Failure> {
+    ) -> Result<Outcome<'e>, Failure> {
         let new = entries.last().expect("there is a new backup");
         let is_alone = match found {
             Ok(found) if !found.is_empty() => false,
@@ -35,19 +44,28 @@ impl Housekeeping<'_> {
         };
         let found = match found {
             Ok(found) => found,
-            Err(_) if is_alone => return Ok(Vec::new()),
+            Err(_) if is_alone => return Ok(Outcome::default()),
             Err(failure) if self.keep.is_some() => return Err(self.after_backup(failure)),
             Err(failure) => {
                 warnings.push(failure.message.clone());
-                return Ok(Vec::new());
+                return Ok(Outcome::default());
             }
         };
-        let pruning = series::prune(entries, &new.name, self.keep.unwrap_or(usize::MAX));
+        let pruning = series::prune(entries, new, self.keep.unwrap_or(usize::MAX));
+        if new.is_behind() {
+            let text = "the replicas lack writes that the backup before this one has, so --latest does not take this \
+                        one, and --keep deletes it first";
+            warnings.push(text.to_owned());
+        } else {
+            let lasting =
+                pruning.falls.iter().filter(|fall| Counts::of(&new.totals).has_fallen_from(fall.peak));
+            warnings.extend(lasting.map(|fall| spared::warning(self.directory, fall, new)));
+        }
         if pruning.foreign > 0 {
             warnings.push(format!(
-                "{} also has {} that the new one does not replace, such as those from before a cluster was restored or \
-                 lost its keys. They may be the only copy of that data, so --keep spares them, and --latest asks for a \
-                 choice. If this cluster lacks data, restore one of them; see `quorate backup {} --list`",
+                "{} also has {} that the new one does not replace, such as those from before a cluster was founded \
+                 again or restored. They may be the only copy of that data, so --keep leaves them, and --latest asks \
+                 for a choice. If this cluster lacks data, restore one of them; see `quorate backup {} --list`",
                 self.directory.display(),
                 counted(pruning.foreign as u64, "backup"),
                 shell_word(&self.directory.to_string_lossy())
@@ -58,7 +76,7 @@ impl Housekeeping<'_> {
         );
         let surplus: Vec<PathBuf> =
             pruning.surplus.iter().map(|entry| self.directory.join(&entry.name)).collect();
-        self.delete(&surplus, warnings).map(|()| surplus)
+        self.delete(&surplus, warnings).map(|()| Outcome { deleted: surplus, falls: pruning.falls })
     }
 
     /// Fails if the store hides the new backup, so that `--latest` would not find it. Returns whether the directory is

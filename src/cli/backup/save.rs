@@ -9,9 +9,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde_json::json;
 
 use super::directory::Found;
-use super::housekeeping::Housekeeping;
+use super::housekeeping::{Housekeeping, Outcome};
 use super::medium::{self, Medium};
-use super::{contents, directory, names, warn};
+use super::{contents, directory, names, spared, warn};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::output;
 use crate::cli::progress::Progress;
@@ -95,13 +95,17 @@ pub(super) fn to_directory(
         let housekeeping =
             Housekeeping { medium: &*medium, control: &control, directory: path, file: &file, keep };
         let mut summary = summary;
-        let deleted = housekeeping.run(&found, &entries, &mut summary.warnings);
+        let outcome = housekeeping.run(&found, &entries, &mut summary.warnings);
         warn(&summary);
-        let deleted = deleted?;
+        let Outcome { deleted, falls } = outcome?;
         let mut lines = vec![format!("saved {} to {}", contents(&summary), file.display())];
         lines.push(format!("verified {}", file.display()));
         lines.extend(deleted.iter().map(|old| format!("deleted {}", old.display())));
+        for (entry, reason) in spared::reasons(&falls) {
+            lines.push(format!("spared {}: {reason}", path.join(&entry.name).display()));
+        }
         let mut value = to_json(&summary, &file);
+        value["spared"] = spared::files(path, &falls);
         value["deleted"] = deleted.iter().map(|old| old.to_string_lossy()).collect();
         return output::print(cluster.json, lines.join("\n"), &value);
     }

@@ -8,8 +8,10 @@
 //! `placing` maps a backup to the cluster: `layout` its keys and leases, and `port_move` the permissions of a port that
 //! gets a name. `reshard` copies a cluster into one with another number of shards, and `reopen` gives that copy up.
 //! `listing` reads the keys of a backup without a cluster. `series` decides which backups of a directory replace each
-//! other, by what `trailer` appends to each. `record` asks the cluster who it is, and tells it of a verified backup.
+//! other, by what `trailer` appends to each, and `falls` which are spared. `record` asks the cluster who it is, and
+//! tells it of a verified backup.
 
+pub(crate) mod falls;
 mod layout;
 mod listing;
 mod loading;
@@ -33,7 +35,7 @@ use futures_util::stream::{StreamExt, TryStreamExt, iter};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
-pub(crate) use self::listing::list;
+pub(crate) use self::listing::{Listed, list, list_snapshot};
 use self::loading::Restore;
 pub(crate) use self::placing::Options;
 pub(crate) use self::port_move::PortMove;

@@ -1,38 +1,57 @@
 //! What a backup and its cluster note about each other.
 
+use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::series::Identity;
 use crate::client::Client;
 use crate::logic::clerk_error::ClerkError;
-use crate::logic::cluster::CatalogChange;
+use crate::logic::cluster::{CatalogChange, ClusterMap, MAP_KEY};
 use crate::logic::features::BACKUP_DATES;
+use crate::logic::kv::op::Range;
+use crate::logic::messagepack;
+use crate::messages::client::Consistency;
 use crate::node::monitoring::cluster_status::{ask_statuses, shards};
 
-/// The backup is done, so its command does not wait long for a system shard without a leader.
-const NOTE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A backup needs only the data shards, so its command does not wait long for the system shard.
+const SYSTEM_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns what tells this cluster from others of its name.
 pub(crate) async fn identity(client: &Client) -> Result<Identity, ClerkError> {
     let map = client.await_cluster().await?;
-    let stores = |is_removed: bool| {
-        let nodes = map.nodes.values().filter(|member| member.removed == is_removed && member.store != 0);
-        nodes.map(|member| member.store).collect()
-    };
     // Log time starts at 0, and stands still while the cluster does.
     let asked = ask_statuses(&client.failing_fast(), &map).await;
     let age_ms = shards(&asked).iter().map(|(_, replica)| replica.time_ms).max().unwrap_or(0);
     Ok(Identity {
-        stores: stores(false),
-        former_stores: stores(true),
+        stores: map.members().map(|(_, member)| member.store).filter(|store| *store != 0).collect(),
+        former_stores: former_stores(client, &map).await,
         recovery: map.recovery,
         age: age_ms / 1000,
+        is_stale: client.reads_stale(),
     })
+}
+
+/// Returns the data directories that the cluster has had. A node that heals keeps its number, so only the earlier maps
+/// name its old directory. No backup has those maps, so a restored cluster does not inherit them.
+///
+/// If they cannot be read, the cluster may not recognize its backups, and then deletes none.
+async fn former_stores(client: &Client, map: &ClusterMap) -> BTreeSet<u64> {
+    let removed = map.nodes.values().filter(|member| member.removed);
+    let mut stores: BTreeSet<u64> = removed.map(|member| member.store).collect();
+    let system = client.with_shard(map.system_shard()).with_consistency(Consistency::Stale);
+    let mut pages = system.with_deadline(SYSTEM_TIMEOUT).pages(Range::prefix(format!("{MAP_KEY}/")));
+    while let Ok(Some(records)) = pages.next().await {
+        let maps =
+            records.iter().filter_map(|record| messagepack::from_slice::<ClusterMap>(&record.value).ok());
+        stores.extend(maps.flat_map(|map| map.nodes.into_values()).map(|member| member.store));
+    }
+    stores.remove(&0);
+    stores
 }
 
 /// Tells the cluster that a backup of this date is verified, if its feature level lets it remember that.
 pub(crate) async fn note(client: &Client, date: SystemTime) -> Result<(), ClerkError> {
-    let client = client.with_deadline(NOTE_TIMEOUT);
+    let client = client.with_deadline(SYSTEM_TIMEOUT);
     if client.await_cluster().await?.level >= BACKUP_DATES {
         let unix_ms = date.duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         client.change_catalog(fastrand::u64(1..), CatalogChange::NoteBackup { unix_ms }).await?;

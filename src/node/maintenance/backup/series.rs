@@ -1,8 +1,12 @@
 //! Decides which backups of a directory belong together, which of them may be deleted, and which is the latest.
 //!
-//! A *series* is the backups of one cluster, as long as each continues the one before it. Only a backup of the same
-//! series proves that an older one is no longer needed. The name of a cluster proves nothing, because a cluster that is
-//! founded again has the same name. So each backup gets a [`Label`] with the IDs of the data directories of its nodes.
+//! A *history* is the backups of one cluster, as long as its revisions grow. Only a backup of the same history proves
+//! that an older one is no longer needed, and `falls` names those that stay nevertheless. The name of a cluster proves
+//! nothing, because a cluster that is founded again has the same name. So each backup gets a [`Label`] with the IDs of
+//! the data directories of its nodes.
+//!
+//! A history is divided into *series* where the cluster has lost all its keys. The latest backup is then a matter of
+//! choice. Release 0.7.0 knows only series, and deletes no backup of an earlier one.
 //!
 //! Earlier releases wrote no labels. The first label of a cluster adopts their backups if the cluster is old enough to
 //! have made them.
@@ -12,6 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
+use super::falls::{self, Counts, Fall, is_fall};
 use crate::logic::kv::op::Revision;
 
 /// What a backup has, in numbers.
@@ -44,11 +49,11 @@ impl Totals {
     }
 
     /// Programs may have written a few keys since the loss. But a cluster in which about as many have taken the place
-    /// of the old ones may be a queue, or get its keys with each deployment, and its backups must not pile up.
+    /// of the old ones may be a queue, or get its keys with each deployment.
     fn has_lost_all_of(&self, earlier: &Totals) -> bool {
         let mut shards = self.oldest_keys.iter().zip(&earlier.revisions);
         let has_survivor = shards.any(|(oldest, then)| oldest.is_some_and(|created| created <= *then));
-        earlier.permanent_keys > 0 && self.permanent_keys <= earlier.permanent_keys / 2 && !has_survivor
+        is_fall(earlier.permanent_keys, self.permanent_keys) && !has_survivor
     }
 }
 
@@ -61,12 +66,21 @@ pub(crate) struct Label {
     /// The last recovery of the cluster.
     pub recovery: u64,
     pub series: u64,
-    /// It grows with each backup of the cluster, whatever the clocks say.
+    /// It grows with each backup of the cluster, whatever the clocks say, or is [`BEHIND`].
     pub sequence: u64,
     /// The first and the last date of the backups without labels that belong to the series, if their cluster has the
     /// same name.
     pub adopts: (u64, u64),
+    /// The first series of the history, if that is another.
+    pub origin: Option<u64>,
+    /// The highest counts since the last fall.
+    pub peak: Counts,
+    /// The date of the last backup before each fall whose backups are spared.
+    pub falls: Vec<u64>,
 }
+
+/// The sequence of a stale backup that lacks writes of the one before it. So every release takes it for the oldest.
+const BEHIND: u64 = 0;
 
 /// A backup in a directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -78,16 +92,25 @@ pub(crate) struct Entry {
     pub label: Option<Label>,
 }
 
+impl Entry {
+    /// Whether it is a stale backup that lacks writes of the one before it.
+    pub(crate) fn is_behind(&self) -> bool {
+        self.label.as_ref().is_some_and(|label| label.sequence == BEHIND)
+    }
+}
+
 /// What tells a cluster from others of its name.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Identity {
     /// The IDs of the data directories of the members.
     pub stores: BTreeSet<u64>,
-    /// Those of the nodes that were removed.
+    /// Those of the nodes that were removed, and those that were replaced.
     pub former_stores: BTreeSet<u64>,
     pub recovery: u64,
     /// It has existed for at least this many seconds.
     pub age: u64,
+    /// Whether it is read without its leaders, so that a lower revision does not show that it was set back.
+    pub is_stale: bool,
 }
 
 impl Identity {
@@ -105,23 +128,52 @@ pub(crate) fn label(
     totals: &Totals,
     date: u64,
 ) -> Label {
+    let label = place(entries, has_unreadable, cluster, totals, date);
+    if label.sequence == BEHIND {
+        return label;
+    }
+    let new = Entry { name: String::new(), date, totals: totals.clone(), label: Some(label.clone()) };
+    let entries = [entries, &[new]].concat();
+    let (falls, peak) = falls::find(&history_of(&entries, ""));
+    Label { peak, falls: falls.iter().map(|fall| fall.last.date).collect(), ..label }
+}
+
+/// Returns the part of a label that places a new backup in a series.
+fn place(entries: &[Entry], has_unreadable: bool, cluster: &Identity, totals: &Totals, date: u64) -> Label {
     let own = entries.iter().filter_map(|entry| Some((entry, entry.label.as_ref()?)));
     let last = own.filter(|(_, label)| cluster.has_made(label)).max_by_key(|(_, label)| label.sequence);
-    // The date puts the new backup after those that cannot be read now, in case they can be later.
-    let sequence = last.map_or(0, |(_, last)| last.sequence).saturating_add(1).max(date);
-    // Series are named without chance, so that two commands that run at the same time agree.
-    let (series, first_adopted) = match last {
-        Some((entry, last)) if totals.continues(&entry.totals) => (last.series, last.adopts.0),
-        Some((_, last)) => (hash([last.series, last.sequence]), date),
-        None => {
-            // The new backup must not join a series with which it was not compared.
-            let unique = (cluster.stores.is_empty() || has_unreadable).then_some(date);
-            let series = hash(cluster.stores.iter().copied().chain([cluster.recovery]).chain(unique));
-            (series, first_to_adopt(entries, cluster, totals, date))
-        }
+    let new = Label {
+        stores: cluster.stores.clone(),
+        recovery: cluster.recovery,
+        // The date puts the new backup after those that cannot be read now, in case they can be later.
+        sequence: last.map_or(0, |(_, last)| last.sequence).saturating_add(1).max(date),
+        adopts: (date, date),
+        ..Label::default()
     };
-    let stores = cluster.stores.clone();
-    Label { stores, recovery: cluster.recovery, series, sequence, adopts: (first_adopted, date) }
+    // Series are named without chance, so that two commands that run at the same time agree.
+    let Some((entry, last)) = last else {
+        // The new backup must not join a series with which it was not compared.
+        let unique = (cluster.stores.is_empty() || has_unreadable).then_some(date);
+        let series = hash(cluster.stores.iter().copied().chain([cluster.recovery]).chain(unique));
+        return Label { series, adopts: (first_to_adopt(entries, cluster, totals, date), date), ..new };
+    };
+    let next = hash([last.series, last.sequence]);
+    let origin = origin_of(entries, last.series);
+    if totals.continues(&entry.totals) {
+        Label { series: last.series, origin, adopts: (last.adopts.0, date), ..new }
+    } else if totals.is_later_than(&entry.totals) {
+        Label { series: next, origin: origin.or(Some(last.series)), ..new }
+    } else if cluster.is_stale {
+        Label { series: last.series, origin, sequence: BEHIND, ..new }
+    } else {
+        Label { series: next, ..new }
+    }
+}
+
+/// Returns the first series of the history of a series, if that is another. The labels of 0.7.0 do not repeat it.
+fn origin_of(entries: &[Entry], series: u64) -> Option<u64> {
+    let labels = entries.iter().filter_map(|entry| entry.label.as_ref());
+    labels.filter(|label| label.series == series).find_map(|label| label.origin)
 }
 
 fn hash(numbers: impl IntoIterator<Item = u64>) -> u64 {
@@ -189,23 +241,57 @@ fn newest<'a>(series: &[&'a Entry]) -> &'a Entry {
     series.last().expect("a series has a backup")
 }
 
+/// Returns all histories, each from its oldest backup to its newest.
+fn histories(entries: &[Entry]) -> Vec<Vec<&Entry>> {
+    let mut all = all(entries);
+    all.sort_by_key(|series| newest(series).label.as_ref().map(|label| label.sequence));
+    let mut named: BTreeMap<u64, Vec<&Entry>> = BTreeMap::new();
+    let mut unnamed = Vec::new();
+    for series in all {
+        match &newest(&series).label {
+            Some(label) => {
+                let origin = origin_of(entries, label.series).unwrap_or(label.series);
+                named.entry(origin).or_default().extend(series);
+            }
+            None => unnamed.push(series),
+        }
+    }
+    named.values_mut().for_each(|history| history.sort_by_key(|entry| !entry.is_behind()));
+    unnamed.into_iter().chain(named.into_values()).collect()
+}
+
+/// Returns the history that has the backup with this name.
+pub(crate) fn history_of<'a>(entries: &'a [Entry], name: &str) -> Vec<&'a Entry> {
+    let own = histories(entries).into_iter().find(|history| history.iter().any(|entry| entry.name == name));
+    own.expect("the backup is in the directory")
+}
+
+/// Returns the falls of all histories.
+pub(crate) fn all_falls(entries: &[Entry]) -> Vec<Fall<'_>> {
+    histories(entries).iter().flat_map(|history| falls::find(history).0).collect()
+}
+
 /// The outcome of a new backup for the others.
 pub(crate) struct Pruning<'a> {
     /// The backups to delete, oldest first.
     pub surplus: Vec<&'a Entry>,
-    /// The number of backups of other series.
+    /// The falls whose backups are spared, oldest first.
+    pub falls: Vec<Fall<'a>>,
+    /// The number of backups of other histories.
     pub foreign: usize,
 }
 
-/// Decides which backups the verified one with this name replaces, if `keep` of its series stay.
-pub(crate) fn prune<'a>(entries: &'a [Entry], verified: &str, keep: usize) -> Pruning<'a> {
+/// Decides which backups a verified one replaces, if the newest `keep` of its history stay.
+pub(crate) fn prune<'a>(entries: &'a [Entry], verified: &Entry, keep: usize) -> Pruning<'a> {
     assert!(keep > 0, "the new backup stays");
-    let own = all(entries).into_iter().find(|series| series.iter().any(|entry| entry.name == verified));
-    let mut surplus = own.expect("the new backup is in the directory");
+    let mut surplus = history_of(entries, &verified.name);
     let foreign = entries.len() - surplus.len();
-    surplus.retain(|entry| entry.name != verified);
-    surplus.truncate(surplus.len().saturating_sub(keep - 1));
-    Pruning { surplus, foreign }
+    let (falls, _) = falls::find(&surplus);
+    let stays: BTreeSet<_> =
+        falls.iter().flat_map(Fall::spared).chain([verified]).map(|it| &it.name).collect();
+    surplus.truncate(surplus.len().saturating_sub(keep));
+    surplus.retain(|entry| !stays.contains(&entry.name) && verified.totals.is_later_than(&entry.totals));
+    Pruning { surplus, falls, foreign }
 }
 
 /// Returns the newest backup of each series that someone who asks for the latest backup may mean, oldest first.

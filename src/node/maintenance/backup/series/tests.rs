@@ -1,5 +1,7 @@
 use super::*;
 
+mod year;
+
 const HOUR: u64 = 3600;
 
 /// A cluster with a schedule. It knows the truth that the rules have to infer.
@@ -13,6 +15,8 @@ struct World {
     next_store: u64,
     /// It grows whenever data is lost.
     era: u64,
+    /// The era in which the cluster was founded.
+    founded: u64,
     /// The number of keys in the last backup, and whether the cluster has been empty since.
     saved_keys: u64,
     was_emptied: bool,
@@ -30,6 +34,7 @@ impl World {
             date: 1000 * HOUR,
             next_store: 0,
             era: 0,
+            founded: 0,
             saved_keys: 0,
             was_emptied: false,
             truth: BTreeMap::new(),
@@ -53,6 +58,7 @@ impl World {
             ..Totals::default()
         };
         self.era += 1;
+        self.founded = self.era;
         self.saved_keys = 0;
     }
 
@@ -92,11 +98,28 @@ impl World {
 
     /// Takes a backup, and returns the names of those that it deletes.
     fn back_up(&mut self, keep: usize) -> Vec<String> {
-        let name = self.add(true);
-        let surplus = prune(&self.entries, &name, keep).surplus;
+        self.add(true);
+        let surplus = prune(&self.entries, self.entries.last().expect("it was added"), keep).surplus;
         let deleted: Vec<String> = surplus.iter().map(|entry| entry.name.clone()).collect();
         self.entries.retain(|entry| !deleted.contains(&entry.name));
         deleted
+    }
+
+    /// Takes a backup with each of these numbers of keys.
+    fn back_up_with(&mut self, keep: usize, counts: &[u64]) {
+        for keys in counts {
+            self.set_keys(*keys);
+            self.back_up(keep);
+        }
+    }
+
+    /// Returns the number of keys in each backup.
+    fn counts(&self) -> Vec<u64> {
+        self.entries.iter().map(|entry| entry.totals.keys).collect()
+    }
+
+    fn spared(&self) -> Vec<&str> {
+        all_falls(&self.entries).iter().flat_map(Fall::spared).map(|entry| entry.name.as_str()).collect()
     }
 
     fn candidates(&self) -> Vec<&str> {
@@ -134,14 +157,77 @@ fn a_cluster_that_has_lost_its_keys_keeps_the_earlier_backups_when_it_gets_new_o
 }
 
 #[test]
-fn a_few_new_keys_do_not_hide_the_loss_of_all_but_a_cleanup_or_a_deployment_is_none() {
-    for (steps, deletes) in [([0, 1], false), ([1, 1], true), ([0, 90], true)] {
+fn only_the_loss_of_all_keys_makes_the_latest_backup_a_choice() {
+    for (steps, candidates) in [([0, 1], 2), ([1, 1], 1), ([0, 90], 1)] {
         let mut world = World::new();
-        world.set_keys(100);
-        world.back_up(1);
+        world.back_up_with(1, &[100]);
         steps.into_iter().for_each(|keys| world.set_keys(keys));
-        assert_eq!(!world.back_up(1).is_empty(), deletes, "{steps:?}");
+        assert_eq!(world.back_up(1).is_empty(), steps[1] == 1, "{steps:?}");
+        assert_eq!(world.candidates().len(), candidates, "{steps:?}");
     }
+}
+
+#[test]
+fn the_backups_before_a_fall_are_spared() {
+    let cases: [(&str, usize, &[u64], &[u64]); 10] = [
+        ("one key survives", 1, &[1000, 1000, 1, 1, 1], &[1000, 1]),
+        ("less than half is lost", 1, &[1000, 501, 501], &[501]),
+        ("a small fall follows", 1, &[1000, 3, 1, 1], &[1000, 3, 1]),
+        ("programs write keys again", 1, &[1000, 1, 400, 1, 2000, 2000], &[1000, 400, 2000]),
+        ("a comparable fall follows", 1, &[1000, 1, 501, 1, 1], &[501, 1]),
+        ("a backup runs during the loss", 2, &[1000, 600, 10, 10, 10], &[1000, 600, 10, 10]),
+        ("a slow loss", 3, &[1000, 800, 600, 400, 400, 400], &[1000, 600, 400, 400, 400]),
+        ("a loss that is slower than the backups last", 1, &[1000, 800, 600, 400, 300], &[600, 300]),
+        ("a queue", 1, &[90, 0, 100, 0, 80, 0, 70, 0], &[70, 0]),
+        ("an empty cluster", 1, &[0, 0, 0], &[0]),
+    ];
+    for (case, keep, counts, kept) in cases {
+        let mut world = World::new();
+        world.back_up_with(keep, counts);
+        assert_eq!(world.counts(), kept, "{case}");
+    }
+}
+
+#[test]
+fn a_fall_is_found_among_the_labels_of_0_7_0_and_outlasts_later_ones() {
+    let mut world = World::new();
+    let add_as_0_7_0 = |world: &mut World, keys| {
+        world.set_keys(keys);
+        world.add(true);
+        let label = world.entries.last_mut().and_then(|entry| entry.label.as_mut()).expect("it has one");
+        (label.origin, label.peak, label.falls) = Default::default();
+    };
+    [1000, 1000, 1].into_iter().for_each(|keys| add_as_0_7_0(&mut world, keys));
+    assert_eq!((world.spared(), world.candidates()), (vec!["b1"], vec!["b2"]));
+    world.back_up_with(1, &[1, 0]);
+    add_as_0_7_0(&mut world, 2000);
+    world.back_up_with(1, &[2000, 2000]);
+    assert_eq!(world.counts(), [1000, 1, 2000]);
+}
+
+#[test]
+fn a_backup_without_a_trailer_does_not_feign_a_fall_of_the_permanent_keys() {
+    let mut world = World::new();
+    world.set_keys(100);
+    world.add(false);
+    world.totals.permanent_keys = 10;
+    assert_eq!(world.back_up(1), ["b0"]);
+}
+
+#[test]
+fn a_stale_backup_that_is_behind_replaces_nothing_newer_and_begins_no_series() {
+    let mut world = World::new();
+    world.back_up_with(1, &[100, 100]);
+    world.identity.is_stale = true;
+    world.totals.revisions[0] -= 1;
+    (world.totals.keys, world.totals.permanent_keys) = (1, 1);
+    assert_eq!([world.back_up(1), world.back_up(1)], [vec![], vec!["b2"]]);
+    assert_eq!((world.candidates(), world.spared()), (vec!["b1"], vec![]));
+    world.totals.revisions[0] -= 1;
+    assert!(world.back_up(1).is_empty());
+    world.totals.revisions[0] += 2;
+    world.set_keys(100);
+    assert_eq!(world.back_up(1), ["b3", "b4", "b1"]);
 }
 
 #[test]
@@ -224,12 +310,15 @@ fn whatever_happens_only_replaced_backups_are_deleted_and_the_latest_is_never_a_
                 _ => {
                     let deleted = world.back_up(keep);
                     let era_of = |name: &String| world.truth[name].0;
-                    assert!(deleted.iter().all(|name| era_of(name) == world.era), "seed {seed}");
+                    assert!(deleted.iter().all(|name| era_of(name) >= world.founded), "seed {seed}");
                     let own: Vec<_> =
                         world.entries.iter().filter(|it| era_of(&it.name) == world.era).collect();
-                    assert!(own.len() == keep || own.len() < keep && deleted.is_empty(), "seed {seed}");
-                    let oldest = own.iter().map(|entry| world.truth[&entry.name].1).min();
-                    assert!(deleted.iter().all(|name| Some(world.truth[name].1) < oldest), "seed {seed}");
+                    let (older, newest) = own.split_at(own.len().saturating_sub(keep));
+                    let spared = world.spared();
+                    assert!(older.iter().all(|entry| spared.contains(&entry.name.as_str())), "seed {seed}");
+                    let oldest = world.truth[&newest[0].name].1;
+                    assert!(deleted.iter().all(|name| world.truth[name].1 < oldest), "seed {seed}");
+                    assert!(world.entries.len() >= keep || deleted.is_empty(), "seed {seed}");
                     let has_other_data = |it: &Entry| era_of(&it.name) != world.era && it.totals.keys > 0;
                     let candidates = world.candidates();
                     assert_eq!(candidates.len() > 1, world.entries.iter().any(has_other_data), "seed {seed}");
