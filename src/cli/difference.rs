@@ -229,7 +229,9 @@ mod tests {
         }
 
         #[test]
-        fn characters_are_not_split([one, other] in versions(&["a", "é", "è", "語", "🦀", "🦁"].map(str::as_bytes))) {
+        fn characters_are_not_split(
+            [one, other] in versions(&["a", "é", "è", "語", "🦀", "🦁"].map(str::as_bytes))
+        ) {
             prop_assume!(one != other);
             for text in pair(&one, &other) {
                 prop_assert!(!text.contains(['\\', '\u{fffd}']), "{}", text);

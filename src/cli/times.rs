@@ -8,8 +8,8 @@ use std::sync::LazyLock;
 use std::time::UNIX_EPOCH;
 
 use chrono::{
-    DateTime, Datelike, Days, FixedOffset, Local, NaiveDate, NaiveDateTime, NaiveTime, Offset, SecondsFormat,
-    TimeDelta, TimeZone, Utc,
+    DateTime, Datelike, Days, FixedOffset, Local, MappedLocalTime, NaiveDate, NaiveDateTime, NaiveTime,
+    Offset, SecondsFormat, TimeDelta, TimeZone, Utc,
 };
 
 use super::output::note;
@@ -121,12 +121,6 @@ fn parse_in(text: &str, now_ms: u64, zone: &impl TimeZone) -> Result<Span, Optio
     } else {
         return Err(None);
     };
-    let unix_ms = |day: NaiveDate, time: NaiveTime| {
-        let moment = zone.from_local_datetime(&day.and_time(time)).single();
-        let moment =
-            moment.ok_or(Some("is skipped or repeated when the clocks change, so it needs a zone"))?;
-        u64::try_from(moment.timestamp_millis()).map_err(|_| None)
-    };
     let time = time.strip_prefix('T').unwrap_or(time).trim();
     if time.is_empty() {
         let next_ms = start_of(day + Days::new(1), zone).ok_or(None)?;
@@ -141,19 +135,30 @@ fn parse_in(text: &str, now_ms: u64, zone: &impl TimeZone) -> Result<Span, Optio
     let parsed =
         forms.iter().find_map(|(format, ms)| Some((NaiveTime::parse_from_str(time, format).ok()?, ms)));
     let (time, length_ms) = parsed.ok_or(None)?;
-    let first_ms = unix_ms(day, time)?;
+    let [first_ms] = moments_ms(day.and_time(time), zone)[..] else {
+        return Err(Some("is skipped or repeated when the clocks change, so it needs a zone"));
+    };
+    let first_ms = u64::try_from(first_ms).map_err(|_| None)?;
     Ok(Span { first_ms, last_ms: first_ms + length_ms - 1 })
+}
+
+/// Returns the moments at which the clocks of a zone show a time: none if they skip it, and two if they repeat it.
+fn moments_ms(time: NaiveDateTime, zone: &impl TimeZone) -> Vec<i64> {
+    let moments = match zone.from_local_datetime(&time) {
+        MappedLocalTime::None => Vec::new(),
+        MappedLocalTime::Single(only) => vec![only],
+        MappedLocalTime::Ambiguous(one, other) => vec![one, other],
+    };
+    // At the moment of a change, chrono also offers the reading that the clocks have just lost.
+    let shown = moments.into_iter().filter(|moment| moment.with_timezone(zone).naive_local() == time);
+    shown.map(|moment| moment.timestamp_millis()).collect()
 }
 
 /// Returns the first millisecond of a day. In some zones, the clocks skip or repeat midnight.
 fn start_of(day: NaiveDate, zone: &impl TimeZone) -> Option<u64> {
-    let candidates = [0, 1]
-        .map(|hours| zone.from_local_datetime(&(day.and_time(NaiveTime::MIN) + TimeDelta::hours(hours))));
-    let moments =
-        candidates.into_iter().flat_map(|found| [found.clone().earliest(), found.latest()]).flatten();
-    // At the moment of a change, chrono also offers the reading that the clocks have just lost.
-    let of_day = moments.filter(|moment| moment.with_timezone(zone).date_naive() == day);
-    of_day.map(|moment| moment.timestamp_millis()).min()?.try_into().ok()
+    let midnight = day.and_time(NaiveTime::MIN);
+    let candidates = [midnight, midnight + TimeDelta::hours(1)];
+    candidates.into_iter().flat_map(|time| moments_ms(time, zone)).min()?.try_into().ok()
 }
 
 fn utc(unix_ms: u64) -> DateTime<Utc> {
