@@ -12,9 +12,12 @@ use crate::kv::{Deletions, Limits, Stats};
 /// A deletion is large from this part of the history's budget on.
 const LARGE_PART: u64 = 4;
 
+/// A deletion of this size is always large, so that a higher budget protects no fewer deletions than the default.
+const LARGE_BYTES: u64 = 16 << 20;
+
 /// Returns the size from which on a deletion is large.
 pub fn large_bytes(limits: &Limits) -> u64 {
-    (limits.history_bytes / LARGE_PART).max(LEAST_BYTES)
+    (limits.history_bytes / LARGE_PART).clamp(LEAST_BYTES, LARGE_BYTES)
 }
 
 /// The space that the histories of a node share.

@@ -115,6 +115,14 @@ fn a_large_deletion_stays_for_an_hour_also_after_a_restart() {
 }
 
 #[test]
+fn a_higher_budget_keeps_the_same_deletions_as_the_default() {
+    let mut shard = Shard::new(4096 * MIB);
+    shard.limits.history_bytes = 1024 * MIB;
+    shard.fill_and_delete(1700);
+    assert_eq!(shard.report().newest.left_ms, 61 * MINUTE_MS);
+}
+
+#[test]
 fn many_requests_are_one_deletion_unless_they_pause() {
     for (pause_ms, is_kept) in [(MINUTE_MS - 1, true), (MINUTE_MS, false)] {
         let mut shard = Shard::new(100 * MIB);
