@@ -171,7 +171,16 @@ async fn a_cluster_of_an_earlier_level_writes_a_backup_that_its_release_can_read
 /// A node keeps a limited number of copies for backups, and a node that is down must not delay each shard.
 #[tokio::test]
 async fn many_shards_are_saved_while_a_node_is_down() {
-    let mut cluster = Cluster::start_sharded(40, &[1, 1, 1], "").await;
+    save_while_a_node_is_down(40).await;
+}
+
+#[tokio::test]
+async fn one_shard_is_saved_while_a_node_is_down() {
+    save_while_a_node_is_down(1).await;
+}
+
+async fn save_while_a_node_is_down(shards: u32) {
+    let mut cluster = Cluster::start_sharded(shards, &[1, 1, 1], "").await;
     fill(&cluster.client().await, 100).await;
     cluster.kill_node(NodeId(3));
     let dir = tempfile::tempdir().expect("a directory");

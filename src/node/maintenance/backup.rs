@@ -313,7 +313,8 @@ async fn replica(
     down: &mut BTreeSet<NodeId>,
     tried: &mut BTreeSet<NodeId>,
 ) -> Option<(NodeId, u64)> {
-    loop {
+    // It waits for nodes that are down only if no other node has a replica.
+    for client in [&client.failing_fast(), client] {
         let mut nodes = cluster_status::addresses(map);
         nodes.retain(|(node, _)| !down.contains(node));
         let asked =
@@ -331,12 +332,10 @@ async fn replica(
             tried.insert(node);
             return Some((node, status.keys));
         }
-        if down.is_empty() {
-            return None;
-        }
         // They may be up again.
         down.clear();
     }
+    None
 }
 
 async fn save_copy(
