@@ -1,88 +1,78 @@
-//! Deterministic simulation: whole clusters of real nodes and clients on one thread, in virtual time, with network
-//! and disk faults. One seed determines everything, so every failure can be reproduced.
+//! Tests your program with a real cluster, on one thread and in virtual time. One seed determines all delays and
+//! faults, so a failure repeats. `docs/testing.md` is the guide.
 //!
-//! **To test a program of your own, begin with [`Simulation`].** The rest of this module tests Quorate itself.
+//! * [`Simulation`] runs a test once for each seed. Begin there.
+//! * [`TestCluster`] is the cluster that the test gets: its clients, its nodes, and their faults.
+//! * [`Process`] is your program on a host of its own, which can be killed, paused and cut off.
 //!
-//! The simulation runs the production code: state machines, actors, supervision, connections, log and snapshots. Only
-//! its [`Environment`](crate::node::environment::Environment) is simulated: time, randomness, network, disks and
-//! background threads.
-//!
-//! ```
-//! use std::time::Duration;
-//! use quorate::sim::{Cluster, ClusterOptions, simulate};
-//!
-//! let hash = simulate(async || {
-//!     let cluster = Cluster::start(ClusterOptions::new(42, 3));
-//!     let leader = cluster.wait_for_leader(Duration::from_secs(10)).await.expect("a leader");
-//!     let client = cluster.client("client", |_| {}).await.expect("a client");
-//!     client.put("greeting", "hello").await.expect("a write");
-//!     cluster.lose_power(leader);
-//!     let found = client.get("greeting").await.expect("a read").expect("the key exists");
-//!     assert_eq!(&found.value[..], b"hello");
-//!     assert_eq!(cluster.watch().violations(), []);
-//!     cluster.watch().hash()
-//! });
-//! # let _ = hash;
-//! ```
-//!
-//! In reading order:
-//!
-//! * [`simulate`]: runs a scenario in virtual time.
-//! * [`process`]: the tasks of a process, which can be frozen or killed. [`machine`]: what survives a crash. [`disk`]:
-//!   disk latency.
-//! * [`cluster`]: [`Cluster`], with everything that a test can do to it.
-//! * [`watch`]: hashes and checks everything that happens. [`shard_view`]: the observed state of all replicas.
-//!   [`invariants`]: the rules. [`trace`]: the hash and the lines of the timeline. `coverage`: counts the runs that
-//!   reach each check.
-//! * [`faults`]: the kinds of faults. `nemesis`: injects them. [`workload`]: the clients. [`panics`]: collects
-//!   unexpected panics.
-//! * `watchers`, `past`: clients that watch keys and read the past. `etcd`: clients of etcd's API. `oracle`: what they
-//!   must see. `transactors`: clients of transactions over several shards. `ledger`: the rules of these.
-//!   `watch_delay`: watches that must get each change in time. `port_readers`: reads that must not go back in time.
-//! * [`run`]: a complete run from a [`RunPlan`]. `liveness`: checks that clients are served in time. [`timeline`]: the
-//!   events of a run as text or HTML.
-//! * `rights`: a run in which users, roles and logins change. `members`: one in which an operator changes the
-//!   members. `limits`: one in which memory and disk shrink. `machines`: one in which processes call the replicated
-//!   machine of `chain`. `scenario`: selects the kind of run.
-//! * `shards`: a run in which a link stays cut, or a replica group stays dead. `reshard`: one in which a cluster is
-//!   copied to another number of shards. `health`: one in which probes and the status are compared with what works.
-//! * `restores`: a run in which a cluster of any size is restored, copied, and reopened.
-//! * `returns`: a run in which nodes return from snapshots of their machines, or behind shared and wrong names.
-//! * `rollbacks`: a run in which the snapshots are older than the steps of an operator. `mixed`: one in which the
-//!   faults of several scenarios meet.
-//! * `slowness`: a run in which one node is slow or half connected, or all are slow. `zones`: one in which zones fail.
-//! * `mistakes`: a run in which changes are undone while others write. `neighbours`: one in which a client uses up
-//!   the limits that it shares with others. `upgrades`: one in which nodes change their release while the feature
-//!   level is held.
-//! * `remote`: a run in which processes with the program of `messaging` call remote actors, also those of
-//!   `handlers`. It ends with a `deploy`.
-//! * [`TestCluster`]: a cluster for the tests of a program, also in real time. [`Simulation`]: runs such a test for
-//!   many seeds. [`Process`]: a program with its faults, there and in `machines` and `remote`.
-//!
-//! Invariants:
-//! 1. The same seed gives the same run, with the same hash, in any process.
-//! 2. Nodes run unmodified. They differ from production only in their environment.
-//! 3. Tasks of a process that has ended never run again. After a power failure, unsynced data may be lost.
-//!
-//! Not simulated: TCP below the byte stream, several processes that share a page cache, and parallel threads.
+//! The other items of this module test Quorate itself. The `internal-docs` feature shows them.
+
+// The simulation runs the production code: state machines, actors, supervision, connections, log and snapshots. Only
+// its `Environment` is simulated: time, randomness, network, disks and background threads.
+//
+// The files, in reading order:
+//
+// * `simulate`: runs a scenario in virtual time.
+// * `process`: the tasks of a process, which can be frozen or killed. `machine`: what survives a crash. `disk`:
+//   disk latency.
+// * `cluster`: `Cluster`, with everything that a test can do to it.
+// * `watch`: hashes and checks everything that happens. `shard_view`: the observed state of all replicas.
+//   `invariants`: the rules. `trace`: the hash and the lines of the timeline. `coverage`: counts the runs that
+//   reach each check.
+// * `faults`: the kinds of faults. `nemesis`: injects them. `workload`: the clients. `panics`: collects
+//   unexpected panics.
+// * `watchers`, `past`: clients that watch keys and read the past. `etcd`: clients of etcd's API. `oracle`: what they
+//   must see. `transactors`: clients of transactions over several shards. `ledger`: the rules of these.
+//   `watch_delay`: watches that must get each change in time. `port_readers`: reads that must not go back in time.
+// * `run`: a complete run from a `RunPlan`. `liveness`: checks that clients are served in time. `timeline`: the
+//   events of a run as text or HTML.
+// * `rights`: a run in which users, roles and logins change. `members`: one in which an operator changes the
+//   members. `limits`: one in which memory and disk shrink. `machines`: one in which processes call the replicated
+//   machine of `chain`. `scenario`: selects the kind of run.
+// * `shards`: a run in which a link stays cut, or a replica group stays dead. `reshard`: one in which a cluster is
+//   copied to another number of shards. `health`: one in which probes and the status are compared with what works.
+// * `restores`: a run in which a cluster of any size is restored, copied, and reopened.
+// * `returns`: a run in which nodes return from snapshots of their machines, or behind shared and wrong names.
+// * `rollbacks`: a run in which the snapshots are older than the steps of an operator. `mixed`: one in which the
+//   faults of several scenarios meet.
+// * `slowness`: a run in which one node is slow or half connected, or all are slow. `zones`: one in which zones fail.
+// * `mistakes`: a run in which changes are undone while others write. `neighbours`: one in which a client uses up
+//   the limits that it shares with others. `upgrades`: one in which nodes change their release while the feature
+//   level is held.
+// * `remote`: a run in which processes with the program of `messaging` call remote actors, also those of
+//   `handlers`. It ends with a `deploy`.
+// * `TestCluster`: a cluster for the tests of a program, also in real time. `Simulation`: runs such a test for
+//   many seeds. `Process`: a program with its faults, there and in `machines` and `remote`.
+//
+// Invariants:
+// 1. The same seed gives the same run, with the same hash, in any process.
+// 2. Nodes run unmodified. They differ from production only in their environment.
+// 3. Tasks of a process that has ended never run again. After a power failure, unsynced data may be lost.
+//
+// Not simulated: TCP below the byte stream, several processes that share a page cache, and parallel threads.
 
 #[doc(hidden)]
 pub mod chain;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod cluster;
 mod coverage;
 mod damage;
 mod deploy;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod disk;
 #[doc(hidden)]
 pub mod etcd;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod faults;
 #[doc(hidden)]
 pub mod handlers;
 mod health;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod invariants;
 mod ledger;
 mod limits;
 mod liveness;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod machine;
 mod machines;
 mod members;
@@ -93,9 +83,11 @@ mod mixed;
 mod neighbours;
 mod nemesis;
 mod oracle;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod panics;
 mod past;
 mod port_readers;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod process;
 mod program;
 mod remote;
@@ -106,38 +98,48 @@ mod rights;
 mod rollbacks;
 mod run;
 mod scenario;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod shard_view;
 mod shards;
 mod simulation;
 mod slowness;
 mod test_cluster;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod timeline;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod trace;
 mod transactors;
 mod upgrades;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod watch;
 #[doc(hidden)]
 pub mod watch_delay;
 mod watchers;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod workload;
 mod zones;
 
 use tokio::runtime::Runtime;
 use tokio::task::LocalSet;
 
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub use cluster::{Cluster, ClusterOptions};
 #[doc(hidden)]
 pub use coverage::Coverage;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub use faults::{Fault, Faults};
 #[doc(hidden)]
 pub use members::scripts::MemberScript;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub use nemesis::Nemesis;
 pub use program::Process;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub use run::{Outcome, RunPlan, run};
 #[doc(hidden)]
 pub use scenario::Scenario;
 pub use simulation::Simulation;
 pub use test_cluster::TestCluster;
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub use watch::{Violation, Watch};
 
 /// Runs a scenario in virtual time: whenever no task can run, the clock jumps to the next timer. Returns the result
@@ -145,6 +147,7 @@ pub use watch::{Violation, Watch};
 ///
 /// # Panics
 /// If called within a tokio runtime, or if the scenario panics.
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub fn simulate<T, F: Future<Output = T>>(scenario: impl FnOnce() -> F) -> T {
     let _seeded = SeededThread::new(0);
     let runtime = paused_runtime();
