@@ -362,6 +362,20 @@ impl Client {
         Ok(Client::new(ClerkRuntime::start(options, false, Some(node)).await?))
     }
 
+    /// Like [`local`](Self::local), for a client without sessions whose actors the caller adds to its own tree.
+    #[cfg(feature = "server")]
+    pub(crate) fn as_subtree(
+        options: ClientOptions,
+    ) -> Result<(Client, actix_supervision::Tree), ClerkError> {
+        ClerkRuntime::as_subtree(options).map(|(runtime, tree)| (Client::new(runtime), tree))
+    }
+
+    /// The registry of its actors, while they run in a tree of their own.
+    #[cfg(feature = "simulation")]
+    pub(crate) fn registry(&self) -> Option<Arc<actix_supervision::Registry>> {
+        self.runtime.registry.upgrade()
+    }
+
     /// Returns a client like this one, which logs in with another token. This one must outlive it.
     pub(crate) async fn with_token(&self, token: Token) -> Result<Client, ClerkError> {
         let runtime = Arc::new(self.runtime.start_another(token.clone()).await?);

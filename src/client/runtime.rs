@@ -72,6 +72,8 @@ pub(super) struct ClerkRuntime {
     pub(super) simulated: OnceLock<Simulated>,
     pub(super) has_own_thread: bool,
     relay: Option<Relay>,
+    /// Where its actors are listed, unless they are part of another tree.
+    pub(super) registry: Weak<Registry>,
     /// Starts tasks. Dropping it stops the clerk and its thread.
     tasks: mpsc::UnboundedSender<Task>,
 }
@@ -180,6 +182,67 @@ impl ClerkRuntime {
         relay: Option<Relay>,
         is_quiet: bool,
     ) -> Result<ClerkRuntime, ClerkError> {
+        let Parts { mut runtime, tree, inbox, seed } = Parts::new(options, own_thread, relay, is_quiet)?;
+        let (started, ready) = oneshot::channel();
+        // A client is part of another program, whose process it must not end.
+        let running = run(tree.on_give_up(|_| {}), seed, runtime.clerk.clone(), inbox, started);
+        if own_thread {
+            let thread = std::thread::Builder::new().name("quorate-client".to_owned());
+            let spawned = thread.spawn(move || actix::System::new().block_on(running));
+            spawned
+                .map_err(|error| unavailable(format!("the client's thread could not be started: {error}")))?;
+        } else {
+            tokio::task::spawn_local(running);
+        }
+        runtime.registry = match ready.await {
+            Ok(Ok(registry)) => registry,
+            Ok(Err(exit)) => return Err(unavailable(format!("the client could not be started: {exit}"))),
+            Err(_) => return Err(unavailable("the client's thread has ended")),
+        };
+        Ok(runtime)
+    }
+
+    /// Returns a clerk that runs as soon as the caller has started its tree, on the current thread.
+    #[cfg(feature = "server")]
+    pub(super) fn as_subtree(options: ClientOptions) -> Result<(ClerkRuntime, Tree), ClerkError> {
+        assert!(options.stateless, "the other tree would not close the sessions");
+        let is_quiet = options.token.store() != 0;
+        let Parts { runtime, tree, inbox, .. } = Parts::new(options, false, None, is_quiet)?;
+        tokio::task::spawn_local(start_tasks(inbox));
+        Ok((runtime, tree))
+    }
+
+    /// Starts another clerk with the same options but this token, on the thread of this one, which must outlive it.
+    pub(super) async fn start_another(&self, token: Token) -> Result<ClerkRuntime, ClerkError> {
+        let mut options = ClientOptions { token, ..self.options.clone() };
+        // The nodes that the user has named may be gone by now.
+        let known = self.with_timer(self.clerk.port().ask(KnownAddresses, QUERY_TIMEOUT)).await;
+        options.endpoints.extend(known.and_then(Result::ok).unwrap_or_default());
+        let (reply, started) = oneshot::channel();
+        let relay = self.relay.clone();
+        let start =
+            async move { drop(reply.send(ClerkRuntime::start_with(options, false, relay, true).await)) };
+        // If the thread has ended, the reply is dropped.
+        let _ = self.tasks.send(Box::pin(start));
+        started.await.map_err(|_| unavailable("the client's thread has ended"))?
+    }
+}
+
+/// A client whose actors have not started.
+struct Parts {
+    runtime: ClerkRuntime,
+    tree: Tree,
+    inbox: mpsc::UnboundedReceiver<Task>,
+    seed: u64,
+}
+
+impl Parts {
+    fn new(
+        options: ClientOptions,
+        own_thread: bool,
+        relay: Option<Relay>,
+        is_quiet: bool,
+    ) -> Result<Parts, ClerkError> {
         let reports = Arc::new(Reports { is_quiet, ..Reports::default() });
         let reports_of_clerk = reports.clone();
         let settings = options.settings()?;
@@ -200,29 +263,13 @@ impl ClerkRuntime {
                 None => clerk,
             }
         });
-        // A client is part of another program, which may starve its thread, and whose process it must not end.
-        let root =
-            Tree::new("client").start_timeout(Duration::MAX).hang_timeout(Duration::MAX).on_give_up(|_| {});
+        // A client is part of another program, which may starve its thread.
+        let root = Tree::new("client").start_timeout(Duration::MAX).hang_timeout(Duration::MAX);
         let renewer = ActorSlot::<Renewer>::new("renewer");
-        let clerk =
+        let tree =
             root.child(child.slot(&slot)).child(Child::new("renewer", |_| Renewer::new()).slot(&renewer));
         let (tasks, inbox) = mpsc::unbounded_channel();
-        let (started, ready) = oneshot::channel();
-        let running = run(clerk, seed, slot.clone(), inbox, started);
-        if own_thread {
-            let thread = std::thread::Builder::new().name("quorate-client".to_owned());
-            let spawned = thread.spawn(move || actix::System::new().block_on(running));
-            spawned
-                .map_err(|error| unavailable(format!("the client's thread could not be started: {error}")))?;
-        } else {
-            tokio::task::spawn_local(running);
-        }
-        match ready.await {
-            Ok(Ok(())) => {}
-            Ok(Err(exit)) => return Err(unavailable(format!("the client could not be started: {exit}"))),
-            Err(_) => return Err(unavailable("the client's thread has ended")),
-        }
-        Ok(ClerkRuntime {
+        let runtime = ClerkRuntime {
             calls: slot.port(),
             calls_with_receipts: slot.port(),
             clerk: slot,
@@ -240,23 +287,10 @@ impl ClerkRuntime {
             simulated: OnceLock::new(),
             has_own_thread: own_thread,
             relay,
+            registry: Weak::new(),
             tasks,
-        })
-    }
-
-    /// Starts another clerk with the same options but this token, on the thread of this one, which must outlive it.
-    pub(super) async fn start_another(&self, token: Token) -> Result<ClerkRuntime, ClerkError> {
-        let mut options = ClientOptions { token, ..self.options.clone() };
-        // The nodes that the user has named may be gone by now.
-        let known = self.with_timer(self.clerk.port().ask(KnownAddresses, QUERY_TIMEOUT)).await;
-        options.endpoints.extend(known.and_then(Result::ok).unwrap_or_default());
-        let (reply, started) = oneshot::channel();
-        let relay = self.relay.clone();
-        let start =
-            async move { drop(reply.send(ClerkRuntime::start_with(options, false, relay, true).await)) };
-        // If the thread has ended, the reply is dropped.
-        let _ = self.tasks.send(Box::pin(start));
-        started.await.map_err(|_| unavailable("the client's thread has ended"))?
+        };
+        Ok(Parts { runtime, tree, inbox, seed })
     }
 }
 
@@ -265,18 +299,24 @@ async fn run(
     clerk: Tree,
     seed: u64,
     slot: ActorSlot<ClerkActor>,
-    mut tasks: mpsc::UnboundedReceiver<Task>,
-    started: oneshot::Sender<Result<(), Exit>>,
+    tasks: mpsc::UnboundedReceiver<Task>,
+    started: oneshot::Sender<Result<Weak<Registry>, Exit>>,
 ) {
-    let clerk = clerk.start_in(&Registry::unlisted(seed));
+    let registry = Registry::unlisted(seed);
+    let clerk = clerk.start_in(&registry);
     // If the caller was dropped, so was the sender of the tasks.
-    let _ = started.send(clerk.ready().await);
-    while let Some(task) = tasks.recv().await {
-        tokio::task::spawn_local(task);
-    }
+    let _ = started.send(clerk.ready().await.map(|()| Arc::downgrade(&registry)));
+    start_tasks(tasks).await;
     // If this fails, the sessions expire.
     let _ = close_sessions(&slot, Some(CLOSE_TIMEOUT)).await;
     clerk.shutdown().await;
+}
+
+/// Starts the tasks of a client until it is dropped.
+async fn start_tasks(mut tasks: mpsc::UnboundedReceiver<Task>) {
+    while let Some(task) = tasks.recv().await {
+        tokio::task::spawn_local(task);
+    }
 }
 
 fn spawn_thread(name: &str, run: impl FnOnce() + Send + 'static) -> Result<(), ClerkError> {

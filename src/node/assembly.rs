@@ -235,7 +235,7 @@ impl Node {
             etcd_metrics: Default::default(),
         });
 
-        let (root, shards, etcd_ports) = assemble(environment, &shared, files, recovered).await?;
+        let (root, shards, etcd_ports) = assemble(environment, &shared, files, recovered)?;
         let failing = shared.clone();
         // With a callback, a failed root does not end the process, which may be that of another program.
         let root = root.on_give_up(move |exit| {
@@ -334,7 +334,7 @@ impl Node {
 /// Builds the supervision tree: replicas first, then their host and the admin actor, and the network last, so that
 /// requests are accepted only once they can be answered. Also returns the ports of all shards, and the etcd
 /// ports.
-async fn assemble(
+fn assemble(
     environment: &dyn Environment,
     shared: &Arc<Shared>,
     files: Arc<dyn NodeFiles>,
@@ -416,7 +416,7 @@ async fn assemble(
         let coordinator = Tree::new("mapreduce").policy(policy.clone()).child(coordinator);
         root = root.child(coordinator.unlimited_restarts());
         if config.mapreduce.worker
-            && let Some(worker) = worker(shared).await?
+            && let Some(worker) = worker(shared)?
         {
             root = root.child(worker.unlimited_restarts());
         }
@@ -622,7 +622,7 @@ fn stop_node(shared: &Arc<Shared>) -> Arc<dyn Fn(ExitReason) + Send + Sync> {
 }
 
 /// Builds the MapReduce worker of the node. Returns `None` if the disk is too full to create its directory.
-async fn worker(shared: &Arc<Shared>) -> Result<Option<Tree>, Failure> {
+fn worker(shared: &Arc<Shared>) -> Result<Option<Tree>, Failure> {
     let config = &shared.config;
     let address = shared.address.clone();
     let directory = config.data_dir(shared.node).join(&config.mapreduce.dir);
@@ -655,7 +655,7 @@ async fn worker(shared: &Arc<Shared>) -> Result<Option<Tree>, Failure> {
     let policy = settings::restart_policy(config);
     let router = shared.router.clone();
     let address = Arc::new(move || address.clone());
-    mapreduce::worker(options, store, net, router, address, policy).await.map(Some)
+    mapreduce::worker(options, store, net, router, address, policy).map(Some)
 }
 
 /// Creates the link to another node. `alarms` learn when its process seems to have ended.

@@ -65,7 +65,7 @@ pub(super) fn coordinator(shared: &Shared, system: &ShardPorts, wall_clock: Wall
 ///
 /// # Errors
 /// If a thread cannot be started.
-pub(super) async fn worker(
+pub(super) fn worker(
     options: WorkerOptions,
     store: TaskStore,
     net: NetSettings,
@@ -77,7 +77,8 @@ pub(super) async fn worker(
     let memory = usize::try_from(options.memory_bytes).unwrap_or(usize::MAX);
     // A worker outside a node has no shards, and needs a node certificate if the cluster asks for users.
     let token = Token::default().within_node(if router.me().shards > 0 { router.me().store } else { 0 });
-    let client = connect(&options, &net, token.clone()).await?;
+    let (client, clerk) =
+        Client::as_subtree(client_options(&options, &net, token.clone())).map_err(no_cluster)?;
     let fetching = ActorSlot::new("shuffle-client");
     let serving = ActorSlot::new("shuffle-server");
     router.register(Service::Worker, Incoming::sink(serving.port()));
@@ -96,7 +97,7 @@ pub(super) async fn worker(
     let cluster = options.cluster;
     let transport = options.transport;
     let shuffle_client = ShuffleClientSpec { cluster, net, transport, token };
-    let mut supervisor = Tree::new("worker").policy(policy);
+    let mut supervisor = Tree::new("worker").policy(policy).child(clerk);
     if !knows_users {
         supervisor = supervisor.child(Child::new("users", move |_| {
             FutureActor::new(update_users(client.clone(), router.clone()))
@@ -114,13 +115,9 @@ pub(super) async fn worker(
         .child(Child::new("tasks", tasks)))
 }
 
-/// Creates the client with which a worker sends requests to the cluster.
-pub(super) async fn connect(
-    options: &WorkerOptions,
-    net: &NetSettings,
-    token: Token,
-) -> Result<Client, Failure> {
-    let options = ClientOptions {
+/// Returns the options of the client with which a worker sends requests to the cluster.
+pub(super) fn client_options(options: &WorkerOptions, net: &NetSettings, token: Token) -> ClientOptions {
+    ClientOptions {
         cluster: options.cluster.clone(),
         stateless: true,
         deadline: Some(CALL_DEADLINE),
@@ -128,8 +125,7 @@ pub(super) async fn connect(
         transport: options.transport.clone(),
         token,
         ..ClientOptions::new(options.endpoints.clone())
-    };
-    Client::local(options).await.map_err(no_cluster)
+    }
 }
 
 /// Returns the failure of a worker that cannot use the cluster.

@@ -55,6 +55,7 @@ use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 use tokio::time::{sleep, timeout};
 
 use crate::actors::mapreduce::task_store::TaskStore;
+use crate::client::Client;
 use crate::compat;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::features::NEWEST;
@@ -185,7 +186,7 @@ impl Worker {
         let address = Arc::new(move || address.lock().clone());
         let net = NetSettings::default();
         let policy = RestartPolicy::default();
-        let worker = mapreduce::worker(options, store, net, router, address, policy).await?;
+        let worker = mapreduce::worker(options, store, net, router, address, policy)?;
         let root = Tree::new("process")
             .start_timeout(progress_timeout(hang_timeout))
             .hang_timeout(progress_timeout(hang_timeout))
@@ -225,7 +226,8 @@ impl Worker {
 /// Asks the cluster for its name. Workers exchange data only within a cluster, because a worker of another cluster may
 /// have taken over an address.
 async fn find_cluster(options: &WorkerOptions) -> Result<String, Failure> {
-    let client = mapreduce::connect(options, &NetSettings::default(), Default::default()).await?;
+    let options = mapreduce::client_options(options, &NetSettings::default(), Default::default());
+    let client = Client::local(options).await.map_err(mapreduce::no_cluster)?;
     loop {
         match client.cluster().await {
             Ok(map) => return Ok(map.cluster),
