@@ -57,8 +57,8 @@ pub enum Reason {
     /// Too many messages wait for this actor.
     #[error("the queue of messages for this actor is full; use `send` to wait for room")]
     Full,
-    /// The deadline has passed, or the provider could not start the ask early enough to meet it.
-    #[error("the deadline has passed")]
+    /// The deadline has passed, or the provider has refused the ask because its actor is overloaded.
+    #[error("the deadline has passed, or the actor is overloaded")]
     Timeout,
     /// The provider does not accept messages with this [name](super::RemoteMessage::NAME).
     #[error("the provider does not accept the message {0:?}; add it with `accept`, or upgrade the provider")]

@@ -23,7 +23,8 @@ use super::routes::{Answer, Delivery, Origin};
 use super::service::Admission;
 use super::status::{Counters, count};
 use super::task::ticks;
-use super::triage::{Ticket, due_time, too_busy};
+use super::ticket::{Ticket, due_time, too_busy};
+use super::triage::{Class, Entry};
 use super::wire::{self, Io, Reader, Writer};
 use crate::net::listener::NewConnection;
 
@@ -36,6 +37,8 @@ pub(super) const FAREWELL_TIMEOUT: Duration = Duration::from_millis(250);
 const IDLE_TIMER: Duration = Duration::from_secs(3600);
 /// A caller that respects its window stays below this. Any other is no longer read, so that TCP slows it down.
 const MAX_BACKLOG_BYTES: usize = WINDOW_BYTES + MAX_FRAME_BYTES + OVERHEAD_BYTES;
+/// How many answered asks are remembered, for the cancellations that cross their replies.
+const MAX_ANSWERED: usize = 128;
 
 /// The other side of a connection.
 pub(super) struct Peer {
@@ -68,6 +71,7 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: Box<dyn Io>, peer: Peer) 
             timeout(HANDSHAKE_TIMEOUT, greet(&shared, &mut reader, &mut writer, peer.public_key.clone()))
                 .await??;
         let mut inbound = Inbound {
+            number: shared.next_number(),
             admission: &admission,
             peer: &peer,
             counters: &shared.counters,
@@ -77,10 +81,11 @@ pub(super) async fn serve(shared: Arc<Shared>, stream: Box<dyn Io>, peer: Peer) 
             backlog_bytes: 0,
             unasked: 0,
             credit: 0,
-            due: None,
+            deadline_ms: None,
             blocked: None,
             asks: FuturesUnordered::new(),
             open: BTreeMap::new(),
+            answered: VecDeque::new(),
             dues: BTreeSet::new(),
             timer: Box::pin(sleep(IDLE_TIMER)),
         };
@@ -133,6 +138,8 @@ impl Future for OpenAsk {
 }
 
 struct Inbound<'a> {
+    /// Tells this connection from the others of its bridge.
+    number: u64,
     admission: &'a Admission,
     peer: &'a Peer,
     counters: &'a Arc<Counters>,
@@ -145,13 +152,15 @@ struct Inbound<'a> {
     unasked: usize,
     /// The cost that has left the backlog, and that the caller has not been told of.
     credit: usize,
-    /// When the next message must be answered.
-    due: Option<Instant>,
+    /// How long the caller waits for the reply to its next message.
+    deadline_ms: Option<u64>,
     /// The message that waits for a place, or for room in the mailbox.
     blocked: Option<(u64, Mode, Delivery)>,
     asks: FuturesUnordered<OpenAsk>,
     /// The asks that are neither answered nor cancelled.
     open: BTreeMap<u64, Ask>,
+    /// The latest answered asks. A reply is also late if it is still on its way when the caller gives up.
+    answered: VecDeque<(u64, Arc<Ticket>)>,
     /// The open asks by their due times, until these have passed.
     dues: BTreeSet<(Instant, u64)>,
     /// Ends no later than the first of these times.
@@ -227,13 +236,12 @@ impl Inbound<'_> {
 
     fn take(&mut self, frame: Frame) -> io::Result<()> {
         match frame {
-            Frame::Deadline(ms) => {
-                self.due = due_time(Instant::now(), Duration::from_millis(ms), self.peer.round_trip);
-            }
+            Frame::Deadline(ms) => self.deadline_ms = Some(ms),
             Frame::Message(envelope) => {
                 let Envelope { id, mode, .. } = envelope;
-                let due = self.due.take().filter(|_| mode == Mode::Ask);
-                let ticket = Ticket::new(mode, due, self.share.places.triage.clone(), self.counters.clone());
+                let deadline_ms = self.deadline_ms.take();
+                let entry = (mode == Mode::Ask).then(|| self.enter(&envelope.label, deadline_ms));
+                let ticket = Ticket::new(entry, self.share.places.triage.clone(), self.counters.clone());
                 if mode == Mode::Ask {
                     self.open_ask(id, ticket.clone())?;
                 } else {
@@ -243,10 +251,31 @@ impl Inbound<'_> {
                 self.backlog_bytes += envelope.cost();
                 self.backlog.push_back((envelope, ticket));
             }
-            Frame::Cancel(id) if self.close_ask(id) => count(&self.counters.abandoned, 1),
+            Frame::Cancel(id) => self.cancel(id),
             _ => {}
         }
         Ok(())
+    }
+
+    /// Adds an ask to those that wait for the actor.
+    fn enter(&self, label: &[u8], deadline_ms: Option<u64>) -> Entry {
+        let now = Instant::now();
+        let due = deadline_ms.and_then(|ms| due_time(now, Duration::from_millis(ms), self.peer.round_trip));
+        let class = Class {
+            connection: Some(self.number),
+            kind: self.admission.service.target.kind(label).unwrap_or_default(),
+            deadline: deadline_ms.and_then(u64::checked_ilog2),
+        };
+        self.share.places.triage.lock().add(class, due, now)
+    }
+
+    fn cancel(&mut self, id: u64) {
+        if let Some(ticket) = self.close_ask(id) {
+            count(&self.counters.abandoned, 1);
+            ticket.note_given_up();
+        } else if let Some((_, ticket)) = self.answered.iter().rfind(|(answered, _)| *answered == id) {
+            ticket.note_given_up();
+        }
     }
 
     fn open_ask(&mut self, id: u64, ticket: Arc<Ticket>) -> io::Result<()> {
@@ -263,14 +292,14 @@ impl Inbound<'_> {
         Ok(())
     }
 
-    /// Stops working for an ask. Returns whether it was open.
-    fn close_ask(&mut self, id: u64) -> bool {
-        let Some(ask) = self.open.remove(&id) else { return false };
+    /// Stops working for an ask. Returns its ticket if it was open.
+    fn close_ask(&mut self, id: u64) -> Option<Arc<Ticket>> {
+        let ask = self.open.remove(&id)?;
         if let Some(due) = ask.ticket.due() {
             self.dues.remove(&(due, id));
         }
         self.blocked.take_if(|(blocked, mode, _)| *blocked == id && *mode == Mode::Ask);
-        true
+        Some(ask.ticket.clone())
     }
 
     /// Refuses the due asks that have not started, while their callers can still learn of that.
@@ -359,7 +388,12 @@ impl Inbound<'_> {
 
     fn reply(&mut self, answered: Option<(u64, Result<Bytes, Failure>)>) {
         let Some((id, outcome)) = answered else { return };
-        self.close_ask(id);
+        if self.answered.len() == MAX_ANSWERED {
+            self.answered.pop_front();
+        }
+        if let Some(ticket) = self.close_ask(id) {
+            self.answered.push_back((id, ticket));
+        }
         if matches!(outcome, Err(Failure::Rejected(_))) {
             count(&self.counters.abandoned, 1);
         }

@@ -63,7 +63,7 @@
 //! | `fences` | revokes the fence of a singleton's failed actor |
 //! | `routes` | turns bytes into the messages that an actor accepts |
 //! | `places` | bounds the unfinished handlers of a name |
-//! | `triage` | decides which waiting messages start |
+//! | `triage`, `ticket` | decides which waiting asks are skipped, and knows whether a message has started |
 //! | `service`, `inbound` | a provided name, and one connection to it |
 //! | `names`, `members` | the keys of a name in the store, and the providers that they list |
 //! | `frame`, `wire`, `tls` | the protocol, buffered connections, and their encryption |
@@ -94,6 +94,7 @@ mod task;
 #[cfg(all(test, feature = "simulation"))]
 mod tests;
 mod threads;
+mod ticket;
 #[doc(hidden)]
 pub mod tls;
 mod triage;

@@ -14,7 +14,7 @@ use tracing::Span;
 
 use super::frame::{Envelope, Failure, Mode, brief};
 use super::places::{Places, Share};
-use super::triage::Ticket;
+use super::ticket::Ticket;
 use super::{RemoteMessage, value};
 
 /// Waits for the encoded result of a handler. Dropping it withdraws a message that is still in the mailbox.
@@ -32,6 +32,8 @@ pub(super) struct Origin {
 /// An actor with its type erased.
 pub(super) trait Target: Send + Sync {
     fn deliver(&self, envelope: &Envelope, origin: Origin) -> Delivery;
+    /// Returns the name of the accepted message with this label.
+    fn kind(&self, label: &[u8]) -> Option<&'static [u8]>;
     fn places(&self) -> &Arc<Places>;
     /// Returns the number of messages in the mailbox.
     fn queued(&self) -> usize;
@@ -77,6 +79,10 @@ impl<A: Actor<Context = Context<A>>> Target for (Routes<A>, Address<A>) {
         }
     }
 
+    fn kind(&self, label: &[u8]) -> Option<&'static [u8]> {
+        self.0.accepted.get_key_value(label).map(|(kind, _)| *kind)
+    }
+
     fn places(&self) -> &Arc<Places> {
         &self.0.places
     }
@@ -117,7 +123,7 @@ where
         let place = share.take(mode).await;
         let start = {
             let ticket = ticket.clone();
-            move || Some(Box::new((ticket.start(M::NAME)?, place)) as Box<dyn Send>)
+            move || Some(Box::new((ticket.start()?, place)) as Box<dyn Send>)
         };
         let scope = RemoteScope { span, start: Box::new(start) };
         if mode != Mode::Ask {

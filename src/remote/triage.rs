@@ -1,189 +1,134 @@
-//! Decides which waiting messages of a name start, and knows for certain which never will.
+//! Decides which waiting asks of a name are skipped.
 //!
-//! Under overload, the oldest ask has almost no time left. Starting it wastes the actor on a reply that comes too late,
-//! and makes the next ask as old. So once an ask has been late, an ask is skipped if it has less time left than its
-//! kind of handler usually needs, and a fresher ask waits. The order of the others stays.
+//! Under overload, the caller of the oldest ask is about to give up. Starting that ask wastes the actor on a reply that
+//! comes too late, and makes the next ask as old. So when that keeps happening, the queue is cut to half of the time
+//! that the late ask had waited, until the actor has caught up. The cut hits only asks like those that were given up.
+//!
+//! A caller cancels its ask however it gives up, so this needs no deadline, and no estimate of a handler's duration.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use super::frame::{Failure, Mode};
-use super::status::{Counters, count};
+/// The queue is cut after this many late asks, each of which started after the one before was given up. So a caller
+/// that drops many asks at once counts once.
+const STRIKES: u32 = 3;
+/// The count begins again when this many asks have started for each late one, up to `MAX_CALM_STARTS`.
+const CALM_STARTS: u32 = 8;
+const MAX_CALM_STARTS: u32 = 128;
+/// The queue is not to blame for an ask that has spent less than 1/N of its caller's time there.
+const PARTS: u32 = 16;
+/// A cut lasts at most this many times as long as the late ask's caller had waited. Patient callers may keep the actor
+/// from ever catching up, and others may have become more patient.
+const CUT_FACTOR: u32 = 30;
+/// The most classes that are remembered, because callers may come and go during an overload that never ends.
+const MAX_CLASSES: usize = 16_384;
 
-/// How many durations of each kind of handler are kept.
-const SAMPLES: usize = 128;
-/// An overload is over when this many asks have started without a late or skipped one between them.
-const CALM_STARTS: u32 = 128;
-/// The most time that is set aside for the delays of timers and threads on the way of a refusal.
-const MAX_SLACK: Duration = Duration::from_millis(250);
-/// A longer handshake says more about a busy thread than about the network.
-const MAX_ROUND_TRIP: Duration = Duration::from_millis(500);
-
-/// Returns the time by which the provider must answer an ask, so that the answer arrives before the caller gives up.
-pub(super) fn due_time(now: Instant, left: Duration, round_trip: Duration) -> Option<Instant> {
-    let margin = (left / 10).min(MAX_SLACK) + round_trip.min(MAX_ROUND_TRIP);
-    now.checked_add(left - margin.min(left / 2))
+/// Asks whose callers are assumed to be equally patient.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct Class {
+    /// `None` stands for all connections.
+    pub connection: Option<u64>,
+    /// The name of the message.
+    pub kind: &'static [u8],
+    /// The binary logarithm of the deadline in milliseconds. Equal deadlines differ a little when they arrive.
+    pub deadline: Option<u32>,
 }
 
-/// The refusal of an ask that cannot start in time. Callers of all releases report it as not delivered.
-pub(super) fn too_busy() -> Failure {
-    Failure::Rejected("the actor is too busy to answer before the deadline".to_owned())
+/// A received ask.
+#[derive(Clone, Copy)]
+pub(super) struct Entry {
+    number: u64,
+    arrived: Instant,
+    class: Class,
+    /// When it must be answered, if it has a deadline.
+    pub due: Option<Instant>,
 }
 
-/// The asks of a name that have a deadline.
+/// How an ask has started.
+#[derive(Clone, Copy)]
+pub(super) struct Start {
+    wait: Duration,
+    strikes: u32,
+}
+
+#[derive(Clone, Copy)]
+struct Cut {
+    /// The most by which an impatient ask may be older than the newest one.
+    max_lag: Duration,
+    until: Instant,
+}
+
 #[derive(Default)]
 pub(super) struct Triage {
     last_number: u64,
-    /// Those that have not started, by their due times.
-    waiting: BTreeSet<(Instant, u64)>,
-    /// The latest durations of handlers, by the name of their message.
-    durations: BTreeMap<&'static str, VecDeque<Duration>>,
-    /// Asks may be skipped while this is above 0.
+    /// When the asks that have not started arrived, by their numbers.
+    waiting: BTreeMap<u64, Instant>,
+    cut: Option<Cut>,
+    /// The classes of the asks that were given up since the actor last caught up, or a cut ended.
+    impatient: BTreeSet<Class>,
+    strikes: u32,
     starts_until_calm: u32,
 }
 
 impl Triage {
-    fn add(&mut self, due: Instant) -> (Instant, u64) {
+    pub fn add(&mut self, class: Class, due: Option<Instant>, now: Instant) -> Entry {
         self.last_number += 1;
-        self.waiting.insert((due, self.last_number));
-        (due, self.last_number)
+        self.waiting.insert(self.last_number, now);
+        Entry { number: self.last_number, arrived: now, class, due }
     }
 
-    /// Whether the ask whose turn it is should start.
-    fn admit(&mut self, kind: &str, due: Instant, now: Instant) -> bool {
-        let left = due.saturating_duration_since(now);
-        // An ask that is hardly fresher has no better chance.
-        let has_rival =
-            self.waiting.last().is_some_and(|(latest, _)| latest.saturating_duration_since(due) > left / 8);
-        if left.is_zero() || (self.starts_until_calm > 0 && has_rival && left < self.usual_duration(kind)) {
-            return false;
-        }
-        self.starts_until_calm = self.starts_until_calm.saturating_sub(1);
-        true
-    }
-
-    /// Returns the time within which nine of ten handlers have finished lately.
-    fn usual_duration(&self, kind: &str) -> Duration {
-        let Some(durations) = self.durations.get(kind) else { return Duration::ZERO };
-        let mut durations = Vec::from_iter(durations.iter().copied());
-        let rank = durations.len() * 9 / 10;
-        *durations.select_nth_unstable(rank).1
-    }
-
-    fn note_duration(&mut self, kind: &'static str, duration: Duration) {
-        let durations = self.durations.entry(kind).or_default();
-        if durations.len() == SAMPLES {
-            durations.pop_front();
-        }
-        durations.push_back(duration);
-    }
-
-    fn note_overload(&mut self) {
-        self.starts_until_calm = CALM_STARTS;
-    }
-}
-
-/// The right of a received message to start. Either the actor uses it or the connection takes it back, never both.
-pub(super) struct Ticket {
-    mode: Mode,
-    /// Its entry among the waiting asks, if it has a deadline.
-    entry: Option<(Instant, u64)>,
-    stage: Mutex<Stage>,
-    triage: Arc<Mutex<Triage>>,
-    counters: Arc<Counters>,
-}
-
-enum Stage {
-    Waiting,
-    Started,
-    Refused(Failure),
-}
-
-impl Ticket {
-    /// `due` is for asks with a deadline.
-    pub fn new(
-        mode: Mode,
-        due: Option<Instant>,
-        triage: Arc<Mutex<Triage>>,
-        counters: Arc<Counters>,
-    ) -> Arc<Ticket> {
-        let entry = due.map(|due| triage.lock().add(due));
-        Arc::new(Ticket { mode, entry, stage: Mutex::new(Stage::Waiting), triage, counters })
-    }
-
-    pub fn due(&self) -> Option<Instant> {
-        self.entry.map(|(due, _)| due)
-    }
-
-    /// Lets the handler start, unless the message was refused or is too late. Keep the result until it has finished.
-    pub fn start(&self, kind: &'static str) -> Option<Handling> {
-        let mut stage = self.stage.lock();
-        let Stage::Waiting = *stage else { return None };
-        let Some(entry @ (due, _)) = self.entry else {
-            *stage = Stage::Started;
-            return Some(Handling(None));
-        };
-        let now = Instant::now();
-        let mut triage = self.triage.lock();
-        triage.waiting.remove(&entry);
-        if !triage.admit(kind, due, now) {
-            triage.note_overload();
-            *stage = Stage::Refused(too_busy());
+    /// Removes the ask whose turn it is. Returns `None` if it is skipped.
+    pub fn start(&mut self, ask: &Entry, now: Instant) -> Option<Start> {
+        // Measured against the newest ask, not the clock, so that the actor is never left without work.
+        let lag = self.waiting.last_key_value().map_or(Duration::ZERO, |(_, newest)| *newest - ask.arrived);
+        let classes = [ask.class, Class { connection: None, ..ask.class }];
+        let is_cut = self.cut.is_some_and(|cut| lag > cut.max_lag)
+            && classes.iter().any(|class| self.impatient.contains(class));
+        if self.remove(ask, now) || is_cut {
             return None;
         }
-        *stage = Stage::Started;
-        Some(Handling(Some(Timing { kind, began: now, due, triage: self.triage.clone() })))
+        match self.starts_until_calm.checked_sub(1) {
+            Some(starts) => self.starts_until_calm = starts,
+            None => self.strikes = 0,
+        }
+        Some(Start { wait: now - ask.arrived, strikes: self.strikes })
     }
 
-    /// Makes sure that the handler never starts, and returns the first reason for that. `None`: it has started.
-    pub fn refuse(&self, failure: Failure) -> Option<Failure> {
-        let mut stage = self.stage.lock();
-        match &*stage {
-            Stage::Started => return None,
-            Stage::Refused(earlier) => return Some(earlier.clone()),
-            Stage::Waiting => *stage = Stage::Refused(failure.clone()),
+    /// Removes a waiting ask. Returns whether it is due.
+    pub fn remove(&mut self, ask: &Entry, now: Instant) -> bool {
+        self.waiting.remove(&ask.number);
+        let is_due = ask.due.is_some_and(|due| due <= now);
+        if is_due {
+            self.note_given_up(ask, None, now);
         }
-        if let Some(entry @ (due, _)) = self.entry {
-            let mut triage = self.triage.lock();
-            triage.waiting.remove(&entry);
-            if due <= Instant::now() {
-                triage.note_overload();
-            }
-        }
-        Some(failure)
+        is_due
     }
-}
 
-impl Drop for Ticket {
-    fn drop(&mut self) {
-        if self.refuse(Failure::Closed).is_some() && self.mode != Mode::Ask {
-            count(&self.counters.dropped, 1);
+    /// Notes that a caller has stopped waiting. If its ask had started, the handler was in vain.
+    pub fn note_given_up(&mut self, ask: &Entry, start: Option<Start>, now: Instant) {
+        // A deadline that is too short for one caller is too short for all.
+        let connection = ask.class.connection.filter(|_| ask.due.is_none_or(|due| now < due));
+        if self.impatient.len() == MAX_CLASSES {
+            self.impatient.pop_first();
+        }
+        self.impatient.insert(Class { connection, ..ask.class });
+        let patience = now - ask.arrived;
+        let Some(Start { wait, strikes }) = start.filter(|it| it.wait > patience / PARTS) else { return };
+        self.strikes = self.strikes.max(strikes + 1).min(STRIKES);
+        self.starts_until_calm = (self.starts_until_calm + CALM_STARTS).min(MAX_CALM_STARTS);
+        if strikes + 1 >= STRIKES {
+            let cut = self.cut.get_or_insert(Cut { max_lag: wait, until: now + patience * CUT_FACTOR });
+            cut.max_lag = cut.max_lag.min(wait / 2);
         }
     }
-}
 
-/// Measures the handler of an ask with a deadline, until it is dropped.
-pub(super) struct Handling(Option<Timing>);
-
-struct Timing {
-    kind: &'static str,
-    began: Instant,
-    due: Instant,
-    triage: Arc<Mutex<Triage>>,
-}
-
-impl Drop for Handling {
-    fn drop(&mut self) {
-        let Some(Timing { kind, began, due, triage }) = &self.0 else { return };
-        let now = Instant::now();
-        let mut triage = triage.lock();
-        triage.note_duration(kind, now - *began);
-        if now > *due {
-            triage.note_overload();
+    /// Notes the end of a handler. The actor has caught up if no ask waits for its place.
+    pub fn note_finished(&mut self, now: Instant) {
+        if self.waiting.is_empty() || self.cut.is_some_and(|cut| cut.until <= now) {
+            self.cut = None;
+            self.impatient.clear();
         }
     }
 }

@@ -1,0 +1,109 @@
+//! Knows for certain whether a received message has started, or never will.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tokio::time::Instant;
+
+use super::frame::Failure;
+use super::status::{Counters, count};
+use super::triage::{Entry, Start, Triage};
+
+/// The most time that is set aside for the delays of timers and threads on the way of a refusal.
+const MAX_SLACK: Duration = Duration::from_millis(250);
+/// A longer handshake says more about a busy thread than about the network.
+const MAX_ROUND_TRIP: Duration = Duration::from_millis(500);
+
+/// Returns the time by which the provider must answer an ask, so that the answer arrives before the caller gives up.
+pub(super) fn due_time(now: Instant, left: Duration, round_trip: Duration) -> Option<Instant> {
+    let margin = (left / 10).min(MAX_SLACK) + round_trip.min(MAX_ROUND_TRIP);
+    now.checked_add(left - margin.min(left / 2))
+}
+
+/// The refusal of an ask that cannot start in time. Callers of all releases report it as not delivered.
+pub(super) fn too_busy() -> Failure {
+    Failure::Rejected("the actor is too busy to answer in time".to_owned())
+}
+
+/// The right of a received message to start. Either the actor uses it or the connection takes it back, never both.
+pub(super) struct Ticket {
+    /// Present for an ask.
+    entry: Option<Entry>,
+    stage: Mutex<Stage>,
+    triage: Arc<Mutex<Triage>>,
+    counters: Arc<Counters>,
+}
+
+enum Stage {
+    Waiting,
+    Started(Option<Start>),
+    Refused(Failure),
+}
+
+impl Ticket {
+    pub fn new(entry: Option<Entry>, triage: Arc<Mutex<Triage>>, counters: Arc<Counters>) -> Arc<Ticket> {
+        Arc::new(Ticket { entry, stage: Mutex::new(Stage::Waiting), triage, counters })
+    }
+
+    pub fn due(&self) -> Option<Instant> {
+        self.entry?.due
+    }
+
+    /// Lets the handler start, unless the message was refused or is skipped. Keep the result until it has finished.
+    pub fn start(&self) -> Option<Handling> {
+        let mut stage = self.stage.lock();
+        let Stage::Waiting = *stage else { return None };
+        let Some(entry) = &self.entry else {
+            *stage = Stage::Started(None);
+            return Some(Handling(None));
+        };
+        let Some(start) = self.triage.lock().start(entry, Instant::now()) else {
+            *stage = Stage::Refused(too_busy());
+            return None;
+        };
+        *stage = Stage::Started(Some(start));
+        Some(Handling(Some(self.triage.clone())))
+    }
+
+    /// Makes sure that the handler never starts, and returns the first reason for that. `None`: it has started.
+    pub fn refuse(&self, failure: Failure) -> Option<Failure> {
+        let mut stage = self.stage.lock();
+        match &*stage {
+            Stage::Started(_) => return None,
+            Stage::Refused(earlier) => return Some(earlier.clone()),
+            Stage::Waiting => *stage = Stage::Refused(failure.clone()),
+        }
+        if let Some(entry) = &self.entry {
+            self.triage.lock().remove(entry, Instant::now());
+        }
+        Some(failure)
+    }
+
+    /// Notes that the caller of this closed ask has given up.
+    pub fn note_given_up(&self) {
+        let start = if let Stage::Started(start) = *self.stage.lock() { start } else { None };
+        if let Some(entry) = &self.entry {
+            self.triage.lock().note_given_up(entry, start, Instant::now());
+        }
+    }
+}
+
+impl Drop for Ticket {
+    fn drop(&mut self) {
+        if self.refuse(Failure::Closed).is_some() && self.entry.is_none() {
+            count(&self.counters.dropped, 1);
+        }
+    }
+}
+
+/// Reports the end of the handler of an ask when it is dropped.
+pub(super) struct Handling(Option<Arc<Mutex<Triage>>>);
+
+impl Drop for Handling {
+    fn drop(&mut self) {
+        if let Some(triage) = &self.0 {
+            triage.lock().note_finished(Instant::now());
+        }
+    }
+}
