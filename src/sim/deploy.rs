@@ -3,13 +3,14 @@
 //!
 //! * A balanced handle avoids a provider that fails quickly.
 //! * A name with `max_unfinished` answers within one deadline after an overload.
+//! * An overloaded actor keeps answering in time, however its callers give up, and refuses no patient ask.
 //! * A name and a singleton answer while their processes wait for slow children to stop.
 
 use std::time::Duration;
 
 use actix_supervision::{Registry, Tree, TreeRef};
 use futures_util::future::{join, join_all};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::handlers::{CONNECTIONS, Database, FAILS, KINDS, OUTDATED, Query, slow_sibling};
 use super::run::Broken;
@@ -54,6 +55,7 @@ pub(super) async fn run(client: Client, mut random: fastrand::Rng) -> Result<(),
         }
     }
     check_recovery(&handles[0]).await?;
+    check_shedding(&handles[0], random.bool()).await?;
     let stops = providers.iter().map(|tree| {
         let delay = SECOND * random.u32(..3);
         async move {
@@ -95,6 +97,27 @@ async fn check_recovery(remote: &Remote<Query>) -> Result<(), Broken> {
     let remote = remote.with_deadline(2 * SECOND);
     join_all((0..200).map(|_| remote.ask(Query(500)))).await;
     remote.ask(Query(0)).await.map_err(|error| ("an actor recovers from overload", error.to_string()))
+}
+
+/// Offers more than any of the providers can answer, which is 5 to 50 asks a second.
+async fn check_shedding(remote: &Remote<Query>, has_deadline: bool) -> Result<(), Broken> {
+    const RULE: &str = "overload is shed";
+    const PER_SECOND: u32 = 60;
+    let hasty = if has_deadline { remote.with_deadline(SECOND) } else { remote.clone() };
+    let asks = (0..6 * PER_SECOND).map(async |number| {
+        sleep(SECOND * number / PER_SECOND).await;
+        timeout(SECOND, hasty.ask(Query(200))).await == Ok(Ok(()))
+    });
+    let patient = async {
+        sleep(3 * SECOND).await;
+        remote.with_deadline(None).ask(Query(0)).await
+    };
+    let (answers, patient) = join(join_all(asks), patient).await;
+    patient.map_err(|error| (RULE, format!("a patient ask has failed: {error}")))?;
+    match answers[3 * PER_SECOND as usize..].iter().filter(|is_answered| **is_answered).count() {
+        answered @ ..12 => Err((RULE, format!("only {answered} asks were answered in time in 3 s"))),
+        _ => Ok(()),
+    }
 }
 
 async fn check_answers(handles: &[Remote<Query>]) -> Result<(), Broken> {

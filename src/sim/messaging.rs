@@ -23,6 +23,8 @@ pub const PLANS: &str = "plans";
 /// Stands for the name in the messages of a balanced handle to the workers.
 const BALANCED: usize = NAMES.len();
 const PLAN_INTERVAL: Duration = Duration::from_millis(300);
+/// How long the callers of an overload wait, by a deadline or by a timeout of their own.
+const OVERLOAD_PATIENCE: Duration = Duration::from_millis(300);
 
 /// Identifies a message: the number of its process, the position of its name in [`NAMES`], and a number that grows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Message, Serialize, Deserialize)]
@@ -146,10 +148,16 @@ async fn keep_sending(remote: Remote<Numbered>, mut message: Numbered, record: R
         }
         if random.u8(..100) == 0 {
             // An overload, of which the actor can handle a small part in time.
-            let hasty = remote.with_deadline(Duration::from_millis(300));
-            for _ in 0..300 {
+            let has_deadline = random.bool();
+            let hasty = if has_deadline { remote.with_deadline(OVERLOAD_PATIENCE) } else { remote.clone() };
+            let patience = if has_deadline { Duration::MAX } else { OVERLOAD_PATIENCE };
+            let batch = [5, 300][random.usize(..2)];
+            for number in 1..=300 {
                 message.2 += 1;
-                spawn_local(send(hasty.clone(), message, u8::MAX, record.clone()));
+                spawn_local(timeout(patience, send(hasty.clone(), message, u8::MAX, record.clone())));
+                if number % batch == 0 {
+                    sleep(Duration::from_millis(15)).await;
+                }
             }
         }
         sleep(Duration::from_millis(random.u64(..800))).await;

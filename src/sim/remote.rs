@@ -160,7 +160,9 @@ impl World {
         drop(program.tree.start_child(Tree::new(DATABASE).child(actor).child(exposed).child(sibling)));
         let remote = program.bridge.remote::<Query>(DATABASE).balanced().with_deadline(POLL_INTERVAL);
         loop {
-            join_all((0..random.u8(..12)).map(|_| remote.ask(Query(random.u64(..2000))))).await;
+            let asks = join_all((0..random.u8(..12)).map(|_| remote.ask(Query(random.u64(..2000)))));
+            // Some callers give up before their deadline.
+            let _ = timeout(POLL_INTERVAL * random.u32(1..8) / 4, asks).await;
             let _ = remote.tell(Query(random.u64(..500)));
             sleep(Duration::from_millis(random.u64(..2000))).await;
         }
