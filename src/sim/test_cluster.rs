@@ -4,13 +4,16 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, UNIX_EPOCH};
 
+use actix_supervision::{Registry, State};
 use futures_util::future::{LocalBoxFuture, join_all};
+use tempfile::TempDir;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{LocalSet, spawn_local};
 use tokio::time::{Instant, sleep};
 
 use super::SeededThread;
 use super::cluster::{Cluster, ClusterOptions, address};
+use super::panics::INJECTED_PANIC;
 use super::trace::{Kind, Who};
 use crate::client::{Client, ClientOptions};
 use crate::logic::ids::NodeId;
@@ -18,6 +21,9 @@ use crate::node::config::Config;
 
 /// How long [`TestCluster::leader`] waits.
 pub(super) const ELECTION_LIMIT: Duration = Duration::from_secs(60);
+
+/// How long a crash waits for the restart. It passes only if the node is paused or killed meanwhile.
+const RESTART_LIMIT: Duration = Duration::from_secs(60);
 
 /// How long it waits for the status of a node, and between two attempts.
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -35,11 +41,12 @@ type Request = Box<dyn FnOnce(Cluster) -> LocalBoxFuture<'static, ()> + Send>;
 /// Clones refer to the same cluster, which ends with the last of them.
 ///
 /// ```
-/// use quorate::sim::TestCluster;
+/// use quorate::sim::{Simulation, TestCluster};
 ///
 /// async fn survives(cluster: TestCluster) {
 ///     let client = cluster.client().await;
 ///     client.put("greeting", "hello").await.unwrap();
+///     cluster.crash_actor(cluster.leader().await, "node/shard-1/raft").await;
 ///     cluster.kill(cluster.leader().await).await;
 ///     assert!(client.get("greeting").await.unwrap().is_some());
 /// }
@@ -50,12 +57,10 @@ type Request = Box<dyn FnOnce(Cluster) -> LocalBoxFuture<'static, ()> + Send>;
 /// # });
 ///
 /// // In virtual time, under `#[test]`:
-/// for seed in 0..3 {
-///     TestCluster::simulate(seed, 3, survives);
-/// }
+/// Simulation::new().seeds(0..3).run(survives);
 /// ```
 ///
-/// To kill, pause and cut off your own processes as well, run the test in a [`Simulation`](super::Simulation).
+/// A [`Simulation`](super::Simulation) can also kill, pause and cut off your own processes.
 ///
 /// Its methods panic instead of returning errors, for example if a node does not exist.
 #[derive(Clone, Debug)]
@@ -71,12 +76,29 @@ pub struct TestCluster {
 impl TestCluster {
     /// Starts nodes on a thread of their own, and waits until they have a leader.
     pub async fn start(nodes: u64) -> TestCluster {
+        TestCluster::start_in(nodes, None).await
+    }
+
+    /// Like [`start`](Self::start), with a MapReduce coordinator and a worker on each node. The workers use threads and
+    /// a temporary directory, so they cannot run in virtual time.
+    pub async fn start_with_jobs(nodes: u64) -> TestCluster {
+        TestCluster::start_in(nodes, Some(tempfile::tempdir().expect("a temporary directory can be created")))
+            .await
+    }
+
+    /// `jobs` is the directory of the workers, if there are any.
+    async fn start_in(nodes: u64, jobs: Option<TempDir>) -> TestCluster {
         let (cluster, requests) = TestCluster::new(nodes, false);
         let run = move || {
+            let mut options = options(fastrand::u64(..), nodes);
+            if let Some(directory) = &jobs {
+                options.config.mapreduce.enabled = true;
+                options.config.set_data_root(directory.path());
+            }
             let runtime = tokio::runtime::Builder::new_current_thread().enable_time().build();
             let runtime = runtime.expect("a runtime without I/O can always be built");
             LocalSet::new().block_on(&runtime, async {
-                let cluster = Cluster::start_unobserved(options(fastrand::u64(..), nodes));
+                let cluster = Cluster::start_unobserved(options);
                 for node in cluster.nodes() {
                     cluster.machine(node).set_wall_clock(UNIX_EPOCH.elapsed().unwrap_or_default());
                 }
@@ -97,6 +119,7 @@ impl TestCluster {
     ///
     /// # Panics
     /// Within a tokio runtime, if the test panics, or if the nodes violate a rule of Raft.
+    #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
     pub fn simulate<T>(seed: u64, nodes: u64, test: impl AsyncFnOnce(TestCluster) -> T) -> T {
         super::simulate(async || {
             assert!(nodes > 0, "{NEEDS_NODE}");
@@ -222,8 +245,46 @@ impl TestCluster {
         self.run(async move |cluster| cut_off(&cluster, node, false)).await;
     }
 
+    /// Makes an actor of a node panic, and waits until its supervisor has started it again. `path` is as in
+    /// `quorate tree`, such as `node/shard-1/raft`; `docs/supervision.md` lists the main actors.
+    ///
+    /// # Panics
+    /// If the node is down, or has no such actor. The message lists the actors that it has.
+    pub async fn crash_actor(&self, node: NodeId, path: &str) {
+        self.check(node);
+        let registry = self.run(async move |cluster| cluster.actors(node)).await;
+        let registry = registry.unwrap_or_else(|| panic!("node {node} is not running"));
+        let text = format!("node {node} has a panic in its actor {path}");
+        self.run(async move |cluster| cluster.watch().fault(Who::Node(node), text)).await;
+        crash(&registry, path).await;
+    }
+
+    /// Makes the clerk of a client panic, and waits until it has started again. The clerk is the actor that sends and
+    /// retries the calls of the client and its clones.
+    pub async fn crash_clerk(&self, client: &Client) {
+        let registry = client.registry().expect("the client must be running");
+        self.run(async |cluster| cluster.watch().fault(Who::World, "a clerk panics".to_owned())).await;
+        crash(&registry, "client/clerk").await;
+    }
+
     fn check(&self, node: NodeId) {
         assert!((1..=self.nodes).contains(&node.0), "the cluster has no node {node}");
+    }
+}
+
+/// Makes an actor panic, and waits for its next incarnation.
+async fn crash(registry: &Registry, path: &str) {
+    let generation = || registry.status(path).map(|status| (status.generation, status.state));
+    let before = generation().map(|(before, _)| before);
+    if let Err(error) = registry.crash(path, INJECTED_PANIC) {
+        panic!("{error}; there are {:?}", registry.actors());
+    }
+    // The actor of a connection is not restarted, and a supervisor that gives up may end the node.
+    let is_pending =
+        |(now, state)| state != State::Stopped && (Some(now) == before || state != State::Running);
+    let began = Instant::now();
+    while generation().is_some_and(is_pending) && began.elapsed() < RESTART_LIMIT {
+        sleep(STATUS_PAUSE).await;
     }
 }
 
@@ -267,6 +328,7 @@ pub(super) fn cut_off(cluster: &Cluster, node: NodeId, cut: bool) {
 pub(super) fn options(seed: u64, nodes: u64) -> ClusterOptions {
     let mut config = Config::default();
     config.storage.segment_bytes = 4 << 20;
+    config.chaos.enabled = true;
     ClusterOptions { config, ..ClusterOptions::new(seed, nodes) }
 }
 

@@ -1,5 +1,6 @@
 //! Tests of the replicated store in one process: on an in-memory network, and in the simulation.
 
+mod actors;
 mod behind;
 mod caches;
 mod closures;

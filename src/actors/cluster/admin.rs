@@ -224,11 +224,11 @@ impl Admin {
         match chaos {
             Chaos::Panic { actor } => {
                 let path = self.pick(actor)?;
-                registry.crash(&path, "injected panic").map_err(|e| invalid(&e))?;
+                registry.crash(&path, "injected panic").map_err(no_such_actor)?;
             }
             Chaos::Hang { actor, ms } => {
                 let path = self.pick(actor)?;
-                registry.block(&path, Duration::from_millis(ms)).map_err(|e| invalid(&e))?;
+                registry.block(&path, Duration::from_millis(ms)).map_err(no_such_actor)?;
             }
             Chaos::LinkDelay { peer, ms } => link(tools, peer)?.set_delay_ms(ms),
             Chaos::LinkDrop { peer, permille } => link(tools, peer)?.set_drop_permille(permille),
@@ -285,8 +285,8 @@ fn check_successor(leader: &ReplicaStatus, me: NodeId, to: Option<NodeId>) -> Re
     Err(ServerError::Invalid(reason))
 }
 
-fn invalid(error: &dyn std::error::Error) -> ServerError {
-    ServerError::Invalid(error.to_string())
+fn no_such_actor(error: impl std::error::Error) -> ServerError {
+    ServerError::Invalid(format!("{error}; `quorate tree` shows the actors of each node"))
 }
 
 fn link(tools: &ChaosTools, peer: NodeId) -> Result<Arc<LinkFaults>, ServerError> {
