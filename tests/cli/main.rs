@@ -1,5 +1,6 @@
 //! Tests of the `quorate` binary: its commands, configuration, README and examples.
 
+mod actors;
 mod backups;
 mod binary;
 mod config;

@@ -25,22 +25,18 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 
 const CONFIG: &str = "[chaos]\nenabled = true\n";
 
+/// What config/chaos.toml adds to the built-in configuration.
+pub(super) const CHAOS_AND_JOBS: &str = "[chaos]\nenabled = true\n[mapreduce]\nenabled = true\n";
+
 fn text_of(name: &str) -> String {
     std::fs::read_to_string(project_file(name)).unwrap_or_else(|error| panic!("{name}: {error}"))
 }
 
 /// Returns the pages with commands as one text. The commands run in this order against the same cluster.
 fn tested_pages() -> String {
-    [
-        "README.md",
-        TUTORIAL,
-        "docs/operations.md",
-        "docs/backup.md",
-        "docs/supervision.md",
-        "docs/membership.md",
-    ]
-    .map(text_of)
-    .concat()
+    [TUTORIAL, "docs/operations.md", "docs/backup.md", "docs/supervision.md", "docs/membership.md"]
+        .map(text_of)
+        .concat()
 }
 
 const TUTORIAL: &str = "docs/tutorial.md";
@@ -315,6 +311,23 @@ async fn every_command_prints_what_the_pages_show() {
 }
 
 #[test]
+fn the_tour_prints_what_the_readme_shows() {
+    let page = text_of("README.md");
+    assert!(page.contains("up --etcd --config config/chaos.toml"));
+    let stage = Stage::new(Cluster::start(3, CHAOS_AND_JOBS), 0);
+    let steps = steps(&page);
+    assert!(steps.len() > 5, "only {} commands were found", steps.len());
+    steps.iter().for_each(|step| check_step(&stage, step));
+}
+
+#[test]
+fn the_test_in_the_readme_is_one_of_the_project() {
+    let shown = blocks_in(&text_of("README.md"), "rust");
+    assert_eq!(shown.len(), 1);
+    assert!(text_of("tests/store/actors.rs").contains(&shown[0].join("\n")));
+}
+
+#[test]
 fn up_prints_what_the_tutorial_shows() {
     let shown = steps(&text_of(TUTORIAL)).swap_remove(0);
     assert_eq!(shown.command, "cargo run --profile quick -- up");
@@ -365,8 +378,9 @@ fn up_prints_what_the_tutorial_shows() {
 #[test]
 fn the_other_local_configurations_only_enable_fault_injection_or_jobs() {
     let mut chaos = Config::load(&project_file("config/chaos.toml")).expect("it is good");
-    assert!(chaos.chaos.enabled);
+    assert!(chaos.chaos.enabled && chaos.mapreduce.enabled);
     chaos.chaos.enabled = false;
+    chaos.mapreduce.enabled = false;
     assert_eq!(chaos, Config::local());
     let mut jobs = Config::load(&project_file("config/mapreduce.toml")).expect("it is good");
     assert!(jobs.mapreduce.enabled);
@@ -410,7 +424,7 @@ fn limits_are_correct() {
 
 #[test]
 fn blocks_have_known_languages_and_named_tests_exist() {
-    let page = tested_pages() + &text_of(SHARDS);
+    let page = text_of("README.md") + &tested_pages() + &text_of(SHARDS);
     let languages: BTreeSet<String> = blocks(&page).into_iter().map(|(language, _)| language).collect();
     // The blocks in Python run in python/tests and tests/python-jobs.
     assert_eq!(
