@@ -10,7 +10,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::Duration;
 
 use quorate::client::NodeId;
 use quorate::net::transport::TcpTransport;
@@ -19,13 +19,15 @@ use quorate::node::config::Config;
 use quorate::rsm::{self, Meta, Replicated, StateMachine};
 use quorate::{Client, ClientOptions};
 use serde::{Deserialize, Serialize};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// How long an attempt may take before the job goes to the next worker.
 const DEADLINE_MS: u64 = 5000;
 /// The pause after the first failure. It doubles with each further one.
 const FIRST_PAUSE_MS: u64 = 500;
 const MAX_ATTEMPTS: u32 = 3;
+/// The pause of a worker that has asked for a job in vain. Its clock may be ahead of the queue's.
+const IDLE_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Default, PartialEq, Serialize, Deserialize)]
 struct Queue {
@@ -133,7 +135,7 @@ async fn main() -> Result<(), Box<dyn Error>> {
     let client = Client::connect(ClientOptions { deadline: None, ..ClientOptions::new(addresses) }).await?;
     let serve = async {
         let queue = client.replicate::<Queue>("jobs").await?;
-        tokio::try_join!(add_jobs(&queue), work(&queue))
+        tokio::try_join!(add_jobs(&queue), work(&client, &queue, run))
     };
     tokio::select! {
         failure = node.failed() => return Err(failure.into()),
@@ -171,12 +173,17 @@ async fn add_jobs(queue: &Replicated<Queue>) -> Result<(), rsm::Error> {
     Ok(())
 }
 
-async fn work(queue: &Replicated<Queue>) -> Result<(), rsm::Error> {
+async fn work(
+    client: &Client,
+    queue: &Replicated<Queue>,
+    run: impl AsyncFn(&str) -> bool,
+) -> Result<(), rsm::Error> {
     let mut changes = queue.changes();
     loop {
         // The local copy tells when to ask, so that idle workers write nothing.
         let due_ms = queue.query_stale(|queue| queue.schedule.first().map(|(due_ms, _)| *due_ms)).await?;
-        let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
+        // Unlike `SystemTime`, this clock also works in a simulation.
+        let now = Duration::from_millis(client.unix_time_ms());
         let wait = due_ms.map_or(Duration::MAX, |due_ms| Duration::from_millis(due_ms).saturating_sub(now));
         if !wait.is_zero() {
             let _ = timeout(wait, changes.next()).await;
@@ -184,6 +191,8 @@ async fn work(queue: &Replicated<Queue>) -> Result<(), rsm::Error> {
             let succeeded = run(&script).await;
             submit(queue, Command::Finish { name: name.clone(), attempt: attempts, succeeded }).await?;
             println!("{name}: attempt {attempts} {}", if succeeded { "succeeded" } else { "failed" });
+        } else {
+            sleep(IDLE_PAUSE).await;
         }
     }
 }
@@ -202,4 +211,47 @@ fn the_queue_is_deterministic() {
     let first =
         [add("a"), add("b"), add("a"), Command::Take, Command::Take, finish("a", true), finish("b", false)];
     assert_eq!(rsm::check::<Queue>(first.into_iter().chain(vec![Command::Take; 20])), Ok(()));
+}
+
+#[test]
+fn a_job_goes_to_another_worker_at_its_deadline_and_all_jobs_end_under_faults() {
+    use std::cell::RefCell;
+    use std::rc::Rc;
+
+    quorate::sim::Simulation::new().strict().seeds(0..5).run(async |cluster| {
+        let starts = Rc::new(RefCell::new(Vec::new()));
+        for name in ["worker-1", "worker-2"] {
+            let starts = starts.clone();
+            cluster.process(name, async move |client| {
+                let client = client.with_deadline(None);
+                // The first attempt of all hangs.
+                let run = async |_: &str| {
+                    starts.borrow_mut().push(tokio::time::Instant::now());
+                    let time = if starts.borrow().len() == 1 { 2 * DEADLINE_MS } else { 500 };
+                    sleep(Duration::from_millis(time)).await;
+                    true
+                };
+                work(&client, &client.replicate("jobs").await?, run).await
+            });
+        }
+        let queue = cluster.client().await.with_deadline(None).replicate::<Queue>("jobs").await.unwrap();
+        let finish_all = async |names: &[&str]| {
+            for name in names {
+                submit(&queue, Command::Add { name: (*name).to_owned(), script: String::new() })
+                    .await
+                    .unwrap();
+            }
+            while !queue.query(|queue| queue.open.is_empty()).await.unwrap() {
+                sleep(IDLE_PAUSE).await;
+            }
+        };
+
+        finish_all(&["slow"]).await;
+        let [first, second] = starts.borrow()[..] else { panic!("there must be two attempts: {starts:?}") };
+        let waited_ms = (second - first).as_millis() as u64;
+        assert!(waited_ms.abs_diff(DEADLINE_MS) < 500, "the second attempt began after {waited_ms} ms");
+
+        cluster.with_faults(finish_all(&["a", "b", "c", "d", "e"])).await;
+        assert_eq!(queue.query(|queue| queue.finished.len()).await, Ok(6));
+    });
 }

@@ -2,6 +2,7 @@
 //!
 //! Such code may be slow. So it gets a second thread, where it delays neither requests nor the renewal of locks.
 
+use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -43,9 +44,16 @@ impl Drop for Guest {
 /// Replaces the clock and the random numbers of the operating system.
 #[derive(Debug)]
 pub(super) struct Simulated {
-    epoch: Instant,
-    error_ms: AtomicI64,
+    clock: SimulatedClock,
     random: Mutex<fastrand::Rng>,
+}
+
+/// The wall clock of a simulated host.
+#[derive(Debug)]
+pub(crate) struct SimulatedClock {
+    pub epoch: Instant,
+    /// The Unix time at `epoch`. A change of it steps the clock.
+    pub at_epoch_ms: Arc<AtomicI64>,
 }
 
 impl Host {
@@ -83,26 +91,30 @@ impl Client {
         self.runtime.host.get()?.chores.acquire().await.ok()
     }
 
-    /// Makes the client repeatable: its Unix time begins at `epoch`, and `seed` determines its random numbers.
-    pub(crate) fn simulate(&self, epoch: Instant, seed: u64) {
-        self.runtime.simulated.get_or_init(|| Simulated {
-            epoch,
-            error_ms: 0.into(),
-            random: fastrand::Rng::with_seed(seed).into(),
-        });
+    /// Makes the client repeatable: it reads this clock, and `seed` determines its random numbers.
+    pub(crate) fn simulate(&self, clock: SimulatedClock, seed: u64) {
+        self.runtime
+            .simulated
+            .get_or_init(|| Simulated { clock, random: fastrand::Rng::with_seed(seed).into() });
     }
 
-    /// Makes the clock of a simulated client wrong by this many milliseconds.
+    /// Makes the clock of a simulated client wrong by this many milliseconds, in a cluster whose time begins at 0.
     pub(crate) fn shift_clock(&self, error_ms: i64) {
         let simulated = self.runtime.simulated.get().expect("only a simulated clock can be set");
-        simulated.error_ms.store(error_ms, Ordering::Relaxed);
+        simulated.clock.at_epoch_ms.store(error_ms, Ordering::Relaxed);
     }
 
-    pub(crate) fn unix_time_ms(&self) -> u64 {
-        let Some(Simulated { epoch, error_ms, .. }) = self.runtime.simulated.get() else {
+    /// Returns the Unix time in milliseconds: that of the system, or in a simulation that of the simulated host. It
+    /// asks no node.
+    ///
+    /// This clock dates the commands of replicated machines, so compare it with a deadline that a machine has computed
+    /// from [`Meta::time_ms`](crate::rsm::Meta::time_ms). Like any wall clock, it may jump, and differs between hosts.
+    pub fn unix_time_ms(&self) -> u64 {
+        let Some(Simulated { clock, .. }) = self.runtime.simulated.get() else {
             return SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64;
         };
-        (epoch.elapsed().as_millis() as u64).saturating_add_signed(error_ms.load(Ordering::Relaxed))
+        let at_epoch_ms = clock.at_epoch_ms.load(Ordering::Relaxed);
+        (clock.epoch.elapsed().as_millis() as u64).saturating_add_signed(at_epoch_ms)
     }
 
     /// Returns the time zone. A simulated client has UTC.

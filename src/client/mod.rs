@@ -163,7 +163,7 @@ pub use self::errors::RequestError;
 pub use self::history::KeyChange;
 #[cfg(feature = "server")]
 pub(crate) use self::history::{Audits, json_of_change};
-pub(crate) use self::host::Guest;
+pub(crate) use self::host::{Guest, SimulatedClock};
 pub use self::into_bytes::IntoBytes;
 pub(crate) use self::keeper::Keeper;
 pub use self::kv::Lease;

@@ -16,6 +16,7 @@ use self::comparing::Comparisons;
 use self::following::Phase;
 use self::snapshots::Snapshots;
 use self::writing::Writes;
+use super::audit::Recorder;
 use super::error::Reason;
 use super::format::{EntryId, Marks, Stored};
 use super::identity::Identity;
@@ -63,6 +64,7 @@ pub(super) struct Copy<M: StateMachine> {
     writes: Writes,
     snapshots: Snapshots,
     comparisons: Comparisons,
+    recorder: Recorder,
 }
 
 impl<M: StateMachine> Copy<M> {
@@ -83,6 +85,7 @@ impl<M: StateMachine> Copy<M> {
             writes: Writes::default(),
             snapshots: Snapshots::default(),
             comparisons: Comparisons::default(),
+            recorder: Recorder::default(),
         }
     }
 
@@ -168,7 +171,10 @@ impl<M: StateMachine> Copy<M> {
             self.applied_segment = entry.segment;
         }
         let state = self.state.as_mut().expect("entries are applied after a load");
-        state.apply(&entry.bytes, self.writer, |id, reply| self.replies.push((id, reply)))
+        self.recorder.begin(&self.shared.name, self.writer, state);
+        state.apply(&entry.bytes, self.writer, |id, reply| self.replies.push((id, reply)))?;
+        self.recorder.applied(&entry.bytes, state);
+        Ok(())
     }
 
     fn answer_calls(&mut self) {
@@ -257,6 +263,7 @@ impl<M: StateMachine> Actor for Copy<M> {
 impl<M: StateMachine> Drop for Copy<M> {
     fn drop(&mut self) {
         self.shared.abandon_calls();
+        self.recorder.end(self.state.as_ref());
     }
 }
 

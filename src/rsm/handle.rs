@@ -19,7 +19,7 @@ use super::identity::Identity;
 use super::shared::{Call, Shared};
 use super::state::{CodecError, encode};
 use super::store::Store;
-use super::{StateMachine, Status};
+use super::{StateMachine, Status, audit};
 use crate::client::{Client, Guest};
 use crate::logic::clerk_error::ClerkError;
 use crate::net::wait::wait_until;
@@ -112,7 +112,12 @@ impl<M: StateMachine> Replicated<M> {
 
     /// Returns the version and the position of this copy, and the state of its log. It asks nothing, and never waits.
     pub fn status(&self) -> Status {
-        self.shared.status.lock().clone().and_then(Result::ok).expect("a copy with a handle has opened")
+        let status = self.shared.status.lock().clone().and_then(Result::ok);
+        let status = status.expect("a copy with a handle has opened");
+        if let Some(reason) = &status.stopped {
+            audit::note_told(&self.shared.name, reason);
+        }
+        status
     }
 
     /// Finishes the running calls, writes a snapshot if one is due or the last one is damaged, and stops the copy, also

@@ -46,7 +46,9 @@
 //! | `store` | the requests to the store |
 //! | `copy` | the actor around these |
 //! | `check` | finds machines that are not deterministic |
+//! | `audit` | finds them in the simulation of a user |
 
+pub(crate) mod audit;
 mod calls;
 mod check;
 mod copy;
@@ -71,6 +73,8 @@ pub use self::error::{Error, Reason};
 pub use self::handle::{Changes, Replicated};
 pub use self::status::{Snapshot, Status};
 
+const DEFAULT_SNAPSHOT_AFTER_BYTES: u64 = 256 << 10;
+
 /// A deterministic state machine. It begins as the `Default` of the code that submits its first command, and its
 /// serialized form is its snapshot.
 pub trait StateMachine: Default + Serialize + DeserializeOwned + 'static {
@@ -87,8 +91,9 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + 'static {
     /// open it. Without a kind, the names of the type, its fields and its commands decide.
     const KIND: &'static str = "";
 
-    /// A snapshot is taken when the log has this size, and is at least as large as the last snapshot.
-    const SNAPSHOT_AFTER_BYTES: u64 = 256 << 10;
+    /// A snapshot is taken when the log has this size, and is at least as large as the last snapshot. The default is
+    /// 256 KiB, which a simulation lowers for most seeds. It keeps any other value.
+    const SNAPSHOT_AFTER_BYTES: u64 = DEFAULT_SNAPSHOT_AFTER_BYTES;
 
     /// Executes a command. Every copy must get the same state and reply, so this may depend only on its arguments: not
     /// on clocks, files, random numbers or the order of a `HashMap`. Return an error as a reply. A panic stops all
@@ -108,7 +113,8 @@ pub struct Meta {
     /// The number of this command: 1, 2 and so on. An upgrade has a number, too.
     pub position: u64,
     /// Unix time in milliseconds: the highest that the clock of any submitter has shown so far, but at most a second
-    /// ahead of the store's clock. It never falls.
+    /// ahead of the store's clock. It never falls. A submitter's clock is
+    /// [`Client::unix_time_ms`](crate::Client::unix_time_ms).
     pub time_ms: u64,
     /// A random number, which differs from command to command. It is no secret.
     pub seed: u64,

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep};
 
 use super::calls::{Caller, Commands, Look, Queries, Submission};
 use super::error::{Error, Reason};
-use super::{StateMachine, Status};
+use super::{StateMachine, Status, audit};
 use crate::logic::clerk_error::ClerkError;
 
 /// Calls are compared with their deadlines this many times within their timeout, but at an interval between the next
@@ -110,7 +110,9 @@ impl<M: StateMachine> Shared<M> {
         }
     }
 
+    /// Returns the error for a caller.
     pub fn stopped(&self, reason: Reason, maybe: bool) -> Error {
+        audit::note_told(&self.name, &reason);
         Error::Stopped { machine: self.name.clone(), reason, maybe }
     }
 

@@ -11,8 +11,8 @@ use std::time::Duration;
 use actix_supervision::Registry;
 use futures_util::future::join_all;
 use tokio::sync::{Notify, oneshot};
-use tokio::time::Instant;
 
+use super::clocks::Clocks;
 use super::machine::Machine;
 use super::process::ProcessTasks;
 use super::shard_view::Replica;
@@ -77,6 +77,7 @@ struct Shared {
     config: Config,
     network: MemoryNetwork,
     watch: Watch,
+    clocks: Clocks,
     servers: BTreeMap<NodeId, Server>,
     random: RefCell<fastrand::Rng>,
     /// Notified when a process ends by itself.
@@ -160,7 +161,8 @@ impl Cluster {
         let random = RefCell::new(random);
         let ended = Rc::default();
         let joining = Cell::new(false);
-        let shared = Shared { config, network, watch, servers, random, ended, joining };
+        let clocks = Clocks::new();
+        let shared = Shared { config, network, watch, clocks, servers, random, ended, joining };
         let cluster = Cluster { shared: Rc::new(shared) };
         cluster.nodes().into_iter().for_each(|id| cluster.start_node(id));
         cluster
@@ -274,7 +276,7 @@ impl Cluster {
         options.attempt_timeout = Duration::from_millis(400);
         adjust(&mut options);
         let client = Client::local(options).await?;
-        client.simulate(Instant::now() - self.watch().now(), seed);
+        client.simulate(self.clocks().of(host), seed);
         Ok(client)
     }
 
@@ -296,6 +298,11 @@ impl Cluster {
     /// The monitor of this cluster, with its hash, violations, timeline and replicas.
     pub fn watch(&self) -> &Watch {
         &self.shared.watch
+    }
+
+    /// The wall clocks of the clients.
+    pub(super) fn clocks(&self) -> &Clocks {
+        &self.shared.clocks
     }
 
     /// The network. The host name of a node is its ID, such as `n1`; clients choose theirs.

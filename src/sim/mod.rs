@@ -53,6 +53,7 @@
 
 #[doc(hidden)]
 pub mod chain;
+mod clocks;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod cluster;
 mod coverage;
@@ -69,9 +70,11 @@ pub mod handlers;
 mod health;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod invariants;
+mod journal;
 mod ledger;
 mod limits;
 mod liveness;
+mod logs;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod machine;
 mod machines;
@@ -83,6 +86,7 @@ mod mixed;
 mod neighbours;
 mod nemesis;
 mod oracle;
+mod origin;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod panics;
 mod past;
@@ -103,6 +107,7 @@ pub mod shard_view;
 mod shards;
 mod simulation;
 mod slowness;
+mod stop;
 mod test_cluster;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod timeline;
@@ -119,7 +124,7 @@ mod watchers;
 pub mod workload;
 mod zones;
 
-use tokio::runtime::Runtime;
+use tokio::runtime::Builder;
 use tokio::task::LocalSet;
 
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
@@ -138,6 +143,7 @@ pub use run::{Outcome, RunPlan, run};
 #[doc(hidden)]
 pub use scenario::Scenario;
 pub use simulation::Simulation;
+pub use stop::stop_requested;
 pub use test_cluster::TestCluster;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub use watch::{Violation, Watch};
@@ -150,7 +156,7 @@ pub use watch::{Violation, Watch};
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub fn simulate<T, F: Future<Output = T>>(scenario: impl FnOnce() -> F) -> T {
     let _seeded = SeededThread::new(0);
-    let runtime = paused_runtime();
+    let runtime = paused_builder().build().expect("a runtime without I/O can always be built");
     let tasks = LocalSet::new();
     let result = tasks.block_on(&runtime, async { scenario().await });
     // Tasks must be dropped while the clock is still virtual.
@@ -159,9 +165,10 @@ pub fn simulate<T, F: Future<Output = T>>(scenario: impl FnOnce() -> F) -> T {
     result
 }
 
-fn paused_runtime() -> Runtime {
-    let mut builder = tokio::runtime::Builder::new_current_thread();
-    builder.enable_time().start_paused(true).build().expect("a runtime without I/O can always be built")
+fn paused_builder() -> Builder {
+    let mut builder = Builder::new_current_thread();
+    builder.enable_time().start_paused(true);
+    builder
 }
 
 /// Seeds the generator behind `fastrand`'s functions on this thread, until it is dropped. So no code needs to be handed

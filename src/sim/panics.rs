@@ -3,7 +3,9 @@
 use std::cell::RefCell;
 use std::sync::Once;
 
-use actix_supervision::current_actor;
+use actix_supervision::{current_actor, is_injected};
+
+use super::journal;
 
 /// The message of an injected panic.
 pub const INJECTED_PANIC: &str = "injected panic";
@@ -14,7 +16,8 @@ thread_local! {
     static UNSUPERVISED: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Collects the panics of actors on this thread until it is dropped. They are not printed.
+/// Collects the panics of actors on this thread until it is dropped. They are not printed. In the simulation of a user,
+/// they go into its timeline instead.
 pub struct PanicCollector(());
 
 impl PanicCollector {
@@ -24,7 +27,9 @@ impl PanicCollector {
         INSTALLED.call_once(|| {
             let previous = std::panic::take_hook();
             std::panic::set_hook(Box::new(move |info| {
-                let Some(actor) = current_actor() else {
+                let actor = current_actor();
+                let is_settled = is_injected(info) || journal::record_panic(actor.as_ref(), info);
+                let Some(actor) = actor else {
                     // The thread may be ending.
                     let _ = UNSUPERVISED.try_with(|first| {
                         first.borrow_mut().get_or_insert_with(|| info.to_string());
@@ -34,7 +39,7 @@ impl PanicCollector {
                 let text = format!("{}: {info}", actor.path);
                 let collected = UNEXPECTED.with_borrow_mut(|list| {
                     let Some(list) = list else { return false };
-                    if !actix_supervision::is_injected(info) {
+                    if !is_settled {
                         list.push(text);
                     }
                     true
@@ -63,6 +68,10 @@ pub(super) fn take_unexpected() -> Vec<String> {
 /// Returns the first panic outside of a supervised actor since the collector of this thread has started.
 pub(super) fn unsupervised() -> Option<String> {
     UNSUPERVISED.with_borrow(Clone::clone)
+}
+
+pub(super) fn forget_unsupervised() {
+    UNSUPERVISED.set(None);
 }
 
 impl Drop for PanicCollector {

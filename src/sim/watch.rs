@@ -11,6 +11,7 @@ use tokio::time::Instant;
 
 use super::coverage::Coverage;
 use super::invariants::{self, Invariant, Rule, Step};
+use super::journal::{self, Topic};
 use super::oracle::Oracle;
 use super::run::Broken;
 use super::shard_view::{Replica, ShardView};
@@ -148,6 +149,15 @@ impl Watch {
 
     /// Adds an event to the timeline and the hash.
     pub fn note(&self, who: Who, kind: Kind, text: String) {
+        let is_for_users = match kind {
+            Kind::Fault | Kind::Heal => true,
+            // The end of a node follows the fault that has caused it.
+            Kind::End => !matches!(who, Who::Node(_)),
+            _ => false,
+        };
+        if is_for_users {
+            journal::record(Topic::Fault, &text);
+        }
         let mut state = self.state();
         (state.start.elapsed(), &text).hash(&mut state.hash);
         state.write(who, kind, || text);

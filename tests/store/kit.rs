@@ -1,8 +1,13 @@
 //! The kit with which users test their services. These tests use only public items.
 
 mod bugs;
+mod clocks;
+mod machines;
 mod processes;
 mod repeats;
+mod reports;
+mod stops;
+mod tasks;
 
 use std::fmt::Debug;
 use std::panic::{AssertUnwindSafe, catch_unwind};

@@ -13,15 +13,11 @@ use crate::encoding::Digest;
 use crate::rsm::StateMachine;
 use crate::rsm::error::Reason;
 use crate::rsm::format::Manifest;
-use crate::rsm::state::{Comparison, State};
+use crate::rsm::state::{Comparison, ORDER_TRIALS, State};
 use crate::rsm::store::Failure;
 
 /// The digests that are kept. Only the last segments can still get a snapshot.
 const MAX_DIGESTS: usize = 4;
-
-/// How often a snapshot is decoded to see whether the order of its lists is random. Two elements pass each trial with
-/// a chance of one half.
-const ORDER_TRIALS: usize = 32;
 
 /// The delay after a snapshot could not be read.
 const RETRY_DELAY: Duration = Duration::from_millis(500);

@@ -12,7 +12,7 @@ use crate::rsm::error::Reason;
 use crate::rsm::format::Stored;
 use crate::rsm::state::State;
 use crate::rsm::store::{Failure, Head, Loaded, may_pass};
-use crate::rsm::{StateMachine, Status};
+use crate::rsm::{StateMachine, Status, audit};
 
 /// The delay after a load that has failed for a reason that may pass.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
@@ -83,6 +83,7 @@ impl<M: StateMachine> Copy<M> {
                 self.identity.check(&description.identity)?;
                 digest = description.digest.filter(|_| description.segment == manifest.segment);
             }
+            self.recorder.end(self.state.as_ref());
             // Two large states may not fit into the memory.
             self.state = None;
             self.state = Some(State::restore(manifest.progress, &snapshot, digest, log.marks.is_early())?);
@@ -169,6 +170,9 @@ impl<M: StateMachine> Copy<M> {
         if reason != Reason::Closed {
             tracing::error!(machine = self.shared.name, "copy of a replicated machine stopped: {reason}");
         }
+        audit::note_stop(&self.shared.name, &reason);
+        // Any other reason may have left a command half applied.
+        self.recorder.end(self.state.as_ref().filter(|_| reason == Reason::Closed));
         let last = self.shared.status.lock().clone().and_then(Result::ok).unwrap_or_default();
         self.shared.publish(Ok(Status { stopped: Some(reason.clone()), ..last }));
         self.phase = Phase::Stopped(reason);

@@ -10,11 +10,11 @@ use super::{Copy, Stage};
 use crate::encoding::{Digest, is_exact};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::Revision;
-use crate::rsm::StateMachine;
 use crate::rsm::format::{Flag, Manifest, Marks};
 use crate::rsm::identity::Description;
 use crate::rsm::state::{CodecError, encode};
 use crate::rsm::store::{Claim, Failure, is_full};
+use crate::rsm::{StateMachine, audit};
 
 /// How long the other copies wait for a sign of life from a copy that has claimed a snapshot.
 const PATIENCE: Duration = Duration::from_secs(10);
@@ -93,7 +93,7 @@ impl<M: StateMachine> Copy<M> {
         }
         let room = self.room();
         // So snapshots at most double the bytes that are written.
-        let due_bytes = M::SNAPSHOT_AFTER_BYTES.max(manifest.bytes).max(1);
+        let due_bytes = audit::snapshot_after_bytes::<M>().max(manifest.bytes).max(1);
         // The first claim may be that of a process which has ended right after its command. Later ones are left alone,
         // or new copies could keep each other from finishing.
         let takes_over =
@@ -107,8 +107,9 @@ impl<M: StateMachine> Copy<M> {
             || self.marks.has(Flag::MayDrop);
         let is_unfinished = segment > manifest.segment;
         if let Some(position) = self.state().ignored_at() {
-            // During a rolling upgrade, a newer copy writes the snapshot long before this.
-            let is_overdue = room.log / 2 >= due_bytes || room.is_tight();
+            // During a rolling upgrade, a newer copy writes the snapshot long before this. A simulation that takes
+            // early snapshots must not shorten that time.
+            let is_overdue = room.log / 2 >= due_bytes.max(M::SNAPSHOT_AFTER_BYTES) || room.is_tight();
             if is_overdue && !self.marks.has(Flag::Blocked) && !self.snapshots.is_flagging {
                 self.flag_blocked(ctx);
             }

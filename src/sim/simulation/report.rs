@@ -1,72 +1,265 @@
-//! Describes a failed run for the author of the test.
+//! Decides whether a seed has failed, and describes that for the author of the test.
 
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeMap;
+use std::io::Write;
+use std::ops::RangeInclusive;
 use std::time::Duration;
 
+use tokio::time::Instant;
+use tracing::dispatcher::{Dispatch, with_default};
+
 use super::SEED_VARIABLE;
-use crate::sim::trace::{Kind, Line, Who};
+use crate::rsm::audit::{Audit, Divergence, Findings, MAX_RECORDED_BYTES};
+use crate::sim::cluster::Cluster;
+use crate::sim::journal::{self, Journal, MAX_WARNINGS};
+use crate::sim::logs;
+use crate::sim::panics::{PanicCollector, forget_unsupervised};
 use crate::sim::watch::Watch;
 
-/// A program that fails again and again has a line for each start, which would hide the cause.
-const MAX_LINES: usize = 200;
+/// The thresholds of snapshots that seeds choose, as powers of two: from each command to about a hundred small ones.
+const SNAPSHOT_BITS: RangeInclusive<u32> = 5..=13;
+
+/// Keeps that choice apart from the numbers that a cluster draws from the same seed.
+const SALT: u64 = 0x736e_6170;
 
 const NOT_REPEATED: &str = "\
 This seed does NOT repeat: a second run went differently. The usual causes, in the test or in the service:
   * `tokio::select!` without `biased;`, or several tasks that wait for one `tokio::sync::watch` channel
   * the order of a `HashMap` or `HashSet`; use a `BTreeMap` or `BTreeSet`
   * random numbers, such as UUIDs; draw them from `fastrand`, which follows the seed
-  * `SystemTime` or `std::time::Instant`; use `tokio::time::Instant`
+  * `SystemTime` or `std::time::Instant`; use `Client::unix_time_ms` or `tokio::time::Instant`
   * threads, `spawn_blocking`, files or sockets
   * state that outlives a run, such as a static or a variable outside of the closure";
 
-/// How a run has failed. Two runs of a seed must be equal in all of this.
-#[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Failure {
-    cause: String,
+const LEFT_BEHIND: &str =
+    "If it passes alone, an earlier seed has left state in a static, a thread-local or an `ArbiterService`.";
+
+/// Checks the seeds of one test. When it is dropped, it prints each warning once.
+pub(super) struct Reporter {
+    is_strict: bool,
+    /// The number of seeds that have passed.
+    seeds: u64,
+    /// By the key of the journal.
+    warnings: BTreeMap<String, Warning>,
+}
+
+struct Warning {
+    text: String,
+    first_seed: u64,
+    seeds: u64,
+}
+
+/// Follows one run.
+pub(super) struct Recorder {
+    seed: u64,
+    journal: Journal,
+    audit: Audit,
+    watch: RefCell<Option<Watch>>,
+    /// The time and the hash of the trace.
+    end: Cell<(Duration, u64)>,
+}
+
+/// How a run has ended.
+struct Run {
+    outcome: Outcome,
+    journal: Journal,
+}
+
+/// What must be equal in two runs of a seed. Log lines need not be: they may have addresses or real times.
+#[derive(PartialEq, Eq)]
+struct Outcome {
+    /// Why the run has failed, apart from its machines.
+    cause: Option<String>,
     at: Duration,
     /// The hash of all steps of the replicas, and of the faults.
     trace: u64,
-    faults: Vec<String>,
-    actor_panics: Vec<String>,
+    machines: Findings,
 }
 
-impl Failure {
-    /// `watch` is `None` if the cluster did not start.
-    pub fn new(cause: String, watch: Option<&Watch>, actor_panics: Vec<String>) -> Failure {
-        let Some(watch) = watch else { return Failure { cause, ..Failure::default() } };
-        let is_shown = |line: &Line| match line.kind {
-            Kind::Fault | Kind::Heal => true,
-            // The end of a node follows the fault that has caused it.
-            Kind::End => !matches!(line.who, Who::Node(_)),
-            _ => false,
-        };
-        let faults = watch.take_timeline().into_iter().filter(is_shown);
-        let faults = faults.map(|line| format!("{:>8.3} s  {}", line.at.as_secs_f64(), line.text)).collect();
-        Failure { cause, at: watch.now(), trace: watch.hash(), faults, actor_panics }
+impl Recorder {
+    /// Sets the clocks of a cluster that has just started, and begins the timeline. A run that starts over calls this
+    /// again, which forgets the first attempt.
+    pub fn attach(&self, cluster: &Cluster) {
+        cluster.set_date(self.seed);
+        self.watch.replace(Some(cluster.watch().clone()));
+        self.journal.begin(Instant::now() - cluster.watch().now());
+        self.audit.start_over();
+        forget_unsupervised();
     }
 
-    pub fn report(&self, seed: u64, repeats: bool) -> String {
-        let Failure { cause, at, trace, faults, actor_panics } = self;
-        let mut parts = vec![format!("seed {seed} failed at {:.3} s: {cause}", at.as_secs_f64())];
-        parts.extend(list("Faults and exits:", faults));
-        parts.extend(list("Actors that have panicked by themselves:", actor_panics));
-        if repeats {
-            parts.push(format!("A second run failed in the same way (trace {trace:016x}). {}", advice(seed)));
+    /// Ends the timeline. The clock must still be virtual.
+    pub fn finish(&self) {
+        self.journal.end();
+        self.end.set(self.watch.take().map(|watch| (watch.now(), watch.hash())).unwrap_or_default());
+    }
+
+    /// Returns the timeline, which another thread can read while the run hangs.
+    pub fn journal(&self) -> Journal {
+        self.journal.clone()
+    }
+}
+
+impl Reporter {
+    pub fn new(is_strict: bool) -> Reporter {
+        Reporter { is_strict, seeds: 0, warnings: BTreeMap::new() }
+    }
+
+    /// Runs a seed with `play`, which returns the cause of a failure. A seed that fails is run again.
+    ///
+    /// # Panics
+    /// With the report, if the seed fails.
+    #[track_caller]
+    pub fn check(&mut self, seed: u64, play: impl Fn(&Recorder) -> Result<(), String>) {
+        let snapshot_after_bytes = draw_snapshot_threshold(seed);
+        let mut run = self.run(seed, snapshot_after_bytes, &play);
+        // A test that provokes a divergence expects it at the snapshot of production, and not before.
+        let machines = &run.outcome.machines;
+        if !self.is_strict && machines.snapshot_after_bytes.is_some() && !machines.told.is_empty() {
+            let plain = self.run(seed, None, &play);
+            if !plain.outcome.machines.told.is_empty() && self.passes(&plain.outcome) {
+                run = plain;
+            }
+        }
+        if !self.passes(&run.outcome) {
+            let again = self.run(seed, snapshot_after_bytes, &play).outcome;
+            panic!("{}", self.report(seed, &run, &again));
+        }
+        self.note_warnings(seed, &run);
+    }
+
+    fn run(
+        &self,
+        seed: u64,
+        snapshot_after_bytes: Option<u64>,
+        play: &impl Fn(&Recorder) -> Result<(), String>,
+    ) -> Run {
+        let journal = Journal::new(self.is_strict);
+        let audit = Audit::start(snapshot_after_bytes);
+        let recorder = Recorder {
+            seed,
+            journal: journal.clone(),
+            audit,
+            watch: RefCell::default(),
+            end: Cell::default(),
+        };
+        let played = {
+            let _panics = PanicCollector::start();
+            let _journal = journal.enter();
+            let _logs = logs::capture();
+            play(&recorder)
+        };
+        // The lines that `apply` logs must not appear a second time.
+        let machines = with_default(&Dispatch::none(), || recorder.audit.finish());
+        let (at, trace) = recorder.end.get();
+        let (at, cause) = journal.fatal_panic().map_or((at, played.err()), |(at, text)| (at, Some(text)));
+        Run { outcome: Outcome { cause, at, trace, machines }, journal }
+    }
+
+    /// A program that is told of a divergence, as it would be in production, may be testing just that.
+    fn passes(&self, Outcome { cause, machines, .. }: &Outcome) -> bool {
+        let may_provoke = !self.is_strict && machines.snapshot_after_bytes.is_none();
+        cause.is_none() && machines.divergences.keys().all(|name| may_provoke && machines.told.contains(name))
+    }
+
+    fn note_warnings(&mut self, seed: u64, Run { outcome, journal }: &Run) {
+        let _journal = journal.enter();
+        for name in outcome.machines.divergences.keys() {
+            journal::warn(format!(
+                "a copy of the machine {name:?} has stopped with `Diverged`; `Simulation::strict` makes this a failure"
+            ));
+        }
+        if outcome.machines.is_partial {
+            let limit = MAX_RECORDED_BYTES >> 20;
+            journal::warn(format!(
+                "only the first {limit} MiB of the machines' states and commands were replayed"
+            ));
+        }
+        self.seeds += 1;
+        for (key, text) in journal.take_warnings() {
+            if self.warnings.len() < MAX_WARNINGS || self.warnings.contains_key(&key) {
+                self.warnings.entry(key).or_insert(Warning { text, first_seed: seed, seeds: 0 }).seeds += 1;
+            }
+        }
+    }
+
+    fn report(&self, seed: u64, Run { outcome, journal }: &Run, again: &Outcome) -> String {
+        let Outcome { cause, at, trace, machines } = outcome;
+        let divergences =
+            machines.divergences.iter().take(MAX_WARNINGS).map(|(name, found)| describe(name, *found));
+        let causes: Vec<String> = cause.iter().cloned().chain(divergences).collect();
+        let mut parts =
+            vec![format!("seed {seed} failed at {:.3} s: {}", at.as_secs_f64(), causes.join("\n\nAlso, "))];
+        parts.extend(machines.snapshot_after_bytes.map(|bytes| {
+            format!("With this seed, the snapshot of a machine is due after {bytes} bytes of log.")
+        }));
+        parts.extend(Some(journal.text()).filter(|text| !text.is_empty()));
+        let is_random = |found: &Divergence| !matches!(found, Divergence::Snapshot(_));
+        parts.push(if again == outcome {
+            format!("A second run failed in the same way (trace {trace:016x}). {}", advice(seed))
+        } else if machines.divergences.values().any(is_random) {
+            let result = if self.passes(again) { "passed" } else { "failed in another way" };
+            format!(
+                "A second run {result}. That is to be expected: what makes the copies differ, such as the order of a \
+                 `HashMap`, does not follow the seed. {}",
+                advice(seed)
+            )
         } else {
-            parts.push(NOT_REPEATED.to_owned());
+            NOT_REPEATED.to_owned()
+        });
+        if self.seeds > 0 && again == outcome {
+            parts.push(LEFT_BEHIND.to_owned());
         }
         parts.join("\n\n")
     }
 }
 
-fn list(heading: &str, lines: &[String]) -> Option<String> {
-    let omitted = lines.len().saturating_sub(MAX_LINES);
-    let note = if omitted > 0 { format!("\n({omitted} earlier lines are left out)") } else { String::new() };
-    (!lines.is_empty()).then(|| format!("{heading}{note}\n{}", lines[omitted..].join("\n")))
+impl Drop for Reporter {
+    fn drop(&mut self) {
+        let test = test_name().map(|name| format!(" of {name}")).unwrap_or_default();
+        for Warning { text, first_seed, seeds } in self.warnings.values() {
+            let line = format!(
+                "warning from the simulation{test}, in {seeds} of {} seeds, first with {SEED_VARIABLE}={first_seed}: \
+                 {text}\n",
+                self.seeds
+            );
+            // The test harness discards what `eprintln!` writes in a test that passes, but not this.
+            let _ = std::io::stderr().write_all(line.as_bytes());
+        }
+    }
 }
 
-fn advice(seed: u64) -> String {
-    // The test harness names the thread after the test.
-    match std::thread::current().name().filter(|name| *name != "main") {
+/// A third of the seeds keeps the default, with which copies replay long logs.
+fn draw_snapshot_threshold(seed: u64) -> Option<u64> {
+    let mut random = fastrand::Rng::with_seed(seed ^ SALT);
+    (random.u8(..3) > 0).then(|| 1 << random.u32(SNAPSHOT_BITS))
+}
+
+fn describe(name: &str, divergence: Divergence) -> String {
+    let explanation = match divergence {
+        Divergence::Apply(position) => format!(
+            "the same commands lead to different states after command {position}; `apply` must not use the order of a \
+             `HashMap` or `HashSet`, clocks, random numbers or shared variables"
+        ),
+        Divergence::Snapshot(position) => format!(
+            "a copy that was restored from a snapshot differs after command {position}; serialize every field that \
+             `apply` reads, and look for `#[serde(skip)]`"
+        ),
+        Divergence::Stopped(position) => format!(
+            "a copy has stopped, because it differs from the snapshot of another after command {position}; `apply` \
+             must be deterministic, and the same in all processes"
+        ),
+    };
+    format!("the machine {name:?} diverges: {explanation}")
+}
+
+/// The test harness names the thread after the test.
+fn test_name() -> Option<String> {
+    std::thread::current().name().filter(|name| *name != "main").map(str::to_owned)
+}
+
+pub(super) fn advice(seed: u64) -> String {
+    match test_name() {
         Some(test) => format!("To repeat it:\n    {SEED_VARIABLE}={seed} cargo test {test} -- --exact"),
         None => format!("To repeat it, run the same command with:\n    {SEED_VARIABLE}={seed}"),
     }

@@ -105,7 +105,7 @@ async fn each_deposit_counts_once(cluster: TestCluster, bug: Option<Bug>) {
 fn assert_is_found(bug: Bug, symptom: &str) {
     let report =
         report_of(Simulation::new(), async |cluster| each_deposit_counts_once(cluster, Some(bug)).await);
-    assert_has(&report, &[symptom, "Faults and exits:", "A second run failed in the same way"]);
+    assert_has(&report, &[symptom, "Timeline:", "A second run failed in the same way"]);
 }
 
 #[test]
@@ -126,12 +126,13 @@ fn a_reply_before_the_save_is_found() {
 #[test]
 fn the_correct_service_passes() {
     Simulation::new()
+        .strict()
         .seeds(seeds::draw(10))
         .run(async |cluster| each_deposit_counts_once(cluster, None).await);
 }
 
 #[test]
 fn the_correct_service_passes_with_several_shards() {
-    let simulation = Simulation::new().seeds(seeds::draw(2)).nodes(5).shards(3);
+    let simulation = Simulation::new().strict().seeds(seeds::draw(2)).nodes(5).shards(3);
     simulation.run(async |cluster| each_deposit_counts_once(cluster, None).await);
 }
