@@ -55,6 +55,8 @@ pub(crate) struct Delivery {
     handled: Cell<u32>,
     /// When the turn first found more than one message.
     busy_since: Cell<Option<Instant>>,
+    /// Whether the clock is read after each further message of this turn.
+    is_uneven: Cell<bool>,
     rest: Cell<Option<Arc<Rest>>>,
 }
 
@@ -70,6 +72,7 @@ impl Delivery {
             is_up: Cell::new(false),
             handled: Cell::new(0),
             busy_since: Cell::new(None),
+            is_uneven: Cell::new(false),
             rest: Cell::new(None),
         })
     }
@@ -80,6 +83,13 @@ impl Delivery {
         self.handled.set(if rest.is_some() { MESSAGES_PER_TURN } else { 0 });
         self.rest.set(rest);
         self.busy_since.set(None);
+        self.is_uneven.set(false);
+    }
+
+    /// Notes that the messages of this turn so far say nothing about the duration of the next ones. Otherwise 65
+    /// skipped asks would let 63 slow handlers run in a row, while no caller can be answered or heard.
+    pub fn note_uneven(&self) {
+        self.is_uneven.set(true);
     }
 
     /// Passes on the answers of this turn. The pump cannot, because actix does not poll it while the actor waits.
@@ -122,7 +132,7 @@ impl Delivery {
     /// Ends the turn if its time is over. Reading the clock after every message would make quick ones slower.
     #[inline]
     fn check_time(&self, actor: &Waker) {
-        if self.handled.get().is_power_of_two()
+        if (self.handled.get().is_power_of_two() || self.is_uneven.get())
             && let Some(busy) = self.busy_since.get().map(|since| since.elapsed())
             && busy >= TIME_PER_TURN
         {

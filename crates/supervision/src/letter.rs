@@ -54,6 +54,8 @@ where
 {
     fn deliver(self: Box<Self>, actor: &mut A, context: &mut Context<A>, delivery: &Delivery) {
         let (message, reply, RemoteScope { span, start }) = *self;
+        // Beside the cost of a remote message, reading the clock does not count.
+        delivery.note_uneven();
         let Some(guard) = start() else { return delivery.mailbox.count_dropped() };
         span.in_scope(|| handle(message, reply, Some((&span, guard)), actor, context, delivery));
     }
@@ -72,6 +74,7 @@ fn handle<A, M>(
     M: Message<Result: Send> + Send + 'static,
 {
     if reply.as_ref().is_some_and(oneshot::Sender::is_closed) {
+        delivery.note_uneven();
         return delivery.mailbox.count_dropped();
     }
     let on_panic = CountPanic(delivery);

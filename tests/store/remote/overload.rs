@@ -3,8 +3,10 @@
 use std::cell::Cell;
 use std::rc::Rc;
 
+use futures_util::FutureExt;
 use quorate::remote::Remote;
-use tokio::task::spawn_local;
+use tokio::task::coop::unconstrained;
+use tokio::task::{spawn_local, yield_now};
 use tokio::time::sleep_until;
 
 use super::*;
@@ -313,6 +315,64 @@ fn refusals_end_although_patient_callers_keep_the_actor_from_catching_up() {
             () = asks => {}
         }
     });
+}
+
+/// Blocks the thread for this many milliseconds, and notes a 1 unless that is 0.
+#[derive(Message, Serialize, Deserialize)]
+#[rtype(result = "()")]
+struct Block(u64);
+
+impl RemoteMessage for Block {
+    const NAME: &str = "test.block";
+}
+
+impl Handler<Block> for Worker {
+    type Result = ();
+
+    fn handle(&mut self, Block(ms): Block, _: &mut Context<Worker>) {
+        if ms > 0 {
+            self.notes.lock().push(1);
+            std::thread::sleep(Duration::from_millis(ms));
+        }
+    }
+}
+
+/// Otherwise the bridge would not read the cancellations, and the actor would work for callers that have gone.
+#[actix::test]
+async fn other_tasks_run_between_blocking_handlers_that_follow_skipped_or_quick_messages() {
+    let cluster = TestCluster::start(1).await;
+    let bridge = Bridge::bind(&cluster.client().await, BridgeOptions::default()).await.unwrap();
+    let notes = Notes::default();
+    let shared = notes.clone();
+    let worker = Child::new("worker", move |_| Worker {
+        host: String::new(),
+        notes: shared.clone(),
+        _alive: Arc::default(),
+    });
+    let address = worker.address();
+    let exposed = bridge.expose("worker", &address).accept::<Block>();
+    let _app = Tree::new("app").child(bridge.child()).child(worker).child(exposed).start().await.unwrap();
+    let remote = bridge.remote("worker").with_deadline(None);
+    remote.ask(Block(0)).await.unwrap();
+    for is_remote in [false, true] {
+        for _ in 0..33 {
+            if is_remote {
+                remote.tell(Block(0)).unwrap();
+            } else {
+                assert!(unconstrained(address.ask(Block(0))).now_or_never().is_none());
+            }
+        }
+        for _ in 0..8 {
+            assert!(if is_remote { remote.tell(Block(25)).is_ok() } else { address.tell(Block(25)).is_ok() });
+        }
+        let mut seen = 0;
+        while seen < 8 {
+            yield_now().await;
+            let handled = std::mem::take(&mut *notes.lock()).len();
+            assert!(handled <= 2, "{handled} handlers have run in a row; remote: {is_remote}");
+            seen += handled;
+        }
+    }
 }
 
 #[test]
