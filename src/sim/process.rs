@@ -1,22 +1,64 @@
 //! The tasks of a simulated process, which can be frozen or killed.
+//!
+//! [`ProcessTasks`] is enough for Quorate's own code, which spawns only local tasks. The program of a user runs in a
+//! `container`, whose `local` tasks and `runtime` get their turns from the `driver`. `hang` watches that.
 
-use std::cell::{Cell, RefCell};
+mod container;
+mod driver;
+mod hang;
+mod local;
+mod runtime;
+
+use std::cell::RefCell;
 use std::future::poll_fn;
 use std::pin::Pin;
 use std::rc::Rc;
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 
 use actix_supervision::SimulatedProcess;
-use tokio::runtime::Handle;
 use tokio::task::{JoinHandle, LocalSet, spawn_local};
 
+pub(super) use self::container::Container;
+pub(super) use self::driver::{Common, Driver, Needs};
+pub(super) use self::hang::HangDetector;
+use super::origin::{self, Origin};
+use super::stop::StopSignal;
+
 thread_local! {
-    static IS_INSIDE: Cell<bool> = const { Cell::new(false) };
+    /// The signal of the [`Process`](super::Process) whose code is running.
+    static CURRENT: RefCell<Option<Arc<StopSignal>>> = const { RefCell::new(None) };
 }
 
 /// Whether the running task belongs to a [`Process`](super::Process).
 pub(super) fn is_inside_process() -> bool {
-    IS_INSIDE.get()
+    CURRENT.with_borrow(Option::is_some)
+}
+
+pub(super) fn current_stop_signal() -> Option<Arc<StopSignal>> {
+    CURRENT.with_borrow(Clone::clone)
+}
+
+/// What the code of one incarnation of a [`Process`](super::Process) finds in the place of a real process.
+#[derive(Clone)]
+pub(super) struct Identity {
+    name: Arc<str>,
+    origin: Origin,
+    pub trees: SimulatedProcess,
+    pub stop: Arc<StopSignal>,
+}
+
+impl Identity {
+    pub fn new(name: &str, trees: SimulatedProcess) -> Identity {
+        Identity { name: name.into(), origin: Origin::Process(name.into()), trees, stop: Arc::default() }
+    }
+
+    /// `code` must not panic. tokio catches the panics of tasks, and of their destructors.
+    fn run(&self, code: impl FnOnce()) {
+        let outer = CURRENT.replace(Some(self.stop.clone()));
+        origin::run_as(&self.origin, || self.trees.run(code));
+        CURRENT.set(outer);
+    }
 }
 
 /// The tasks of one process; clones refer to the same ones. No task runs during a freeze or after
@@ -27,8 +69,6 @@ pub struct ProcessTasks(Rc<RefCell<Inner>>);
 struct Inner {
     tasks: Option<LocalSet>,
     frozen: bool,
-    /// Whether a task has spawned another on the runtime, where it is out of reach.
-    has_strays: bool,
     waker: Option<Waker>,
 }
 
@@ -41,9 +81,9 @@ impl ProcessTasks {
         ProcessTasks::start_as(None)
     }
 
-    /// Like [`start`](Self::start). The supervision trees that its tasks start belong to `trees`, if that is given.
-    pub(super) fn start_as(trees: Option<SimulatedProcess>) -> ProcessTasks {
-        let inner = Inner { tasks: Some(LocalSet::new()), frozen: false, has_strays: false, waker: None };
+    /// Like [`start`](Self::start), for a [`Process`](super::Process) if its identity is given.
+    pub(super) fn start_as(identity: Option<Identity>) -> ProcessTasks {
+        let inner = Inner { tasks: Some(LocalSet::new()), frozen: false, waker: None };
         let process = ProcessTasks(Rc::new(RefCell::new(inner)));
         let polled = process.0.clone();
         spawn_local(poll_fn(move |context| {
@@ -51,20 +91,13 @@ impl ProcessTasks {
             let Some(tasks) = &mut inner.tasks else { return Poll::Ready(()) };
             inner.waker = Some(context.waker().clone());
             // Continue even if all tasks have ended, because others may be added.
-            let mut poll = || {
+            let poll = || {
                 let _ = Pin::new(&mut *tasks).poll(context);
             };
-            match &trees {
+            match &identity {
                 _ if inner.frozen => {}
-                None => poll(),
-                Some(trees) => {
-                    let metrics = Handle::current().metrics();
-                    let before = metrics.num_alive_tasks();
-                    let outer = IS_INSIDE.replace(true);
-                    trees.run(poll);
-                    IS_INSIDE.set(outer);
-                    inner.has_strays |= metrics.num_alive_tasks() > before;
-                }
+                None => origin::run_as(&Origin::Node, poll),
+                Some(identity) => identity.run(poll),
             }
             Poll::Pending
         }));
@@ -90,11 +123,6 @@ impl ProcessTasks {
 
     pub(super) fn is_frozen(&self) -> bool {
         self.0.borrow().frozen
-    }
-
-    /// Whether it has called `tokio::spawn`.
-    pub(super) fn has_strays(&self) -> bool {
-        self.0.borrow().has_strays
     }
 
     /// Drops all tasks immediately.

@@ -3,7 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::process::{ExitCode, Termination};
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,11 +11,12 @@ use actix_supervision::{Registry, SimulatedProcess, panic_text};
 use futures_util::future::LocalBoxFuture;
 use tokio::sync::{Notify, mpsc};
 use tokio::task::{JoinHandle, spawn_local};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
+use super::clocks;
 use super::cluster::{Cluster, address};
 use super::panics::INJECTED_PANIC;
-use super::process::{ProcessTasks, is_inside_process};
+use super::process::{Common, Container, Identity, ProcessTasks, is_inside_process};
 use super::trace::{Kind, Who};
 use crate::client::{Client, ClientOptions};
 use crate::logic::ids::NodeId;
@@ -24,6 +25,9 @@ use crate::net::wait::wait_until;
 
 /// How long after its failure a process is started again, as by systemd or Kubernetes.
 const RESTART_DELAY: Duration = Duration::from_secs(1);
+
+/// How long a program has to return after a request to stop: the default of systemd.
+const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// A process that has failed at once this often in a row cannot start.
 const FAILED_STARTS: u32 = 3;
@@ -34,7 +38,7 @@ const NO_PANIC: &str = "no process panics";
 /// A simulated process, from [`TestCluster::process`](super::TestCluster::process). Clones refer to the same process,
 /// and dropping them does not end it.
 ///
-/// Only the test may kill, start or pause it, not a process.
+/// Only the test may kill, stop, start or pause it, not a process.
 #[derive(Clone)]
 pub struct Process(Rc<Shared>);
 
@@ -43,22 +47,31 @@ struct Shared {
     name: String,
     number: usize,
     program: Box<dyn Fn(Client) -> LocalBoxFuture<'static, Result<(), String>>>,
+    /// `None` in Quorate's own scenarios.
+    common: Option<Weak<Common>>,
     state: RefCell<State>,
     /// Tells incarnations apart, so that the end of one does not affect the next.
     starts: Cell<u64>,
     /// Why it has failed last, and how many starts in a row have failed at once.
     failures: RefCell<(String, u32)>,
-    has_finished: Notify,
-    has_warned: Cell<bool>,
+    has_ended: Notify,
 }
 
 #[derive(Clone)]
 enum State {
-    Running(ProcessTasks, SimulatedProcess),
+    Running(Tasks, Identity),
     Killed,
+    /// It has returned after a request to stop.
+    Stopped,
     /// It is about to be started again.
     Failed,
     Finished,
+}
+
+#[derive(Clone)]
+enum Tasks {
+    Local(ProcessTasks),
+    Contained(Rc<Container>),
 }
 
 /// Returns the name of the host of a process.
@@ -73,8 +86,20 @@ pub(super) fn outcome_of(value: impl Termination + fmt::Debug) -> Result<(), Str
 }
 
 impl Process {
-    /// Creates a process that does not run yet. `number` must be unique in the cluster.
+    /// Creates a process that does not run yet. `number` must be unique in the cluster. Its program must spawn only
+    /// local tasks.
     pub(super) fn new<T: Termination + fmt::Debug>(
+        cluster: &Cluster,
+        number: usize,
+        name: &str,
+        program: impl AsyncFn(Client) -> T + 'static,
+    ) -> Process {
+        Process::new_in(None, cluster, number, name, program)
+    }
+
+    /// Like [`new`](Self::new). With `common`, the program may be any.
+    pub(super) fn new_in<T: Termination + fmt::Debug>(
+        common: Option<Weak<Common>>,
         cluster: &Cluster,
         number: usize,
         name: &str,
@@ -90,11 +115,11 @@ impl Process {
             name: name.to_owned(),
             number,
             program: Box::new(program),
+            common,
             state: RefCell::new(State::Killed),
             starts: Cell::new(0),
             failures: RefCell::default(),
-            has_finished: Notify::new(),
-            has_warned: Cell::new(false),
+            has_ended: Notify::new(),
         }))
     }
 
@@ -104,6 +129,17 @@ impl Process {
             self.fault("is killed");
             self.end(State::Killed);
         }
+    }
+
+    /// Stops the process like `systemctl stop`, and waits for its end. [`stop_requested`](super::stop_requested)
+    /// completes, and the program is killed unless it returns within 90 s. If it has not called that function, it is
+    /// killed at once, like a program without a signal handler.
+    ///
+    /// Whatever the program returns, it has not [`finished`](Self::finished), and waits for
+    /// [`restart`](Self::restart).
+    pub async fn stop(&self) {
+        self.request_stop().await;
+        self.stopped().await;
     }
 
     /// Starts the program again, with a new client. A process that is running is killed first.
@@ -119,7 +155,6 @@ impl Process {
             && !tasks.is_frozen()
         {
             self.fault("is paused");
-            self.warn_of_strays(&tasks);
             tasks.freeze(true);
         }
     }
@@ -154,6 +189,16 @@ impl Process {
         self.0.cluster.network().set_outage(&self.host(), None);
     }
 
+    /// Steps the wall clock of the process, so that it is wrong by this many milliseconds, also after a restart. 0
+    /// corrects it. This changes [`Client::unix_time_ms`], but no timer.
+    pub async fn skew_clock(&self, error_ms: i64) {
+        match error_ms {
+            0 => self.note(Kind::Heal, &clocks::describe(error_ms)),
+            _ => self.fault(&clocks::describe(error_ms)),
+        }
+        self.0.cluster.clocks().set_error(&self.host(), error_ms);
+    }
+
     /// Makes a supervised actor panic. `path` consists of the names of its trees and its own, such as `app/worker`.
     ///
     /// # Panics
@@ -165,10 +210,47 @@ impl Process {
         self.fault(&format!("has a panic in its actor {path}"));
     }
 
-    /// Waits until the program has returned without an error.
+    /// Waits until the program has returned by itself, without an error.
     pub async fn finished(&self) {
-        wait_until(&self.0.has_finished, || matches!(*self.0.state.borrow(), State::Finished).then_some(()))
+        wait_until(&self.0.has_ended, || matches!(*self.0.state.borrow(), State::Finished).then_some(()))
             .await;
+    }
+
+    /// Like [`stop`](Self::stop), without waiting.
+    pub(super) async fn request_stop(&self) {
+        match self.state() {
+            State::Running(_, identity) if identity.stop.is_sent() => {}
+            State::Running(_, identity) if identity.stop.has_handler() => {
+                self.fault("is asked to stop");
+                // systemd sends `SIGCONT`, too.
+                self.resume().await;
+                identity.stop.send();
+                spawn_local(self.clone().kill_if_late(self.0.starts.get()));
+            }
+            State::Running(..) | State::Failed => {
+                self.fault("is asked to stop, and is killed because it does not wait for `stop_requested`");
+                self.end(State::Killed);
+            }
+            State::Killed | State::Stopped | State::Finished => {}
+        }
+    }
+
+    /// Whether it still runs after a request to stop.
+    pub(super) fn is_stopping(&self) -> bool {
+        matches!(self.state(), State::Running(_, identity) if identity.stop.is_sent())
+    }
+
+    /// Waits while it [is stopping](Self::is_stopping).
+    pub(super) async fn stopped(&self) {
+        wait_until(&self.0.has_ended, || (!self.is_stopping()).then_some(())).await;
+    }
+
+    async fn kill_if_late(self, start: u64) {
+        let has_ended = || (self.0.starts.get() != start || !self.is_running()).then_some(());
+        if timeout(STOP_TIMEOUT, wait_until(&self.0.has_ended, has_ended)).await.is_err() {
+            self.fault(&format!("has not stopped within {STOP_TIMEOUT:?}, and is killed"));
+            self.end(State::Killed);
+        }
     }
 
     /// The paths of the running actors, without those of the client.
@@ -196,6 +278,7 @@ impl Process {
             State::Running(..) if !self.is_healthy() => "is cut off, or loses replies",
             State::Running(..) => "is running",
             State::Killed => "was killed",
+            State::Stopped => "was stopped",
             State::Failed => "has failed",
             State::Finished => return None,
         };
@@ -243,7 +326,15 @@ impl Process {
         assert!(!self.is_running(), "a process runs once at a time");
         let (end, ended) = mpsc::unbounded_channel();
         let trees = SimulatedProcess::new(move |reason| drop(end.send(reason)));
-        let tasks = ProcessTasks::start_as(Some(trees.clone()));
+        let identity = Identity::new(&self.0.name, trees);
+        let tasks = match &self.0.common {
+            Some(common) => {
+                let common =
+                    common.upgrade().expect("a process can start only in the run that has created it");
+                Tasks::Contained(common.start(self.0.number, identity.clone()))
+            }
+            None => Tasks::Local(ProcessTasks::start_as(Some(identity.clone()))),
+        };
         let shared = self.0.clone();
         let main = tasks.spawn(async move {
             let cluster = &shared.cluster;
@@ -254,7 +345,7 @@ impl Process {
             };
             (shared.program)(cluster.start_client(&host(shared.number), adjust).await).await
         });
-        self.0.state.replace(State::Running(tasks, trees));
+        self.0.state.replace(State::Running(tasks, identity));
         self.0.starts.set(self.0.starts.get() + 1);
         spawn_local(self.clone().supervise(self.0.starts.get(), main, ended));
     }
@@ -287,10 +378,14 @@ impl Process {
         if self.0.starts.get() != start || !self.is_running() {
             return;
         }
+        if self.is_stopping() {
+            let reason = outcome.err().map(|reason| format!(": {reason}")).unwrap_or_default();
+            self.note(Kind::End, &format!("has stopped{reason}"));
+            return self.end(State::Stopped);
+        }
         let Err(reason) = outcome else {
             self.note(Kind::End, "has finished");
-            self.end(State::Finished);
-            return self.0.has_finished.notify_waiters();
+            return self.end(State::Finished);
         };
         self.note(Kind::End, &format!("exits: {reason}"));
         let in_a_row = if started.elapsed() < RESTART_DELAY { self.0.failures.borrow().1 + 1 } else { 0 };
@@ -305,21 +400,14 @@ impl Process {
 
     fn end(&self, next: State) {
         if let State::Running(tasks, _) = self.0.state.replace(next) {
-            self.warn_of_strays(&tasks);
             tasks.kill();
         }
-    }
-
-    fn warn_of_strays(&self, tasks: &ProcessTasks) {
-        if tasks.has_strays() && !self.0.has_warned.replace(true) {
-            let text = "has called tokio::spawn, whose tasks are neither paused nor killed; use spawn_local";
-            self.note(Kind::End, text);
-        }
+        self.0.has_ended.notify_waiters();
     }
 
     fn registries(&self) -> Vec<Arc<Registry>> {
-        let State::Running(_, trees) = self.state() else { return Vec::new() };
-        trees.registries()
+        let State::Running(_, identity) = self.state() else { return Vec::new() };
+        identity.trees.registries()
     }
 
     fn state(&self) -> State {
@@ -338,6 +426,36 @@ impl Process {
 
     fn note(&self, kind: Kind, text: &str) {
         self.0.cluster.watch().note(self.who(), kind, format!("{} {text}", self.0.name));
+    }
+}
+
+impl Tasks {
+    fn spawn<F: Future + 'static>(&self, task: F) -> JoinHandle<F::Output> {
+        match self {
+            Tasks::Local(tasks) => tasks.spawn(task),
+            Tasks::Contained(container) => container.spawn(task),
+        }
+    }
+
+    fn freeze(&self, is_frozen: bool) {
+        match self {
+            Tasks::Local(tasks) => tasks.freeze(is_frozen),
+            Tasks::Contained(container) => container.freeze(is_frozen),
+        }
+    }
+
+    fn is_frozen(&self) -> bool {
+        match self {
+            Tasks::Local(tasks) => tasks.is_frozen(),
+            Tasks::Contained(container) => container.is_frozen(),
+        }
+    }
+
+    fn kill(&self) {
+        match self {
+            Tasks::Local(tasks) => tasks.kill(),
+            Tasks::Contained(container) => container.kill(),
+        }
     }
 }
 

@@ -11,23 +11,22 @@ use std::ops::Range;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::pin::pin;
 use std::process::Termination;
-use std::rc::Rc;
+use std::rc::{Rc, Weak};
 use std::task::Poll;
 use std::time::Duration;
 
-use actix::System;
 use actix_supervision::{SimulatedProcess, panic_text};
 use tokio::sync::oneshot;
 use tokio::task::spawn_local;
 use tokio::time::{Instant, timeout};
 
-use self::report::Failure;
-use super::cluster::{Cluster, ClusterOptions};
-use super::panics::{PanicCollector, unsupervised};
-use super::process::is_inside_process;
+use self::report::{Recorder, Reporter};
+use super::SeededThread;
+use super::cluster::Cluster;
+use super::panics::unsupervised;
+use super::process::{Common, Driver, HangDetector, Needs, is_inside_process};
 use super::program::{Process, outcome_of};
 use super::test_cluster::{self, MAX_DELAY, TestCluster};
-use super::{SeededThread, paused_runtime};
 use crate::client::Client;
 
 /// The environment variable that selects one seed.
@@ -35,6 +34,12 @@ const SEED_VARIABLE: &str = "QUORATE_SEED";
 
 /// Virtual time passes only while all tasks wait. After this many rounds of tasks at one instant, one of them spins.
 const MAX_ROUNDS_PER_INSTANT: u32 = 1_000_000;
+
+/// The method that tokio names in its panic when a runtime has no I/O.
+const ENABLE_IO: &str = "`enable_io`";
+
+const WITHOUT_IO: &str = "A simulation has no signals or sockets. In the place of `tokio::signal::ctrl_c()`, pass \
+                          `quorate::sim::stop_requested()` to your service.";
 
 thread_local! {
     /// The run on this thread. A [`TestCluster`] cannot hold it, because it may be sent to other threads.
@@ -47,7 +52,7 @@ thread_local! {
 /// ```
 /// use quorate::sim::Simulation;
 ///
-/// Simulation::new().seeds(0..3).run(async |cluster| {
+/// Simulation::new().strict().seeds(0..3).run(async |cluster| {
 ///     let job = cluster.process("job", async |client| {
 ///         let guard = client.lock("report").acquire().await?;
 ///         client.fenced(guard.fence()).put("report", "done").await?;
@@ -64,17 +69,25 @@ pub struct Simulation {
     nodes: u64,
     shards: u32,
     time_limit: Duration,
+    is_strict: bool,
 }
 
 /// Everything that the faults of a run can hit.
 struct World {
     cluster: Cluster,
     processes: RefCell<Vec<Process>>,
+    common: Weak<Common>,
 }
 
 impl Default for Simulation {
     fn default() -> Simulation {
-        Simulation { seeds: 0..100, nodes: 3, shards: 1, time_limit: Duration::from_secs(30 * 60) }
+        Simulation {
+            seeds: 0..100,
+            nodes: 3,
+            shards: 1,
+            time_limit: Duration::from_secs(30 * 60),
+            is_strict: false,
+        }
     }
 }
 
@@ -104,8 +117,15 @@ impl Simulation {
         Simulation { time_limit, ..self }
     }
 
+    /// Also fails a run in which a supervised actor panics by itself, or a program learns that a replicated machine has
+    /// diverged. Without it, these are only printed, because a test may provoke them. Injected panics do not count.
+    pub fn strict(self) -> Simulation {
+        Simulation { is_strict: true, ..self }
+    }
+
     /// Runs the test for each seed, with a new cluster in a new actix `System`. A seed that fails is run a second time,
-    /// to see whether it repeats.
+    /// to see whether it repeats. A run may also be dropped and started over, above all when a process first calls
+    /// `tokio::spawn`. So create the state of the test inside of it.
     ///
     /// # Panics
     /// At the first seed with which the test returns an error or does not end within the time limit, a process cannot
@@ -126,47 +146,65 @@ impl Simulation {
             None => self.seeds.start..=self.seeds.end - 1,
         };
         let test = async |cluster| outcome_of(test(cluster).await);
+        let mut reporter = Reporter::new(self.is_strict);
+        let hangs = HangDetector::start();
         for seed in seeds {
-            if let Some(failure) = self.run_seed(seed, &test) {
-                let repeats = self.run_seed(seed, &test).is_some_and(|again| again == failure);
-                panic!("{}", failure.report(seed, repeats));
-            }
+            reporter.check(seed, |recorder| {
+                let pulse = hangs.watch(seed, report::advice(seed), recorder.journal());
+                // Each seed finds its needs itself, so that it runs alone as it does among others.
+                let mut needs = Needs::default();
+                loop {
+                    match self.run_seed(seed, Driver::new(seed, needs, pulse.clone()), recorder, &test) {
+                        Ok(outcome) => return outcome,
+                        Err(greater) => needs = greater,
+                    }
+                }
+            });
         }
     }
 
-    fn run_seed(&self, seed: u64, test: &impl AsyncFn(TestCluster) -> Result<(), String>) -> Option<Failure> {
+    /// Returns the outcome of the test, or the needs with which the run must start over.
+    fn run_seed(
+        &self,
+        seed: u64,
+        driver: Driver,
+        recorder: &Recorder,
+        test: &impl AsyncFn(TestCluster) -> Result<(), String>,
+    ) -> Result<Result<(), String>, Needs> {
         let _seeded = SeededThread::new(seed);
-        let panics = PanicCollector::start();
-        let system = System::with_tokio_rt(paused_runtime);
-        let runtime = system.runtime().tokio_runtime().handle().clone();
+        // The clock must still be virtual while the run is described, and while its tasks are dropped.
+        let runtime = driver.handle();
+        let _inside = runtime.enter();
         let own_trees = SimulatedProcess::new(|reason| {
             World::current().cluster.watch().violation("the trees of the test keep running", reason);
         });
-        let run = || own_trees.run(|| system.block_on(self.play(seed, test)));
-        let outcome = catch_unwind(AssertUnwindSafe(run)).unwrap_or_else(|panic| Err(panic_text(&*panic)));
-        // The clock must still be virtual while the run is described, and while its tasks are dropped.
-        let _inside = runtime.enter();
-        let world = WORLD.take();
-        let watch = world.as_ref().map(|world| world.cluster.watch());
-        let failure = outcome.err().map(|cause| Failure::new(cause, watch, panics.take()));
-        if let Some(world) = world {
+        let play = self.play(seed, Rc::downgrade(driver.common()), recorder, test);
+        let outcome = catch_unwind(AssertUnwindSafe(|| own_trees.run(|| driver.run(play))));
+        let outcome = outcome.unwrap_or_else(|panic| Ok(Err(panic_text(&*panic))));
+        recorder.finish();
+        if let Some(world) = WORLD.take() {
             world.processes.take().iter().for_each(Process::remove);
             world.cluster.crash_all();
         }
-        drop(system);
-        failure
+        drop(driver);
+        let explain =
+            |cause: String| if cause.contains(ENABLE_IO) { format!("{cause}\n{WITHOUT_IO}") } else { cause };
+        outcome.map(|outcome| outcome.map_err(explain))
     }
 
     async fn play(
         &self,
         seed: u64,
+        common: Weak<Common>,
+        recorder: &Recorder,
         test: &impl AsyncFn(TestCluster) -> Result<(), String>,
     ) -> Result<(), String> {
-        let mut options = ClusterOptions { timeline: true, ..test_cluster::options(seed, self.nodes) };
+        let mut options = test_cluster::options(seed, self.nodes);
         options.config.cluster.shards = self.shards;
         let cluster = Cluster::start(options);
+        recorder.attach(&cluster);
         cluster.network().set_default_delay(MAX_DELAY);
-        WORLD.set(Some(Rc::new(World { cluster: cluster.clone(), processes: RefCell::default() })));
+        WORLD.set(Some(Rc::new(World { cluster: cluster.clone(), processes: RefCell::default(), common })));
         let played = async {
             cluster.wait_for_leader(test_cluster::ELECTION_LIMIT).await?;
             let limit = self.time_limit;
@@ -246,11 +284,12 @@ impl World {
 impl TestCluster {
     /// Starts a process on a host of its own. `program` is its `main`, which each start calls with a new client:
     ///
-    /// * When the program returns, the process ends, with all its actors and local tasks.
+    /// * When the program returns, the process ends, with all its actors and tasks.
     /// * If it returns an error, or its supervision tree fails, the process is started again after a second.
     /// * If it or one of its tasks panics, the test fails.
     ///
-    /// Tasks from `tokio::spawn` are not part of the process; use `actix::spawn` or `spawn_local`.
+    /// The process has an actix `System` of its own, and its tasks include those of `tokio::spawn`. Threads are not
+    /// part of it, and actix keeps an `ArbiterService` for the whole thread of the test.
     #[track_caller]
     pub fn process<T: Termination + Debug>(
         &self,
@@ -259,7 +298,7 @@ impl TestCluster {
     ) -> Process {
         let world = World::current();
         let number = world.processes.borrow().len();
-        let process = Process::new(&world.cluster, number, name, program);
+        let process = Process::new_in(Some(world.common.clone()), &world.cluster, number, name, program);
         process.start();
         world.processes.borrow_mut().push(process.clone());
         process

@@ -15,6 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::World;
 use crate::logic::ids::NodeId;
 use crate::net::memory::Outage;
+use crate::sim::clocks;
 use crate::sim::program::Process;
 use crate::sim::test_cluster::{self, TestCluster};
 use crate::sim::trace::{Kind, Who};
@@ -43,7 +44,10 @@ enum Fault {
     Kill(Process),
     /// Also loses the data that is under way.
     LosePower(Process),
+    /// It ends no earlier than the program.
+    Stop(Process),
     Pause(Process),
+    SkewClock(Process),
     CutOff(Process),
     CutFromNodes(Process),
     LoseReplies(Process),
@@ -75,7 +79,10 @@ pub(super) async fn inject(world: Rc<World>, handle: TestCluster, stopped: onesh
         _ = stopped => {}
         () = injector.run() => {}
     }
-    for (_, fault) in injector.active.take() {
+    let mut active = injector.active.take();
+    // A program may need the rest of the cluster to stop.
+    active.sort_by_key(|(_, fault)| fault.is_under_way());
+    for (_, fault) in active {
         injector.heal(fault).await;
     }
     sleep(SETTLING).await;
@@ -104,7 +111,8 @@ impl Injector {
     }
 
     fn take_ended(&self) -> Vec<(Instant, Fault)> {
-        self.active.borrow_mut().extract_if(.., |(end, _)| *end <= Instant::now()).collect()
+        let has_ended = |(end, fault): &mut (Instant, Fault)| *end <= Instant::now() && !fault.is_under_way();
+        self.active.borrow_mut().extract_if(.., has_ended).collect()
     }
 
     async fn begin(&self, fault: Fault) {
@@ -125,7 +133,12 @@ impl Injector {
                 process.kill().await;
                 process.reset_connections();
             }
+            Fault::Stop(process) => process.request_stop().await,
             Fault::Pause(process) => process.pause().await,
+            Fault::SkewClock(process) => {
+                let error_ms = clocks::draw_error(&mut self.random.borrow_mut());
+                process.skew_clock(error_ms).await;
+            }
             Fault::CutOff(process) => process.cut_off().await,
             Fault::CutFromNodes(process) => process.cut_from_nodes(true),
             Fault::LoseReplies(process) => process.lose_replies().await,
@@ -159,7 +172,14 @@ impl Injector {
             Fault::Kill(process) | Fault::LosePower(process) if !process.is_running() => {
                 process.restart().await
             }
+            Fault::Stop(process) => {
+                process.stopped().await;
+                if !process.is_running() {
+                    process.restart().await;
+                }
+            }
             Fault::Pause(process) => process.resume().await,
+            Fault::SkewClock(process) => process.skew_clock(0).await,
             Fault::CutOff(process) | Fault::LoseReplies(process) => process.reconnect().await,
             Fault::CutFromNodes(process) => process.cut_from_nodes(false),
             Fault::Kill(_) | Fault::LosePower(_) | Fault::Reset(_) | Fault::CrashActor(..) => {}
@@ -177,12 +197,13 @@ impl Injector {
             self.handle.client_hosts().into_iter().filter(|host| self.is_free(Victim::Host(host.clone())));
         faults.extend(self.choose(clients.collect()).map(Fault::LoseRepliesOfClient));
         if let Some(process) = self.choose_process() {
-            let ends = [Fault::Kill, Fault::LosePower];
+            let ends = [Fault::Kill, Fault::LosePower, Fault::Stop];
             let pauses = [Fault::Pause; 3];
             let links = [Fault::CutOff, Fault::CutFromNodes, Fault::LoseReplies, Fault::Reset];
             faults.extend(ends.map(|fault| fault(process.clone())));
             faults.extend(pauses.map(|fault| fault(process.clone())));
             faults.extend(links.map(|fault| fault(process.clone())));
+            faults.push(Fault::SkewClock(process.clone()));
             for _ in 0..2 {
                 faults.extend(
                     self.choose(process.actors()).map(|path| Fault::CrashActor(process.clone(), path)),
@@ -229,13 +250,20 @@ impl Injector {
 }
 
 impl Fault {
+    /// Whether healing it would have to wait.
+    fn is_under_way(&self) -> bool {
+        matches!(self, Fault::Stop(process) if process.is_stopping())
+    }
+
     fn victim(&self) -> Victim {
         match self {
             Fault::KillNode(node) | Fault::PauseNode(node) | Fault::CutOffNode(node) => Victim::Node(*node),
             Fault::LoseRepliesOfClient(host) => Victim::Host(host.clone()),
             Fault::Kill(process)
             | Fault::LosePower(process)
+            | Fault::Stop(process)
             | Fault::Pause(process)
+            | Fault::SkewClock(process)
             | Fault::CutOff(process)
             | Fault::CutFromNodes(process)
             | Fault::LoseReplies(process)

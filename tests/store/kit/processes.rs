@@ -182,10 +182,9 @@ fn faults_are_healed_when_their_workload_is_dropped() {
 }
 
 #[test]
-fn a_report_has_the_faults_in_order_and_names_tasks_that_escape_them() {
+fn a_report_has_the_faults_in_order() {
     let report = report_of(Simulation::new().seeds(7..9), async |cluster| {
         let service = cluster.process("service", async |client| {
-            tokio::spawn(pending::<()>());
             pause(1000).await;
             assert!(client.get("coffee").await.unwrap().is_some(), "out of coffee");
         });
@@ -196,8 +195,8 @@ fn a_report_has_the_faults_in_order_and_names_tasks_that_escape_them() {
         pending::<()>().await
     });
     let command = "QUORATE_SEED=7 cargo test kit::processes::a_report_has_the_faults";
-    let faults = ["service is paused", "tokio::spawn", "node n2 is killed", "service resumes"];
-    assert_has(&report, &["seed 7 failed", "service panicked: out of coffee", "Faults and exits:", command]);
+    let faults = ["service is paused", "node n2 is killed", "service resumes"];
+    assert_has(&report, &["seed 7 failed", "service panicked: out of coffee", "Timeline:", command]);
     assert_has(&report, &faults);
 }
 

@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
 use std::future::pending;
+use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::rc::Rc;
 use std::time::Duration;
@@ -18,8 +19,8 @@ use tokio::time::Instant;
 
 use super::{assert_has, pause, report_of};
 
-/// Makes the test program print a trace.
-const CHILD: &str = "PRINT_TRACE";
+/// Makes a test play the part of its child process.
+const CHILD: &str = "IS_CHILD_OF_TEST";
 
 #[derive(Default, Serialize, Deserialize)]
 struct Lottery(u64);
@@ -110,6 +111,23 @@ fn trace(seed: u64) -> Vec<String> {
             cluster.process("user", async move |client| use_everything(client, letter, &note).await)
         };
         let processes = [start(1), start(2), start(3)];
+        let lines = lines.clone();
+        cluster.process("spawner", async move |client| {
+            let (notes, mut noted) = tokio::sync::mpsc::unbounded_channel();
+            for number in 0..3 {
+                let (client, notes) = (client.clone(), notes.clone());
+                tokio::spawn(async move {
+                    loop {
+                        tokio::time::sleep(Duration::from_nanos(fastrand::u64(..1_000_000_000))).await;
+                        let count = client.incr("count", 1).await;
+                        let _ = notes.send(format!("{:?} task {number} spawned {count:?}", began.elapsed()));
+                    }
+                });
+            }
+            while let Some(note) = noted.recv().await {
+                lines.borrow_mut().push(note);
+            }
+        });
         pause(6000).await;
         processes[0].restart().await;
         cluster.with_faults(pause(15_000)).await;
@@ -124,7 +142,16 @@ fn a_seed_gives_one_trace_in_ten_processes() {
     }
     let seed = seeds::draw(1).start;
     let expected = trace(seed);
-    for part in ["transaction Ok", "lock Ok", "cache Ok(Some", "machine Ok", "actor Ok", "singleton Ok"] {
+    let parts = [
+        "transaction Ok",
+        "lock Ok",
+        "cache Ok(Some",
+        "machine Ok",
+        "actor Ok",
+        "singleton Ok",
+        "spawned Ok",
+    ];
+    for part in parts {
         assert!(expected.iter().any(|line| line.contains(part)), "the trace lacks {part}: {expected:#?}");
     }
     let start = |seed: u64| {
@@ -194,6 +221,26 @@ fn a_task_that_never_waits_fails_with_its_seed() {
         pending::<()>().await
     });
     assert_has(&report, &["seed 3 failed", "virtual time stands still", "QUORATE_SEED=3"]);
+}
+
+#[test]
+fn a_run_that_hangs_in_real_time_names_its_seed_and_process_and_may_still_pass() {
+    if std::env::var_os(CHILD).is_some() {
+        return Simulation::new().nodes(1).run(async |cluster| {
+            let reader =
+                cluster.process("reader", async |_| std::io::stdin().read_line(&mut String::new()).map(drop));
+            reader.finished().await;
+        });
+    }
+    let mut child = Command::new(std::env::current_exe().unwrap());
+    child.args(["kit::repeats::a_run_that_hangs"]).env(CHILD, "1").env("QUORATE_SEED", "4");
+    let mut child = child.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
+    let mut text = String::new();
+    let mut errors = BufReader::new(child.stderr.take().unwrap());
+    while !text.contains("QUORATE_SEED=") && errors.read_line(&mut text).unwrap() > 0 {}
+    drop(child.stdin.take());
+    assert!(child.wait().unwrap().success(), "{text}");
+    assert_has(&text, &["seed 4 seems to hang in the process reader", "QUORATE_SEED=4 cargo test"]);
 }
 
 #[test]

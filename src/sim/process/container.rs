@@ -1,0 +1,176 @@
+//! Everything that one incarnation of a user's process runs: its local tasks, its actix `System`, and its tasks of
+//! `tokio::spawn`.
+
+use std::cell::{Cell, RefCell};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::Poll;
+
+use actix::{System, SystemRunner};
+use tokio::runtime::Handle;
+use tokio::task::{JoinHandle, LocalSet, spawn_local};
+use tokio::time::Instant;
+
+use super::Identity;
+use super::driver::{Common, block_on_within};
+use super::local::LocalTasks;
+use super::runtime::{OwnRuntime, Threads, catch_up};
+use crate::sim::journal;
+
+/// Nothing in it runs during a freeze or after [`Container::kill`].
+pub(in crate::sim) struct Container {
+    common: Rc<Common>,
+    /// The number of the process, which all its incarnations share.
+    number: usize,
+    identity: Identity,
+    system: System,
+    /// Has the arbiter of the `System`, which starts each `SystemService`.
+    runner: Rc<SystemRunner>,
+    /// The runtime of its timers and of `tokio::spawn`: its own, or the shared one.
+    handle: Handle,
+    has_own_runtime: bool,
+    threads: Arc<Threads>,
+    contents: RefCell<Option<Contents>>,
+    is_frozen: Cell<bool>,
+    has_warned: Cell<bool>,
+}
+
+struct Contents {
+    tasks: Rc<LocalTasks>,
+    runtime: Option<OwnRuntime>,
+}
+
+impl Container {
+    pub(super) fn new(common: Rc<Common>, number: usize, identity: Identity, seed: u64) -> Container {
+        let (system, runner) = common.take_system();
+        let has_own_runtime = common.needs_runtime(number);
+        let threads = if has_own_runtime { Arc::default() } else { common.threads.clone() };
+        let runtime = has_own_runtime.then(|| OwnRuntime::new(common.origin, threads.clone()));
+        let tasks = LocalTasks::new(seed, common.waker.clone());
+        Container {
+            handle: runtime.as_ref().map_or(&common.shared, OwnRuntime::handle).clone(),
+            contents: RefCell::new(Some(Contents { tasks, runtime })),
+            is_frozen: Cell::new(false),
+            has_warned: Cell::new(false),
+            common,
+            number,
+            identity,
+            system,
+            runner,
+            has_own_runtime,
+            threads,
+        }
+    }
+
+    pub fn spawn<F: Future + 'static>(&self, task: F) -> JoinHandle<F::Output> {
+        let _entered = self.contents.borrow().as_ref().expect("the process is running").tasks.enter();
+        spawn_local(task)
+    }
+
+    pub fn freeze(&self, is_frozen: bool) {
+        self.is_frozen.set(is_frozen);
+    }
+
+    pub fn is_frozen(&self) -> bool {
+        self.is_frozen.get()
+    }
+
+    /// Drops all tasks immediately.
+    pub fn kill(&self) {
+        let contents = self.contents.take();
+        // What a destructor spawns must not survive either.
+        self.within(|| drop(contents));
+    }
+
+    /// Tells the threads of its arbiters to end, after a kill.
+    pub(super) fn stop_system(&self) {
+        self.system.stop();
+        let never_run = LocalSet::new();
+        take_over(&self.runner, || never_run.enter(), || true);
+    }
+
+    pub(super) fn is_alive(&self) -> bool {
+        self.contents.borrow().is_some()
+    }
+
+    /// Whether it may have a timer that the shared runtime does not know.
+    pub(super) fn needs_ticks(&self) -> bool {
+        self.has_own_runtime && !self.is_frozen()
+    }
+
+    /// Whether it needs a turn, or [`stop_system`](Self::stop_system), before time goes on.
+    pub(super) fn is_due(&self, now: Instant) -> bool {
+        let Some(Contents { tasks, runtime }) = &*self.contents.borrow() else { return true };
+        !self.is_frozen() && (tasks.has_ready() || runtime.as_ref().is_some_and(|it| it.is_due(now)))
+    }
+
+    /// Runs what is ready. `shared` is the `System` of the test, which has the shared runtime.
+    pub(super) fn take_turn(&self, shared: &SystemRunner) {
+        let Some(Contents { tasks, runtime }) = &*self.contents.borrow() else { return };
+        if let Some(runtime) = runtime {
+            self.within(|| runtime.step());
+        }
+        // `Arbiter::current()` is always the arbiter of the test. What it has got meanwhile is from this process.
+        let run = || {
+            self.within(|| tasks.run());
+            // A task that has escaped to the shared runtime must not run there.
+            !self.common.must_start_over()
+        };
+        take_over(shared, || tasks.enter(), run);
+        take_over(&self.runner, || tasks.enter(), || true);
+        tasks.keep_order();
+        if tasks.has_other_thread() {
+            self.warn_of_thread("is woken by another thread");
+        }
+    }
+
+    /// Runs code of the process, and notices what escapes from it.
+    fn within(&self, code: impl FnOnce()) {
+        let common = &self.common;
+        let spawned = common.shared.metrics().num_alive_tasks();
+        let threads = self.threads.started();
+        let outer = System::current();
+        System::set_current(self.system.clone());
+        common.pulse.set_process(Some(self.identity.name.clone()));
+        let now = Instant::now();
+        let now = {
+            let _inside = self.handle.enter();
+            catch_up(now);
+            self.identity.run(code);
+            Instant::now()
+        };
+        // It may have called `tokio::time::advance`.
+        catch_up(now);
+        common.pulse.set_process(None);
+        System::set_current(outer);
+        if !self.has_own_runtime && common.shared.metrics().num_alive_tasks() > spawned {
+            common.ask_for_runtime(self.number);
+        }
+        if self.threads.started() > threads {
+            self.warn_of_thread("has called `spawn_blocking`");
+        }
+    }
+
+    fn warn_of_thread(&self, deed: &str) {
+        if !self.has_warned.replace(true) {
+            journal::warn(format!(
+                "{} {deed}; a thread is neither paused nor killed with its process, and does not follow the seed; use \
+                 a task in this test",
+                self.identity.name
+            ));
+        }
+    }
+}
+
+/// Runs `code`. If that returns true, the arbiter of `runner` then spawns what it has been sent, in the set that `enter`
+/// enters.
+fn take_over<Guard>(runner: &SystemRunner, enter: impl Fn() -> Guard, code: impl FnOnce() -> bool) {
+    let mut code = Some(code);
+    block_on_within(runner, enter, |context| {
+        if !code.take().is_some_and(|code| code()) {
+            return Poll::Ready(());
+        }
+        context.waker().wake_by_ref();
+        Poll::Pending
+    });
+}

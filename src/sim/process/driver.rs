@@ -1,0 +1,243 @@
+//! Runs a user's test: a round of the test and the nodes, then a turn of each process that has work, and so on.
+//!
+//! Processes take their turns outside of the test's `block_on`, because a runtime or a `System` runs only in a
+//! `block_on` of its own, and these cannot be nested.
+//!
+//! A runtime for each process would make a run several times slower, so processes begin on the shared one. A task of
+//! `tokio::spawn` cannot be removed from there. So the first such call makes the run start over, with greater
+//! [`Needs`].
+
+use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
+use std::future::poll_fn;
+use std::pin::{Pin, pin};
+use std::rc::Rc;
+use std::sync::Arc;
+use std::task::{Context, Poll};
+
+use actix::{System, SystemRunner};
+use futures_util::task::AtomicWaker;
+use tokio::runtime::Handle;
+use tokio::task::LocalSet;
+use tokio::time::{Instant, Sleep, sleep_until};
+
+use super::Identity;
+use super::container::Container;
+use super::hang::Pulse;
+use super::runtime::{HEAD_START, TICK, Threads, catch_up};
+use crate::sim::paused_builder;
+
+/// How many starts of processes a run is prepared for at first, and by which factor that grows.
+const FIRST_SYSTEMS: usize = 128;
+const SYSTEMS_GROWTH: usize = 16;
+
+/// Keeps the order of tasks apart from the numbers that a cluster draws from the same seed.
+const SALT: u64 = 0x7461_736b;
+
+/// What has to be known before a run begins.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(in crate::sim) struct Needs {
+    /// The numbers of the processes that call `tokio::spawn`.
+    runtimes: BTreeSet<usize>,
+    /// Each start takes a `System`. They are created first, because the latest one becomes `Arbiter::current()`.
+    systems: usize,
+}
+
+pub(in crate::sim) struct Driver {
+    /// The tasks of the test, and the nodes.
+    tasks: LocalSet,
+    common: Rc<Common>,
+    /// The `System` of the test, with the shared runtime.
+    runner: SystemRunner,
+}
+
+/// What the processes of a run have in common.
+pub(in crate::sim) struct Common {
+    pub(super) shared: Handle,
+    /// The time of the shared runtime when it was built.
+    pub(super) origin: Instant,
+    pub(super) threads: Arc<Threads>,
+    pub(super) waker: Arc<AtomicWaker>,
+    pub(super) pulse: Arc<Pulse>,
+    systems: Vec<(System, Rc<SystemRunner>)>,
+    starts: Cell<usize>,
+    needs: RefCell<Needs>,
+    must_start_over: Cell<bool>,
+    containers: RefCell<Vec<Rc<Container>>>,
+    random: RefCell<fastrand::Rng>,
+}
+
+impl Default for Needs {
+    fn default() -> Needs {
+        Needs { runtimes: BTreeSet::new(), systems: FIRST_SYSTEMS }
+    }
+}
+
+impl Driver {
+    pub fn new(seed: u64, needs: Needs, pulse: Arc<Pulse>) -> Driver {
+        let build = "a runtime without I/O can always be built";
+        // No code of a process runs on this runtime, so one is enough for all their `System`s.
+        let of_systems = Arc::new(paused_builder().build().expect(build));
+        let create = |_| {
+            let runner = System::with_tokio_rt(|| of_systems.clone());
+            (System::current(), Rc::new(runner))
+        };
+        let systems = (0..needs.systems).map(create).collect();
+        let threads = Arc::<Threads>::default();
+        let mut builder = paused_builder();
+        threads.count(&mut builder);
+        let runner = System::with_tokio_rt(|| builder.build().expect(build));
+        let shared = runner.runtime().tokio_runtime().handle().clone();
+        let origin = runner.block_on(async { Instant::now() });
+        if !needs.runtimes.is_empty() {
+            runner.block_on(async { catch_up(origin + HEAD_START) });
+        }
+        let common = Common {
+            shared,
+            origin,
+            threads,
+            waker: Arc::default(),
+            pulse,
+            systems,
+            starts: Cell::new(0),
+            needs: RefCell::new(needs),
+            must_start_over: Cell::new(false),
+            containers: RefCell::default(),
+            random: RefCell::new(fastrand::Rng::with_seed(seed ^ SALT)),
+        };
+        Driver { tasks: LocalSet::new(), common: Rc::new(common), runner }
+    }
+
+    pub fn common(&self) -> &Rc<Common> {
+        &self.common
+    }
+
+    /// The shared runtime, which must be entered during [`run`](Self::run), and while the driver is dropped.
+    pub fn handle(&self) -> Handle {
+        self.common.shared.clone()
+    }
+
+    /// Runs the test to its end, or returns the needs with which the run must start over.
+    pub fn run<T>(&self, test: impl Future<Output = T>) -> Result<T, Needs> {
+        let common = &self.common;
+        let test = async {
+            let mut test = pin!(test);
+            poll_fn(|context| match common.must_start_over() {
+                true => Poll::Ready(None),
+                false => test.as_mut().poll(context).map(Some),
+            })
+            .await
+        };
+        let mut rounds = pin!(self.tasks.run_until(test));
+        let mut tick = pin!(sleep_until(Instant::now()));
+        loop {
+            match self.run_rounds(rounds.as_mut(), tick.as_mut()) {
+                Some(Some(output)) if !common.must_start_over() => return Ok(output),
+                Some(_) => return Err(common.needs.borrow().clone()),
+                None => {}
+            }
+            self.remove_killed();
+            let mut due = common.containers.borrow().clone();
+            let now = Instant::now();
+            due.retain(|container| container.is_due(now));
+            common.random.borrow_mut().shuffle(&mut due);
+            for container in due.iter().take_while(|_| !common.must_start_over()) {
+                container.take_turn(&self.runner);
+            }
+        }
+    }
+
+    fn remove_killed(&self) {
+        let containers = &mut *self.common.containers.borrow_mut();
+        containers.extract_if(.., |container| !container.is_alive()).for_each(|killed| killed.stop_system());
+    }
+
+    /// Runs the test and the nodes until the test ends, or a process is due.
+    fn run_rounds<F: Future>(&self, mut rounds: Pin<&mut F>, mut tick: Pin<&mut Sleep>) -> Option<F::Output> {
+        let common = &self.common;
+        let mut is_process_due = false;
+        let poll = |context: &mut Context<'_>| {
+            // `block_on` must not end with a round, or it would forget the tasks that have yielded in it.
+            if is_process_due {
+                return Poll::Ready(None);
+            }
+            common.waker.register(context.waker());
+            if let Poll::Ready(output) = rounds.as_mut().poll(context) {
+                return Poll::Ready(Some(output));
+            }
+            if common.must_start_over() {
+                // This drops the test, before a task that has escaped can run.
+                return rounds.as_mut().poll(context).map(Some);
+            }
+            let now = Instant::now();
+            common.pulse.set_time(now - common.origin);
+            let containers = common.containers.borrow();
+            is_process_due = containers.iter().any(|container| container.is_due(now));
+            if is_process_due {
+                context.waker().wake_by_ref();
+            } else if containers.iter().any(|container| container.needs_ticks()) {
+                // tokio does not tell when the next timer of a runtime is due.
+                tick.as_mut().reset(now + TICK);
+                let _ = tick.as_mut().poll(context);
+            }
+            Poll::Pending
+        };
+        block_on_within(&self.runner, || self.tasks.enter(), poll)
+    }
+}
+
+impl Drop for Driver {
+    fn drop(&mut self) {
+        self.common.containers.borrow().iter().for_each(|container| container.kill());
+        self.remove_killed();
+    }
+}
+
+impl Common {
+    /// Starts an incarnation of the process with this number, without tasks.
+    pub fn start(self: &Rc<Self>, number: usize, identity: Identity) -> Rc<Container> {
+        let seed = self.random.borrow_mut().u64(..);
+        let container = Rc::new(Container::new(self.clone(), number, identity, seed));
+        self.containers.borrow_mut().push(container.clone());
+        container
+    }
+
+    pub(super) fn take_system(&self) -> (System, Rc<SystemRunner>) {
+        let start = self.starts.replace(self.starts.get() + 1);
+        if start == self.systems.len() {
+            self.needs.borrow_mut().systems *= SYSTEMS_GROWTH;
+            self.must_start_over.set(true);
+        }
+        self.systems[start % self.systems.len()].clone()
+    }
+
+    pub(super) fn must_start_over(&self) -> bool {
+        self.must_start_over.get()
+    }
+
+    pub(super) fn needs_runtime(&self, number: usize) -> bool {
+        // A run that has just learned of the need has no head start.
+        self.needs.borrow().runtimes.contains(&number) && !self.must_start_over()
+    }
+
+    pub(super) fn ask_for_runtime(&self, number: usize) {
+        self.needs.borrow_mut().runtimes.insert(number);
+        self.must_start_over.set(true);
+    }
+}
+
+/// Calls `poll` until it is ready. The arbiter of `runner` runs after each call, and spawns what it has been sent in
+/// the set that `enter` enters, instead of a set of its own that could be neither frozen nor killed.
+pub(super) fn block_on_within<T, Guard>(
+    runner: &SystemRunner,
+    enter: impl Fn() -> Guard,
+    mut poll: impl FnMut(&mut Context<'_>) -> Poll<T>,
+) -> T {
+    let mut entered = None;
+    runner.block_on(poll_fn(|context| {
+        drop(entered.take());
+        let outcome = poll(context);
+        entered = outcome.is_pending().then(&enter);
+        outcome
+    }))
+}

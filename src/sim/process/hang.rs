@@ -1,0 +1,88 @@
+//! Names the seed and the process of a run that hangs in real time. The thread of the test is stuck then, so another
+//! one watches it. That only prints: it cannot tell a hang from a slow machine or a breakpoint.
+
+use std::io::Write;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+use crate::sim::journal::Journal;
+
+/// A run hangs if this many looks, a second apart, find the same virtual time.
+const LOOKS: u32 = 5;
+
+/// The signs of life of one run.
+pub(in crate::sim) struct Pulse {
+    seed: u64,
+    /// How to repeat the run.
+    advice: String,
+    journal: Journal,
+    time_ms: AtomicU64,
+    /// The name of the process whose code is running.
+    process: Mutex<Option<Arc<str>>>,
+}
+
+/// Watches the runs of one test, until it is dropped.
+pub(in crate::sim) struct HangDetector {
+    current: Arc<Mutex<Weak<Pulse>>>,
+    _stop: mpsc::Sender<()>,
+}
+
+impl HangDetector {
+    pub fn start() -> HangDetector {
+        let (stop, stopped) = mpsc::channel();
+        let current = Arc::<Mutex<Weak<Pulse>>>::default();
+        let watched = current.clone();
+        // The test can do without it.
+        let _ = std::thread::Builder::new().name("simulation-hangs".to_owned()).spawn(move || {
+            let mut last = (Weak::new(), 0);
+            let mut looks = 0;
+            while stopped.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout) {
+                let Some(pulse) = watched.lock().upgrade() else { continue };
+                let seen = (Arc::downgrade(&pulse), pulse.time_ms.load(Relaxed));
+                looks = if seen.0.ptr_eq(&last.0) && seen.1 == last.1 { looks + 1 } else { 0 };
+                last = seen;
+                if looks == LOOKS {
+                    // The test harness would show what `eprintln!` writes only when the test ends.
+                    let _ = std::io::stderr().write_all(pulse.describe().as_bytes());
+                }
+            }
+        });
+        HangDetector { current, _stop: stop }
+    }
+
+    /// Watches a run for as long as its pulse exists.
+    pub fn watch(&self, seed: u64, advice: String, journal: Journal) -> Arc<Pulse> {
+        let pulse =
+            Arc::new(Pulse { seed, advice, journal, time_ms: AtomicU64::new(0), process: Mutex::default() });
+        *self.current.lock() = Arc::downgrade(&pulse);
+        pulse
+    }
+}
+
+impl Pulse {
+    pub(super) fn set_time(&self, time: Duration) {
+        self.time_ms.store(time.as_millis() as u64, Relaxed);
+    }
+
+    pub(super) fn set_process(&self, name: Option<Arc<str>>) {
+        *self.process.lock() = name;
+    }
+
+    fn describe(&self) -> String {
+        let place = match &*self.process.lock() {
+            Some(name) => format!("in the process {name}"),
+            None => "in the test, a node or `spawn_blocking`".to_owned(),
+        };
+        let cause = format!(
+            "seed {} seems to hang {place}: virtual time has stood still for {LOOKS} s; look for a call that blocks \
+             the thread, or a loop that never waits. The run goes on, in case it is only slow.",
+            self.seed
+        );
+        let parts = [cause, self.journal.text(), self.advice.clone()];
+        parts.iter().filter(|part| !part.is_empty()).map(|part| format!("\n{part}\n")).collect()
+    }
+}

@@ -1,0 +1,176 @@
+//! A tokio runtime of one process. Only dropping its runtime ends a task of `tokio::spawn`, and only not running the
+//! runtime pauses it.
+//!
+//! Each runtime has a clock of its own, which is moved by hand to the time of the shared runtime. Its timers fire at
+//! whole milliseconds after the real moment at which it was built. They fire at the same virtual times as the shared
+//! ones only if the two moments are whole milliseconds apart, to the nanosecond. No setting offers that, so runtimes
+//! are built at the right moment until one fits. That takes some dozens of attempts, one in each millisecond.
+
+use std::cell::Cell;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering::SeqCst};
+use std::time::{Duration, Instant as RealInstant};
+
+use futures_util::FutureExt;
+use tokio::runtime::{Builder, Handle, Runtime};
+use tokio::task::yield_now;
+use tokio::time::{Instant, advance};
+
+use crate::sim::{journal, paused_builder};
+
+/// The resolution of tokio's timers.
+pub(super) const TICK: Duration = Duration::from_millis(1);
+
+/// A new runtime begins at the real time, and no clock can go back. So the shared clock must be ahead by more than a
+/// run can take, also in a debugger.
+pub(super) const HEAD_START: Duration = Duration::from_secs(7 * 24 * 60 * 60);
+
+/// A pass runs all ready tasks, and then fires the timers. tokio does not tell whether tasks are still ready, so one
+/// that yields in each pass continues at the next tick.
+const PASSES_PER_STEP: u32 = 4;
+
+const MAX_ATTEMPTS: u32 = 10_000;
+
+/// Each attempt is preceded by rehearsals, which fill the caches and measure how long a build takes.
+const REHEARSALS: u32 = 5;
+const REHEARSAL_TIME: Duration = Duration::from_micros(20);
+
+/// A sleep may end late, so it ends this long before an attempt.
+const WAKING_TIME: Duration = Duration::from_micros(200);
+
+pub(super) struct OwnRuntime {
+    runtime: Droppable,
+    threads: Arc<Threads>,
+    stepped_at: Cell<Option<Instant>>,
+}
+
+/// Counts the threads of `spawn_blocking`.
+#[derive(Default)]
+pub(super) struct Threads {
+    started: AtomicU64,
+    ended: AtomicU64,
+}
+
+/// A runtime that can be dropped by a task, and does not wait for its threads then.
+struct Droppable(Option<Runtime>);
+
+impl OwnRuntime {
+    /// `origin` is the time that the shared runtime had when it was built.
+    pub fn new(origin: Instant, threads: Arc<Threads>) -> OwnRuntime {
+        let mut builder = paused_builder();
+        threads.count(&mut builder);
+        // A thread must end with its work, and a pass with its last ready task.
+        builder.thread_keep_alive(Duration::ZERO).event_interval(u32::MAX);
+        let runtime = (0..MAX_ATTEMPTS).find_map(|attempt| build_in_phase(&mut builder, origin, attempt));
+        let runtime = runtime.unwrap_or_else(|| {
+            journal::warn(
+                "the clock of this computer is too irregular to align the timers of a process that calls \
+                 `tokio::spawn`; they fire up to 1 ms late, and the seed may not repeat"
+                    .to_owned(),
+            );
+            build_at(&mut builder, RealInstant::now()).0
+        });
+        OwnRuntime { runtime, threads, stepped_at: Cell::new(None) }
+    }
+
+    pub fn handle(&self) -> &Handle {
+        self.runtime.get().handle()
+    }
+
+    /// Whether it needs a step before time goes on.
+    pub fn is_due(&self, now: Instant) -> bool {
+        self.stepped_at.get() != Some(now)
+            || self.threads.are_working()
+            || self.handle().metrics().global_queue_depth() > 0
+    }
+
+    /// Fires the timers that are due, and runs the ready tasks. Its clock must have been set.
+    pub fn step(&self) {
+        // As on the shared runtime, virtual time waits for `spawn_blocking`.
+        if self.threads.are_working() {
+            std::thread::sleep(TICK);
+        }
+        self.stepped_at.set(Some(Instant::now()));
+        // A runtime with a task that has yielded is not idle, so it does not move its clock.
+        self.runtime.get().block_on(async {
+            for _ in 0..PASSES_PER_STEP {
+                yield_now().await;
+            }
+        });
+    }
+}
+
+impl Threads {
+    pub fn count(self: &Arc<Self>, builder: &mut Builder) {
+        let threads = self.clone();
+        // Unlike `on_thread_start`, this runs before `spawn_blocking` returns.
+        builder.thread_name_fn(move || {
+            threads.started.fetch_add(1, SeqCst);
+            "simulation-blocking".to_owned()
+        });
+        let threads = self.clone();
+        builder.on_thread_stop(move || {
+            threads.ended.fetch_add(1, SeqCst);
+        });
+    }
+
+    pub fn started(&self) -> u64 {
+        self.started.load(SeqCst)
+    }
+
+    fn are_working(&self) -> bool {
+        self.ended.load(SeqCst) < self.started()
+    }
+}
+
+impl Droppable {
+    fn get(&self) -> &Runtime {
+        self.0.as_ref().expect("only `drop` takes the runtime")
+    }
+}
+
+impl Drop for Droppable {
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}
+
+/// Moves the clock of the current runtime forward to `time`, unless it is there.
+pub(super) fn catch_up(time: Instant) {
+    let behind = time.saturating_duration_since(Instant::now());
+    if !behind.is_zero() {
+        // Its first poll moves the clock. It then only yields.
+        advance(behind).now_or_never();
+    }
+}
+
+/// Aims at the next real moment that is whole ticks after `origin`, and returns the runtime if it has hit it.
+fn build_in_phase(builder: &mut Builder, origin: Instant, attempt: u32) -> Option<Droppable> {
+    let phase = |time: RealInstant| (time - origin.into_std()).as_nanos() % TICK.as_nanos();
+    let earliest = RealInstant::now() + WAKING_TIME;
+    let target = earliest + TICK - Duration::from_nanos(phase(earliest) as u64);
+    std::thread::sleep(target - earliest);
+    let rehearse = |number| {
+        let at = target - REHEARSAL_TIME * number;
+        build_at(builder, at).1 - at
+    };
+    let mut delays: Vec<Duration> = (1..=REHEARSALS).rev().map(rehearse).collect();
+    delays.sort_unstable();
+    // Without some scatter, a regular machine could miss by the same few nanoseconds each time.
+    let scatter = Duration::from_nanos((attempt % 16).into());
+    let (runtime, built) = build_at(builder, target - delays[delays.len() / 2] + scatter);
+    (phase(built) == 0).then_some(runtime)
+}
+
+/// Waits until `at`, builds a runtime, and returns it with the time of its clock.
+fn build_at(builder: &mut Builder, at: RealInstant) -> (Droppable, RealInstant) {
+    while RealInstant::now() < at {}
+    let runtime = builder.build().expect("a runtime without I/O can always be built");
+    let built = {
+        let _inside = runtime.enter();
+        Instant::now().into_std()
+    };
+    (Droppable(Some(runtime)), built)
+}
