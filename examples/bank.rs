@@ -51,7 +51,8 @@ impl Handler<Deposit> for Bank {
     }
 }
 
-async fn save(client: &Client, _: Deposit) -> Result<(), quorate::Error> {
+async fn save(client: &Client, deposit: Deposit) -> Result<(), quorate::Error> {
+    tracing::info!(id = deposit.id, "saving a deposit");
     client.incr("balance", 1).await.map(drop)
 }
 
@@ -98,6 +99,6 @@ async fn each_deposit_counts_once(cluster: TestCluster, is_fixed: bool) {
 
 fn main() {
     let is_fixed = std::env::args().nth(1).is_some_and(|word| word == "fixed");
-    Simulation::new().seeds(0..100).run(async |cluster| each_deposit_counts_once(cluster, is_fixed).await);
+    Simulation::new().strict().run(async |cluster| each_deposit_counts_once(cluster, is_fixed).await);
     println!("no seed has failed");
 }

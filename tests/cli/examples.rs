@@ -62,7 +62,11 @@ fn the_bank_fails_and_is_fixed_as_its_page_shows() {
     let bank = |arguments: &[&str], seed: &str| {
         run(Command::new(&program).args(arguments).env("QUORATE_SEED", seed).env("RUST_BACKTRACE", "0"))
     };
-    let report_in = |stderr: &str| stderr[stderr.find("\nseed ").expect("a seed fails")..].trim().to_owned();
+    let report_in = |stderr: &str| {
+        let report = &stderr[stderr.find("\nseed ").expect("a seed fails")..];
+        // A seed that is not the first ends with a hint.
+        report.split("\nIf it passes alone").next().unwrap_or(report).trim().to_owned()
+    };
     let (code, _, stderr) = bank(&[], "");
     assert_eq!(code, Some(101), "{stderr}");
     let report = report_in(&stderr);
@@ -70,7 +74,7 @@ fn the_bank_fails_and_is_fixed_as_its_page_shows() {
     // Any change to a node or a client may change the seed, its faults and its times.
     let form = |report: &str| -> Vec<String> {
         let variable = regex::Regex::new("trace [0-9a-f]+|[0-9]+").expect("a valid pattern");
-        let is_fault = |line: &str| line.contains(" s  ") || line == "   ...";
+        let is_fault = |line: &str| line.contains(" s  ") || line == "   ..." || line.ends_with("left out)");
         let lines = report.lines().filter(|line| !is_fault(line) && !line.starts_with("note: "));
         lines.map(|line| variable.replace_all(line, "N").into_owned()).collect()
     };
