@@ -162,8 +162,8 @@ impl Container {
     }
 }
 
-/// Runs `code`. If that returns true, the arbiter of `runner` then spawns what it has been sent, in the set that `enter`
-/// enters.
+/// Runs `code`. If that returns true, the arbiter of `runner` then spawns what it has been sent, in the set that
+/// `enter` enters.
 fn take_over<Guard>(runner: &SystemRunner, enter: impl Fn() -> Guard, code: impl FnOnce() -> bool) {
     let mut code = Some(code);
     block_on_within(runner, enter, |context| {
