@@ -244,9 +244,11 @@ async fn guarded(cluster: &Cluster, test: impl Future<Output = Result<(), String
         rounds = if instant == Instant::now() { rounds + 1 } else { 0 };
         instant = Instant::now();
         if rounds > MAX_ROUNDS_PER_INSTANT {
-            let cause =
-                "virtual time stands still, because a task never waits; look for a loop without a sleep";
-            return Poll::Ready(Err(cause.to_owned()));
+            let process = World::current().common.upgrade().and_then(|common| common.busy_process());
+            let of_process = process.map(|name| format!(" of {name}")).unwrap_or_default();
+            return Poll::Ready(Err(format!(
+                "virtual time stands still, because a task{of_process} never waits; look for a loop without a sleep"
+            )));
         }
         outcome
     })

@@ -188,8 +188,10 @@ const UNSEEDED_EXCEPTIONS: &[(&str, &[&str])] = &[
 /// `clippy.toml` has the other forbidden names, but cannot forbid implementing a trait.
 const SUPERVISED: &str = "impl Supervised";
 
-/// The test that compares `actix_supervision` with what it replaces, and so uses the trait above.
-const ACTIX_COMPARISON: &str = "crates/supervision/tests/supervision/parity.rs";
+/// The tests that need the trait above: one compares `actix_supervision` with what it replaces, and one simulates the
+/// `SystemService` of a user.
+const TESTS_OF_ACTIX: &[&str] =
+    &["crates/supervision/tests/supervision/parity.rs", "tests/store/kit/tasks.rs"];
 
 /// Fields of etcd's API whose names look like those of limits.
 const ETCD_FIELDS: &[&str] = &["max_create_revision", "max_mod_revision"];
@@ -630,7 +632,8 @@ fn no_forbidden_names_leftovers_or_long_lines() {
     for folder in ["src", "crates", "tests", "benches", "examples", "fuzz/src", "python/src"] {
         for source in rust_files(folder).iter().filter(|s| s.name != "tests/tidy/tidy.rs") {
             for (number, line) in source.text.lines().enumerate() {
-                let is_exempt = line.trim_start().starts_with("//") || source.name == ACTIX_COMPARISON;
+                let is_exempt =
+                    line.trim_start().starts_with("//") || TESTS_OF_ACTIX.contains(&source.name.as_str());
                 let words = LEFTOVERS.iter().chain((!is_exempt).then_some(&SUPERVISED));
                 for word in words.filter(|word| line.contains(**word)) {
                     problems.push(format!("{}:{}: {word}", source.name, number + 1));

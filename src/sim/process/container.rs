@@ -131,7 +131,7 @@ impl Container {
         let threads = self.threads.started();
         let outer = System::current();
         System::set_current(self.system.clone());
-        common.pulse.set_process(Some(self.identity.name.clone()));
+        common.pulse.enter_process(&self.identity.name);
         let now = Instant::now();
         let now = {
             let _inside = self.handle.enter();
@@ -141,13 +141,13 @@ impl Container {
         };
         // It may have called `tokio::time::advance`.
         catch_up(now);
-        common.pulse.set_process(None);
+        common.pulse.leave_process();
         System::set_current(outer);
         if !self.has_own_runtime && common.shared.metrics().num_alive_tasks() > spawned {
             common.ask_for_runtime(self.number);
         }
         if self.threads.started() > threads {
-            self.warn_of_thread("has called `spawn_blocking`");
+            self.warn_of_thread("has called `spawn_blocking`, for which virtual time waits");
         }
     }
 

@@ -202,6 +202,11 @@ impl Common {
         container
     }
 
+    /// Returns the name of the process that keeps time from passing, if it is one.
+    pub fn busy_process(&self) -> Option<Arc<str>> {
+        self.pulse.busy_process()
+    }
+
     pub(super) fn take_system(&self) -> (System, Rc<SystemRunner>) {
         let start = self.starts.replace(self.starts.get() + 1);
         if start == self.systems.len() {

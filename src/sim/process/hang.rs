@@ -2,7 +2,6 @@
 //! one watches it. That only prints: it cannot tell a hang from a slow machine or a breakpoint.
 
 use std::io::Write;
-use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
@@ -14,15 +13,26 @@ use crate::sim::journal::Journal;
 /// A run hangs if this many looks, a second apart, find the same virtual time.
 const LOOKS: u32 = 5;
 
+/// A process that has run this often at one instant is what keeps time from passing.
+const MANY_TURNS: u64 = 1000;
+
 /// The signs of life of one run.
 pub(in crate::sim) struct Pulse {
     seed: u64,
     /// How to repeat the run.
     advice: String,
     journal: Journal,
-    time_ms: AtomicU64,
-    /// The name of the process whose code is running.
-    process: Mutex<Option<Arc<str>>>,
+    activity: Mutex<Activity>,
+}
+
+/// What has happened at one virtual time.
+#[derive(Default)]
+struct Activity {
+    time: Duration,
+    /// The name of the process that has run last.
+    process: Option<Arc<str>>,
+    is_in_process: bool,
+    turns: u64,
 }
 
 /// Watches the runs of one test, until it is dropped.
@@ -38,11 +48,11 @@ impl HangDetector {
         let watched = current.clone();
         // The test can do without it.
         let _ = std::thread::Builder::new().name("simulation-hangs".to_owned()).spawn(move || {
-            let mut last = (Weak::new(), 0);
+            let mut last = (Weak::new(), Duration::ZERO);
             let mut looks = 0;
             while stopped.recv_timeout(Duration::from_secs(1)) == Err(RecvTimeoutError::Timeout) {
                 let Some(pulse) = watched.lock().upgrade() else { continue };
-                let seen = (Arc::downgrade(&pulse), pulse.time_ms.load(Relaxed));
+                let seen = (Arc::downgrade(&pulse), pulse.activity.lock().time);
                 looks = if seen.0.ptr_eq(&last.0) && seen.1 == last.1 { looks + 1 } else { 0 };
                 last = seen;
                 if looks == LOOKS {
@@ -56,8 +66,7 @@ impl HangDetector {
 
     /// Watches a run for as long as its pulse exists.
     pub fn watch(&self, seed: u64, advice: String, journal: Journal) -> Arc<Pulse> {
-        let pulse =
-            Arc::new(Pulse { seed, advice, journal, time_ms: AtomicU64::new(0), process: Mutex::default() });
+        let pulse = Arc::new(Pulse { seed, advice, journal, activity: Mutex::default() });
         *self.current.lock() = Arc::downgrade(&pulse);
         pulse
     }
@@ -65,15 +74,31 @@ impl HangDetector {
 
 impl Pulse {
     pub(super) fn set_time(&self, time: Duration) {
-        self.time_ms.store(time.as_millis() as u64, Relaxed);
+        let mut activity = self.activity.lock();
+        if activity.time != time {
+            *activity = Activity { time, ..Activity::default() };
+        }
     }
 
-    pub(super) fn set_process(&self, name: Option<Arc<str>>) {
-        *self.process.lock() = name;
+    pub(super) fn enter_process(&self, name: &Arc<str>) {
+        let mut activity = self.activity.lock();
+        activity.process = Some(name.clone());
+        activity.is_in_process = true;
+        activity.turns += 1;
+    }
+
+    pub(super) fn leave_process(&self) {
+        self.activity.lock().is_in_process = false;
+    }
+
+    /// Returns the process that keeps time from passing, if it is one.
+    pub(super) fn busy_process(&self) -> Option<Arc<str>> {
+        let activity = self.activity.lock();
+        activity.process.clone().filter(|_| activity.is_in_process || activity.turns > MANY_TURNS)
     }
 
     fn describe(&self) -> String {
-        let place = match &*self.process.lock() {
+        let place = match self.busy_process() {
             Some(name) => format!("in the process {name}"),
             None => "in the test, a node or `spawn_blocking`".to_owned(),
         };

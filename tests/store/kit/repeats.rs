@@ -220,7 +220,10 @@ fn a_task_that_never_waits_fails_with_its_seed() {
         });
         pending::<()>().await
     });
-    assert_has(&report, &["seed 3 failed", "virtual time stands still", "QUORATE_SEED=3"]);
+    assert_has(
+        &report,
+        &["seed 3 failed", "virtual time stands still", "a task of spinner", "QUORATE_SEED=3"],
+    );
 }
 
 #[test]
