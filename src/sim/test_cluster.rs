@@ -57,7 +57,7 @@ type Request = Box<dyn FnOnce(Cluster) -> LocalBoxFuture<'static, ()> + Send>;
 /// # });
 ///
 /// // In virtual time, under `#[test]`:
-/// Simulation::new().seeds(0..3).run(survives);
+/// Simulation::new().strict().seeds(0..3).run(survives);
 /// ```
 ///
 /// A [`Simulation`](super::Simulation) can also kill, pause and cut off your own processes.
@@ -126,6 +126,7 @@ impl TestCluster {
             let _seeded = SeededThread::new(seed);
             let _named = NamedOnPanic(seed);
             let simulated = Cluster::start(options(seed, nodes));
+            simulated.set_date(seed);
             for from in simulated.nodes() {
                 simulated
                     .nodes()

@@ -34,7 +34,7 @@ async fn crash_and_see_the_restart(cluster: &TestCluster, client: &Client, node:
 // README.md shows this test.
 #[test]
 fn a_write_survives_the_crash_of_an_actor() {
-    quorate::sim::Simulation::new().seeds(0..10).run(async |cluster| {
+    quorate::sim::Simulation::new().strict().seeds(0..10).run(async |cluster| {
         let client = cluster.client().await;
         client.put("color", "blue").await.unwrap();
         cluster.crash_actor(cluster.leader().await, "node/shard-1/raft").await;
@@ -45,7 +45,7 @@ fn a_write_survives_the_crash_of_an_actor() {
 
 #[test]
 fn writes_count_once_while_the_actors_of_the_leader_crash() {
-    Simulation::new().seeds(0..5).run(async |cluster| {
+    Simulation::new().strict().seeds(0..5).run(async |cluster| {
         let client = cluster.client().await;
         for (round, path) in (1..).zip(OF_A_REPLICA) {
             let leader = cluster.leader().await;
@@ -62,7 +62,7 @@ fn writes_count_once_while_the_actors_of_the_leader_crash() {
 
 #[test]
 fn a_client_keeps_its_lock_when_its_clerk_crashes() {
-    Simulation::new().seeds(0..5).run(async |cluster| {
+    Simulation::new().strict().seeds(0..5).run(async |cluster| {
         let client = cluster.client().await;
         let guard = client.lock("report").acquire().await.unwrap();
         let (write, ()) = join(client.incr("count", 1), cluster.crash_clerk(&client)).await;
@@ -76,14 +76,14 @@ fn a_client_keeps_its_lock_when_its_clerk_crashes() {
 #[test]
 fn a_wrong_path_is_answered_with_the_right_ones() {
     let test = async |cluster: TestCluster| cluster.crash_actor(NodeId(1), "raft").await;
-    let panic = catch_unwind(|| Simulation::new().seeds(0..1).run(test)).expect_err("there is no such actor");
+    let panic = catch_unwind(|| Simulation::new().strict().seeds(0..1).run(test)).expect_err("there is no such actor");
     let report = panic.downcast_ref::<String>().expect("a report is a string");
     assert!(report.contains("no running actor at raft") && report.contains(OF_A_REPLICA[0]), "{report}");
 }
 
 #[test]
 fn the_nodes_of_a_test_accept_injected_faults() {
-    Simulation::new().seeds(0..1).run(async |cluster| {
+    Simulation::new().strict().seeds(0..1).run(async |cluster| {
         let client = cluster.client().await;
         client.chaos(NodeId(1), Chaos::Panic { actor: OF_A_REPLICA[0].to_owned() }).await
     });
