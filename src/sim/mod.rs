@@ -42,7 +42,9 @@
 // * `remote`: a run in which processes with the program of `messaging` call remote actors, also those of
 //   `handlers`. It ends with a `deploy`.
 // * `TestCluster`: a cluster for the tests of a program, also in real time. `Simulation`: runs such a test for
-//   many seeds. `Process`: a program with its faults, there and in `machines` and `remote`.
+//   many seeds. `Process`: a program with its faults, there and in `machines` and `remote`. `stop`: its clean stop.
+// * `journal`: the timeline that users see, with the lines of `logs`. `origin`: whose code is running. `clocks`: the
+//   wall clock of each host.
 //
 // Invariants:
 // 1. The same seed gives the same run, with the same hash, in any process.
