@@ -56,13 +56,13 @@ struct Settings {
 }
 
 impl Settings {
-    fn from_environment(application: Application) -> Settings {
+    fn from_environment(fault: Fault) -> Settings {
         let is_long_run = std::env::var_os("QUORATE_MR_MIB").is_some();
         let ms = |variable: &str, long: u64, short: u64| {
             Duration::from_millis(env_number(variable, if is_long_run { long } else { short }))
         };
-        // A job goes on while a killed node restarts, and a small word count would end before the next fault.
-        let mib = env_number("QUORATE_MR_MIB", if matches!(application, Application::Wc) { 24 } else { 6 });
+        // A job goes on while a killed node restarts, and a small one would end before the third kill.
+        let mib = env_number("QUORATE_MR_MIB", if fault == Fault::KillCoordinator { 24 } else { 6 });
         Settings {
             bytes: mib << 20,
             deadline: JOB_DEADLINE + Duration::from_secs(2 * mib),
@@ -91,7 +91,7 @@ pub fn run_with_faults(application: Application, selected: Fault) {
             let admin = cluster.client().await.with_deadline(Duration::from_secs(60));
             let namespaces = namespaces.as_ref().ok();
             let test = FaultTest { cluster: &cluster, namespaces, dir: dir.path(), admin };
-            test.run_all(application, selected, &Settings::from_environment(application)).await;
+            test.run_all(application, selected, &Settings::from_environment(selected)).await;
         });
     };
     if let Err(panic) = std::thread::spawn(work).join() {
