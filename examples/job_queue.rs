@@ -77,6 +77,11 @@ impl StateMachine for Queue {
         }
         None
     }
+
+    /// Lets a simulation compare the replies of copies.
+    fn replies_match(first: &Option<Job>, second: &Option<Job>) -> Option<bool> {
+        Some(first == second)
+    }
 }
 
 impl Queue {

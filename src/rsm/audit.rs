@@ -1,18 +1,21 @@
 //! Finds machines that diverge in the simulation of a user, also if no snapshot is due or there is only one copy.
 //!
 //! Each copy records the entries that it applies, and digests of its state. After the run, a second copy applies the
-//! same entries, and is restored from its own snapshot at each digest. It runs only then, so that the test sees no
-//! further calls of `apply`. Outside of a simulation, nothing here has any effect.
+//! same entries, and is restored from its own snapshot at each digest. Its replies are compared with those of a third
+//! copy, which is never restored. They run only then, so that the test sees no further calls of `apply`. Outside of a
+//! simulation, nothing here has any effect.
 
+use std::any::type_name;
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
 use std::rc::Rc;
 
 use bytes::Bytes;
 
 use super::error::Reason;
 use super::format::Progress;
-use super::state::{ORDER_TRIALS, State, decode, encode};
+use super::state::{ORDER_TRIALS, State, catch_panic, decode, encode};
 use super::{DEFAULT_SNAPSHOT_AFTER_BYTES, StateMachine};
 use crate::encoding::Digest;
 
@@ -49,12 +52,35 @@ pub(crate) struct Findings {
     pub snapshot_after_bytes: Option<u64>,
     /// Whether the copies have applied more than they could record.
     pub is_partial: bool,
+    /// Describes each machine with a state that cannot be stored, by its name. A strict test fails for these.
+    pub unchecked: BTreeMap<String, String>,
+    /// The types of the machines whose replies cannot be compared.
+    with_opaque_replies: BTreeSet<&'static str>,
+}
+
+impl Findings {
+    /// Describes all checks that were skipped.
+    pub fn warnings(&self) -> Vec<String> {
+        let unchecked =
+            self.unchecked.values().map(|text| format!("{text}; `Simulation::strict` makes this a failure"));
+        let opaque = self.with_opaque_replies.iter().map(|machine| {
+            format!(
+                "the replies of `{machine}` were not compared; implement `StateMachine::replies_match`, for example \
+                 with `Some(first == second)`"
+            )
+        });
+        let limit = MAX_RECORDED_BYTES >> 20;
+        let partial = self.is_partial.then(|| {
+            format!("only the first {limit} MiB of the machines' states and commands were replayed")
+        });
+        unchecked.chain(opaque).chain(partial).collect()
+    }
 }
 
 /// How copies differ, with the position of a command after which they do.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Divergence {
-    /// The same commands have led to another state.
+    /// The same commands have led to another state or reply.
     Apply(u64),
     /// They do that only if a snapshot is restored between them.
     Snapshot(u64),
@@ -79,7 +105,7 @@ impl Audit {
 
     /// Replays all recordings. Call it after the copies were dropped, which records their last states.
     pub fn finish(self) -> Findings {
-        let Run { recordings, mut findings, .. } = RUN.take().expect("the audit was started");
+        let recordings = with_run(|run| std::mem::take(&mut run.recordings)).expect("the audit was started");
         let mut replayed = BTreeMap::new();
         for recording in recordings {
             let recording = recording.borrow();
@@ -88,6 +114,7 @@ impl Audit {
                     .extend((recording.check)(&recording).map(|found| (recording.machine.clone(), found)));
             }
         }
+        let Run { mut findings, .. } = RUN.take().expect("the audit was started");
         // A replay knows more about the cause than a copy that has stopped.
         findings.divergences.extend(replayed);
         findings
@@ -148,7 +175,8 @@ pub(super) struct Recording {
     machine: String,
     writer: u64,
     progress: Progress,
-    snapshot: Vec<u8>,
+    /// `None` if the state cannot be stored.
+    snapshot: Option<Vec<u8>>,
     digest: Digest,
     /// Some have the digest of the state after them.
     entries: Vec<(Bytes, Option<Digest>)>,
@@ -172,16 +200,15 @@ pub(super) enum Recorder {
 impl Recorder {
     /// Begins a recording, if none has begun. Call it before each entry.
     pub fn begin<M: StateMachine>(&mut self, machine: &str, writer: u64, state: &State<M>) {
-        // A state with ignored data has no snapshot.
-        if !matches!(self, Recorder::Ready) || state.ignored_at().is_some() {
+        if !matches!(self, Recorder::Ready) {
             return;
         }
         *self = Recorder::Off;
         if reserve(0)
-            && let Ok((snapshot, digest)) = encode(&state.machine)
-            && reserve(snapshot.len())
+            && let (snapshot, Some(digest)) = capture(machine, state)
+            && let unpaid_bytes = snapshot.as_ref().map_or(0, Vec::len)
+            && reserve(unpaid_bytes)
         {
-            let unpaid_bytes = snapshot.len();
             let recording = Rc::new(RefCell::new(Recording {
                 machine: machine.to_owned(),
                 writer,
@@ -202,9 +229,9 @@ impl Recorder {
         *unpaid_bytes = unpaid_bytes.saturating_sub(DIGESTED_BYTES_PER_ENTRY + entry.len());
         let mut digest = None;
         if *unpaid_bytes == 0 {
-            let encoded = encode(&state.machine).ok();
-            *unpaid_bytes = encoded.as_ref().map_or(usize::MAX, |(snapshot, _)| snapshot.len());
-            digest = encoded.map(|(_, digest)| digest);
+            let (snapshot, own) = capture(&recording.borrow().machine, state);
+            *unpaid_bytes = snapshot.map_or(state.bytes as usize, |snapshot| snapshot.len());
+            digest = own;
         }
         // A copy of the bytes, because the entry may be a small part of a large buffer.
         recording.borrow_mut().entries.push((Bytes::copy_from_slice(entry), digest));
@@ -216,10 +243,32 @@ impl Recorder {
     /// Ends the recording, with the state after its last entry if that is intact.
     pub fn end<M: StateMachine>(&mut self, state: Option<&State<M>>) {
         if let Recorder::Recording { recording, .. } = std::mem::take(self)
-            && let Some((_, digest @ None)) = recording.borrow_mut().entries.last_mut()
+            && let Recording { machine, entries, .. } = &mut *recording.borrow_mut()
+            && let Some((_, digest @ None)) = entries.last_mut()
             && !std::thread::panicking()
         {
-            *digest = state.and_then(|state| state.digest().ok());
+            *digest = state.and_then(|state| capture(machine, state).1);
+        }
+    }
+}
+
+/// Notes that a check is skipped, because a state has no snapshot.
+fn note_unstorable(machine: &str, error: &dyn Display) {
+    let text = format!(
+        "the machine {machine:?} was not fully checked, because a state of it cannot be stored in a snapshot: {error}"
+    );
+    with_run(|run| {
+        run.findings.unchecked.entry(machine.to_owned()).or_insert(text);
+    });
+}
+
+/// Returns the snapshot and the digest of a state. A state without a snapshot may still have a digest.
+fn capture<M: StateMachine>(machine: &str, state: &State<M>) -> (Option<Vec<u8>>, Option<Digest>) {
+    match encode(&state.machine) {
+        Ok((snapshot, digest)) => (Some(snapshot), Some(digest)),
+        Err(error) => {
+            note_unstorable(machine, &error);
+            (None, state.digest().ok())
         }
     }
 }
@@ -230,28 +279,68 @@ fn check<M: StateMachine>(recording: &Recording) -> Option<Divergence> {
     Some(plain.map_or(Divergence::Snapshot(position), |(_, position)| Divergence::Apply(position)))
 }
 
+/// Returns the state at the start of a recording. Without one, the machine is noted as unchecked.
+fn start_of<M: StateMachine>(recording: &Recording, restores: bool) -> Option<State<M>> {
+    let Recording { machine, progress, snapshot, digest, .. } = recording;
+    // The first state of a machine comes from no snapshot.
+    if progress.entries == 0
+        && (!restores || snapshot.is_none())
+        && let Ok(first) = State::<M>::restore(*progress, &[], None, false)
+        && first.digest().is_ok_and(|own| own == *digest)
+    {
+        return Some(first);
+    }
+    // If there is no snapshot, `capture` has noted that.
+    let restored = State::restore(*progress, snapshot.as_ref()?, Some(*digest), false);
+    restored.inspect_err(|reason| note_unstorable(machine, reason)).ok()
+}
+
 /// Applies at most `limit` entries to a new copy. If it differs, returns the number of entries and the position there.
 fn replay<M: StateMachine>(recording: &Recording, limit: usize, restores: bool) -> Option<(usize, u64)> {
-    let Recording { writer, progress, snapshot, digest, entries, .. } = recording;
-    // The first state of a machine comes from no snapshot.
-    let first =
-        (!restores && progress.entries == 0).then(|| State::<M>::restore(*progress, &[], None, false).ok());
-    let first = first.flatten().filter(|first| first.digest().is_ok_and(|own| own.content == digest.content));
-    let mut state = first.or_else(|| State::<M>::restore(*progress, snapshot, Some(*digest), false).ok())?;
+    let Recording { machine, writer, entries, .. } = recording;
+    let mut state = start_of::<M>(recording, restores)?;
+    // The replies of the run have gone to their callers, and cannot be cloned. This copy computes them again.
+    let mut twin = start_of::<M>(recording, false)?;
     for (count, (entry, recorded)) in (1..).zip(entries).take(limit) {
-        if state.apply(entry, *writer, |_, _| {}).is_err() {
-            return Some((count, state.progress.position));
+        let replies = replies_to(&mut state, entry, *writer).zip(replies_to(&mut twin, entry, *writer));
+        let difference = Some((count, state.progress.position));
+        let Some((replies, expected)) = replies else { return difference };
+        if replies.iter().zip(&expected).any(|(reply, expected)| replies_differ::<M>(reply, expected)) {
+            return difference;
         }
         let Some(recorded) = recorded else { continue };
-        let Ok((snapshot, own)) = encode(&state.machine) else { continue };
-        let has_random_order =
-            || (0..ORDER_TRIALS).any(|_| State::<M>::digest_of_snapshot(&snapshot) != Some(own));
-        if own.content != recorded.content || (own.order != recorded.order && !has_random_order()) {
-            return Some((count, state.progress.position));
+        let (snapshot, own) = capture(machine, &state);
+        let Some(own) = own else { continue };
+        let has_fixed_order = |snapshot: &[u8]| {
+            (0..ORDER_TRIALS).all(|_| State::<M>::digest_of_snapshot(snapshot) == Some(own))
+        };
+        if own.content != recorded.content
+            || (own.order != recorded.order && snapshot.as_deref().is_some_and(has_fixed_order))
+        {
+            return difference;
         }
-        if restores && state.ignored_at().is_none() {
-            state.machine = decode(&snapshot).ok()?;
+        if restores && let Some(snapshot) = snapshot {
+            match decode(&snapshot) {
+                Ok(restored) => state.machine = restored,
+                Err(error) => note_unstorable(machine, &error),
+            }
         }
     }
     None
+}
+
+/// Applies an entry, and returns the replies to its commands, unless the copy stops at it.
+fn replies_to<M: StateMachine>(state: &mut State<M>, entry: &[u8], writer: u64) -> Option<Vec<M::Reply>> {
+    let mut replies = Vec::new();
+    state.apply_with_all_replies(entry, writer, |_, reply| replies.extend(reply)).ok()?;
+    Some(replies)
+}
+
+fn replies_differ<M: StateMachine>(first: &M::Reply, second: &M::Reply) -> bool {
+    // A panic is most likely an assertion that they are equal.
+    let is_match = catch_panic(|| M::replies_match(first, second)).unwrap_or(Some(false));
+    if is_match.is_none() {
+        with_run(|run| run.findings.with_opaque_replies.insert(type_name::<M>()));
+    }
+    is_match == Some(false)
 }

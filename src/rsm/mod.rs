@@ -47,6 +47,7 @@
 //! | `copy` | the actor around these |
 //! | `check` | finds machines that are not deterministic |
 //! | `audit` | finds them in the simulation of a user |
+//! | `replies` | compares replies of the standard types, for `audit` |
 
 pub(crate) mod audit;
 mod calls;
@@ -57,6 +58,7 @@ mod format;
 mod handle;
 mod identity;
 pub(crate) mod inspect;
+mod replies;
 mod room;
 mod shared;
 mod state;
@@ -103,6 +105,15 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + 'static {
     /// Converts the state when [`Replicated::upgrade`] raises the version from `from` to `meta.version`.
     fn upgrade(&mut self, from: u32, meta: &Meta) {
         let _ = (from, meta);
+    }
+
+    /// Returns whether two copies have given the same reply, or `None` if that is unknown. Only a simulation calls it,
+    /// and warns of `None`. If the reply implements `PartialEq`, return `Some(first == second)`.
+    ///
+    /// The default compares `()`, `bool`, integers and `String`, also in an `Option`, or in a `Result` whose error is
+    /// `()`, `String` or `&str`.
+    fn replies_match(first: &Self::Reply, second: &Self::Reply) -> Option<bool> {
+        replies::compare(first, second)
     }
 }
 

@@ -218,6 +218,20 @@ impl<M: StateMachine> State<M> {
         writer: u64,
         mut answer: impl FnMut(EntryId, Option<M::Reply>),
     ) -> Result<(), Reason> {
+        self.apply_with_all_replies(bytes, writer, |id, reply| {
+            if id.writer == writer {
+                answer(id, reply);
+            }
+        })
+    }
+
+    /// Like [`State::apply`], but `answer` also gets the replies to the commands of other writers.
+    pub fn apply_with_all_replies(
+        &mut self,
+        bytes: &[u8],
+        writer: u64,
+        mut answer: impl FnMut(EntryId, Option<M::Reply>),
+    ) -> Result<(), Reason> {
         let entry: Entry<&[u8]> = format::decode("an entry of the log", bytes)?;
         if entry.after > self.progress.entries {
             return Err(Reason::Damaged(format!(
@@ -233,10 +247,7 @@ impl<M: StateMachine> State<M> {
         self.progress.time_ms = self.progress.time_ms.max(entry.time_ms);
         let is_own = entry.id.writer == writer;
         for command in &entry.commands {
-            let reply = self.execute(&entry, *command, is_own)?;
-            if is_own {
-                answer(entry.id, reply);
-            }
+            answer(entry.id, self.execute(&entry, *command, is_own)?);
         }
         self.progress.entries += 1;
         self.progress.last = entry.id;

@@ -8,6 +8,7 @@ use quorate::rsm::{Error, Meta, Reason, StateMachine};
 use quorate::sim::{Simulation, TestCluster};
 use serde::{Deserialize, Serialize, Serializer};
 
+use super::reports::in_new_process;
 use super::{assert_has, pause, report_of};
 
 const DEFAULT: u64 = <Tickets<true> as StateMachine>::SNAPSHOT_AFTER_BYTES;
@@ -109,8 +110,163 @@ fn a_field_that_a_snapshot_skips_is_found() {
 
 #[test]
 fn a_skipped_field_that_shows_only_in_replies_is_found() {
-    let report = report_of(Simulation::new(), numbers_are_unique::<Tickets<false>>);
+    /// Hides its replies from the replay, so that only early snapshots can show the mistake.
+    #[derive(Default, Serialize, Deserialize)]
+    struct Opaque(Tickets<false>);
+
+    impl StateMachine for Opaque {
+        type Command = Option<String>;
+        type Reply = u64;
+
+        fn apply(&mut self, text: Option<String>, meta: &Meta) -> u64 {
+            self.0.apply(text, meta)
+        }
+
+        fn replies_match(_: &u64, _: &u64) -> Option<bool> {
+            None
+        }
+    }
+
+    let report = report_of(Simulation::new(), numbers_are_unique::<Opaque>);
     assert_has(&report, &["a number was issued twice", "the snapshot of a machine is due after"]);
+}
+
+/// One copy gets some commands, and the test asserts nothing.
+async fn submit_some<M: StateMachine<Command = Option<String>>>(cluster: TestCluster) {
+    let machine = cluster.client().await.replicate::<M>("machine").await.unwrap();
+    for _ in 0..12 {
+        machine.submit(None).await.unwrap();
+    }
+}
+
+fn one_seed() -> Simulation {
+    Simulation::new().seeds(0..1).nodes(1)
+}
+
+/// Replies with all IDs so far, from a cache. The wrong one does not rebuild the cache after a snapshot.
+#[derive(Default, Serialize, Deserialize)]
+struct Ids<const IS_FIXED: bool, const COMPARES: bool = true> {
+    count: u64,
+    #[serde(skip)]
+    cache: HashSet<u64>,
+}
+
+impl<const IS_FIXED: bool, const COMPARES: bool> StateMachine for Ids<IS_FIXED, COMPARES> {
+    type Command = Option<String>;
+    type Reply = HashSet<u64>;
+
+    fn apply(&mut self, _: Option<String>, _: &Meta) -> HashSet<u64> {
+        if IS_FIXED && self.cache.is_empty() {
+            self.cache.extend(0..self.count);
+        }
+        self.cache.insert(self.count);
+        self.count += 1;
+        self.cache.clone()
+    }
+
+    fn replies_match(first: &HashSet<u64>, second: &HashSet<u64>) -> Option<bool> {
+        COMPARES.then(|| first == second)
+    }
+}
+
+#[test]
+fn replies_are_compared_without_an_assertion_of_the_test() {
+    let parts =
+        ["diverges: a copy that was restored from a snapshot differs after command 2", "the same way"];
+    assert_has(&report_of(one_seed(), submit_some::<Tickets<false>>), &parts);
+    assert_has(&report_of(one_seed(), submit_some::<Ids<false>>), &parts);
+}
+
+#[test]
+fn a_random_reply_is_not_blamed_on_the_snapshot() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Dice {}
+
+    impl StateMachine for Dice {
+        type Command = Option<String>;
+        type Reply = Result<u64, String>;
+
+        fn apply(&mut self, _: Option<String>, _: &Meta) -> Result<u64, String> {
+            Ok(fastrand::u64(..))
+        }
+    }
+
+    assert_has(&report_of(one_seed(), submit_some::<Dice>), &["different states or replies after command 1"]);
+}
+
+/// Its snapshot cannot be decoded while the list is empty, which it is after this many commands.
+#[derive(Serialize, Deserialize)]
+struct Sparse<const COMMANDS: u64, const IS_RANDOM: bool = false> {
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    left: Vec<u64>,
+    last: u64,
+}
+
+impl<const COMMANDS: u64, const IS_RANDOM: bool> Default for Sparse<COMMANDS, IS_RANDOM> {
+    fn default() -> Self {
+        Sparse { left: (0..COMMANDS).collect(), last: 0 }
+    }
+}
+
+impl<const COMMANDS: u64, const IS_RANDOM: bool> StateMachine for Sparse<COMMANDS, IS_RANDOM> {
+    type Command = Option<String>;
+    type Reply = ();
+
+    fn apply(&mut self, _: Option<String>, meta: &Meta) {
+        self.left.pop();
+        self.last = if IS_RANDOM { fastrand::u64(..) } else { meta.seed };
+    }
+}
+
+#[test]
+fn a_state_that_cannot_be_stored_fails_a_strict_test() {
+    let parts = ["the machine \"machine\" was not fully checked", "cannot be stored", "missing field"];
+    assert_has(&report_of(one_seed().strict(), submit_some::<Sparse<0>>), &parts);
+    assert_has(&report_of(one_seed().strict(), submit_some::<Sparse<12>>), &parts);
+    one_seed().strict().run(submit_some::<Sparse<13>>);
+}
+
+#[test]
+fn a_machine_without_a_snapshot_is_still_replayed() {
+    assert_has(&report_of(one_seed(), submit_some::<Sparse<0, true>>), &["diverges: the same commands"]);
+}
+
+#[test]
+fn a_passing_test_names_the_checks_that_were_skipped() {
+    let child = || {
+        one_seed().run(submit_some::<Sparse<0>>);
+        one_seed().strict().run(submit_some::<Ids<true, false>>);
+        one_seed().run(submit_some::<Ids<true>>);
+        one_seed().run(submit_some::<Tickets<true>>);
+    };
+    let Some(errors) = in_new_process(child) else { return };
+    assert_has(&errors, &["was not fully checked", "the replies of `", "Ids<true, false>", "replies_match"]);
+    assert_eq!(errors.matches("warning from the simulation").count(), 2, "{errors}");
+}
+
+#[test]
+fn a_strict_run_ends_at_a_panic_in_apply() {
+    #[derive(Default, Serialize, Deserialize)]
+    struct Bomb {}
+
+    impl StateMachine for Bomb {
+        type Command = ();
+        type Reply = ();
+
+        fn apply(&mut self, (): (), _: &Meta) {
+            panic!("the fuse is lit");
+        }
+    }
+
+    let has_gone_on = Cell::new(false);
+    let report = report_of(one_seed().strict(), async |cluster| {
+        let bomb = cluster.client().await.replicate::<Bomb>("bomb").await.unwrap();
+        let _ = bomb.submit(()).await;
+        pause(100).await;
+        has_gone_on.set(true);
+    });
+    assert_has(&report, &["seed 0 failed", "the fuse is lit", "failed in the same way"]);
+    assert!(!has_gone_on.get());
 }
 
 #[test]
@@ -118,6 +274,7 @@ fn the_corrected_machines_pass() {
     let simulation = Simulation::new().strict().seeds(seeds::draw(5));
     simulation.clone().run(work::<Queue<true>>);
     simulation.clone().run(work::<Tickets<true>>);
+    simulation.clone().run(submit_some::<Ids<true>>);
     simulation.run(numbers_are_unique::<Tickets<true>>);
 }
 
