@@ -99,8 +99,8 @@ pub(super) enum Command {
     Restore {
         /// File to read, or its URL; `-` for standard input
         file: PathBuf,
-        /// Take the latest backup in this directory; warns if half of the keys were lost before it, and fails with the
-        /// choices if all were, or if the backups are of different clusters
+        /// Take the latest backup in this directory; warns while half of the keys are missing after a fall, and fails
+        /// with the choices if all were lost, or if the backups are of different clusters
         #[arg(long)]
         latest: bool,
         #[command(flatten)]
@@ -173,14 +173,14 @@ impl Command {
                 }
             }
             Self::Restore { file, latest, port, check, above_revision, part, cluster, .. } => {
-                let (file, latest) = choose(&file, latest, cluster.json)?;
+                let (file, latest) = choose(&file, latest, Some(&cluster), cluster.json)?;
                 match part.keys()? {
                     Some(keys) => part.run(&file, &keys, port.port.as_deref(), check, &cluster),
                     None => restore(&file, latest, &port, check, above_revision, &cluster),
                 }
             }
             Self::Check { dir, latest, json } => {
-                let (path, latest) = choose(&dir, latest, json)?;
+                let (path, latest) = choose(&dir, latest, None, json)?;
                 if path == Path::new("-") || medium::is_url(&path) || path.is_file() || is_pipe(&path) {
                     return check_file(&path, latest, json);
                 }
@@ -221,14 +221,20 @@ fn has_backups(path: &Path) -> bool {
 }
 
 /// Returns the backup that the arguments name, and what is known about it if it is the latest.
-fn choose(path: &Path, is_latest: bool, json: bool) -> Result<(PathBuf, Option<Latest>), Failure> {
+fn choose(
+    path: &Path,
+    is_latest: bool,
+    cluster: Option<&ClusterArgs>,
+    json: bool,
+) -> Result<(PathBuf, Option<Latest>), Failure> {
     if !is_latest {
         return Ok((medium::without_file_scheme(path).to_owned(), None));
     }
-    let latest = directory::latest(as_directory(path)?)?;
+    let latest = directory::latest(as_directory(path)?, cluster)?;
     if !json {
         // If it turns out to be damaged, the user must know which one to avoid.
         let _ = writeln!(io::stderr(), "quorate: the latest backup is {}", latest.file.display());
+        latest.notes.iter().for_each(|note| output::note(format_args!("quorate: note: {note}")));
     }
     // They come before the work, so that the user can still interrupt it.
     print_warnings(&latest.warnings);

@@ -110,6 +110,65 @@ async fn a_cluster_that_has_lost_all_its_keys_spares_the_backups_with_them() {
     operator.fails("restore backups/ --latest --prefix app/ --yes", 1);
     operator.run(&format!("restore file://{} --prefix app/ --yes", operator.path(&good).display()));
     assert_eq!(operator.run("get app/a"), "precious");
+
+    let (newest, _) = operator.back_up(1);
+    assert!(operator.fails("check backups --latest", 1).contains("move the backups of the other series"));
+    fs::rename(operator.path(&good), operator.path("moved.backup")).expect("it can be moved");
+    assert_eq!(operator.json("check backups --latest")["file"], *newest);
+}
+
+#[tokio::test]
+async fn the_warnings_follow_a_loss_from_its_repair_to_the_deletion_of_its_backup() {
+    let cluster = Cluster::start_without_launcher(1, "").await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let operator = Operator::new(&cluster, dir.path());
+    let back_up = || operator.json("backup backups/ --keep 1")["warnings"].to_string();
+    ["app/a", "app/b", "other"].iter().for_each(|key| drop(operator.run(&format!("put {key} precious"))));
+    let (good, _) = operator.back_up(1);
+    operator.run("del --prefix app/");
+    let warning = back_up();
+    let advice = warning.split('`').nth(1).and_then(|command| command.strip_prefix("quorate "));
+    let advice = advice.expect("it names a command").replace(" --json", "").replace("''", "");
+    operator.run(&format!("{advice} --yes"));
+    assert_eq!(operator.run("get app/a"), "precious");
+
+    assert!(back_up().contains(&format!("spares {good} only until the next fall")));
+    assert_eq!(back_up(), "[]");
+    let checked = operator.json("check backups/ --latest");
+    assert_eq!((&checked["warnings"], &checked["spared"]), (&json!([]), &json!([good])));
+    let (_, _, stderr) = operator.attempt("check backups/ --latest");
+    assert!(stderr.contains("has risen again") && !stderr.contains("restore"), "{stderr}");
+
+    let (second, _) = operator.back_up(1);
+    operator.run("del --prefix app/");
+    let warning = back_up();
+    assert!(warning.contains(&format!("deletes {good} with 3 keys, which it had spared")), "{warning}");
+    assert!(
+        warning.contains(&format!("moving {} and all earlier", &second["backups/".len()..])),
+        "{warning}"
+    );
+    fs::rename(operator.path(&second), operator.path("moved.backup")).expect("it can be moved");
+    assert_eq!(back_up(), "[]");
+}
+
+#[tokio::test]
+async fn a_damaged_backup_is_not_spared_in_place_of_a_good_one() {
+    let cluster = Cluster::start_without_launcher(1, "").await;
+    let dir = tempfile::tempdir().expect("a directory");
+    let operator = Operator::new(&cluster, dir.path());
+    ["app/a", "app/b", "other"].iter().for_each(|key| drop(operator.run(&format!("put {key} precious"))));
+    let [oldest, good, damaged] = [(); 3].map(|()| operator.back_up(3).0);
+    let mut bytes = fs::read(operator.path(&damaged)).expect("the file can be read");
+    let value = bytes.windows(8).position(|part| part == b"precious").expect("it has the value");
+    bytes[value] ^= 1;
+    fs::write(operator.path(&damaged), bytes).expect("the file can be written");
+    operator.run("del --prefix app/");
+    for _ in 0..2 {
+        let done = operator.json("backup backups/ --keep 1");
+        assert_eq!(done["spared"], json!([good]));
+        assert!(done["warnings"].to_string().contains(&format!("{damaged} replaces no other")), "{done}");
+    }
+    assert_eq!([oldest, good, damaged].map(|file| operator.path(&file).exists()), [false, true, true]);
 }
 
 #[tokio::test]
@@ -126,7 +185,7 @@ async fn the_backup_before_a_large_fall_is_spared_and_named() {
         }
         let back_up = format!("backup {directory}/ --keep 1");
         let good = operator.json(&back_up)["file"].as_str().expect("it is a text").to_owned();
-        let names_it = |warning: &str| warning.contains(&format!("restore {good} with 3 keys"));
+        let names_it = |warning: &str| warning.contains(&format!("spares {good} with 3 keys"));
         operator.run("del --prefix app/");
         let (_, stdout, stderr) = operator.attempt(&back_up);
         assert!(stdout.contains(&format!("\nspared {good}: ")) && names_it(&stderr), "{stdout}{stderr}");

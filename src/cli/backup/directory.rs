@@ -10,10 +10,12 @@ use serde_json::{Value, json};
 
 use super::medium::{self, Medium};
 use super::{names, spared};
+use crate::cli::cluster::ClusterArgs;
 use crate::cli::progress::Progress;
 use crate::cli::text::{Keep, aligned, printable, shell_word, size_text};
 use crate::cli::{output, times};
 use crate::node::exit::{self, Failure};
+use crate::node::maintenance::backup::falls::Sequel;
 use crate::node::maintenance::backup::series::{self, Entry, Label, Totals};
 use crate::node::maintenance::backup::{BackupError, falls, trailer};
 
@@ -154,16 +156,25 @@ pub(super) struct Latest {
     pub file: PathBuf,
     /// The reasons for which the user may want another one.
     pub warnings: Vec<String>,
+    /// The falls from which its number of keys has risen again.
+    pub notes: Vec<String>,
     /// The backups from before its number of keys fell, as a JSON list.
     pub spared: Value,
 }
 
 impl Latest {
-    fn new(directory: &Path, found: &[Found], entries: &[Entry], latest: &Entry) -> Latest {
+    fn new(
+        directory: &Path,
+        found: &[Found],
+        entries: &[Entry],
+        latest: &Entry,
+        cluster: Option<&ClusterArgs>,
+    ) -> Latest {
         let history = series::history_of(entries, &latest.name);
         let (falls, _) = falls::find(&history);
-        let mut warnings: Vec<_> =
-            falls.iter().map(|fall| spared::warning(directory, fall, latest)).collect();
+        let mut warnings = spared::warnings(directory, &falls, latest, cluster);
+        let risen = falls.iter().filter(|fall| fall.sequel == Sequel::Risen);
+        let notes = risen.map(|fall| spared::risen(directory, fall)).collect();
         for ahead in
             history.iter().filter(|entry| entry.is_behind() && !latest.totals.is_later_than(&entry.totals))
         {
@@ -174,12 +185,17 @@ impl Latest {
         warnings.extend(unreadable(found).map(|(name, error)| {
             format!("the older {name} was not compared with the latest backup: {error}")
         }));
-        Latest { file: directory.join(&latest.name), warnings, spared: spared::files(directory, &falls) }
+        Latest {
+            file: directory.join(&latest.name),
+            warnings,
+            notes,
+            spared: spared::files(directory, &falls),
+        }
     }
 }
 
 /// Returns the latest backup of a directory. It fails if that is a matter of choice.
-pub(super) fn latest(directory: &Path) -> Result<Latest, Failure> {
+pub(super) fn latest(directory: &Path, cluster: Option<&ClusterArgs>) -> Result<Latest, Failure> {
     let found = read(&*medium::open(directory, &Arc::default())?, directory)?;
     let entries = entries(&found);
     let candidates = series::candidates(&entries);
@@ -193,7 +209,7 @@ pub(super) fn latest(directory: &Path) -> Result<Latest, Failure> {
         _ if found.iter().any(is_unreadable) => "the newest file cannot be read",
         // A file that the store fails to deliver now may be the last of another series.
         _ if found.iter().any(is_undelivered) => "the store does not deliver all files",
-        [only] => return Ok(Latest::new(directory, &found, &entries, only)),
+        [only] => return Ok(Latest::new(directory, &found, &entries, only, cluster)),
         [] => "no backup has a name of the form quorate-TIME.backup",
         _ => {
             "the newest is not known to replace the others, as after a cluster was founded again or lost its keys"
@@ -210,9 +226,18 @@ pub(super) fn latest(directory: &Path) -> Result<Latest, Failure> {
             is_candidate || is_unreadable(found) || is_undelivered(found)
         });
     }
+    // A cluster does not show that it has its keys back, so only the user can end the choice.
+    let remedy = match candidates[..] {
+        [_, .., last] => format!(
+            " If {} has all the data that you need, move the backups of the other series to another directory, and \
+             --latest works again.",
+            last.name
+        ),
+        _ => String::new(),
+    };
     let text = format!(
         "the latest backup in {place} is not clear: {why}. Name one of these files instead of --latest:\n{}\n\
-         `quorate backup {} --list` shows all backups.",
+         `quorate backup {} --list` shows all backups.{remedy}",
         table(&choices),
         shell_word(&place.to_string())
     );

@@ -5,17 +5,21 @@ use std::path::{Path, PathBuf};
 
 use super::directory::{self, Found};
 use super::medium::Medium;
+use super::save::Interruptible;
 use super::spared;
+use crate::cli::cluster::ClusterArgs;
 use crate::cli::progress::Progress;
 use crate::cli::text::{counted, shell_word};
 use crate::mapreduce::task::Control;
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::backup::falls::{Counts, Fall};
-use crate::node::maintenance::backup::series::{self, Entry};
+use crate::node::maintenance::backup::falls::Fall;
+use crate::node::maintenance::backup::series::{self, Entry, Pruning};
+use crate::node::maintenance::backup::{self, BackupError};
 
 pub(super) struct Housekeeping<'a> {
     pub medium: &'a dyn Medium,
     pub control: &'a Control,
+    pub cluster: &'a ClusterArgs,
     pub directory: &'a Path,
     /// The new backup.
     pub file: &'a Path,
@@ -51,16 +55,25 @@ impl Housekeeping<'_> {
                 return Ok(Outcome::default());
             }
         };
-        let pruning = series::prune(entries, new, self.keep.unwrap_or(usize::MAX));
+        let pruning = self.plan(entries, new, warnings)?;
         if new.is_behind() {
             let text = "the replicas lack writes that the backup before this one has, so --latest does not take this \
                         one, and --keep deletes it first";
             warnings.push(text.to_owned());
         } else {
-            let lasting =
-                pruning.falls.iter().filter(|fall| Counts::of(&new.totals).has_fallen_from(fall.peak));
-            warnings.extend(lasting.map(|fall| spared::warning(self.directory, fall, new)));
+            warnings.extend(spared::warnings(self.directory, &pruning.falls, new, Some(self.cluster)));
         }
+        warnings.extend(pruning.risen.iter().map(|fall| {
+            let risen = spared::risen(self.directory, fall);
+            format!("{risen}. Unless the keys that you need are back, keep a copy in another directory")
+        }));
+        warnings.extend(pruning.released.iter().map(|entry| {
+            format!(
+                "--keep deletes {} with {}, which it had spared: the number of keys has since risen and fallen again",
+                self.directory.join(&entry.name).display(),
+                counted(entry.totals.keys, "key")
+            )
+        }));
         if pruning.foreign > 0 {
             warnings.push(format!(
                 "{} also has {} that the new one does not replace, such as those from before a cluster was founded \
@@ -77,6 +90,49 @@ impl Housekeeping<'_> {
         let surplus: Vec<PathBuf> =
             pruning.surplus.iter().map(|entry| self.directory.join(&entry.name)).collect();
         self.delete(&surplus, warnings).map(|()| Outcome { deleted: surplus, falls: pruning.falls })
+    }
+
+    /// Decides what to delete, and reads back the spared backups on which that depends.
+    fn plan<'e>(
+        &self,
+        entries: &'e [Entry],
+        new: &Entry,
+        warnings: &mut Vec<String>,
+    ) -> Result<Pruning<'e>, Failure> {
+        // Each request to a store that does not answer takes long, so the first of them ends the reading.
+        let mut has_outage = false;
+        let is_intact = |entry: &Entry| {
+            if has_outage || self.control.is_cancelled() {
+                return false;
+            }
+            let file = self.directory.join(&entry.name);
+            let Err(error) = self.read_back(&file) else { return true };
+            has_outage = matches!(&error, BackupError::Io(_, error) if self.medium.is_outage(error));
+            let remedy = match error {
+                BackupError::Damaged(_) => {
+                    "; move it to another directory, or --list and --latest still name it"
+                }
+                _ => "",
+            };
+            warnings.push(format!(
+                "{} replaces no other backup from before the number of keys fell, because it fails verification: \
+                 {error}{remedy}",
+                file.display()
+            ));
+            false
+        };
+        let pruning = series::prune(entries, new, self.keep.unwrap_or(usize::MAX), is_intact);
+        if self.control.is_cancelled() {
+            let failure = Failure::new(exit::INTERRUPTED, "interrupted before deleting older backups");
+            return Err(self.after_backup(&failure));
+        }
+        Ok(pruning)
+    }
+
+    fn read_back(&self, file: &Path) -> Result<(), BackupError> {
+        let _waiting = Progress::waiting(format!("verifying {}", file.display()));
+        let mut stored = self.medium.read(file, 0).map_err(|error| BackupError::Io("read", error))?;
+        backup::verify(Interruptible(&mut *stored, self.control)).map(drop)
     }
 
     /// Fails if the store hides the new backup, so that `--latest` would not find it. Returns whether the directory is

@@ -93,7 +93,7 @@ pub(super) fn to_directory(
         let Some(Saved { summary, totals, label }) = run.execute(consistency, cluster)? else { continue };
         entries.push(Entry { name, date, totals, label });
         let housekeeping =
-            Housekeeping { medium: &*medium, control: &control, directory: path, file: &file, keep };
+            Housekeeping { medium: &*medium, control: &control, cluster, directory: path, file: &file, keep };
         let mut summary = summary;
         let outcome = housekeeping.run(&found, &entries, &mut summary.warnings);
         warn(&summary);
@@ -272,7 +272,7 @@ fn cancel_at_signal(control: Arc<Control>) -> Result<(), Failure> {
     std::thread::Builder::new().name("signals".to_owned()).spawn(wait).map(drop).map_err(failed)
 }
 
-struct Interruptible<'a>(&'a mut dyn Read, &'a Control);
+pub(super) struct Interruptible<'a>(pub &'a mut dyn Read, pub &'a Control);
 
 impl Read for Interruptible<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {

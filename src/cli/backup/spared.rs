@@ -4,8 +4,11 @@ use std::path::Path;
 
 use serde_json::Value;
 
-use crate::cli::text::counted;
-use crate::node::maintenance::backup::falls::{Counts, Fall, is_fall};
+use crate::cli::cluster::ClusterArgs;
+use crate::cli::selection::command_line;
+use crate::cli::text::{counted, shell_word};
+use crate::cli::times;
+use crate::node::maintenance::backup::falls::{Counts, Fall, Sequel, is_fall};
 use crate::node::maintenance::backup::series::Entry;
 
 /// Returns each spared backup with the reason.
@@ -14,7 +17,8 @@ pub(super) fn reasons<'a>(falls: &[Fall<'a>]) -> impl Iterator<Item = (&'a Entry
         fall.spared().map(move |entry| {
             let which = if entry.name == fall.last.name { "last" } else { "fullest" };
             let peak = keys(fall.peak, fall.peak.permanent_keys != fall.peak.keys);
-            (entry, format!("the {which} backup before a fall from {peak}"))
+            let until = if fall.sequel == Sequel::Risen { ", until the next fall" } else { "" };
+            (entry, format!("the {which} backup before a fall from {peak}{until}"))
         })
     })
 }
@@ -25,8 +29,18 @@ pub(super) fn files(directory: &Path, falls: &[Fall<'_>]) -> Value {
     spared.map(|entry| directory.join(&entry.name).to_string_lossy().into_owned()).collect()
 }
 
-/// Returns the warning for a backup that was taken after a fall.
-pub(super) fn warning(directory: &Path, fall: &Fall<'_>, later: &Entry) -> String {
+/// Returns a warning for each fall from which the number of keys has not risen up to the `later` backup.
+pub(super) fn warnings(
+    directory: &Path,
+    falls: &[Fall<'_>],
+    later: &Entry,
+    cluster: Option<&ClusterArgs>,
+) -> Vec<String> {
+    let lasting = falls.iter().filter(|fall| fall.sequel == Sequel::Low);
+    lasting.map(|fall| warning(directory, fall, later, cluster)).collect()
+}
+
+fn warning(directory: &Path, fall: &Fall<'_>, later: &Entry, cluster: Option<&ClusterArgs>) -> String {
     let now = Counts::of(&later.totals);
     let shows_permanent =
         !is_fall(fall.peak.keys, now.keys) && is_fall(fall.peak.permanent_keys, now.permanent_keys);
@@ -34,10 +48,37 @@ pub(super) fn warning(directory: &Path, fall: &Fall<'_>, later: &Entry) -> Strin
         let counts = keys(Counts::of(&entry.totals), shows_permanent);
         format!("{} with {counts}", directory.join(&entry.name).display())
     };
+    let restore = |entry: &Entry| {
+        let file = shell_word(&directory.join(&entry.name).to_string_lossy());
+        let words = format!("{file} --prefix '' --all");
+        match cluster {
+            Some(cluster) => format!("`{}`", command_line("restore", vec![words], cluster)),
+            None => format!("`quorate restore {words}`"),
+        }
+    };
+    // They add only missing keys, so the newer values must come first.
+    let mut commands = Vec::from_iter(fall.spared().map(restore));
+    commands.reverse();
     format!(
-        "the number of keys fell to half or less before {}. If that was a loss, restore {}, which --keep spares",
+        "the number of keys fell to half or less before {}, so --keep spares {}. If that was a loss, add the missing \
+         keys to the running cluster with {}. If it was intended, end this warning by moving {} and all earlier \
+         backups to another directory",
         describe(later),
-        fall.spared().map(describe).collect::<Vec<_>>().join(" or ")
+        fall.spared().map(describe).collect::<Vec<_>>().join(" and "),
+        commands.join(" and then "),
+        fall.last.name
+    )
+}
+
+/// Describes a fall from which the number of keys has risen again. It must not advise a restore: that is probably
+/// done, and the spared backups lack all later writes.
+pub(super) fn risen(directory: &Path, fall: &Fall<'_>) -> String {
+    let files = Vec::from_iter(fall.spared().map(|entry| directory.join(&entry.name).display().to_string()));
+    format!(
+        "the number of keys fell to half or less after {}, and has risen again; --keep spares {} only until the next \
+         fall",
+        times::text(fall.last.date * 1000),
+        files.join(" and ")
     )
 }
 

@@ -42,8 +42,21 @@ pub(crate) fn is_fall(from: u64, to: u64) -> bool {
     from > 0 && to <= from / 2
 }
 
-/// A fall whose backups are spared.
+/// What the number of keys has done since a fall.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Sequel {
+    /// It has stayed at half of the peak or below.
+    Low,
+    /// It has risen above that. The lost keys may be back, or others may have come.
+    Risen,
+    /// It has risen and fallen again, so the backups are no longer spared.
+    Replaced,
+}
+
+/// A fall in the number of keys, and the backups from before it.
+#[derive(Clone, Copy)]
 pub(crate) struct Fall<'a> {
+    pub sequel: Sequel,
     /// The highest counts since the fall before it.
     pub peak: Counts,
     /// The last backup before the fall.
@@ -59,8 +72,15 @@ impl<'a> Fall<'a> {
     }
 }
 
-/// Returns the falls in the backups of a cluster, and the peak since the last fall. Both lists begin with the oldest.
+/// Returns the falls whose backups are spared, and the peak since the last fall. Both lists begin with the oldest.
 pub(crate) fn find<'a>(history: &[&'a Entry]) -> (Vec<Fall<'a>>, Counts) {
+    let (mut falls, peak) = find_all(history);
+    falls.retain(|fall| fall.sequel != Sequel::Replaced);
+    (falls, peak)
+}
+
+/// Like [`find`], but also returns the falls that later ones have replaced.
+pub(super) fn find_all<'a>(history: &[&'a Entry]) -> (Vec<Fall<'a>>, Counts) {
     let history: Vec<&Entry> = history.iter().copied().filter(|entry| !entry.is_behind()).collect();
     // The backups that have shown a fall or a peak may be gone, so later labels repeat what they showed.
     let labels = history.iter().filter_map(|entry| entry.label.as_ref());
@@ -71,10 +91,10 @@ pub(crate) fn find<'a>(history: &[&'a Entry]) -> (Vec<Fall<'a>>, Counts) {
     for (at, entry) in history.iter().enumerate() {
         let counts = Counts::of(&entry.totals);
         if let before @ [.., last] = &history[start..at]
-            && (known.contains(&last.date) || counts.has_fallen_from(peak))
+            && (known.contains(&last.date) || has_fall_between(last, entry) || counts.has_fallen_from(peak))
         {
             let fullest = before.iter().max_by_key(|entry| entry.totals.keys).unwrap_or(last);
-            falls.push(Fall { peak: std::mem::take(&mut peak), last, fullest });
+            falls.push(Fall { sequel: Sequel::Low, peak: std::mem::take(&mut peak), last, fullest });
             start = at;
         }
         peak = peak.max(match &entry.label {
@@ -84,14 +104,22 @@ pub(crate) fn find<'a>(history: &[&'a Entry]) -> (Vec<Fall<'a>>, Counts) {
         });
     }
     let mut later = Counts::default();
-    falls.reverse();
-    falls.retain(|fall| {
-        let stays = later.has_fallen_from(fall.peak);
-        if stays {
-            later = later.max(fall.peak);
+    for fall in falls.iter_mut().rev() {
+        if !later.has_fallen_from(fall.peak) {
+            fall.sequel = Sequel::Replaced;
+            continue;
         }
-        stays
-    });
-    falls.reverse();
+        if !later.max(peak).has_fallen_from(fall.peak) {
+            fall.sequel = Sequel::Risen;
+        }
+        later = later.max(fall.peak);
+    }
     (falls, peak)
+}
+
+/// Whether the labels show a fall between two backups. The one that was the last before it may be damaged or gone.
+fn has_fall_between(earlier: &Entry, later: &Entry) -> bool {
+    let is_new =
+        |date: &u64| *date > earlier.date && earlier.label.iter().all(|label| !label.falls.contains(date));
+    later.label.iter().flat_map(|label| &label.falls).any(is_new)
 }

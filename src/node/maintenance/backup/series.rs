@@ -16,7 +16,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::falls::{self, Counts, Fall, is_fall};
+use super::falls::{self, Counts, Fall, Sequel, is_fall};
 use crate::logic::kv::op::Revision;
 
 /// What a backup has, in numbers.
@@ -277,21 +277,66 @@ pub(crate) struct Pruning<'a> {
     pub surplus: Vec<&'a Entry>,
     /// The falls whose backups are spared, oldest first.
     pub falls: Vec<Fall<'a>>,
+    /// Those of the falls from which the number of keys has risen with the new backup. The next fall replaces them.
+    pub risen: Vec<Fall<'a>>,
+    /// The backups to delete that were once spared.
+    pub released: Vec<&'a Entry>,
     /// The number of backups of other histories.
     pub foreign: usize,
 }
 
 /// Decides which backups a verified one replaces, if the newest `keep` of its history stay.
-pub(crate) fn prune<'a>(entries: &'a [Entry], verified: &Entry, keep: usize) -> Pruning<'a> {
+///
+/// A spared backup replaces others from before its fall only if `is_intact` has read it back. Otherwise it is left as
+/// it is, and another one is spared.
+pub(crate) fn prune<'a>(
+    entries: &'a [Entry],
+    verified: &Entry,
+    keep: usize,
+    mut is_intact: impl FnMut(&Entry) -> bool,
+) -> Pruning<'a> {
     assert!(keep > 0, "the new backup stays");
-    let mut surplus = history_of(entries, &verified.name);
-    let foreign = entries.len() - surplus.len();
-    let (falls, _) = falls::find(&surplus);
-    let stays: BTreeSet<_> =
-        falls.iter().flat_map(Fall::spared).chain([verified]).map(|it| &it.name).collect();
-    surplus.truncate(surplus.len().saturating_sub(keep));
-    surplus.retain(|entry| !stays.contains(&entry.name) && verified.totals.is_later_than(&entry.totals));
-    Pruning { surplus, falls, foreign }
+    let mut history = history_of(entries, &verified.name);
+    let foreign = entries.len() - history.len();
+    let mut intact = vec![&verified.name];
+    loop {
+        let pruning = prune_history(&history, verified, keep);
+        let unread = needing_proof(&history, &pruning).into_iter().find(|it| !intact.contains(&&it.name));
+        match unread {
+            Some(entry) if is_intact(entry) => intact.push(&entry.name),
+            Some(entry) => history.retain(|other| other.name != entry.name),
+            None => return Pruning { foreign, ..pruning },
+        }
+    }
+}
+
+fn prune_history<'a>(history: &[&'a Entry], verified: &Entry, keep: usize) -> Pruning<'a> {
+    let (replaced, falls): (Vec<_>, Vec<_>) =
+        falls::find_all(history).0.into_iter().partition(|fall| fall.sequel == Sequel::Replaced);
+    let stays: BTreeSet<&str> =
+        falls.iter().flat_map(Fall::spared).map(|it| &*it.name).chain([&*verified.name]).collect();
+    let mut surplus = history[..history.len().saturating_sub(keep)].to_vec();
+    surplus.retain(|entry| !stays.contains(&*entry.name) && verified.totals.is_later_than(&entry.totals));
+    let released = replaced.iter().flat_map(Fall::spared).filter(|entry| surplus.contains(entry)).collect();
+    let earlier = Vec::from_iter(history.iter().copied().filter(|entry| entry.name != verified.name));
+    let (before, _) = falls::find(&earlier);
+    let was_low =
+        |fall: &Fall<'_>| before.iter().any(|it| it.sequel == Sequel::Low && it.last.name == fall.last.name);
+    let risen = falls.iter().copied().filter(|fall| fall.sequel == Sequel::Risen && was_low(fall)).collect();
+    Pruning { surplus, falls, risen, released, foreign: 0 }
+}
+
+/// Returns the spared backups of each fall that is the next after a backup to delete.
+fn needing_proof<'a>(history: &[&'a Entry], pruning: &Pruning<'a>) -> Vec<&'a Entry> {
+    let mut rest = history.iter().filter(|entry| !entry.is_behind());
+    let mut needed = Vec::new();
+    for fall in &pruning.falls {
+        let before = rest.by_ref().take_while(|entry| entry.name != fall.last.name);
+        if before.filter(|entry| pruning.surplus.contains(entry)).count() > 0 {
+            needed.extend(fall.spared());
+        }
+    }
+    needed
 }
 
 /// Returns the newest backup of each series that someone who asks for the latest backup may mean, oldest first.

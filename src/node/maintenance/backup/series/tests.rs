@@ -22,6 +22,12 @@ struct World {
     was_emptied: bool,
     /// The era of each backup, and its position among all.
     truth: BTreeMap<String, (u64, usize)>,
+    damaged: Vec<&'static str>,
+    /// The older backups that were read back, in order.
+    read: Vec<String>,
+    /// The spared backups of which a run has said that the next fall ends their sparing, and that it deletes them.
+    announced: BTreeSet<String>,
+    released: BTreeSet<String>,
 }
 
 impl World {
@@ -38,6 +44,10 @@ impl World {
             saved_keys: 0,
             was_emptied: false,
             truth: BTreeMap::new(),
+            damaged: Vec::new(),
+            read: Vec::new(),
+            announced: BTreeSet::new(),
+            released: BTreeSet::new(),
         };
         world.found();
         world
@@ -99,7 +109,14 @@ impl World {
     /// Takes a backup, and returns the names of those that it deletes.
     fn back_up(&mut self, keep: usize) -> Vec<String> {
         self.add(true);
-        let surplus = prune(&self.entries, self.entries.last().expect("it was added"), keep).surplus;
+        let is_intact = |entry: &Entry| {
+            self.read.push(entry.name.clone());
+            !self.damaged.contains(&entry.name.as_str())
+        };
+        let Pruning { surplus, risen, released, .. } =
+            prune(&self.entries, self.entries.last().expect("it was added"), keep, is_intact);
+        self.announced.extend(risen.iter().flat_map(Fall::spared).map(|entry| entry.name.clone()));
+        self.released.extend(released.iter().map(|entry| entry.name.clone()));
         let deleted: Vec<String> = surplus.iter().map(|entry| entry.name.clone()).collect();
         self.entries.retain(|entry| !deleted.contains(&entry.name));
         deleted
@@ -186,6 +203,48 @@ fn the_backups_before_a_fall_are_spared() {
         world.back_up_with(keep, counts);
         assert_eq!(world.counts(), kept, "{case}");
     }
+}
+
+#[test]
+fn a_fall_is_over_once_the_number_has_risen_above_half_of_its_peak() {
+    let mut world = World::new();
+    world.back_up_with(1, &[1000]);
+    for (keys, sequel) in [(400, Sequel::Low), (500, Sequel::Low), (501, Sequel::Risen), (400, Sequel::Risen)]
+    {
+        world.back_up_with(1, &[keys]);
+        assert_eq!(Vec::from_iter(all_falls(&world.entries).iter().map(|fall| fall.sequel)), [sequel]);
+        assert_eq!(std::mem::take(&mut world.announced).contains("b0"), keys == 501, "{keys}");
+    }
+}
+
+#[test]
+fn a_spared_backup_is_read_back_only_when_it_replaces_one_from_before_its_fall() {
+    let mut world = World::new();
+    world.back_up_with(2, &[1000, 1000, 1000]);
+    assert!(world.read.is_empty());
+    world.back_up_with(2, &[1, 1, 1, 1, 2000, 2000]);
+    assert_eq!(world.read, ["b2"]);
+}
+
+#[test]
+fn a_damaged_backup_replaces_none_from_before_its_fall() {
+    let mut world = World::new();
+    world.damaged = vec!["b2", "b3"];
+    world.back_up_with(4, &[1000, 1000, 1000, 1000, 1]);
+    // No backup is left whose number shows the fall.
+    world.back_up_with(1, &[2000, 2000, 2000]);
+    assert_eq!(Vec::from_iter(world.entries.iter().map(|entry| &entry.name)), ["b1", "b2", "b3", "b7"]);
+    world.entries.retain(|entry| !world.damaged.contains(&entry.name.as_str()));
+    world.back_up_with(1, &[2000, 2000]);
+    assert_eq!((world.spared(), world.counts()), (vec!["b1"], vec![1000, 2000]));
+}
+
+#[test]
+fn a_damaged_backup_does_not_let_its_fall_replace_an_earlier_one() {
+    let mut world = World::new();
+    world.damaged = vec!["b2"];
+    world.back_up_with(1, &[1000, 1, 600, 1, 1]);
+    assert_eq!(world.counts(), [1000, 600, 1]);
 }
 
 #[test]

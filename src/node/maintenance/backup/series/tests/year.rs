@@ -35,14 +35,17 @@ struct Year {
     losses: Vec<Loss>,
     /// The backups that earlier clusters have left.
     left: Vec<Entry>,
+    /// The backups that were ever spared, and still exist.
+    once_spared: BTreeSet<String>,
 }
 
 impl Year {
     fn new(seed: u64) -> Year {
         let mut random = fastrand::Rng::with_seed(seed);
         let keep = [1, 2, 3, 28][random.usize(..4)];
-        let (taken, losses, left) = Default::default();
-        Year { world: World::new(), random, keep, store: Store::Permanent, data: 0, taken, losses, left }
+        let (taken, losses, left, once_spared) = Default::default();
+        let store = Store::Permanent;
+        Year { world: World::new(), random, keep, store, data: 0, taken, losses, left, once_spared }
     }
 
     fn found(&mut self) {
@@ -102,7 +105,7 @@ impl Year {
         self.check();
     }
 
-    fn check(&self) {
+    fn check(&mut self) {
         let entries = &self.world.entries;
         let exists = |name: &String| entries.iter().any(|entry| entry.name == *name);
         assert!(entries.starts_with(&self.left), "a cluster deletes only its own backups");
@@ -127,6 +130,13 @@ impl Year {
         assert!(falls.len() <= MAX_DATA.ilog2() as usize + 1);
         let stale = own.iter().filter(|entry| entry.is_behind()).count().min(1);
         assert!(own.len() <= self.keep + stale + spared.len(), "{} backups pile up", own.len());
+
+        for name in self.once_spared.iter().filter(|name| !exists(name)) {
+            assert!(self.world.announced.contains(name), "an earlier run has announced the end of {name}");
+            assert!(self.world.released.contains(name), "{name} is not deleted in silence");
+        }
+        self.once_spared.retain(exists);
+        self.once_spared.extend(spared.into_iter().cloned());
     }
 }
 
