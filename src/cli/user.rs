@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use self::token_file::{TokenFile, print_token};
+use self::token_file::{TokenFile, named_file, print_token};
 use super::cluster::ClusterArgs;
 use super::output::{print, warn};
 use super::role::shown;
@@ -173,6 +173,7 @@ impl Args {
                 print(json, if is_on { "logins are on" } else { "logins are off" }, &json!({"logins": is_on}))
             }
             Action::Add { name, read, write, jobs, admin, output, .. } => {
+                let output = named_file(output);
                 let read = read.into_iter().collect();
                 let write = write.into_iter().collect();
                 let access = Access { read, write, jobs, admin, ..Access::default() };

@@ -220,18 +220,28 @@ async fn a_token_file_always_has_a_valid_token() {
     let nowhere = Reserved::addresses(1);
     shell.run("quorate user add root --admin --output token; quorate user logins on; cp token old");
     let as_root = |script: &str| format!("export QUORATE_TOKEN_FILE=token; {script}");
+    let of_bob = shell.run(&as_root("quorate user add bob --write k --output -"));
     let rotate = "quorate user rotate root --output";
     for (script, code, remedy) in [
         (format!("TIMEOUT=100ms {rotate} token --endpoints {}", nowhere.addresses[0]), 3, ""),
         (format!("{rotate} missing/token"), 2, "cannot write missing/token"),
         (format!("{rotate} ."), 2, "not a regular file"),
-        ("quorate user rotate eve --output token".to_owned(), 1, "no such user"),
+        ("quorate user rotate eve --output second".to_owned(), 1, "no such user"),
+        ("quorate user rotate bob --output token".to_owned(), 2, "the token of the user root"),
         ("quorate user add eve --output token".to_owned(), 2, "another token"),
         ("quorate user add root --output second".to_owned(), 1, ""),
     ] {
         shell.fails(&as_root(&script), code, remedy);
         assert_eq!(shell.run(&as_root("cmp token old; quorate put k v >/dev/null; ls -A")), "old\ntoken\n");
     }
+    let to_settings = "echo A=1 > app.env; quorate user rotate bob --output app.env";
+    shell.fails(&as_root(to_settings), 2, "something other than a token");
+    assert_eq!(shell.run("cat app.env"), "A=1\n");
+    shell.run(&format!("echo {} > bob; QUORATE_TOKEN_FILE=bob quorate put k v", of_bob.trim()));
+    // The first rotation ends the token in the file, which the second may still replace.
+    let printed = shell.run(&as_root("quorate user rotate bob --output -; test ! -e ./-"));
+    assert!(printed.len() == of_bob.len() && printed != of_bob, "{printed}");
+    shell.run(&as_root("quorate user rotate bob --output bob; QUORATE_TOKEN_FILE=bob quorate put k v"));
     for (before, after) in [("600", "600"), ("640", "640"), ("400", "400"), ("644", "600")] {
         let script =
             format!("chmod {before} token; ln -sf token link; {rotate} link --json; stat -c %a token");

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde_json::json;
 
 use super::plan::is_declared;
-use super::token_file::{TokenFile, print_token};
+use super::token_file::{TokenFile, named_file, print_token};
 use crate::cli::cluster::{ClusterArgs, Target};
 use crate::cli::output::{note, warn};
 use crate::cli::role::shown;
@@ -36,6 +36,8 @@ pub(super) struct Args {
     #[arg(long, value_name = "TIME", default_value = "0s", value_parser = parse_duration)]
     overlap: Duration,
     /// Save the token in this file instead of printing it; the file keeps its owner and group, and is not public
+    ///
+    /// A file that contains the token of another user, or anything but a token, is refused. `-` is standard output.
     #[arg(long, value_name = "FILE")]
     output: Option<PathBuf>,
 }
@@ -43,13 +45,14 @@ pub(super) struct Args {
 impl Args {
     pub(super) fn run(self, cluster: &ClusterArgs) -> Result<u8, Failure> {
         let Args { name, overlap, output } = self;
+        let output = named_file(output);
         let overlap_ms = overlap.as_millis() as u64;
         let token = Token::new(random_secret());
         let digest = TokenDigest(token.digest());
         let mut target = cluster.target()?;
         let file = output.as_deref().map(|path| TokenFile::stage(path, &token)).transpose()?;
-        let before =
-            cluster.run_at(&target, async |client| add_token(client, &name, digest.clone()).await)?;
+        let before = cluster
+            .run_at(&target, async |client| add_token(client, &name, digest.clone(), file.as_ref()).await)?;
         file.map(TokenFile::publish).transpose().map_err(|Failure { message, .. }| {
             Failure::new(
                 exit::MAYBE,
@@ -90,7 +93,12 @@ impl Args {
 }
 
 /// Returns the users as they were before.
-async fn add_token(client: &Client, name: &str, token: TokenDigest) -> Result<Roster, Failure> {
+async fn add_token(
+    client: &Client,
+    name: &str,
+    token: TokenDigest,
+    file: Option<&TokenFile>,
+) -> Result<Roster, Failure> {
     let level = client.cluster_at(u64::MAX).await?.level;
     if level < ROTATION {
         let text = format!(
@@ -100,6 +108,7 @@ async fn add_token(client: &Client, name: &str, token: TokenDigest) -> Result<Ro
         return Err(Failure::new(exit::REFUSED, text));
     }
     let before = client.roster(false).await?;
+    file.map_or(Ok(()), |file| file.check_belongs_to(name, &before))?;
     let added = client.change_accounts(AccountChange::AddToken { user: name.to_owned(), token }).await;
     added.map(|()| before).map_err(|error| {
         let remedy =

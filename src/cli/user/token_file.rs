@@ -1,7 +1,7 @@
 //! Saves a new token in a file that other users cannot read, and that is never seen empty or half written.
 
 use std::fs::{self, File, Metadata, Permissions};
-use std::io::{self, Write};
+use std::io::{self, Read, Write};
 use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
 use std::path::{Path, PathBuf};
 
@@ -9,12 +9,17 @@ use serde_json::Value;
 use tempfile::NamedTempFile;
 
 use crate::cli::output::{print, unwritable, warn};
-use crate::logic::access::Token;
+use crate::cli::role::shown;
+use crate::logic::access::{Roster, Token};
 use crate::logic::terminal::field;
 use crate::node::exit::Failure;
 
 const OF_OTHERS: u32 = 0o007;
 const OF_OWNER_AND_GROUP: u32 = 0o660;
+/// The number of hexadecimal digits in a generated token.
+const TOKEN_DIGITS: usize = 64;
+/// A longer file is not taken for a token.
+const MAX_FILE_BYTES: u64 = 4096;
 
 /// A token on the disk, beside the file that it will replace. Dropping it leaves that file as it was.
 pub(super) struct TokenFile {
@@ -55,6 +60,32 @@ impl TokenFile {
         TokenFile::stage(path, token)
     }
 
+    /// Fails unless the file is new or empty, or has a token of this user or one that has ended.
+    pub(super) fn check_belongs_to(&self, user: &str, roster: &Roster) -> Result<(), Failure> {
+        let path = self.path.display();
+        let mut bytes = Vec::new();
+        match File::open(&self.path).and_then(|file| file.take(MAX_FILE_BYTES + 1).read_to_end(&mut bytes)) {
+            Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                return Err(Failure::usage(format!("cannot read {path}: {error}; choose a new file")));
+            }
+            _ => {}
+        }
+        let found = Token::from(&*String::from_utf8_lossy(&bytes));
+        let text = found.expose();
+        let looks_generated = text.len() == TOKEN_DIGITS && text.bytes().all(|byte| byte.is_ascii_hexdigit());
+        let is_whole = bytes.len() as u64 <= MAX_FILE_BYTES;
+        let contents = match roster.accounts.holder_of(&roster.users, &found.digest()) {
+            _ if is_whole && found.is_empty() => return Ok(()),
+            Some(holder) if is_whole && holder == user => return Ok(()),
+            None if is_whole && looks_generated => return Ok(()),
+            Some(holder) if is_whole => format!("the token of the user {}", shown(holder)),
+            _ => "something other than a token".to_owned(),
+        };
+        Err(Failure::usage(format!(
+            "{path} contains {contents}, so nothing was changed; choose another file"
+        )))
+    }
+
     /// Gives the token the name of the file, durably.
     pub(super) fn publish(self) -> Result<(), Failure> {
         let TokenFile { path, staged, was_public } = self;
@@ -71,6 +102,11 @@ impl TokenFile {
         }
         Ok(())
     }
+}
+
+/// Returns the file that `--output` names. As in other commands, `-` is standard output.
+pub(super) fn named_file(output: Option<PathBuf>) -> Option<PathBuf> {
+    output.filter(|path| path != Path::new("-"))
 }
 
 /// Prints a token, or else the file in which it was saved. `object` has the other fields for JSON.
