@@ -1,6 +1,8 @@
 //! lease: grants, renews, revokes and shows leases, which delete their keys when they expire.
 
-use std::io::{self, IsTerminal};
+use std::fs::File;
+use std::io::{self, IsTerminal, Write};
+use std::os::fd::AsFd;
 use std::str::FromStr;
 use std::time::Duration;
 
@@ -68,7 +70,7 @@ enum Action {
     },
     /// End a lease and delete its keys.
     ///
-    /// On a terminal, --owner shows the leases and asks first. Without a terminal, it revokes them at once.
+    /// If standard input is a terminal, --owner shows the leases and asks first. Otherwise, it revokes them at once.
     #[command(after_help = "Examples:
   quorate lease revoke 1:42
   quorate lease revoke --owner bob         all leases of a user or host, which also releases its locks
@@ -188,7 +190,7 @@ impl Args {
                     if dry_run {
                         return owned.preview(client, json).await;
                     }
-                    if !yes && io::stdin().is_terminal() && io::stderr().is_terminal() {
+                    if !yes && io::stdin().is_terminal() {
                         owned.ask(client).await?;
                     }
                     return owned.revoke(client, json).await;
@@ -263,12 +265,19 @@ impl Owned {
         if self.leases.is_empty() {
             return Ok(());
         }
+        let leases = counted(self.leases.len() as u64, "lease");
+        // The question may go to a file, and the command must not seem to hang.
+        if !io::stderr().is_terminal()
+            && let Ok(terminal) = io::stdin().as_fd().try_clone_to_owned()
+        {
+            let text = "answer y or n, or use --yes. The list goes to standard error";
+            let _ = writeln!(File::from(terminal), "quorate: about to revoke {leases}; {text}");
+        }
         let (shown, rest) = self.leases.split_at(self.leases.len().min(SHOWN_LEASES));
         note(with_keys(client, shown).await?);
         if !rest.is_empty() {
             note(format_args!("... and {} more; --dry-run lists all", rest.len()));
         }
-        let leases = counted(self.leases.len() as u64, "lease");
         if confirm(format!("revoke {leases}, which deletes their keys and releases their locks")).await {
             Ok(())
         } else {

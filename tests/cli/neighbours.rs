@@ -32,6 +32,11 @@ fn json(cluster: &Cluster, token: &str, line: &str) -> Value {
 
 /// Runs a command line that asks on a terminal, and answers. Returns the exit code, and what was shown.
 fn answering(cluster: &Cluster, line: &str, answer: &str) -> (Option<i32>, String) {
+    answering_with(cluster, line, answer, None)
+}
+
+/// Like [`answering`], with standard error in a `log` if there is one.
+fn answering_with(cluster: &Cluster, line: &str, answer: &str, log: Option<File>) -> (Option<i32>, String) {
     let mut descriptors = [0; 2];
     let [keyboard, terminal] = &mut descriptors;
     // SAFETY: the pointers are valid or null, and nothing else owns the new descriptors.
@@ -42,7 +47,8 @@ fn answering(cluster: &Cluster, line: &str, answer: &str) -> (Option<i32>, Strin
     writeln!(keyboard, "{answer}").expect("the terminal is open");
     let copy = || terminal.try_clone().expect("a second descriptor");
     let mut command = quorate(&cluster.addresses, &["--timeout", "60s"]);
-    let output = command.args(line.split(' ')).env("TERM", "dumb").stdin(copy()).stderr(copy()).output();
+    let stderr = log.unwrap_or_else(copy);
+    let output = command.args(line.split(' ')).env("TERM", "dumb").stdin(copy()).stderr(stderr).output();
     // Other tests' children may have inherited the terminal, so its end may not come.
     writeln!(terminal, "\nFINISHED").expect("the terminal is open");
     let lines = BufReader::new(keyboard).lines().map(|line| line.expect("the terminal is open"));
@@ -168,6 +174,8 @@ fn revoking_the_leases_of_a_host_shows_them_and_asks_on_a_terminal() {
     assert_eq!(execute(&cluster, "", &format!("lease revoke {} --dry-run", lease.trim()), "").0, Some(2));
     let (code, shown) = answering(&cluster, line, "");
     assert!(code == Some(1) && shown.contains("workers/a") && shown.contains("Revoke 1 lease"), "{shown}");
+    let (code, shown) = answering_with(&cluster, line, "n", Some(tempfile::tempfile().expect("a file")));
+    assert!(code == Some(1) && shown.contains("about to revoke 1 lease"), "{code:?} {shown}");
     assert_eq!(count(), 1);
     assert_eq!((answering(&cluster, line, "y").0, count()), (Some(0), 0));
     output(&cluster, "", "lease grant 1h");
