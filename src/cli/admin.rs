@@ -274,7 +274,11 @@ fn summary_lines(asked: &[NodeResponse<NodeStatus>], map: &ClusterMap) -> Vec<St
     let contents = if leaders.len() < map.all_shards().count() {
         "the number of keys is unknown".to_owned()
     } else {
-        format!("{keys} keys, {}", size_text(leaders.values().map(|(_, shard)| shard.bytes).sum()))
+        format!(
+            "{}, {}",
+            counted(keys, "key"),
+            size_text(leaders.values().map(|(_, shard)| shard.bytes).sum())
+        )
     };
     let summary = format!(
         "{} shards: {} have a leader, {} moving; {contents}. `--shards` shows each.",

@@ -61,7 +61,12 @@ impl Args {
                 return refused(format!("the cluster has no shard {number}"));
             }
             let any = Op::Range(Range { max_keys: 1, keys_only: true, ..Range::default() });
-            let current = client.with_shard(shard).read(any).await?.revision;
+            let current = match client.with_shard(shard).read(any).await {
+                Err(ClerkError::PermissionDenied(text)) => {
+                    Err(ClerkError::PermissionDenied(format!("a compaction needs an administrator: {text}")))
+                }
+                read => read.map(|reply| reply.revision),
+            }?;
             if below > current {
                 return refused(format!(
                     "{number}:{below} is in the future; the shard is at revision {current}"

@@ -16,7 +16,7 @@ use super::times;
 use crate::client::{Client, Moment, RequestError, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
-use crate::logic::kv::op::{Audit, Changes, Op, OpResult, Range, Record, Revision, Revisions};
+use crate::logic::kv::op::{Audit, Changes, Lifetime, Op, OpResult, Range, Record, Revision, Revisions};
 use crate::logic::requests::keeping::{Compaction, KeptDeletion, KeptDeletions};
 use crate::messages::admin::{AdminReply, AdminRequest, NodeStatus};
 use crate::node::exit::Failure;
@@ -31,6 +31,9 @@ const HOUR_MS: u64 = 3_600_000;
 
 /// From this number of keys on, a script is warned, too, if the history has dropped its deletion.
 const MANY_KEYS: u64 = 1000;
+
+/// How much of a deletion is read back from each shard, to learn its time and to notice keys with a lease.
+const SAMPLE_BYTES: u32 = 64 << 10;
 
 /// How long the histories of some shards keep their large deletions.
 #[derive(Debug, PartialEq)]
@@ -94,7 +97,12 @@ pub(super) fn status_lines(asked: &[NodeResponse<NodeStatus>]) -> Vec<String> {
         let parts = Vec::from_iter(parts.copied());
         let promise = Promise { has_older_nodes, ..Promise::of(&parts, which)? };
         let size = size_text(parts.iter().map(|kept| which(kept).bytes).sum());
-        let what = format!("{size} in {} at {}", counted(parts.len() as u64, "shard"), times::text(unix_ms));
+        // Requests count as one deletion until they pause for a minute, so the time is that of the first.
+        let what = format!(
+            "{size} in {}, in requests from {} on",
+            counted(parts.len() as u64, "shard"),
+            times::text(unix_ms)
+        );
         Some(match promise.left_ms {
             0 => format!("{name}: {what}; the history may drop it at any moment"),
             _ => format!("{name}: {what}; the history keeps it {}", promise.text()),
@@ -118,6 +126,10 @@ pub(super) struct Deleted {
     promise: Option<Promise>,
     /// Whether a history has already dropped it.
     is_lost: bool,
+    /// The number of its keys that are known to have had a lease.
+    leased: u64,
+    /// Whether the prefix looks like a pattern.
+    has_star: bool,
 }
 
 impl Deleted {
@@ -125,6 +137,11 @@ impl Deleted {
         // Programs decode this object as an `OpResult`, which allows no second field.
         let object = json!(OpResult::DeletedRange(self.count));
         let code = print(json, format_args!("deleted {}", counted(self.count, "key")), &object)?;
+        if self.count == 0 && self.has_star && !json {
+            note(
+                "A star in a prefix is a plain character. A prefix needs none to select all keys that begin with it.",
+            );
+        }
         if self.is_lost {
             warn("the history has already dropped this deletion, so only a backup can bring all keys back");
             return Ok(code);
@@ -136,8 +153,15 @@ impl Deleted {
             Some(promise) => note(format_args!("The history keeps this deletion {}.", promise.text())),
             None => {}
         }
-        if let Some(command) = &self.undo {
-            note(format_args!("To take this back, while the history has it:\n  {command}"));
+        match &self.undo {
+            Some(_) if self.leased == self.count => {
+                note("These keys had a lease, so `quorate undo` leaves them out.")
+            }
+            Some(command) => {
+                let except = if self.leased > 0 { ", except for the keys with a lease" } else { "" };
+                note(format_args!("To take this back{except}, while the history has it:\n  {command}"));
+            }
+            None => {}
         }
         Ok(code)
     }
@@ -150,6 +174,7 @@ pub(super) async fn delete_prefix(
     prefix: Bytes,
     cluster: &ClusterArgs,
 ) -> Result<Deleted, ClerkError> {
+    let has_star = prefix.contains(&b'*');
     let keys = Keys::prefix(prefix);
     let range = keys.range();
     let request = Audit { start: range.start.clone(), end: range.end.clone(), ..Audit::default() };
@@ -160,7 +185,8 @@ pub(super) async fn delete_prefix(
         _ => false,
     };
     let deletion = client.delete_keys(range.clone(), is_traced).await?;
-    let mut deleted = Deleted { count: deletion.count, undo: None, promise: None, is_lost: false };
+    let mut deleted =
+        Deleted { count: deletion.count, undo: None, promise: None, is_lost: false, leased: 0, has_star };
     if deletion.count == 0 {
         return Ok(deleted);
     }
@@ -188,7 +214,8 @@ pub(super) async fn delete_prefix(
         selection = Some(find().await);
     }
     match selection {
-        Some(Ok(selection)) if is_terminal || (deleted.promise.is_some() && !cluster.json) => {
+        Some(Ok((selection, leased))) if is_terminal || (deleted.promise.is_some() && !cluster.json) => {
+            deleted.leased = leased;
             deleted.undo = Some(command_line("undo", words_of(&keys, &selection), cluster))
         }
         Some(Err(RequestError::Compacted { .. })) => deleted.is_lost = true,
@@ -211,28 +238,43 @@ async fn kept_in(client: &Client, shard: ShardId) -> Option<KeptDeletions> {
     usage.kept_deletions.map(|kept| *kept)
 }
 
-/// Finds the revisions of a deletion that was the first change of its range after `before`.
+/// Finds the revisions of a deletion that was the first change of its range after `before`. Also returns the number of
+/// keys with a lease that it has seen among the deleted ones.
 async fn selection_of(
     client: &Client,
-    request: Audit,
+    mut request: Audit,
     range: &Range,
     before: &Moment,
-) -> Result<Selection, RequestError> {
+) -> Result<(Selection, u64), RequestError> {
     let mut revisions = BTreeMap::new();
-    for reader in client.audits(request.clone()).await? {
+    let mut samples = Vec::new();
+    let readers = client.audits(Audit { max_bytes: SAMPLE_BYTES, ..request.clone() }).await?;
+    let shards = readers.len();
+    for mut reader in readers {
         let Some(before) = before.get(&reader.shard) else { continue };
         // Unlike a read of changes, this waits until the shard has applied its part of a transaction.
         reader.reach().await?;
         // If the shard had no keys, its next change is that of another client, and creates one.
         let first = first_change(&client.with_shard(reader.shard), range, *before).await?;
         if let Some(Record { version: 0, modified, .. }) = first {
-            revisions.insert(reader.shard, Revisions { min: modified, max: modified });
+            reader.request.revisions = Revisions { min: modified, max: modified };
+            revisions.insert(reader.shard, reader.request.revisions);
+            samples.push(reader.next().await?.unwrap_or_default().entries);
         }
     }
     if revisions.is_empty() {
         return Err(unexpected_response().into());
     }
-    Ok(Selection { request, revisions, ..Selection::default() })
+    // Without its times, `undo` would take a deletion nearby in another shard for a part that the command leaves out.
+    let times_ms: Option<Vec<u64>> =
+        samples.iter().map(|entries| Some(entries.first()?.label.as_ref()?.unix_ms)).collect();
+    if let Some(times_ms) = times_ms.filter(|_| revisions.len() < shards) {
+        request.since_ms = times_ms.iter().copied().min();
+        request.until_ms = times_ms.iter().copied().max();
+    }
+    let records = samples.iter().flatten().filter_map(|entry| entry.event.previous.as_ref());
+    let leased = records.filter(|record| matches!(record.lifetime, Lifetime::Lease(_))).count() as u64;
+    Ok((Selection { request, revisions, ..Selection::default() }, leased))
 }
 
 async fn first_change(

@@ -4,9 +4,7 @@ use std::collections::HashMap;
 use std::fmt::Write as _;
 use std::ops::Range;
 
-use crate::logic::kv::quoted;
-
-/// The longest value that is shown whole, as by [`quoted`], and the most that is shown of one difference.
+/// The longest value that is shown whole, and the most that is shown of one difference.
 const SHOWN_BYTES: usize = 64;
 /// The number of differences that are shown.
 const SHOWN_DIFFERENCES: usize = 3;
@@ -18,15 +16,19 @@ const ANCHOR_BYTES: usize = 16;
 /// How far the end of a difference is looked for. This bounds the memory, and the time for unrelated values.
 const SEARCHED_BYTES: usize = 4096;
 
+/// Quotes the beginning of a value.
+pub(super) fn quoted_value(value: &[u8]) -> String {
+    let shown = &value[whole_characters(value, 0..value.len().min(SHOWN_BYTES))];
+    quoted_exactly(shown) + if shown.len() < value.len() { "..." } else { "" }
+}
+
 /// Quotes two versions of a value, each for a part of a line. Different values give different texts.
 ///
-/// Short and equal values are quoted as by [`quoted`]. A long value is shortened to its first differences and their
-/// context, with dots for the rest: `..."port = 8080\nhost"... [412 bytes]`.
+/// Short and equal values are quoted as by [`quoted_value`]. A long value is shortened to its first differences and
+/// their context, with dots for the rest: `..."port = 8080\nhost"... [412 bytes]`.
 pub(super) fn quoted_pair(one: &[u8], other: &[u8]) -> [String; 2] {
-    let plain = [one, other].map(quoted);
-    // `quoted` replaces all invalid UTF-8 by the same character.
-    if one == other || (one.len().max(other.len()) <= SHOWN_BYTES && plain[0] != plain[1]) {
-        return plain;
+    if one == other || one.len().max(other.len()) <= SHOWN_BYTES {
+        return [one, other].map(quoted_value);
     }
     let [in_one, in_other] = differences(one, other);
     [excerpt(one, &in_one), excerpt(other, &in_other)]
@@ -111,7 +113,7 @@ fn whole_characters(value: &[u8], range: Range<usize>) -> Range<usize> {
     start.unwrap_or(range.start)..end.unwrap_or(range.end).min(value.len())
 }
 
-/// Quotes bytes as [`quoted`] does, but all of them, and invalid UTF-8 as `\xNN`.
+/// Quotes all bytes, and invalid UTF-8 as `\xNN`.
 fn quoted_exactly(bytes: &[u8]) -> String {
     let mut text = String::from('"');
     for chunk in bytes.utf8_chunks() {
@@ -131,6 +133,7 @@ mod tests {
     use proptest::sample::{Index, select};
 
     use super::*;
+    use crate::logic::kv::quoted;
 
     fn pair(one: impl AsRef<[u8]>, other: impl AsRef<[u8]>) -> [String; 2] {
         quoted_pair(one.as_ref(), other.as_ref())
@@ -145,9 +148,7 @@ mod tests {
     #[test]
     fn short_and_equal_values_are_quoted_as_in_messages() {
         let long = [b'a'; SHOWN_BYTES + 1];
-        for (one, other) in
-            [(&b"a\n\"b"[..], &b""[..]), (b"\xff1", b"\xff2"), (&long[1..], b"a"), (&long, &long)]
-        {
+        for (one, other) in [(&b"a\n\"b"[..], &b""[..]), (&long[1..], b"a"), (&long, &long)] {
             assert_eq!(pair(one, other), [one, other].map(quoted));
         }
         assert!(quoted(&long).ends_with("...") && !quoted(&long[1..]).ends_with("..."));
@@ -155,6 +156,8 @@ mod tests {
 
     #[test]
     fn invalid_text_is_told_apart() {
+        assert_eq!(pair(b"\xff1", b"\xff2"), [r#""\xff1""#, r#""\xff2""#]);
+        assert_eq!(quoted_value(b"\xfe"), r#""\xfe""#);
         assert_eq!(pair(b"a\xff", b"a\xfe"), [r#""a\xff""#, r#""a\xfe""#]);
         assert_eq!(pair(b"\xff", "\u{fffd}"), [r#""\xff""#, "\"\u{fffd}\""]);
     }

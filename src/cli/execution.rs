@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal, Write};
 
 use serde_json::{Value, json};
 
-use super::difference::quoted_pair;
+use super::difference::{quoted_pair, quoted_value};
 use super::history::explain;
 use super::output::{Output, note, print, warn};
 use super::progress::Progress;
@@ -58,9 +58,12 @@ pub(super) struct Execution<'a> {
     /// The command that makes the same plan again, without the writes that are done.
     pub again: String,
     pub json: bool,
-    /// What is selected, as the first line of the plan and as JSON.
+    /// What is selected, as the first line of the plan.
     pub heading: String,
-    pub selected: Value,
+    /// The fields of the JSON result that depend on the command, among them `selected`.
+    pub fields: Value,
+    /// The warnings that depend on the command.
+    pub doubts: Vec<String>,
     /// The beginning of the warning about a prefix or pattern that selects nothing.
     pub lacks: &'static str,
 }
@@ -142,6 +145,7 @@ impl Execution<'_> {
         if !plan.gaps.is_empty() {
             warnings.push(format!("the plan may be incomplete: {}", self.keys.explain_gaps(&plan.gaps)));
         }
+        warnings.extend(self.doubts.iter().cloned());
         for keys in unmatched(plan) {
             warnings.push(format!("{} that `{keys}` names", self.lacks));
         }
@@ -151,7 +155,7 @@ impl Execution<'_> {
                 counted(plan.undated, "key")
             ));
         }
-        if plan.writes() == 0 && plan.counts.same == 0 {
+        if plan.writes() == 0 && plan.counts.same == 0 && plan.already_restored == 0 {
             warnings.push("no key is restored, because each selected key is kept or left out".to_owned());
         }
         warnings
@@ -174,10 +178,14 @@ impl Execution<'_> {
             if present.is_some() {
                 next_replaced = replaced.next().map_err(unreadable)?;
             }
+            // These lines would hide the keys that another writer has changed.
+            if !self.json && matches!(step.action, Action::Keep(Kept::Restored(_))) {
+                continue;
+            }
             // A comparison of long values takes time, so it is only made for lines that are shown.
             let is_compared = !self.json && counts.get("restore").is_none_or(|count| *count < most);
             let present = present.as_ref().filter(|_| is_compared).map(|(_, value)| &value[..]);
-            let [verb, key, detail] = cells_of(&step, present);
+            let [verb, key, detail] = cells_of(&step, present, matches!(self.keys, Keys::One(_)));
             let count = counts.entry(verb.clone()).or_insert(0);
             *count += 1;
             if self.json {
@@ -197,6 +205,7 @@ impl Execution<'_> {
             }
             let counts = plan.counts;
             for (count, why) in [
+                (plan.already_restored, "already restored"),
                 (counts.same, "that would not change"),
                 (counts.expired, "expired"),
                 (counts.leased, "with a lease, such as locks"),
@@ -212,12 +221,24 @@ impl Execution<'_> {
     }
 
     fn report(&self, plan: &Plan, tally: &Tally, text: &str) -> Result<u64, Failure> {
-        let mut selected = self.selected.clone();
-        selected["unmatched"] = unmatched(plan).into();
-        let object = json!({
-            "plan": plan.counts, "written": tally.written, "changed_meanwhile": tally.changed, "selected": selected,
-            "incomplete": plan.gaps, "warnings": self.warnings(plan), "unchecked": tally.unchecked,
-        });
+        let mut object = self.fields.clone();
+        object["selected"]["unmatched"] = unmatched(plan).into();
+        object["plan"] = json!(plan.counts);
+        object["written"] = tally.written.into();
+        object["changed_meanwhile"] = tally.changed.into();
+        object["incomplete"] = json!(plan.gaps);
+        object["warnings"] = self.warnings(plan).into();
+        object["unchecked"] = tally.unchecked.into();
+        let mut text = text.to_owned();
+        if plan.already_restored > 0 {
+            text += &format!("; {} already restored", counted(plan.already_restored, "key"));
+        }
+        if plan.other_parts.keys > 0 {
+            text += &format!(
+                "; --revision leaves out {} in other shards",
+                counted(plan.other_parts.keys, "deleted key")
+            );
+        }
         let doubt = match &plan.gaps[..] {
             [] => String::new(),
             [gap] => format!("; this may be incomplete, because the history of {} is too short", gap.shard),
@@ -245,25 +266,34 @@ fn print_rows(out: &mut Output, rows: &mut Vec<[String; 3]>) -> Result<(), Failu
         .try_for_each(|[verb, key, detail]| out.line(format!("{verb:7}  {key:width$}  {detail}").trim_end()))
 }
 
-/// Quotes a value. If it or the present one is too long to be shown whole, it shows where the two differ.
-fn value_text(value: &[u8], present: Option<&[u8]>) -> String {
-    let Some(present) = present else { return quoted(value) };
+/// Quotes a value. It adds the present one for a single key, and if either is too long to be shown whole.
+fn value_text(value: &[u8], present: Option<&[u8]>, is_single: bool) -> String {
+    let Some(present) = present else {
+        return quoted_value(value) + if is_single { "  (now absent)" } else { "" };
+    };
     let pair = quoted_pair(value, present);
     let [wanted, now] = &pair;
-    if pair == [value, present].map(quoted) { quoted(value) } else { format!("{wanted}  (now {now})") }
+    if is_single || pair != [value, present].map(quoted_value) {
+        format!("{wanted}  (now {now})")
+    } else {
+        quoted_value(value)
+    }
 }
 
-fn cells_of(Step { key, action, .. }: &Step, present: Option<&[u8]>) -> [String; 3] {
+fn cells_of(Step { key, action, .. }: &Step, present: Option<&[u8]>, is_single: bool) -> [String; 3] {
     let (verb, detail) = match action {
-        Action::Restore { value, ttl_ms: None } => ("restore", value_text(value, present)),
-        Action::Restore { value, ttl_ms: Some(ttl_ms) } => {
-            ("restore", format!("{}, expires in {}", value_text(value, present), age_text(*ttl_ms)))
+        Action::Restore { value, ttl_ms } => {
+            let expiry = ttl_ms.map_or(String::new(), |ttl_ms| format!(", expires in {}", age_text(ttl_ms)));
+            ("restore", value_text(value, present, is_single) + &expiry)
         }
-        Action::Delete => ("delete", String::new()),
-        Action::Keep(Kept::ChangedLater(Some(label))) if label.is_expiry => {
+        Action::Delete => {
+            let now = present.filter(|_| is_single).map(|present| format!("(now {})", quoted_value(present)));
+            ("delete", now.unwrap_or_default())
+        }
+        Action::Keep(Kept::ChangedLater(Some(label)) | Kept::Restored(Some(label))) if label.is_expiry => {
             ("keep", "expired later".to_owned())
         }
-        Action::Keep(Kept::ChangedLater(label)) => {
+        Action::Keep(Kept::ChangedLater(label) | Kept::Restored(label)) => {
             ("keep", format!("changed later by {}", author(label.as_ref())))
         }
         Action::Keep(_) => ("keep", "differs from the backup; --overwrite restores it".to_owned()),
@@ -279,7 +309,12 @@ fn json_of(Step { key, action, .. }: &Step, verb: &str, detail: &str) -> Value {
             object["ttl_ms"] = json!(ttl_ms);
         }
         Action::Delete => {}
-        Action::Keep(_) => object["reason"] = detail.into(),
+        Action::Keep(kept) => {
+            object["reason"] = detail.into();
+            if matches!(kept, Kept::Restored(_)) {
+                object["already_restored"] = true.into();
+            }
+        }
     }
     object
 }

@@ -15,7 +15,7 @@ const PREFIX: &str = "--prefix";
 const TIME_OPTIONS: [&str; 3] = ["--since", "--after", "--until"];
 
 /// Commands of other programs, each with the command that does the same here.
-pub const OTHER_NAMES: [(&str, &str); 20] = [
+pub const OTHER_NAMES: [(&str, &str); 21] = [
     ("set", "put"),
     ("delete", "del"),
     ("rm", "del"),
@@ -31,6 +31,7 @@ pub const OTHER_NAMES: [(&str, &str); 20] = [
     ("clients", "top"),
     ("cons", "top"),
     ("log", "history"),
+    ("reflog", "history"),
     ("blame", "history"),
     ("audit", "history"),
     ("revert", "undo"),
@@ -56,12 +57,24 @@ pub fn rewrite(root: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
 }
 
 /// If an unknown command is that of another program, suggests the right one instead of those with similar letters.
+/// Also replaces the tip to pass an unknown `--dry-run` as a value.
 pub(super) fn suggest(words: &[OsString], mut error: clap::Error) -> clap::Error {
     if let Some(ContextValue::String(unknown)) = error.get(ContextKind::InvalidSubcommand)
         && words.first().is_some_and(|first| first == unknown.as_str())
         && let Some((_, name)) = OTHER_NAMES.iter().find(|(other, _)| other == unknown)
     {
         error.insert(ContextKind::SuggestedSubcommand, ContextValue::String((*name).to_owned()));
+    }
+    if matches!(error.get(ContextKind::InvalidArg), Some(ContextValue::String(option)) if option == "--dry-run")
+        && error.get(ContextKind::Suggested).is_some()
+    {
+        let tip = match words.first().and_then(|name| name.to_str()) {
+            Some("del") => {
+                "this command has no dry run; `quorate range --prefix PREFIX --keys-only` lists the keys"
+            }
+            _ => "this command has no dry run",
+        };
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
     }
     error
 }

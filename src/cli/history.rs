@@ -3,17 +3,16 @@
 use clap::builder::RangedU64ValueParser;
 
 use super::cluster::ClusterArgs;
-use super::difference::quoted_pair;
+use super::difference::{quoted_pair, quoted_value};
 use super::output::{Output, note, printable_json, warn};
 use super::progress::Progress;
-use super::selection::{Keys, SelectionArgs};
+use super::selection::{Keys, SelectionArgs, gaps_text};
 use super::text::{Keep, counted, escape};
 use super::times;
 use crate::client::{Audits, json_of_change};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{AuditEntry, Lifetime, Revision};
-use crate::logic::kv::quoted;
 use crate::node::exit::{self, Failure};
 use crate::node::maintenance::undo::{Coverage, Gap, Selection, Start, author};
 
@@ -106,7 +105,9 @@ impl Args {
         let gaps = coverage.gaps(start, &selection.revisions);
         self.print(lines, &gaps)?;
         if !gaps.is_empty() {
-            warn(format_args!("earlier changes may be missing: {}", keys.explain_gaps(&gaps)));
+            // A look at all keys is no reason to advise restoring all of them.
+            let text = if keys.are_all() { gaps_text(&gaps) } else { keys.explain_gaps(&gaps) };
+            warn(format_args!("earlier changes may be missing: {text}"));
         } else if lines.is_empty() {
             let reach = if has_start {
                 String::new()
@@ -149,9 +150,9 @@ impl Args {
             return line(String::new(), printable_json(object.to_string()));
         }
         let [value, before] = match event.previous.as_ref().filter(|_| self.verbose) {
-            Some(previous) if event.is_deletion() => [String::new(), quoted(&previous.value)],
+            Some(previous) if event.is_deletion() => [String::new(), quoted_value(&previous.value)],
             Some(previous) => quoted_pair(&event.record.value, &previous.value),
-            None => [quoted(&event.record.value), "absent".to_owned()],
+            None => [quoted_value(&event.record.value), "absent".to_owned()],
         };
         let key = escape(&event.record.key, Keep::Nothing);
         let mut rest = if event.is_deletion() {

@@ -113,7 +113,8 @@ impl PartArgs {
                 again: command_line("restore", words.concat(), cluster),
                 json: cluster.json,
                 heading: format!("selected {} of a backup {date}", counted(plan.keys(), "key")),
-                selected: json!({"keys": plan.keys(), "backup_time": taken_ms.map(times::exact)}),
+                fields: json!({"selected": {"keys": plan.keys(), "backup_time": taken_ms.map(times::exact)}}),
+                doubts: Vec::new(),
                 lacks: "the backup has no key",
             };
             execution.run(&mut plan).await?;

@@ -161,15 +161,14 @@ impl Keys {
     /// Returns what may be the reason that these keys have no changes, as the end of a message.
     pub(super) fn other_spellings(&self) -> &'static str {
         let patterns = self.patterns();
-        match self {
-            Keys::One(key) if key.ends_with(b"/") => ". For the keys in a folder, use --prefix",
-            _ if patterns.iter().filter_map(Pattern::as_prefix).any(|prefix| prefix.contains(&b'*')) => {
-                ". A star in a prefix is a plain character; for a pattern, use --match"
-            }
-            _ if patterns.iter().any(|pattern| pattern.parts()[0].starts_with(b"/")) => {
-                ". If an etcd port has a name, its keys begin with {NAME}"
-            }
-            _ => "",
+        if patterns.iter().any(|pattern| matches!(pattern.parts(), [key] if key.ends_with(b"/"))) {
+            ". For the keys in a folder, use --prefix"
+        } else if patterns.iter().filter_map(Pattern::as_prefix).any(|prefix| prefix.contains(&b'*')) {
+            ". A star in a prefix is a plain character; for a pattern, use --match"
+        } else if patterns.iter().any(|pattern| pattern.parts()[0].starts_with(b"/")) {
+            ". If an etcd port has a name, its keys begin with {NAME}"
+        } else {
+            ""
         }
     }
 
@@ -197,21 +196,26 @@ impl Keys {
 
     /// Says which histories are too short, and what helps.
     pub(super) fn explain_gaps(&self, gaps: &[Gap]) -> String {
-        let reach = |Gap { shard, since_ms }: &Gap| match since_ms {
-            Some(since_ms) => format!("the history of {shard} {}", times::reach_text(*since_ms)),
-            None => format!("{shard} has not said how far back its history reaches"),
-        };
-        let mut shortest = gaps.to_vec();
-        shortest.sort_by_key(|gap| std::cmp::Reverse(gap.since_ms.unwrap_or(u64::MAX)));
-        let mut parts = Vec::from_iter(shortest.iter().take(SHOWN_GAPS).map(reach));
-        if gaps.len() > SHOWN_GAPS {
-            parts.push(format!(
-                "it is also too short in {}",
-                counted((gaps.len() - SHOWN_GAPS) as u64, "other shard")
-            ));
-        }
-        format!("{}. For what happened before, {}", parts.join("; "), self.backup_advice())
+        format!("{}. For what happened before, {}", gaps_text(gaps), self.backup_advice())
     }
+}
+
+/// Says which histories are too short.
+pub(super) fn gaps_text(gaps: &[Gap]) -> String {
+    let reach = |Gap { shard, since_ms }: &Gap| match since_ms {
+        Some(since_ms) => format!("the history of {shard} {}", times::reach_text(*since_ms)),
+        None => format!("{shard} has not said how far back its history reaches"),
+    };
+    let mut shortest = gaps.to_vec();
+    shortest.sort_by_key(|gap| std::cmp::Reverse(gap.since_ms.unwrap_or(u64::MAX)));
+    let mut parts = Vec::from_iter(shortest.iter().take(SHOWN_GAPS).map(reach));
+    if gaps.len() > SHOWN_GAPS {
+        parts.push(format!(
+            "it is also too short in {}",
+            counted((gaps.len() - SHOWN_GAPS) as u64, "other shard")
+        ));
+    }
+    parts.join("; ")
 }
 
 impl SelectionArgs {

@@ -38,7 +38,7 @@ fn a_deletion_that_exceeds_the_history_says_how_long_it_stays_and_is_undone() {
     assert_eq!(stdout, "deleted 40000 keys\n");
     assert!(stderr.starts_with("The history keeps this deletion for 1h0"), "{stderr}");
     let status = shell(&cluster, "quorate status").0;
-    assert!(status.contains("\nlarge deletion: 7.6 MiB in 2 shards at "), "{status}");
+    assert!(status.contains("\nlarge deletion: 7.6 MiB in 2 shards, in requests from "), "{status}");
     assert!(json_of(&cluster, "quorate status")["undoable_ms"].as_u64() > Some(HOUR_MS / 2));
 
     let undo = stderr.lines().last().expect("the command");

@@ -237,6 +237,7 @@ fn history_names_the_users_and_undo_keeps_later_changes() {
 fn a_deletion_on_a_terminal_names_the_command_that_undoes_exactly_it() {
     let cluster = Cluster::launch(4, &[1], "", |_| {});
     let shell = Shell::new(&cluster);
+    assert!(shell.run(r#"quorate put "it's/1" 1; quorate status"#).contains("; 1 key, "));
     for option in ["", "--atomic"] {
         shell.run(r#"for n in 1 2 3; do quorate put "it's/$n" $n; done; quorate del "it's/3""#);
         let shown = shell.on_terminal(&format!(r#"quorate del --prefix "it's/" {option}"#), "");
@@ -254,13 +255,32 @@ fn an_undo_that_misses_its_aim_says_why() {
     let cluster = Cluster::start(1, "");
     let shell = Shell::new(&cluster);
     shell.run("quorate put app/a 1; quorate del --prefix app/; quorate put k good");
+    let report = shell.report("quorate undo --prefix app/ --since 1h --yes");
+    assert_eq!((&report["plan"]["same"], &report["created_and_deleted"]), (&json!(1), &json!(1)));
+    assert!(
+        report["warnings"][0].as_str().is_some_and(|text| text.contains("does not restore 1 key")),
+        "{report}"
+    );
+    assert!(shell.run("quorate history --match app/ 2>&1").contains("use --prefix"));
+    assert!(shell.run("quorate del --prefix 'app/*' 2>&1").contains("plain character"));
+    shell.fails("quorate del --prefix app/ --dry-run", 2, "tip: this command has no dry run");
     assert!(shell.run("quorate undo --prefix app/ --since 1h --yes 2>&1").contains("a later --since"));
     shell.fails("quorate undo app/ --yes", 1, "use --prefix");
     assert!(shell.run("quorate history /registry 2>&1").contains("begin with {NAME}"));
     shell.run(r#"quorate put k oops --lease "$(quorate lease grant 1h)""#);
     assert!(shell.run("quorate history k").ends_with("\"oops\"  with a lease\n"));
-    shell.fails("quorate undo k --yes", 1, "`quorate get --at`");
+    let earlier_value = |key: &str| {
+        let (code, _, said) = run(&mut shell.command(&format!("quorate undo {key} --yes")));
+        assert_eq!(code, Some(1), "{said}");
+        shell.run(said.split('`').find(|part| part.starts_with("quorate get")).expect("a command"))
+    };
+    assert_eq!(earlier_value("k"), "good");
     assert_eq!(shell.run("quorate range"), "k\toops\n");
+    let shown = shell.on_terminal("quorate del --prefix k", "");
+    assert!(shown.contains("had a lease") && !shown.contains("To take this back"), "{shown}");
+    shell.run("quorate put t kept; quorate expire t 1ms");
+    block_until("the expiry", || shell.run("quorate history t").contains("(expiry)"));
+    assert_eq!(earlier_value("t"), "kept");
 }
 
 #[test]
@@ -272,6 +292,7 @@ fn a_user_sees_and_undoes_only_its_own_keys() {
     for script in ["history", "history secret", "undo secret --yes", "undo --all --since 1h --yes"] {
         ann.fails(&format!("quorate {script}"), 1, "may not read");
     }
+    ann.fails("quorate compact 1:3", 1, "needs an administrator");
     let deletion = format!("--by root --since {}", ann.json("quorate history --prefix app/")[10]["time"]);
     ann.fails(&format!("quorate undo --prefix app/ {deletion} --yes"), 1, "may not write");
     assert_eq!(root.run("quorate range --count"), "0\n", "a part was written");
@@ -429,7 +450,13 @@ fn history_and_undo_say_that_one_shard_has_lost_its_part_of_a_deletion() {
     assert_eq!(all.len(), 3);
     let undo =
         |revisions: &[String]| format!("quorate undo --prefix app/ --revision {}", revisions.join(","));
-    assert_eq!(shell.outputs(&format!("{} --dry-run", undo(&all[..2]))).1, "", "all histories are whole");
+    assert_eq!(shell.outputs(&format!("{} --dry-run", undo(&all))).1, "");
+    let report = shell.report(&format!("{} --dry-run", undo(&all[..2])));
+    assert_eq!(report["incomplete"], json!([]), "all histories are whole");
+    let lost = shell.json("quorate history --shard 3 --limit 1").remove(0);
+    let times =
+        shell.json("quorate history --prefix app/").into_iter().filter(|change| change["op"] == "del");
+    let since = times.min_by_key(|change| change["unix_ms"].as_u64()).expect("a deletion")["time"].clone();
     shell.run(&format!("quorate compact {} --shard 3", &all[2][2..]));
 
     let warning = shell.outputs("quorate history --prefix app/").1;
@@ -442,6 +469,20 @@ fn history_and_undo_say_that_one_shard_has_lost_its_part_of_a_deletion() {
     let key = changes[0]["key"].as_str().expect("text");
     assert_eq!(shell.outputs(&format!("quorate history {key}; quorate undo {key} --dry-run")).1, "");
     assert_eq!(deletions(changes), all[..2]);
+
+    assert!(!shell.outputs("quorate history").1.contains("restore"));
+    shell.fails(
+        &format!("quorate undo {} --yes", lost["key"]),
+        1,
+        "may have lost the change: the history of s3",
+    );
+    for refused in [undo(&all), format!("quorate undo --prefix app/ --since {since}")] {
+        let (code, _, said) = run(&mut shell.command(&format!("{refused} --yes")));
+        let (_, rest) = said.split_once("run: ").unwrap_or_else(|| panic!("{said}"));
+        assert!(code == Some(1) && rest.contains(&format!("--revision {}", all[..2].join(","))), "{said}");
+        let planned = shell.report(&format!("{} --dry-run", rest.trim()));
+        assert_eq!((&planned["plan"], &planned["incomplete"][0]["shard"]), (&report["plan"], &json!(3)));
+    }
 
     let undo = undo(&all[..2]);
     let asked = shell.on_terminal(&undo, "n\n");
@@ -458,6 +499,69 @@ fn history_and_undo_say_that_one_shard_has_lost_its_part_of_a_deletion() {
         "",
         "all reach back to that change"
     );
+}
+
+#[test]
+fn an_undo_of_one_shards_part_of_a_deletion_names_the_others() {
+    let cluster = Cluster::launch(3, &[1], "", |_| {});
+    let [_, ann, bob] = Shell::of_users(&cluster, ["root --admin", "ann --write app/", "bob --write app/"]);
+    ann.run("for n in {1..12}; do quorate put app/$n 1; done");
+    let puts = ann.json("quorate history --prefix app/");
+    let keys_in = |shard: u32| puts.iter().filter(move |put| put["shard"] == shard).map(|put| &put["key"]);
+    bob.run(&format!("quorate del {}", keys_in(2).next().expect("a key")));
+    // The parts of an atomic deletion have the same time, however slow the machine is.
+    ann.run("quorate del --prefix app/ --atomic");
+    let revision = &ann.json("quorate history --prefix app/ --shard 1 --limit 1")[0]["revision"];
+    let part = format!("quorate undo --prefix app/ --revision 1:{revision}");
+    let others = 11 - keys_in(1).count();
+    let asked = ann.on_terminal(&part, "n\n");
+    let warning = format!("deleted {others} more keys in 2 other shards");
+    assert!(asked.split_once("[y/N]").is_some_and(|(before, _)| before.contains(&warning)), "{asked}");
+    assert!(ann.run(&format!("{part} --yes")).ends_with(&format!("{others} deleted keys in other shards\n")));
+    let parts = &ann.report(&format!("{part} --yes"))["other_parts"];
+    assert_eq!((&parts["keys"], &parts["shards"]), (&json!(others), &json!([2, 3])));
+    let whole = parts["command"].as_str().expect("text");
+    assert_eq!(ann.outputs(&format!("{whole} --yes")).1, "");
+    assert_eq!(ann.run("quorate range --prefix app/ --count"), "11\n");
+    assert_eq!(ann.outputs(&format!("{part} --yes")).1, "", "the other parts are back");
+
+    // The same user empties a shard just before the deletion, which therefore has no part there.
+    let shown =
+        ann.on_terminal("quorate del --prefix app/ --shard 3 2> /dev/null; quorate del --prefix app/", "");
+    let undo =
+        shown.lines().find(|line| line.starts_with("  quorate undo ")).unwrap_or_else(|| panic!("{shown}"));
+    assert_eq!(ann.outputs(&format!("{undo} --yes")).1, "");
+    assert_eq!(ann.run("quorate range --prefix app/ --count"), format!("{}\n", 11 - keys_in(3).count()));
+}
+
+#[test]
+fn a_repeated_undo_says_that_the_keys_are_back() {
+    let cluster = Cluster::launch(2, &[1], "", |_| {});
+    let [root, ann] = Shell::of_users(&cluster, ["root --admin", "ann --write app/"]);
+    root.run("for n in {1..5}; do quorate put app/$n 1; done; quorate put app/6 1 --ttl 1h");
+    ann.run("quorate del --prefix app/; quorate put app/new 1");
+    let undo = "quorate undo --prefix app/ --by ann --yes";
+    root.run(&format!("{undo}; quorate put app/2 other"));
+    let (plan, said) = root.outputs(undo);
+    assert_eq!(
+        (plan.split_once('\n').expect("a heading").1, said.as_str()),
+        (
+            "keep     app/2  changed later by root\nleft out: 6 keys already restored\n\
+             nothing to write; 6 keys already restored\n",
+            ""
+        )
+    );
+    let lines = root.json(undo);
+    assert_eq!((&lines[0]["action"], &lines[0]["already_restored"]), (&json!("keep"), &json!(true)));
+    assert_eq!((&lines[7]["plan"]["keep"], &lines[7]["already_restored"]), (&json!(7), &json!(6)));
+    root.run("quorate undo app/1 --by ann --yes");
+    root.fails("quorate undo app/2 --by ann --yes", 1, "not taken back");
+    for (key, line) in
+        [("2", r#""1"  (now "other")"#), ("1", r#"(now "1")"#), ("new", r#""1"  (now absent)"#)]
+    {
+        let plan = root.run(&format!("quorate undo app/{key} --dry-run"));
+        assert!(plan.contains(&format!("app/{key}  {line}\n")), "{plan}");
+    }
 }
 
 #[test]

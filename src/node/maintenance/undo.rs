@@ -3,9 +3,11 @@
 //! * `plan`: what becomes of each key. `runs` derives that from the changes in the history, and `sources` reads these
 //!   or a backup.
 //! * `pattern`: which keys are selected. `summary` says what that came to, and `coverage` whether it may lack changes.
+//! * `parts`: what other shards have of the same change.
 //! * `writer`: carries a plan out, with a condition on each key. `trail`: the conditions once the history has moved on.
 
 mod coverage;
+mod parts;
 mod pattern;
 mod plan;
 mod runs;
@@ -24,6 +26,7 @@ use thiserror::Error;
 use tokio::time::timeout;
 
 pub(crate) use self::coverage::{Coverage, Gap, Start};
+pub(crate) use self::parts::{OtherParts, remainder};
 pub(crate) use self::pattern::Pattern;
 pub(crate) use self::plan::{Action, Kept, Plan, Step};
 pub(crate) use self::sources::{Restoration, from_backup, from_history, last_change};

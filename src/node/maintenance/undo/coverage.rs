@@ -11,7 +11,7 @@ use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{AuditEntry, AuditPage, Revision, Revisions};
 
 /// How far apart the times of one deletion may be in its shards. Unless it is atomic, each leader gives it its own.
-const DELETION_SPREAD_MS: u64 = 2000;
+pub(super) const DELETION_SPREAD_MS: u64 = 2000;
 
 /// The revision of the first change of a shard.
 const FIRST_REVISION: Revision = 2;
@@ -81,7 +81,11 @@ impl Coverage {
 
     /// Notes a shard that may have keys of the answer, and has not said how far back its history reaches.
     pub(crate) fn note_silence(&mut self, shard: ShardId) {
-        self.shards.entry(shard).or_default();
+        self.shards.entry(shard).or_default().reach = None;
+    }
+
+    pub(super) fn is_silent(&self, shard: ShardId) -> bool {
+        self.shards.get(&shard).is_some_and(|shard| shard.reach.is_none())
     }
 
     /// Notes a change that is part of the answer.

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
-use super::{Gap, Pattern, Summary};
+use super::{Gap, OtherParts, Pattern, Summary};
 use crate::client::{JobKey, job_key};
 use crate::logic::ids::ShardId;
 use crate::logic::kv::is_managed;
@@ -31,6 +31,8 @@ pub(crate) enum Action {
 pub(crate) enum Kept {
     /// Its last change is not selected, and has this label.
     ChangedLater(Option<Label>),
+    /// The same, but that change has given it the state that it should get, as an earlier undo does.
+    Restored(Option<Label>),
     /// It differs from the backup, and may not be overwritten.
     Differs,
     /// It is as it should be.
@@ -77,11 +79,14 @@ pub(crate) struct Counts {
 pub(crate) struct Plan {
     /// The writes, and the keys that stay because they have changed. The other keys are only counted.
     pub steps: Spool<Step>,
-    /// Each key that is restored although it exists, with its present value.
+    /// Each key that is written although it exists, with its present value.
     pub replaced: Spool<(Bytes, Bytes)>,
     pub counts: Counts,
     /// The number of keys among `counts.same` that the selected changes have created and then deleted, except locks.
     pub came_and_went: u64,
+    /// The number of keys among `counts.keep` that already have the state that they should get.
+    pub already_restored: u64,
+    pub other_parts: OtherParts,
     /// The selected changes. A plan from a backup has none.
     pub summary: Summary,
     /// The patterns that have selected no key.
@@ -168,6 +173,8 @@ impl Plan {
             replaced: Spool::new(),
             counts: Counts::default(),
             came_and_went: 0,
+            already_restored: 0,
+            other_parts: OtherParts::default(),
             summary: Summary::default(),
             unmatched: patterns.to_vec(),
             bytes: 0,
@@ -196,14 +203,17 @@ impl Plan {
     /// Adds the step of a key, which has this record now.
     pub(super) fn add(&mut self, step: &Step, present: Option<&Record>) -> io::Result<()> {
         self.unmatched.retain(|pattern| !pattern.matches(&step.key));
-        if let (Action::Restore { .. }, Some(present)) = (&step.action, present) {
+        if let Some(present) = present.filter(|_| step.is_write()) {
             self.replaced.push(&step.key, &(step.key.clone(), present.value.clone()))?;
         }
+        self.already_restored += u64::from(matches!(step.action, Action::Keep(Kept::Restored(_))));
         let counts = &mut self.counts;
         let (count, is_listed) = match &step.action {
             Action::Restore { .. } => (&mut counts.restore, true),
             Action::Delete => (&mut counts.delete, true),
-            Action::Keep(Kept::ChangedLater(_) | Kept::Differs) => (&mut counts.keep, true),
+            Action::Keep(Kept::ChangedLater(_) | Kept::Restored(_) | Kept::Differs) => {
+                (&mut counts.keep, true)
+            }
             Action::Keep(Kept::Same) => (&mut counts.same, false),
             Action::Keep(Kept::Expired) => (&mut counts.expired, false),
             Action::Keep(Kept::Leased) => (&mut counts.leased, false),

@@ -8,13 +8,13 @@ use bytes::Bytes;
 use super::plan::{Action, Kept, Plan, Seen, Step};
 use crate::client::job_key;
 use crate::logic::ids::ShardId;
-use crate::logic::kv::op::{AuditEntry, Label, Lifetime, Record, Revision, Revisions};
+use crate::logic::kv::op::{AuditEntry, Label, Lifetime, Range, Record, Revision, Revisions};
 
 /// How much two times to live may differ and still count as the same. They are compared by means of wall clocks.
 const TTL_TOLERANCE_MS: u64 = 1000;
 
 /// Selected changes of a key that follow each other directly.
-struct Run {
+pub(super) struct Run {
     /// The records before the first change and after the last.
     before: Option<Record>,
     after: Option<Record>,
@@ -25,7 +25,9 @@ struct Run {
     ends_lease: bool,
     /// The label of the key's last change, if that is not part of the run.
     overtaken_by: Option<Option<Label>>,
-    /// The revision of the shard at which that was known.
+    /// Whether that change has brought the state before the run back.
+    is_restored: bool,
+    /// The revision of the shard at which the last change was known.
     seen: Revision,
     /// How long after the start of the plan the times to live were read.
     read_ms: u64,
@@ -56,7 +58,24 @@ pub(super) fn is_repeat(change: &AuditEntry, earlier: &AuditEntry) -> bool {
     }
 }
 
+impl Run {
+    /// Notes the record that the key has now.
+    pub(super) fn note_present(&mut self, present: Option<&Record>) {
+        // What is left of a time to live depends on when it is read.
+        let state = |record: &Record| (record.value.clone(), std::mem::discriminant(&record.lifetime));
+        self.is_restored = present.map(state) == self.before.as_ref().map(state);
+    }
+}
+
 impl Runs {
+    /// Returns the runs in a range whose keys have changed since, in the order of the keys.
+    pub(super) fn overtaken(&mut self, range: &Range) -> Vec<(&Bytes, &mut Run)> {
+        let runs = self.runs.range_mut(range.start.clone()..);
+        runs.take_while(|(key, _)| range.end.is_empty() || **key < range.end)
+            .filter_map(|(key, run)| Some((key, run.as_mut().filter(|run| run.overtaken_by.is_some())?)))
+            .collect()
+    }
+
     /// Adds the next selected change, which is older than all before it. The shard had the revision `seen` when it was
     /// read, `read_ms` after the start of the plan.
     pub(super) fn add(&mut self, entry: AuditEntry, seen: Revision, read_ms: u64) {
@@ -84,6 +103,7 @@ impl Runs {
                     follows: if is_of_job { 0 } else { follows },
                     revisions: Revisions { min: revision, max: revision },
                     overtaken_by: last.map(|(_, label)| label),
+                    is_restored: false,
                     seen,
                     read_ms,
                 });
@@ -110,6 +130,9 @@ impl Runs {
             let after = run.after.as_ref();
             let action = match (Action::between(&key, after, run.before.as_ref()), run.overtaken_by) {
                 (action @ Action::Keep(Kept::Managed | Kept::Leased | Kept::Once), _) => action,
+                (Action::Restore { .. } | Action::Delete, Some(label)) if run.is_restored => {
+                    Action::Keep(Kept::Restored(label))
+                }
                 (_, Some(label)) => Action::Keep(Kept::ChangedLater(label)),
                 (Action::Restore { value, ttl_ms }, None) => {
                     Action::Restore { value, ttl_ms: ttl_ms.map(|ttl_ms| ttl_ms.saturating_add(run.read_ms)) }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use tokio::time::Instant;
 
 use super::coverage::Reach;
+use super::parts::Deletions;
 use super::plan::{Action, Kept, Plan, Seen, Step};
 use super::runs::{Runs, is_repeat};
 use super::{Pattern, Selection, UndoError};
@@ -66,6 +67,7 @@ pub(crate) async fn from_history(
     let began = Instant::now();
     let mut plan = Plan::new(Some(began), &selection.patterns);
     let mut changes = 0;
+    let mut deletions = Deletions::default();
     for (shard, readers) in shards {
         let mut runs = Runs::default();
         for mut reader in readers {
@@ -79,22 +81,51 @@ pub(crate) async fn from_history(
                 progress(changes);
                 for entry in page.entries.into_iter().filter(|it| selection.selects(&it.event.record.key)) {
                     coverage.note_change(shard, &entry);
+                    if !selection.revisions.is_empty() {
+                        deletions.note(&entry);
+                    }
                     plan.summary.add(entry.label.as_ref());
                     runs.add(entry, reader.revision, read_ms);
                 }
                 is_whole = is_one_key && runs.all_follow(page.oldest);
             }
         }
+        for range in &ranges {
+            read_overtaken(&client.with_shard(shard), range, &mut runs).await?;
+        }
         runs.plan(shard, &mut plan)?;
     }
+    plan.other_parts = deletions.other_parts(client, selection, &mut coverage).await?;
     if !is_whole {
         plan.gaps = coverage.gaps(selection.start(), &selection.revisions);
     }
     Ok(plan)
 }
 
+/// Reads the keys of a range that have changed since their runs. Each page begins at such a key, so the number of
+/// requests is small both for a few keys in a large range and for many.
+async fn read_overtaken(client: &Client, range: &Range, runs: &mut Runs) -> Result<(), ClerkError> {
+    let mut records = VecDeque::<Record>::new();
+    let mut has_more = true;
+    for (key, run) in runs.overtaken(range) {
+        while records.pop_front_if(|record| record.key < *key).is_some() {}
+        if records.is_empty() && has_more {
+            let mut pages =
+                client.pages(Range { start: key.clone(), ..range.clone() }).without_reserved_keys();
+            while records.is_empty()
+                && let Some(page) = pages.next().await?
+            {
+                records = page.into();
+            }
+            has_more = !records.is_empty();
+        }
+        run.note_present(records.front().filter(|record| record.key == *key));
+    }
+    Ok(())
+}
+
 /// The history goes on losing changes while it is read, so each page is checked.
-async fn next_page(reader: &mut Audits) -> Result<Option<AuditPage>, UndoError> {
+pub(super) async fn next_page(reader: &mut Audits) -> Result<Option<AuditPage>, UndoError> {
     match reader.next().await {
         Ok(None) => Ok(None),
         Ok(Some(page)) => check_reach(reader, &page).map(|()| Some(page)),
@@ -106,7 +137,7 @@ async fn next_page(reader: &mut Audits) -> Result<Option<AuditPage>, UndoError> 
 }
 
 /// Checks that the history has all changes that a reader asks for.
-fn check_reach(Audits { shard, request, .. }: &Audits, page: &AuditPage) -> Result<(), UndoError> {
+pub(super) fn check_reach(Audits { shard, request, .. }: &Audits, page: &AuditPage) -> Result<(), UndoError> {
     let reach = Reach::of(page);
     match (request.revisions.min, request.since_ms) {
         (min @ 1.., _) if !reach.has_revision(min) => {

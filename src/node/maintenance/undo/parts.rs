@@ -1,0 +1,136 @@
+//! Finds the parts of a change in other shards: those that a selection leaves out, and those that are not lost.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tokio::time::timeout;
+
+use super::coverage::DELETION_SPREAD_MS;
+use super::sources::{check_reach, next_page};
+use super::{Action, Coverage, REACH_PATIENCE, Selection, UndoError};
+use crate::client::{Audits, Client};
+use crate::logic::clerk_error::ClerkError;
+use crate::logic::ids::ShardId;
+use crate::logic::kv::op::{AuditEntry, Label, Revision, Revisions};
+
+/// Deletions that look like parts of a selected one, in shards that the selection leaves out.
+#[derive(Debug, Default)]
+pub(crate) struct OtherParts {
+    /// The number of keys that an undo of them would restore.
+    pub keys: u64,
+    pub revisions: BTreeMap<ShardId, Revisions>,
+}
+
+/// The times of the selected deletions of each author. The history does not say which request has made a change.
+#[derive(Default)]
+pub(super) struct Deletions(BTreeMap<String, BTreeSet<u64>>);
+
+/// The restorable deletions of a revision.
+struct Part {
+    keys: u64,
+    /// The time between them and the nearest selected deletion.
+    distance_ms: u64,
+}
+
+fn label_of_deletion(entry: &AuditEntry) -> Option<&Label> {
+    entry.label.as_ref().filter(|label| entry.event.is_deletion() && !label.is_expiry)
+}
+
+impl Deletions {
+    /// Notes a selected change.
+    pub(super) fn note(&mut self, entry: &AuditEntry) {
+        if let Some(label) = label_of_deletion(entry) {
+            self.0.entry(label.by.clone()).or_default().insert(label.unix_ms);
+        }
+    }
+
+    /// Returns how close a change is to a selected deletion, if it may be a part of that, and can still be taken back.
+    fn distance_ms(&self, entry: &AuditEntry) -> Option<u64> {
+        let Label { unix_ms, by, .. } = label_of_deletion(entry).filter(|_| entry.last.is_none())?;
+        let near = unix_ms.saturating_sub(DELETION_SPREAD_MS)..=unix_ms.saturating_add(DELETION_SPREAD_MS);
+        let distance_ms = self.0.get(by)?.range(near).map(|own_ms| own_ms.abs_diff(*unix_ms)).min()?;
+        let action = Action::between(&entry.event.record.key, None, entry.event.previous.as_ref());
+        matches!(action, Action::Restore { .. }).then_some(distance_ms)
+    }
+
+    /// Searches the shards that the revisions of a selection leave out. Its other conditions still hold there.
+    pub(super) async fn other_parts(
+        &self,
+        client: &Client,
+        selection: &Selection,
+        coverage: &mut Coverage,
+    ) -> Result<OtherParts, ClerkError> {
+        let mut found = OtherParts::default();
+        let times_ms = || self.0.values().flatten().copied();
+        let Some((first_ms, last_ms)) = times_ms().min().zip(times_ms().max()) else { return Ok(found) };
+        let mut near = Selection { revisions: BTreeMap::new(), ..selection.clone() };
+        let request = &mut near.request;
+        request.since_ms = request.since_ms.max(Some(first_ms.saturating_sub(DELETION_SPREAD_MS)));
+        request.until_ms =
+            Some(request.until_ms.unwrap_or(u64::MAX).min(last_ms.saturating_add(DELETION_SPREAD_MS)));
+        let is_one_deletion = selection.revisions.values().all(|named| named.min == named.max);
+        for (shard, readers) in near.readers(client).await?.0 {
+            if selection.revisions.contains_key(&shard) || coverage.is_silent(shard) {
+                continue;
+            }
+            let Some(mut parts) = self.parts_in(readers, selection).await else {
+                coverage.note_silence(shard);
+                continue;
+            };
+            if is_one_deletion {
+                parts = BTreeMap::from_iter(parts.into_iter().min_by_key(|(_, part)| part.distance_ms));
+            }
+            if let Some((&min, &max)) = parts.keys().next().zip(parts.keys().next_back()) {
+                found.revisions.insert(shard, Revisions { min, max });
+                found.keys += parts.values().map(|part| part.keys).sum::<u64>();
+            }
+        }
+        Ok(found)
+    }
+
+    /// Returns `None` if the shard does not answer, which must not keep the others from being repaired.
+    async fn parts_in(
+        &self,
+        readers: Vec<Audits>,
+        selection: &Selection,
+    ) -> Option<BTreeMap<Revision, Part>> {
+        let mut parts = BTreeMap::new();
+        for mut reader in readers {
+            while let Some(page) = timeout(REACH_PATIENCE, reader.next()).await.ok()?.ok()? {
+                for entry in page.entries.iter().filter(|entry| selection.selects(&entry.event.record.key)) {
+                    if let Some(distance_ms) = self.distance_ms(entry) {
+                        parts.entry(entry.event.revision()).or_insert(Part { keys: 0, distance_ms }).keys +=
+                            1;
+                    }
+                }
+            }
+        }
+        Some(parts)
+    }
+}
+
+/// Narrows a selection to the shards whose histories reach back to it. Returns `None` if they have no selected change.
+pub(crate) async fn remainder(
+    client: &Client,
+    selection: &Selection,
+) -> Result<Option<Selection>, UndoError> {
+    let mut revisions = BTreeMap::new();
+    for (shard, readers) in selection.readers(client).await?.0 {
+        if check_reach(&readers[0], &readers[0].reach().await?).is_err() {
+            continue;
+        }
+        if let Some(named) = selection.revisions.get(&shard) {
+            revisions.insert(shard, *named);
+            continue;
+        }
+        for mut reader in readers {
+            while let Some(page) = next_page(&mut reader).await? {
+                for entry in page.entries.iter().filter(|entry| selection.selects(&entry.event.record.key)) {
+                    let at = entry.event.revision();
+                    let all = revisions.entry(shard).or_insert(Revisions { min: at, max: at });
+                    *all = Revisions { min: all.min.min(at), max: all.max.max(at) };
+                }
+            }
+        }
+    }
+    Ok((!revisions.is_empty()).then(|| Selection { revisions, ..selection.clone() }))
+}
