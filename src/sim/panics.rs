@@ -1,11 +1,12 @@
 //! Collects panics of actors during a simulation, except injected ones.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::sync::Once;
 
 use actix_supervision::{current_actor, is_injected};
 
 use super::journal;
+use super::origin::{self, Origin};
 
 /// The message of an injected panic.
 pub const INJECTED_PANIC: &str = "injected panic";
@@ -14,6 +15,8 @@ thread_local! {
     static UNEXPECTED: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
     /// The first panic outside of a supervised actor since a collector has started. tokio only ends the task.
     static UNSUPERVISED: RefCell<Option<String>> = const { RefCell::new(None) };
+    /// Whether another such panic has followed it.
+    static IS_FOLLOWED: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Collects the panics of actors on this thread until it is dropped. They are not printed. In the simulation of a user,
@@ -32,7 +35,11 @@ impl PanicCollector {
                 let Some(actor) = actor else {
                     // The thread may be ending.
                     let _ = UNSUPERVISED.try_with(|first| {
-                        first.borrow_mut().get_or_insert_with(|| info.to_string());
+                        IS_FOLLOWED.set(first.borrow().is_some());
+                        first.borrow_mut().get_or_insert_with(|| match origin::current() {
+                            Origin::Process(name) => format!("in the process {name}, a task {info}"),
+                            Origin::Test | Origin::Node => format!("a task {info}"),
+                        });
                     });
                     return previous(info);
                 };
@@ -50,7 +57,7 @@ impl PanicCollector {
             }));
         });
         UNEXPECTED.set(Some(Vec::new()));
-        UNSUPERVISED.set(None);
+        forget_unsupervised();
         PanicCollector(())
     }
 
@@ -70,8 +77,18 @@ pub(super) fn unsupervised() -> Option<String> {
     UNSUPERVISED.with_borrow(Clone::clone)
 }
 
+/// Puts the first panic before the cause of a failure, if that may be only its consequence, such as the `unwrap` of a
+/// `JoinError`.
+pub(super) fn after_first_panic(cause: String) -> String {
+    match unsupervised() {
+        Some(first) if IS_FOLLOWED.get() && first != cause => format!("{first}\n\nAfter that: {cause}"),
+        _ => cause,
+    }
+}
+
 pub(super) fn forget_unsupervised() {
     UNSUPERVISED.set(None);
+    IS_FOLLOWED.set(false);
 }
 
 impl Drop for PanicCollector {

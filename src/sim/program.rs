@@ -1,5 +1,6 @@
 //! A simulated process that runs a program with a client, and the faults that it can meet.
 
+use std::any::type_name_of_val;
 use std::cell::{Cell, RefCell};
 use std::fmt;
 use std::process::{ExitCode, Termination};
@@ -13,11 +14,11 @@ use tokio::sync::{Notify, mpsc};
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::clocks;
 use super::cluster::{Cluster, address};
 use super::panics::INJECTED_PANIC;
 use super::process::{Common, Container, Identity, ProcessTasks, is_inside_process};
 use super::trace::{Kind, Who};
+use super::{clocks, journal};
 use crate::client::{Client, ClientOptions};
 use crate::logic::ids::NodeId;
 use crate::net::memory::Outage;
@@ -82,7 +83,9 @@ pub(super) fn host(number: usize) -> String {
 /// Returns the value of a `main` as text, if it means a failure.
 pub(super) fn outcome_of(value: impl Termination + fmt::Debug) -> Result<(), String> {
     let text = format!("{value:?}");
-    if value.report() == ExitCode::SUCCESS { Ok(()) } else { Err(text) }
+    // `report` would print an error at each failed start, without its process or seed. The timeline has it with both.
+    let is_error = type_name_of_val(&value).starts_with("core::result::Result<") && text.starts_with("Err(");
+    if !is_error && value.report() == ExitCode::SUCCESS { Ok(()) } else { Err(text) }
 }
 
 impl Process {
@@ -124,6 +127,7 @@ impl Process {
     }
 
     /// Ends the process at once, like `kill -9`. It releases no lock and closes no session, so these must expire.
+    /// Unlike `kill -9`, it runs the destructors of the program.
     pub async fn kill(&self) {
         if matches!(self.state(), State::Running(..) | State::Failed) {
             self.fault("is killed");
@@ -132,8 +136,8 @@ impl Process {
     }
 
     /// Stops the process like `systemctl stop`, and waits for its end. [`stop_requested`](super::stop_requested)
-    /// completes, and the program is killed unless it returns within 90 s. If it has not called that function, it is
-    /// killed at once, like a program without a signal handler.
+    /// completes, and the program is killed, with a warning, unless it returns within 90 s. If it has not called that
+    /// function, it is killed at once, like a program without a signal handler.
     ///
     /// Whatever the program returns, it has not [`finished`](Self::finished), and waits for
     /// [`restart`](Self::restart).
@@ -249,6 +253,11 @@ impl Process {
         let has_ended = || (self.0.starts.get() != start || !self.is_running()).then_some(());
         if timeout(STOP_TIMEOUT, wait_until(&self.0.has_ended, has_ended)).await.is_err() {
             self.fault(&format!("has not stopped within {STOP_TIMEOUT:?}, and is killed"));
+            journal::warn(format!(
+                "{} has called `stop_requested`, but had to be killed; make its program return within \
+                 {STOP_TIMEOUT:?} of the request",
+                self.0.name
+            ));
             self.end(State::Killed);
         }
     }

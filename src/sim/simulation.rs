@@ -23,7 +23,8 @@ use tokio::time::{Instant, timeout};
 use self::report::{Recorder, Reporter};
 use super::SeededThread;
 use super::cluster::Cluster;
-use super::panics::unsupervised;
+use super::journal::Journal;
+use super::panics::{after_first_panic, unsupervised};
 use super::process::{Common, Driver, HangDetector, Needs, is_inside_process};
 use super::program::{Process, outcome_of};
 use super::test_cluster::{self, MAX_DELAY, TestCluster};
@@ -34,12 +35,6 @@ const SEED_VARIABLE: &str = "QUORATE_SEED";
 
 /// Virtual time passes only while all tasks wait. After this many rounds of tasks at one instant, one of them spins.
 const MAX_ROUNDS_PER_INSTANT: u32 = 1_000_000;
-
-/// The method that tokio names in its panic when a runtime has no I/O.
-const ENABLE_IO: &str = "`enable_io`";
-
-const WITHOUT_IO: &str = "A simulation has no signals or sockets. In the place of `tokio::signal::ctrl_c()`, pass \
-                          `quorate::sim::stop_requested()` to your service.";
 
 thread_local! {
     /// The run on this thread. A [`TestCluster`] cannot hold it, because it may be sent to other threads.
@@ -117,8 +112,9 @@ impl Simulation {
         Simulation { time_limit, ..self }
     }
 
-    /// Also fails a run in which a supervised actor panics by itself, or a program learns that a replicated machine has
-    /// diverged. Without it, these are only printed, because a test may provoke them. Injected panics do not count.
+    /// Also fails a run in which a supervised actor panics by itself, a program learns that a replicated machine has
+    /// diverged, or the state of a machine cannot be stored. Without it, these are only printed, because a test may
+    /// provoke them. Injected panics do not count.
     pub fn strict(self) -> Simulation {
         Simulation { is_strict: true, ..self }
     }
@@ -154,6 +150,7 @@ impl Simulation {
                 // Each seed finds its needs itself, so that it runs alone as it does among others.
                 let mut needs = Needs::default();
                 loop {
+                    recorder.set_start_over(needs.describe());
                     match self.run_seed(seed, Driver::new(seed, needs, pulse.clone()), recorder, &test) {
                         Ok(outcome) => return outcome,
                         Err(greater) => needs = greater,
@@ -181,15 +178,14 @@ impl Simulation {
         let play = self.play(seed, Rc::downgrade(driver.common()), recorder, test);
         let outcome = catch_unwind(AssertUnwindSafe(|| own_trees.run(|| driver.run(play))));
         let outcome = outcome.unwrap_or_else(|panic| Ok(Err(panic_text(&*panic))));
+        let outcome = outcome.map(|outcome| outcome.map_err(after_first_panic));
         recorder.finish();
         if let Some(world) = WORLD.take() {
             world.processes.take().iter().for_each(Process::remove);
             world.cluster.crash_all();
         }
         drop(driver);
-        let explain =
-            |cause: String| if cause.contains(ENABLE_IO) { format!("{cause}\n{WITHOUT_IO}") } else { cause };
-        outcome.map(|outcome| outcome.map_err(explain))
+        outcome
     }
 
     async fn play(
@@ -219,19 +215,26 @@ impl Simulation {
             outcome.map_err(|error| format!("the test has returned {error}"))?;
             World::current().processes.borrow().iter().try_for_each(Process::check_starts)
         };
-        guarded(&cluster, played).await
+        guarded(&cluster, &recorder.journal(), played).await
     }
 }
 
 /// Runs the test until it ends, a rule is violated, or time stands still. The runtime polls this after each round of
 /// tasks, whichever of them was woken.
-async fn guarded(cluster: &Cluster, test: impl Future<Output = Result<(), String>>) -> Result<(), String> {
+async fn guarded(
+    cluster: &Cluster,
+    journal: &Journal,
+    test: impl Future<Output = Result<(), String>>,
+) -> Result<(), String> {
     let mut test = pin!(test);
     let mut instant = Instant::now();
     let mut rounds = 0;
     let mut panicked_at = None;
     poll_fn(|context| {
         let outcome = test.as_mut().poll(context);
+        if let Some((_, panic)) = journal.fatal_panic() {
+            return Poll::Ready(Err(panic));
+        }
         if let Some(violation) = cluster.watch().violations().first() {
             return Poll::Ready(Err(format!("{} (the rule: {})", violation.what, violation.rule)));
         }
@@ -239,7 +242,7 @@ async fn guarded(cluster: &Cluster, test: impl Future<Output = Result<(), String
         if let Some(panic) = unsupervised()
             && (*panicked_at.get_or_insert_with(Instant::now) < Instant::now() || outcome.is_ready())
         {
-            return Poll::Ready(Err(format!("a task {panic}")));
+            return Poll::Ready(Err(panic));
         }
         rounds = if instant == Instant::now() { rounds + 1 } else { 0 };
         instant = Instant::now();

@@ -2,6 +2,7 @@
 //! `tokio::spawn`.
 
 use std::cell::{Cell, RefCell};
+use std::collections::BTreeSet;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::Poll;
@@ -16,6 +17,9 @@ use super::driver::{Common, block_on_within};
 use super::local::LocalTasks;
 use super::runtime::{OwnRuntime, Threads, catch_up};
 use crate::sim::journal;
+
+const THREADS: &str = "a thread is neither paused nor killed with its process, and does not follow the seed; use a \
+                       task in this test";
 
 /// Nothing in it runs during a freeze or after [`Container::kill`].
 pub(in crate::sim) struct Container {
@@ -32,7 +36,8 @@ pub(in crate::sim) struct Container {
     threads: Arc<Threads>,
     contents: RefCell<Option<Contents>>,
     is_frozen: Cell<bool>,
-    has_warned: Cell<bool>,
+    /// The deeds that it has warned of.
+    warned: RefCell<BTreeSet<&'static str>>,
 }
 
 struct Contents {
@@ -51,7 +56,7 @@ impl Container {
             handle: runtime.as_ref().map_or(&common.shared, OwnRuntime::handle).clone(),
             contents: RefCell::new(Some(Contents { tasks, runtime })),
             is_frozen: Cell::new(false),
-            has_warned: Cell::new(false),
+            warned: RefCell::default(),
             common,
             number,
             identity,
@@ -116,11 +121,19 @@ impl Container {
             // A task that has escaped to the shared runtime must not run there.
             !self.common.must_start_over()
         };
+        let had_arbiter = self.common.arbiter.alive();
         take_over(shared, || tasks.enter(), run);
+        if had_arbiter && !self.common.arbiter.alive() {
+            self.warn(
+                "has stopped `Arbiter::current()`",
+                "the test and all processes share that arbiter, and cannot spawn on it for the rest of the run; \
+                 return from the program instead",
+            );
+        }
         take_over(&self.runner, || tasks.enter(), || true);
         tasks.keep_order();
         if tasks.has_other_thread() {
-            self.warn_of_thread("is woken by another thread");
+            self.warn("is woken by another thread", THREADS);
         }
     }
 
@@ -143,21 +156,24 @@ impl Container {
         catch_up(now);
         common.pulse.leave_process();
         System::set_current(outer);
-        if !self.has_own_runtime && common.shared.metrics().num_alive_tasks() > spawned {
-            common.ask_for_runtime(self.number);
+        if common.shared.metrics().num_alive_tasks() > spawned {
+            if self.has_own_runtime {
+                self.warn(
+                    "has spawned a task through a `Handle` of the test's runtime",
+                    "that task is neither paused nor killed with its process; call `Handle::current()` in the program",
+                );
+            } else {
+                common.ask_for_runtime(self.number, &self.identity.name);
+            }
         }
         if self.threads.started() > threads {
-            self.warn_of_thread("has called `spawn_blocking`, for which virtual time waits");
+            self.warn("has called `spawn_blocking`, for which virtual time waits", THREADS);
         }
     }
 
-    fn warn_of_thread(&self, deed: &str) {
-        if !self.has_warned.replace(true) {
-            journal::warn(format!(
-                "{} {deed}; a thread is neither paused nor killed with its process, and does not follow the seed; use \
-                 a task in this test",
-                self.identity.name
-            ));
+    fn warn(&self, deed: &'static str, explanation: &str) {
+        if self.warned.borrow_mut().insert(deed) {
+            journal::warn(format!("{} {deed}; {explanation}", self.identity.name));
         }
     }
 }

@@ -8,14 +8,14 @@
 //! [`Needs`].
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::future::poll_fn;
 use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use actix::{System, SystemRunner};
+use actix::{Arbiter, ArbiterHandle, System, SystemRunner};
 use futures_util::task::AtomicWaker;
 use tokio::runtime::Handle;
 use tokio::task::LocalSet;
@@ -37,8 +37,8 @@ const SALT: u64 = 0x7461_736b;
 /// What has to be known before a run begins.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::sim) struct Needs {
-    /// The numbers of the processes that call `tokio::spawn`.
-    runtimes: BTreeSet<usize>,
+    /// The names of the processes that call `tokio::spawn`, by their numbers.
+    runtimes: BTreeMap<usize, Arc<str>>,
     /// Each start takes a `System`. They are created first, because the latest one becomes `Arbiter::current()`.
     systems: usize,
 }
@@ -54,6 +54,8 @@ pub(in crate::sim) struct Driver {
 /// What the processes of a run have in common.
 pub(in crate::sim) struct Common {
     pub(super) shared: Handle,
+    /// The arbiter of the test, which is also `Arbiter::current()` in each process.
+    pub(super) arbiter: ArbiterHandle,
     /// The time of the shared runtime when it was built.
     pub(super) origin: Instant,
     pub(super) threads: Arc<Threads>,
@@ -69,7 +71,34 @@ pub(in crate::sim) struct Common {
 
 impl Default for Needs {
     fn default() -> Needs {
-        Needs { runtimes: BTreeSet::new(), systems: FIRST_SYSTEMS }
+        Needs { runtimes: BTreeMap::new(), systems: FIRST_SYSTEMS }
+    }
+}
+
+impl Needs {
+    /// Says why the run has started over, if it has, and how that can make a test fail.
+    pub fn describe(&self) -> Option<String> {
+        let mut reasons = Vec::new();
+        let mut clock = String::new();
+        if !self.runtimes.is_empty() {
+            let names: Vec<&str> = self.runtimes.values().map(|name| &**name).collect();
+            reasons.push(format!("{} called `tokio::spawn`", names.join(", ")));
+            clock = format!(
+                " `tokio::spawn` also puts tokio's clock {} days ahead, so a deadline from `std::time::Instant` has \
+                 always passed; use `tokio::time::Instant`.",
+                HEAD_START.as_secs() / (24 * 60 * 60)
+            );
+        }
+        if self.systems > FIRST_SYSTEMS {
+            reasons.push(format!("processes were started more than {FIRST_SYSTEMS} times"));
+        }
+        (!reasons.is_empty()).then(|| {
+            format!(
+                "This run was started over, because {}. So state outside of the test's closure has seen the beginning \
+                 of the run more than once; create it inside.{clock}",
+                reasons.join(", and ")
+            )
+        })
     }
 }
 
@@ -94,6 +123,7 @@ impl Driver {
         }
         let common = Common {
             shared,
+            arbiter: Arbiter::current(),
             origin,
             threads,
             waker: Arc::default(),
@@ -222,11 +252,11 @@ impl Common {
 
     pub(super) fn needs_runtime(&self, number: usize) -> bool {
         // A run that has just learned of the need has no head start.
-        self.needs.borrow().runtimes.contains(&number) && !self.must_start_over()
+        self.needs.borrow().runtimes.contains_key(&number) && !self.must_start_over()
     }
 
-    pub(super) fn ask_for_runtime(&self, number: usize) {
-        self.needs.borrow_mut().runtimes.insert(number);
+    pub(super) fn ask_for_runtime(&self, number: usize, name: &Arc<str>) {
+        self.needs.borrow_mut().runtimes.insert(number, name.clone());
         self.must_start_over.set(true);
     }
 }

@@ -25,9 +25,8 @@ pub(super) const TICK: Duration = Duration::from_millis(1);
 /// run can take, also in a debugger.
 pub(super) const HEAD_START: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
-/// A pass runs all ready tasks, and then fires the timers. tokio does not tell whether tasks are still ready, so one
-/// that yields in each pass continues at the next tick.
-const PASSES_PER_STEP: u32 = 4;
+/// After this many passes over the ready tasks, the local tasks and the other processes get their turn.
+const PASSES_PER_STEP: u32 = 2;
 
 const MAX_ATTEMPTS: u32 = 10_000;
 
@@ -41,7 +40,8 @@ const WAKING_TIME: Duration = Duration::from_micros(200);
 pub(super) struct OwnRuntime {
     runtime: Droppable,
     threads: Arc<Threads>,
-    stepped_at: Cell<Option<Instant>>,
+    /// The time at which it has last run out of ready tasks, unless it has been busy since.
+    idle_at: Cell<Option<Instant>>,
 }
 
 /// Counts the threads of `spawn_blocking`.
@@ -59,8 +59,10 @@ impl OwnRuntime {
     pub fn new(origin: Instant, threads: Arc<Threads>) -> OwnRuntime {
         let mut builder = paused_builder();
         threads.count(&mut builder);
-        // A thread must end with its work, and a pass with its last ready task.
-        builder.thread_keep_alive(Duration::ZERO).event_interval(u32::MAX);
+        // A thread must end with its work.
+        builder.thread_keep_alive(Duration::ZERO);
+        // For `run_ready_tasks`: one task runs in each yield, and those that were woken from outside come first.
+        builder.event_interval(1).global_queue_interval(1);
         let runtime = (0..MAX_ATTEMPTS).find_map(|attempt| build_in_phase(&mut builder, origin, attempt));
         let runtime = runtime.unwrap_or_else(|| {
             journal::warn(
@@ -70,7 +72,7 @@ impl OwnRuntime {
             );
             build_at(&mut builder, RealInstant::now()).0
         });
-        OwnRuntime { runtime, threads, stepped_at: Cell::new(None) }
+        OwnRuntime { runtime, threads, idle_at: Cell::new(None) }
     }
 
     pub fn handle(&self) -> &Handle {
@@ -79,7 +81,7 @@ impl OwnRuntime {
 
     /// Whether it needs a step before time goes on.
     pub fn is_due(&self, now: Instant) -> bool {
-        self.stepped_at.get() != Some(now)
+        self.idle_at.get() != Some(now)
             || self.threads.are_working()
             || self.handle().metrics().global_queue_depth() > 0
     }
@@ -90,14 +92,34 @@ impl OwnRuntime {
         if self.threads.are_working() {
             std::thread::sleep(TICK);
         }
-        self.stepped_at.set(Some(Instant::now()));
+        let now = Instant::now();
         // A runtime with a task that has yielded is not idle, so it does not move its clock.
-        self.runtime.get().block_on(async {
+        let is_idle = self.runtime.get().block_on(async {
+            // This fires the timers.
+            yield_now().await;
             for _ in 0..PASSES_PER_STEP {
-                yield_now().await;
+                if run_ready_tasks().await == 0 {
+                    return true;
+                }
             }
+            false
         });
+        self.idle_at.set(is_idle.then_some(now));
     }
+}
+
+/// Polls each task that is ready, and returns their number.
+///
+/// No stable metric has that number, and waiting for `on_thread_park` would never end beside a task that spins. So an
+/// empty task joins the queue, and this counts the tasks that run before it.
+async fn run_ready_tasks() -> u64 {
+    let last = tokio::spawn(async {});
+    let mut polls = 0;
+    while !last.is_finished() {
+        yield_now().await;
+        polls += 1;
+    }
+    polls - 1
 }
 
 impl Threads {

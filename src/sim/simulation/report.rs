@@ -10,7 +10,7 @@ use tokio::time::Instant;
 use tracing::dispatcher::{Dispatch, with_default};
 
 use super::SEED_VARIABLE;
-use crate::rsm::audit::{Audit, Divergence, Findings, MAX_RECORDED_BYTES};
+use crate::rsm::audit::{Audit, Divergence, Findings};
 use crate::sim::cluster::Cluster;
 use crate::sim::journal::{self, Journal, MAX_WARNINGS};
 use crate::sim::logs;
@@ -29,11 +29,30 @@ This seed does NOT repeat: a second run went differently. The usual causes, in t
   * the order of a `HashMap` or `HashSet`; use a `BTreeMap` or `BTreeSet`
   * random numbers, such as UUIDs; draw them from `fastrand`, which follows the seed
   * `SystemTime` or `std::time::Instant`; use `Client::unix_time_ms` or `tokio::time::Instant`
+  * `Sleep::reset` in a task of `tokio::spawn`; create a new timer with `sleep_until`
   * threads, `spawn_blocking`, files or sockets
   * state that outlives a run, such as a static or a variable outside of the closure";
 
 const LEFT_BEHIND: &str =
     "If it passes alone, an earlier seed has left state in a static, a thread-local or an `ArbiterService`.";
+
+/// Words from tokio's panics, each with what such a panic means in a simulation.
+const HINTS: [(&str, &str); 2] = [
+    (
+        "`enable_io`",
+        "A simulation has no signals or sockets. In the place of `tokio::signal::ctrl_c()`, pass \
+         `quorate::sim::stop_requested()` to your service.",
+    ),
+    (
+        "context was found, but it is being shutdown",
+        "A timer has outlived the process that created it, and with it its runtime. Do not keep a `Sleep` or an \
+         `Interval` in state that a process shares with the test or with its next start; keep the deadline instead.",
+    ),
+];
+
+/// What stands before and after the ID of a task in the texts of tokio's `JoinError`.
+const AROUND_TASK_IDS: [(&str, &str); 4] =
+    [("Panic(Id(", ")"), ("Cancelled(Id(", ")"), ("task ", " panicked"), ("task ", " was cancelled")];
 
 /// Checks the seeds of one test. When it is dropped, it prints each warning once.
 pub(super) struct Reporter {
@@ -58,16 +77,18 @@ pub(super) struct Recorder {
     watch: RefCell<Option<Watch>>,
     /// The time and the hash of the trace.
     end: Cell<(Duration, u64)>,
+    start_over: Cell<Option<String>>,
 }
 
 /// How a run has ended.
 struct Run {
     outcome: Outcome,
     journal: Journal,
+    /// The paragraph that says why it has started over.
+    start_over: Option<String>,
 }
 
 /// What must be equal in two runs of a seed. Log lines need not be: they may have addresses or real times.
-#[derive(PartialEq, Eq)]
 struct Outcome {
     /// Why the run has failed, apart from its machines.
     cause: Option<String>,
@@ -75,6 +96,14 @@ struct Outcome {
     /// The hash of all steps of the replicas, and of the faults.
     trace: u64,
     machines: Findings,
+}
+
+impl Outcome {
+    fn is_like(&self, other: &Outcome) -> bool {
+        let Outcome { cause, at, trace, machines } = self;
+        cause.as_deref().map(without_task_ids) == other.cause.as_deref().map(without_task_ids)
+            && (at, trace, machines) == (&other.at, &other.trace, &other.machines)
+    }
 }
 
 impl Recorder {
@@ -86,6 +115,11 @@ impl Recorder {
         self.journal.begin(Instant::now() - cluster.watch().now());
         self.audit.start_over();
         forget_unsupervised();
+    }
+
+    /// Sets the paragraph of the report that says why the run has started over.
+    pub fn set_start_over(&self, text: Option<String>) {
+        self.start_over.set(text);
     }
 
     /// Ends the timeline. The clock must still be virtual.
@@ -142,6 +176,7 @@ impl Reporter {
             audit,
             watch: RefCell::default(),
             end: Cell::default(),
+            start_over: Cell::default(),
         };
         let played = {
             let _panics = PanicCollector::start();
@@ -153,28 +188,29 @@ impl Reporter {
         let machines = with_default(&Dispatch::none(), || recorder.audit.finish());
         let (at, trace) = recorder.end.get();
         let (at, cause) = journal.fatal_panic().map_or((at, played.err()), |(at, text)| (at, Some(text)));
-        Run { outcome: Outcome { cause, at, trace, machines }, journal }
+        Run {
+            outcome: Outcome { cause, at, trace, machines },
+            journal,
+            start_over: recorder.start_over.take(),
+        }
     }
 
     /// A program that is told of a divergence, as it would be in production, may be testing just that.
     fn passes(&self, Outcome { cause, machines, .. }: &Outcome) -> bool {
         let may_provoke = !self.is_strict && machines.snapshot_after_bytes.is_none();
-        cause.is_none() && machines.divergences.keys().all(|name| may_provoke && machines.told.contains(name))
+        cause.is_none()
+            && (!self.is_strict || machines.unchecked.is_empty())
+            && machines.divergences.keys().all(|name| may_provoke && machines.told.contains(name))
     }
 
-    fn note_warnings(&mut self, seed: u64, Run { outcome, journal }: &Run) {
+    fn note_warnings(&mut self, seed: u64, Run { outcome, journal, .. }: &Run) {
         let _journal = journal.enter();
         for name in outcome.machines.divergences.keys() {
             journal::warn(format!(
                 "a copy of the machine {name:?} has stopped with `Diverged`; `Simulation::strict` makes this a failure"
             ));
         }
-        if outcome.machines.is_partial {
-            let limit = MAX_RECORDED_BYTES >> 20;
-            journal::warn(format!(
-                "only the first {limit} MiB of the machines' states and commands were replayed"
-            ));
-        }
+        outcome.machines.warnings().into_iter().for_each(journal::warn);
         self.seeds += 1;
         for (key, text) in journal.take_warnings() {
             if self.warnings.len() < MAX_WARNINGS || self.warnings.contains_key(&key) {
@@ -183,19 +219,25 @@ impl Reporter {
         }
     }
 
-    fn report(&self, seed: u64, Run { outcome, journal }: &Run, again: &Outcome) -> String {
+    fn report(&self, seed: u64, Run { outcome, journal, start_over }: &Run, again: &Outcome) -> String {
         let Outcome { cause, at, trace, machines } = outcome;
         let divergences =
             machines.divergences.iter().take(MAX_WARNINGS).map(|(name, found)| describe(name, *found));
-        let causes: Vec<String> = cause.iter().cloned().chain(divergences).collect();
+        let unchecked = machines.unchecked.values().take(MAX_WARNINGS).cloned();
+        let causes: Vec<String> = cause.iter().cloned().chain(divergences).chain(unchecked).collect();
         let mut parts =
             vec![format!("seed {seed} failed at {:.3} s: {}", at.as_secs_f64(), causes.join("\n\nAlso, "))];
+        let hints =
+            HINTS.iter().filter(|(words, _)| cause.as_ref().is_some_and(|cause| cause.contains(words)));
+        parts.extend(hints.map(|(_, hint)| (*hint).to_owned()));
+        parts.extend(start_over.clone());
         parts.extend(machines.snapshot_after_bytes.map(|bytes| {
             format!("With this seed, the snapshot of a machine is due after {bytes} bytes of log.")
         }));
         parts.extend(Some(journal.text()).filter(|text| !text.is_empty()));
         let is_random = |found: &Divergence| !matches!(found, Divergence::Snapshot(_));
-        parts.push(if again == outcome {
+        let repeats = again.is_like(outcome);
+        parts.push(if repeats {
             format!("A second run failed in the same way (trace {trace:016x}). {}", advice(seed))
         } else if machines.divergences.values().any(is_random) {
             let result = if self.passes(again) { "passed" } else { "failed in another way" };
@@ -205,9 +247,9 @@ impl Reporter {
                 advice(seed)
             )
         } else {
-            NOT_REPEATED.to_owned()
+            format!("{NOT_REPEATED}\n\nThe failure may take several attempts. {}", advice(seed))
         });
-        if self.seeds > 0 && again == outcome {
+        if self.seeds > 0 && repeats {
             parts.push(LEFT_BEHIND.to_owned());
         }
         parts.join("\n\n")
@@ -238,8 +280,8 @@ fn draw_snapshot_threshold(seed: u64) -> Option<u64> {
 fn describe(name: &str, divergence: Divergence) -> String {
     let explanation = match divergence {
         Divergence::Apply(position) => format!(
-            "the same commands lead to different states after command {position}; `apply` must not use the order of a \
-             `HashMap` or `HashSet`, clocks, random numbers or shared variables"
+            "the same commands lead to different states or replies after command {position}; `apply` must not use the \
+             order of a `HashMap` or `HashSet`, clocks, random numbers or shared variables"
         ),
         Divergence::Snapshot(position) => format!(
             "a copy that was restored from a snapshot differs after command {position}; serialize every field that \
@@ -251,6 +293,17 @@ fn describe(name: &str, divergence: Divergence) -> String {
         ),
     };
     format!("the machine {name:?} diverges: {explanation}")
+}
+
+/// tokio numbers the tasks of all runtimes with one counter, so their IDs differ between two runs of a seed.
+fn without_task_ids(text: &str) -> String {
+    AROUND_TASK_IDS.iter().fold(text.to_owned(), |text, (before, after)| {
+        let pieces = text.split_inclusive(before).map(|piece| {
+            let rest = piece.trim_start_matches(|character: char| character.is_ascii_digit());
+            if rest.starts_with(after) { rest } else { piece }
+        });
+        pieces.collect()
+    })
 }
 
 /// The test harness names the thread after the test.

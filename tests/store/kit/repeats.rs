@@ -227,6 +227,22 @@ fn a_task_that_never_waits_fails_with_its_seed() {
 }
 
 #[test]
+fn the_id_of_a_task_does_not_make_a_failure_look_random() {
+    for (aborts, displays) in [(false, false), (false, true), (true, false), (true, true)] {
+        let report = report_of(Simulation::new().seeds(0..1).nodes(1), async |_| {
+            let task = tokio::spawn(async { panic!("out of tea") });
+            if aborts {
+                task.abort();
+            }
+            let error = task.await.unwrap_err();
+            assert!(!displays, "{error}");
+            assert!(displays, "{error:?}");
+        });
+        assert_has(&report, &["failed in the same way"]);
+    }
+}
+
+#[test]
 fn a_run_that_hangs_in_real_time_names_its_seed_and_process_and_may_still_pass() {
     if std::env::var_os(CHILD).is_some() {
         return Simulation::new().nodes(1).run(async |cluster| {
@@ -263,5 +279,7 @@ fn a_failure_that_does_not_repeat_is_reported_with_the_usual_causes() {
             assert!(runs.get() > 1 && !fails_again, "it is broken");
         });
         assert_has(&report, &["seed 0 failed", "it is broken", "does NOT repeat", "biased", "HashMap"]);
+        assert_has(&report, &["Sleep::reset", "QUORATE_SEED=0 cargo test"]);
+        assert!(!report.contains("started over"), "{report}");
     }
 }

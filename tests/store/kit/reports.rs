@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use actix_supervision::{Child, FutureActor, Tree};
 use parking_lot::Mutex;
-use quorate::sim::{Process, Simulation, TestCluster};
+use quorate::sim::{Process, Simulation, TestCluster, stop_requested};
 use tracing::{Instrument, Level, Span};
 
 use super::{assert_has, pause, report_of};
@@ -21,13 +21,18 @@ fn simulation() -> Simulation {
 }
 
 /// Runs the current test in a new process, and returns its standard error. In that process, it runs `child`.
-fn in_new_process(child: impl FnOnce()) -> Option<String> {
+pub(super) fn in_new_process(child: impl FnOnce()) -> Option<String> {
+    in_new_process_with(&[], child)
+}
+
+/// Like [`in_new_process`], with options for the test harness.
+fn in_new_process_with(options: &[&str], child: impl FnOnce()) -> Option<String> {
     if std::env::var_os(CHILD).is_some() {
         child();
         return None;
     }
     let mut command = Command::new(std::env::current_exe().unwrap());
-    command.args(["--exact", std::thread::current().name().unwrap()]).env(CHILD, "1");
+    command.args(["--exact", std::thread::current().name().unwrap()]).args(options).env(CHILD, "1");
     let output = command.env_remove("QUORATE_SEED").env_remove("RUST_TEST_NOCAPTURE").output().unwrap();
     let text = |bytes| String::from_utf8(bytes).unwrap();
     let stdout = text(output.stdout);
@@ -84,6 +89,56 @@ fn a_strict_test_fails_at_the_first_real_panic() {
         &["failed at 12.", panic, "Timeline:", "app: INFO sweeping", panic, "in the same way"],
     );
     assert_eq!(report.matches("sweeping").count(), 1, "{report}");
+}
+
+#[test]
+fn a_strict_run_ends_with_the_panic() {
+    let went_on = Cell::new(false);
+    report_of(simulation().strict(), async |cluster| {
+        wait_for_panics(cluster).await;
+        went_on.set(true);
+    });
+    assert!(!went_on.get());
+}
+
+#[test]
+fn a_report_begins_with_the_first_panic_and_says_why_the_run_was_started_over() {
+    let report = report_of(simulation(), async |cluster| {
+        let program = async |_| tokio::spawn(async { assert_eq!("tea", "", "out of tea") }).await.unwrap();
+        cluster.process("service", program).finished().await;
+    });
+    let parts = [
+        " s: in the process service, a task panicked at tests/store/kit/reports.rs",
+        "out of tea",
+        "After that: service panicked",
+        "started over, because service called `tokio::spawn`",
+        "7 days ahead",
+        "Timeline:",
+        "failed in the same way",
+        "QUORATE_SEED=0",
+    ];
+    assert_has(&report, &parts);
+}
+
+#[test]
+fn a_passing_test_prints_a_stop_that_hangs_but_not_the_errors_of_its_programs() {
+    let child = || {
+        simulation().run(async |cluster| {
+            let fails = Cell::new(true);
+            let flaky = async move |_| if fails.take() { Err("not yet") } else { Ok(()) };
+            let clean = cluster.process("clean", async |_| stop_requested().await);
+            let stuck = cluster.process("stuck", async |_| {
+                stop_requested().await;
+                pending::<()>().await
+            });
+            cluster.process("flaky", flaky).finished().await;
+            clean.stop().await;
+            stuck.stop().await;
+        });
+    };
+    let Some(printed) = in_new_process_with(&["--nocapture"], child) else { return };
+    assert_eq!(printed.lines().count(), 1, "{printed}");
+    assert_has(&printed, &["stuck has called `stop_requested`, but had to be killed"]);
 }
 
 #[test]
