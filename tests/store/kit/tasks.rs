@@ -2,16 +2,18 @@
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
-use std::future::pending;
+use std::future::{pending, poll_fn};
 use std::process::Command;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::task::Poll;
 use std::time::Duration;
 
 use actix::{Actor, Arbiter, AsyncContext, Context, Handler, Message, Supervised, System};
 use quorate::sim::{Simulation, TestCluster};
 use quorate::{Client, Error};
+use tokio::runtime::Handle;
 use tokio::sync::{mpsc, oneshot};
 use tokio::task::{spawn_blocking, spawn_local, yield_now};
 use tokio::time::{Instant, timeout};
@@ -209,7 +211,88 @@ fn a_panic_in_a_task_of_tokio_fails_the_test() {
         };
         cluster.process("service", program).finished().await;
     });
-    assert_has(&report, &["a task panicked at", "out of tea", "failed in the same way"]);
+    assert_has(
+        &report,
+        &["in the process service, a task panicked at", "out of tea", "failed in the same way"],
+    );
+}
+
+#[test]
+fn spawned_tasks_work_off_their_queues_in_no_virtual_time() {
+    simulation().run(async |cluster| {
+        let program = async |_| {
+            let began = Instant::now();
+            let drain = |messages: u32| {
+                let (sender, mut receiver) = mpsc::unbounded_channel();
+                (0..messages).for_each(|message| sender.send(message).unwrap());
+                tokio::spawn(async move {
+                    pause(10).await;
+                    while receiver.recv().await.is_some() {}
+                    for _ in 0..messages / 100 {
+                        yield_now().await;
+                    }
+                })
+            };
+            for task in [100_000, 0, 5000].map(drain) {
+                task.await.unwrap();
+            }
+            assert_eq!(began.elapsed(), Duration::from_millis(10));
+        };
+        cluster.process("service", program).finished().await;
+    });
+}
+
+/// Unlike with `yield_now`, the task is ready again at once.
+async fn wake_and_yield() {
+    let mut has_yielded = false;
+    poll_fn(|context| {
+        context.waker().wake_by_ref();
+        if std::mem::replace(&mut has_yielded, true) { Poll::Ready(()) } else { Poll::Pending }
+    })
+    .await
+}
+
+/// So it fails like a local one, by the count of the test's rounds at one instant.
+#[test]
+fn a_spawned_task_that_never_waits_holds_up_time_but_not_the_test() {
+    for wakes_itself in [false, true] {
+        simulation().run(async |cluster| {
+            let (spins, mut spun) = mpsc::unbounded_channel();
+            let spinner = cluster.process("spinner", async move |_| {
+                let spins = spins.clone();
+                let spin = async move {
+                    while spins.send(Instant::now()).is_ok() {
+                        if wakes_itself {
+                            wake_and_yield().await;
+                        } else {
+                            yield_now().await;
+                        }
+                    }
+                };
+                tokio::spawn(spin).await
+            });
+            let began = spun.recv().await;
+            for _ in 0..1000 {
+                assert_eq!(spun.recv().await, began);
+            }
+            spinner.kill().await;
+        });
+    }
+}
+
+#[test]
+fn a_timer_that_outlives_its_process_is_explained() {
+    let report = report_of(simulation(), async |cluster| {
+        let timer = Rc::new(RefCell::new(None));
+        let shared = timer.clone();
+        let program = async move |_| {
+            tokio::spawn(async {});
+            shared.replace(Some(Box::pin(tokio::time::sleep(Duration::from_secs(1)))));
+        };
+        cluster.process("service", program).finished().await;
+        timer.take().unwrap().await;
+    });
+    assert_has(&report, &["A timer has outlived the process"]);
 }
 
 #[test]
@@ -257,7 +340,7 @@ fn only_a_process_that_calls_tokio_spawn_makes_a_seed_start_over_and_its_task_ru
 }
 
 #[test]
-fn a_test_that_passes_warns_of_threads() {
+fn a_test_that_passes_warns_of_what_escapes_from_a_process() {
     if std::env::var_os(CHILD).is_some() {
         return Simulation::new().seeds(0..1).nodes(1).run(async |cluster| {
             cluster.process("hasher", async |_| spawn_blocking(|| ()).await).finished().await;
@@ -267,6 +350,11 @@ fn a_test_that_passes_warns_of_threads() {
             pause(100).await;
             std::thread::spawn(|| sender.send(())).join().unwrap().unwrap();
             waiter.finished().await;
+            let handle = Handle::current();
+            cluster.process("guest", async move |_| handle.spawn(pause(10)).await).finished().await;
+            cluster.process("host", async |_| Handle::current().spawn(pause(10)).await).finished().await;
+            cluster.process("stopper", async |_| assert!(Arbiter::current().stop())).finished().await;
+            cluster.process("successor", async |_| ()).finished().await;
         });
     }
     let mut child = Command::new(std::env::current_exe().unwrap());
@@ -274,6 +362,11 @@ fn a_test_that_passes_warns_of_threads() {
     let text = String::from_utf8(output.stderr).unwrap();
     assert!(output.status.success(), "{text}");
     assert_has(&text, &["hasher has called `spawn_blocking`", "waiter is woken by another thread"]);
+    assert_has(
+        &text,
+        &["guest has spawned a task through a `Handle`", "stopper has stopped `Arbiter::current()`"],
+    );
+    assert!(!text.contains("host has") && !text.contains("successor"), "{text}");
 }
 
 /// Acknowledges a mail by deleting it from the outbox, and sends it from a task. The wrong mailer deletes it first.
