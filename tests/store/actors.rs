@@ -76,7 +76,8 @@ fn a_client_keeps_its_lock_when_its_clerk_crashes() {
 #[test]
 fn a_wrong_path_is_answered_with_the_right_ones() {
     let test = async |cluster: TestCluster| cluster.crash_actor(NodeId(1), "raft").await;
-    let panic = catch_unwind(|| Simulation::new().strict().seeds(0..1).run(test)).expect_err("there is no such actor");
+    let panic = catch_unwind(|| Simulation::new().strict().seeds(0..1).run(test))
+        .expect_err("there is no such actor");
     let report = panic.downcast_ref::<String>().expect("a report is a string");
     assert!(report.contains("no running actor at raft") && report.contains(OF_A_REPLICA[0]), "{report}");
 }
