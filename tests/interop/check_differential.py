@@ -117,6 +117,11 @@ class Server:
         response = connection.getresponse()
         return {"status": response.status, **normalize(json.load(response))}
 
+    def catch_up_for(self, watch: Json, address: str, reader: str = "") -> None:
+        """A watch with a start revision has the revision of its member in its header, and a follower may be behind."""
+        if int(watch.get("start_revision", 0)):
+            self.call(self.addresses.index(address), "kv/range", {"key": encode(b"a")}, reader)
+
 
 class Etcd(Server):
     def call(self, turn: int, path: str, request: Json, user: str = "") -> Json:
@@ -343,7 +348,9 @@ class Comparison:
     def watch(self, request: Json) -> None:
         self.counts["requests"] += 1
         wanted = Watcher(self.etcd.addresses[0], request)
-        found = Watcher(self.generator.random.choice(self.quorate.addresses), request)
+        address = self.generator.random.choice(self.quorate.addresses)
+        self.quorate.catch_up_for(request, address)
+        found = Watcher(address, request)
         self.require_equal(f"watch {request}", wanted.created, found.created)
         self.watchers.append((wanted, found, request, self.generator.compacted))
         if wanted.created.get("canceled"):
@@ -519,6 +526,7 @@ class LoginComparison(Comparison):
             self.compare_native_port(user)
         elif path == "watch":
             is_checked = user in self.valid and request.get("range_end") != encode(b"\0")
+            self.quorate.catch_up_for(request, self.quorate.addresses[-1], admin)
             self.watch_as(user if is_checked else admin, request)
         elif path == "members":
             self.change_members(admin if draws.chance(0.7) else user, admin)
