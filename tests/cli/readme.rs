@@ -16,7 +16,7 @@ use common::{Cluster, Reserved, project_file, signal, tail};
 
 use super::examples::has_msgpack;
 use quorate::logic::ids::NodeId;
-use quorate::node::config::Config;
+use quorate::node::config::{Config, HttpApi};
 use quorate::node::exit;
 
 /// The time limit for every wait. Commands that only read are repeated until then, because an election may be under
@@ -379,6 +379,8 @@ fn up_prints_what_the_tutorial_shows() {
 fn the_other_local_configurations_only_enable_fault_injection_or_jobs() {
     let mut chaos = Config::load(&project_file("config/chaos.toml")).expect("it is good");
     assert!(chaos.chaos.enabled && chaos.mapreduce.enabled);
+    assert_eq!(chaos.http_api.api, HttpApi::Write, "the README goes on to use it");
+    chaos.http_api.api = HttpApi::Off;
     chaos.chaos.enabled = false;
     chaos.mapreduce.enabled = false;
     assert_eq!(chaos, Config::local());
