@@ -135,14 +135,19 @@ pub(super) async fn add_site(
     site: &Site,
     is_learner: bool,
 ) {
-    let others = members.iter().map(|listed| (listed.site.name.clone(), listed.member.peer_urls.clone()));
-    let members = others.chain([(site.name.clone(), site.peer_urls())]).collect();
-    site.install(Bootstrap { members, cluster_exists: true, ..Bootstrap::default() });
+    install_members(site, members);
     let request = MemberAddRequest { peer_urls: site.peer_urls(), is_learner };
     let call = format!("MemberAdd {} (learner: {}) at {}", site.name, request.is_learner, asked.name);
     let outcome = shared.call::<MemberAddResponse>(asked, Method::MemberAdd, &request, PATIENCE).await;
     report(shared, call, &outcome);
     site.start();
+}
+
+/// Gives a site the flags with which it joins these members.
+fn install_members(site: &Site, members: &[Listed<'_>]) {
+    let others = members.iter().map(|listed| (listed.site.name.clone(), listed.member.peer_urls.clone()));
+    let members = others.chain([(site.name.clone(), site.peer_urls())]).collect();
+    site.install(Bootstrap { members, cluster_exists: true, ..Bootstrap::default() });
 }
 
 /// Moves a member to another port, which may be only its second URL.
@@ -180,8 +185,15 @@ pub(super) async fn repair(shared: &Shared) -> Result<(), Broken> {
         let members = survey::list(shared, shared.choose(shared.running())?).await?;
         // A member that has not started may know only members that are gone.
         for listed in members.iter().filter(|it| it.site.is_in_service() && !it.member.name.is_empty()) {
-            listed.site.start();
-            survey::get(shared, listed.site, "/readyz?exclude=non_learner").await?;
+            let site = listed.site;
+            let is_known = |other: &Listed<'_>| other.site.name != site.name && site.can_find(other.site);
+            // So may one whose first start was cut short. The operator then updates its flags.
+            if !site.has_map() && !members.iter().any(is_known) && members.len() > 1 {
+                site.crash();
+                install_members(site, &members);
+            }
+            site.start();
+            survey::get(shared, site, "/readyz?exclude=non_learner").await?;
         }
         Some(())
     };

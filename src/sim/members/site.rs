@@ -101,6 +101,11 @@ impl Site {
         listed.is_some_and(|urls| urls.iter().any(|url| other.peer_urls().contains(url)))
     }
 
+    /// Whether it has stored a map, and so no longer needs its flags to find the cluster.
+    pub(super) fn has_map(&self) -> bool {
+        self.host.machine.files.map().is_some()
+    }
+
     pub(super) fn is_spare(&self) -> bool {
         self.flags.borrow().is_none()
     }
