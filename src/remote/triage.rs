@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// The queue is cut after this many late asks, each of which started after the one before was given up. So a caller
-/// that drops many asks at once counts once.
+/// The number of late asks after which the queue is cut. An ask counts only if it started after the previous late ask
+/// was given up, so a caller that drops many asks at once counts once.
 const STRIKES: u32 = 3;
 /// The count begins again when this many asks have started for each late one, up to `MAX_CALM_STARTS`.
 const CALM_STARTS: u32 = 8;

@@ -82,7 +82,7 @@ impl Findings {
 pub(crate) enum Divergence {
     /// The same commands have led to another state or reply.
     Apply(u64),
-    /// They do that only if a snapshot is restored between them.
+    /// The results of the same commands differ only if a snapshot is restored between the commands.
     Snapshot(u64),
     /// A copy has stopped at the snapshot of another.
     Stopped(u64),

@@ -30,9 +30,9 @@ const PASSES_PER_STEP: u32 = 2;
 
 const MAX_ATTEMPTS: u32 = 10_000;
 
-/// Each attempt is preceded by rehearsals, which fill the caches and measure how long a build takes.
-const REHEARSALS: u32 = 5;
-const REHEARSAL_TIME: Duration = Duration::from_micros(20);
+/// Each attempt is preceded by trial builds, which fill the caches and measure how long a build takes.
+const TRIAL_BUILDS: u32 = 5;
+const TRIAL_BUILD_TIME: Duration = Duration::from_micros(20);
 
 /// A sleep may end late, so it ends this long before an attempt.
 const WAKING_TIME: Duration = Duration::from_micros(200);
@@ -174,11 +174,11 @@ fn build_in_phase(builder: &mut Builder, origin: Instant, attempt: u32) -> Optio
     let earliest = RealInstant::now() + WAKING_TIME;
     let target = earliest + TICK - Duration::from_nanos(phase(earliest) as u64);
     std::thread::sleep(target - earliest);
-    let rehearse = |number| {
-        let at = target - REHEARSAL_TIME * number;
+    let delay_of_trial = |number| {
+        let at = target - TRIAL_BUILD_TIME * number;
         build_at(builder, at).1 - at
     };
-    let mut delays: Vec<Duration> = (1..=REHEARSALS).rev().map(rehearse).collect();
+    let mut delays: Vec<Duration> = (1..=TRIAL_BUILDS).rev().map(delay_of_trial).collect();
     delays.sort_unstable();
     // Without some scatter, a regular machine could miss by the same few nanoseconds each time.
     let scatter = Duration::from_nanos((attempt % 16).into());

@@ -111,7 +111,7 @@ impl Round {
 }
 
 impl Call {
-    /// Answers `GET /page/deleted`. It sends no values, because they may be secrets that were deleted on purpose.
+    /// Answers `GET /page/deleted`. It sends no values, because they may be secrets that were deleted deliberately.
     pub(super) async fn deleted(self) -> Result<Response, Error> {
         self.parameters.allow(&["prefix", "from"])?;
         let _turn = self.state.listings.acquire().await;

@@ -45,11 +45,11 @@ pub(crate) fn is_fall(from: u64, to: u64) -> bool {
 /// What the number of keys has done since a fall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sequel {
-    /// It has stayed at half of the peak or below.
+    /// The number has stayed at half of the peak or below.
     Low,
-    /// It has risen above that. The lost keys may be back, or others may have come.
+    /// The number has risen above half of the peak. The lost keys may be back, or others may have come.
     Risen,
-    /// It has risen and fallen again, so the backups are no longer spared.
+    /// The number has risen and fallen again, so the backups are no longer spared.
     Replaced,
 }
 

@@ -43,7 +43,7 @@ pub(crate) enum Kept {
     Leased,
     /// It belongs to a replicated machine or an actor.
     Managed,
-    /// It records the runs of a job that succeeds once in each period. An earlier state would make the job run again.
+    /// The key records the runs of a periodic job. An earlier state would make the job run again.
     Once,
 }
 

@@ -20,7 +20,7 @@ const DELETED_BYTES: u64 = 16 << 20;
 /// The condition of a write.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Guard {
-    /// That of the plan.
+    /// The condition that the plan has for the key.
     Planned,
     /// The key is absent, and has not changed after this revision, up to which the trail has no deletion of it.
     Followed(Revision),
