@@ -98,6 +98,7 @@ use std::process::ExitCode;
 use clap::error::ErrorKind;
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use serde_json::json;
+use tracing::Level;
 
 #[doc(hidden)]
 pub use self::{
@@ -106,7 +107,7 @@ pub use self::{
 };
 use crate::compat::commands::{self, Translation};
 use crate::node::exit::{self, Failure};
-use crate::node::process::logging;
+use crate::node::process::{journal, logging, notify};
 
 pub use batch::parse as parse_batch;
 #[doc(hidden)]
@@ -317,6 +318,10 @@ fn handle_parse_error(error: &clap::Error) -> u8 {
         let failure = Failure::usage(text.strip_prefix("error: ").unwrap_or(&text).trim_end());
         return report(&failure, true);
     }
+    if error.use_stderr() && journal::receives(&std::io::stderr()) {
+        let _ = journal::print(Level::ERROR, error.to_string().trim_end());
+        return exit::USAGE;
+    }
     match error.print().map_err(output::failed) {
         // Help and version go to standard output. A failure to write to standard error cannot be reported.
         Err(failure) if !error.use_stderr() => report(&failure, false),
@@ -418,8 +423,8 @@ fn report(failure: &Failure, json: bool) -> u8 {
     }
     if !json || writeln!(std::io::stdout(), "{}", output::printable_json(error.to_string())).is_err() {
         // If standard error is closed, too, the failure cannot be reported.
-        let _ =
-            writeln!(std::io::stderr(), "quorate: {}", text::printable(&failure.message, text::Keep::Lines));
+        let message = text::printable(&failure.message, text::Keep::Lines);
+        let _ = journal::print(Level::ERROR, &format!("quorate: {message}"));
     }
     failure.code
 }
@@ -427,6 +432,7 @@ fn report(failure: &Failure, json: bool) -> u8 {
 /// Reports a failure without blocking on a reader that has stalled.
 fn report_with_timeout(failure: Failure, json: bool) -> u8 {
     let code = failure.code;
+    notify::ending(&failure.message);
     let (sender, done) = std::sync::mpsc::channel();
     let work = move || sender.send(report(&failure, json));
     if std::thread::Builder::new().name("report".to_owned()).spawn(work).is_ok() {

@@ -6,11 +6,14 @@ use std::sync::OnceLock;
 
 use serde::Serialize;
 use serde_json::Value;
+use tracing::Level;
 
 use super::text::{Keep, counted, escape, printable};
 use crate::compat::commands::Fields;
 use crate::logic::kv::op::OpResult;
 use crate::node::exit::{self, Failure};
+use crate::node::machine::sandbox;
+use crate::node::process::journal;
 
 /// The fields that earlier releases had in the JSON output of the running command.
 pub(super) static OLD_FIELDS: OnceLock<Fields> = OnceLock::new();
@@ -103,7 +106,7 @@ pub(super) fn printable_json(json: String) -> String {
 /// Prints a warning.
 pub(super) fn warn(text: impl std::fmt::Display) {
     // A failure to print must not fail the command.
-    let _ = writeln!(io::stderr(), "warning: {}", printable(&text.to_string(), Keep::Lines));
+    let _ = journal::print(Level::WARN, &format!("warning: {}", printable(&text.to_string(), Keep::Lines)));
 }
 
 /// Prints a remark beside the results.
@@ -113,7 +116,7 @@ pub(super) fn note(text: impl std::fmt::Display) {
 
 /// The failure to write a file or directory.
 pub(super) fn unwritable(path: &Path, error: &io::Error) -> Failure {
-    Failure::unavailable(format!("cannot write {}: {error}", path.display()))
+    Failure::unavailable(format!("cannot write {}: {}", path.display(), sandbox::explain(error)))
 }
 
 /// Converts an error of standard output. A closed pipe (`| head`) gets its own exit code, which is not reported.

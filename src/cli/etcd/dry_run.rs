@@ -4,6 +4,7 @@ use std::path::Path;
 
 use super::given::Given;
 use super::translate::{Member, translate};
+use super::unit::purge_warning;
 use crate::cli::text::counted;
 use crate::logic::capacity::size_text;
 use crate::net::transport::TcpTransport;
@@ -31,6 +32,7 @@ pub(super) fn run(mut given: Given, places: &Places, snapshot: Option<&Path>) ->
     let mut report = Report::default();
     let member = report.unless_refused(translate(&mut given));
     report.lines.extend(given.ignored.iter().map(|origin| format!("ignored: {origin}")));
+    given.warnings.extend(purge_warning(&places.data_dir));
     report.lines.extend(given.warnings.iter().map(|warning| format!("warning: {warning}")));
     // Self-signed certificates exist only after the first start.
     if let Some(member) = member.as_ref().filter(|member| member.self_signed.is_empty()) {

@@ -6,15 +6,24 @@ use std::io::{self, Write};
 use super::given::Given;
 use crate::node::config::LogConfig;
 use crate::node::exit::Failure;
-use crate::node::process::logging;
+use crate::node::machine::sandbox;
+use crate::node::process::journal;
+use crate::node::process::logging::{self, Decoration};
 
-struct Outputs(Vec<Box<dyn Write + Send>>);
+struct Output {
+    stream: Box<dyn Write + Send>,
+    is_journal: bool,
+}
+
+/// Takes lines with priorities, which only the journal gets.
+struct Outputs(Vec<Output>);
 
 impl Write for Outputs {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        for output in &mut self.0 {
+        let plain = journal::without_priority(bytes);
+        for Output { stream, is_journal } in &mut self.0 {
             // A full disk or a closed pipe must not end the other outputs.
-            let _ = output.write_all(bytes).and_then(|()| output.flush());
+            let _ = stream.write_all(if *is_journal { bytes } else { &plain }).and_then(|()| stream.flush());
         }
         Ok(bytes.len())
     }
@@ -36,15 +45,22 @@ pub(super) fn init(given: &Given, config: &LogConfig) -> Result<(), Failure> {
     if names.iter().all(|name| name == "stderr") {
         return logging::init(config);
     }
-    let open = |name: &String| -> Result<Box<dyn Write + Send>, Failure> {
+    let open = |name: &String| -> Result<Output, Failure> {
         Ok(match name.as_str() {
-            "stderr" => Box::new(io::stderr()),
-            "stdout" => Box::new(io::stdout()),
+            "stderr" => {
+                Output { stream: Box::new(io::stderr()), is_journal: journal::receives(&io::stderr()) }
+            }
+            "stdout" => {
+                Output { stream: Box::new(io::stdout()), is_journal: journal::receives(&io::stdout()) }
+            }
             path => {
                 let file = OpenOptions::new().create(true).append(true).open(path);
-                Box::new(file.map_err(|error| given.invalid(flag, format!("cannot open {path}: {error}")))?)
+                let invalid =
+                    |error| given.invalid(flag, format!("cannot open {path}: {}", sandbox::explain(&error)));
+                Output { stream: Box::new(file.map_err(invalid)?), is_journal: false }
             }
         })
     };
-    logging::init_with(config, Box::new(Outputs(names.iter().map(open).collect::<Result<_, _>>()?)), false)
+    let outputs = Outputs(names.iter().map(open).collect::<Result<_, _>>()?);
+    logging::init_with(config, Box::new(outputs), Decoration::Priorities)
 }

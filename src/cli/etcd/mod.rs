@@ -4,7 +4,8 @@
 //!   the environment; `yaml.rs`: from a file.
 //! * `translate.rs`: turns them into the configuration of a node. `urls.rs`: its addresses and the other members.
 //!   `tls.rs`: its certificates. `access.rs`: its other restrictions. `log.rs`: where its log goes.
-//! * `tasks.rs`: what an operator does before and after a swap. `dry_run.rs`: the first of these.
+//! * `tasks.rs`: what an operator does before and after a swap. `dry_run.rs`: the first of these. `unit.rs`:
+//!   finds the settings for them under systemd.
 //!
 //! Scripts and service managers read the output and the exit code, so the rules for other commands do not apply.
 
@@ -16,6 +17,7 @@ mod log;
 mod tasks;
 mod tls;
 mod translate;
+mod unit;
 mod urls;
 mod yaml;
 
@@ -48,6 +50,7 @@ Instead of running a member, with the same flags:
   dry-run [SNAPSHOT]   says what a takeover would refuse, ignore and need; etcd may be running
   clean-up             deletes the files of etcd that Quorate has taken over
   export FILE          writes the data of a stopped member as a snapshot for etcdutl
+If the flags lead to no data directory, these use the settings of quorate-etcd.service or etcd.service.
 
 Member:
   --name default   --data-dir NAME.etcd   --wal-dir DIR   --config-file YAML   --version
@@ -144,6 +147,7 @@ impl Args {
             let member = translate::translate(&mut given)?;
             Ok(settings_of(&given, &member))
         })?;
+        given.warnings.extend(unit::purge_warning(&member.places.data_dir));
         for warning in &given.warnings {
             tracing::warn!("{warning}");
         }

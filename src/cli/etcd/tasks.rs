@@ -1,10 +1,13 @@
 //! The tasks around a swap. Each is a word before etcd's flags, so that it finds the files as the member does.
 
-use std::path::PathBuf;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
 
 use super::given::Given;
 use super::translate::places_of;
+use super::unit::{Unit, purge_warning};
 use super::{dry_run, print_text};
+use crate::cli::output;
 use crate::node::exit::Failure;
 use crate::node::maintenance::{export, takeover};
 
@@ -32,12 +35,29 @@ impl Task {
         Ok((Some(task), &words[length..]))
     }
 
+    /// Returns the words that name this task in any working directory.
+    fn words(&self) -> Vec<OsString> {
+        let absolute = |file: &Path| std::path::absolute(file).unwrap_or_else(|_| file.to_owned()).into();
+        match self {
+            Task::DryRun(None) => vec!["dry-run".into()],
+            Task::DryRun(Some(file)) => vec!["dry-run".into(), absolute(file)],
+            Task::CleanUp => vec!["clean-up".into()],
+            Task::Export(file) => vec!["export".into(), absolute(file)],
+        }
+    }
+
     pub(super) fn run(self, given: Given) -> Result<u8, Failure> {
+        // A snapshot without settings need not have anything to do with this machine.
+        let is_of_member = !matches!(self, Task::DryRun(Some(_))) || given.effective().next().is_some();
+        if is_of_member && let Some(unit) = Unit::completing(&given)? {
+            return Err(unit.run(self.words()));
+        }
         let places = places_of(&given)?;
         match self {
             Task::DryRun(snapshot) => report(dry_run::run(given, &places, snapshot.as_deref())),
             Task::CleanUp => {
                 let had_files = takeover::clean_up(&places)?;
+                purge_warning(&places.data_dir).into_iter().for_each(output::warn);
                 let done = if had_files { "deleted the" } else { "found no" };
                 print_text(&format!("{done} files of etcd in {}", places.data_dir.display()))
             }

@@ -22,6 +22,7 @@ use std::path::{Component, Path, PathBuf};
 use serde::{Deserialize, Serialize};
 
 use super::environment::NodeFiles;
+use super::sandbox;
 use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::ids::NodeId;
 use crate::node::exit::{DAMAGED, Failure, OUTDATED, REMOVED};
@@ -58,6 +59,9 @@ fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Fail
     let path = path.display().to_string();
     move |error| match error.kind() {
         // Retrying does not help.
+        ReadOnlyFilesystem if sandbox::is_under_systemd() => {
+            Failure::usage(format!("cannot {action} {path}: {}", sandbox::explain(&error)))
+        }
         NotADirectory | NotFound | ReadOnlyFilesystem => Failure::usage(format!(
             "cannot {action} {path}: {error}; set data_dir (or --data) to a directory that this user can write to"
         )),

@@ -5,6 +5,7 @@
 //!   `metadata`: its small files, as the scrub remembers them.
 //! * [`resources`]: the disk, memory and file descriptors of the machine. `sizing`: the limits that follow from them.
 //! * `threads`: the threads for shards and connections.
+//! * `volume`: whether the data directory is on its volume. `sandbox`: what a systemd unit forbids.
 
 pub(super) mod disk;
 pub mod environment;
@@ -13,6 +14,7 @@ pub mod identity;
 pub(super) mod metadata;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod resources;
+pub(crate) mod sandbox;
 pub(crate) mod sizing;
 pub(super) mod threads;
 pub(crate) mod volume;

@@ -31,6 +31,7 @@ use crate::node::config::Config;
 use crate::node::exit::{Failure, no_thread};
 use crate::node::machine::sizing::Sizing;
 use crate::node::process::member::Bootstrap;
+use crate::node::process::notify;
 use crate::node::process::run::unless_stopped;
 
 /// The log target, which users filter by.
@@ -89,6 +90,7 @@ async fn take_over(
     transport: &Arc<dyn Transport>,
 ) -> Result<(), Failure> {
     tracing::info!(target: LOG, "reading the data of etcd in {}", files.member.display());
+    notify::working("reading the data of etcd");
     let reading = files.clone();
     let data = blocking(move || reading.read()).await?;
     for warning in &data.warnings {

@@ -8,6 +8,7 @@ use actix::System;
 
 use super::damaged::{DamagedNode, Healed, NotHealed, connections, founds_alone};
 use super::listen::avoid_loopback;
+use super::notify;
 use super::run::{stop_signal, unless_stopped};
 use crate::logic::cluster::HealError;
 use crate::logic::ids::NodeId;
@@ -45,6 +46,7 @@ pub(super) fn run_and_heal(
         let dir = DistrustedDir::lock(&path)?;
         let unix_ms = UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64;
         let node = DamagedNode::new(config, founder, dir.owner(), &files, &failure, random_store(), unix_ms);
+        notify::waiting(format!("waiting for a majority of the other nodes to heal this one: {failure}"));
         let waiting = async {
             tokio::select! {
                 biased;
@@ -56,6 +58,7 @@ pub(super) fn run_and_heal(
         match System::new().block_on(waiting)? {
             None => return Ok(()),
             Some(Ok(Healed { node: id, store, map, catalog, distrust })) => {
+                notify::working("setting its old files aside");
                 let kept = dir.renew(&distrust, &map, &catalog, id, store)?;
                 tracing::warn!(target: LOG, old_files = %kept.display(), "the cluster refills this node");
             }

@@ -8,9 +8,12 @@ use std::sync::OnceLock;
 use std::time::Duration;
 
 use serde_json::json;
+use tracing::{Level, Metadata};
+use tracing_subscriber::fmt::MakeWriter;
 use tracing_subscriber::{EnvFilter, reload};
 
 use super::background_writer::BackgroundWriter;
+use super::journal;
 use crate::node::config::{LogConfig, LogFormat, check_level};
 use crate::node::exit::{Failure, no_thread};
 
@@ -35,14 +38,39 @@ type SetFilter = Box<dyn Fn(EnvFilter) + Send + Sync>;
 /// # Errors
 /// If [`LEVEL_VARIABLE`] is not a valid level, or a logger is installed already.
 pub fn init(config: &LogConfig) -> Result<(), Failure> {
-    init_with(config, Box::new(io::stderr()), colours(&io::stderr()))
+    init_with(config, Box::new(io::stderr()), Decoration::of_stderr())
+}
+
+/// What the lines have besides their text.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Decoration {
+    None,
+    Colours,
+    /// For systemd's journal.
+    Priorities,
+}
+
+impl Decoration {
+    fn of_stderr() -> Decoration {
+        if journal::receives(&io::stderr()) {
+            Decoration::Priorities
+        } else if colours(&io::stderr()) {
+            Decoration::Colours
+        } else {
+            Decoration::None
+        }
+    }
+
+    fn apply(self, level: Level, text: &[u8]) -> Vec<u8> {
+        if self == Decoration::Priorities { journal::with_priority(level, text) } else { text.to_vec() }
+    }
 }
 
 /// Like [`init`], with another output than standard error.
 pub(crate) fn init_with(
     config: &LogConfig,
     out: Box<dyn Write + Send>,
-    has_colours: bool,
+    decoration: Decoration,
 ) -> Result<(), Failure> {
     let level = match level_of_environment() {
         Some(level) => {
@@ -53,17 +81,16 @@ pub(crate) fn init_with(
     };
     let filter = filter_of(&level)?;
     let format = config.format;
-    let writer = BackgroundWriter::start("log", out, move |dropped| dropped_lines(format, dropped))
-        .map_err(no_thread)?;
-    let out = writer.clone();
+    let describe_dropped = move |dropped| decoration.apply(Level::WARN, &dropped_lines(format, dropped));
+    let writer = BackgroundWriter::start("log", out, describe_dropped).map_err(no_thread)?;
     // Otherwise the subscriber reports write errors on standard error, and panics if that fails, too.
     let builder = tracing_subscriber::fmt()
         .with_env_filter(filter)
         .log_internal_errors(false)
-        .with_writer(move || Lines(out.clone()));
+        .with_writer(Lines { writer: writer.clone(), decoration, level: Level::INFO });
     let (set_filter, installed) = match format {
         LogFormat::Text => {
-            let builder = builder.with_ansi(has_colours).with_filter_reloading();
+            let builder = builder.with_ansi(decoration == Decoration::Colours).with_filter_reloading();
             (setter(builder.reload_handle()), builder.try_init())
         }
         LogFormat::Json => {
@@ -137,11 +164,28 @@ fn dropped_lines(format: LogFormat, dropped: u64) -> Vec<u8> {
 }
 
 /// The subscriber's output. The subscriber writes whole lines.
-struct Lines(BackgroundWriter);
+#[derive(Clone)]
+struct Lines {
+    writer: BackgroundWriter,
+    decoration: Decoration,
+    level: Level,
+}
+
+impl MakeWriter<'_> for Lines {
+    type Writer = Lines;
+
+    fn make_writer(&self) -> Lines {
+        self.clone()
+    }
+
+    fn make_writer_for(&self, event: &Metadata<'_>) -> Lines {
+        Lines { level: *event.level(), ..self.clone() }
+    }
+}
 
 impl Write for Lines {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        self.0.put(bytes.to_vec());
+        self.writer.put(self.decoration.apply(self.level, bytes));
         Ok(bytes.len())
     }
 

@@ -13,7 +13,7 @@ use super::added::join_if_added;
 use super::healing::run_and_heal;
 use super::join::join;
 use super::listen::avoid_loopback;
-use super::notify;
+use super::{notify, status};
 use crate::client::{ClientOptions, environment};
 use crate::logic::ids::NodeId;
 use crate::mapreduce::task::{raise_open_file_limit, return_freed_memory};
@@ -54,6 +54,7 @@ pub(super) fn join_and_run_once(mut config: Config, replace: Option<NodeId>) -> 
             ));
         }
     }
+    notify::waiting(format!("waiting to join the cluster at {}", endpoints.join(", ")));
     let joining = unless_stopped("joined the cluster", join(&config, &endpoints, replace));
     let (cluster, id) = System::new().block_on(joining)?;
     config.cluster.id = cluster;
@@ -81,6 +82,7 @@ pub(super) fn run_once(config: &Config, id: NodeId) -> Result<(), Failure> {
     for address in config.addresses(id).chain(recorded) {
         check_exposure(&address, &config.security)?;
     }
+    notify::working("reading its data");
     install_panic_hook();
     raise_open_file_limit();
     if config.mapreduce.enabled {
@@ -112,8 +114,8 @@ pub(super) fn run_once(config: &Config, id: NodeId) -> Result<(), Failure> {
         let dir = std::path::absolute(config.data_dir(id)).unwrap_or_else(|_| config.data_dir(id));
         let version = env!("CARGO_PKG_VERSION");
         tracing::info!(target: LOG, node = id.0, version, data_dir = %dir.display(), "node is up");
-        let ready = notify::report_when(node.ready());
         let router = node.router();
+        let ready = status::report(node.ready(), &router);
         let joining = async {
             if map.is_some() {
                 return Ok(());
@@ -193,6 +195,7 @@ pub(crate) fn stop_signal() -> Result<impl Future<Output = ()>, Failure> {
             _ = interrupt.recv() => {}
         }
         tracing::info!(target: LOG, "stopping");
+        notify::ending("");
     })
 }
 

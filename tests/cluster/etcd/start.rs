@@ -138,7 +138,10 @@ async fn http(address: &str, request: &str) -> String {
 fn notification(socket: &UnixDatagram) -> Option<String> {
     socket.set_nonblocking(true).expect("a socket");
     let mut bytes = [0; 64];
-    socket.recv(&mut bytes).ok().map(|length| String::from_utf8_lossy(&bytes[..length]).into_owned())
+    let next =
+        || socket.recv(&mut bytes).ok().map(|length| String::from_utf8_lossy(&bytes[..length]).into_owned());
+    // A test that systemd has started, as in some terminals, also gets these.
+    std::iter::from_fn(next).find(|text| !text.starts_with("STATUS=") && !text.starts_with("EXTEND_TIMEOUT"))
 }
 
 async fn is_ready(socket: &UnixDatagram) {

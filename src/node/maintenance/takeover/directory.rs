@@ -20,6 +20,7 @@ use crate::logic::ids::NodeId;
 use crate::node::exit::Failure;
 use crate::node::machine::disk::storage_failure;
 use crate::node::machine::identity::{DataDir, check_unused, checksum, lock, random_store};
+use crate::node::machine::sandbox;
 use crate::storage::{
     RealDisk, SnapshotStore, create_durably, replace_file, temporary_name, write_first_log,
 };
@@ -38,7 +39,9 @@ pub(super) struct State {
 }
 
 fn unwritable(path: &Path) -> impl Fn(io::Error) -> Failure {
-    move |error| Failure::unavailable(format!("cannot write to {}: {error}", path.display()))
+    move |error| {
+        Failure::unavailable(format!("cannot write to {}: {}", path.display(), sandbox::explain(&error)))
+    }
 }
 
 impl State {

@@ -24,6 +24,7 @@ use crate::net::transport::Transport;
 use crate::node::config::Config;
 use crate::node::exit::{Failure, REMOVED};
 use crate::node::machine::disk::storage_failure;
+use crate::node::process::notify;
 use crate::storage::write_first_snapshot;
 
 /// The log target, which users filter by.
@@ -200,6 +201,7 @@ impl Participant {
             (None, store) => {
                 let (machine, meta) = store.expect("a member keeps its store until it accepts one");
                 tracing::info!(target: LOG, "this member has the newest data of a majority, and proposes it");
+                notify::working("writing the data of etcd");
                 let writer = self.directory.snapshots.create(meta).map_err(storage_failure)?;
                 let write = move || write_first_snapshot(writer, &machine, &|_| {}).map_err(storage_failure);
                 let mark = blocking(write).await?;
@@ -231,6 +233,7 @@ impl Participant {
         self.check_included(&plan.cluster.catalog)?;
         if self.directory.plan_of(&plan.cluster.map).is_none() {
             tracing::info!(target: LOG, "copying the newest data from {address}");
+            notify::working(format!("copying the newest data from {address}"));
             let mut writer = self.directory.snapshots.receive(plan.mark().meta).map_err(storage_failure)?;
             loop {
                 match Reply::next(&mut stream).await {
@@ -293,7 +296,8 @@ impl Participant {
         let absent = absent.collect::<Vec<_>>().join(", ");
         let has_candidate =
             self.heard.values().any(|it| matches!(it, Heard::Offer(offer) if offer.is_candidate));
-        let text = if has_candidate || self.offer.is_candidate || absent.is_empty() {
+        let has_majority = has_candidate || self.offer.is_candidate || absent.is_empty();
+        let text = if has_majority {
             "waiting for the other members to write or copy the newest data".to_owned()
         } else {
             format!(
@@ -301,6 +305,11 @@ impl Participant {
                  etcd there, and start this program with the same flags"
             )
         };
+        if has_majority {
+            notify::working(&text);
+        } else {
+            notify::waiting(&text);
+        }
         if text != self.reported.0 || waited >= REMINDER_INTERVAL {
             tracing::info!(target: LOG, "{text}");
             self.reported = (text, Instant::now());
