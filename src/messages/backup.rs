@@ -41,8 +41,19 @@ const DATED: u64 = 0xda7e;
 /// refuse another field. Without a date, all bits are random.
 pub(crate) fn new_id(date: Option<SystemTime>) -> u64 {
     let random = fastrand::u64(1..);
-    let seconds = date.and_then(|date| u32::try_from(date.duration_since(UNIX_EPOCH).ok()?.as_secs()).ok());
-    seconds.map_or(random, |seconds| DATED << 48 | u64::from(seconds) << 16 | random & 0xffff)
+    date.map_or(random, |date| id_of(date, random))
+}
+
+/// Like [`new_id`], with these bits in place of the random ones.
+pub(crate) fn id_of(date: SystemTime, bits: u64) -> u64 {
+    let seconds = date.duration_since(UNIX_EPOCH).ok().and_then(|since| u32::try_from(since.as_secs()).ok());
+    seconds.map_or(bits, |seconds| DATED << 48 | u64::from(seconds) << 16 | bits & 0xffff)
+}
+
+/// Returns the stand-in for a lease that has ended since the revision of its key. After a restore, it ends almost at
+/// once, too.
+pub(crate) fn stand_in(lease: LeaseId) -> LoadedLease {
+    LoadedLease::new(lease, ENDED_LEASE_TTL_MS, Some(String::new()))
 }
 
 /// Returns the date in the ID of a backup, in milliseconds since 1970.
@@ -228,12 +239,10 @@ impl ShardSaver {
     }
 
     /// Returns stand-ins for the missing leases of these records. Leases have no history, so one may have ended since
-    /// the revision of its key. After a restore, the stand-in ends almost at once, too.
+    /// the revision of its key.
     fn ended_leases(&mut self, records: &[Record]) -> Option<Part> {
         let ended = records.iter().filter_map(|record| match record.lifetime {
-            Lifetime::Lease(lease) if self.leases.insert(lease) => {
-                Some(LoadedLease::new(lease, ENDED_LEASE_TTL_MS, Some(String::new())))
-            }
+            Lifetime::Lease(lease) if self.leases.insert(lease) => Some(stand_in(lease)),
             _ => None,
         });
         let ended: Vec<_> = ended.collect();

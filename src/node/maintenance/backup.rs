@@ -43,7 +43,7 @@ use self::series::Totals;
 use super::load::{self, Summary};
 use super::plan::Plan;
 use super::revisions::now_us;
-use crate::client::{Client, waiting_for_space};
+use crate::client::{Client, Moment, waiting_for_space};
 use crate::logic::access::{Roster, Users};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::{ClusterMap, RESERVED_KEYS};
@@ -62,7 +62,7 @@ use crate::node::monitoring::cluster_status;
 /// How a snapshot of etcd begins: the header of the first page of bbolt, and the first byte of its magic number.
 pub(crate) const ETCD_FORMAT: &[u8; FORMAT_1.len()] = b"\0\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\xed";
 /// Maximum length of a body. A part has at least one record, and no record is longer.
-const MAX_PART: u32 = 64 << 20;
+pub(super) const MAX_PART: u32 = 64 << 20;
 /// Maximum number of puts in flight during a restore.
 const MAX_PUTS_IN_FLIGHT: usize = 512;
 /// Maximum number of attempts to save a shard, each from another replica if possible, or all shards at one moment.
@@ -181,6 +181,26 @@ pub(crate) async fn save_with_totals(
     date: Option<SystemTime>,
     progress: &dyn Fn(u64, u64),
 ) -> Result<(Summary, Totals), BackupError> {
+    save_at(client, out, date, None, progress).await
+}
+
+/// Saves the keys of a recent moment, and returns their number.
+pub(super) async fn save_moment(
+    client: &Client,
+    out: &mut Target,
+    date: SystemTime,
+    moment: &Moment,
+) -> Result<u64, BackupError> {
+    Ok(save_at(client, out, Some(date), Some(moment), &|_, _| ()).await?.0.keys)
+}
+
+async fn save_at(
+    client: &Client,
+    out: &mut Target,
+    date: Option<SystemTime>,
+    at: Option<&Moment>,
+    progress: &dyn Fn(u64, u64),
+) -> Result<(Summary, Totals), BackupError> {
     let mut warnings = Vec::new();
     let mut map = client.await_cluster().await?;
     let mut is_newest = false;
@@ -212,8 +232,8 @@ pub(crate) async fn save_with_totals(
         (None, _) => [FORMAT_2, &begin.encode(), &Part::Users(roster.users).encode()].concat(),
     };
     out.writer().write_all(&head).map_err(unwritable)?;
-    let totals = if map.shards > 1 && map.level >= TRANSACTIONS && !client.reads_stale() {
-        moment::save(client, out, progress).await?
+    let totals = if at.is_some() || (map.shards > 1 && map.level >= TRANSACTIONS && !client.reads_stale()) {
+        moment::save(client, out, at, progress).await?
     } else {
         warnings.extend((map.shards > 1).then(|| SEVERAL_MOMENTS.to_owned()));
         let mut totals = Totals::default();
@@ -358,22 +378,22 @@ async fn save_copy(
 }
 
 /// Reads a backup part by part.
-struct Reader<'a> {
+pub(super) struct Reader<'a> {
     from: Box<dyn Read + 'a>,
     /// The id of the backup.
     id: u64,
-    cluster: String,
+    pub(super) cluster: String,
     users: Users,
     roster: Roster,
     /// Whether it has format 3 or 4.
     has_revisions: bool,
     /// The number of keys so far.
-    keys: u64,
+    pub(super) keys: u64,
 }
 
 impl<'a> Reader<'a> {
     /// Reads everything before the keys.
-    fn new(mut from: Box<dyn Read + 'a>) -> Result<Self, BackupError> {
+    pub(super) fn new(mut from: Box<dyn Read + 'a>) -> Result<Self, BackupError> {
         let mut format = [0; FORMAT_1.len()];
         from.read_exact(&mut format).map_err(unreadable)?;
         if ![FORMAT_1, FORMAT_2, FORMAT_3, FORMAT_4].contains(&&format[..]) {
@@ -410,12 +430,20 @@ impl<'a> Reader<'a> {
         Ok(reader)
     }
 
+    /// Returns the users and roles from which the head of the backup was made.
+    pub(super) fn whole_roster(&self) -> Roster {
+        if self.roster.accounts.is_empty() {
+            return Roster { users: self.users.clone(), ..Roster::default() };
+        }
+        self.roster.clone()
+    }
+
     fn count_users(&self) -> u64 {
         self.users.len().max(self.roster.users.len()) as u64
     }
 
     /// Returns the next part; `None` at the end, which must agree with the number of keys that were read.
-    fn next(&mut self) -> Result<Option<Part>, BackupError> {
+    pub(super) fn next(&mut self) -> Result<Option<Part>, BackupError> {
         let part = self.part()?;
         match &part {
             Part::Records(records) => self.keys += records.len() as u64,
@@ -430,24 +458,30 @@ impl<'a> Reader<'a> {
     }
 
     fn part(&mut self) -> Result<Part, BackupError> {
-        let mut length = [0; 4];
-        let mut sum = [0; 8];
-        self.from.read_exact(&mut length).map_err(unreadable)?;
-        self.from.read_exact(&mut sum).map_err(unreadable)?;
-        let length = u32::from_le_bytes(length);
-        if length > MAX_PART {
-            return Err(BackupError::Damaged(format!("a part has the invalid length {length}")));
-        }
-        let mut body = Vec::new();
-        (&mut self.from).take(length.into()).read_to_end(&mut body).map_err(unreadable)?;
-        if body.len() < length as usize {
-            return Err(unreadable(io::ErrorKind::UnexpectedEof.into()));
-        }
-        if xxh3_64(&body) != u64::from_le_bytes(sum) {
-            return Err(BackupError::Damaged("checksum mismatch".to_owned()));
-        }
+        let body = read_frame(&mut self.from)?;
         messagepack::from_slice(&body).map_err(|error| BackupError::Damaged(error.to_string()))
     }
+}
+
+/// Reads a frame, and returns its body if the checksum fits.
+pub(super) fn read_frame(from: &mut dyn Read) -> Result<Vec<u8>, BackupError> {
+    let mut length = [0; 4];
+    let mut sum = [0; 8];
+    from.read_exact(&mut length).map_err(unreadable)?;
+    from.read_exact(&mut sum).map_err(unreadable)?;
+    let length = u32::from_le_bytes(length);
+    if length > MAX_PART {
+        return Err(BackupError::Damaged(format!("a part has the invalid length {length}")));
+    }
+    let mut body = Vec::new();
+    from.take(length.into()).read_to_end(&mut body).map_err(unreadable)?;
+    if body.len() < length as usize {
+        return Err(unreadable(io::ErrorKind::UnexpectedEof.into()));
+    }
+    if xxh3_64(&body) != u64::from_le_bytes(sum) {
+        return Err(BackupError::Damaged("checksum mismatch".to_owned()));
+    }
+    Ok(body)
 }
 
 fn unreadable(error: io::Error) -> BackupError {
@@ -515,7 +549,7 @@ pub(crate) fn survey(from: Box<dyn Read + '_>) -> Result<Contents, BackupError> 
     Ok(Contents { keys: reader.keys, unix_ms: date_of(reader.id), cluster: reader.cluster, ..contents })
 }
 
-fn misplaced_part() -> BackupError {
+pub(super) fn misplaced_part() -> BackupError {
     BackupError::Damaged("its parts are incomplete or in the wrong order".to_owned())
 }
 

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::series::Totals;
 use super::{BackupError, MAX_ATTEMPTS, Target, suggest_stale};
-use crate::client::{Client, unexpected_response};
+use crate::client::{Client, Moment, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::op::Revision;
@@ -23,15 +23,17 @@ use crate::node::monitoring::cluster_status::{ask_statuses, shards};
 /// How often the nodes are told to keep the copies. They drop a copy after a minute without that.
 const HOLD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Saves all shards. If the moment is lost, starts again with a new one, unless parts were written to a stream.
+/// Saves all shards, at this moment or else at a new one. If a replica fails and no other has the moment, it starts
+/// again, unless parts were written to a stream.
 pub(super) async fn save(
     client: &Client,
     out: &mut Target,
+    at: Option<&Moment>,
     progress: &dyn Fn(u64, u64),
 ) -> Result<Totals, BackupError> {
     let begin = out.position()?;
     for attempt in 1.. {
-        let mut copies = Copies::choose(client).await?;
+        let mut copies = Copies::choose(client, at).await?;
         let saved = copies.save(out, progress).await;
         copies.release().await;
         match (saved, begin) {
@@ -69,7 +71,7 @@ struct Source {
 
 impl Copies {
     /// Chooses the replicas and then the moment, so that no slow node delays the copies.
-    async fn choose(client: &Client) -> Result<Copies, ClerkError> {
+    async fn choose(client: &Client, at: Option<&Moment>) -> Result<Copies, ClerkError> {
         // Waiting for a node that is down would let the other replicas forget the revision.
         let client = client.failing_fast();
         let map = client.await_cluster().await?;
@@ -78,7 +80,10 @@ impl Copies {
         // Copies take memory, so they are spread over the followers.
         fastrand::shuffle(&mut replicas);
         replicas.sort_by_key(|(_, status)| status.known_role() == Some(ReplicaRole::Follower));
-        let moment = client.moment_of_cluster().await.map_err(suggest_stale)?;
+        let moment = match at {
+            Some(moment) => moment.clone(),
+            None => client.moment_of_cluster().await.map_err(suggest_stale)?,
+        };
         let source = |(shard, revision)| (shard, Source { revision, nodes: Vec::new(), error: None });
         let mut unsaved: BTreeMap<ShardId, Source> = moment.into_iter().map(source).collect();
         let mut keys = 0;
