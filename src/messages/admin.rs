@@ -17,6 +17,9 @@ use crate::logic::kv::op::{LeaseId, Range, Reply, Revision};
 use crate::logic::kv::{HeldLock, TxnStatus};
 use crate::logic::requests::keeping::KeptDeletions;
 
+/// The reserved keys that the followers of archives write. The tag keeps them in one shard.
+pub(crate) const ARCHIVE_KEYS: &str = "_quorate/{archive}/";
+
 /// A query or command for a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AdminRequest {

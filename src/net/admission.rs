@@ -10,8 +10,8 @@ use crate::logic::access::{Denial, Need, Principal, Rights};
 use crate::logic::cluster::{CATALOG_KEY, CatalogChange, MemberChange, RESERVED_KEYS};
 use crate::logic::features::Level;
 use crate::logic::ids::ShardId;
-use crate::logic::kv::op::{Command, Compare, Op, OpResult, Record, Target, Txn};
-use crate::messages::admin::{AdminReply, AdminRequest};
+use crate::logic::kv::op::{Command, Compare, Lifetime, Op, OpResult, Record, Target, Txn};
+use crate::messages::admin::{ARCHIVE_KEYS, AdminReply, AdminRequest};
 use crate::messages::client::{Answer, Request, RequestBody, ServerError};
 
 /// Why a request is not executed. Repeating it does not help.
@@ -116,6 +116,9 @@ pub(crate) fn admit(request: &mut Request, principal: &Principal, rights: &Right
     if changes_reserved(request) {
         return Err(Refusal::ReservedKeys);
     }
+    if writes(request).any(is_of_archive) {
+        require(rights, principal, Need::Administer)?;
+    }
     require(rights, principal, need_of(&request.body, rights))?;
     match &mut request.body {
         RequestBody::Write { command: Command::Txn(txn), .. } => spare_catalog(txn),
@@ -180,9 +183,21 @@ pub(crate) fn check_level(needed: Level, used: Level) -> Result<(), Refusal> {
 
 /// Returns whether a request would write data that is reserved for the cluster.
 fn changes_reserved(request: &Request) -> bool {
-    let RequestBody::Write { command, .. } = &request.body else { return false };
-    request.shard == ShardId::SYSTEM
-        || command.ops().any(|op| !op.is_read() && op.key().starts_with(RESERVED_KEYS.as_bytes()))
+    let is_reserved = |op: &Op| op.key().starts_with(RESERVED_KEYS.as_bytes()) && !is_of_archive(op);
+    (request.shard == ShardId::SYSTEM && matches!(request.body, RequestBody::Write { .. }))
+        || writes(request).any(is_reserved)
+}
+
+/// Returns the operations of a request that write.
+fn writes(request: &Request) -> impl Iterator<Item = &Op> {
+    let command = if let RequestBody::Write { command, .. } = &request.body { Some(command) } else { None };
+    command.into_iter().flat_map(Command::ops).filter(|op| !op.is_read())
+}
+
+/// Whether an operation writes or deletes the record of an archive, which administrators may do.
+fn is_of_archive(op: &Op) -> bool {
+    let is_plain = matches!(op, Op::Put { lifetime: Lifetime::Forever, .. } | Op::Delete { .. });
+    is_plain && op.key().starts_with(ARCHIVE_KEYS.as_bytes())
 }
 
 #[cfg(test)]
