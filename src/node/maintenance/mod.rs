@@ -2,8 +2,10 @@
 //! export for etcd, the check of a data directory, and recovery, also by etcd's `--force-new-cluster`. `load` has
 //! what restores and imports share, and `plan` decides whether their data fits. `migration` converts the data
 //! directories of the first release. `salvage` saves what is readable in damaged directories. `undo` takes
-//! changes back, from the history or from a backup; `spool` keeps its lists out of memory.
+//! changes back, from the history or from a backup; `spool` keeps its lists out of memory. `archive` saves every
+//! change between backups, and reads the state of any time.
 
+pub(crate) mod archive;
 pub mod backup;
 pub mod check;
 pub(crate) mod export;

@@ -1,0 +1,206 @@
+//! The follower: a client that writes an archive. It consists of three supervised actors.
+//!
+//! * `reader` holds the claim, and takes a point each second. `collector` reads what has changed, and `leases` keeps
+//!   track of the leases, which have no history.
+//! * `writer` uploads the points. They wait in the `outbox`, so a store that does not answer loses none.
+//! * `keeper` takes bases, and merges and deletes files.
+//!
+//! An actor that restarts learns what it needs from the archive and from the claim.
+
+mod collector;
+mod keeper;
+mod leases;
+mod outbox;
+mod reader;
+mod writer;
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use actix_supervision::{Child, Tree};
+use parking_lot::Mutex;
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use self::outbox::Outbox;
+use super::ArchiveError;
+use super::claim::Claimant;
+use super::names::{Name, Position};
+use super::store::Store;
+use crate::client::{Client, Moment};
+use crate::net::wait::wait_until;
+
+/// The pause after a failure.
+const RETRY: Duration = Duration::from_millis(500);
+
+/// A failure that goes on is reported again after this time.
+const REMINDER: Duration = Duration::from_secs(60);
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Settings {
+    /// The shortest time between two files of changes.
+    pub interval: Duration,
+    /// How far back the archive must reach. `None`: nothing is deleted.
+    pub keep_for: Option<Duration>,
+}
+
+/// What a follower tells its user. Places are paths or URLs, and times are in milliseconds since 1970.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum Event {
+    /// Another follower is at work.
+    Standby,
+    /// The cluster is being restored, or is empty while the archive has the data of another.
+    AwaitingData,
+    /// It writes this line. The archive also has `others`, which it never deletes.
+    Following { line: String, is_new: bool, others: usize },
+    /// A base is saved and verified.
+    Base { file: String, keys: u64, unix_ms: u64 },
+    /// The history has lost the changes between these times. A new base follows.
+    Lost { from_ms: u64, to_ms: u64 },
+    /// The line now begins at this time.
+    Pruned { first_ms: u64 },
+    /// An actor has failed, and tries again.
+    Failing { actor: &'static str, error: String },
+    /// That actor works again.
+    Recovered { actor: &'static str },
+}
+
+/// The last cut that the reader has seen.
+#[derive(Clone, Debug)]
+struct Head {
+    line: String,
+    moment: Moment,
+    position: Position,
+}
+
+/// What the actors have in common.
+struct Shared {
+    client: Client,
+    store: Arc<dyn Store>,
+    settings: Settings,
+    report: Box<dyn Fn(Event) + Send + Sync>,
+    state: Mutex<State>,
+    changed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// Set once the ID of the archive is known.
+    claimant: Option<Claimant>,
+    /// Set while this follower is at work.
+    head: Option<Head>,
+    outbox: Outbox,
+    /// The time of the last point that was uploaded.
+    uploaded_ms: u64,
+    /// Whether the last points have a base.
+    has_base: bool,
+    /// Whether the keeper should look at the line at once, and whether it has new files.
+    wants_keeper: bool,
+    has_new_files: bool,
+    /// A base that no point names yet.
+    new_base: Option<Name>,
+    /// When the failure of each actor was reported.
+    failures: BTreeMap<&'static str, Instant>,
+    is_stopping: bool,
+    /// How the reader has ended.
+    end: Option<Result<(), ArchiveError>>,
+}
+
+impl State {
+    /// Returns the time up to which all changes can be restored, if this follower knows it.
+    fn saved_ms(&self) -> Option<u64> {
+        let head = self.head.as_ref().filter(|_| self.has_base)?;
+        Some(if self.outbox.is_empty() { head.position.unix_ms } else { self.uploaded_ms })
+            .filter(|it| *it > 0)
+    }
+}
+
+impl Shared {
+    fn change<T>(&self, change: impl FnOnce(&mut State) -> T) -> T {
+        let result = change(&mut self.state.lock());
+        self.changed.notify_waiters();
+        result
+    }
+
+    async fn until<T>(&self, mut check: impl FnMut(&mut State) -> Option<T>) -> T {
+        wait_until(&self.changed, || check(&mut self.state.lock())).await
+    }
+
+    /// Reports the first failure of an actor, and then one a minute.
+    fn fail(&self, actor: &'static str, error: impl ToString) {
+        let mut state = self.state.lock();
+        if state.failures.get(actor).is_none_or(|reported| reported.elapsed() >= REMINDER) {
+            state.failures.insert(actor, Instant::now());
+            drop(state);
+            (self.report)(Event::Failing { actor, error: error.to_string() });
+        }
+    }
+
+    fn succeed(&self, actor: &'static str) {
+        let had_failed = self.state.lock().failures.remove(actor).is_some();
+        if had_failed {
+            (self.report)(Event::Recovered { actor });
+        }
+    }
+}
+
+/// Controls the actors of a follower.
+pub(crate) struct Follower(Arc<Shared>);
+
+impl Follower {
+    /// Returns a follower with the tree of its actors, which the caller starts.
+    pub(crate) fn new(
+        client: Client,
+        store: Arc<dyn Store>,
+        settings: Settings,
+        report: impl Fn(Event) + Send + Sync + 'static,
+    ) -> (Follower, Tree) {
+        assert!(!settings.interval.is_zero(), "a follower must pause between its points");
+        let report = Box::new(report);
+        let shared = Arc::new(Shared {
+            client,
+            store,
+            settings,
+            report,
+            state: Mutex::default(),
+            changed: Notify::new(),
+        });
+        fn actor<F: Future<Output = ()> + 'static>(
+            name: &str,
+            shared: &Arc<Shared>,
+            run: fn(Arc<Shared>) -> F,
+        ) -> Child<actix_supervision::FutureActor> {
+            let shared = shared.clone();
+            Child::future(name, move |_| {
+                let work = run(shared.clone());
+                async move {
+                    work.await;
+                    Ok::<_, Infallible>(())
+                }
+            })
+        }
+        let tree = Tree::new("archive")
+            .child(actor(writer::NAME, &shared, writer::run))
+            .child(actor(keeper::NAME, &shared, keeper::run))
+            .child(actor(reader::NAME, &shared, reader::run));
+        (Follower(shared), tree)
+    }
+
+    /// Makes the follower save the changes up to now, and then leave the work to another.
+    pub(crate) fn stop(&self) {
+        self.0.change(|state| state.is_stopping = true);
+    }
+
+    /// Waits until the follower has stopped, or has met an error that trying again cannot cure. A stop waits for the
+    /// store without a limit. Cancel-safe.
+    pub(crate) async fn ended(&self) -> Result<(), ArchiveError> {
+        self.0.until(|state| state.end.take()).await
+    }
+
+    /// Whether changes were read that are not in the archive yet.
+    pub(crate) fn has_unsaved_changes(&self) -> bool {
+        !self.0.state.lock().outbox.is_empty()
+    }
+}

@@ -1,0 +1,367 @@
+//! The actor that takes the claim, finds the line of its cluster, and adds points to the outbox.
+
+use std::cell::Cell;
+use std::io::ErrorKind;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, sleep_until};
+use xxhash_rust::xxh3::xxh3_64;
+
+use super::super::claim::{Claim, Claimant, HEARTBEAT};
+use super::super::line::{ABOUT, About, Line};
+use super::super::names::{Name, Span};
+use super::super::store::{Store, offload};
+use super::super::{ArchiveError, lines};
+use super::collector::{Before, Collector, Outcome, clock};
+use super::{Event, Head, RETRY, Shared};
+use crate::logic::clerk_error::ClerkError;
+use crate::logic::features::LABELS;
+
+pub(super) const NAME: &str = "reader";
+
+/// The longest time between two points of a cluster that changes, whatever the interval of the files.
+const POINT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// After a longer pause between two points, the reader checks that it still talks to the same cluster.
+const TRUSTED_PAUSE: Duration = Duration::from_secs(3);
+
+/// The file that tells an archive from others with the same path on other machines.
+const ID: &str = "id";
+
+pub(super) async fn run(shared: Arc<Shared>) {
+    let end = loop {
+        shared.change(|state| state.head = None);
+        let result = work(&shared).await;
+        shared.change(|state| state.outbox.flush());
+        match result {
+            Err(error) if is_fatal(&error) => break Err(error),
+            Err(error) => shared.fail(NAME, error),
+            Ok(()) => {}
+        }
+        if shared.state.lock().is_stopping {
+            hand_over(&shared).await;
+            break Ok(());
+        }
+        sleep(RETRY).await;
+    };
+    shared.change(|state| {
+        state.head = None;
+        state.end = Some(end);
+    });
+}
+
+/// Whether an error shows that the command or its credentials are wrong.
+fn is_fatal(error: &ArchiveError) -> bool {
+    use ErrorKind::{InvalidInput, NotADirectory, NotFound, PermissionDenied, ReadOnlyFilesystem};
+    match error {
+        ArchiveError::Cluster(ClerkError::PermissionDenied(_)) | ArchiveError::Newer(_) => true,
+        ArchiveError::Store { error, .. } => {
+            [InvalidInput, NotADirectory, NotFound, PermissionDenied, ReadOnlyFilesystem]
+                .contains(&error.kind())
+        }
+        _ => false,
+    }
+}
+
+/// Works until another follower has taken over, the cluster needs a new line, or the follower stops.
+async fn work(shared: &Arc<Shared>) -> Result<(), ArchiveError> {
+    let stopping = || shared.until(|state| state.is_stopping.then_some(()));
+    let claimant = tokio::select! {
+        biased;
+        () = stopping() => return Ok(()),
+        claimant = acquire(shared) => claimant?,
+    };
+    let follow = async {
+        let mut reader = tokio::select! {
+            biased;
+            () = stopping() => return Ok(()),
+            reader = Reader::open(shared, &claimant) => reader?,
+        };
+        reader.follow().await
+    };
+    tokio::select! {
+        biased;
+        result = follow => result,
+        () = keep_claim(shared, &claimant) => Ok(()),
+    }
+}
+
+async fn acquire(shared: &Arc<Shared>) -> Result<Claimant, ArchiveError> {
+    // Only a listing that has all earlier points shows where to go on.
+    shared.change(|state| state.outbox.flush());
+    shared.until(|state| state.outbox.is_empty().then_some(())).await;
+    let known = shared.state.lock().claimant.clone();
+    let claimant = match known {
+        Some(claimant) => claimant,
+        None => {
+            let proposal = format!("{:016x}", fastrand::u64(..));
+            let id = offload(&shared.store, move |store| archive_id(&store, &proposal)).await?;
+            shared.change(|state| state.claimant.insert(Claimant::new(shared.client.clone(), &id)).clone())
+        }
+    };
+    let level = shared.client.await_cluster().await?.level;
+    if level < LABELS {
+        let text = format!(
+            "an archive needs feature level {LABELS}, and the cluster uses {level}; `quorate status` names the nodes \
+             with an older version"
+        );
+        return Err(ClerkError::Invalid(text).into());
+    }
+    let is_reported = Cell::new(false);
+    let waits = || {
+        shared.succeed(NAME);
+        if !is_reported.replace(true) {
+            (shared.report)(Event::Standby);
+        }
+    };
+    match claimant.acquire(&shared.store.locate(""), shared.settings.interval, waits).await {
+        Err(ClerkError::Invalid(text)) => Err(ClerkError::Invalid(format!(
+            "the cluster does not take the record of the archive, which needs nodes of version 0.8.0 or later: {text}"
+        ))
+        .into()),
+        acquired => Ok(acquired.map(|()| claimant)?),
+    }
+}
+
+/// Returns the ID of an archive. A new archive gets the `proposal`, unless another follower is faster.
+fn archive_id(store: &Arc<dyn Store>, proposal: &str) -> Result<String, ArchiveError> {
+    // Some servers would create a mistyped bucket at the first write.
+    store.list("").map_err(store.failure("list", ""))?;
+    let content = match store.read_short(ID)? {
+        Some(content) => content,
+        None => {
+            store.write_once(ID, proposal.as_bytes()).map_err(store.failure("write", ID))?;
+            store.read_short(ID)?.ok_or_else(|| store.failure("read", ID)(ErrorKind::NotFound.into()))?
+        }
+    };
+    // Any content will do, so a damaged file only begins a new line.
+    Ok(format!("{:016x}", xxh3_64(&content)))
+}
+
+/// Renews the claim until another follower has it. While the cluster does not answer, none can take it.
+async fn keep_claim(shared: &Shared, claimant: &Claimant) {
+    let mut last = Instant::now();
+    loop {
+        sleep(HEARTBEAT).await;
+        // The clock for pruning must not count an outage in one step, or a base from its end would seem old.
+        let worked_ms =
+            std::mem::replace(&mut last, Instant::now()).elapsed().min(2 * HEARTBEAT).as_millis() as u64;
+        let renewed = claimant.update(|claim| {
+            claim.followed_ms += worked_ms;
+            note_progress(shared, claim);
+        });
+        if renewed.await == Ok(false) {
+            return;
+        }
+    }
+}
+
+fn note_progress(shared: &Shared, claim: &mut Claim) {
+    let state = shared.state.lock();
+    if state.head.as_ref().is_some_and(|head| head.line == claim.line) {
+        claim.saved_unix_ms = state.saved_ms().or(claim.saved_unix_ms);
+    }
+}
+
+/// Waits for the last uploads, and lets another follower begin at once.
+async fn hand_over(shared: &Shared) {
+    let claimant = shared.until(|state| state.outbox.is_empty().then(|| state.claimant.clone())).await;
+    if let Some(claimant) = claimant {
+        let released = claimant.update(|claim| {
+            note_progress(shared, claim);
+            claim.follower.clear();
+        });
+        // Otherwise the other follower waits a few seconds.
+        let _ = released.await;
+    }
+}
+
+/// What tells the data of a cluster from that before a restore or a recovery.
+struct Origin {
+    digest: String,
+    about: About,
+    has_keys: bool,
+    is_closed: bool,
+}
+
+impl Origin {
+    async fn read(shared: &Shared) -> Result<Origin, ClerkError> {
+        let map = shared.client.cluster_at(u64::MAX).await?;
+        let loads = shared.client.load_statuses().await?;
+        let attempts = Vec::from_iter(loads.iter().map(|load| load.attempt));
+        let is_restored = map.recovery != 0 || attempts.iter().any(|attempt| *attempt != 0);
+        Ok(Origin {
+            digest: format!("{:016x}", xxh3_64(format!("{} {attempts:?}", map.recovery).as_bytes())),
+            about: About { cluster: map.cluster, shards: map.shards, is_restored },
+            has_keys: loads.iter().any(|load| load.has_keys),
+            is_closed: loads.iter().any(|load| load.closed),
+        })
+    }
+}
+
+struct Reader<'a> {
+    shared: &'a Shared,
+    claimant: &'a Claimant,
+    line: String,
+    origin: String,
+    collector: Collector,
+}
+
+impl<'a> Reader<'a> {
+    /// Continues the line of the cluster, or begins one.
+    async fn open(shared: &'a Shared, claimant: &'a Claimant) -> Result<Reader<'a>, ArchiveError> {
+        let lost_claim = || ClerkError::Unavailable("another follower has taken over".to_owned());
+        let lines = offload(&shared.store, |store| lines::names(&store)).await?;
+        let mut is_reported = false;
+        let (origin, claim, is_known) = loop {
+            let origin = Origin::read(shared).await?;
+            let claim = claimant.own().await?.ok_or_else(lost_claim)?;
+            let is_known = !claim.line.is_empty() && claim.origin == origin.digest;
+            // A new line would make the user choose, although the empty cluster probably waits for the old one.
+            if !origin.is_closed && (is_known || origin.has_keys || lines.is_empty()) {
+                break (origin, claim, is_known);
+            }
+            shared.succeed(NAME);
+            if !std::mem::replace(&mut is_reported, true) {
+                (shared.report)(Event::AwaitingData);
+            }
+            sleep(POINT_INTERVAL).await;
+        };
+        let Origin { digest, mut about, .. } = origin;
+        if is_known {
+            let line = Line::unlisted(shared.store.clone(), claim.line);
+            let (line, before) = offload(&shared.store, move |_| end_of(line)).await?;
+            let collector = Collector::new(&shared.client, before, claim.saved_unix_ms.unwrap_or(0)).await?;
+            if !line.index.names.is_empty() && collector.has_same_history().await? {
+                let others = lines.iter().filter(|name| **name != line.name).count();
+                (shared.report)(Event::Following { line: line.place(), is_new: false, others });
+                shared.change(|state| {
+                    state.has_base = line.index.is_restorable();
+                    state.wants_keeper = true;
+                    state.uploaded_ms = 0;
+                });
+                return Ok(Reader { shared, claimant, line: line.name, origin: digest, collector });
+            }
+            // No operator has chosen this state, and the old line may have more.
+            about.is_restored &= line.index.names.is_empty();
+        }
+        let line = lines::new_name(clock(&shared.client).await?);
+        let file = format!("{line}/{ABOUT}");
+        let about = serde_json::to_vec(&about).expect("plain data can be serialized");
+        offload(&shared.store, move |store| store.write_bytes(&file, &about)).await?;
+        let noted = claimant.update(|claim| {
+            claim.line.clone_from(&line);
+            claim.origin.clone_from(&digest);
+            claim.saved_unix_ms = None;
+        });
+        noted.await?.then_some(()).ok_or_else(lost_claim)?;
+        let place = shared.store.locate(&format!("{line}/"));
+        (shared.report)(Event::Following { line: place, is_new: true, others: lines.len() });
+        shared.change(|state| state.has_base = false);
+        let collector = Collector::new(&shared.client, Before::Nothing, 0).await?;
+        Ok(Reader { shared, claimant, line, origin: digest, collector })
+    }
+
+    /// Takes points until the follower stops, or the line does not fit the cluster any more.
+    async fn follow(&mut self) -> Result<(), ArchiveError> {
+        let interval = self.shared.settings.interval;
+        let pause = interval.min(POINT_INTERVAL);
+        let mut flushed: Option<Instant> = None;
+        let mut trusted = Some(Instant::now());
+        loop {
+            let began = Instant::now();
+            let is_last = self.shared.state.lock().is_stopping;
+            match self.step(trusted.is_some_and(|since| since.elapsed() < TRUSTED_PAUSE)).await {
+                Ok(false) => return Ok(()),
+                Ok(true) => {
+                    self.shared.succeed(NAME);
+                    trusted = Some(began);
+                }
+                Err(error) if is_fatal(&error) => return Err(error),
+                Err(error) => {
+                    self.shared.fail(NAME, error);
+                    trusted = None;
+                }
+            }
+            let is_due = flushed.is_none_or(|flushed| began + pause / 2 >= flushed + interval);
+            if is_due && self.shared.change(|state| (state.outbox.flush(), !state.outbox.is_empty()).1) {
+                flushed = Some(began);
+            }
+            if is_last {
+                return Ok(());
+            }
+            tokio::select! {
+                biased;
+                () = self.shared.until(|state| state.is_stopping.then_some(())) => {}
+                () = sleep_until(began + if trusted.is_some() { pause } else { RETRY }) => {}
+            }
+        }
+    }
+
+    /// Takes one point if something has changed. Returns whether the line still fits the cluster.
+    async fn step(&mut self, is_trusted: bool) -> Result<bool, ArchiveError> {
+        self.shared.until(|state| (!state.outbox.is_full()).then_some(())).await;
+        if !is_trusted && !self.fits().await? {
+            return Ok(false);
+        }
+        let base = self.shared.state.lock().new_base;
+        let began = Instant::now();
+        let mut outcome = self.collector.take(base).await?;
+        // The cluster may have been replaced while a request waited for it.
+        if (matches!(outcome, Outcome::Lost) || began.elapsed() >= TRUSTED_PAUSE) && !self.fits().await? {
+            return Ok(false);
+        }
+        if matches!(outcome, Outcome::Lost) {
+            self.collector.skip();
+            outcome = self.collector.take(base).await?;
+        }
+        if let Outcome::Taken(mut taken) = outcome {
+            let added = self.shared.change(|state| {
+                state.outbox.add(&self.line, &mut taken)?;
+                state.new_base = state.new_base.filter(|newer| Some(*newer) != base);
+                Ok(())
+            });
+            added.map_err(ArchiveError::Temporary)?;
+            for marker in &taken.markers {
+                match marker {
+                    Name::Lost(Span { from, to }) => {
+                        (self.shared.report)(Event::Lost { from_ms: from.unix_ms, to_ms: to.unix_ms });
+                    }
+                    Name::Start(_) => {}
+                    _ => continue,
+                }
+                // The base is taken when this point is saved.
+                self.shared.change(|state| state.outbox.flush());
+            }
+            self.collector.accept(taken.point);
+        }
+        let head = self.collector.head().map(|(moment, position)| Head {
+            line: self.line.clone(),
+            moment,
+            position,
+        });
+        self.shared.change(|state| state.head = head);
+        Ok(true)
+    }
+
+    /// Whether the cluster is still the one of the line.
+    async fn fits(&self) -> Result<bool, ClerkError> {
+        let origin = Origin::read(self.shared).await?;
+        Ok(origin.digest == self.origin
+            && self.claimant.own().await?.is_some_and(|claim| claim.line == self.line)
+            && self.collector.has_same_history().await?)
+    }
+}
+
+/// Lists a line, and finds what its next point follows.
+fn end_of(mut line: Line) -> Result<(Line, Before), ArchiveError> {
+    line.list()?;
+    let last = line.avoiding_damage(|line| line.index.tip.map(|tip| line.verify_changes(tip)).transpose())?;
+    let before = match (last, line.index.names.iter().map(|(name, _)| name.end()).max()) {
+        (Some(point), _) => Before::Point(point),
+        (None, Some(known)) => Before::Gap(known),
+        (None, None) => Before::Nothing,
+    };
+    Ok((line, before))
+}

@@ -1,0 +1,87 @@
+//! Decides which files of a line to merge and to delete, and when it needs a new base. So a restore and a listing cost
+//! what the data costs, and not its age.
+
+use std::time::Duration;
+
+use super::index::{Base, ChangesFile, Index};
+use super::names::Name;
+
+/// Files are merged with the others of their minute, and then of their hour.
+const WINDOWS_MS: [u64; 2] = [3_600_000, 60_000];
+
+/// The largest file that a merge makes. It is built in memory, and a larger one would save few requests.
+const MERGED_BYTES: u64 = 8 << 20;
+
+/// A new base is due when the changes since the last one are as large as that, or as this for a small base.
+const LEAST_CHANGES_BYTES: u64 = 32 << 20;
+
+/// What a revision counts for at least. Changes that compress well still take time to apply.
+const REVISION_BYTES: u128 = 128;
+
+/// Even an idle cluster gets a base this often, so that `status` shows a recent backup.
+const DAY: Duration = Duration::from_secs(86_400);
+
+/// Covers the steps in which the clock for pruning advances. A hundredth of the period covers its drift.
+const MARGIN: Duration = Duration::from_secs(3);
+
+/// Returns the longest time between two bases of a cluster that changes. Files outlive `keep_for` by at most that.
+pub(super) fn base_interval(keep_for: Option<Duration>) -> Duration {
+    keep_for.map_or(DAY, |keep_for| DAY.min(keep_for / 2))
+}
+
+/// Whether the line needs a base. `followed_s` is the present time of the clock for pruning.
+pub(super) fn needs_base(index: &Index, keep_for: Option<Duration>, followed_s: u64) -> bool {
+    let Some((run, base)) = index.runs.last().and_then(|run| Some((run, run.bases.last()?))) else {
+        return true;
+    };
+    let age = Duration::from_secs(followed_s.saturating_sub(base.followed_s));
+    // A merged file that begins before the base would make the next base due at once.
+    let bytes: u64 = run.files.iter().filter(|file| file.span.from >= base.at).map(|file| file.bytes).sum();
+    let weight = u128::from(bytes).max((run.to.sum - base.at.sum).saturating_mul(REVISION_BYTES));
+    let has_changed = run.to > base.at;
+    weight >= base.bytes.max(LEAST_CHANGES_BYTES).into()
+        || age >= if has_changed { base_interval(keep_for) } else { DAY }
+}
+
+/// Returns the groups of files to merge. The window of the last file is still open, and is left alone. So a line that
+/// no longer grows gets no more files.
+pub(super) fn merges(index: &Index) -> Vec<Vec<ChangesFile>> {
+    let Some(tip) = index.tip else { return Vec::new() };
+    let window = |file: &ChangesFile| {
+        let windows = WINDOWS_MS.into_iter().map(|length_ms| (length_ms, file.span.to.unix_ms / length_ms));
+        windows.into_iter().find(|(length_ms, number)| tip.span.to.unix_ms / length_ms != *number)
+    };
+    let mut groups: Vec<Vec<ChangesFile>> = Vec::new();
+    let mut bytes = 0;
+    for file in index.runs.iter().flat_map(|run| &run.files).filter(|file| window(file).is_some()) {
+        let joins = |last: &ChangesFile| last.span.to == file.span.from && window(last) == window(file);
+        match groups.last_mut().filter(|group| group.last().is_some_and(joins)) {
+            Some(group) if bytes + file.bytes <= MERGED_BYTES => group.push(*file),
+            _ => {
+                groups.push(vec![*file]);
+                bytes = 0;
+            }
+        }
+        bytes += file.bytes;
+    }
+    groups.retain(|group| group.len() > 1);
+    groups
+}
+
+/// Returns the base with which the line can begin: the newest one that is older than `keep_for`.
+pub(super) fn oldest_needed(index: &Index, keep_for: Duration, followed_s: u64) -> Option<Base> {
+    let least_age = keep_for.saturating_add(keep_for / 100).saturating_add(MARGIN);
+    let is_old = |base: &Base| Duration::from_secs(followed_s.saturating_sub(base.followed_s)) >= least_age;
+    index.bases().take_while(is_old).last()
+}
+
+/// Returns the files before the start of the line. The last file of changes stays, because followers continue from it.
+pub(super) fn expired(index: &Index) -> Vec<Name> {
+    let Some(start) = index.start else { return Vec::new() };
+    let is_expired = |name: &Name| match name {
+        Name::Base { .. } | Name::Start(_) => name.end() < start,
+        Name::Changes(_) if index.tip.is_some_and(|tip| tip.name() == *name) => false,
+        Name::Changes(_) | Name::Lost(_) | Name::Late(_) => name.end() <= start,
+    };
+    index.names.iter().map(|(name, _)| *name).filter(is_expired).collect()
+}
