@@ -92,7 +92,7 @@ struct State {
     /// Set while this follower is at work.
     head: Option<Head>,
     outbox: Outbox,
-    /// The time of the last point that was uploaded.
+    /// The time up to which all changes are uploaded; 0 if that is not known.
     uploaded_ms: u64,
     /// Whether the last points have a base.
     has_base: bool,
@@ -111,9 +111,7 @@ struct State {
 impl State {
     /// Returns the time up to which all changes can be restored, if this follower knows it.
     fn saved_ms(&self) -> Option<u64> {
-        let head = self.head.as_ref().filter(|_| self.has_base)?;
-        Some(if self.outbox.is_empty() { head.position.unix_ms } else { self.uploaded_ms })
-            .filter(|it| *it > 0)
+        Some(self.uploaded_ms).filter(|uploaded_ms| self.has_base && *uploaded_ms > 0)
     }
 }
 

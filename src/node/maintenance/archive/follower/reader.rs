@@ -341,7 +341,12 @@ impl<'a> Reader<'a> {
             moment,
             position,
         });
-        self.shared.change(|state| state.head = head);
+        self.shared.change(|state| {
+            if let Some(head) = head.as_ref().filter(|_| state.outbox.is_empty()) {
+                state.uploaded_ms = head.position.unix_ms;
+            }
+            state.head = head;
+        });
         Ok(true)
     }
 
