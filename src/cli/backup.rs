@@ -2,9 +2,12 @@
 //!
 //! `save` takes a backup, `directory` reads a directory of them, whose `names` have dates, and `housekeeping` deletes
 //! old ones, apart from the `spared`. A `medium` keeps them in `files`, or as `objects` in a bucket.
+//! `follow` writes the `archive` of a directory.
 
+pub(super) mod archive;
 mod directory;
 mod files;
+pub(super) mod follow;
 mod housekeeping;
 mod medium;
 mod names;
@@ -23,6 +26,7 @@ use quorate_etcd::files::snapshot::Snapshot;
 use serde_json::{Value, json};
 
 use self::directory::Latest;
+use self::follow::FollowArgs;
 use super::cluster::ClusterArgs;
 use super::output;
 use super::partial_restore::PartArgs;
@@ -54,12 +58,17 @@ pub(super) enum Command {
     /// spares the last backup before that fall, and the fullest one. They stay until the number has risen above half of
     /// that peak, and falls again. Keys that never expire are also counted on their own.
     ///
+    /// With --follow, the command saves every change until it is stopped, so that `quorate restore --at` can restore
+    /// any time. It writes to archive/ within the directory, which --keep leaves alone. It waits for a cluster or a
+    /// store that does not answer. Several may run for one directory; one of them works at a time.
+    ///
     /// A bucket is configured by the environment, such as AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and
     /// AWS_ENDPOINT_URL.
     #[command(after_help = "Examples:
   quorate backup monday.backup
   quorate backup backups/ --keep 28
   quorate backup s3://bucket/db/ --keep 28
+  quorate backup s3://bucket/db/ --follow --keep-for 7d
   quorate backup backups/ --list
   quorate backup - | zstd > monday.backup.zst")]
     Backup {
@@ -74,6 +83,8 @@ pub(super) enum Command {
         /// Save what the reachable replicas have, even without a leader; the latest writes may be missing
         #[arg(long)]
         stale: bool,
+        #[command(flatten)]
+        follow: FollowArgs,
         #[command(flatten)]
         cluster: ClusterArgs,
     },
@@ -139,6 +150,11 @@ pub(super) enum Command {
 }
 
 impl Command {
+    /// Whether the command runs until it is stopped.
+    pub(super) fn serves(&self) -> bool {
+        matches!(self, Self::Backup { follow, .. } if follow.follow)
+    }
+
     pub(super) fn run(self) -> Result<u8, Failure> {
         let chosen_in = match &self {
             Self::Restore { file: dir, latest: true, .. } | Self::Check { dir, latest: true, .. } => {
@@ -157,6 +173,7 @@ impl Command {
 
     fn execute(self) -> Result<u8, Failure> {
         match self {
+            Self::Backup { file, follow, cluster, .. } if follow.follow => follow.run(&file, &cluster),
             Self::Backup { file, list: true, cluster, .. } => {
                 directory::list(as_directory(&file)?, cluster.json)
             }
@@ -193,12 +210,15 @@ impl Command {
 
 /// Returns the directory of backups that an option such as `--keep` is for.
 fn as_directory(path: &Path) -> Result<&Path, Failure> {
+    as_directory_for(path, "--keep, --list and --latest need")
+}
+
+/// Like [`as_directory`]. An error begins with `who_needs`.
+fn as_directory_for<'a>(path: &'a Path, who_needs: &str) -> Result<&'a Path, Failure> {
     let path = medium::without_file_scheme(path);
     let is_named_as_file = !medium::is_directory(path) && path.to_string_lossy().ends_with(names::EXTENSION);
     if path == Path::new("-") || path.is_file() || is_named_as_file {
-        return Err(Failure::usage(
-            "--keep, --list and --latest need a directory of backups, such as backups/",
-        ));
+        return Err(Failure::usage(format!("{who_needs} a directory of backups, such as backups/")));
     }
     // A mistyped URL must not become a local directory.
     let text = path.to_string_lossy();

@@ -405,6 +405,7 @@ impl Command {
             Self::Up(_) | Self::Etcd(_) => true,
             Self::Node(args) => args.serves(),
             Self::Mr(args) => args.serves(),
+            Self::Backup(command) => command.serves(),
             _ => false,
         }
     }

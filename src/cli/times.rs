@@ -195,6 +195,15 @@ pub(super) fn instant(unix_ms: u64) -> String {
     utc(unix_ms).to_rfc3339_opts(SecondsFormat::Millis, true)
 }
 
+/// Like [`instant`], for people: in the zone of this machine on a terminal.
+pub(super) fn precise(unix_ms: u64) -> String {
+    if shows_local() {
+        in_zone(unix_ms, &Local).to_rfc3339_opts(SecondsFormat::Millis, true)
+    } else {
+        instant(unix_ms)
+    }
+}
+
 /// Formats a time for JSON or for `--since`: in UTC, as one word, and without rounding.
 pub(super) fn exact(unix_ms: u64) -> String {
     utc(unix_ms).to_rfc3339_opts(SecondsFormat::AutoSi, true)

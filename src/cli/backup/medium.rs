@@ -86,8 +86,13 @@ fn open_bucket(url: &Path, control: &Arc<Control>) -> Result<Box<dyn Medium>, Fa
 
 #[cfg(not(feature = "object-store"))]
 fn open_bucket(_: &Path, _: &Arc<Control>) -> Result<Box<dyn Medium>, Failure> {
-    Err(Failure::usage(
+    Err(no_buckets())
+}
+
+#[cfg(not(feature = "object-store"))]
+pub(super) fn no_buckets() -> Failure {
+    Failure::usage(
         "this build of quorate cannot use object stores; build it with `--features object-store`, or use a local path \
          and copy the file with another tool",
-    ))
+    )
 }

@@ -15,7 +15,7 @@ use crate::mapreduce::task::Control;
 use crate::node::exit::{self, Failure};
 use crate::node::maintenance::backup::{BackupError, Target};
 
-pub(super) struct Objects(Bucket<'static>);
+pub(super) struct Objects(pub Bucket<'static>);
 
 impl Objects {
     pub(super) fn open(url: &Path, control: Arc<Control>) -> Result<Objects, Failure> {

@@ -25,6 +25,10 @@ pub(crate) struct About {
     pub shards: u32,
     /// Whether the cluster was restored, imported or recovered, so that an operator has chosen its data.
     pub is_restored: bool,
+    /// The IDs of the members' data directories when the line began, and the last recovery. The labels of ordinary
+    /// backups have them too, so they tell whether a backup is of the same cluster.
+    pub stores: Vec<u64>,
+    pub recovery: u64,
 }
 
 #[derive(Clone)]

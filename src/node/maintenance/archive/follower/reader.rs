@@ -193,7 +193,13 @@ impl Origin {
         let is_restored = map.recovery != 0 || attempts.iter().any(|attempt| *attempt != 0);
         Ok(Origin {
             digest: format!("{:016x}", xxh3_64(format!("{} {attempts:?}", map.recovery).as_bytes())),
-            about: About { cluster: map.cluster, shards: map.shards, is_restored },
+            about: About {
+                stores: map.members().map(|(_, member)| member.store).filter(|store| *store != 0).collect(),
+                recovery: map.recovery,
+                cluster: map.cluster,
+                shards: map.shards,
+                is_restored,
+            },
             has_keys: loads.iter().any(|load| load.has_keys),
             is_closed: loads.iter().any(|load| load.closed),
         })

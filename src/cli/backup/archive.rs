@@ -1,0 +1,149 @@
+//! Opens the archive of a directory of backups, and words its errors.
+//!
+//! `in_directory` and `in_bucket` store its files. `lines` describes what it has.
+
+#[cfg(feature = "object-store")]
+mod in_bucket;
+mod in_directory;
+pub(super) mod lines;
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+
+use self::in_directory::InDirectory;
+use super::medium;
+use crate::cli::text::shell_word;
+use crate::cli::times;
+use crate::mapreduce::task::Control;
+use crate::node::exit::{self, Failure};
+use crate::node::machine::sandbox;
+use crate::node::maintenance::archive::{Archive, ArchiveError, DIRECTORY, Damage, Gap, Store};
+
+/// Lists the archive of a directory of backups, or the line whose directory the path is. Fails if there is none.
+pub(in crate::cli) fn open(path: &Path) -> Result<Archive, Failure> {
+    let path = super::as_directory_for(path, "an archive is in")?;
+    let archive = find(path)?.map_err(|error| explain(error, path))?;
+    if archive.lines.is_empty() {
+        let text = format!(
+            "{} has no archive; check the path. `quorate backup DIR/ --follow` writes one, and `quorate backup {} \
+             --list` shows the backups",
+            path.display(),
+            word(path)
+        );
+        return Err(Failure::new(exit::REFUSED, text));
+    }
+    Ok(archive)
+}
+
+/// Like [`open`], but the archive may have no lines. The outer error is about the path itself.
+pub(super) fn find(path: &Path) -> Result<Result<Archive, ArchiveError>, Failure> {
+    let control = Arc::default();
+    if let Some(line) = line_of(path) {
+        return Ok(Archive::open(&store_at(path.parent().unwrap_or(path), &control)?, Some(line)));
+    }
+    Ok(match Archive::open(&store(path, &control)?, None) {
+        // The name belongs to a file of the user.
+        Err(ArchiveError::Store { error, .. }) if error.kind() == ErrorKind::NotADirectory => {
+            Ok(Archive { lines: Vec::new() })
+        }
+        // The user may have named the archive itself.
+        Ok(archive) if archive.lines.is_empty() && path.ends_with(DIRECTORY) => {
+            Archive::open(&store_at(path, &control)?, None)
+        }
+        opened => opened,
+    })
+}
+
+/// Returns the name of the line whose directory this is.
+pub(super) fn line_of(path: &Path) -> Option<&str> {
+    let is_bucket = medium::is_url(path) && path.components().count() <= 2;
+    path.file_name()?.to_str().filter(|name| Archive::is_line(name) && !is_bucket)
+}
+
+/// Returns the store for the archive of a directory of backups. `control` ends its waits.
+pub(in crate::cli) fn store(directory: &Path, control: &Arc<Control>) -> Result<Arc<dyn Store>, Failure> {
+    store_at(&directory.join(DIRECTORY), control)
+}
+
+fn store_at(root: &Path, control: &Arc<Control>) -> Result<Arc<dyn Store>, Failure> {
+    if !medium::is_url(root) {
+        return Ok(Arc::new(InDirectory::new(root, control.clone())));
+    }
+    #[cfg(feature = "object-store")]
+    return Ok(Arc::new(in_bucket::InBucket::open(root, control.clone())?));
+    #[cfg(not(feature = "object-store"))]
+    Err(medium::no_buckets())
+}
+
+/// Formats a path for a shell.
+pub(super) fn word(path: &Path) -> String {
+    shell_word(&path.to_string_lossy())
+}
+
+/// Adds the times and a remedy to an error of the archive at `path`.
+pub(in crate::cli) fn explain(error: ArchiveError, path: &Path) -> Failure {
+    explain_with(error, path, &times::precise)
+}
+
+/// Like [`explain`]. `advice` formats a time that the user can name instead.
+pub(super) fn explain_with(error: ArchiveError, path: &Path, advice: &dyn Fn(u64) -> String) -> Failure {
+    let archive = format!("the archive in {}", path.display());
+    let list = format!("`quorate backup {} --list`", word(path));
+    let refused = |text: String| Failure::new(exit::REFUSED, text);
+    match error {
+        ArchiveError::Cluster(error) => error.into(),
+        ArchiveError::Store { action, file, error } => {
+            let code = match error.kind() {
+                ErrorKind::PermissionDenied if medium::is_url(path) => exit::REFUSED,
+                ErrorKind::InvalidInput | ErrorKind::NotADirectory => exit::USAGE,
+                _ => exit::UNAVAILABLE,
+            };
+            Failure::new(code, format!("cannot {action} {file}: {}", sandbox::explain(&error)))
+        }
+        ArchiveError::Temporary(_) => Failure::unavailable(error.to_string()),
+        ArchiveError::Damaged(damage @ Damage { intact_until_ms, .. }) => {
+            let earlier = intact_until_ms.map_or(", or name another time".to_owned(), |unix_ms| {
+                format!(", or use the last time before it, {}", advice(unix_ms))
+            });
+            Failure::damaged(format!(
+                "{damage}; put a good copy in its place{earlier}. `quorate check {}` shows all times that can still \
+                 be restored",
+                word(path)
+            ))
+        }
+        ArchiveError::Newer(_) => Failure::damaged(error.to_string()),
+        ArchiveError::NoBase => refused(format!(
+            "{archive} has no complete base yet, so it has no state; let `quorate backup --follow` run until it \
+             reports one. {list} shows the other backups"
+        )),
+        ArchiveError::TooEarly { first_ms } => refused(format!(
+            "{archive} begins later; use {} or a later time. {list} shows all periods, and the other backups",
+            advice(first_ms)
+        )),
+        ArchiveError::InGap(Gap { from_ms, to_ms, cause }) => refused(format!(
+            "{archive} has a gap there, because {}; use {} for the state before the gap, or {} for that after it. \
+             {list} shows all periods",
+            lines::reason(cause),
+            advice(from_ms),
+            advice(to_ms)
+        )),
+        ArchiveError::NoRevision { shard, revision } => refused(format!(
+            "{archive} has no revision {revision} of shard {}; `quorate history --prefix '' --verbose --backup {}` \
+             shows its changes with their revisions",
+            shard.0,
+            word(path)
+        )),
+        ArchiveError::Ambiguous(names) => {
+            // The names suffice if the store fails now.
+            let described = find(path).ok().and_then(|archive| lines::table(&archive.ok()?.lines).ok());
+            refused(format!(
+                "{archive} has the data of several clusters, and the newest is not known to replace the others, as \
+                 after a cluster was founded again. Name one of these lines instead of {}:\n{}\n{list} shows their \
+                 periods",
+                path.display(),
+                described.unwrap_or_else(|| names.join("\n"))
+            ))
+        }
+    }
+}
