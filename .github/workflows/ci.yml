@@ -93,7 +93,7 @@ jobs:
           key: default-${{ hashFiles('rust-toolchain.toml', 'Cargo.*', 'crates/*/Cargo.toml', 'tests/releases/*/release.json') }}
           path: ${{ env.CACHED }}
       - name: Start a Docker engine, which sees the files and networks of this container
-        if: matrix.step == 'containers'
+        if: matrix.step == 'containers' || matrix.step == 'systemd'
         run: |
           apt-get update -qq && apt-get install -qq docker.io
           # A control group with processes cannot pass its limits on.
