@@ -58,7 +58,7 @@ pub(super) struct Args {
     #[arg(default_value_ifs([("scenario", "machines", "3"), ("scenario", "reshard", "3")]))]
     #[arg(default_value_ifs([("scenario", "remote", "3"), ("scenario", "restores", "3")]))]
     #[arg(default_value_ifs([("scenario", "returns", "3"), ("scenario", "mixed", "3")]))]
-    #[arg(default_value_if("scenario", "slowness", "3"))]
+    #[arg(default_value_ifs([("scenario", "slowness", "3"), ("scenario", "archive", "3")]))]
     nodes: u64,
     /// Number of shards; several belong to two replica groups [default: 1 to 4, chosen by the seed]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=64))]

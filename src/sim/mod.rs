@@ -38,7 +38,7 @@
 // * `slowness`: a run in which one node is slow or half connected, or all are slow. `zones`: one in which zones fail.
 // * `mistakes`: a run in which changes are undone while others write. `neighbours`: one in which a client uses up
 //   the limits that it shares with others. `upgrades`: one in which nodes change their release while the feature
-//   level is held.
+//   level is held. `archive`: one in which followers save every change, and drawn times are restored.
 // * `remote`: a run in which processes with the program of `messaging` call remote actors, also those of
 //   `handlers`. It ends with a `deploy`.
 // * `TestCluster`: a cluster for the tests of a program, also in real time. `Simulation`: runs such a test for
@@ -53,6 +53,7 @@
 //
 // Not simulated: TCP below the byte stream, several processes that share a page cache, and parallel threads.
 
+mod archive;
 #[doc(hidden)]
 pub mod chain;
 mod clocks;

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use tokio::time::Instant;
+
 use super::ledger::{self, Ledger};
 use super::run::Broken;
 use super::watchers;
@@ -27,6 +29,7 @@ pub(super) struct Oracle {
     pub(super) ledger: Ledger,
 }
 
+#[derive(Default)]
 struct Shard {
     model: StoreModel,
     applied: Index,
@@ -34,6 +37,8 @@ struct Shard {
     forgotten: Revision,
     /// How often the replica of each node has started or installed a snapshot.
     loads: BTreeMap<NodeId, u64>,
+    /// When each revision was committed.
+    commits: BTreeMap<Revision, Instant>,
 }
 
 impl Oracle {
@@ -50,8 +55,7 @@ impl Oracle {
         if shard == ShardId::SYSTEM {
             return Ok(());
         }
-        let new =
-            || Shard { model: StoreModel::new(shard), applied: 0, forgotten: 0, loads: BTreeMap::new() };
+        let new = || Shard { model: StoreModel::new(shard), ..Shard::default() };
         let known = self.shards.entry(shard).or_insert_with(new);
         match seen {
             Observation::Output { output, .. } => {
@@ -108,6 +112,18 @@ impl Oracle {
     /// Returns the newest committed revision.
     pub(super) fn revision(&self, shard: ShardId) -> Revision {
         self.shards.get(&shard).map_or(0, |known| known.model.model.revision)
+    }
+
+    /// Returns the last revision for whose time of commit `is_early` holds.
+    pub(super) fn revision_when(&self, shard: ShardId, is_early: impl Fn(Instant) -> bool) -> Revision {
+        let last =
+            self.shards.get(&shard).and_then(|known| known.commits.iter().rfind(|(_, at)| is_early(**at)));
+        last.map_or(0, |(revision, _)| *revision)
+    }
+
+    /// Returns when a revision was committed.
+    pub(super) fn commit_of(&self, shard: ShardId, revision: Revision) -> Option<Instant> {
+        self.shards.get(&shard)?.commits.range(revision..).next().map(|(_, at)| *at)
     }
 
     /// Returns the label of a revision, unless a transaction over several shards has made it.
@@ -198,6 +214,7 @@ impl Shard {
             command.user = None;
         }
         let _ = self.model.apply(&command);
+        self.commits.entry(self.model.model.revision).or_insert_with(Instant::now);
     }
 }
 

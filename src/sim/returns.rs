@@ -3,7 +3,7 @@
 //! The seeds run `rollbacks`, `names` and `recoveries` in turn. `tight_disks` replaces every fourth run of `names`.
 
 mod names;
-mod recoveries;
+pub(super) mod recoveries;
 mod rollbacks;
 mod tight_disks;
 

@@ -11,8 +11,8 @@ use super::panics::PanicCollector;
 use super::run::{Outcome, RunPlan, run_store};
 use super::watch::Violation;
 use super::{
-    damage, health, limits, machines, members, mistakes, mixed, neighbours, remote, reshard, restores,
-    returns, rights, rollbacks, shards, simulate, slowness, upgrades, zones,
+    archive, damage, health, limits, machines, members, mistakes, mixed, neighbours, remote, reshard,
+    restores, returns, rights, rollbacks, shards, simulate, slowness, upgrades, zones,
 };
 
 /// What a run simulates.
@@ -58,6 +58,8 @@ pub enum Scenario {
     Neighbours,
     /// An operator holds the feature level, upgrades nodes and takes them back, and then finishes the upgrade
     Upgrades,
+    /// Followers write an archive while they, its store and the nodes fail, and drawn times are restored
+    Archive,
 }
 
 impl Scenario {
@@ -94,6 +96,7 @@ impl Scenario {
             Scenario::Mistakes => mistakes::run(plan, random).boxed_local(),
             Scenario::Neighbours => neighbours::run(plan, random).boxed_local(),
             Scenario::Upgrades => upgrades::run(plan, random).boxed_local(),
+            Scenario::Archive => archive::run(plan, random).boxed_local(),
             Scenario::Mixed => mixed::run(plan, random).boxed_local(),
             Scenario::Reshard => reshard::run(plan, random).boxed_local(),
         })

@@ -452,6 +452,15 @@ fn the_reserves_serve_clients_that_hold_little_through_faults() {
 }
 
 #[test]
+fn an_archive_restores_the_states_that_its_cluster_had() {
+    let outcomes = run_seeds(Scenario::Archive, 12);
+    assert_all_checks_reached(&outcomes);
+    for outcome in &outcomes[..outcomes.len().min(3)] {
+        assert_eq!(Scenario::Archive.run(&members_plan(outcome.seed)).hash, outcome.hash, "{}", outcome.seed);
+    }
+}
+
+#[test]
 fn one_hold_keeps_the_level_while_nodes_change_their_release() {
     assert_all_checks_reached(&run_seeds(Scenario::Upgrades, 4));
 }

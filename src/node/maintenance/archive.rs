@@ -8,8 +8,10 @@
 //! * `index`: what the names of a line's files say. `tidy` decides from that what to merge, delete and save again.
 //! * `line`: reads the files of one cluster. `lines` chooses among those of several.
 //! * `target` finds the cut for a time or for revisions, and `rebuild` makes a backup of it. `check` reads all files.
+//! * `changes`: the changes themselves in their order, for `history` and `undo`.
 //! * `follower`: the actors that write an archive. `claim`: the record in the cluster that lets one follower work.
 
+mod changes;
 mod check;
 pub(crate) mod claim;
 mod follower;
@@ -27,13 +29,15 @@ use std::io;
 
 use thiserror::Error;
 
+pub(crate) use self::changes::{Found, Hole, Lack, SKEW_MS, Walk};
 pub(crate) use self::check::{Checked, check};
 pub(crate) use self::follower::{Event, Follower, Settings};
+pub(crate) use self::format::{Block, Change, Point};
 pub(crate) use self::index::{Cause, Gap};
-pub(crate) use self::line::Line;
+pub(crate) use self::line::{About, Line};
 pub(crate) use self::lines::{Archive, DIRECTORY};
-pub(crate) use self::rebuild::{Rebuilt, rebuild};
-pub(crate) use self::store::{Listed, Store};
+pub(crate) use self::rebuild::{Rebuilt, is_rebuilt_from, rebuild};
+pub(crate) use self::store::{Listed, Store, offload};
 pub(crate) use self::target::Target;
 use super::backup::BackupError;
 use crate::logic::clerk_error::ClerkError;

@@ -1,0 +1,57 @@
+use std::time::Duration;
+
+use tokio::time::sleep;
+
+use super::bucket::Bucket;
+use super::followers::follow;
+use super::{HOUR_MS, SECOND};
+use crate::logic::kv::op::Lifetime;
+use crate::node::maintenance::archive::{Settings, claim};
+use crate::sim::trace::Who;
+use crate::sim::{Cluster, ClusterOptions, Process, simulate};
+
+/// Two followers run, and a client renews a lease.
+#[test]
+fn an_idle_cluster_writes_no_file_in_an_hour() {
+    const DATE_MS: u64 = 500_000 * HOUR_MS;
+    simulate(async || {
+        let mut options = ClusterOptions::new(1, 1);
+        options.config.cluster.shards = 2;
+        let cluster = Cluster::start_unobserved(options);
+        cluster.machine(cluster.nodes()[0]).set_wall_clock(Duration::from_millis(DATE_MS));
+        let client = cluster.client_with_deadline("client", 10 * SECOND).await;
+        let bucket = Bucket::new(1);
+        let followers = [0, 1].map(|number| {
+            let (store, watch) = (bucket.exact(), cluster.watch().clone());
+            let settings = Settings { interval: SECOND, keep_for: Some(7 * 86_400 * SECOND) };
+            Process::new(&cluster, number, "the follower", async move |client| {
+                follow(client, store.clone(), settings, watch.clone(), Who::World).await;
+            })
+        });
+        followers.iter().for_each(Process::start);
+        let lease = client.grant_lease_for(b"leased", 60 * SECOND).await.expect("it is granted").id;
+        client.put_for("leased", "value", Lifetime::Lease(lease)).await.expect("it is written");
+        for number in 0..10 {
+            client.put(format!("key{number}"), "value").await.expect("it is written");
+            sleep(SECOND).await;
+        }
+        sleep(2 * SECOND).await;
+        let before = bucket.written();
+        assert!(before.iter().filter(|file| file.ends_with(".changes")).count() >= 10, "{before:?}");
+
+        for _ in 0..3600 / 20 {
+            client.renew_lease(lease).await.expect("it lives");
+            sleep(20 * SECOND).await;
+        }
+        assert_eq!(bucket.written()[before.len()..], [""; 0]);
+        let (_, claim) = claim::all(&client).await.expect("it is read").remove(0);
+        let now_ms = DATE_MS + cluster.watch().now().as_millis() as u64;
+        assert!(
+            claim.saved_unix_ms.is_some_and(|saved_ms| saved_ms + 3000 > now_ms),
+            "{claim:?} at {now_ms}"
+        );
+        assert_eq!(cluster.watch().violations(), []);
+        followers.iter().for_each(Process::remove);
+        cluster.crash_all();
+    });
+}
