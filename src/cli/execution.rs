@@ -9,7 +9,7 @@ use super::difference::{quoted_pair, quoted_value};
 use super::history::explain;
 use super::output::{Output, note, print, warn};
 use super::progress::Progress;
-use super::selection::Keys;
+use super::selection::{Keys, gaps_text};
 use super::signals::Signals;
 use super::text::{Keep, age_text, counted, escape};
 use super::times;
@@ -39,6 +39,13 @@ pub(super) fn failure_of(error: UndoError, keys: &Keys) -> Failure {
     let text = match error {
         UndoError::Cluster(error) => return explain(error).into(),
         UndoError::Spool(_) => return Failure::unavailable(error.to_string()),
+        UndoError::Archive(_) | UndoError::Foreign => error.to_string(),
+        UndoError::Holes(ref gaps) => {
+            format!(
+                "{error}: {}. Select only changes outside of that time, or {from_backup}",
+                gaps_text(gaps)
+            )
+        }
         UndoError::TimeLost { shard, since_ms: Some(since_ms) } => format!(
             "the history is too short: that of {shard} {}; choose a later --since, or {from_backup}",
             times::reach_text(since_ms)
@@ -241,6 +248,9 @@ impl Execution<'_> {
         }
         let doubt = match &plan.gaps[..] {
             [] => String::new(),
+            [gap, ..] if gap.hole.is_some() => {
+                "; this may be incomplete, because the archive lacks changes".into()
+            }
             [gap] => format!("; this may be incomplete, because the history of {} is too short", gap.shard),
             gaps => format!(
                 "; this may be incomplete, because the histories of {} shards are too short",
@@ -296,6 +306,7 @@ fn cells_of(Step { key, action, .. }: &Step, present: Option<&[u8]>, is_single: 
         Action::Keep(Kept::ChangedLater(label) | Kept::Restored(label)) => {
             ("keep", format!("changed later by {}", author(label.as_ref())))
         }
+        Action::Keep(Kept::Unproven) => ("keep", "may have changed later; the archive has a gap".to_owned()),
         Action::Keep(_) => ("keep", "differs from the backup; --overwrite restores it".to_owned()),
     };
     [verb.to_owned(), escape(key, Keep::Nothing), detail]

@@ -1,19 +1,25 @@
 //! history: shows who has changed which keys, and when.
 
+use std::collections::{BTreeMap, VecDeque};
+use std::path::Path;
+
 use clap::builder::RangedU64ValueParser;
 
+use super::archived::{self, Place};
 use super::cluster::ClusterArgs;
 use super::difference::{quoted_pair, quoted_value};
 use super::output::{Output, note, printable_json, warn};
 use super::progress::Progress;
-use super::selection::{Keys, SelectionArgs, gaps_text};
+use super::selection::{Keys, SelectionArgs, filter_words, gaps_text};
 use super::text::{Keep, counted, escape};
 use super::times;
 use crate::client::{Audits, json_of_change};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
-use crate::logic::kv::op::{AuditEntry, Lifetime, Revision};
+use crate::logic::kv::Sharding;
+use crate::logic::kv::op::{AuditEntry, Lifetime, Revision, Revisions};
 use crate::node::exit::{self, Failure};
+use crate::node::maintenance::archive::{self, ArchiveError, Change, Found, Walk};
 use crate::node::maintenance::undo::{Coverage, Gap, Selection, Start, author};
 
 /// Show who has changed keys, and when.
@@ -24,13 +30,14 @@ use crate::node::maintenance::undo::{Coverage, Gap, Selection, Start, author};
 ///
 /// The history has a limited size; `quorate status` says how far back it reaches. The command warns if that of one
 /// shard ends after changes that it shows from others. `quorate undo` takes the same options, and takes the changes
-/// back.
+/// back. With --backup, the changes come from an archive, which reaches back further and needs no cluster.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   quorate history app/db/host
   quorate history --prefix app/ --since 1h
   quorate history --prefix app/ --since 14:00 --until 14:30 --by alice
   quorate history --prefix app/ --match 'teams/*/config'
+  quorate history --prefix app/ --since 5d --backup s3://bucket/db/
   quorate history --limit 20 --verbose    the last changes of any key, with revisions and replaced values")]
 pub(super) struct Args {
     #[command(flatten)]
@@ -71,15 +78,18 @@ impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let keys = self.selection.keys()?.unwrap_or_else(|| Keys::prefix(Default::default()));
         let mut selection = self.selection.selection(&keys)?;
+        if let Some(path) = &self.selection.backup {
+            return self.run_with_archive(path, &keys, selection);
+        }
         // Pages of a few changes would be slow if a pattern drops most of them.
         if selection.patterns.iter().all(|it| it.as_prefix().is_some() || it.parts().len() == 1) {
             selection.request.max_changes = self.limit.and_then(|limit| limit.try_into().ok()).unwrap_or(0);
         }
-        let mut shards = Vec::new();
-        let (selection, mut coverage) = self.cluster.run(async |client| {
+        let (lines, gaps, reach_ms, advice) = self.cluster.run(async |client| {
             let progress = Progress::waiting("reading the history".to_owned());
             let selection = self.selection.resolve(client, selection).await?;
             let (readers, mut coverage) = selection.readers(client).await?;
+            let mut shards = Vec::new();
             for readers in readers.into_values() {
                 let mut lines = Vec::new();
                 for reader in readers {
@@ -90,33 +100,136 @@ impl Args {
                 lines.sort_by_key(|line| std::cmp::Reverse(line.revision));
                 shards.push(lines);
             }
-            Ok((selection, coverage))
-        })?;
-        let lines = merge(shards);
-        let lines = &lines[lines.len().saturating_sub(self.limit.unwrap_or(usize::MAX))..];
-        for line in lines {
-            if let Some(unix_ms) = line.unix_ms {
-                coverage.note_time(line.shard, unix_ms, line.is_deletion);
+            let lines = self.last_of(shards);
+            for line in &lines {
+                if let Some(unix_ms) = line.unix_ms {
+                    coverage.note_time(line.shard, unix_ms, line.is_deletion);
+                }
             }
-        }
-        let has_start = selection.request.since_ms.is_some() || !selection.revisions.is_empty();
-        let start =
-            if has_start && self.limit != Some(lines.len()) { selection.start() } else { Start::FirstShown };
-        let gaps = coverage.gaps(start, &selection.revisions);
-        self.print(lines, &gaps)?;
+            let is_cut = self.limit == Some(lines.len());
+            let start = if selection.has_start() && !is_cut { selection.start() } else { Start::FirstShown };
+            let gaps = coverage.gaps(start, &selection.revisions);
+            let reach_ms = (!selection.has_start()).then(|| coverage.since_ms());
+            let mut advice = String::new();
+            if !gaps.is_empty() || (lines.is_empty() && reach_ms > Some(0)) {
+                let words = self.words(&keys, &selection);
+                advice = format!(". {}", archived::advice(client, "history", words, &self.cluster).await);
+            }
+            Ok((lines, gaps, reach_ms, advice))
+        })?;
+        self.print(&lines, &gaps)?;
         if !gaps.is_empty() {
             // A look at all keys is no reason to advise restoring all of them.
             let text = if keys.are_all() { gaps_text(&gaps) } else { keys.explain_gaps(&gaps) };
-            warn(format_args!("earlier changes may be missing: {text}"));
+            warn(format_args!("earlier changes may be missing: {text}{advice}"));
         } else if lines.is_empty() {
-            let reach = if has_start {
-                String::new()
-            } else {
-                format!("; it {}", times::reach_text(coverage.since_ms()))
-            };
-            note(format_args!("the history has no such change{reach}{}", keys.other_spellings()));
+            let reach = reach_ms.map_or(String::new(), |it| format!("; it {}", times::reach_text(it)));
+            note(format_args!("the history has no such change{reach}{}{advice}", keys.other_spellings()));
         }
         Ok(exit::OK)
+    }
+
+    /// Returns the options that show the same changes in the same way.
+    fn words(&self, keys: &Keys, selection: &Selection) -> Vec<String> {
+        let mut words = [keys.names(), filter_words(selection)].concat();
+        words.extend(self.limit.map(|limit| format!("--limit {limit}")));
+        words.extend(self.verbose.then(|| "--verbose".to_owned()));
+        words
+    }
+
+    /// Returns the lines to show, the oldest first. Each shard has its newest line first.
+    fn last_of(&self, shards: Vec<Vec<Line>>) -> Vec<Line> {
+        let mut lines = merge(shards);
+        lines.drain(..lines.len().saturating_sub(self.limit.unwrap_or(usize::MAX)));
+        lines
+    }
+
+    fn run_with_archive(&self, path: &Path, keys: &Keys, mut selection: Selection) -> Result<u8, Failure> {
+        let (place, mut line) = Place::open(path, &selection, &self.cluster)?;
+        if self.selection.has_revisions() {
+            let shards = line.shards().map_err(|error| place.explain(error))?;
+            selection = self.selection.resolve_in(Sharding::new(shards), selection)?;
+        }
+        let (lines, mut gaps, reached) =
+            self.read_archive(&mut line, &selection).map_err(|error| place.explain(error))?;
+        let is_cut = self.limit == Some(lines.len());
+        if is_cut {
+            gaps.retain(|gap| gap.since_ms > lines[0].unix_ms);
+        } else if !selection.has_start() {
+            // Every archive begins somewhere, and no earlier time was asked for.
+            gaps.retain(|gap| gap.hole.as_ref().is_none_or(|hole| hole.cause != archive::Lack::Start));
+        }
+        gaps.sort_by_key(|gap| (gap.since_ms, gap.shard));
+        self.print(&lines, &gaps)?;
+
+        let (first_ms, last_ms) = line.changes_ms();
+        if !gaps.is_empty() {
+            warn(format_args!("changes may be missing: {}", gaps_text(&gaps)));
+        } else if lines.is_empty() {
+            let begins = format!("; it begins at {}", times::precise(first_ms));
+            let begins = if selection.has_start() { "" } else { &begins };
+            note(format_args!("the archive has no such change{begins}{}", keys.other_spellings()));
+        }
+        if selection.revisions.is_empty() || lines.is_empty() || !gaps.is_empty() {
+            place.other_lines(u64::MAX).iter().for_each(warn);
+        }
+        let is_reached = |(shard, named): (&ShardId, &Revisions)| {
+            reached.get(shard.0 as usize - 1).is_some_and(|reached| named.max <= *reached)
+        };
+        let has_all = selection.request.until_ms.is_some_and(|until_ms| until_ms <= last_ms)
+            || (!selection.revisions.is_empty() && selection.revisions.iter().all(is_reached));
+        if !has_all {
+            note(format_args!(
+                "the archive ends at {}; for later changes, leave out --backup",
+                times::precise(last_ms)
+            ));
+        }
+        Ok(exit::OK)
+    }
+
+    /// Returns the lines to show, the gaps in the files that were read, and the last revision of each shard in them.
+    fn read_archive(
+        &self,
+        line: &mut archive::Line,
+        selection: &Selection,
+    ) -> Result<(Vec<Line>, Vec<Gap>, Vec<Revision>), ArchiveError> {
+        let progress = Progress::waiting("reading the archive".to_owned());
+        let times_ms = (selection.request.since_ms, selection.request.until_ms);
+        let whole = Walk::new(line, times_ms, &selection.revisions, times::now_ms())?;
+        let is_wanted = selection.key_filter();
+        let limit = self.limit.unwrap_or(usize::MAX);
+        let mut shards = BTreeMap::<ShardId, Vec<Line>>::new();
+        let mut gaps = Vec::new();
+        let mut reached = Vec::new();
+        let mut count = 0;
+        // The last changes are found by reading one file after the other from the end.
+        let mut next = if self.limit.is_some() { whole.backwards(line, None) } else { Some(whole.clone()) };
+        while let Some(mut walk) = next {
+            let mut newest = BTreeMap::<ShardId, VecDeque<Line>>::new();
+            let mut add = |found| match found {
+                Found::Hole(hole) => gaps.extend(selection.gaps_of(&hole)),
+                Found::Change(shard, Change { event, label }) => {
+                    let entry = AuditEntry { event, label, ..AuditEntry::default() };
+                    if selection.selects_change(shard, &entry) {
+                        let lines = newest.entry(shard).or_default();
+                        lines.truncate(limit - 1);
+                        lines.push_front(self.line(shard, &entry));
+                        count += 1;
+                        if count % 1024 == 1 {
+                            progress.set(0, format!("read {}", counted(count as u64, "change")));
+                        }
+                    }
+                }
+            };
+            while walk.step(line, &is_wanted, &mut add)? {}
+            newest.into_iter().for_each(|(shard, lines)| shards.entry(shard).or_default().extend(lines));
+            if reached.is_empty() {
+                reached = walk.reached().to_vec();
+                gaps.extend(walk.last_hole(line).iter().flat_map(|hole| selection.gaps_of(hole)));
+            }
+            next = whole.backwards(line, Some(&walk)).filter(|_| count < limit);
+        }
+        Ok((self.last_of(shards.into_values().collect()), gaps, reached))
     }
 
     /// Returns the selected changes of a range in a shard, the newest first.

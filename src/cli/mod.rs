@@ -33,6 +33,7 @@
 mod actor;
 mod admin;
 mod alarm;
+mod archived;
 mod backup;
 mod batch;
 mod bench;

@@ -1,9 +1,11 @@
 //! The options that select keys and changes, and the command line that selects them again.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use bytes::Bytes;
 
+use super::archived::hole_text;
 use super::cluster::ClusterArgs;
 use super::text::{self, counted, option, shell_word};
 use super::times::{self, Span};
@@ -11,6 +13,7 @@ use crate::client::Client;
 use crate::logic::cluster::RESERVED_KEYS;
 use crate::logic::hex;
 use crate::logic::ids::ShardId;
+use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{Audit, Range, Revisions};
 use crate::node::exit::Failure;
 use crate::node::maintenance::undo::{Gap, Pattern, Selection};
@@ -43,6 +46,9 @@ pub(super) struct SelectionArgs {
     /// Read the key, prefixes and patterns as hexadecimal
     #[arg(long)]
     hex: bool,
+    /// Read the changes from the archive that `quorate backup --follow` writes to this directory or bucket
+    #[arg(long, value_name = "DIR/")]
+    pub(super) backup: Option<PathBuf>,
 }
 
 /// A key, or all keys that match one of some patterns.
@@ -202,7 +208,16 @@ impl Keys {
 
 /// Says which histories are too short.
 pub(super) fn gaps_text(gaps: &[Gap]) -> String {
-    let reach = |Gap { shard, since_ms }: &Gap| match since_ms {
+    let mut holes = Vec::from_iter(gaps.iter().filter_map(|gap| gap.hole.as_ref()).map(hole_text));
+    // Each shard has a gap for the same hole.
+    holes.dedup();
+    if let Some(more @ 1..) = holes.len().checked_sub(SHOWN_GAPS) {
+        holes.splice(..more, [format!("the archive has {}", counted(more as u64, "earlier gap"))]);
+    }
+    if !holes.is_empty() {
+        return holes.join("; ");
+    }
+    let reach = |Gap { shard, since_ms, .. }: &Gap| match since_ms {
         Some(since_ms) => format!("the history of {shard} {}", times::reach_text(*since_ms)),
         None => format!("{shard} has not said how far back its history reaches"),
     };
@@ -269,9 +284,31 @@ impl SelectionArgs {
     /// Adds the revisions to a selection.
     pub(super) async fn resolve(&self, client: &Client, selection: Selection) -> Result<Selection, Failure> {
         let shards = Vec::from_iter(selection.readers(client).await?.0.into_keys());
+        self.resolve_among(&shards, selection)
+    }
+
+    pub(super) fn has_revisions(&self) -> bool {
+        !self.revision.is_empty()
+    }
+
+    /// Like [`resolve`](Self::resolve), for the shards of an archive.
+    pub(super) fn resolve_in(&self, sharding: Sharding, selection: Selection) -> Result<Selection, Failure> {
+        let shards = Vec::from_iter(selection.shards(sharding));
+        let selection = self.resolve_among(&shards, selection)?;
+        if let Some(shard) = selection.revisions.keys().find(|shard| !shards.contains(shard)) {
+            return Err(Failure::usage(format!(
+                "shard {} of the archive has none of these keys; `quorate history --verbose --backup DIR/` shows the \
+                 shard of each change",
+                shard.0
+            )));
+        }
+        Ok(selection)
+    }
+
+    fn resolve_among(&self, shards: &[ShardId], selection: Selection) -> Result<Selection, Failure> {
         let mut revisions = BTreeMap::new();
         for (shard, bounds) in &self.revision {
-            let shard = match (shard, &shards[..]) {
+            let shard = match (shard, shards) {
                 (Some(shard), _) => *shard,
                 (None, [only]) => *only,
                 (None, _) => {
@@ -293,7 +330,12 @@ impl SelectionArgs {
 }
 
 /// Returns the options that make the same selection at any later time.
-pub(super) fn words_of(keys: &Keys, Selection { request, revisions, .. }: &Selection) -> Vec<String> {
+pub(super) fn words_of(keys: &Keys, selection: &Selection) -> Vec<String> {
+    [keys.words(), filter_words(selection)].concat()
+}
+
+/// Returns those of them that do not name keys.
+pub(super) fn filter_words(Selection { request, revisions, .. }: &Selection) -> Vec<String> {
     let of_shard = |(shard, Revisions { min, max }): (&ShardId, &Revisions)| {
         if min == max { format!("{}:{min}", shard.0) } else { format!("{}:{min}..{max}", shard.0) }
     };
@@ -304,8 +346,7 @@ pub(super) fn words_of(keys: &Keys, Selection { request, revisions, .. }: &Selec
         ("by", request.by.clone()),
         ("revision", Some(revisions).filter(|text| !text.is_empty())),
     ];
-    let options = options.into_iter().filter_map(|(name, value)| Some(option(name, &value?)));
-    keys.words().into_iter().chain(options).collect()
+    options.into_iter().filter_map(|(name, value)| Some(option(name, &value?))).collect()
 }
 
 /// Returns a command for the same cluster.

@@ -3,16 +3,17 @@
 use bytes::Bytes;
 use serde_json::{Value, json};
 
+use super::archived::{self, Place};
 use super::cluster::ClusterArgs;
 use super::execution::{Consent, Execution, failure_of};
 use super::output::{note, warn};
 use super::progress::Progress;
-use super::selection::{Keys, SelectionArgs, command_line, words_of};
-use super::text::{counted, option};
+use super::selection::{Keys, SelectionArgs, command_line, gaps_text, words_of};
+use super::text::{counted, option, shell_word};
 use super::times;
 use crate::client::Client;
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::undo::{self, Gap, Plan, Selection, UndoError};
+use crate::node::maintenance::undo::{self, Archived, Gap, Plan, Selection, UndoError};
 
 /// The number of authors that a plan names.
 const SHOWN_AUTHORS: usize = 5;
@@ -30,12 +31,13 @@ const SHOWN_AUTHORS: usize = 5;
 ///
 /// Locks, keys with a lease, the records of --once-per, and the keys of machines, actors and jobs are left out. An
 /// expiry is never taken back, and a key with a time to live expires when it would have. For what the history has lost,
-/// see `quorate restore --prefix`.
+/// use --backup with an archive of this cluster, or see `quorate restore --prefix`.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   quorate undo app/db/host                              its last change
   quorate undo --prefix app/ --since 15m --by alice
   quorate undo --match '/registry/*/shop/*' --match /registry/namespaces/shop --since 15m
+  quorate undo --prefix app/ --since 5d --by alice --backup s3://bucket/db/
   quorate undo --prefix app/ --since 15m --dry-run      only show the plan
   quorate undo --prefix app/ --revision 1:42 --yes      one change, as `quorate history --verbose` names it")]
 pub(super) struct Args {
@@ -66,90 +68,202 @@ impl Args {
                 "say which changes to take back with --since, --by or --revision; `quorate history` shows them",
             ));
         }
+        let opened = self.selection.backup.as_ref().map(|path| Place::open(path, &selection, &self.cluster));
+        let (place, line) = opened.transpose()?.unzip();
         self.cluster.run(async |client| {
-            let mut selection = self.selection.resolve(client, selection).await?;
+            let mut undo = Undo { args: &self, client, keys: &keys, place, restored_ms: None };
             let progress = Progress::waiting("reading the history".to_owned());
-            let mut has_no_change = false;
-            if self.takes_last_change(&keys) {
-                match undo::last_change(client, &selection).await.map_err(|error| failure_of(error, &keys))? {
-                    Some(last) => selection = last,
-                    // The plan still tells whether the history is too short.
-                    None => has_no_change = true,
-                }
+            let mut archived = None;
+            if let Some(line) = line {
+                archived = Some(Archived::open(client, line).await.map_err(|error| undo.failure(error))?);
             }
-            let show = |changes| progress.set(changes, format!("read {}", counted(changes, "change")));
-            let mut plan = match undo::from_history(client, &selection, &show).await {
-                Ok(plan) => plan,
-                Err(error) => return Err(self.refusal(client, &keys, &selection, error).await),
-            };
-            drop(progress);
-            if has_no_change || plan.is_empty() {
-                return Err(self.no_such_change(&keys, &selection, &plan.gaps));
-            }
-            let rest = Selection { revisions: plan.revisions.clone(), ..selection.clone() };
-            let mut whole = selection.clone();
-            whole.revisions.extend(&plan.other_parts.revisions);
-            let whole = self.command(&keys, &whole);
-            let execution = Execution {
-                client,
-                keys: &keys,
-                consent: self.consent,
-                again: self.command(&keys, &rest),
-                json: self.cluster.json,
-                heading: heading(&plan),
-                fields: json_fields(&plan, &whole),
-                doubts: self.doubts(&keys, &plan, &whole),
-                lacks: "the selection has no change of a key",
-            };
-            let written = execution.run(&mut plan).await?;
-            self.conclude(&keys, &selection, &plan, written)
+            undo.restored_ms = archived.as_ref().and_then(Archived::restored_ms);
+            undo.run(archived, selection, progress).await
         })
     }
 
     fn takes_last_change(&self, keys: &Keys) -> bool {
         matches!(keys, Keys::One(_)) && !self.selection.has_filter()
     }
+}
 
-    fn command(&self, keys: &Keys, selection: &Selection) -> String {
-        command_line("undo", words_of(keys, selection), &self.cluster)
+/// The command with its cluster.
+struct Undo<'a> {
+    args: &'a Args,
+    client: &'a Client,
+    keys: &'a Keys,
+    /// The archive, and the time of the state to which the cluster was restored from it.
+    place: Option<Place>,
+    restored_ms: Option<u64>,
+}
+
+impl Undo<'_> {
+    async fn run(
+        &self,
+        mut archived: Option<Archived>,
+        selection: Selection,
+        progress: Progress,
+    ) -> Result<u8, Failure> {
+        let Undo { args, client, keys, .. } = *self;
+        let mut selection = match &archived {
+            Some(archived) => args.selection.resolve_in(archived.sharding, selection)?,
+            None => args.selection.resolve(client, selection).await?,
+        };
+        let mut has_no_change = false;
+        if args.takes_last_change(keys) {
+            let last = match &mut archived {
+                Some(archived) => archived.last_change(client, &selection).await,
+                None => undo::last_change(client, &selection).await,
+            };
+            match last.map_err(|error| self.failure(error))? {
+                Some(last) => selection = last,
+                // The plan still tells whether the history is too short.
+                None => has_no_change = true,
+            }
+        }
+        let show = |changes| progress.set(changes, format!("read {}", counted(changes, "change")));
+        let planned = match &mut archived {
+            Some(archived) => archived.plan(client, &selection, &show).await,
+            None => undo::from_history(client, &selection, &show).await,
+        };
+        let mut plan = match planned {
+            Ok(plan) => plan,
+            Err(error) => return Err(self.refusal(&selection, error).await),
+        };
+        drop(progress);
+        if has_no_change || plan.is_empty() {
+            return Err(self.no_such_change(&selection, &plan.gaps).await);
+        }
+        let mut rest = selection.clone();
+        if plan.revisions.is_empty() {
+            // The cluster has other shards than the archive, so only a time can leave out the writes of the undo.
+            rest.request.until_ms = plan.summary.times_ms.map(|(_, last_ms)| last_ms);
+        } else {
+            rest.revisions = plan.revisions.clone();
+        }
+        let mut whole = selection.clone();
+        whole.revisions.extend(&plan.other_parts.revisions);
+        let whole = self.command(&whole);
+        let mut doubts = self.doubts(&plan, &whole);
+        if selection.request.since_ms.is_some() || !plan.gaps.is_empty() {
+            doubts.extend(self.other_sources(&selection, &plan.gaps).await);
+        }
+        let execution = Execution {
+            client,
+            keys,
+            consent: args.consent,
+            again: self.command(&rest),
+            json: args.cluster.json,
+            heading: heading(&plan),
+            fields: json_fields(&plan, &whole),
+            doubts,
+            lacks: "the selection has no change of a key",
+        };
+        let written = execution.run(&mut plan).await?;
+        self.conclude(&selection, &plan, written).await
     }
 
-    fn verbose_history(&self, keys: &Keys) -> String {
-        command_line("history", [keys.names(), vec!["--verbose".to_owned()]].concat(), &self.cluster)
+    /// Returns a command for the same cluster and the same archive.
+    fn command_line(&self, name: &str, mut words: Vec<String>) -> String {
+        words.extend(self.place.as_ref().map(Place::option));
+        command_line(name, words, &self.args.cluster)
+    }
+
+    fn command(&self, selection: &Selection) -> String {
+        self.command_line("undo", words_of(self.keys, selection))
+    }
+
+    fn verbose_history(&self) -> String {
+        self.command_line("history", [self.keys.names(), vec!["--verbose".to_owned()]].concat())
+    }
+
+    /// Returns the command that writes the keys as the archive has them at a time.
+    fn restore_command(&self, place: &Place, time: &str) -> String {
+        let keys = Keys::Matching(self.keys.patterns()).words();
+        let words = [vec![shell_word(&place.name), option("at", time)], keys].concat();
+        command_line("restore", words, &self.args.cluster)
+    }
+
+    /// Returns the advice to use an archive.
+    async fn advice(&self, selection: &Selection) -> String {
+        let is_last = self.args.takes_last_change(self.keys);
+        let words = if is_last { self.keys.words() } else { words_of(self.keys, selection) };
+        archived::advice(self.client, "undo", words, &self.args.cluster).await
+    }
+
+    /// Says where else selected changes may be.
+    async fn other_sources(&self, selection: &Selection, gaps: &[Gap]) -> Vec<String> {
+        match &self.place {
+            // The later lines of a restored cluster have what its history has.
+            Some(place) => place.other_lines(self.restored_ms.unwrap_or(u64::MAX)),
+            None if gaps.is_empty() => Vec::new(),
+            None => vec![format!("the history is too short. {}", self.advice(selection).await)],
+        }
+    }
+
+    fn failure(&self, error: UndoError) -> Failure {
+        let Some(place) = &self.place else { return failure_of(error, self.keys) };
+        let restore = self.restore_command(place, "TIME");
+        let mut text = match error {
+            UndoError::Archive(error) => return place.explain(error),
+            UndoError::Foreign => format!(
+                "the archive in {} is of another cluster: nothing shows that this one has written it, or was restored \
+                 from it (which only an administrator can see). Check the endpoints; to copy keys from one cluster to \
+                 another, use `{restore}`",
+                place.name
+            ),
+            UndoError::Holes(ref gaps) => format!(
+                "{error}: {}. Select only changes outside of that time with --since or --until, or take the keys of \
+                 one time with `{restore}`",
+                gaps_text(gaps)
+            ),
+            error => return failure_of(error, self.keys),
+        };
+        place.other_lines(u64::MAX).iter().for_each(|other| text += &format!(". Also, {other}"));
+        Failure::new(exit::REFUSED, text)
     }
 
     /// Explains why there is no plan. If only some histories are too short, it names the command for the others.
-    async fn refusal(
-        &self,
-        client: &Client,
-        keys: &Keys,
-        selection: &Selection,
-        error: UndoError,
-    ) -> Failure {
+    async fn refusal(&self, selection: &Selection, error: UndoError) -> Failure {
         let is_lost = matches!(error, UndoError::TimeLost { .. } | UndoError::RevisionLost { .. });
-        let mut failure = failure_of(error, keys);
-        if is_lost && let Ok(Some(rest)) = undo::remainder(client, selection).await {
-            failure.message += &format!(
-                ". To take back only the part in the other shards, run: {}",
-                self.command(keys, &rest)
-            );
+        let mut failure = self.failure(error);
+        if is_lost {
+            failure.message += &format!(". {}", self.advice(selection).await);
+            if let Ok(Some(rest)) = undo::remainder(self.client, selection).await {
+                failure.message += &format!(
+                    ". To take back only the part in the other shards, run: {}",
+                    self.command(&rest)
+                );
+            }
         }
         failure
     }
 
-    fn no_such_change(&self, keys: &Keys, selection: &Selection, gaps: &[Gap]) -> Failure {
-        let since = selection.request.since_ms.map(|since_ms| format!(" since {}", times::text(since_ms)));
+    async fn no_such_change(&self, selection: &Selection, gaps: &[Gap]) -> Failure {
+        let keys = self.keys;
+        let source = if self.place.is_some() { "archive" } else { "history" };
+        let mut since =
+            selection.request.since_ms.map_or(String::new(), |it| format!(" since {}", times::text(it)));
+        if let Some(restored_ms) = self.restored_ms {
+            since += &format!(" up to {}, to which this cluster was restored", times::text(restored_ms));
+        }
         let finding = if gaps.is_empty() {
-            format!("the history has no such change{};", since.unwrap_or_default())
+            format!("the {source} has no such change{since};")
         } else {
-            format!("the history may have lost the change: {}. For what it has,", keys.explain_gaps(gaps))
+            format!("the {source} may have lost the change: {}. For what it has,", keys.explain_gaps(gaps))
         };
-        let history = command_line("history", keys.names(), &self.cluster);
-        Failure::new(exit::REFUSED, format!("{finding} see `{history}`{}", keys.other_spellings()))
+        let history = self.command_line("history", keys.names());
+        let mut text = format!("{finding} see `{history}`{}", keys.other_spellings());
+        match &self.place {
+            Some(place) => place.other_lines(u64::MAX).iter().for_each(|it| text += &format!(". Also, {it}")),
+            None if gaps.is_empty() => {}
+            None => text += &format!(". {}", self.advice(selection).await),
+        }
+        Failure::new(exit::REFUSED, text)
     }
 
     /// Returns the warnings about deleted keys that stay deleted. `whole` also selects the other parts.
-    fn doubts(&self, keys: &Keys, plan: &Plan, whole: &str) -> Vec<String> {
+    fn doubts(&self, plan: &Plan, whole: &str) -> Vec<String> {
         let mut doubts = Vec::new();
         let others = &plan.other_parts;
         if others.keys > 0 {
@@ -165,27 +279,40 @@ impl Args {
                 "the plan does not restore {} that the selected changes created and then deleted. To take back only \
                  the deletion, select it with --revision or a later --since; see `{}`",
                 counted(plan.came_and_went, "key"),
-                self.verbose_history(keys)
+                self.verbose_history()
+            ));
+        }
+        if let Some(place) = self.place.as_ref().filter(|_| plan.unproven > 0) {
+            doubts.push(format!(
+                "the plan does not restore {}, because later changes are missing, and may have created and deleted \
+                 them again. To bring back all keys that are missing since the first selected change, run `{}`",
+                counted(plan.unproven, "deleted key"),
+                self.restore_command(place, &time_before(plan))
             ));
         }
         doubts
     }
 
     /// Says how to go on if the plan is probably not what the user has meant.
-    fn conclude(&self, keys: &Keys, selection: &Selection, plan: &Plan, written: u64) -> Result<u8, Failure> {
-        let history = self.verbose_history(keys);
+    async fn conclude(&self, selection: &Selection, plan: &Plan, written: u64) -> Result<u8, Failure> {
+        let Undo { args, keys, .. } = *self;
+        let history = self.verbose_history();
         let is_one = matches!(keys, Keys::One(_));
-        if self.takes_last_change(keys) && plan.counts.same > 0 {
-            let text = format!(
-                "all changes of the key that the history still has wrote the value that it has now; for an earlier \
-                 value, {} and --overwrite",
+        if args.takes_last_change(keys) && plan.counts.same > 0 {
+            let mut text = format!(
+                "all changes of the key that the {} still has wrote the value that it has now; for an earlier value, \
+                 {} and --overwrite",
+                if self.place.is_some() { "archive" } else { "history" },
                 keys.backup_advice()
             );
-            if !self.consent.dry_run {
+            if self.place.is_none() {
+                text += &format!(". {}", self.advice(selection).await);
+            }
+            if !args.consent.dry_run {
                 return Err(Failure::new(exit::REFUSED, text));
             }
             warn(text);
-        } else if plan.counts.same > 0 && plan.came_and_went == 0 && plan.writes() == 0 && !self.cluster.json
+        } else if plan.counts.same > 0 && plan.came_and_went == 0 && plan.writes() == 0 && !args.cluster.json
         {
             note(format_args!(
                 "{} the same value before the selected changes. To go back further, also select the change that \
@@ -193,19 +320,26 @@ impl Args {
                 if is_one { "The key had" } else { "The keys that would not change had" }
             ));
         }
-        if is_one && written + plan.counts.same + plan.already_restored == 0 && !self.consent.dry_run {
+        if is_one && written + plan.counts.same + plan.already_restored == 0 && !args.consent.dry_run {
             let before =
                 selection.revisions.iter().next().map(|(shard, it)| format!("{}:{}", shard.0, it.min - 1));
+            let before = if self.place.is_some() { Some(time_before(plan)) } else { before };
             let at = option("at", before.as_deref().unwrap_or("REVISION"));
             let text = format!(
                 "the change was not taken back. `{history}` shows the revisions of the key, and `{}` reads its \
                  earlier value",
-                command_line("get", [keys.names(), vec![at]].concat(), &self.cluster)
+                self.command_line("get", [keys.names(), vec![at]].concat())
             );
             return Err(Failure::new(exit::REFUSED, text));
         }
         Ok(exit::OK)
     }
+}
+
+/// Returns the last time before the selected changes.
+fn time_before(plan: &Plan) -> String {
+    let first_ms = plan.summary.times_ms.map(|(first_ms, _)| first_ms);
+    first_ms.map_or("TIME".to_owned(), |first_ms| times::instant(first_ms.saturating_sub(1)))
 }
 
 /// Says how many changes are selected, from when to when, and by whom.
@@ -253,6 +387,6 @@ fn json_fields(plan: &Plan, whole: &str) -> Value {
         (others.keys > 0).then(|| json!({"keys": others.keys, "shards": shards, "command": whole}));
     json!({
         "selected": selected, "other_parts": other_parts, "already_restored": plan.already_restored,
-        "created_and_deleted": plan.came_and_went,
+        "created_and_deleted": plan.came_and_went, "unproven": plan.unproven,
     })
 }

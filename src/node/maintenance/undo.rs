@@ -2,11 +2,14 @@
 //!
 //! * `plan`: what becomes of each key. `runs` derives that from the changes in the history, and `sources` reads these
 //!   or a backup.
+//! * `archived`: makes plans from an archive. `descent` says whether that has the past of the cluster.
 //! * `pattern`: which keys are selected. `summary` says what that came to, and `coverage` whether it may lack changes.
 //! * `parts`: what other shards have of the same change.
 //! * `writer`: carries a plan out, with a condition on each key. `trail`: the conditions once the history has moved on.
 
+mod archived;
 mod coverage;
+mod descent;
 mod parts;
 mod pattern;
 mod plan;
@@ -18,13 +21,14 @@ mod tests;
 mod trail;
 mod writer;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use thiserror::Error;
 use tokio::time::timeout;
 
+pub(crate) use self::archived::Archived;
 pub(crate) use self::coverage::{Coverage, Gap, Start};
 pub(crate) use self::parts::{OtherParts, remainder};
 pub(crate) use self::pattern::Pattern;
@@ -32,10 +36,12 @@ pub(crate) use self::plan::{Action, Kept, Plan, Step};
 pub(crate) use self::sources::{Restoration, from_backup, from_history, last_change};
 pub(crate) use self::summary::{Summary, author};
 pub(crate) use self::writer::{Tally, Writer};
+use super::archive::{ArchiveError, Hole};
 use crate::client::{Audits, Client};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
-use crate::logic::kv::op::{Audit, Range, Revision, Revisions};
+use crate::logic::kv::Sharding;
+use crate::logic::kv::op::{Audit, AuditEntry, Label, Op, Range, Revision, Revisions};
 
 /// How long a shard may take to say how far back its history reaches, if none of its changes are asked for.
 const REACH_PATIENCE: Duration = Duration::from_secs(5);
@@ -63,6 +69,12 @@ pub(crate) enum UndoError {
     RevisionLost { shard: ShardId, oldest: Revision },
     #[error("cannot use {0}")]
     Spool(#[from] std::io::Error),
+    #[error(transparent)]
+    Archive(#[from] ArchiveError),
+    #[error("the archive lacks a part of the selection")]
+    Holes(Vec<Gap>),
+    #[error("the archive is not known to have the past of this cluster")]
+    Foreign,
 }
 
 impl Selection {
@@ -77,6 +89,55 @@ impl Selection {
     /// Whether a key of one of the ranges is selected. Nodes know no patterns.
     pub(crate) fn selects(&self, key: &[u8]) -> bool {
         self.patterns.is_empty() || self.patterns.iter().any(|pattern| pattern.matches(key))
+    }
+
+    /// Returns a function that says of any key whether it is selected.
+    pub(crate) fn key_filter(&self) -> impl Fn(&[u8]) -> bool + use<> {
+        let selection = self.clone();
+        move |key| {
+            let Audit { start, end, .. } = &selection.request;
+            let is_within = || *key >= **start && (end.is_empty() || *key < **end);
+            if selection.patterns.is_empty() { is_within() } else { selection.selects(key) }
+        }
+    }
+
+    /// Whether a change has the selected time and author. It decides as the nodes do for an [`Audit`].
+    fn selects_label(&self, label: Option<&Label>) -> bool {
+        let Audit { since_ms, until_ms, by, .. } = &self.request;
+        since_ms.is_none_or(|since_ms| label.is_some_and(|label| label.unix_ms >= since_ms))
+            && until_ms.is_none_or(|until_ms| label.is_some_and(|label| label.unix_ms <= until_ms))
+            && by.as_ref().is_none_or(|by| label.is_some_and(|label| !label.is_expiry && label.by == *by))
+    }
+
+    /// Whether a change of a selected key is selected.
+    pub(crate) fn selects_change(&self, shard: ShardId, entry: &AuditEntry) -> bool {
+        let is_named = self.revisions.get(&shard).is_some_and(|it| it.contains(entry.event.revision()));
+        (is_named || self.revisions.is_empty()) && self.selects_label(entry.label.as_ref())
+    }
+
+    /// Returns the shards that may have selected keys.
+    pub(crate) fn shards(&self, sharding: Sharding) -> BTreeSet<ShardId> {
+        let of_range = |range| sharding.shard_of_read(&Op::Range(range));
+        let shards: Option<BTreeSet<_>> = self.ranges().into_iter().map(of_range).collect();
+        shards.unwrap_or_else(|| sharding.all().collect())
+    }
+
+    /// Returns a gap for each shard in which a hole of an archive may have selected changes.
+    pub(crate) fn gaps_of(&self, hole: &Hole) -> Vec<Gap> {
+        let is_in_time = self.request.since_ms.is_none_or(|since_ms| since_ms < hole.to_ms)
+            && self.request.until_ms.zip(hole.from_ms).is_none_or(|(until_ms, from_ms)| until_ms >= from_ms);
+        let overlaps = |shard: &ShardId| {
+            let Some(lost) = hole.revisions.get(shard).filter(|_| is_in_time) else { return false };
+            let is_named = |named: &Revisions| lost.contains(named.min) || named.contains(lost.min);
+            self.revisions.is_empty() || self.revisions.get(shard).is_some_and(is_named)
+        };
+        let shards = self.shards(Sharding::new(hole.shards)).into_iter().filter(overlaps);
+        shards.map(|shard| Gap { shard, since_ms: Some(hole.to_ms), hole: Some(hole.clone()) }).collect()
+    }
+
+    /// Whether a time or revisions say where the changes begin.
+    pub(crate) fn has_start(&self) -> bool {
+        self.request.since_ms.is_some() || !self.revisions.is_empty()
     }
 
     /// Where the changes begin, if the selection goes back as far as it can.

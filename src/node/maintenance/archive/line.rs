@@ -43,7 +43,7 @@ pub(crate) struct Line {
 
 impl Line {
     /// Returns a line whose files have not been listed.
-    pub(super) fn unlisted(store: Arc<dyn Store>, name: String) -> Line {
+    pub(crate) fn unlisted(store: Arc<dyn Store>, name: String) -> Line {
         Line { store, name, index: Index::default(), damaged: BTreeMap::new() }
     }
 

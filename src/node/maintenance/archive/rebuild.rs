@@ -19,7 +19,7 @@ use super::{ArchiveError, Damage};
 use crate::logic::access::Roster;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{LeaseId, Lifetime, LoadedLease, Range, Record, Revision};
-use crate::messages::backup::{PART_BYTES, Part, head, id_of, stand_in};
+use crate::messages::backup::{PART_BYTES, Part, date_of, head, id_of, stand_in};
 use crate::node::maintenance::backup::{BackupError, Reader, misplaced_part};
 use crate::node::maintenance::load::temporary_file;
 use crate::node::maintenance::spool::{Items, Spool};
@@ -86,6 +86,17 @@ pub(crate) fn rebuild(
     })?;
     rebuilt.avoided = line.damage().cloned().collect();
     Ok(rebuilt)
+}
+
+/// Returns the byte that the IDs of all backups of a line have. A restored cluster keeps the ID.
+fn tag_of(line: &Line) -> u64 {
+    xxh3_64(line.name.as_bytes()) & 0xff
+}
+
+/// Whether the backup with this ID can have been made of a line: it has the tag, and is not older than the line.
+pub(crate) fn is_rebuilt_from(id: u64, line: &Line) -> bool {
+    let began_s = line.name.split('-').nth(1).and_then(|seconds| seconds.parse::<u64>().ok());
+    id >> 8 & 0xff == tag_of(line) && date_of(id).zip(began_s).is_some_and(|(it_ms, s)| it_ms / 1000 >= s)
 }
 
 fn contains(range: &Range, key: &Bytes) -> bool {
@@ -339,7 +350,7 @@ fn merge(line: &Line, mut overlay: Overlay<'_>, progress: &dyn Fn(u64)) -> Resul
     // An interrupted restore of the same state is recognized by this ID.
     let id = id_of(
         UNIX_EPOCH + Duration::from_millis(unix_ms),
-        xxh3_64(format!("{}{}", line.name, cut.position).as_bytes()),
+        tag_of(line) << 8 | xxh3_64(cut.position.to_string().as_bytes()) & 0xff,
     );
     let begin = Part::Begin { id, cluster: base.cluster.clone() };
     let mut out = BufWriter::new(temporary_file(&std::env::temp_dir(), "archive").map_err(temporary)?);

@@ -65,7 +65,7 @@ impl dyn Store {
 }
 
 /// Runs work that uses the store on another thread, so that a slow store does not stop the other actors.
-pub(super) async fn offload<T: Send + 'static>(
+pub(crate) async fn offload<T: Send + 'static>(
     store: &Arc<dyn Store>,
     work: impl FnOnce(Arc<dyn Store>) -> T + Send + 'static,
 ) -> T {

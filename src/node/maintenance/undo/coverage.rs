@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{AuditEntry, AuditPage, Revision, Revisions};
+use crate::node::maintenance::archive::Hole;
 
 /// How far apart the times of one deletion may be in its shards. Unless it is atomic, each leader gives it its own.
 pub(super) const DELETION_SPREAD_MS: u64 = 2000;
@@ -27,11 +28,14 @@ pub(crate) enum Start {
 }
 
 /// A shard whose history may have lost changes that belong into an answer.
-#[derive(Clone, Copy, Debug, PartialEq, Serialize)]
+#[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct Gap {
     pub shard: ShardId,
     /// The time from which on the history has all changes, if that is known.
     pub since_ms: Option<u64>,
+    /// What is missing before that time, if the answer is from an archive.
+    #[serde(flatten)]
+    pub hole: Option<Hole>,
 }
 
 /// How far back the history of a shard reaches.
@@ -128,7 +132,8 @@ impl Coverage {
             is_asked_for || self.ends_after_others(*id, shard, reach)
         };
         let gaps = self.shards.iter().filter(|(id, shard)| has_gap(id, shard));
-        gaps.map(|(id, shard)| Gap { shard: *id, since_ms: shard.reach.and_then(|it| it.since_ms) }).collect()
+        let since_ms = |shard: &Shard| shard.reach.and_then(|it| it.since_ms);
+        gaps.map(|(id, shard)| Gap { shard: *id, since_ms: since_ms(shard), hole: None }).collect()
     }
 
     fn others(&self, id: ShardId) -> impl Iterator<Item = &Shard> {

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bytes::Bytes;
 use tokio::time::timeout;
 
 use super::coverage::DELETION_SPREAD_MS;
@@ -11,6 +12,7 @@ use crate::client::{Audits, Client};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{AuditEntry, Label, Revision, Revisions};
+use crate::node::maintenance::archive::SKEW_MS;
 
 /// Deletions that look like parts of a selected one, in shards that the selection leaves out.
 #[derive(Debug, Default)]
@@ -24,6 +26,14 @@ pub(crate) struct OtherParts {
 #[derive(Default)]
 pub(super) struct Deletions(BTreeMap<String, BTreeSet<u64>>);
 
+/// The deletions in an archive that may turn out to be parts of a selected one, and are the last changes of their keys.
+#[derive(Default)]
+pub(super) struct Nearby {
+    deletions: BTreeMap<Bytes, (ShardId, AuditEntry)>,
+    /// The time of the last change so far.
+    last_ms: u64,
+}
+
 /// The restorable deletions of a revision.
 struct Part {
     keys: u64,
@@ -35,7 +45,54 @@ fn label_of_deletion(entry: &AuditEntry) -> Option<&Label> {
     entry.label.as_ref().filter(|label| entry.event.is_deletion() && !label.is_expiry)
 }
 
+impl OtherParts {
+    /// Adds the parts in a shard.
+    fn add(&mut self, shard: ShardId, mut parts: BTreeMap<Revision, Part>, selection: &Selection) {
+        let is_one_deletion = selection.revisions.values().all(|named| named.min == named.max);
+        if is_one_deletion {
+            parts = BTreeMap::from_iter(parts.into_iter().min_by_key(|(_, part)| part.distance_ms));
+        }
+        if let Some((&min, &max)) = parts.keys().next().zip(parts.keys().next_back()) {
+            self.revisions.insert(shard, Revisions { min, max });
+            self.keys += parts.values().map(|part| part.keys).sum::<u64>();
+        }
+    }
+}
+
+impl Nearby {
+    /// Notes the next change of a key. It `may_be_part` if only its shard keeps it from being selected.
+    pub(super) fn note(&mut self, shard: ShardId, entry: &AuditEntry, may_be_part: bool) {
+        self.last_ms = entry.label.as_ref().map_or(self.last_ms, |label| label.unix_ms);
+        if may_be_part && label_of_deletion(entry).is_some() {
+            self.deletions.insert(entry.event.record.key.clone(), (shard, entry.clone()));
+        } else {
+            self.deletions.remove(&entry.event.record.key);
+        }
+    }
+
+    /// Forgets the deletions that are neither near a selected one, nor so recent that one may follow.
+    pub(super) fn forget_distant(&mut self, selected: &Deletions) {
+        let recent_ms = self.last_ms.saturating_sub(DELETION_SPREAD_MS + SKEW_MS);
+        let is_recent = |entry: &AuditEntry| entry.label.as_ref().is_some_and(|it| it.unix_ms >= recent_ms);
+        self.deletions.retain(|_, (_, entry)| is_recent(entry) || selected.distance_ms(entry).is_some());
+    }
+}
+
 impl Deletions {
+    /// Like [`other_parts`](Self::other_parts), for the changes of an archive.
+    pub(super) fn parts_among(&self, nearby: &Nearby, selection: &Selection) -> OtherParts {
+        let mut shards = BTreeMap::<ShardId, BTreeMap<Revision, Part>>::new();
+        for (shard, entry) in nearby.deletions.values() {
+            if let Some(distance_ms) = self.distance_ms(entry) {
+                let parts = shards.entry(*shard).or_default();
+                parts.entry(entry.event.revision()).or_insert(Part { keys: 0, distance_ms }).keys += 1;
+            }
+        }
+        let mut found = OtherParts::default();
+        shards.into_iter().for_each(|(shard, parts)| found.add(shard, parts, selection));
+        found
+    }
+
     /// Notes a selected change.
     pub(super) fn note(&mut self, entry: &AuditEntry) {
         if let Some(label) = label_of_deletion(entry) {
@@ -67,22 +124,15 @@ impl Deletions {
         request.since_ms = request.since_ms.max(Some(first_ms.saturating_sub(DELETION_SPREAD_MS)));
         request.until_ms =
             Some(request.until_ms.unwrap_or(u64::MAX).min(last_ms.saturating_add(DELETION_SPREAD_MS)));
-        let is_one_deletion = selection.revisions.values().all(|named| named.min == named.max);
         for (shard, readers) in near.readers(client).await?.0 {
             if selection.revisions.contains_key(&shard) || coverage.is_silent(shard) {
                 continue;
             }
-            let Some(mut parts) = self.parts_in(readers, selection).await else {
+            let Some(parts) = self.parts_in(readers, selection).await else {
                 coverage.note_silence(shard);
                 continue;
             };
-            if is_one_deletion {
-                parts = BTreeMap::from_iter(parts.into_iter().min_by_key(|(_, part)| part.distance_ms));
-            }
-            if let Some((&min, &max)) = parts.keys().next().zip(parts.keys().next_back()) {
-                found.revisions.insert(shard, Revisions { min, max });
-                found.keys += parts.values().map(|part| part.keys).sum::<u64>();
-            }
+            found.add(shard, parts, selection);
         }
         Ok(found)
     }

@@ -33,6 +33,8 @@ pub(crate) enum Kept {
     ChangedLater(Option<Label>),
     /// The same, but that change has given it the state that it should get, as an earlier undo does.
     Restored(Option<Label>),
+    /// It is absent, but changes after its deletion are missing, so it may have come and gone.
+    Unproven,
     /// It differs from the backup, and may not be overwritten.
     Differs,
     /// It is as it should be.
@@ -86,6 +88,8 @@ pub(crate) struct Plan {
     pub came_and_went: u64,
     /// The number of keys among `counts.keep` that already have the state that they should get.
     pub already_restored: u64,
+    /// The number of keys among `counts.keep` that stay absent because later changes are missing.
+    pub unproven: u64,
     pub other_parts: OtherParts,
     /// The selected changes. A plan from a backup has none.
     pub summary: Summary,
@@ -174,6 +178,7 @@ impl Plan {
             counts: Counts::default(),
             came_and_went: 0,
             already_restored: 0,
+            unproven: 0,
             other_parts: OtherParts::default(),
             summary: Summary::default(),
             unmatched: patterns.to_vec(),
@@ -207,11 +212,12 @@ impl Plan {
             self.replaced.push(&step.key, &(step.key.clone(), present.value.clone()))?;
         }
         self.already_restored += u64::from(matches!(step.action, Action::Keep(Kept::Restored(_))));
+        self.unproven += u64::from(step.action == Action::Keep(Kept::Unproven));
         let counts = &mut self.counts;
         let (count, is_listed) = match &step.action {
             Action::Restore { .. } => (&mut counts.restore, true),
             Action::Delete => (&mut counts.delete, true),
-            Action::Keep(Kept::ChangedLater(_) | Kept::Restored(_) | Kept::Differs) => {
+            Action::Keep(Kept::ChangedLater(_) | Kept::Restored(_) | Kept::Unproven | Kept::Differs) => {
                 (&mut counts.keep, true)
             }
             Action::Keep(Kept::Same) => (&mut counts.same, false),

@@ -27,6 +27,8 @@ pub(super) struct Run {
     overtaken_by: Option<Option<Label>>,
     /// Whether that change has brought the state before the run back.
     is_restored: bool,
+    /// Whether changes after the run are missing from the archive.
+    precedes_hole: bool,
     /// The revision of the shard at which the last change was known.
     seen: Revision,
     /// How long after the start of the plan the times to live were read.
@@ -59,6 +61,49 @@ pub(super) fn is_repeat(change: &AuditEntry, earlier: &AuditEntry) -> bool {
 }
 
 impl Run {
+    /// Begins a run with its last change.
+    fn of(AuditEntry { event, follows, last, .. }: AuditEntry, seen: Revision, read_ms: u64) -> Run {
+        let revision = event.revision();
+        // Of the record of a job, only the newest state is worth having back.
+        let is_of_job = event.previous.as_ref().and_then(job_key).is_some();
+        Run {
+            ends_lease: matches!(event.previous, Some(Record { lifetime: Lifetime::Lease(_), .. })),
+            after: (!event.is_deletion()).then_some(event.record),
+            before: event.previous,
+            follows: if is_of_job { 0 } else { follows },
+            revisions: Revisions { min: revision, max: revision },
+            overtaken_by: last.map(|(_, label)| label),
+            is_restored: false,
+            precedes_hole: false,
+            seen,
+            read_ms,
+        }
+    }
+
+    /// Whether a change that has replaced this record follows the run directly.
+    fn leads_to(&self, previous: Option<&Record>) -> bool {
+        self.overtaken_by.is_none()
+            && match (&self.after, previous) {
+                (Some(after), Some(previous)) => after.modified == previous.modified,
+                (None, None) => !self.precedes_hole,
+                _ => false,
+            }
+    }
+
+    /// Compares a run from an archive with the record that its key has now. The changes of its shard were read up to
+    /// the revision `seen`.
+    pub(super) fn confirm(&mut self, present: Option<&Record>, seen: Revision) {
+        self.seen = seen;
+        let identity = |it: &Record| (it.modified, it.created, it.version, it.value.clone());
+        if present.map(identity) != self.after.as_ref().map(identity) {
+            self.overtaken_by.get_or_insert(None);
+        } else if present.is_some() {
+            // No change leaves a record as it was. So a later one in the archive has not happened in this cluster.
+            self.overtaken_by = None;
+        }
+        self.note_present(present);
+    }
+
     /// Notes the record that the key has now.
     pub(super) fn note_present(&mut self, present: Option<&Record>) {
         // What is left of a time to live depends on when it is read.
@@ -68,46 +113,66 @@ impl Run {
 }
 
 impl Runs {
-    /// Returns the runs in a range whose keys have changed since, in the order of the keys.
-    pub(super) fn overtaken(&mut self, range: &Range) -> Vec<(&Bytes, &mut Run)> {
+    /// Returns the runs in a range, in the order of their keys.
+    pub(super) fn within(&mut self, range: &Range) -> Vec<(&Bytes, &mut Run)> {
         let runs = self.runs.range_mut(range.start.clone()..);
         runs.take_while(|(key, _)| range.end.is_empty() || **key < range.end)
-            .filter_map(|(key, run)| Some((key, run.as_mut().filter(|run| run.overtaken_by.is_some())?)))
+            .filter_map(|(key, run)| Some((key, run.as_mut()?)))
             .collect()
+    }
+
+    /// Returns those of them whose keys have changed since.
+    pub(super) fn overtaken(&mut self, range: &Range) -> Vec<(&Bytes, &mut Run)> {
+        let mut runs = self.within(range);
+        runs.retain(|(_, run)| run.overtaken_by.is_some());
+        runs
+    }
+
+    /// Adds the next change from an archive, which is newer than all before it. Each run must then be
+    /// [confirmed](Run::confirm).
+    pub(super) fn append(&mut self, entry: AuditEntry, is_selected: bool) {
+        let key = entry.event.record.key.clone();
+        if !is_selected || entry.label.as_ref().is_some_and(|label| label.is_expiry) {
+            let run =
+                if is_selected { Some(self.runs.entry(key).or_default()) } else { self.runs.get_mut(&key) };
+            if let Some(Some(run)) = run {
+                run.overtaken_by = Some(entry.label);
+            }
+            return;
+        }
+        let place = self.runs.entry(key).or_default();
+        let mut run = Run::of(entry, 0, 0);
+        let is_of_job = run.before.as_ref().and_then(job_key).is_some();
+        if let Some(earlier) = place.take().filter(|it| it.leads_to(run.before.as_ref()) && !is_of_job) {
+            run.before = earlier.before;
+            run.revisions.min = earlier.revisions.min;
+        }
+        *place = Some(run);
+    }
+
+    /// Notes that changes of some keys may be missing after all that were appended so far.
+    pub(super) fn note_hole(&mut self, is_concerned: impl Fn(&[u8]) -> bool) {
+        let runs = self.runs.iter_mut().filter(|(key, _)| is_concerned(key));
+        runs.filter_map(|(_, run)| run.as_mut()).for_each(|run| run.precedes_hole = true);
     }
 
     /// Adds the next selected change, which is older than all before it. The shard had the revision `seen` when it was
     /// read, `read_ms` after the start of the plan.
     pub(super) fn add(&mut self, entry: AuditEntry, seen: Revision, read_ms: u64) {
-        let AuditEntry { event, label, follows, last } = entry;
-        let revision = event.revision();
-        let run = self.runs.entry(event.record.key.clone()).or_default();
-        if label.is_some_and(|label| label.is_expiry) {
+        let revision = entry.event.revision();
+        let run = self.runs.entry(entry.event.record.key.clone()).or_default();
+        if entry.label.as_ref().is_some_and(|label| label.is_expiry) {
             return;
         }
         match run {
             Some(run) if run.follows == revision => {
-                run.before = event.previous;
-                run.follows = follows;
+                run.before = entry.event.previous;
+                run.follows = entry.follows;
                 run.revisions.min = revision;
                 run.read_ms = read_ms;
             }
             Some(_) => {}
-            None => {
-                // Of the record of a job, only the newest state is worth having back.
-                let is_of_job = event.previous.as_ref().and_then(job_key).is_some();
-                *run = Some(Run {
-                    ends_lease: matches!(event.previous, Some(Record { lifetime: Lifetime::Lease(_), .. })),
-                    after: (!event.is_deletion()).then_some(event.record),
-                    before: event.previous,
-                    follows: if is_of_job { 0 } else { follows },
-                    revisions: Revisions { min: revision, max: revision },
-                    overtaken_by: last.map(|(_, label)| label),
-                    is_restored: false,
-                    seen,
-                    read_ms,
-                });
-            }
+            None => *run = Some(Run::of(entry, seen, read_ms)),
         }
     }
 
@@ -134,6 +199,9 @@ impl Runs {
                     Action::Keep(Kept::Restored(label))
                 }
                 (_, Some(label)) => Action::Keep(Kept::ChangedLater(label)),
+                (Action::Restore { .. }, None) if run.precedes_hole && after.is_none() => {
+                    Action::Keep(Kept::Unproven)
+                }
                 (Action::Restore { value, ttl_ms }, None) => {
                     Action::Restore { value, ttl_ms: ttl_ms.map(|ttl_ms| ttl_ms.saturating_add(run.read_ms)) }
                 }

@@ -2,16 +2,18 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use bytes::Bytes;
 use tokio::time::Instant;
 
 use super::coverage::Reach;
 use super::parts::Deletions;
 use super::plan::{Action, Kept, Plan, Seen, Step};
-use super::runs::{Runs, is_repeat};
+use super::runs::{Run, Runs, is_repeat};
 use super::{Pattern, Selection, UndoError};
 use crate::client::{Audits, Client, Moment, Pages, RequestError, job_key};
 use crate::logic::clerk_error::ClerkError;
-use crate::logic::kv::op::{AuditEntry, AuditPage, Lifetime, Range, Record, Revisions};
+use crate::logic::ids::ShardId;
+use crate::logic::kv::op::{AuditEntry, AuditPage, Lifetime, Range, Record, Revision, Revisions};
 use crate::node::maintenance::spool::Spool;
 
 /// The number of changes of a key that are read at a time, to find the last one that has changed something.
@@ -23,22 +25,59 @@ pub(crate) async fn last_change(
     client: &Client,
     selection: &Selection,
 ) -> Result<Option<Selection>, UndoError> {
-    let (readers, _) = selection.readers(client).await?;
-    let mut reader = readers.into_values().flatten().next().expect("a key has a shard");
-    reader.request.max_changes = LAST_CHANGES;
-    let mut max = 0;
-    let mut first: Option<AuditEntry> = None;
-    'pages: while let Some(page) = next_page(&mut reader).await? {
-        for entry in page.entries {
-            if first.as_ref().is_some_and(|first| !is_repeat(first, &entry)) {
-                break 'pages;
-            }
-            max = max.max(entry.event.revision());
-            first = Some(entry);
+    Ok(LastChange::read(client, selection).await?.narrow(selection))
+}
+
+/// The search for the last change of a key, from its newest change to its oldest.
+#[derive(Default)]
+pub(super) struct LastChange {
+    /// The shard, the oldest change that belongs to it so far, and the revision of the newest.
+    found: Option<(ShardId, AuditEntry, Revision)>,
+    /// Whether that oldest change is known to have changed something.
+    pub is_complete: bool,
+}
+
+impl LastChange {
+    /// Searches the history.
+    pub(super) async fn read(client: &Client, selection: &Selection) -> Result<LastChange, UndoError> {
+        let (readers, _) = selection.readers(client).await?;
+        let mut reader = readers.into_values().flatten().next().expect("a key has a shard");
+        reader.request.max_changes = LAST_CHANGES;
+        let mut last = LastChange::default();
+        while !last.is_complete
+            && let Some(page) = next_page(&mut reader).await?
+        {
+            page.entries.into_iter().for_each(|entry| last.add(reader.shard, entry));
         }
+        Ok(last)
     }
-    let revisions = first.map(|first| Revisions { min: first.event.revision(), max });
-    Ok(revisions.map(|it| Selection { revisions: BTreeMap::from([(reader.shard, it)]), ..selection.clone() }))
+
+    /// Adds an earlier change. Those that it has seen already have no effect.
+    pub(super) fn add(&mut self, shard: ShardId, entry: AuditEntry) {
+        let revision = entry.event.revision();
+        match &mut self.found {
+            Some((_, first, _)) if self.is_complete || revision >= first.event.revision() => return,
+            Some((_, first, _)) if !is_repeat(first, &entry) => {
+                self.is_complete = true;
+                return;
+            }
+            Some((_, first, _)) => *first = entry,
+            None => self.found = Some((shard, entry, revision)),
+        }
+        let event = &self.found.as_ref().expect("a change was added").1.event;
+        self.is_complete =
+            event.is_deletion() || event.previous.as_ref().is_none_or(|it| it.value != event.record.value);
+    }
+
+    pub(super) fn is_begun(&self) -> bool {
+        self.found.is_some()
+    }
+
+    pub(super) fn narrow(&self, selection: &Selection) -> Option<Selection> {
+        let (shard, first, max) = self.found.as_ref()?;
+        let revisions = Revisions { min: first.event.revision(), max: *max };
+        Some(Selection { revisions: BTreeMap::from([(*shard, revisions)]), ..selection.clone() })
+    }
 }
 
 /// Plans to take the selected changes back. `progress` gets the number of changes that it has read.
@@ -91,7 +130,7 @@ pub(crate) async fn from_history(
             }
         }
         for range in &ranges {
-            read_overtaken(&client.with_shard(shard), range, &mut runs).await?;
+            read_present(&client.with_shard(shard), range, runs.overtaken(range), Run::note_present).await?;
         }
         runs.plan(shard, &mut plan)?;
     }
@@ -102,12 +141,17 @@ pub(crate) async fn from_history(
     Ok(plan)
 }
 
-/// Reads the keys of a range that have changed since their runs. Each page begins at such a key, so the number of
+/// Passes the present records of some runs in a range to `note`. Each page begins at the key of a run, so the number of
 /// requests is small both for a few keys in a large range and for many.
-async fn read_overtaken(client: &Client, range: &Range, runs: &mut Runs) -> Result<(), ClerkError> {
+pub(super) async fn read_present(
+    client: &Client,
+    range: &Range,
+    runs: Vec<(&Bytes, &mut Run)>,
+    note: impl Fn(&mut Run, Option<&Record>),
+) -> Result<(), ClerkError> {
     let mut records = VecDeque::<Record>::new();
     let mut has_more = true;
-    for (key, run) in runs.overtaken(range) {
+    for (key, run) in runs {
         while records.pop_front_if(|record| record.key < *key).is_some() {}
         if records.is_empty() && has_more {
             let mut pages =
@@ -119,7 +163,7 @@ async fn read_overtaken(client: &Client, range: &Range, runs: &mut Runs) -> Resu
             }
             has_more = !records.is_empty();
         }
-        run.note_present(records.front().filter(|record| record.key == *key));
+        note(run, records.front().filter(|record| record.key == *key));
     }
     Ok(())
 }

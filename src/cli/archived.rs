@@ -1,0 +1,103 @@
+//! What `history` and `undo` have in common with `--backup`: the choice of a line, and the words for what it lacks.
+
+use std::path::{Path, PathBuf};
+
+use super::backup::archive;
+use super::cluster::ClusterArgs;
+use super::selection::command_line;
+use super::text::{Keep, option, printable};
+use super::times;
+use crate::client::Client;
+use crate::node::exit::Failure;
+use crate::node::maintenance::archive::{ArchiveError, DIRECTORY, Hole, Lack, Line, Target, claim};
+use crate::node::maintenance::undo::Selection;
+
+/// Where the chosen line is, and which others the selection reaches.
+pub(super) struct Place {
+    path: PathBuf,
+    /// The value of `--backup` that leads to the same line with any selection.
+    pub(super) name: String,
+    /// The directories of the other lines, each with the times of its changes.
+    others: Vec<(String, (u64, u64))>,
+}
+
+impl Place {
+    /// Chooses the line that has the beginning of a selection.
+    pub(super) fn open(
+        path: &Path,
+        selection: &Selection,
+        cluster: &ClusterArgs,
+    ) -> Result<(Place, Line), Failure> {
+        if cluster.shard.is_some() || cluster.namespace.is_some() {
+            return Err(Failure::usage(
+                "--backup reads the whole keys of all shards, so it takes neither --shard nor --namespace; select \
+                 with --prefix, or with --revision SHARD:REVISIONS",
+            ));
+        }
+        let archive = archive::open(path)?;
+        let (since_ms, until_ms) = (selection.request.since_ms, selection.request.until_ms);
+        let mut others = Vec::from_iter(archive.lines.iter().map(|line| (line.place(), line.changes_ms())));
+        let has_several = others.len() > 1;
+        others.retain(|(_, (first_ms, last_ms))| {
+            since_ms.is_none_or(|it| it <= *last_ms) && until_ms.is_none_or(|it| it >= *first_ms)
+        });
+        // Between two lines, the changes are in the later one.
+        let first_ms = others.iter().map(|(_, (first_ms, _))| *first_ms).min();
+        let time_ms = since_ms.map(|since_ms| first_ms.map_or(since_ms, |it| it.max(since_ms))).or(until_ms);
+        let line = archive.choose(&time_ms.map_or(Target::Latest, Target::At));
+        let line = line.map_err(|error| archive::explain(error, path))?;
+        others.retain(|(place, _)| *place != line.place());
+        let name = if has_several { line.place() } else { path.to_string_lossy().into_owned() };
+        Ok((Place { path: path.to_owned(), name, others }, line))
+    }
+
+    pub(super) fn option(&self) -> String {
+        option("backup", &self.name)
+    }
+
+    pub(super) fn explain(&self, error: ArchiveError) -> Failure {
+        archive::explain(error, &self.path)
+    }
+
+    /// Says which other lines the selection reaches, of those that begin up to a time.
+    pub(super) fn other_lines(&self, until_ms: u64) -> Vec<String> {
+        let text = |(place, (first_ms, last_ms)): &(String, (u64, u64))| {
+            format!(
+                "the selection reaches into another line of the archive, from {} to {}; for its changes, use `{}`",
+                times::text(*first_ms),
+                times::text(*last_ms),
+                option("backup", place)
+            )
+        };
+        self.others.iter().filter(|(_, (first_ms, _))| *first_ms <= until_ms).map(text).collect()
+    }
+}
+
+/// Says which changes are missing, and why.
+pub(super) fn hole_text(Hole { cause, from_ms, to_ms, .. }: &Hole) -> String {
+    let to = times::precise(*to_ms);
+    let period =
+        from_ms.map_or(format!("before {to}"), |it| format!("between {} and {to}", times::precise(it)));
+    match cause {
+        Lack::Start => format!("the archive begins at {to}"),
+        Lack::Lost => format!("the archive has lost the changes {period}"),
+        Lack::File { file, problem } => {
+            format!("the archive lacks the changes {period}, because {file} {problem}")
+        }
+        Lack::End => format!("neither the archive nor the history has the changes {period}"),
+    }
+}
+
+/// Returns the advice to repeat a command with an archive, for a history that is too short.
+pub(super) async fn advice(client: &Client, name: &str, words: Vec<String>, cluster: &ClusterArgs) -> String {
+    // The user may lack the right to know the archives, and the advice is not worth a failure.
+    let claims = claim::all(client).await.unwrap_or_default();
+    let newest = claims.into_iter().map(|(_, claim)| claim).max_by_key(|claim| claim.saved_unix_ms);
+    let Some(claim) = newest.filter(|claim| claim.saved_unix_ms.is_some()) else {
+        return "If the cluster has an archive, add `--backup DIR/`".to_owned();
+    };
+    let place = printable(&claim.place, Keep::Nothing);
+    let place = place.trim_end_matches('/').strip_suffix(DIRECTORY).unwrap_or(&place);
+    let words = [words, vec![option("backup", if place.is_empty() { "./" } else { place })]].concat();
+    format!("To use the archive, run `{}`", command_line(name, words, cluster))
+}
