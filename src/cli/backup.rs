@@ -2,18 +2,24 @@
 //!
 //! `save` takes a backup, `directory` reads a directory of them, whose `names` have dates, and `housekeeping` deletes
 //! old ones, apart from the `spared`. A `medium` keeps them in `files`, or as `objects` in a bucket.
-//! `follow` writes the `archive` of a directory.
+//!
+//! `follow` writes the `archive` of a directory. A `source` is a backup or a state of the archive, and `latest` chooses
+//! between the two. `reading` lists a source for `get` and `range`, and `inspection` checks a whole directory.
 
 pub(super) mod archive;
 mod directory;
 mod files;
 pub(super) mod follow;
 mod housekeeping;
+mod inspection;
+mod latest;
 mod medium;
 mod names;
 #[cfg(feature = "object-store")]
 mod objects;
+mod reading;
 mod save;
+mod source;
 mod spared;
 
 use std::fs::{self, File};
@@ -25,25 +31,28 @@ use std::sync::Arc;
 use quorate_etcd::files::snapshot::Snapshot;
 use serde_json::{Value, json};
 
-use self::directory::Latest;
 use self::follow::FollowArgs;
+pub(super) use self::reading::{At, list};
+pub(super) use self::source::Source;
+use self::source::Wanted;
 use super::cluster::ClusterArgs;
 use super::output;
 use super::partial_restore::PartArgs;
 use super::progress::Progress;
 use super::reshard::PortArgs;
+use super::revisions::Point;
 use super::text::{Keep, counted, printable, shell_word};
 use super::{input, times};
 use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::kv::limits::caps;
-use crate::logic::kv::op::{Range, Record};
+use crate::logic::kv::op::Range;
 use crate::messages::client::Consistency;
 use crate::node::exit::{self, Failure};
+use crate::node::maintenance::archive::{Archive, DIRECTORY};
 use crate::node::maintenance::backup::{self, BackupError, Contents, ETCD_FORMAT, Listed, Options};
 use crate::node::maintenance::check::{self, Checked};
 use crate::node::maintenance::import::{self, Stage};
 use crate::node::maintenance::load::Summary;
-use crate::node::maintenance::spool::Spool;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
@@ -77,7 +86,7 @@ pub(super) enum Command {
         /// Delete all but the newest N backups of this cluster in the directory, and those that are spared
         #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
         keep: Option<u32>,
-        /// Only list the backups in the directory; needs no cluster
+        /// Only list the backups in the directory, and the periods that its archive can restore; needs no cluster
         #[arg(long, conflicts_with_all = ["keep", "stale"])]
         list: bool,
         /// Save what the reachable replicas have, even without a leader; the latest writes may be missing
@@ -94,6 +103,10 @@ pub(super) enum Command {
     /// the backup with their old tokens. Clients wait until the command has finished; with a backup from an earlier
     /// release, keep them away yourself. If the command is interrupted, run it again.
     ///
+    /// The archive that `quorate backup --follow` writes has every state of its periods. The command checks all files
+    /// that it needs before it writes a key, and builds the state in TMPDIR. A time means its beginning, so `--at 14:31`
+    /// lacks a change of 14:31:20.
+    ///
     /// The snapshot of one of several etcd ports fills only the shard of that port, if it is read from a file. A
     /// snapshot in etcd's format must be a file, and is restored as by `quorate import`.
     ///
@@ -104,16 +117,25 @@ pub(super) enum Command {
   quorate restore monday.backup
   quorate restore monday.backup --check
   quorate restore s3://bucket/db/ --latest
+  quorate restore s3://bucket/db/ --at '2027-01-04 14:31'
+  quorate restore s3://bucket/db/ --before 1:7,2:12          as `quorate history --verbose` shows revisions
+  quorate restore backups/ --at 3d --prefix app/
   zstd -d < monday.backup.zst | quorate restore -
   quorate restore monday.backup --prefix app/                the missing keys, into a running cluster
   quorate restore monday.backup --prefix app/ --overwrite    the changed keys, too")]
     Restore {
         /// File to read, or its URL; `-` for standard input
         file: PathBuf,
-        /// Take the latest backup in this directory; warns while half of the keys are missing after a fall, and fails
-        /// with the choices if all were lost, or if the backups are of different clusters
+        /// Take the latest state in this directory, from its archive or a backup; warns while half of the keys are
+        /// missing after a fall, and fails with the choices if all were lost, or if there are several clusters
         #[arg(long)]
         latest: bool,
+        /// Take the state at this time from the archive in this directory (15m, 14:31, '2027-01-04 14:31:20Z')
+        #[arg(long, value_name = "TIME", value_parser = At::parse_time, conflicts_with = "latest")]
+        at: Option<Wanted>,
+        /// Take the last state in the archive that has none of these revisions: 42, or 1:7,2:12 with several shards
+        #[arg(long, value_name = "REV", value_parser = Point::parse, conflicts_with_all = ["latest", "at"])]
+        before: Option<Point>,
         #[command(flatten)]
         port: PortArgs,
         /// Only name what does not fit into the cluster, and change nothing
@@ -128,19 +150,23 @@ pub(super) enum Command {
         #[command(flatten)]
         cluster: ClusterArgs,
     },
-    /// Check the data directory of a stopped node, or a backup, for damage.
+    /// Check the data directory of a stopped node, or backups, for damage.
     ///
     /// Reads every byte of the log and the snapshots, or of the backup, which may be a snapshot in etcd's format. The
     /// exit code is 65 if data is damaged; the output then says what to do.
+    ///
+    /// In a directory of backups, reads each of them and each file of the archive. Names the files that are missing or
+    /// damaged, and the periods that can still be restored.
     #[command(after_help = "Examples:
   quorate check quorate-data/node-1
   quorate check monday.backup
+  quorate check s3://bucket/db/
   quorate check s3://bucket/db/ --latest")]
     Check {
-        /// Data directory of the node, or file or URL of the backup; `-` reads a backup from standard input
+        /// Data directory of the node, or a backup, or a directory of backups; `-` reads a backup from standard input
         #[arg(value_name = "DATA_DIR")]
         dir: PathBuf,
-        /// Check the backup in this directory that `quorate restore --latest` would take
+        /// Check only what `quorate restore --latest` would take from this directory
         #[arg(long)]
         latest: bool,
         /// Print results and errors as JSON
@@ -156,22 +182,6 @@ impl Command {
     }
 
     pub(super) fn run(self) -> Result<u8, Failure> {
-        let chosen_in = match &self {
-            Self::Restore { file: dir, latest: true, .. } | Self::Check { dir, latest: true, .. } => {
-                Some(dir.clone())
-            }
-            _ => None,
-        };
-        self.execute().map_err(|failure| match chosen_in {
-            Some(dir) if failure.code == exit::DAMAGED => Failure::damaged(format!(
-                "{failure}; name an earlier one of those that `quorate backup {} --list` shows",
-                shell_word(&dir.to_string_lossy())
-            )),
-            _ => failure,
-        })
-    }
-
-    fn execute(self) -> Result<u8, Failure> {
         match self {
             Self::Backup { file, follow, cluster, .. } if follow.follow => follow.run(&file, &cluster),
             Self::Backup { file, list: true, cluster, .. } => {
@@ -189,20 +199,33 @@ impl Command {
                     save::to_directory(as_directory(file)?, keep, consistency, &cluster)
                 }
             }
-            Self::Restore { file, latest, port, check, above_revision, part, cluster, .. } => {
-                let (file, latest) = choose(&file, latest, Some(&cluster), cluster.json)?;
-                match part.keys()? {
-                    Some(keys) => part.run(&file, &keys, port.port.as_deref(), check, &cluster),
-                    None => restore(&file, latest, &port, check, above_revision, &cluster),
-                }
+            Self::Restore { file, latest, at, before, port, check, above_revision, part, cluster } => {
+                let otherwise = if latest { Wanted::Latest } else { Wanted::File };
+                let wanted = at.or(before.map(Wanted::Before)).unwrap_or(otherwise);
+                let keys = part.keys()?;
+                let range = keys.as_ref().map(|keys| keys.range()).unwrap_or_default();
+                let source = Source::choose(&file, &wanted, &range, Some(&cluster), cluster.json)?;
+                let restored = match keys {
+                    Some(keys) => part.run(&source, &keys, port.port.as_deref(), check, &cluster),
+                    None => restore(&source, &port, check, above_revision, &cluster),
+                };
+                restored.map_err(|failure| source.with_remedy(failure, &file))
             }
             Self::Check { dir, latest, json } => {
-                let (path, latest) = choose(&dir, latest, None, json)?;
-                if path == Path::new("-") || medium::is_url(&path) || path.is_file() || is_pipe(&path) {
-                    return check_file(&path, latest, json);
+                let wanted = if latest { Wanted::Latest } else { Wanted::File };
+                let source = Source::choose(&dir, &wanted, &Range::default(), None, json)?;
+                let path = source.file.as_path();
+                if !latest && medium::is_url(path) && medium::is_directory(path) {
+                    return inspection::run(path, json);
                 }
-                check(&path, json)
-                    .map_err(|failure| if has_backups(&path) { not_a_file(&path) } else { failure })
+                if latest || path == Path::new("-") || medium::is_url(path) || path.is_file() || is_pipe(path)
+                {
+                    return check_file(&source, json).map_err(|failure| source.with_remedy(failure, &dir));
+                }
+                match check(path, json) {
+                    Err(failure) if has_backups(path, &failure) => inspection::run(path, json),
+                    checked => checked,
+                }
             }
         }
     }
@@ -234,41 +257,16 @@ fn as_directory_for<'a>(path: &'a Path, who_needs: &str) -> Result<&'a Path, Fai
     Ok(path)
 }
 
-/// Whether a local directory has backups, which that of a node has not.
-fn has_backups(path: &Path) -> bool {
-    let is_backup = |entry: fs::DirEntry| entry.file_name().to_str().and_then(names::date).is_some();
-    fs::read_dir(path).is_ok_and(|entries| entries.flatten().any(is_backup))
-}
-
-/// Returns the backup that the arguments name, and what is known about it if it is the latest.
-fn choose(
-    path: &Path,
-    is_latest: bool,
-    cluster: Option<&ClusterArgs>,
-    json: bool,
-) -> Result<(PathBuf, Option<Latest>), Failure> {
-    if !is_latest {
-        return Ok((medium::without_file_scheme(path).to_owned(), None));
-    }
-    let latest = directory::latest(as_directory(path)?, cluster)?;
-    if !json {
-        // If it turns out to be damaged, the user must know which one to avoid.
-        let _ = writeln!(io::stderr(), "quorate: the latest backup is {}", latest.file.display());
-        latest.notes.iter().for_each(|note| output::note(format_args!("quorate: note: {note}")));
-    }
-    // They come before the work, so that the user can still interrupt it.
-    print_warnings(&latest.warnings);
-    Ok((latest.file.clone(), Some(latest)))
-}
-
-/// Adds to a result what is known about the choice of its backup.
-fn with_choice(mut result: Value, latest: Option<Latest>) -> Value {
-    if let Some(Latest { warnings, spared, .. }) = latest {
-        let others = result["warnings"].as_array().into_iter().flatten().cloned();
-        result["warnings"] = warnings.into_iter().map(Value::from).chain(others).collect();
-        result["spared"] = spared;
-    }
-    result
+/// Whether a local directory has backups or an archive. `failure` says why it is not that of a node.
+fn has_backups(path: &Path, failure: &Failure) -> bool {
+    // A damaged node must not be called good because someone has left a backup in its directory.
+    let is_of_node = failure.code == exit::DAMAGED || path.join("snapshots").is_dir();
+    let is_ours =
+        |name: &str| name.ends_with(names::EXTENSION) || name == DIRECTORY || Archive::is_line(name);
+    let has_ours = |entry: fs::DirEntry| entry.file_name().to_str().is_some_and(is_ours);
+    !is_of_node
+        && fs::read_dir(path)
+            .is_ok_and(|entries| archive::line_of(path).is_some() || entries.flatten().any(has_ours))
 }
 
 pub(super) fn contents(summary: &Summary) -> String {
@@ -296,8 +294,8 @@ fn is_pipe(path: &Path) -> bool {
 
 fn not_a_file(directory: &Path) -> Failure {
     Failure::usage(format!(
-        "{} is a directory; name one of the files that `quorate backup {} --list` shows, or use --latest with \
-         `quorate restore` or `quorate check`",
+        "{} is a directory; name one of the files that `quorate backup {} --list` shows, or use `quorate restore` \
+         with --latest or --at",
         directory.display(),
         shell_word(&directory.to_string_lossy())
     ))
@@ -315,14 +313,10 @@ fn open_backup(path: &Path) -> Result<Box<dyn Read>, Failure> {
     Ok(Box::new(BufReader::new(input::open(Some(path))?.1)))
 }
 
-/// Reads the records of a range from a backup, or from a snapshot in etcd's format.
-pub(super) fn list(path: &Path, range: &Range) -> Result<Spool<Record>, Failure> {
-    Ok(list_dated(path, range, None)?.records)
-}
-
-/// Like [`list`], but also returns what the file says about itself. The keys of a snapshot belong to `port`.
-pub(super) fn list_dated(path: &Path, range: &Range, port: Option<&Keyspace>) -> Result<Listed, Failure> {
-    if let Some(mut snapshot) = open_etcd_snapshot(path)? {
+/// Reads the records of a range, and what the source says about itself. The keys of a snapshot belong to `port`.
+pub(super) fn list_dated(source: &Source, range: &Range, port: Option<&Keyspace>) -> Result<Listed, Failure> {
+    let path = &source.file;
+    if let Some(mut snapshot) = as_etcd_snapshot(source)? {
         print_warnings(&snapshot.warnings);
         let _waiting = Progress::waiting(format!("reading {}", path.display()));
         return backup::list_snapshot(&mut snapshot, port.unwrap_or(&Keyspace::plain()), range);
@@ -335,7 +329,7 @@ pub(super) fn list_dated(path: &Path, range: &Range, port: Option<&Keyspace>) ->
     }
     let progress = Progress::waiting(format!("reading {}", path.display()));
     let show = |keys| progress.set(keys, format!("read {} of {}", counted(keys, "key"), path.display()));
-    backup::list(open_backup(path)?, range, &show).map_err(|error| match error {
+    backup::list(source.open()?, range, &show).map_err(|error| match error {
         BackupError::Damaged(_) => {
             Failure::damaged(format!("{error}; use another copy, or an earlier backup"))
         }
@@ -346,6 +340,10 @@ pub(super) fn list_dated(path: &Path, range: &Range, port: Option<&Keyspace>) ->
 /// The failure to read what [`list`] has returned.
 pub(super) fn unsortable(error: io::Error) -> Failure {
     BackupError::Io("sort", error).into()
+}
+
+fn as_etcd_snapshot(source: &Source) -> Result<Option<Snapshot<'static>>, Failure> {
+    if source.state.is_some() { Ok(None) } else { open_etcd_snapshot(&source.file) }
 }
 
 /// Opens a file if it is a snapshot in etcd's format, and checks all of it.
@@ -383,14 +381,13 @@ fn download_etcd_snapshot(url: &Path) -> Result<Option<Snapshot<'static>>, Failu
 }
 
 fn restore(
-    file: &Path,
-    latest: Option<Latest>,
+    source: &Source,
     port: &PortArgs,
     only_checks: bool,
     seen_revision: Option<u64>,
     cluster: &ClusterArgs,
 ) -> Result<u8, Failure> {
-    let restored = match open_etcd_snapshot(file)? {
+    let restored = match as_etcd_snapshot(source)? {
         Some(_) if !port.port_prefix.is_empty() => {
             return Err(Failure::usage(
                 "--port-prefix is only for a backup; all keys of this file belong to the port",
@@ -407,17 +404,23 @@ fn restore(
         }
         None => {
             let options = Options { port_move: port.port_move(), seen_revision };
-            restore_backup(file, &options, only_checks, cluster)?
+            restore_backup(source, &options, only_checks, cluster)?
         }
     };
     warn(&restored);
     if only_checks {
         let (text, value) = check_result(&restored);
-        return output::print(cluster.json, text, &with_choice(value, latest));
+        return output::print(cluster.json, text, &source.with_choice(value));
     }
     let Summary { keys, users, warnings } = &restored;
-    let value = json!({"keys": keys, "users": users, "warnings": warnings, "file": file.to_string_lossy()});
-    output::print(cluster.json, format_args!("restored {}", contents(&restored)), &with_choice(value, latest))
+    let value =
+        json!({"keys": keys, "users": users, "warnings": warnings, "file": source.file.to_string_lossy()});
+    let state = source.state.as_ref().map_or(String::new(), |state| format!(": {}", source::describe(state)));
+    output::print(
+        cluster.json,
+        format_args!("restored {}{state}", contents(&restored)),
+        &source.with_choice(value),
+    )
 }
 
 /// Prints the result of `--check` for a restore or an import.
@@ -455,19 +458,20 @@ fn restore_etcd_snapshot(
 }
 
 fn restore_backup(
-    file: &Path,
+    source: &Source,
     options: &Options,
     only_checks: bool,
     cluster: &ClusterArgs,
 ) -> Result<Summary, Failure> {
+    let file = source.file.as_path();
     let is_stream = file == Path::new("-") || is_pipe(file);
     let mut surveyed = Contents::default();
     if !is_stream {
         // Check the whole file first, so that a damaged one is not restored in part.
         let _waiting = Progress::waiting(format!("checking {}", file.display()));
-        surveyed = backup::survey(open_backup(file)?)?;
+        surveyed = backup::survey(source.open()?)?;
     }
-    let from = open_backup(file)?;
+    let from = source.open()?;
     let progress = Progress::bar("restoring", surveyed.keys);
     let report = |keys: u64| progress.set(keys, format!("{keys} keys"));
     cluster.run(async |client| {
@@ -475,7 +479,7 @@ fn restore_backup(
             return Ok(backup::restore_stream(client, from, options, &report).await?);
         }
         let planned = backup::plan_restore(client, from, &surveyed, options).await?;
-        if only_checks { Ok(planned.summary) } else { Ok(planned.run(open_backup(file)?, &report).await?) }
+        if only_checks { Ok(planned.summary) } else { Ok(planned.run(source.open()?, &report).await?) }
     })
 }
 
@@ -491,28 +495,32 @@ impl From<BackupError> for Failure {
     }
 }
 
-fn check_file(path: &Path, latest: Option<Latest>, json: bool) -> Result<u8, Failure> {
+fn check_file(source: &Source, json: bool) -> Result<u8, Failure> {
+    let path = &source.file;
     let name = path.display();
-    if let Some(Snapshot { revision, warnings: notes, .. }) = open_etcd_snapshot(path)? {
+    if let Some(Snapshot { revision, warnings: notes, .. }) = as_etcd_snapshot(source)? {
         let mut lines = notes.clone();
         lines.push(format!("{name}: good; a snapshot in etcd's format, of revision {revision}"));
         let value = json!({"good": true, "format": "etcd", "revision": revision, "notes": notes});
         return output::print(json, lines.join("\n"), &value);
     }
     let waiting = Progress::waiting(format!("checking {name}"));
-    let Contents { keys, cluster, unix_ms, .. } = backup::survey(open_backup(path)?)?;
+    let Contents { keys, cluster, unix_ms, .. } = backup::survey(source.open()?)?;
     drop(waiting);
     let date = unix_ms.map_or("an unknown time".to_owned(), times::text);
-    let text = format!(
-        "{name}: good; a backup with {}\nof the cluster {cluster:?}, taken at {date}",
-        counted(keys, "key")
-    );
+    let count = counted(keys, "key");
+    let text = match &source.state {
+        Some(state) => {
+            format!("{name}: good; {}, with {count}\nof the cluster {cluster:?}", source::describe(state))
+        }
+        None => format!("{name}: good; a backup with {count}\nof the cluster {cluster:?}, taken at {date}"),
+    };
     let time = unix_ms.map(times::exact);
     let value = json!({
         "good": true, "format": "quorate", "keys": keys, "cluster": cluster, "time": time, "notes": [],
         "file": path.to_string_lossy(),
     });
-    output::print(json, text, &with_choice(value, latest))
+    output::print(json, text, &source.with_choice(value))
 }
 
 fn check(dir: &Path, json: bool) -> Result<u8, Failure> {

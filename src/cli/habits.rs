@@ -12,7 +12,7 @@ use super::cluster::ClusterArgs;
 use super::times;
 
 const PREFIX: &str = "--prefix";
-const TIME_OPTIONS: [&str; 3] = ["--since", "--after", "--until"];
+const TIME_OPTIONS: [&str; 4] = ["--since", "--after", "--until", "--at"];
 
 /// Commands of other programs, each with the command that does the same here.
 pub const OTHER_NAMES: [(&str, &str); 21] = [
@@ -52,6 +52,10 @@ pub fn rewrite(root: &Command, mut words: Vec<OsString>) -> Vec<OsString> {
         if join_times(command, &mut words) {
             take_key_as_prefix(command, &mut words);
         }
+    } else if let Some(command) = words.first().and_then(|name| root.find_subcommand(name))
+        && ["get", "restore"].contains(&command.get_name())
+    {
+        join_times(command, &mut words);
     }
     words
 }

@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
+use super::backup::At;
 use super::cluster::ClusterArgs;
 use super::output::{Output, warn};
-use super::revisions::{Named, Point, check_shard};
+use super::revisions::{Named, check_shard};
 use super::text::{self, Keep, escape};
 use super::{backup, deletion, input};
 use crate::client::{Client, Fence, only};
@@ -244,16 +245,19 @@ async fn resolve(client: &Client, fence: &Fence) -> Result<Fence, ClerkError> {
   quorate get greeting --json                          include its version and revisions
   quorate get greeting --at 42                         its value at revision 42
   quorate get greeting --backup monday.backup          its value in a backup; needs no cluster
+  quorate get greeting --backup backups/ --at 3d       its value three days ago, from the archive
   quorate get greeting --consistency lease             save a round trip if raft.lease_reads is on
   quorate get greeting --consistency stale --node 2    read what n2 has applied, which may be old")]
 pub(super) struct GetArgs {
     #[command(flatten)]
     key: KeyArgs,
     /// Read the key as it was at this revision of its shard: 42, or SHARD:42 as `quorate history --verbose` shows it
-    #[arg(long, value_name = "REV", value_parser = Point::parse)]
-    at: Option<Point>,
-    /// Read the key from this backup instead of a cluster; `-` for standard input
-    #[arg(long, value_name = "FILE", conflicts_with_all = ["at", "consistency", "node", "shard"])]
+    ///
+    /// With --backup, read it as it was at this time: 3d, 14:31 or '2027-01-04 14:31:20Z'.
+    #[arg(long, value_name = "REV", value_parser = At::parse)]
+    at: Option<At>,
+    /// Read the key from this backup, or this directory of backups, instead of a cluster; `-` for standard input
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["consistency", "node", "shard"])]
     backup: Option<PathBuf>,
     #[command(flatten)]
     read: ReadArgs,
@@ -542,12 +546,13 @@ pub(super) async fn execute_batch(
 impl GetArgs {
     fn find(&self, key: &Bytes) -> Result<Option<Record>, Failure> {
         if let Some(file) = &self.backup {
-            let mut saved = backup::list(file, &Range::version_of(key))?;
+            let mut saved = backup::list(file, self.at.as_ref(), &Range::version_of(key), &self.cluster)?;
             return saved.items().and_then(|mut items| items.next()).map_err(backup::unsortable);
         }
+        let at = self.at.as_ref().map(At::point).transpose()?;
         self.cluster.run(async |client| {
             let client = self.read.apply(client)?;
-            Ok(match &self.at {
+            Ok(match &at {
                 Some(at) => {
                     let at = at.of_key(&client, key).await?;
                     client.get_at(key.clone(), at).await.map_err(ClerkError::from)?

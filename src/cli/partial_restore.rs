@@ -1,9 +1,8 @@
 //! `restore --prefix`: writes some keys of a backup into a running cluster.
 
-use std::path::Path;
-
 use serde_json::json;
 
+use super::backup::Source;
 use super::cluster::ClusterArgs;
 use super::execution::{Consent, Execution, failure_of};
 use super::progress::Progress;
@@ -55,7 +54,7 @@ impl PartArgs {
 
     pub(super) fn run(
         &self,
-        file: &Path,
+        source: &Source,
         keys: &Keys,
         port: Option<&str>,
         only_checks: bool,
@@ -65,7 +64,7 @@ impl PartArgs {
         let keyspace =
             port.map(|name| sharding().map(|sharding| Keyspace::new(name, sharding))).transpose()?;
         let Listed { records: mut saved, unix_ms: taken_ms, is_from_etcd } =
-            backup::list_dated(file, &keys.range(), keyspace.as_ref())?;
+            backup::list_dated(source, &keys.range(), keyspace.as_ref())?;
         // With several shards, each port has a name, and would not see keys without it.
         if is_from_etcd && port.is_none_or(str::is_empty) && !sharding()?.is_single() {
             return Err(Failure::usage(
@@ -73,11 +72,11 @@ impl PartArgs {
                  that name, as in --port NAME --prefix '{NAME}app/'",
             ));
         }
-        let name = shell_word(&file.display().to_string());
         let no_key = || {
             let text = format!(
-                "the backup has no key that `{}` names; `quorate range --backup {name} --keys-only` lists its keys{}{}",
+                "the backup has no key that `{}` names; `quorate range {} --keys-only` lists its keys{}{}",
                 keys.names().join(" "),
+                source.words_of_range(),
                 port.map_or(String::new(), |name| format!(", to which --port prepends {{{name}}}")),
                 keys.other_spellings()
             );
@@ -87,7 +86,7 @@ impl PartArgs {
             return Err(no_key());
         }
         let words = [
-            vec![name.clone()],
+            source.words.clone(),
             keys.words(),
             port.map_or(Vec::new(), |name| vec!["--port".to_owned(), shell_word(name)]),
             Vec::from_iter(self.overwrite.then(|| "--overwrite".to_owned())),
@@ -106,6 +105,7 @@ impl PartArgs {
             let date = taken_ms.zip(age_ms).map_or("without a date".to_owned(), |(taken_ms, age_ms)| {
                 format!("taken at {}, {} ago", times::text(taken_ms), age_text(age_ms))
             });
+            let selected = json!({"keys": plan.keys(), "backup_time": taken_ms.map(times::exact)});
             let execution = Execution {
                 client,
                 keys,
@@ -113,7 +113,7 @@ impl PartArgs {
                 again: command_line("restore", words.concat(), cluster),
                 json: cluster.json,
                 heading: format!("selected {} of a backup {date}", counted(plan.keys(), "key")),
-                fields: json!({"selected": {"keys": plan.keys(), "backup_time": taken_ms.map(times::exact)}}),
+                fields: json!({"selected": source.with_state(selected)}),
                 doubts: Vec::new(),
                 lacks: "the backup has no key",
             };

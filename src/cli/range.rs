@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::builder::RangedU64ValueParser;
 use serde_json::{Value, json};
 
-use super::backup;
+use super::backup::{self, At};
 use super::cluster::ClusterArgs;
 use super::kv::ReadArgs;
 use super::output::{Output, print, warn};
@@ -43,6 +43,7 @@ const NOW: Point = Point::Plain(0);
   quorate range --prefix account: --atomic             a consistent snapshot of all shards
   quorate range --prefix user: --at 42                 the keys at revision 42
   quorate range --prefix user: --backup monday.backup  the keys in a backup; needs no cluster
+  quorate range --backup backups/ --at 3d              the keys three days ago, from the archive
   quorate range --sort modified --reverse --limit 5    the keys that were changed last
   quorate range --prefix user: --json > users.jsonl    `quorate batch --no-atomic` imports this file")]
 pub(super) struct Args {
@@ -61,14 +62,16 @@ pub(super) struct Args {
     #[arg(long)]
     keys_only: bool,
     /// List the keys as they were at this revision; for keys in several shards, name one for each, as in 1:7,2:12
-    #[arg(long, value_name = "REV", value_parser = Point::parse)]
-    at: Option<Point>,
+    ///
+    /// With --backup, list them as they were at this time: 3d, 14:31 or '2027-01-04 14:31:20Z'.
+    #[arg(long, value_name = "REV", value_parser = At::parse)]
+    at: Option<At>,
     /// Show a consistent snapshot of all shards
     #[arg(long)]
     atomic: bool,
-    /// List the keys of this backup instead of a cluster; `-` for standard input
+    /// List the keys of this backup, or this directory of backups, instead of a cluster; `-` for standard input
     #[arg(long, value_name = "FILE")]
-    #[arg(conflicts_with_all = ["at", "atomic", "sort", "reverse", "consistency", "node", "shard"])]
+    #[arg(conflicts_with_all = ["atomic", "sort", "reverse", "consistency", "node", "shard"])]
     backup: Option<PathBuf>,
     /// Print only the number of keys
     #[arg(long, conflicts_with_all = ["limit", "keys_only", "sort", "reverse"])]
@@ -134,9 +137,10 @@ impl Args {
         if let Some(file) = &self.backup {
             return self.list_backup(file, &range);
         }
+        let at = self.at.as_ref().map_or(Ok(NOW), At::point)?;
         self.cluster.run(async |client| {
             let client = self.read.apply(&if self.atomic { client.atomic() } else { client.clone() })?;
-            let at = self.at.clone().unwrap_or(NOW).of_range(&client, &range).await?;
+            let at = at.of_range(&client, &range).await?;
             if self.atomic && matches!(at, Point::OfShards(_)) {
                 return Err(Failure::usage(
                     "--atomic chooses the revisions of the shards itself; leave out --at",
@@ -151,7 +155,7 @@ impl Args {
     }
 
     fn list_backup(&self, file: &Path, range: &Range) -> Result<u8, Failure> {
-        let mut saved = backup::list(file, range)?;
+        let mut saved = backup::list(file, self.at.as_ref(), range, &self.cluster)?;
         if self.count {
             return print(self.cluster.json, saved.count(), &json!({"count": saved.count()}));
         }

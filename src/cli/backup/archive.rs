@@ -83,11 +83,15 @@ pub(super) fn word(path: &Path) -> String {
 
 /// Adds the times and a remedy to an error of the archive at `path`.
 pub(in crate::cli) fn explain(error: ArchiveError, path: &Path) -> Failure {
-    explain_with(error, path, &times::precise)
+    explain_with(error, path, &|unix_ms| Some(times::precise(unix_ms)))
 }
 
-/// Like [`explain`]. `advice` formats a time that the user can name instead.
-pub(super) fn explain_with(error: ArchiveError, path: &Path, advice: &dyn Fn(u64) -> String) -> Failure {
+/// Like [`explain`]. `advice` formats a time that the user can name instead, unless it would fail too.
+pub(super) fn explain_with(
+    error: ArchiveError,
+    path: &Path,
+    advice: &dyn Fn(u64) -> Option<String>,
+) -> Failure {
     let archive = format!("the archive in {}", path.display());
     let list = format!("`quorate backup {} --list`", word(path));
     let refused = |text: String| Failure::new(exit::REFUSED, text);
@@ -103,12 +107,12 @@ pub(super) fn explain_with(error: ArchiveError, path: &Path, advice: &dyn Fn(u64
         }
         ArchiveError::Temporary(_) => Failure::unavailable(error.to_string()),
         ArchiveError::Damaged(damage @ Damage { intact_until_ms, .. }) => {
-            let earlier = intact_until_ms.map_or(", or name another time".to_owned(), |unix_ms| {
-                format!(", or use the last time before it, {}", advice(unix_ms))
-            });
+            let earlier =
+                intact_until_ms.and_then(advice).map(|it| format!("use the last time before it, {it}"));
+            let earlier = earlier.unwrap_or("name another time".to_owned());
             Failure::damaged(format!(
-                "{damage}; put a good copy in its place{earlier}. `quorate check {}` shows all times that can still \
-                 be restored",
+                "{damage}; put a good copy in its place, or {earlier}. `quorate check {}` shows all times that can \
+                 still be restored",
                 word(path)
             ))
         }
@@ -119,15 +123,21 @@ pub(super) fn explain_with(error: ArchiveError, path: &Path, advice: &dyn Fn(u64
         )),
         ArchiveError::TooEarly { first_ms } => refused(format!(
             "{archive} begins later; use {} or a later time. {list} shows all periods, and the other backups",
-            advice(first_ms)
+            advice(first_ms).unwrap_or(times::precise(first_ms))
         )),
-        ArchiveError::InGap(Gap { from_ms, to_ms, cause }) => refused(format!(
-            "{archive} has a gap there, because {}; use {} for the state before the gap, or {} for that after it. \
-             {list} shows all periods",
-            lines::reason(cause),
-            advice(from_ms),
-            advice(to_ms)
-        )),
+        ArchiveError::InGap(Gap { from_ms, to_ms, cause }) => {
+            let ends = [(from_ms, "before"), (to_ms, "after")].into_iter();
+            let remedies = ends.filter_map(|(unix_ms, side)| {
+                Some(format!("For the state {side} the gap, use {}. ", advice(unix_ms)?))
+            });
+            refused(format!(
+                "{archive} has a gap from {} to {}: {}. {}{list} shows all periods",
+                times::precise(from_ms),
+                times::precise(to_ms),
+                lines::reason(cause),
+                remedies.collect::<String>()
+            ))
+        }
         ArchiveError::NoRevision { shard, revision } => refused(format!(
             "{archive} has no revision {revision} of shard {}; `quorate history --prefix '' --verbose --backup {}` \
              shows its changes with their revisions",

@@ -1,6 +1,7 @@
 //! Reads what a directory of backups contains, for `--list`, `--latest` and `--keep`.
 
 use std::collections::BTreeMap;
+use std::io::ErrorKind;
 use std::iter;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -8,13 +9,15 @@ use std::sync::{Arc, OnceLock};
 
 use serde_json::{Value, json};
 
+use super::archive::{self, lines, word};
 use super::medium::{self, Medium};
 use super::{names, spared};
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::progress::Progress;
-use crate::cli::text::{Keep, aligned, printable, shell_word, size_text};
+use crate::cli::text::{Keep, aligned, counted, printable, shell_word, size_text};
 use crate::cli::{output, times};
 use crate::node::exit::{self, Failure};
+use crate::node::maintenance::archive::{ArchiveError, Line};
 use crate::node::maintenance::backup::falls::Sequel;
 use crate::node::maintenance::backup::series::{self, Entry, Label, Totals};
 use crate::node::maintenance::backup::{BackupError, falls, trailer};
@@ -31,7 +34,7 @@ pub(super) struct Found {
     /// What it has, or why that is not known.
     pub contents: Result<(Totals, Option<Label>), String>,
     /// Whether it is not known because the store did not answer.
-    had_outage: bool,
+    pub had_outage: bool,
 }
 
 /// Returns the backups in a directory, sorted by name. A file that cannot be read is no error, unless the store does
@@ -87,9 +90,24 @@ pub(super) fn entries(found: &[Found]) -> Vec<Entry> {
     found.iter().filter_map(entry).collect()
 }
 
-/// Prints the backups of a directory.
+/// Prints the backups of a directory, and the lines of its archive.
 pub(super) fn list(directory: &Path, json: bool) -> Result<u8, Failure> {
-    let found = read(&*medium::open(directory, &Arc::default())?, directory)?;
+    let found = match archive::line_of(directory) {
+        Some(_) => Vec::new(),
+        None => read(&*medium::open(directory, &Arc::default())?, directory)?,
+    };
+    let described = archive::find(directory)?
+        .and_then(|archive| archive.lines.iter().map(lines::describe).collect::<Result<Vec<_>, _>>());
+    let mut warnings = Vec::new();
+    let (mut texts, lines): (Vec<_>, Vec<_>) = match described {
+        // Credentials from before there were archives may cover only the backups.
+        Err(ArchiveError::Store { action, file, error }) if error.kind() == ErrorKind::PermissionDenied => {
+            warnings.push(format!("an archive would not be shown: cannot {action} {file}: {error}"));
+            Default::default()
+        }
+        described => described.map_err(|error| archive::explain(error, directory))?.into_iter().unzip(),
+    };
+    super::print_warnings(&warnings);
     let rows = rows(&found);
     let objects = rows.iter().map(|Row { found, series, spared }| {
         let totals = found.contents.as_ref().ok().map(|(totals, _)| totals);
@@ -100,8 +118,34 @@ pub(super) fn list(directory: &Path, json: bool) -> Result<u8, Failure> {
             "error": found.contents.as_ref().err(), "spared": spared.is_some(),
         })
     });
-    let text = if rows.is_empty() { format!("{} has no backups", directory.display()) } else { table(&rows) };
-    output::print(json, text, &json!({"backups": objects.collect::<Value>()}))
+    if !rows.is_empty() {
+        texts.insert(0, table(&rows));
+    }
+    if texts.is_empty() {
+        texts.push(format!("{} has no backups", directory.display()));
+    }
+    let value = json!({"backups": objects.collect::<Value>(), "lines": lines, "warnings": warnings});
+    output::print(json, texts.join("\n\n"), &value)
+}
+
+/// Returns the failure of an option that needs an archive, with the backups that the user can name instead.
+pub(super) fn without_archive(directory: &Path, option: &str) -> Failure {
+    let backups = match medium::open(directory, &Arc::default()).and_then(|medium| read(&*medium, directory))
+    {
+        Ok(found) if found.is_empty() => "It has no backups either; check the path".to_owned(),
+        Ok(found) => format!("Name one of its backups instead:\n{}", table_of(&found, |_| true)),
+        Err(failure) => return failure,
+    };
+    let text = format!(
+        "{} has no archive, which {option} needs and `quorate backup --follow` writes. {backups}",
+        directory.display()
+    );
+    Failure::new(exit::REFUSED, text)
+}
+
+/// Returns a table of some of the backups.
+pub(super) fn table_of(found: &[Found], is_shown: impl Fn(&Found) -> bool) -> String {
+    table(&Vec::from_iter(rows(found).into_iter().filter(|row| is_shown(row.found))))
 }
 
 /// A backup in a list.
@@ -151,7 +195,7 @@ fn table(rows: &[Row<'_>]) -> String {
     aligned(&table) + &notes.concat()
 }
 
-/// The latest backup of a directory.
+/// The latest backup of a directory, or the line of its archive that a command has chosen.
 pub(super) struct Latest {
     pub file: PathBuf,
     /// The reasons for which the user may want another one.
@@ -163,7 +207,25 @@ pub(super) struct Latest {
 }
 
 impl Latest {
-    fn new(
+    /// Describes the choice of one among a number of `lines`.
+    pub(super) fn of_line(directory: &Path, line: &Line, lines: usize) -> Latest {
+        let others = (lines > 1).then(|| {
+            format!(
+                "the archive also has {}, from before or after a cluster was restored or founded again; `quorate \
+                 backup {} --list` shows their periods",
+                counted(lines as u64 - 1, "other line"),
+                word(directory)
+            )
+        });
+        Latest {
+            file: line.place().into(),
+            warnings: Vec::from_iter(others),
+            notes: Vec::new(),
+            spared: json!([]),
+        }
+    }
+
+    pub(super) fn new(
         directory: &Path,
         found: &[Found],
         entries: &[Entry],

@@ -1,0 +1,118 @@
+//! `check DIR/`: reads every backup of a directory, and every file of its archive.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+
+use serde_json::{Value, json};
+
+use super::archive::{self, lines};
+use super::medium::{self, Medium};
+use super::{names, open_etcd_snapshot};
+use crate::cli::output;
+use crate::cli::progress::Progress;
+use crate::cli::text::{Keep, counted, printable, size_text};
+use crate::node::exit::{self, Failure};
+use crate::node::maintenance::archive::{ArchiveError, Checked, Line, check};
+use crate::node::maintenance::backup::{self, BackupError};
+
+/// What was found in a backup or a line.
+struct Finding {
+    text: String,
+    value: Value,
+    bad_files: u64,
+}
+
+pub(super) fn run(path: &Path, json: bool) -> Result<u8, Failure> {
+    let medium = medium::open(path, &Arc::default())?;
+    let mut files = match archive::line_of(path) {
+        Some(_) => Vec::new(),
+        None => medium.list(path).map_err(|error| medium.failure("list", path, &error))?,
+    };
+    files.retain(|(name, _)| name.ends_with(names::EXTENSION));
+    files.sort();
+    let explain = |error| archive::explain(error, path);
+    let mut archive = archive::find(path)?.map_err(explain)?;
+    let mut backups = Vec::new();
+    for (name, _) in files {
+        backups.extend(check_backup(&*medium, &path.join(name))?);
+    }
+    let lines: Vec<_> =
+        archive.lines.iter_mut().map(check_line).collect::<Result<_, _>>().map_err(explain)?;
+    if backups.is_empty() && lines.is_empty() {
+        return Err(Failure::new(
+            exit::REFUSED,
+            format!("{} has no backups; check the path", path.display()),
+        ));
+    }
+    let all = || backups.iter().chain(&lines);
+    let bad_files: u64 = all().map(|finding| finding.bad_files).sum();
+    let mut text = Vec::from_iter(all().map(|finding| printable(&finding.text, Keep::Lines)));
+    text.push(match bad_files {
+        0 => format!("{}: all files are good", path.display()),
+        _ => format!(
+            "{}: {} cannot be used; put good copies in their place. The good backups, and the times after \
+             `restores`, can still be restored",
+            path.display(),
+            counted(bad_files, "file")
+        ),
+    });
+    let values = |findings: &[Finding]| findings.iter().map(|it| it.value.clone()).collect::<Value>();
+    let value = json!({
+        "good": bad_files == 0, "format": "directory", "backups": values(&backups), "lines": values(&lines),
+        "notes": [],
+    });
+    output::print(json, text.join("\n"), &value)?;
+    Ok(if bad_files == 0 { exit::OK } else { exit::DAMAGED })
+}
+
+/// Returns `None` if `--keep` has deleted the file since the listing.
+fn check_backup(medium: &dyn Medium, file: &Path) -> Result<Option<Finding>, Failure> {
+    let waiting = Progress::waiting(format!("checking {}", file.display()));
+    let from = medium.read(file, 0).map_err(|error| BackupError::Io("read", error));
+    let surveyed = from.and_then(backup::survey);
+    drop(waiting);
+    let (keys, problem) = match surveyed {
+        Ok(contents) => (Some(contents.keys), None),
+        Err(BackupError::Io(_, error)) if error.kind() == ErrorKind::NotFound => return Ok(None),
+        Err(BackupError::Io(_, error))
+            if medium.is_outage(&error) || error.kind() == ErrorKind::PermissionDenied =>
+        {
+            return Err(medium.failure("read", file, &error));
+        }
+        Err(error) => match open_etcd_snapshot(file) {
+            Ok(Some(_)) => (None, None),
+            _ => (None, Some(error.to_string())),
+        },
+    };
+    let what = keys.map_or("a snapshot in etcd's format".to_owned(), |it| {
+        format!("a backup with {}", counted(it, "key"))
+    });
+    Ok(Some(Finding {
+        text: format!("{}: {}", file.display(), problem.clone().unwrap_or(format!("good; {what}"))),
+        value: json!({"file": file.to_string_lossy(), "good": problem.is_none(), "keys": keys, "problem": problem}),
+        bad_files: problem.is_some().into(),
+    }))
+}
+
+fn check_line(line: &mut Line) -> Result<Finding, ArchiveError> {
+    let progress = Progress::bar(format!("checking {}", line.name), 0);
+    let Checked { bases, files, changes, damage } =
+        check(line, &|done, all| progress.set_of(done, all, size_text(done)))?;
+    drop(progress);
+    let mut text: String = damage.iter().map(|damage| format!("{damage}\n")).collect();
+    text += &format!(
+        "{}: {} {}, and {} with {}\n{}",
+        line.place(),
+        if damage.is_empty() { "good;" } else { "damaged; it still has" },
+        counted(bases, "base"),
+        counted(files, "file"),
+        counted(changes, "change"),
+        lines::timeline(line)
+    );
+    let (_, mut value) = lines::describe(line)?;
+    value["good"] = json!(damage.is_empty());
+    value["changes"] = json!(changes);
+    value["damage"] = damage.iter().map(|it| json!({"file": it.file, "problem": it.problem})).collect();
+    Ok(Finding { text, value, bad_files: damage.len() as u64 })
+}

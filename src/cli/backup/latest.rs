@@ -1,0 +1,158 @@
+//! Decides whether the latest state of a directory is in its archive, or in an ordinary backup.
+
+use std::io::ErrorKind;
+use std::path::Path;
+use std::sync::Arc;
+
+use super::archive::{self, lines, word};
+use super::directory::{self, Found, Latest};
+use super::medium;
+use crate::cli::cluster::ClusterArgs;
+use crate::node::exit::{self, Failure};
+use crate::node::maintenance::archive::{About, ArchiveError, Line, Target};
+use crate::node::maintenance::backup::series::{self, Entry};
+
+/// The date of a backup is from another clock than the times of an archive, and may be this much ahead of it.
+const CLOCK_SLACK_MS: u64 = 60_000;
+
+pub(super) enum Choice {
+    Backup(Latest),
+    Line(Box<Line>, Latest),
+}
+
+/// What the newest backup of a series is to a line.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Relation {
+    /// It is of the same cluster, and the line has its state or a later one.
+    Earlier,
+    /// It is of the same cluster, and was taken after the line's last change.
+    Later,
+    /// It is of a cluster that the operator has replaced by restoring that of the line, or it was empty.
+    Replaced,
+    /// It is of another cluster, or of one that was set back.
+    Other,
+}
+
+/// Returns the latest state of a directory. It fails if that is a matter of choice.
+pub(super) fn choose(path: &Path, cluster: Option<&ClusterArgs>) -> Result<Choice, Failure> {
+    let explain = |error| archive::explain(error, path);
+    let is_line = archive::line_of(path).is_some();
+    let only_backups = |warning: Option<String>| {
+        let mut latest = directory::latest(path, cluster)?;
+        latest.warnings.extend(warning);
+        Ok(Choice::Backup(latest))
+    };
+    let archive = match archive::find(path)? {
+        Ok(archive) if archive.lines.is_empty() => return only_backups(None),
+        Ok(archive) => archive,
+        // Credentials from before there were archives may cover only the backups.
+        Err(ArchiveError::Store { action, file, error }) if error.kind() == ErrorKind::PermissionDenied => {
+            let warning = format!(
+                "if `quorate backup --follow` writes to this directory, it may have saved a later state: cannot \
+                 {action} {file}: {error}"
+            );
+            return only_backups(Some(warning)).map_err(|failure| match failure.code {
+                exit::REFUSED if !failure.message.contains(&error.to_string()) => Failure::new(
+                    exit::REFUSED,
+                    format!("{failure}. It may have an archive: cannot {action} {file}: {error}"),
+                ),
+                _ => failure,
+            });
+        }
+        Err(error) => return Err(explain(error)),
+    };
+    let count = archive.lines.len();
+    let line = archive.choose(&Target::Latest).map_err(explain)?;
+    let mut choice = Latest::of_line(path, &line, count);
+    let found =
+        if is_line { Vec::new() } else { directory::read(&*medium::open(path, &Arc::default())?, path)? };
+    if found.iter().all(|found| found.date.is_none()) {
+        return Ok(Choice::Line(Box::new(line), choice));
+    }
+    let Some((_, last_ms)) = line.index.reach_ms() else {
+        return only_backups(Some(format!(
+            "{} has no complete base, so its changes cannot be restored; `quorate check {}` shows why",
+            line.place(),
+            word(path)
+        )));
+    };
+    let about = line.about().map_err(explain)?;
+    let entries = directory::entries(&found);
+    let mut candidates =
+        Vec::from_iter(series::candidates(&entries).into_iter().map(|it| (it, relation(it, &line, &about))));
+    candidates.retain(|(_, relation)| *relation != Relation::Replaced);
+    let is_doubtful =
+        |found: &Found| found.contents.is_err() && found.date.is_some_and(|it| it * 1000 > last_ms);
+    let why = match candidates[..] {
+        _ if found.iter().any(is_doubtful) => "a backup that is newer than the archive cannot be read",
+        _ if candidates.iter().any(|(_, relation)| *relation == Relation::Other) => {
+            "the archive and a backup are of different clusters, as after a cluster was founded again"
+        }
+        [(only, Relation::Later)] => {
+            let mut latest = Latest::new(path, &found, &entries, only, cluster);
+            latest.notes.push(format!("it is later than the last change in {}", line.place()));
+            return Ok(Choice::Backup(latest));
+        }
+        [.., (_, Relation::Later)] => "the cluster has lost its keys between two backups",
+        _ => {
+            // A fall stays visible in the backups after the archive has got a new base.
+            if let Some(((newest, _), earlier)) = candidates.split_last() {
+                let Latest { warnings, spared, .. } = Latest::new(path, &found, &entries, newest, cluster);
+                choice.warnings.extend(warnings);
+                choice.warnings.extend(earlier.iter().map(|(entry, _)| {
+                    let file = path.join(&entry.name);
+                    format!("the cluster lost all its keys after {}, which may have more", file.display())
+                }));
+                choice.spared = spared;
+            }
+            return Ok(Choice::Line(Box::new(line), choice));
+        }
+    };
+    let is_choice =
+        |found: &Found| is_doubtful(found) || candidates.iter().any(|(it, _)| it.name == found.name);
+    let text = format!(
+        "the latest state in {} is not clear: {why}. Name one of these files instead of --latest:\n{}\nor this line, \
+         with --latest:\n{}\n`quorate backup {} --list` shows all backups and periods.",
+        path.display(),
+        directory::table_of(&found, is_choice),
+        lines::table(std::slice::from_ref(&line)).map_err(explain)?,
+        word(path)
+    );
+    let had_outage = found.iter().any(|found| is_doubtful(found) && found.had_outage);
+    Err(Failure::new(if had_outage { exit::UNAVAILABLE } else { exit::REFUSED }, text))
+}
+
+/// Compares a backup with a line that has a base.
+fn relation(backup: &Entry, line: &Line, about: &About) -> Relation {
+    let runs = &line.index.runs;
+    let first = runs.first().expect("the line has a base").from;
+    let last = runs.iter().rfind(|run| !run.bases.is_empty()).expect("the line has a base").to;
+    let date_ms = backup.date * 1000;
+    // Without its description, a line has no name either.
+    let has_name = about.shards == 0 || about.cluster == backup.totals.cluster;
+    // A backup without a label has only the revision of its first shard.
+    let is_complete = backup.label.is_some() || about.shards == 1;
+    let sum = is_complete.then(|| backup.totals.revisions.iter().copied().map(u128::from).sum::<u128>());
+    let is_within = (first.unix_ms..=last.unix_ms).contains(&date_ms)
+        && sum.is_some_and(|sum| (first.sum..=last.sum).contains(&sum));
+    let has_nodes = match &backup.label {
+        Some(label) if !about.stores.is_empty() => {
+            // All nodes may have been replaced since the line began.
+            let is_known = about.stores.iter().any(|store| label.stores.contains(store));
+            label.recovery == about.recovery && (is_known || is_within)
+        }
+        _ => true,
+    };
+    let is_set_back = match sum {
+        Some(sum) if sum < last.sum => date_ms > last.unix_ms + CLOCK_SLACK_MS && !backup.is_behind(),
+        Some(sum) if sum > last.sum => date_ms + CLOCK_SLACK_MS < last.unix_ms,
+        _ => false,
+    };
+    if has_name && has_nodes && !is_set_back {
+        // With equal revisions, leases and users may still differ.
+        let is_later = (sum.unwrap_or(last.sum), date_ms) > (last.sum, last.unix_ms);
+        return if is_later { Relation::Later } else { Relation::Earlier };
+    }
+    let is_replaced = date_ms <= first.unix_ms && (about.is_restored || backup.totals.permanent_keys == 0);
+    if is_replaced { Relation::Replaced } else { Relation::Other }
+}
