@@ -16,6 +16,8 @@ use super::super::names::{Name, Span};
 use super::super::store::offload;
 use super::super::{ArchiveError, tidy};
 use super::{Event, Head, RETRY, Shared};
+use crate::client::unexpected_response;
+use crate::messages::admin::{AdminReply, AdminRequest};
 use crate::node::maintenance::backup::{self, BackupError, Target, record};
 use crate::node::maintenance::load::temporary_file;
 
@@ -34,13 +36,14 @@ const NOTE_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 struct Keeper {
     shared: Arc<Shared>,
     line: Option<Line>,
-    /// When the cluster was last told of a base.
-    noted: Option<Instant>,
+    /// The last base that this actor has read back, and the last that it has told the cluster of.
+    verified: Option<Name>,
+    noted: Option<Name>,
 }
 
 pub(super) async fn run(shared: Arc<Shared>) {
     let base_interval = tidy::base_interval(shared.settings.keep_for).max(RETRY);
-    let mut keeper = Keeper { shared: shared.clone(), line: None, noted: None };
+    let mut keeper = Keeper { shared: shared.clone(), line: None, verified: None, noted: None };
     let mut retry = RETRY;
     let mut last = Instant::now();
     shared.change(|state| state.wants_keeper |= state.head.is_some());
@@ -93,7 +96,7 @@ impl Keeper {
         saved?;
         let has_more_to_do = tidied?;
         self.shared.change(|state| state.has_new_files |= has_more_to_do);
-        Ok(())
+        self.note_base(head.position.unix_ms).await
     }
 
     /// Returns the last cut and the clock for pruning, if this follower is still at work.
@@ -162,10 +165,33 @@ impl Keeper {
         let file = uploaded.await?;
         self.shared.change(|state| state.new_base = Some(name));
         (self.shared.report)(Event::Base { file, keys, unix_ms: head.position.unix_ms });
-        if self.noted.is_none_or(|noted| noted.elapsed() >= NOTE_INTERVAL) {
-            record::note(&self.shared.client, date).await?;
-            self.noted = Some(Instant::now());
+        self.verified = Some(name);
+        Ok(())
+    }
+
+    /// Tells the cluster of the newest base, unless the cluster knows of a recent or a newer backup. Each round tries,
+    /// because the next base may be a day away, and the alert for old backups would not wait for it.
+    async fn note_base(&mut self, now_ms: u64) -> Result<(), ArchiveError> {
+        let newest = self.line.as_ref().and_then(|line| line.index.bases().next_back());
+        let Some(base) = newest.filter(|base| self.noted != Some(base.name())) else { return Ok(()) };
+        let AdminReply::Integrity(integrity) =
+            self.shared.client.admin(None, AdminRequest::Integrity).await?
+        else {
+            return Err(unexpected_response().into());
+        };
+        let suffices = |known_ms: u64| {
+            Duration::from_millis(known_ms.abs_diff(now_ms)) < NOTE_INTERVAL
+                || (base.at.unix_ms..=now_ms).contains(&known_ms)
+        };
+        if integrity.last_backup_unix_ms.is_some_and(suffices) {
+            return Ok(());
         }
+        if self.verified != Some(base.name()) {
+            self.on_line(move |line| line.verify_base(base.name())).await?;
+            self.verified = Some(base.name());
+        }
+        record::note(&self.shared.client, UNIX_EPOCH + Duration::from_millis(base.at.unix_ms)).await?;
+        self.noted = Some(base.name());
         Ok(())
     }
 }
