@@ -243,6 +243,40 @@ mod tests {
     }
 
     #[test]
+    fn only_administrators_put_or_delete_the_record_of_an_archive() {
+        let key = format!("{ARCHIVE_KEYS}a1");
+        let admit_op = |op: &Op, access: &Access| {
+            let txn = Txn { or_else: vec![op.clone()], ..Txn::default() };
+            let nested = Txn { then: vec![Op::Txn(Box::new(txn.clone()))], ..Txn::default() };
+            let results = [Command::Do(op.clone()), Command::Txn(txn), Command::Txn(nested)].map(|command| {
+                let body = RequestBody::Write { stamp: None, command };
+                admit_ann(Request { id: 1, shard: ShardId(1), body }, access)
+            });
+            assert!(results.iter().all(|result| *result == results[0]), "{op:?}: {results:?}");
+            results[0].clone()
+        };
+        let admin = Access { admin: true, ..Access::default() };
+        let writer = Access { write: [String::new(), ARCHIVE_KEYS.to_owned()].into(), ..Access::default() };
+        for op in [Op::put(key.clone(), "{}"), Op::Delete { key: key.clone().into() }] {
+            assert_eq!(admit_op(&op, &admin), Ok(()));
+            assert!(matches!(admit_op(&op, &writer), Err(Refusal::Denied { .. })), "{op:?}");
+        }
+        for op in [
+            Op::Put { key: key.clone().into(), value: "{}".into(), lifetime: Lifetime::Ttl(1000) },
+            Op::Append { key: key.clone().into(), value: "{}".into() },
+            Op::delete_prefix(ARCHIVE_KEYS),
+            Op::put("_quorate/{archive}", ""),
+            Op::put("_quorate/archive/a1", ""),
+            Op::Delete { key: CATALOG_KEY.into() },
+        ] {
+            assert_eq!(admit_op(&op, &admin), Err(Refusal::ReservedKeys), "{op:?}");
+        }
+        let both = Txn { then: vec![Op::put(key.clone(), ""), Op::put(CATALOG_KEY, "")], ..Txn::default() };
+        assert_eq!(admit_op(&Op::Txn(Box::new(both)), &admin), Err(Refusal::ReservedKeys));
+        assert_eq!(admit_ann(put(ShardId::SYSTEM, &key), &admin), Err(Refusal::ReservedKeys));
+    }
+
+    #[test]
     fn not_even_an_administrator_writes_the_data_of_the_cluster() {
         let admin = Access { admin: true, ..Access::default() };
         assert_eq!(admit_ann(put(ShardId(1), "b/1"), &admin), Ok(()));

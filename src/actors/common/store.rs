@@ -10,6 +10,7 @@ use tokio::time::timeout;
 use crate::logic::features::Level;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, Compare, KvError, Op, OpResult, Range, Record, Txn, Version};
+use crate::messages::admin::ARCHIVE_KEYS;
 use crate::messages::client::{Answer, Consistency, Request, RequestBody, ServerError};
 use crate::net::router::{Ask, Responder, Router};
 
@@ -34,6 +35,16 @@ pub(crate) fn is_essential(command: &Command) -> bool {
     let Some(name) = key.strip_prefix(JOURNAL_PREFIX.as_bytes()) else { return false };
     let is_record = name.split(|byte| *byte == b'/').nth(2) == Some(b"log");
     (name == b"coordinator" || is_record) && value.len() <= MAX_ESSENTIAL_BYTES
+}
+
+/// Returns whether a command writes only the record of an archive. A full store accepts that, because the operator is
+/// about to delete keys, and the archive must have them.
+pub(crate) fn is_archive_record(command: &Command) -> bool {
+    /// Has room for the longest path.
+    const MAX_BYTES: usize = 8 << 10;
+    let mut writes = command.ops().filter(|op| !op.is_read());
+    let (Some(Op::Put { key, value, .. }), None) = (writes.next(), writes.next()) else { return false };
+    key.starts_with(ARCHIVE_KEYS.as_bytes()) && key.len() + value.len() <= MAX_BYTES
 }
 
 /// Why a request to the store failed. Unless it was refused, a change may have taken effect.

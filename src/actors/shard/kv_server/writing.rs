@@ -4,7 +4,7 @@ use bytes::Bytes;
 
 use super::participating::Parked;
 use super::{Caller, KvServer, LOG, LOG_LIMIT, quota, sharing};
-use crate::actors::common::store::{is_essential, is_of_journal};
+use crate::actors::common::store::{is_archive_record, is_essential, is_of_journal};
 use crate::logic::features::{LABELS, OWNERS, RESTRICTIONS, RIGHTS};
 use crate::logic::ids::{LogPosition, ShardId};
 use crate::logic::kv::op::{
@@ -86,6 +86,9 @@ impl KvServer {
             match self.spec.limits.check(command, &self.expected_stats()) {
                 Ok(()) => Restrictions::default(),
                 Err(error) if quota::is_full(&error) && (is_essential(command) || self.may_load(command)) => {
+                    Restrictions::default()
+                }
+                Err(error) if is_archive_record(command) && self.may_still_fit(command, &error) => {
                     Restrictions::default()
                 }
                 Err(error) if can_restrict && self.may_still_fit(command, &error) => {
