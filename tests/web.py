@@ -199,6 +199,40 @@ def backup_alert_test() -> dict[str, Any]:
     return {"interval": "1m", "input_series": series, "promql_expr_test": [query]}
 
 
+def archive_alert_test() -> dict[str, Any]:
+    """The newest report counts, by the clock of the first leader, beyond the interval. The time begins at 0."""
+    values = {}
+
+    def add(cluster: str, saved: str, clock: str = "", interval: int = 1, archive: str = "a", node: int = 1) -> None:
+        labels = f'cluster="{cluster}",instance="{node}"'
+        values[f'quorate_archive_saved_timestamp_seconds{{{labels},archive="{archive}"}}'] = saved
+        values[f'quorate_archive_interval_seconds{{{labels},archive="{archive}"}}'] = f"{interval}x30"
+        if clock:
+            values[f'quorate_clock_timestamp_seconds{{cluster="{cluster}",instance="9"}}'] = clock
+
+    now, fast, slow = "0+60x30", "9000+60x30", "-9000+60x30"
+    add("healthy", now, now)
+    add("healthy", "1x30", node=2)
+    add("healthy-slow-clock", slow, slow)
+    add("healthy-long-interval", "1x30", now, interval=3600)
+    add("healthy-without-leader", now)
+    add("two", now, now)
+    add("two", "1x30", archive="b")
+    add("fast-clock", "9000x30", fast)
+    add("without-leader", "1x30")
+    add("no-base", "0x30", "1800000000+60x30", interval=3600)
+    add("slow-first-base", "0x8 1800000540+60x21", "1800000000+60x30")
+    behind = {"two": "b", "fast-clock": "a", "without-leader": "a", "no-base": "a"}
+    firing = [
+        {"labels": f'{{alertname="QuorateArchiveIsBehind",cluster="{cluster}",archive="{archive}"}}', "value": 1}
+        for cluster, archive in behind.items()
+    ]
+    expression = 'sum by (alertname, cluster, archive) (max_over_time(ALERTS{alertstate="firing"}[30m]))'
+    query = {"expr": expression, "eval_time": "25m", "exp_samples": firing}
+    series = [{"series": name, "values": value} for name, value in values.items()]
+    return {"interval": "1m", "input_series": series, "promql_expr_test": [query]}
+
+
 def check_alerts(directory: pathlib.Path, names: set[str]) -> None:
     """Each alert of health fires on the values that it is meant for, and uses metrics that exist."""
     cases = {
@@ -222,6 +256,8 @@ def check_alerts(directory: pathlib.Path, names: set[str]) -> None:
         tests.append({"interval": "1m", "input_series": series, "promql_expr_test": [query]})
     tests.append(backup_alert_test())
     assert "quorate_backup_verified_timestamp_seconds" in names
+    tests.append(archive_alert_test())
+    assert {one["series"].split("{")[0] for one in tests[-1]["input_series"]} <= names
     file = directory / "alert-tests.yml"
     file.write_text(json.dumps({"rule_files": [str(ROOT / "contrib/alerts.yml")], "tests": tests}))
     result = subprocess.run(["promtool", "test", "rules", file], capture_output=True, check=False)
@@ -297,6 +333,10 @@ def check_page(cluster, screenshots):
 
 def check_metrics(cluster, directory):
     cluster.run("backup", f"{directory}/backups/")
+    follow = ["backup", f"{directory}/backups/", "--follow", "--endpoints", cluster.endpoints]
+    cluster.launcher.start("follower", [cluster.binary, *follow])
+    is_saved = re.compile(r"^quorate_archive_saved_timestamp_seconds\S+ [1-9]", re.MULTILINE).search
+    wait_for("the archive has a base", lambda: is_saved(get(f"http://{cluster.web[0]}/metrics")))
     metrics = get(f"http://{cluster.web[0]}/metrics")
     result = subprocess.run(["promtool", "check", "metrics"], input=metrics.encode(), capture_output=True)
     assert result.returncode == 0 and not result.stderr, result.stderr.decode()

@@ -108,6 +108,27 @@ groups:
             The last verified backup of {{ or $labels.cluster $labels.namespace $labels.job }} is
             {{ $value | humanizeDuration }} old
           description: "Check the schedule that runs `quorate backup`, and the log of its last run."
+      - alert: QuorateArchiveIsBehind
+        # The leader of shard 1 dates the archives. Without that leader, the clock of Prometheus stands in.
+        expr: >-
+          (
+            max by (job, namespace, cluster) (quorate_clock_timestamp_seconds)
+            or max by (job, namespace, cluster) (0 * quorate_archive_interval_seconds + time())
+          )
+          - on (job, namespace, cluster) group_right ()
+          max by (job, namespace, cluster, archive) (quorate_archive_saved_timestamp_seconds)
+          > max by (job, namespace, cluster, archive) (quorate_archive_interval_seconds) + 300
+        # A new archive has this long for its first base.
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          runbook: docs/troubleshooting.md#quoratearchiveisbehind
+          summary: >-
+            The archive {{ $labels.archive }} of {{ or $labels.cluster $labels.namespace $labels.job }}
+            {{ if gt $value 1e9 }}has no base{{ else }}is {{ $value | humanizeDuration }} behind{{ end }}
+          description: >-
+            Check that `quorate backup --follow` runs, and read its log. `quorate status` names the place of the
+            archive, and the `quorate del` command that retires it.
       - alert: QuorateLeaderChanges
         expr: max by (job, namespace, cluster, shard) (changes(quorate_shard_term[15m])) > 6
         for: 5m

@@ -17,6 +17,7 @@ use crate::messages::admin::{ActorStatus, NodeStatus};
 use crate::messages::lagging::failed_transfer;
 use crate::net::absence::{Absence, may_be_down};
 use crate::node::exit::{self, Failure};
+use crate::node::monitoring::archives::Archive;
 use crate::node::monitoring::cluster_status::{
     NodeResponse, TransactionTotals, addresses, ask_all, history_reach, leaders, shards, step,
     transaction_totals,
@@ -204,6 +205,7 @@ fn status_text(survey: &Survey, replicas: bool) -> String {
         let age = age_text(times::now_ms().saturating_sub(unix_ms));
         lines.push(format!("last verified backup: {age} ago, at {}", times::text(unix_ms)));
     }
+    lines.extend(survey.archives().iter().flatten().map(archive_line));
     let totals = transaction_totals(asked);
     if totals != TransactionTotals::default() {
         let open = totals.open;
@@ -223,6 +225,14 @@ fn status_text(survey: &Survey, replicas: bool) -> String {
         }
     }
     lines.join("\n")
+}
+
+fn archive_line(archive: &Archive) -> String {
+    let place = printable(&archive.place, Keep::Nothing);
+    let Some((unix_ms, age_ms)) = archive.saved_unix_ms.zip(archive.age_ms) else {
+        return format!("archive {place}: nothing saved yet");
+    };
+    format!("archive {place}: all changes saved until {} ago, at {}", age_text(age_ms), times::text(unix_ms))
 }
 
 /// Names the nodes that have healed within a week. A heal needs no operator, but its cause may.

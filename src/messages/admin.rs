@@ -405,6 +405,32 @@ pub struct ShardStatus {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced_by: Option<Vec<String>>,
+    /// The archives of the cluster. Only the replicas of the shard with their records report them.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub archives: Option<Vec<ArchiveStatus>>,
+    /// The clock of the node, on those replicas and on the leader of shard 1, whose clock dates the archives.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unix_ms: Option<u64>,
+}
+
+/// What the follower of an archive has noted in the cluster.
+#[doc(hidden)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct ArchiveStatus {
+    /// The last part of the key of the record.
+    pub id: String,
+    /// The path or the URL of the archive.
+    pub place: String,
+    /// Whether the last follower has stopped gracefully.
+    pub is_released: bool,
+    /// The time up to which all changes can be restored; `None` before the first base.
+    pub saved_unix_ms: Option<u64>,
+    /// The time between two files of changes.
+    pub interval_ms: u64,
 }
 
 /// The inputs of [`health::assess`].

@@ -565,8 +565,9 @@ fn admin(shared: &Arc<Shared>, ports: &[ShardPorts]) -> Child<Admin> {
     let limits = ports.iter().map(|it| (it.shard, settings::limits_of_shard(config, it.shard)));
     let capacities = Capacities { total: shared.total_limit.clone(), limits: Arc::new(limits.collect()) };
     let clients = ClientReports::new(shared.router.clone(), shared.background.clone(), ports);
+    let wall_clock = shared.wall_clock.clone();
     let build = move |_: &_| {
-        Admin::new(spec.clone()).reporting(
+        Admin::new(spec.clone()).with_wall_clock(wall_clock.clone()).reporting(
             timings.clone(),
             etcd_ports.clone(),
             capacities.clone(),

@@ -1,5 +1,6 @@
 //! The admin actor of a node: reports the node's status, transfers leadership and injects faults.
 
+mod archives;
 mod clients;
 mod copies;
 mod disk_use;
@@ -20,7 +21,7 @@ pub use disk_use::DiskUse;
 
 use super::host_state::{HostState, Presence};
 use crate::actors::common::caller::{AdminResult, Caller, Incoming, Kind};
-use crate::actors::common::clock::NodeClock;
+use crate::actors::common::clock::{NodeClock, WallClock};
 use crate::actors::common::ticks::every;
 use crate::actors::common::timings::Timings;
 use crate::actors::shard::store_size::TotalLimit;
@@ -28,9 +29,9 @@ use crate::compat;
 use crate::logic::capacity::Capacity;
 use crate::logic::features::Level;
 use crate::logic::ids::{NodeId, ShardId};
-use crate::logic::kv::Limits;
+use crate::logic::kv::{Limits, Sharding};
 use crate::messages::admin::{
-    ActorStatus, AdminReply, AdminRequest, Chaos, NodeStatus, ReplicaRole, ShardStatus,
+    ARCHIVE_KEYS, ActorStatus, AdminReply, AdminRequest, Chaos, NodeStatus, ReplicaRole, ShardStatus,
 };
 use crate::messages::client::{RequestBody, ServerError};
 use crate::messages::shard::{Freeze, ObserveApplier, ObservePeer, PeerMessage, ReplicaStatus};
@@ -124,6 +125,7 @@ pub struct Admin {
     capacities: Option<Capacities>,
     clients: Option<ClientReports>,
     router: Option<Arc<Router>>,
+    wall_clock: Option<WallClock>,
 }
 
 impl Admin {
@@ -137,6 +139,7 @@ impl Admin {
             capacities: None,
             clients: None,
             router: None,
+            wall_clock: None,
         }
     }
 
@@ -150,6 +153,11 @@ impl Admin {
     ) -> Self {
         let router = Some(clients.router.clone());
         Admin { timings, etcd_ports, capacities: Some(capacities), clients: Some(clients), router, ..self }
+    }
+
+    /// Sets the clock by which the age of archives is measured.
+    pub(crate) fn with_wall_clock(self, wall_clock: WallClock) -> Self {
+        Admin { wall_clock: Some(wall_clock), ..self }
     }
 
     fn handle_request(&self, ask: Ask, ctx: &mut Context<Self>) {
@@ -169,7 +177,11 @@ impl Admin {
             AdminRequest::Status => {
                 let mut spec = self.spec.clone();
                 spec.notes.extend(self.router.as_deref().and_then(level_note));
-                status(spec, self.etcd_ports.clone(), self.capacities.clone(), caller.user().is_some())
+                let map = self.router.as_deref().and_then(Router::map);
+                let of_archives = map.map(|map| Sharding::new(map.shards).shard_of(ARCHIVE_KEYS.as_bytes()));
+                let archives = of_archives.zip(self.wall_clock.clone());
+                let is_for_user = caller.user().is_some();
+                status(spec, self.etcd_ports.clone(), self.capacities.clone(), archives, is_for_user)
                     .boxed_local()
             }
             AdminRequest::Replicas { shards } => replicas(self.spec.clone(), shards).boxed_local(),
@@ -297,10 +309,12 @@ fn link(tools: &ChaosTools, peer: NodeId) -> Result<Arc<LinkFaults>, ServerError
         .ok_or_else(|| ServerError::Invalid(format!("there is no link to node {}", peer.0)))
 }
 
+/// `archives` is the shard with their records, and the clock of the node.
 async fn status(
     spec: AdminSpec,
     mut etcd_ports: BTreeMap<ShardId, String>,
     capacities: Option<Capacities>,
+    archives: Option<(ShardId, WallClock)>,
     is_for_user: bool,
 ) -> AdminResult {
     let mut shards = Vec::with_capacity(spec.shards.len());
@@ -314,6 +328,14 @@ async fn status(
             spec.host_state.kept_deletions(ports.shard).lock().filter(|_| status.is_leader());
         status.etcd_port = etcd_ports.remove(&ports.shard);
         status.capacity = capacities.as_ref().and_then(|it| it.of(ports.shard));
+        if let Some((shard, wall_clock)) = &archives {
+            // A store that has just kept this actor waiting is not asked again.
+            if *shard == ports.shard && status.knows_store() {
+                status.archives = archives::read(ports).await;
+            }
+            let dates_archives = ports.shard == ShardId(1) && status.is_leader();
+            status.unix_ms = (dates_archives || status.archives.is_some()).then(|| wall_clock());
+        }
         shards.push(status);
     }
     let status = NodeStatus {

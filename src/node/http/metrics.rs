@@ -6,9 +6,9 @@ use super::{AppState, with_paths};
 use crate::logic::access::Principal;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::clients::Requests;
-use crate::logic::ids::NodeId;
+use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::mapreduce::coordinator::JobState;
-use crate::messages::admin::{ActorStatus, NodeStatus, ShardStatus};
+use crate::messages::admin::{ActorStatus, ArchiveStatus, NodeStatus, ShardStatus};
 use crate::messages::mapreduce::JobSummary;
 use crate::net::etcd::health_metrics;
 use crate::net::health::measure_health;
@@ -37,6 +37,7 @@ pub(super) async fn text(state: &AppState, principal: &Principal) -> Result<Stri
     }
     node(&metrics, &status, state);
     shards(&metrics, &status.shards);
+    archives(&metrics, &status.shards);
     links(&metrics, &state.shared.router);
     clients(&metrics, state, principal);
     actors(&metrics, &tree);
@@ -174,6 +175,23 @@ fn shards(metrics: &Metrics, shards: &[ShardStatus]) {
     });
     let help = "On the leader: bytes of a snapshot that a follower has received so far.";
     metrics.gauge("quorate_shard_follower_snapshot_bytes", help, &["shard", "peer"], received);
+}
+
+/// Adds the archives as this node's replica has them, and the clock with which their times must be compared.
+fn archives(metrics: &Metrics, shards: &[ShardStatus]) {
+    let seconds = |ms: u64| ms as f64 / 1000.0;
+    let gauge = |name: &str, help: &str, ms: fn(&ArchiveStatus) -> u64| {
+        let archives = shards.iter().flat_map(|shard| shard.archives.iter().flatten());
+        metrics.gauge(name, help, &["archive"], archives.map(|it| (vec![it.id.clone()], seconds(ms(it)))));
+    };
+    let help = "Unix time up to which an archive has all changes; 0 before its first base.";
+    gauge("quorate_archive_saved_timestamp_seconds", help, |archive| archive.saved_unix_ms.unwrap_or(0));
+    let help = "Time between two files of changes of an archive.";
+    gauge("quorate_archive_interval_seconds", help, |archive| archive.interval_ms);
+    let first_leader = shards.iter().find(|shard| shard.shard == ShardId(1) && shard.is_leader());
+    let clock = first_leader.and_then(|leader| Some((Vec::new(), seconds(leader.unix_ms?))));
+    let help = "On the leader of shard 1: its Unix time, which dates the archives.";
+    metrics.gauge("quorate_clock_timestamp_seconds", help, &[], clock);
 }
 
 /// Adds the requests of each user.

@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
+use super::archives::{self, Archive};
 use super::cluster_status::{
     MOVE_COMPLETE, NodeResponse, ask_all, closed, history_reach, kept_deletions, leaders, notes, replaced_by,
     shards, transaction_totals,
@@ -236,6 +237,7 @@ impl Survey {
             }
         }
         notes.extend(self.zone_notes());
+        notes.extend(self.archives().iter().flatten().filter_map(Archive::note));
         let notes_backups = self.map.as_ref().is_some_and(|map| map.level >= BACKUP_DATES);
         if notes_backups && !self.integrity.is_empty() && self.last_backup_unix_ms().is_none() {
             let remedy = "run `quorate backup DIRECTORY/ --keep 28` on a schedule";
@@ -247,6 +249,11 @@ impl Survey {
     /// Returns the date of the last verified backup.
     pub(crate) fn last_backup_unix_ms(&self) -> Option<u64> {
         self.integrity.values().filter_map(|integrity| integrity.last_backup_unix_ms).max()
+    }
+
+    /// Returns the archives; `None` if no node with their records has answered.
+    pub(crate) fn archives(&self) -> Option<Vec<Archive>> {
+        archives::assess(&self.asked)
     }
 
     /// Returns the state of an upgrade; `None` without a map.
@@ -340,6 +347,7 @@ impl Survey {
             "health": {"shards": shards.collect::<Value>(), "tolerated_failures": self.health.tolerated_failures()},
         });
         value["last_backup_unix_ms"] = json!(self.last_backup_unix_ms());
+        value["archives"] = json!(self.archives());
         if let Some((since_ms, _)) = history_reach(&self.asked) {
             value["history_since_ms"] = since_ms.into();
         }
