@@ -25,6 +25,9 @@ use crate::node::security;
 /// The time limit for closing a session.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
 
+/// With this variable, `quorate up` gives its follower the rights of a node. The value is the ID of a data directory.
+pub(super) const NODE_STORE_VARIABLE: &str = "QUORATE_INTERNAL_STORE";
+
 // How to reach the cluster. Not a doc comment, which would replace the description of commands that flatten this.
 #[derive(Clone, Debug, clap::Args)]
 #[command(next_help_heading = "Cluster")]
@@ -143,6 +146,9 @@ impl ClusterArgs {
         let named = self.certificates.clone().or(target.certificates);
         target.certificates = named.or_else(environment::certificates);
         target.token = environment::token().map_err(|error| Failure::usage(error.to_string()))?;
+        if let Some(store) = std::env::var(NODE_STORE_VARIABLE).ok().and_then(|store| store.parse().ok()) {
+            target.token = target.token.within_node(store);
+        }
         Ok(target)
     }
 

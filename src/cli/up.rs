@@ -5,17 +5,21 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
+use futures_util::future::{Fuse, FusedFuture, FutureExt};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::signal::unix::SignalKind;
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 
-use super::cluster::{Target, probe};
+use super::cluster::{NODE_STORE_VARIABLE, Target, probe};
 use super::migrate;
 use super::node::load;
 use super::output;
 use super::signals::{Signals, watch};
+use super::text::{parse_duration, shell_word};
+use crate::client::environment;
+use crate::launcher::follower::{self, Unsaved};
 use crate::launcher::{Console, Launcher, Notice, Order, Outcome, Settings, check_addresses};
 use crate::logic::access::Token;
 use crate::logic::cluster::RESERVED_KEYS;
@@ -35,12 +39,16 @@ use crate::node::process::logging::{FLUSH_TIMEOUT, colours};
 ///
 /// A node that fails is restarted. A node with damaged data stays down until it is repaired and this process gets
 /// SIGUSR1; the other nodes keep running.
+///
+/// With --archive, it also runs `quorate backup --follow`, and restarts that if it fails. The follower stops before the
+/// nodes, so the archive has every change from before Ctrl-C. If it has not, the exit code is 3.
 #[derive(Clone, Debug, clap::Args)]
 #[command(after_help = "Examples:
   quorate up                               three nodes, data in ./quorate-data
   quorate up --data /tmp/playground
   quorate up --config config/single.toml   one node
   quorate up --etcd                        also serve clients of etcd, such as etcdctl
+  quorate up --archive backups/            also save every change
   quorate up --json                        print a line of JSON when the cluster is ready, for scripts
 
 The configuration is read once, so it can come from a pipe: --config /dev/stdin.
@@ -57,6 +65,12 @@ pub(super) struct Args {
     /// Serve etcd's API [default addresses: 127.0.0.1:2379, :22379 and :32379]
     #[arg(long)]
     etcd: bool,
+    /// Save every change to an archive in this directory or bucket
+    #[arg(long, value_name = "DIR")]
+    archive: Option<PathBuf>,
+    /// Delete from the archive what only times before this period need (12h, 7d) [default: keep everything]
+    #[arg(long, value_name = "TIME", requires = "archive", value_parser = parse_duration)]
+    keep_for: Option<Duration>,
     /// Print one line of JSON when the cluster is ready
     #[arg(long)]
     pub(super) json: bool,
@@ -66,7 +80,10 @@ struct Up {
     config: Config,
     args: Args,
     console: Console,
+    program: PathBuf,
     orders: mpsc::Sender<Order>,
+    /// Set while the follower of the archive is supervised.
+    follower: Option<mpsc::Sender<Order>>,
     started: Instant,
     /// The process ID of each running node.
     processes: BTreeMap<NodeId, u32>,
@@ -94,7 +111,8 @@ impl Args {
         let (notify, notices) = mpsc::unbounded_channel();
         let nodes: Vec<NodeId> = config.cluster.nodes.iter().map(|node| node.id).collect();
         let args = self.clone();
-        let command = move |node| args.node_command(&program, node);
+        let of_nodes = program.clone();
+        let command = move |node| args.node_command(&of_nodes, node);
         let launcher =
             Launcher::new(&nodes, command, Settings::from(&config.launcher), console.clone(), notify)
                 .input(text.unwrap_or_default());
@@ -103,7 +121,9 @@ impl Args {
             config,
             args: self,
             console,
+            program,
             orders,
+            follower: None,
             started,
             processes: BTreeMap::new(),
             stopping: false,
@@ -136,6 +156,24 @@ impl Args {
         command.args(self.etcd.then_some("--etcd"));
         command
     }
+
+    /// Returns the command that starts the follower. It connects as a part of the nodes, whichever cluster and user the
+    /// environment names.
+    fn follower_command(&self, program: &Path, config: &Config, archive: &Path) -> Command {
+        let target = Target::of(config);
+        let mut command = Command::new(program);
+        command.args(["backup", "--follow", "--endpoints", &target.endpoints.join(",")]);
+        for name in environment::LOGIN_VARIABLES.into_iter().chain([environment::CERTIFICATES_VARIABLE]) {
+            command.env_remove(name);
+        }
+        command.env(NODE_STORE_VARIABLE, store_of_a_node(config).to_string());
+        if let Some(certificates) = &target.certificates {
+            command.arg("--certificates").arg(certificates);
+        }
+        command.args(self.keep_for.map(|period| format!("--keep-for={}ms", period.as_millis())));
+        command.arg("--").arg(archive);
+        command
+    }
 }
 
 impl Up {
@@ -149,6 +187,7 @@ impl Up {
         tokio::pin!(launch);
         let mut ready = Box::pin(wait_until_ready(&self.config));
         let mut waiting = true;
+        let mut follower = Box::pin(Fuse::terminated());
         loop {
             tokio::select! {
                 biased;
@@ -157,7 +196,9 @@ impl Up {
                 _ = retry.recv() => {
                     self.console.say("starting the nodes that are down");
                     self.order(Order::Retry);
+                    self.order_follower(Order::Retry);
                 }
+                result = &mut follower, if !follower.is_terminated() => self.handle_end_of_follower(result),
                 outcome = &mut launch => {
                     while let Ok(notice) = notices.try_recv() {
                         self.handle_notice(&notice);
@@ -169,6 +210,9 @@ impl Up {
                         ready.set(wait_until_ready(&self.config));
                     } else {
                         waiting = false;
+                        if result.is_ok() && !self.stopping && let Some(archive) = self.args.archive.clone() {
+                            follower.set(self.start_follower(archive).fuse());
+                        }
                         self.announce(result);
                     }
                 }
@@ -195,10 +239,50 @@ impl Up {
 
     fn handle_signal(&mut self) {
         if std::mem::replace(&mut self.stopping, true) {
+            self.order_follower(Order::Kill);
             return self.order(Order::Kill);
         }
+        if self.follower.is_some() {
+            self.console
+                .say("saving the last changes to the archive; press Ctrl-C again to kill all processes");
+            return self.order_follower(Order::Stop);
+        }
+        self.stop_nodes();
+    }
+
+    fn stop_nodes(&mut self) {
+        self.stopping = true;
         self.console.say("stopping all nodes; press Ctrl-C again to kill them");
         self.order(Order::Stop);
+    }
+
+    fn start_follower(&mut self, archive: PathBuf) -> impl Future<Output = Result<(), Unsaved>> + use<> {
+        let (orders, inbox) = mpsc::channel(4);
+        self.follower = Some(orders);
+        let (args, program, config) = (self.args.clone(), self.program.clone(), self.config.clone());
+        let command = move || args.follower_command(&program, &config, &archive);
+        follower::run(command, Settings::from(&self.config.launcher), self.console.clone(), inbox)
+    }
+
+    fn order_follower(&self, order: Order) {
+        // This fails only if the follower has not taken the earlier orders yet.
+        let _ = self.follower.as_ref().map(|orders| orders.try_send(order));
+    }
+
+    /// The follower ends only when it is told to, or if it cannot begin. The nodes stop after it.
+    fn handle_end_of_follower(&mut self, result: Result<(), Unsaved>) {
+        self.follower = None;
+        self.failure = result.err().map(|unsaved| match unsaved {
+            Unsaved::Rejected(ending) => Failure::usage(format!(
+                "the follower of the archive cannot start; correct --archive or --keep-for. Its last output: {}",
+                ending.last_stderr_line.unwrap_or_default()
+            )),
+            Unsaved::Failed(ending) => Failure::unavailable(format!(
+                "the archive may lack the last changes, because its follower {ending}; the nodes have them, and the \
+                 next `quorate up` with --archive saves them"
+            )),
+        });
+        self.stop_nodes();
     }
 
     fn order(&self, order: Order) {
@@ -308,6 +392,9 @@ impl Up {
             text += &format!("For clients of etcd, port {}: {urls}\n", port.name);
             further[&port.name] = urls.into();
         }
+        if let Some(archive) = &self.args.archive {
+            text += &format!("Archive: {}\n", shell_word(&archive.to_string_lossy()));
+        }
         text += "From another terminal:\n";
         // Commands use the addresses of the built-in configuration by default.
         if !target.endpoints.starts_with(&Target::of(&Config::local()).endpoints) {
@@ -327,18 +414,26 @@ impl Up {
         if !self.config.etcd.ports.is_empty() {
             value["etcd_ports"] = further;
         }
+        if let Some(archive) = &self.args.archive {
+            value["archive"] = json!(archive.to_string_lossy());
+        }
         (text, value)
     }
+}
+
+/// Returns the ID of a data directory, or 0. Logins may be on, so the launcher connects as a part of its nodes.
+fn store_of_a_node(config: &Config) -> u64 {
+    // The nodes report a damaged file themselves.
+    let store_of =
+        |node: NodeId| Some(RealFiles(config.data_dir(node)).read_map().ok()??.nodes.get(&node)?.store);
+    config.cluster.nodes.iter().find_map(|node| store_of(node.id).filter(|store| *store != 0)).unwrap_or(0)
 }
 
 /// Waits until every shard answers a linearizable read, which requires a leader and a majority.
 fn wait_until_ready(config: &Config) -> impl Future<Output = Result<(), Failure>> + use<> {
     let timeout = Duration::from_secs(config.launcher.ready_timeout_s);
-    // Logins may be on, so the launcher connects as a part of its nodes. They report a damaged file themselves.
-    let store_of =
-        |node: NodeId| Some(RealFiles(config.data_dir(node)).read_map().ok()??.nodes.get(&node)?.store);
-    let store = config.cluster.nodes.iter().find_map(|node| store_of(node.id).filter(|store| *store != 0));
-    let target = Target { token: Token::default().within_node(store.unwrap_or(0)), ..Target::of(config) };
+    let target =
+        Target { token: Token::default().within_node(store_of_a_node(config)), ..Target::of(config) };
     async move {
         let client = target.client(timeout, true).await?;
         // A shard that is closed for a restore still serves the keys of the cluster itself.

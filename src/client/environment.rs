@@ -21,6 +21,9 @@ pub(crate) const FENCE_VARIABLE: &str = "QUORATE_FENCE";
 /// The fences of the locks under which that `quorate lock` runs itself, one on each line.
 pub(crate) const OUTER_FENCES_VARIABLE: &str = "QUORATE_OUTER_FENCES";
 const TOKEN_FILE_VARIABLE: &str = "QUORATE_TOKEN_FILE";
+/// The variables that say which user a client is.
+pub(crate) const LOGIN_VARIABLES: [&str; 4] =
+    ["QUORATE_TOKEN", TOKEN_FILE_VARIABLE, "QUORATE_USER", "QUORATE_PASSWORD"];
 
 /// The nodes of `quorate up`.
 const LOCAL_ENDPOINTS: &str = "127.0.0.1:7101,127.0.0.1:7102,127.0.0.1:7103";
@@ -85,8 +88,7 @@ pub fn certificates() -> Option<PathBuf> {
 /// Returns the token that the environment has, or else that of its token file, or else one for its name and password,
 /// or else an empty one. There are no flags for them, because other users of the machine can read command lines.
 pub fn token() -> std::io::Result<Token> {
-    let names = ["QUORATE_TOKEN", TOKEN_FILE_VARIABLE, "QUORATE_USER", "QUORATE_PASSWORD"];
-    let [token, file, user, password] = names.map(std::env::var_os);
+    let [token, file, user, password] = LOGIN_VARIABLES.map(std::env::var_os);
     let token = token.map(|token| Token::from(&*token.to_string_lossy())).unwrap_or_default();
     if let Some(file) = file.filter(|file| token.is_empty() && !file.is_empty()) {
         return token_file::read(file.as_ref());

@@ -1,4 +1,4 @@
-//! A node process.
+//! The process of a node or of a follower.
 
 use std::fmt;
 use std::future::Future;
@@ -14,9 +14,8 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWriteExt, BufRead
 use tokio::process::ChildStdin;
 use tokio::task::JoinHandle;
 
-use super::console::Console;
+use super::console::{Console, Source};
 use super::tether::Tether;
-use crate::logic::ids::NodeId;
 
 /// Longer lines are split, so that a process cannot make the launcher use more and more memory.
 const MAX_LINE_BYTES: u64 = 16 * 1024;
@@ -84,7 +83,7 @@ impl Child {
     pub(super) fn spawn(
         mut command: Command,
         input: Bytes,
-        node: NodeId,
+        source: Source,
         console: &Console,
     ) -> io::Result<(Self, impl Future<Output = Ending> + 'static)> {
         command.stdin(if input.is_empty() { Stdio::null() } else { Stdio::piped() });
@@ -101,8 +100,8 @@ impl Child {
         if let Some(pipe) = process.stdin.take() {
             tokio::spawn(feed(pipe, input));
         }
-        let stdout = pump(process.stdout.take().expect("it is piped"), node, console.clone());
-        let stderr = pump(process.stderr.take().expect("it is piped"), node, console.clone());
+        let stdout = pump(process.stdout.take().expect("it is piped"), source, console.clone());
+        let stderr = pump(process.stderr.take().expect("it is piped"), source, console.clone());
         let reaped = Arc::new(AtomicBool::new(false));
         let child = Self { pid, reaped: reaped.clone() };
         let ending = async move {
@@ -167,7 +166,7 @@ async fn feed(mut pipe: ChildStdin, input: Bytes) {
 /// Copies the lines of a pipe to the console. Returns the last line.
 fn pump<R: AsyncRead + Unpin + 'static + Send>(
     pipe: R,
-    node: NodeId,
+    source: Source,
     console: Console,
 ) -> JoinHandle<Option<String>> {
     tokio::spawn(async move {
@@ -179,7 +178,7 @@ fn pump<R: AsyncRead + Unpin + 'static + Send>(
             if !text.is_empty() {
                 last_stderr_line = Some(String::from_utf8_lossy(text).into_owned());
             }
-            console.write(Some(node), text);
+            console.write(source, text);
             line.clear();
         }
         last_stderr_line

@@ -6,6 +6,14 @@ use std::time::Duration;
 use crate::logic::ids::NodeId;
 use crate::node::process::background_writer::BackgroundWriter;
 
+/// The process that a line comes from.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Source {
+    Launcher,
+    Node(NodeId),
+    Follower,
+}
+
 /// Writes lines without blocking. If the stream is stalled and too many lines are queued, lines are dropped and
 /// counted.
 #[derive(Clone, Debug)]
@@ -22,19 +30,19 @@ impl Console {
     pub fn start(out: impl Write + Send + 'static, colours: bool) -> io::Result<Self> {
         let describe_dropped = move |dropped| {
             let text = format!("({dropped} lines were dropped because this output was blocked)");
-            render(None, text.as_bytes(), colours)
+            render(Source::Launcher, text.as_bytes(), colours)
         };
         Ok(Self { writer: BackgroundWriter::start("console", out, describe_dropped)?, colours })
     }
 
-    /// Writes a line, which need not be UTF-8, of this node; `None` for the launcher itself.
-    pub(super) fn write(&self, node: Option<NodeId>, line: &[u8]) {
-        self.writer.put(render(node, line, self.colours));
+    /// Writes a line, which need not be UTF-8.
+    pub(super) fn write(&self, source: Source, line: &[u8]) {
+        self.writer.put(render(source, line, self.colours));
     }
 
     /// Writes a line of the launcher itself.
     pub fn say(&self, text: &str) {
-        self.write(None, text.as_bytes());
+        self.write(Source::Launcher, text.as_bytes());
     }
 
     /// Waits until all lines are written. Returns `false` if that takes longer than `timeout`.
@@ -43,11 +51,14 @@ impl Console {
     }
 }
 
-fn render(node: Option<NodeId>, line: &[u8], colours: bool) -> Vec<u8> {
-    let name = node.map_or("up".to_string(), |node| node.to_string());
+fn render(source: Source, line: &[u8], colours: bool) -> Vec<u8> {
+    // Nodes are green, yellow, blue, magenta, cyan in turn; the others are bold.
+    let (name, colour) = match source {
+        Source::Launcher => ("up".to_owned(), 1),
+        Source::Node(node) => (node.to_string(), 32 + node.0.wrapping_sub(1) % 5),
+        Source::Follower => ("archive".to_owned(), 1),
+    };
     let mut bytes = if colours {
-        // Green, yellow, blue, magenta, cyan in turn; the launcher is bold.
-        let colour = node.map_or(1, |node| 32 + node.0.wrapping_sub(1) % 5);
         format!("\x1b[{colour}m{name} |\x1b[0m ").into_bytes()
     } else {
         format!("{name} | ").into_bytes()
@@ -62,7 +73,8 @@ mod tests {
     use super::*;
 
     fn rendered(colours: bool) -> String {
-        let lines = [render(Some(NodeId(2)), b"hello", colours), render(None, b"bye", colours)];
+        let lines =
+            [render(Source::Node(NodeId(2)), b"hello", colours), render(Source::Launcher, b"bye", colours)];
         String::from_utf8(lines.concat()).expect("text")
     }
 

@@ -3,6 +3,7 @@
 //! * `child.rs`: one process: start, output, signals, exit.
 //! * `exit_action.rs`: what to do when a process exits: restart it or leave it down.
 //! * `console.rs`: the output of all processes on one stream, with the node's name before each line.
+//! * `follower.rs`: the process that writes an archive.
 //! * `ports.rs`: checks that the nodes' addresses are free before any process is started.
 //! * `tether.rs`: ends a process with its parent on systems other than Linux.
 //!
@@ -19,6 +20,7 @@
 mod child;
 mod console;
 mod exit_action;
+pub(crate) mod follower;
 mod ports;
 pub(crate) mod tether;
 
@@ -38,6 +40,7 @@ use crate::node::config::LauncherConfig;
 use child::Child;
 pub use child::{Ending, end_with_parent};
 pub use console::Console;
+use console::Source;
 use exit_action::reason_to_stay_down;
 pub use ports::check as check_addresses;
 
@@ -267,7 +270,8 @@ impl<C: Fn(NodeId) -> Command> Launcher<C> {
     }
 
     fn start(&mut self, node: NodeId) {
-        let spawned = Child::spawn((self.command)(node), self.input.clone(), node, &self.console);
+        let spawned =
+            Child::spawn((self.command)(node), self.input.clone(), Source::Node(node), &self.console);
         let slot = self.slot(node);
         slot.generation += 1;
         match spawned {

@@ -1,6 +1,7 @@
 //! Tests of the `quorate` binary: its commands, configuration, README and examples.
 
 mod actors;
+mod archive_status;
 mod backups;
 mod binary;
 mod config;
