@@ -28,8 +28,8 @@ tolerations: []
 priorityClassName: ""
 podLabels: {}
 podAnnotations: {}
-# These override the two above for the pods of jobs. Turn sidecars off here if they keep a job from ending, for example
-# with the label sidecar.istio.io/inject: "false".
+# These override the two above for the pods of jobs and of the archive. Turn sidecars off here if they keep a job from
+# ending, for example with the label sidecar.istio.io/inject: "false".
 jobPods:
   labels: {}
   annotations: {}
@@ -96,15 +96,30 @@ backup:
   size: 32Gi
   className: ""
 
+# Runs a follower that saves every change, so that any second can be restored. It needs an image of 0.8.0 or later, and
+# ephemeral storage for one backup.
+archive:
+  enabled: false
+  keepFor: 7d
+  # The time between two files of changes. A disaster loses about this much, and a second.
+  interval: 1s
+  # A bucket instead of a claim. It can be backup.url. See `bucket` below.
+  url: ""
+  # An existing claim. Without this and `url`, the chart creates RELEASE-archive, which `helm uninstall` keeps.
+  claim: ""
+  # For the changes of the period, and a backup for each day. Choose a class that does not fail with the nodes' volumes.
+  size: 32Gi
+  className: ""
+
 # Fills a new release from a backup file on this claim, or below this URL. The cluster serves no client before that.
 restore:
   claim: ""
   url: ""
-  # A name, or `latest` for the newest scheduled backup. If that is of a cluster that was founded again or has lost all
-  # its keys, `latest` fails, and lists the choices.
+  # A name, or `latest` for the newest scheduled backup or the end of the archive. If that is of a cluster that was
+  # founded again or has lost all its keys, `latest` fails, and lists the choices. `archive/line-...` chooses a line.
   file: ""
 
-# The access to backup.url and restore.url, which only the jobs that use them get.
+# The access to backup.url, archive.url and restore.url, which only the pods that use them get.
 bucket:
   # A secret with environment variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Its keys are also files in
   # /etc/quorate/bucket, for variables that name a file, such as SSL_CERT_FILE.

@@ -86,6 +86,7 @@ PARTS: dict[str, Callable[[Context], str]] = {
     "deploys": check_deploys.run,
     "first-chart": check_deploys.run_from_first_chart,
     "chart-bucket": check_chart_backups.run_bucket,
+    "chart-archive": check_chart_backups.run_archive,
     "chart-way-back": check_chart_backups.run_way_back,
 }
 

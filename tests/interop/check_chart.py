@@ -57,6 +57,10 @@ def check_values(context: Context) -> None:
     expect(render(bucket).count("serviceAccountName"), 3, "the pods with access: two that back up, and one that lists")
     expect_words(render(f"{bucket},backup.claim=own", code=1), "either backup.claim or backup.url")
     expect_words(render("backup.url=/mnt/backups", code=1), "backup/url")
+    archive = "archive.enabled=true,archive.url=s3://bucket,bucket.serviceAccount=own"
+    expect(render(archive).count("serviceAccountName"), 1, "the pods with access: the follower")
+    expect_words(render(f"{archive},archive.claim=own", code=1), "either archive.claim or archive.url")
+    expect_words(render("archive.keepFor=week", code=1), "archive/keepFor")
     expect_words(render("holdLevel=6", code=1), "holdLevel")
 
 

@@ -1,7 +1,8 @@
-"""The chart's backups in a bucket, through the loss of all volumes, and its way back to an earlier image."""
+"""The chart's backups and archive, through the loss of all volumes, and its way back to an earlier image."""
 
 import json
 import sys
+import time
 import urllib.request
 from pathlib import Path
 
@@ -93,6 +94,42 @@ def run_bucket(context: Context) -> str:
     return "backed up, pruned, listed and restored; after the loss of all volumes, `latest` asks for a choice"
 
 
+def run_archive(context: Context) -> str:
+    with kubernetes(context) as pods:
+        release = Release(pods, "db")
+
+        def save(key: str, place: str) -> None:
+            """Writes a key, and waits until the archive in this place has it."""
+            release.run("quorate", "put", key, "kept")
+            written_ms = time.time() * 1000
+
+            def is_saved() -> bool:
+                archives = json.loads(release.run("quorate", "status", "--json"))["archives"]
+                return any(it["place"].startswith(place) and (it["saved_unix_ms"] or 0) > written_ms for it in archives)
+
+            wait_for(f"the archive in {place}", is_saved)
+
+        def restore_last_change(name: str, values: str, key: str) -> None:
+            copy = Release(pods, name)
+            copy.install(f"size=1,{values}")
+            expect(copy.run("quorate", "get", key), "kept", "the last change")
+            copy.helm("uninstall")
+
+        release.install("size=1,archive.enabled=true")
+        save("in-claim", "/backups/")
+        access = start_bucket(pods)
+        release.refuses(f"archive.url={URL},bucket.secret=typo", "typo does not exist")
+        release.upgrade(f"archive.url={URL},{access}")
+        save("first", URL)
+        save("in-bucket", URL)
+        expect_words(release.run("quorate", "status"), "has no follower")
+        [line] = pods.directory("").glob("*/archive/line-*")
+        lose_all_volumes(release)
+        restore_last_change("from-bucket", f"restore.url={URL},{access},restore.file=latest", "in-bucket")
+        restore_last_change("from-claim", f"restore.claim=db-archive,restore.file=archive/{line.name}", "in-claim")
+    return "followed to a claim and to a bucket, and restored the last change from each"
+
+
 def old_program(context: Context) -> Path:
     if context.old_binary:
         return context.old_binary
@@ -121,6 +158,7 @@ def run_way_back(context: Context) -> str:
         release.upgrade(f"image={IMAGE},holdLevel={OLD_LEVEL},backup.enabled=true,backup.keep=1")
         release.check(0)
         release.refuses(f"image={OLD_IMAGE},backup.url={URL}", "a bucket needs an image")
+        release.refuses(f"image={OLD_IMAGE},archive.enabled=true", "an archive needs an image")
         release.upgrade(f"image={OLD_IMAGE}")
         release.check(0)
 

@@ -189,6 +189,9 @@ class Pods:
                 if not state["Running"]:
                     self.set_status("pods", pod, {"phase": "Failed" if state["ExitCode"] else "Succeeded"})
             return
+        if "readinessProbe" not in pod["spec"]["containers"][0]:
+            self.set_ready(pod, inspect(self.network.id(pod["metadata"]["name"]))["State"]["Running"])
+            return
         probes = ["readinessProbe"] if was_ready(pod) else ["startupProbe", "livenessProbe", "readinessProbe"]
         self.set_ready(pod, all(self.passes(pod, kind) for kind in probes))
 

@@ -28,6 +28,9 @@ fi
 if [ -n "${HAS_BUCKET-}" ] && ! quorate backup --help | grep -q -e --keep; then
     refuse "a bucket needs an image of 0.7.0 or later; set 'image', or back up to a claim with ${SCOPE}backup.url=\"\"."
 fi
+if [ -n "${HAS_ARCHIVE-}" ] && ! quorate backup --help | grep -q -e --follow; then
+    refuse "an archive needs an image of 0.8.0 or later; set 'image', or ${SCOPE}archive.enabled=false."
+fi
 
 if [ ! -e "$present/cluster.toml" ]; then exit 0; fi
 

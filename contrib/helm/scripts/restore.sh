@@ -39,6 +39,10 @@ if [ "$FILE" = latest ] && [ ! -e "$1" ]; then
         set -- "$backups" --latest
     fi
 fi
+case ${1#"$backups"} in
+    archive/line-*.backup) ;;
+    archive/line-*) set -- "${1%/}/" --latest ;;
+esac
 if [ $# = 1 ] && ! is_bucket && [ ! -f "$1" ]; then refuse "There is no backup $FILE"; fi
 
 if [ -z "${ONLY_CHECK-}" ]; then

@@ -25,7 +25,8 @@ tokens:
 
 {{/*
 The spec of a job: `root`, `task`, and a `command` or the name of a `script`. Optional: `isCheck`, `env`, other `files`,
-and a `claim` with its `path`, or the place of `backups`, which has a `claim` or a `url`.
+and a `claim` with its `path`, or the place of `backups`, which has a `claim` or a `url`. With `isLasting`, it is the
+`template` of a deployment instead.
 */}}
 {{- define "quorate.job" -}}
 {{- $files := ternary .files (include "quorate.files" .root | fromYaml) (hasKey . "files") | deepCopy }}
@@ -38,10 +39,12 @@ and a `claim` with its `path`, or the place of `backups`, which has a `claim` or
 {{- with $bucket.secret }}{{ $_ := set $files "bucket" (dict "secret" (dict "secretName" . "defaultMode" 288)) }}{{ end }}
 {{- else }}
 {{- if .backups }}{{ $_ := set $env "BACKUPS" "/backups/" }}{{ end }}
-{{- end -}}
+{{- end }}
+{{- if not .isLasting -}}
 backoffLimit: {{ if .isCheck }}0{{ else }}6{{ end }}
 # A run that hangs must not hold up the next one.
 activeDeadlineSeconds: {{ if .isCheck }}{{ (.root.Values.checks).timeoutSeconds | default 240 | int }}{{ else }}3600{{ end }}
+{{ end -}}
 template:
   metadata:
     labels:
@@ -55,7 +58,7 @@ template:
     annotations: {{ toJson . }}
     {{- end }}
   spec:
-    restartPolicy: Never
+    restartPolicy: {{ if .isLasting }}Always{{ else }}Never{{ end }}
     {{- with $bucket.serviceAccount }}
     serviceAccountName: {{ quote . }}
     {{- end }}

@@ -30,7 +30,7 @@
 {{- if and .Values.tls.secret .Values.tls.certManager.enabled }}
 {{- fail "set either tls.secret or tls.certManager.enabled" }}
 {{- end }}
-{{- range $table := list "backup" "restore" }}
+{{- range $table := list "backup" "archive" "restore" }}
 {{- with get $.Values $table }}
 {{- if and .claim .url }}{{ fail (printf "set either %s%s.claim or %s%s.url" $scope $table $scope $table) }}{{ end }}
 {{- end }}
@@ -51,7 +51,7 @@
 {{- end }}
 {{- end }}
 {{- /* The pods of backups would wait for it without an error. A parent chart may create it in this release. */}}
-{{- $needsBucket := or (and .Values.backup.enabled .Values.backup.url) (and .Values.restore.url (not $hasData)) }}
+{{- $needsBucket := or (and .Values.backup.enabled .Values.backup.url) (and (.Values.archive).enabled .Values.archive.url) (and .Values.restore.url (not $hasData)) }}
 {{- with and $needsBucket .Chart.IsRoot (include "quorate.isOnline" .) (include "quorate.hasChecks" .) (.Values.bucket).secret }}
 {{- if not (lookup "v1" "Secret" $.Release.Namespace .) }}
 {{- fail (printf "the secret %s does not exist; create it, or correct bucket.secret" .) }}
