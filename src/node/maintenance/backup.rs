@@ -184,21 +184,22 @@ pub(crate) async fn save_with_totals(
     save_at(client, out, date, None, progress).await
 }
 
-/// Saves the keys of a recent moment, and returns their number.
+/// Saves the keys of a recent moment with the users of that moment, and returns the number of keys.
 pub(super) async fn save_moment(
     client: &Client,
     out: &mut Target,
     date: SystemTime,
     moment: &Moment,
+    users: &Roster,
 ) -> Result<u64, BackupError> {
-    Ok(save_at(client, out, Some(date), Some(moment), &|_, _| ()).await?.0.keys)
+    Ok(save_at(client, out, Some(date), Some((moment, users)), &|_, _| ()).await?.0.keys)
 }
 
 async fn save_at(
     client: &Client,
     out: &mut Target,
     date: Option<SystemTime>,
-    at: Option<&Moment>,
+    at: Option<(&Moment, &Roster)>,
     progress: &dyn Fn(u64, u64),
 ) -> Result<(Summary, Totals), BackupError> {
     let mut warnings = Vec::new();
@@ -215,7 +216,9 @@ async fn save_at(
         }
     }
     let was_restoring = is_restoring(client).await;
-    let roster = if map.level < ACCOUNTS {
+    let roster = if let Some((_, users)) = at {
+        users.clone()
+    } else if map.level < ACCOUNTS {
         Roster { users: std::mem::take(&mut map.users), ..Roster::default() }
     } else if is_newest {
         client.roster(true).await?
@@ -233,7 +236,7 @@ async fn save_at(
     };
     out.writer().write_all(&head).map_err(unwritable)?;
     let totals = if at.is_some() || (map.shards > 1 && map.level >= TRANSACTIONS && !client.reads_stale()) {
-        moment::save(client, out, at, progress).await?
+        moment::save(client, out, at.map(|(moment, _)| moment), progress).await?
     } else {
         warnings.extend((map.shards > 1).then(|| SEVERAL_MOMENTS.to_owned()));
         let mut totals = Totals::default();

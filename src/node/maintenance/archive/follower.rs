@@ -30,6 +30,7 @@ use super::claim::Claimant;
 use super::names::{Name, Position};
 use super::store::Store;
 use crate::client::{Client, Moment};
+use crate::logic::access::Roster;
 use crate::net::wait::wait_until;
 
 /// The pause after a failure.
@@ -68,11 +69,13 @@ pub(crate) enum Event {
 }
 
 /// The last cut that the reader has seen.
-#[derive(Clone, Debug)]
+#[derive(Clone)]
 struct Head {
     line: String,
     moment: Moment,
     position: Position,
+    /// Users have no history, and a base is saved later than its cut.
+    users: Arc<Roster>,
 }
 
 /// What the actors have in common.

@@ -5,6 +5,7 @@
 
 use std::cell::RefCell;
 use std::io::Write;
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::{StreamExt, TryStreamExt, iter};
@@ -49,6 +50,8 @@ pub(super) struct Collector {
     leases: Leases,
     /// Whether the leases that were saved last may differ from those that `leases` knew then.
     needs_all_leases: bool,
+    /// The users at the last look.
+    pub users: Arc<Roster>,
 }
 
 /// A consistent cut, as the cluster has reported it.
@@ -100,7 +103,8 @@ impl Collector {
             Before::Point(last) => (last.leases != leases.digest(), looked_ms.max(last.unix_ms)),
             Before::Nothing | Before::Gap(_) => (true, looked_ms),
         };
-        Ok(Collector { client: client.clone(), shards, before, looked_ms, leases, needs_all_leases })
+        let users = Arc::default();
+        Ok(Collector { client: client.clone(), shards, before, looked_ms, leases, needs_all_leases, users })
     }
 
     /// Returns the cut of the last point, with the last time at which it was the state of the cluster.
@@ -219,6 +223,7 @@ impl Collector {
             && !(self.needs_all_leases || self.leases.has_unsaved())
         {
             self.looked_ms = asked_ms.max(last.unix_ms);
+            self.users = Arc::new(users);
             return Ok(None);
         }
         for attempt in 1.. {
@@ -234,6 +239,7 @@ impl Collector {
                 return Err(unexpected_response());
             }
             if (is_prompt && users == users_before) || attempt == MAX_CUTS {
+                self.users = Arc::new(users.clone());
                 return Ok(Some(Seen { revisions, unix_ms, users }));
             }
         }

@@ -3,6 +3,9 @@
 //! A file is deleted only after the file that replaces it was read back. That happens one round after it was written,
 //! so a restore that has listed the old files usually still finds them.
 
+#[cfg(test)]
+mod tests;
+
 use std::io::{self, BufWriter, Read, Seek};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -140,7 +143,7 @@ impl Keeper {
         let mut out =
             Target::Stream(Box::new(BufWriter::new(file.try_clone().map_err(ArchiveError::Temporary)?)));
         let date = UNIX_EPOCH + Duration::from_millis(head.position.unix_ms);
-        let saved = backup::save_moment(&self.shared.client, &mut out, date, &head.moment).await;
+        let saved = backup::save_moment(&self.shared.client, &mut out, date, &head.moment, &head.users).await;
         let keys = saved.map_err(ArchiveError::of_temporary)?;
         drop(out);
         // The cluster may have been replaced since the cut, and another follower may have advanced the clock.

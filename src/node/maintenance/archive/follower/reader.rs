@@ -346,6 +346,7 @@ impl<'a> Reader<'a> {
             line: self.line.clone(),
             moment,
             position,
+            users: self.collector.users.clone(),
         });
         self.shared.change(|state| {
             if let Some(head) = head.as_ref().filter(|_| state.outbox.is_empty()) {
