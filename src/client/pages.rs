@@ -205,8 +205,8 @@ impl Pages {
         let is_first = self.revisions.is_empty();
         let is_reserved = self.range.start.starts_with(&reserved.start);
         // A read of the past omits the reserved keys, so they get pages of their own. With several shards, the first
-        // read must cover the whole range: it waits only for the transactions on its own keys. These shards have no
-        // reserved keys to hide.
+        // read must cover the whole range: it waits only for the transactions on its own keys. So the records of
+        // archives, the only reserved keys of these shards, are removed afterwards.
         let may_cut = !is_first || (self.hides_reserved && self.client.sharding().await?.is_single());
         let boundary = Some(if is_reserved { reserved.end } else { reserved.start })
             .filter(|key| may_cut && *key > self.range.start && self.reaches(key));
@@ -214,7 +214,7 @@ impl Pages {
         // The next stale read may go to a replica that has not reached the revision.
         let reads_past = !is_reserved && !self.client.reads_stale();
         let none = Moment::new();
-        let (page, current) =
+        let (mut page, current) =
             self.client.range_at(range, if reads_past { &self.revisions } else { &none }).await?;
         if is_first || !is_reserved {
             self.is_consistent &= is_first || current.is_empty();
@@ -224,6 +224,9 @@ impl Pages {
         match page.next.or(boundary) {
             Some(next) => self.range.start = next,
             None => self.done = true,
+        }
+        if self.hides_reserved {
+            page.records.retain(|record| !record.key.starts_with(RESERVED_KEYS.as_bytes()));
         }
         Ok(Some(page.records))
     }
