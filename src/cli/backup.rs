@@ -104,8 +104,8 @@ pub(super) enum Command {
     /// release, keep them away yourself. If the command is interrupted, run it again.
     ///
     /// The archive that `quorate backup --follow` writes has every state of its periods. The command checks all files
-    /// that it needs before it writes a key, and builds the state in TMPDIR. A time means its beginning, so `--at 14:31`
-    /// lacks a change of 14:31:20.
+    /// that it needs before it writes a key, and builds the state in TMPDIR. A time means its beginning, so
+    /// `--at 14:31` lacks a change of 14:31:20.
     ///
     /// The snapshot of one of several etcd ports fills only the shard of that port, if it is read from a file. A
     /// snapshot in etcd's format must be a file, and is restored as by `quorate import`.

@@ -327,14 +327,14 @@ async fn files_that_prove_nothing_are_neither_deleted_nor_chosen() {
     bytes[40] ^= 1;
     fs::write(operator.path(&second), bytes).expect("the file can be written");
     assert!(operator.fails("check backups --latest", 65).contains("--list"));
+    operator.fails("check backups", 65);
+    assert!(operator.fails("range --backup backups", 65).contains(&second));
 
     for (line, advice) in [
         ("backup monday.backup --keep 3", "need a directory"),
         ("backup - --keep 3", "need a directory"),
         ("backup s3:/bucket/db/ --keep 3", "s3://"),
         ("restore backups/", "--latest"),
-        ("check backups", "--latest"),
-        ("range --backup backups", "--list"),
         ("backup missing/ --list", "cannot list missing/"),
     ] {
         assert!(operator.fails(line, 2).contains(advice), "{line}");

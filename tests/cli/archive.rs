@@ -1,0 +1,648 @@
+//! The archive in a directory: `backup --follow`, and the commands that list, check, read and restore it.
+//!
+//! The tests that are named after a report repeat failures of Gardener's etcd-backup-restore.
+
+use std::fs::{self, File};
+use std::os::unix::fs::PermissionsExt;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::UNIX_EPOCH;
+
+use common::wait::{block_until, with_details};
+use common::{Cluster, binary, quorate, run, signal};
+use quorate::logic::ids::NodeId;
+use serde_json::{Value, json};
+use tempfile::{NamedTempFile, TempDir};
+
+/// Runs commands in a directory, against a cluster. The backups are in `b/`.
+struct Operator<'a> {
+    addresses: Vec<String>,
+    certificates: Option<PathBuf>,
+    dir: &'a Path,
+}
+
+impl<'a> Operator<'a> {
+    fn new(cluster: &Cluster, dir: &'a TempDir) -> Self {
+        let certificates = cluster.certificates.as_ref().map(|it| it.node());
+        Operator { addresses: cluster.addresses.clone(), certificates, dir: dir.path() }
+    }
+
+    fn command(&self, line: &str) -> Command {
+        let mut command = quorate(&self.addresses, &Vec::from_iter(line.split(' ')));
+        command.current_dir(self.dir).envs(self.certificates.iter().map(|it| ("QUORATE_CERTIFICATES", it)));
+        if !line.starts_with("check") && !line.contains("--follow") {
+            command.args(["--timeout", "60s"]);
+        }
+        command
+    }
+
+    /// Returns standard output and standard error of a command that must have this exit code.
+    #[track_caller]
+    fn ends(&self, line: &str, expected: i32) -> (String, String) {
+        let (code, stdout, stderr) = run(&mut self.command(line));
+        assert_eq!(code, Some(expected), "{line}\n{stdout}{stderr}");
+        (stdout, stderr)
+    }
+
+    #[track_caller]
+    fn run(&self, line: &str) -> String {
+        self.ends(line, 0).0
+    }
+
+    #[track_caller]
+    fn fails(&self, line: &str, expected: i32, text: &str) -> String {
+        let (_, stderr) = self.ends(line, expected);
+        assert!(stderr.contains(text), "{line}: no {text:?} in {stderr}");
+        stderr
+    }
+
+    #[track_caller]
+    fn json(&self, line: &str) -> Value {
+        serde_json::from_str(&self.run(&format!("{line} --json"))).expect("it is JSON")
+    }
+
+    fn start_follower(&self, options: &str) -> Follower {
+        let log = NamedTempFile::new().expect("a file");
+        let mut command = self.command(&format!("backup b/ --follow --json {options}"));
+        let child = command.stdout(log.reopen().expect("it can be opened")).spawn().expect("it starts");
+        Follower { child, log }
+    }
+
+    /// Starts a follower, and waits for its base.
+    fn follow(&self) -> Follower {
+        let follower = self.start_follower("--interval 20ms");
+        follower.event("base", 0);
+        follower
+    }
+
+    /// Sets a key, waits until the archive has it, and returns the time of that state.
+    fn save(&self, key: &str, value: &str) -> String {
+        self.run(&format!("put {key} {value}"));
+        let get = || run(&mut self.command(&format!("get {key} --backup b/")));
+        block_until(with_details(format!("{key} in the archive"), || format!("{:?}", get())), || {
+            get().1 == value
+        });
+        text(&self.json("check b/ --latest")["time"])
+    }
+
+    fn lines(&self) -> Vec<Value> {
+        list(&self.json("backup b/ --list")["lines"])
+    }
+
+    /// Returns the files of the last line that have this extension, the oldest first.
+    fn files(&self, extension: &str) -> Vec<PathBuf> {
+        let line = self.dir.join(text(&self.lines().last().expect("a line")["line"]));
+        let paths = fs::read_dir(line).expect("it can be listed").map(|it| it.expect("an entry").path());
+        let mut files =
+            Vec::from_iter(paths.filter(|path| path.extension().is_some_and(|it| it == extension)));
+        files.sort();
+        files
+    }
+}
+
+/// A running `backup --follow`.
+struct Follower {
+    child: Child,
+    log: NamedTempFile,
+}
+
+impl Follower {
+    fn log(&self) -> String {
+        fs::read_to_string(self.log.path()).expect("it can be read")
+    }
+
+    /// Waits for an event of this kind, of which `earlier` have come before.
+    fn event(&self, kind: &str, earlier: usize) -> Value {
+        let find = || {
+            let log = self.log();
+            let events = log.lines().filter_map(|line| serde_json::from_str::<Value>(line).ok());
+            events.filter(|event| event["event"] == kind).nth(earlier)
+        };
+        block_until(with_details(format!("the event {kind}"), || self.log()), || find().is_some());
+        find().expect("it was found")
+    }
+
+    fn stop(mut self) {
+        signal(self.child.id(), libc::SIGTERM);
+        assert_eq!(self.child.wait().expect("it ends").code(), Some(0), "{}", self.log());
+        self.event("stopped", 0);
+    }
+}
+
+impl Drop for Follower {
+    fn drop(&mut self) {
+        let _ = self.child.kill();
+        let _ = self.child.wait();
+    }
+}
+
+fn directory() -> TempDir {
+    tempfile::tempdir().expect("a directory")
+}
+
+fn text(value: &Value) -> String {
+    value.as_str().unwrap_or_else(|| panic!("{value} is not a text")).to_owned()
+}
+
+fn list(value: &Value) -> Vec<Value> {
+    value.as_array().unwrap_or_else(|| panic!("{value} is not a list")).clone()
+}
+
+fn name(file: &Path) -> &str {
+    file.file_name().and_then(|name| name.to_str()).expect("a name")
+}
+
+/// Returns the sum of the revisions at the two ends of a file of changes.
+fn revisions(file: &Path) -> (u64, u64) {
+    let number =
+        |at| name(file).split(['-', '_', '.']).nth(at).and_then(|it| it.parse().ok()).expect("a number");
+    (number(1), number(3))
+}
+
+/// Returns the `--at` options that a message advises.
+fn advice(message: &str) -> Vec<&str> {
+    message.split('`').filter(|part| part.starts_with("--at ")).collect()
+}
+
+/// Stops a cluster of one node, and starts it again without its data.
+async fn found_again(cluster: &mut Cluster) {
+    cluster.kill_node(NodeId(1));
+    fs::remove_dir_all(cluster.data_dir(NodeId(1))).expect("the directory can be deleted");
+    cluster.start_node(NodeId(1));
+    cluster.settled(&cluster.client().await).await;
+}
+
+/// Makes the history lose a change that the follower has not read, and waits for the next base.
+fn lose_a_change(operator: &Operator<'_>, follower: &Follower) -> Value {
+    signal(follower.child.id(), libc::SIGSTOP);
+    // A request that is on its way may still read the first change.
+    (0..3).for_each(|_| drop(operator.run("put k lost")));
+    operator.run(&format!("compact {}", operator.json("get k")["modified"]));
+    signal(follower.child.id(), libc::SIGCONT);
+    follower.event("base", 1)
+}
+
+/// Runs `work` while another thread repeats a command.
+fn under_load<T>(operator: &Operator<'_>, line: &str, work: impl FnOnce() -> T) -> T {
+    struct Done<'a>(&'a AtomicBool);
+    impl Drop for Done<'_> {
+        fn drop(&mut self) {
+            self.0.store(true, Ordering::Relaxed);
+        }
+    }
+    let is_done = AtomicBool::new(false);
+    std::thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                operator.run(line);
+            }
+        });
+        let _done = Done(&is_done);
+        work()
+    })
+}
+
+#[tokio::test]
+async fn each_saved_time_is_read_and_restored_to_another_number_of_shards() {
+    let (cluster, dir) = (Cluster::start_sharded(4, &[1], "").await, directory());
+    let operator = Operator::new(&cluster, &dir);
+    (0..8).for_each(|key| drop(operator.run(&format!("put app/{key} old"))));
+    let follower = operator.follow();
+    let first = operator.save("app/0", "first");
+    let before_mistake = operator.run("range");
+    operator.save("app/1", "mistake");
+    operator.run("del app/2");
+    operator.save("app/8", "last");
+    follower.stop();
+
+    assert_eq!(operator.run(&format!("range --backup b/ --at {first}")), before_mistake);
+    assert_eq!(operator.run("range --backup b/ --json"), operator.run("range --json"));
+    // A copy without quotes has the date and the time as two words.
+    assert_eq!(operator.run(&format!("get app/1 --backup b/ --at {}", first.replace('T', " "))), "old");
+    operator.fails("get app/2 --backup b/", 1, "no such key");
+    let (value, warning) = operator.ends("get app/8 --backup b/ --at now", 0);
+    assert!(value == "last" && warning.contains("the archive ends at"), "{value} {warning}");
+    let refusal = operator.fails("get app/0 --backup b/ --at 3d", 1, "begins later");
+    assert_eq!(operator.run(&format!("get app/0 --backup b/ {}", advice(&refusal)[0])), "old");
+    operator.fails("restore b/ --at 2099-01-01", 2, "in the future");
+
+    let listed = operator.run("backup b/ --list");
+    assert!(!listed.contains("has no backups") && listed.contains("  base  "), "{listed}");
+    let period = listed.lines().find_map(|line| line.strip_prefix("  restores  ")?.split_once(" to "));
+    let (from, to) = period.expect("a period");
+    for time in [from, to] {
+        let (_, stderr) = operator.ends(&format!("range --backup b/ --at {time}"), 0);
+        assert!(!stderr.contains("warning"), "{stderr}");
+    }
+    let mode = |path: &Path| fs::metadata(path).expect("it exists").permissions().mode() & 0o777;
+    assert_eq!([mode(&dir.path().join("b")), mode(&operator.files("changes")[0])], [0o700, 0o600]);
+
+    let history = operator.run("history app/1 --verbose --limit 1 --json");
+    let change: Value = serde_json::from_str(history.lines().next().expect("a change")).expect("it is JSON");
+    let (shard, revision) = (change["shard"].to_string(), &operator.json("get app/1")["modified"]);
+    let smaller = Cluster::start_sharded(2, &[1], "").await;
+    let other = Operator::new(&smaller, &dir);
+    other.fails(&format!("restore b/ --before {revision}"), 2, "SHARD:");
+    other.fails("restore b/ --before 1:999", 1, "no revision 999");
+    assert_eq!(other.json("restore b/ --latest --check")["done"], false);
+    let restored = other.json(&format!("restore b/ --before {shard}:{revision}"));
+    assert_eq!(restored["revisions"][&shard], revision.as_u64().expect("a number") - 1);
+    assert_eq!(other.run("range"), before_mistake);
+
+    operator.run(&format!("restore b/ --at {first} --prefix app/ --yes"));
+    assert_eq!([operator.run("get app/2"), operator.run("get app/1")], ["old", "mistake"]);
+}
+
+#[tokio::test]
+async fn a_bad_file_is_named_before_anything_is_written_and_earlier_times_restore() {
+    let (mut cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
+    let operator = Operator::new(&cluster, &dir);
+    let follower = operator.follow();
+    let early = operator.save("k", "early");
+    let base = dir.path().join(text(&lose_a_change(&operator, &follower)["file"]));
+    operator.save("k", "good");
+    operator.save("k", "bad");
+    let revision = operator.json("get k")["modified"].as_u64().expect("a number");
+    operator.save("k", "last");
+    follower.stop();
+    let changes = operator.files("changes").into_iter().find(|it| revisions(it) == (revision - 1, revision));
+    let changes = changes.expect("the change has a file");
+    assert_eq!(operator.json("check b/")["good"], true);
+
+    found_again(&mut cluster).await;
+    for file in [&changes, &base] {
+        let good = fs::read(file).expect("it can be read");
+        let mut flipped = good.clone();
+        flipped[good.len() / 2] ^= 1;
+        for content in [None, Some(&good[..good.len() - 1]), Some(&good[..0]), Some(&flipped[..])] {
+            content
+                .map_or_else(|| fs::remove_file(file), |it| fs::write(file, it))
+                .expect("it can be changed");
+            let named =
+                format!("{} is {}", name(file), if content.is_some() { "damaged" } else { "missing" });
+            let (report, _) = operator.ends("check b/", 65);
+            assert!(report.contains(&named) && report.contains("  restores  "), "{named}\n{report}");
+            operator.fails("check b/ --latest", 65, &named);
+            let refusal = operator.fails("restore b/ --latest", 65, &named);
+            assert_eq!(operator.run("range --count"), "0\n");
+            assert_eq!(operator.json(&format!("restore b/ --at {early} --check"))["keys"], 1);
+            if *file == changes {
+                assert_eq!(operator.run(&format!("get k --backup b/ {}", advice(&refusal)[0])), "good");
+            }
+            fs::write(file, &good).expect("it can be written");
+        }
+    }
+    fs::remove_file(base).expect("it can be deleted");
+    operator.run(&format!("restore b/ --at {early}"));
+    assert_eq!(operator.run("get k"), "early");
+}
+
+#[tokio::test]
+async fn report_1045_a_lease_of_the_base_that_has_expired_drops_no_change() {
+    let (mut cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
+    let operator = Operator::new(&cluster, &dir);
+    let lease = operator.run("lease grant 5s").trim().to_owned();
+    let (follower, alive) = under_load(&operator, &format!("lease renew {lease}"), || {
+        operator.run(&format!("put leased first --lease {lease}"));
+        let follower = operator.follow();
+        operator.run(&format!("put leased second --lease {lease}"));
+        operator.run(&format!("put another first --lease {lease}"));
+        (follower, operator.save("permanent", "first"))
+    });
+    block_until("the lease to expire", || operator.run("range --count") == "1\n");
+    operator.save("permanent", "second");
+    follower.stop();
+
+    assert_eq!(operator.run("range --backup b/"), "permanent\tsecond\n");
+    let saved = operator.run(&format!("range --backup b/ --at {alive}"));
+    assert_eq!(saved, "another\tfirst\nleased\tsecond\npermanent\tfirst\n");
+    found_again(&mut cluster).await;
+    assert_eq!(operator.json(&format!("restore b/ --at {alive}"))["keys"], 3);
+    block_until("the restored lease to expire", || operator.run("range") == "permanent\tfirst\n");
+}
+
+#[tokio::test]
+async fn report_1044_a_base_that_is_taken_under_load_has_the_revision_in_its_name() {
+    let (cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
+    let operator = Operator::new(&cluster, &dir);
+    operator.run("append log x");
+    let follower = under_load(&operator, "append log x", || {
+        let follower = operator.follow();
+        block_until("later changes", || operator.files("changes").len() > 3);
+        follower
+    });
+    follower.stop();
+    let base = &operator.files("backup")[0];
+    let revision = name(base).split(['-', '_']).nth(1).expect("a revision");
+    assert_eq!(
+        operator.json(&format!("get log --backup {}", base.display()))["modified"].to_string(),
+        revision
+    );
+    assert_eq!(operator.json("get log --backup b/"), operator.json("get log"));
+}
+
+#[tokio::test]
+async fn report_1043_a_change_of_leader_and_files_that_overlap_repeat_no_change() {
+    let (mut cluster, dir) = (Cluster::start_without_launcher(3, "").await, directory());
+    let operator = Operator::new(&cluster, &dir);
+    let follower = operator.follow();
+    for step in 0..4 {
+        if step == 2 {
+            let leader = cluster.leader(&cluster.client().await).await;
+            cluster.kill_node(leader);
+        }
+        operator.run("append log x");
+        operator.save("step", &step.to_string());
+    }
+    follower.stop();
+    let changes = operator.json("check b/")["lines"][0]["changes"].clone();
+
+    // Each file gets the changes of the next one too, as two followers may write them.
+    let files = operator.files("changes");
+    for pair in files.windows(2) {
+        let [one, next] = [&pair[0], &pair[1]].map(|file| fs::read(file).expect("it can be read"));
+        let points = next.splitn(2, |byte| *byte == b'\n').nth(1).expect("a line with the format");
+        let [(from, _), (_, to)] = [0, 1].map(|at| name(&pair[at]).split_once('_').expect("two positions"));
+        fs::write(pair[0].with_file_name(format!("{from}_{to}")), [&one, points].concat())
+            .expect("it is written");
+    }
+    files.iter().for_each(|file| fs::remove_file(file).expect("it can be deleted"));
+    assert_eq!([&operator.json("check b/")["lines"][0]["changes"], &changes], [8, 8]);
+    assert_eq!(operator.run("range --backup b/ --json"), operator.run("range --json"));
+}
+
+#[tokio::test]
+async fn report_599_a_compaction_leaves_a_recorded_gap_and_the_archive_goes_on() {
+    let (cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
+    let operator = Operator::new(&cluster, &dir);
+    let follower = operator.follow();
+    operator.save("k", "before");
+    lose_a_change(&operator, &follower);
+    follower.event("lost", 0);
+    operator.save("k", "after");
+    follower.stop();
+
+    let gaps = list(&operator.lines()[0]["gaps"]);
+    let gap = gaps.iter().find(|gap| gap["cause"] == "lost").expect("a gap");
+    let ms = |end| chrono::DateTime::parse_from_rfc3339(&text(&gap[end])).expect("a time").timestamp_millis();
+    let middle = chrono::DateTime::from_timestamp_millis(ms("from").midpoint(ms("to"))).expect("a time");
+    let middle = middle.to_rfc3339_opts(chrono::SecondsFormat::Millis, true);
+    let refusal = operator.fails(&format!("restore b/ --at {middle}"), 1, "history lost changes");
+    let ends =
+        Vec::from_iter(advice(&refusal).iter().map(|at| operator.run(&format!("get k --backup b/ {at}"))));
+    assert_eq!(ends, ["before", "lost"]);
+    assert_eq!(operator.json("check b/")["good"], true);
+}
+
+#[tokio::test]
+async fn report_283_no_file_ends_within_a_transaction() {
+    let (cluster, dir) = (Cluster::start_sharded(4, &[1], "").await, directory());
+    let operator = Operator::new(&cluster, &dir);
+    let transfer = (0..8).map(|account| format!("incr account/{account} {}\n", [1, -1][account % 2]));
+    fs::write(dir.path().join("transfer"), transfer.collect::<String>()).expect("it can be written");
+    operator.run("batch transfer");
+    let follower = operator.follow();
+    under_load(&operator, "batch transfer", || block_until("files", || operator.files("changes").len() > 12));
+    follower.stop();
+
+    let mut amounts = Vec::new();
+    for file in operator.files("changes") {
+        let end_ms = name(&file).split(['-', '_']).nth(2).and_then(|it| it.parse().ok()).expect("a time");
+        let end = chrono::DateTime::from_timestamp_millis(end_ms).expect("a time");
+        let end = end.to_rfc3339_opts(chrono::SecondsFormat::Millis, true);
+        let listed = operator.run(&format!("range --backup b/ --at {end}"));
+        let values =
+            Vec::from_iter(listed.lines().filter_map(|line| line.split_once('\t')?.1.parse::<i64>().ok()));
+        assert_eq!(values, [values[0], -values[0]].repeat(4), "{end}");
+        amounts.push(values[0]);
+    }
+    assert!(amounts.is_sorted() && amounts.first() < amounts.last(), "{amounts:?}");
+}
+
+/// `benches/backups` measures the time and the memory.
+#[tokio::test]
+async fn report_druid_132_many_files_of_changes_are_restored_one_at_a_time() {
+    let (mut cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
+    let operator = Operator::new(&cluster, &dir);
+    let follower = operator.follow();
+    under_load(&operator, "incr counter", || block_until("files", || operator.files("changes").len() > 60));
+    follower.stop();
+    let counter = operator.run("get counter");
+
+    found_again(&mut cluster).await;
+    let script = "ulimit -n 40 && exec \"$0\" restore b/ --latest --timeout 60s --endpoints \"$1\"";
+    let mut restore = Command::new("sh");
+    restore.args(["-c", script]).arg(binary()).arg(&cluster.addresses[0]).current_dir(&dir);
+    let (code, _, stderr) = run(&mut restore);
+    assert_eq!((code, operator.run("get counter")), (Some(0), counter), "{stderr}");
+}
+
+#[tokio::test]
+async fn a_follower_outlasts_two_disasters_and_never_confuses_the_restore() {
+    let (mut cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
+    let operator = Operator::new(&cluster, &dir);
+    operator.run("put k backed-up");
+    operator.run("backup b/");
+    let follower = operator.follow();
+    let first = operator.save("k", "first");
+
+    for (disaster, (lost, next)) in [("first", "second"), ("second", "third")].into_iter().enumerate() {
+        found_again(&mut cluster).await;
+        follower.event("awaiting_data", disaster);
+        let restored = operator.json("restore b/ --latest");
+        assert_eq!(restored["warnings"].to_string().contains("1 other line"), disaster == 1, "{restored}");
+        assert_eq!(operator.run("get k"), lost);
+        follower.event("base", disaster + 1);
+        operator.save("k", next);
+    }
+    assert_eq!(operator.run(&format!("get k --backup b/ --at {first}")), "first");
+
+    // An application fills a new cluster with its defaults before the operator has restored it.
+    found_again(&mut cluster).await;
+    operator.run("put k default");
+    follower.event("base", 3);
+    follower.stop();
+    let precious = text(&operator.lines()[2]["line"]);
+    operator.fails("restore b/ --latest", 1, &precious);
+    assert_eq!(operator.run(&format!("get k --backup {precious}")), "third");
+    assert_eq!(list(&operator.json(&format!("check {precious}"))["lines"]).len(), 1);
+}
+
+#[tokio::test]
+async fn a_second_follower_takes_over_after_a_stop_and_after_a_kill() {
+    let (cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
+    let operator = Operator::new(&cluster, &dir);
+    let first = operator.follow();
+    let second = operator.start_follower("--interval 20ms");
+    second.event("standby", 0);
+    operator.save("a", "1");
+    first.stop();
+    assert_eq!(second.event("following", 0)["new"], false);
+    operator.save("b", "2");
+
+    let line = dir.path().join(text(&operator.lines()[0]["line"]));
+    let [old, recent] = [".unfinished-old", ".unfinished-recent"].map(|name| line.join(name));
+    File::create(&old).and_then(|file| file.set_modified(UNIX_EPOCH)).expect("it can be created");
+    File::create(&recent).expect("it can be created");
+    let third = operator.start_follower("--interval 20ms");
+    third.event("standby", 0);
+    drop(second);
+    operator.save("c", "3");
+    third.stop();
+    assert_eq!(operator.run("range --backup b/"), "a\t1\nb\t2\nc\t3\n");
+    assert_eq!((operator.lines().len(), old.exists(), recent.exists()), (1, false, true));
+    assert_eq!(operator.json("check b/")["lines"][0]["changes"], 3);
+}
+
+#[tokio::test]
+async fn ordinary_backups_and_the_archive_leave_each_other_alone_and_the_later_is_the_latest() {
+    let (mut cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
+    let operator = Operator::new(&cluster, &dir);
+    operator.run("put k first");
+    let oldest = text(&operator.json("backup b/ --keep 1")["file"]);
+    operator.fails("restore b/ --at 1s", 1, oldest.trim_start_matches("b/"));
+    assert_eq!(operator.run("get k --backup b/"), "first");
+
+    let follower = operator.follow();
+    let second = operator.save("k", "second");
+    assert_eq!(operator.json("backup b/ --keep 1")["deleted"], json!([oldest]));
+    operator.save("k", "third");
+    follower.stop();
+    assert_eq!(operator.run(&format!("get k --backup b/ --at {second}")), "second");
+    assert_eq!(operator.json("check b/ --latest")["line"], operator.lines()[0]["line"]);
+
+    operator.run("put k fourth");
+    let newest = text(&operator.json("backup b/ --keep 1")["file"]);
+    assert_eq!(operator.json("check b/ --latest")["file"], *newest);
+    let checked = operator.json("check b/");
+    assert_eq!([&checked["backups"][0]["good"], &checked["lines"][0]["good"]], [true, true]);
+    fs::write(dir.path().join(&newest), "quorate backup 3\n").expect("it can be written");
+    let (report, _) = operator.ends("check b/", 65);
+    assert!(
+        report.lines().any(|line| line.starts_with(&newest) && line.contains("invalid backup")),
+        "{report}"
+    );
+    fs::remove_file(dir.path().join(&newest)).expect("it can be deleted");
+
+    // Neither its name nor its revisions tell this cluster from the old one.
+    found_again(&mut cluster).await;
+    (0..5).for_each(|_| drop(operator.run("put k default")));
+    operator.run("backup b/ --keep 1");
+    let refusal = operator.fails("restore b/ --latest", 1, "different clusters");
+    assert!(refusal.contains(&text(&operator.lines()[0]["line"])), "{refusal}");
+}
+
+#[tokio::test]
+async fn a_restore_has_the_users_and_leases_of_its_time() {
+    let (cluster, dir) = (Cluster::start_secure(1, ""), directory());
+    let operator = Operator::new(&cluster, &dir);
+    cluster.add_user("early", &["--read", "app/"]);
+    let follower = operator.follow();
+    let token = cluster.add_user("alice", &["--read", "app/"]);
+    let lease = operator.run("lease grant 1h").trim().to_owned();
+    let unused = operator.run("lease grant 1h").trim().to_owned();
+    operator.run(&format!("put app/leased here --lease {lease}"));
+    operator.save("app/k", "first");
+    let time = operator.save("app/k", "second");
+    operator.run(&format!("lease revoke {lease}"));
+    operator.run("user remove alice");
+    cluster.add_user("bob", &["--read", "app/"]);
+    operator.save("app/k", "third");
+    follower.stop();
+
+    let new = Cluster::start_secure(1, "");
+    let other = Operator::new(&new, &dir);
+    other.run(&format!("restore b/ --at {time}"));
+    let users = other.run("user list");
+    assert_eq!(["early", "alice", "bob"].map(|name| users.contains(name)), [true, true, false], "{users}");
+    let authority = other.certificates.as_ref().expect("it uses TLS").join("ca.crt");
+    let mut as_alice = other.command("get app/leased");
+    assert_eq!(run(as_alice.env("QUORATE_CERTIFICATES", authority).env("QUORATE_TOKEN", token)).1, "here");
+    other.run(&format!("lease show {unused}"));
+    other.run(&format!("lease revoke {lease}"));
+    assert_eq!(other.run("range"), "app/k\tsecond\n");
+}
+
+#[tokio::test]
+async fn the_latest_state_warns_of_a_fall_and_the_period_of_keep_for_is_pruned() {
+    let (cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
+    let operator = Operator::new(&cluster, &dir);
+    (0..4).for_each(|key| drop(operator.run(&format!("put app/{key} precious"))));
+    let follower = operator.follow();
+    let full = operator.save("k", "first");
+    operator.run("del --prefix app/");
+    operator.save("k", "second");
+    follower.stop();
+    let warnings = operator.json("check b/ --latest")["warnings"].to_string();
+    assert!(warnings.contains("fell to half or less: this state has 1 key"), "{warnings}");
+
+    let follower = operator.start_follower("--interval 100ms --keep-for 1s");
+    // The first base stays until a later one is older than the period.
+    (0..).map(|earlier| follower.event("pruned", earlier)).find(|event| text(&event["from"]) > full);
+    operator.run("put k third");
+    follower.stop();
+    assert_eq!(operator.run("get k --backup b/"), "third");
+    operator.fails(&format!("restore b/ --at {full}"), 1, "begins later");
+}
+
+#[tokio::test]
+async fn a_follower_waits_for_its_cluster_and_says_if_changes_stay_unsaved() {
+    let (mut cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
+    let operator = Operator::new(&cluster, &dir);
+    cluster.kill_node(NodeId(1));
+    let [stopped, mut follower] = [(); 2].map(|()| operator.start_follower("--interval 20ms --timeout 1s"));
+    stopped.event("failing", 0);
+    stopped.stop();
+    follower.event("failing", 0);
+    cluster.start_node(NodeId(1));
+    follower.event("base", 0);
+    operator.save("k", "saved");
+
+    let line = dir.path().join(text(&operator.lines()[0]["line"]).trim_end_matches('/'));
+    signal(follower.child.id(), libc::SIGSTOP);
+    fs::rename(&line, dir.path().join("away"))
+        .and_then(|()| fs::write(&line, ""))
+        .expect("it can be replaced");
+    signal(follower.child.id(), libc::SIGCONT);
+    operator.run("put k unsaved");
+    block_until("the writer to fail", || follower.log().contains("\"writer\""));
+    // The second signal ends the wait for the store.
+    block_until("the follower to end", || {
+        signal(follower.child.id(), libc::SIGINT);
+        follower.child.try_wait().expect("it can be asked").is_some()
+    });
+    assert_eq!(follower.child.wait().expect("it has ended").code(), Some(3));
+    assert!(follower.log().contains("stopped before the last changes were saved"), "{}", follower.log());
+}
+
+#[test]
+fn options_that_do_not_fit_an_archive_are_refused() {
+    let (reserved, dir) = (common::Reserved::addresses(1), directory());
+    let operator = Operator { addresses: reserved.addresses.clone(), certificates: None, dir: dir.path() };
+    for (line, text) in [
+        ("backup monday.backup --follow", "--follow needs a directory"),
+        ("backup - --follow", "--follow needs a directory"),
+        ("backup b/archive/line-1-00ff/ --follow", "one line of an archive"),
+        ("backup b/ --follow --keep 3", "--keep"),
+        ("backup b/ --follow --stale", "--stale"),
+        ("backup b/ --follow --list", "--list"),
+        ("backup b/ --follow --shard 1", "leave out --shard"),
+        ("backup b/ --follow --namespace app/", "leave out --namespace"),
+        ("backup b/ --follow --interval 0s", "between 10ms and 1h"),
+        ("backup b/ --follow --keep-for 0s", "at least 1s"),
+        ("backup b/ --follow --keep-for 7", "--keep-for"),
+        ("backup b/ --follow --keep-for 5s --interval 1m", "shorter than --interval"),
+        ("backup b/ --keep-for 7d", "--follow"),
+        ("backup b/ --keep 3 --keep-for 7d", "--keep-for"),
+        ("restore monday.backup --at 3d", "--at needs a directory"),
+        ("restore b/ --at 1:7", "use --before"),
+        ("restore b/ --at 3d --latest", "--latest"),
+        ("get k --at 3d", "--backup DIR/"),
+        ("get k --at 3d --backup monday.backup", "only one state"),
+        ("range --at 42 --backup b/", "takes a time"),
+    ] {
+        operator.fails(line, 2, text);
+    }
+    assert!(!dir.path().join("b").exists());
+}
