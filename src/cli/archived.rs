@@ -59,8 +59,8 @@ impl Place {
         archive::explain(error, &self.path)
     }
 
-    /// Says which other lines the selection reaches, of those that begin up to a time.
-    pub(super) fn other_lines(&self, until_ms: u64) -> Vec<String> {
+    /// Says which other lines the selection reaches, of those that have changes between two times.
+    pub(super) fn other_lines(&self, since_ms: u64, until_ms: u64) -> Vec<String> {
         let text = |(place, (first_ms, last_ms)): &(String, (u64, u64))| {
             format!(
                 "the selection reaches into another line of the archive, from {} to {}; for its changes, use `{}`",
@@ -69,7 +69,11 @@ impl Place {
                 option("backup", place)
             )
         };
-        self.others.iter().filter(|(_, (first_ms, _))| *first_ms <= until_ms).map(text).collect()
+        let others = self.others.iter();
+        others
+            .filter(|(_, (first_ms, last_ms))| *first_ms <= until_ms && *last_ms >= since_ms)
+            .map(text)
+            .collect()
     }
 }
 

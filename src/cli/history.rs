@@ -171,7 +171,8 @@ impl Args {
             note(format_args!("the archive has no such change{begins}{}", keys.other_spellings()));
         }
         if selection.revisions.is_empty() || lines.is_empty() || !gaps.is_empty() {
-            place.other_lines(u64::MAX).iter().for_each(warn);
+            let shown_ms = if is_cut { lines[0].unix_ms.unwrap_or(0) } else { 0 };
+            place.other_lines(shown_ms, u64::MAX).iter().for_each(warn);
         }
         let is_reached = |(shard, named): (&ShardId, &Revisions)| {
             reached.get(shard.0 as usize - 1).is_some_and(|reached| named.max <= *reached)

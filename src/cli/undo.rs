@@ -195,7 +195,7 @@ impl Undo<'_> {
     async fn other_sources(&self, selection: &Selection, gaps: &[Gap]) -> Vec<String> {
         match &self.place {
             // The later lines of a restored cluster have what its history has.
-            Some(place) => place.other_lines(self.restored_ms.unwrap_or(u64::MAX)),
+            Some(place) => place.other_lines(0, self.restored_ms.unwrap_or(u64::MAX)),
             None if gaps.is_empty() => Vec::new(),
             None => vec![format!("the history is too short. {}", self.advice(selection).await)],
         }
@@ -219,7 +219,7 @@ impl Undo<'_> {
             ),
             error => return failure_of(error, self.keys),
         };
-        place.other_lines(u64::MAX).iter().for_each(|other| text += &format!(". Also, {other}"));
+        place.other_lines(0, u64::MAX).iter().for_each(|other| text += &format!(". Also, {other}"));
         Failure::new(exit::REFUSED, text)
     }
 
@@ -255,7 +255,9 @@ impl Undo<'_> {
         let history = self.command_line("history", keys.names());
         let mut text = format!("{finding} see `{history}`{}", keys.other_spellings());
         match &self.place {
-            Some(place) => place.other_lines(u64::MAX).iter().for_each(|it| text += &format!(". Also, {it}")),
+            Some(place) => {
+                place.other_lines(0, u64::MAX).iter().for_each(|it| text += &format!(". Also, {it}"))
+            }
             None if gaps.is_empty() => {}
             None => text += &format!(". {}", self.advice(selection).await),
         }

@@ -184,11 +184,10 @@ impl Walk {
             None => spans.rfind(|span| span.from.sum < self.end),
             Some(later) if later.looks_back => return None,
             Some(later) => {
-                // The files of that walk may all have been damaged.
-                let (from, limits) = later.first.clone().unwrap_or((later.cursor, later.limits.clone()));
+                let (from, limits) = later.first.clone().expect("a walk that has ended has read a point");
                 walk.end = later.end.min(from.sum);
                 walk.limits = limits;
-                spans.rfind(|span| span.from < from.min(later.cursor))
+                spans.rfind(|span| span.from < from)
             }
         };
         walk.cursor = span.map_or(self.cursor, |span| span.from.max(self.cursor));
@@ -210,6 +209,11 @@ impl Walk {
         found: &mut dyn FnMut(Found),
     ) -> Result<bool, ArchiveError> {
         line.avoiding_damage(|line| {
+            // The files at the end may have turned out to be damaged. Only an earlier one then has the last revisions.
+            let last = line.last_file()?;
+            if self.first.is_none() && last.span.to <= self.cursor {
+                self.cursor = last.span.from;
+            }
             let files = files(line);
             let place = files.partition_point(|(_, file)| file.span.to <= self.cursor);
             let Some(&(run, file)) = files.get(place) else { return Ok(false) };
