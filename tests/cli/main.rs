@@ -1,7 +1,9 @@
 //! Tests of the `quorate` binary: its commands, configuration, README and examples.
 
 mod actors;
+mod archive;
 mod archive_status;
+mod archive_undo;
 mod backups;
 mod binary;
 mod config;

@@ -16,27 +16,32 @@ use quorate::{Client, ClientOptions};
 use serde_json::{Value, json};
 
 /// A shell in an empty directory, in which `quorate` is the program and calls a cluster.
-struct Shell {
+pub(crate) struct Shell {
     endpoints: String,
     token: String,
     dir: std::sync::Arc<tempfile::TempDir>,
 }
 
 impl Shell {
-    fn new(cluster: &Cluster) -> Shell {
+    pub(crate) fn new(cluster: &Cluster) -> Shell {
         let dir = tempfile::tempdir().expect("a directory").into();
         Shell { endpoints: cluster.addresses.join(","), token: String::new(), dir }
     }
 
+    /// Returns a shell in the same directory that calls another cluster.
+    pub(crate) fn calling(&self, cluster: &Cluster) -> Shell {
+        Shell { dir: self.dir.clone(), ..Shell::new(cluster) }
+    }
+
     /// Adds users with these options, turns logins on, and returns a shell for each.
-    fn of_users<const N: usize>(cluster: &Cluster, users: [&str; N]) -> [Shell; N] {
+    pub(crate) fn of_users<const N: usize>(cluster: &Cluster, users: [&str; N]) -> [Shell; N] {
         let shell = Shell::new(cluster);
         let tokens = users.map(|user| shell.run(&format!("quorate user add {user}")).trim().to_owned());
         shell.run("quorate user logins on");
         tokens.map(|token| Shell { endpoints: shell.endpoints.clone(), token, dir: shell.dir.clone() })
     }
 
-    fn command(&self, script: &str) -> Command {
+    pub(crate) fn command(&self, script: &str) -> Command {
         let mut command = Command::new("bash");
         let program = binary().canonicalize().expect("the program exists");
         let function = format!("quorate() {{ '{}' --timeout 60s \"$@\"; }}", program.display());
@@ -47,7 +52,7 @@ impl Shell {
     }
 
     #[track_caller]
-    fn run(&self, script: &str) -> String {
+    pub(crate) fn run(&self, script: &str) -> String {
         let (code, stdout, stderr) = run(&mut self.command(script));
         assert_eq!(code, Some(0), "{script}\n{stdout}{stderr}");
         stdout
@@ -55,12 +60,12 @@ impl Shell {
 
     /// Checks that a script fails with this code, and says this.
     #[track_caller]
-    fn fails(&self, script: &str, expected: i32, remedy: &str) {
+    pub(crate) fn fails(&self, script: &str, expected: i32, remedy: &str) {
         let (code, stdout, stderr) = run(&mut self.command(script));
         assert!(code == Some(expected) && stderr.contains(remedy), "{script}: {code:?}\n{stdout}{stderr}");
     }
 
-    fn json(&self, line: &str) -> Vec<Value> {
+    pub(crate) fn json(&self, line: &str) -> Vec<Value> {
         self.run(&format!("{line} --json"))
             .lines()
             .map(|line| serde_json::from_str(line).expect("JSON"))
@@ -69,14 +74,14 @@ impl Shell {
 
     /// Returns standard output and standard error of a script that succeeds.
     #[track_caller]
-    fn outputs(&self, script: &str) -> (String, String) {
+    pub(crate) fn outputs(&self, script: &str) -> (String, String) {
         let (code, stdout, stderr) = run(&mut self.command(script));
         assert_eq!(code, Some(0), "{script}\n{stdout}{stderr}");
         (stdout, stderr)
     }
 
     /// Returns the last object of a plan.
-    fn report(&self, line: &str) -> Value {
+    pub(crate) fn report(&self, line: &str) -> Value {
         self.json(line).pop().expect("a report")
     }
 
