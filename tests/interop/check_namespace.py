@@ -1,11 +1,12 @@
 """Deletes a Kubernetes namespace, and restores it with the commands of docs/kubernetes-undo.md.
 
-The sources are the history, a backup and a snapshot of etcdctl. This check stands in for the kubelet, which runs the
-controller manager while its manifest is in place.
+The sources are the history, an archive, a backup and a snapshot of etcdctl. This check stands in for the kubelet, which
+runs the controller manager while its manifest is in place.
 """
 
 import json
 import os
+import re
 import time
 from typing import Any
 
@@ -13,7 +14,7 @@ from check_import import etcdctl
 from check_kubernetes import ApiServer, create_certificates, named, start_controllers
 from check_takeover import Members
 from containers import manual_block
-from launcher import Failure, wait_for
+from launcher import Failure, Process, wait_for
 from support import Context, execute, expect, expect_words
 
 NAMESPACES = "/api/v1/namespaces"
@@ -23,6 +24,8 @@ FILLERS, FILLER_BYTES = 10, 900_000
 NODE_PORT = 30080
 NODE_PORT_REPAIR_S = 180
 WIDGET = "/apis/example.org/v1/namespaces/shop/widgets/one"
+# The keys of the namespace, and those that the API server writes by itself.
+EXPECTED_CHANGES = re.compile(r"/registry/(namespaces/shop$|.*/shop/|(masterleases|leases|ipaddresses|ranges|events)/)")
 KINDS = {
     "/api/v1": ["configmaps", "secrets", "services", "endpoints", "serviceaccounts", "pods", "persistentvolumeclaims"],
     "/apis/apps/v1": ["deployments", "replicasets"],
@@ -138,11 +141,45 @@ class ControlPlane:
         wait_until_exists(self.api, f"{maps}/canary", False)
 
     def time_of_deletion(self) -> str:
-        return self.shell(step("quorate history")).strip()
+        return self.shell(step("shop --verbose | grep")).strip()
+
+    def follow(self) -> Process:
+        """Starts the follower of an archive, and waits for its first base."""
+        peer = self.members.peers[1].removeprefix("https://")
+        cluster = ["--endpoints", peer, "--certificates", str(self.root / "pki/etcd"), "--timeout", "60s"]
+        command = [str(self.context.binary), "backup", "DIR/", "--follow", "--json", *cluster]
+        follower = self.context.start("follower", command)
+        wait_for("the first base", lambda: '"event":"base"' in self.context.log("follower"))
+        return follower
+
+    def compact_saved(self) -> None:
+        """Compacts at a revision that the follower has saved, as one that is five minutes old would be."""
+        revision = self.write()
+        wait_for("the follower", lambda: "late-" in self.shell(f"quorate history --backup DIR/ --revision {revision}"))
+        self.shell(f"quorate compact 1:{revision} --timeout 60s")
+
+    def undo_from_archive(self) -> str:
+        """Compacts twice, as the API server does in ten minutes, and returns the command that still works."""
+        for _ in range(2):
+            self.compact_saved()
+        expect(self.time_of_deletion(), "", "the time of the deletion after two compactions")
+        history, undo = step("--backup DIR/").splitlines()
+        undo = confirmed(undo.replace("2027-01-02 14:31:40Z", self.shell(history).strip()))
+        refusal = self.shell(undo.replace(" --backup DIR/", ""), code=1)
+        expect_words(refusal, "To use the archive, run `quorate undo ")
+        return undo
+
+    def changed_keys(self) -> set[str]:
+        """Returns the keys that have changed since the last compaction."""
+        return {json.loads(line)["key"] for line in self.shell("quorate history --json --timeout 60s").splitlines()}
+
+    def write(self) -> str:
+        """Creates an object, and returns its revision."""
+        newest = self.api.call("POST", f"{NAMESPACES}/default/configmaps", {"metadata": {"generateName": "late-"}})
+        return str(newest["metadata"]["resourceVersion"])
 
     def compact(self) -> None:
-        newest = self.api.call("POST", f"{NAMESPACES}/default/configmaps", {"metadata": {"generateName": "late-"}})
-        self.shell(f"quorate compact 1:{newest['metadata']['resourceVersion']} --timeout 60s")
+        self.shell(f"quorate compact 1:{self.write()} --timeout 60s")
 
 
 def step(words: str) -> str:
@@ -191,6 +228,7 @@ def delete_and_restore(plane: ControlPlane, source: str, is_stuck: bool) -> int:
     widget["metadata"]["finalizers"] = ["example.org/hold"] if is_stuck else []
     api.call("PUT", WIDGET, widget)
     wanted = objects(api, "shop")
+    follower = plane.follow() if source == "archive" else None
     if source == "backup":
         plane.shell("quorate backup saved.backup --timeout 60s")
     elif source == "snapshot":
@@ -207,8 +245,10 @@ def delete_and_restore(plane: ControlPlane, source: str, is_stuck: bool) -> int:
     watch = api.open("GET", f"{NAMESPACES}/shop/secrets?watch=1&resourceVersion={since}")
 
     plane.stop_controllers()
-    command = confirmed(step("quorate undo").replace("2027-01-02 14:31:40Z", plane.time_of_deletion()))
-    if source != "history":
+    command = confirmed(step("14:31:40Z'\n").replace("2027-01-02 14:31:40Z", plane.time_of_deletion()))
+    if source == "archive":
+        command = plane.undo_from_archive()
+    elif source != "history":
         plane.compact()
         expect(plane.time_of_deletion(), "", "the time of the deletion after a compaction")
         expect_words(plane.shell(command, code=1), "quorate restore")
@@ -216,6 +256,11 @@ def delete_and_restore(plane: ControlPlane, source: str, is_stuck: bool) -> int:
     output = plane.shell(f"{command} 2>&1")
     (context.directory / f"{source}-{is_stuck}.log").write_text(output)
     expect_words(output, "too large for one transaction")
+    if follower:
+        changed = plane.changed_keys()
+        expect("/registry/namespaces/shop" in changed, True, "whether the history shows the undo")
+        expect(sorted(key for key in changed if not EXPECTED_CHANGES.match(key)), [], "the other changed keys")
+        context.kill(follower)
     plane.start_controllers()
 
     expect(differing(objects(api, "shop"), wanted), [], f"the objects that differ after the restore from the {source}")
@@ -238,7 +283,7 @@ def run(context: Context) -> str:
         fill(api, namespace, NODE_PORT + number)
     for number in range(FILLERS):
         api.call("POST", f"{NAMESPACES}/shop/configmaps", named(f"filler-{number}", data={"text": "." * FILLER_BYTES}))
-    rounds = [("history", False), ("history", True), ("backup", False), ("snapshot", True)]
+    rounds = [("history", False), ("history", True), ("archive", False), ("backup", False), ("snapshot", True)]
     counts = [delete_and_restore(plane, source, is_stuck) for source, is_stuck in rounds]
 
     address = api.call("GET", f"{NAMESPACES}/shop/services/web")["spec"]["clusterIP"]
@@ -249,4 +294,4 @@ def run(context: Context) -> str:
         expect_allocated(api, {"type": "NodePort", "ports": [{"port": 80, "nodePort": NODE_PORT}]})
     plane.shell(step("kubectl get"))
     wait_for("a new ReplicaSet", lambda: api.count("/apis/apps/v1/namespaces/shop/replicasets") == 2)
-    return f"{min(counts)} objects come back from the history, a backup and a snapshot, also while Terminating"
+    return f"{min(counts)} objects come back from the history, an archive, a backup and a snapshot, also if Terminating"
