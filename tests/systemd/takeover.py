@@ -51,6 +51,15 @@ def the_dry_run_finds_the_settings(site: Site) -> None:
     ):
         report = machine.run(f"{command} 2>&1")
         expect_words(report, "settings of etcd.service", "ignored: --snapshot-count", PURGE_WARNING, "can take over")
+    # Ansible roles write flags into the unit, or name a file.
+    machine.write("/etc/etcd.yml", "name: m1\ndata-dir: /var/lib/etcd/default\n")
+    for flags in ("--data-dir ${DIR}/default", "--config-file /etc/etcd.yml"):
+        unit = "Environment=\nEnvironmentFile=\nEnvironment=DIR=/var/lib/etcd\nExecStart=\nExecStart=/usr/bin/etcd"
+        machine.edit("etcd", f"[Service]\n{unit} \\\n  {flags}\n")
+        expect_words(machine.run("quorate etcd dry-run"), "data: 1 key", "can take over")
+    machine.edit("etcd", "[Service]\nExecStart=\nExecStart=/usr/bin/etcd --unheard-of\n")
+    expect_words(machine.fails("quorate etcd dry-run"), "the settings of etcd.service: unknown flag --unheard-of")
+    machine.run("quorate etcd dry-run before.db --name m1; systemctl revert etcd")
     # These are the settings of another member.
     expect_words(machine.fails("quorate etcd clean-up --name other"), "has not taken over /root/other.etcd")
 

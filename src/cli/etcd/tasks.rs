@@ -47,9 +47,13 @@ impl Task {
     }
 
     pub(super) fn run(self, given: Given) -> Result<u8, Failure> {
-        // A snapshot without settings need not have anything to do with this machine.
-        let is_of_member = !matches!(self, Task::DryRun(Some(_))) || given.effective().next().is_some();
-        if is_of_member && let Some(unit) = Unit::completing(&given)? {
+        let unit = match self {
+            // A snapshot need not have anything to do with this machine, and can be checked without the unit.
+            Task::DryRun(Some(_)) if given.effective().next().is_none() => None,
+            Task::DryRun(Some(_)) => Unit::completing(&given).unwrap_or(None),
+            _ => Unit::completing(&given)?,
+        };
+        if let Some(unit) = unit {
             return Err(unit.run(self.words()));
         }
         let places = places_of(&given)?;

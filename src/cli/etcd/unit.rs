@@ -56,12 +56,7 @@ impl Unit {
             let Some(unit) = Unit::parse(name, &properties, |path| std::fs::read_to_string(path))? else {
                 continue;
             };
-            let mut own = Given::of_words(&unit.flags)?;
-            let mut variables = unit.variables.clone();
-            if let Some(file) = variables.get_mut("ETCD_CONFIG_FILE") {
-                *file = unit.working_dir.join(&*file).display().to_string();
-            }
-            own.complete(variables.into_iter().map(|(name, value)| (name.into(), value.into())))?;
+            let own = unit.given().map_err(|why| Failure::usage(format!("the settings of {name}: {why}")))?;
             // This also keeps the new process from looking for a unit again.
             let name = own.text("name").unwrap_or("default");
             let has_dir =
@@ -71,6 +66,12 @@ impl Unit {
             }
         }
         Ok(None)
+    }
+
+    fn given(&self) -> Result<Given, Failure> {
+        let mut given = Given::of_words(&self.flags)?;
+        given.complete(self.variables.iter().map(|(name, value)| (name.into(), value.into())))?;
+        Ok(given)
     }
 
     /// Replaces this process with one that runs a task with the settings of the unit. Returns only if that fails.
