@@ -195,7 +195,7 @@ fn writes(request: &Request) -> impl Iterator<Item = &Op> {
 }
 
 /// Whether an operation writes or deletes the record of an archive, which administrators may do.
-fn is_of_archive(op: &Op) -> bool {
+pub(crate) fn is_of_archive(op: &Op) -> bool {
     let is_plain = matches!(op, Op::Put { lifetime: Lifetime::Forever, .. } | Op::Delete { .. });
     is_plain && op.key().starts_with(ARCHIVE_KEYS.as_bytes())
 }

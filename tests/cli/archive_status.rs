@@ -220,12 +220,14 @@ async fn the_record_is_no_key_of_a_user_and_does_not_use_a_restored_cluster() {
     let encoded = base64::Engine::encode(&base64::prelude::BASE64_STANDARD, &key);
     let request = json!({"key": encoded}).to_string();
     assert!(!http(etcd, "POST /v3/kv/range", &request).contains("kvs"));
-    assert!(http(etcd, "POST /v3/kv/put", &request).contains("reserved for the cluster"));
-    http(etcd, "POST /v3/kv/deleterange", &request);
+    for method in ["put", "deleterange"] {
+        let response = http(etcd, &format!("POST /v3/kv/{method}"), &request);
+        assert!(response.contains("reserved for the cluster"), "{method}: {response}");
+    }
     succeed(&cluster, &["del", "--prefix", "_"]);
     assert_eq!(status(&cluster)["archives"][0]["id"], "a1");
     succeed(&cluster, &["put", "z", "2"]);
-    let from = format!("1:{}", revision + 1);
+    let from = format!("1:{revision}");
     let watched = succeed(&cluster, &["watch", "--prefix", "", "--from", &from, "--count", "1", "--json"]);
     assert!(watched.contains("\"z\"") && !watched.contains("archive"), "{watched}");
 

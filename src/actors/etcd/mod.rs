@@ -78,6 +78,7 @@ use crate::messages::client::{Answer, Consistency};
 use crate::messages::monitor::{AskRevision, Detach};
 use crate::messages::reads::LeaderCommitted;
 use crate::messages::shard::{AskApplied, FollowLeader, Freeze, ObservePeer};
+use crate::net::admission::{Refusal, is_of_archive};
 use crate::net::budget::Memory;
 use crate::net::clients::{Account, Holding};
 use crate::net::etcd::{Call, Check, Member, PortMetrics, Requests, Responses, Service, Unhealthy};
@@ -482,6 +483,10 @@ impl<'a> CallContext<'a> {
     /// Passes a request of this client to a clerk. Dropping the future cancels it.
     async fn send(self, action: Action) -> Result<Outcome, Status> {
         self.check_at_named_port(&action)?;
+        // The main port admits these from an administrator, but a client of etcd could not read what it has written.
+        if matches!(&action, Action::Write(command) if command.ops().any(is_of_archive)) {
+            return Err(ClerkError::Invalid(Refusal::ReservedKeys.to_string()).into());
+        }
         let clerk = self.running_clerk().await?;
         let (reply, outcome) = oneshot::channel();
         let is_for_controller = matches!(
