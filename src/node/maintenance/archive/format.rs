@@ -59,7 +59,12 @@ impl Point {
 
     /// Whether at most one shard has changed, and nothing else. Each revision of that shard is then a consistent cut.
     pub(super) fn is_divisible(&self) -> bool {
-        !self.has_users && self.shards.iter().filter(|shard| shard.revision > shard.after).count() <= 1
+        !self.has_users && !self.spans_shards()
+    }
+
+    /// Whether several shards have changed.
+    pub(super) fn spans_shards(&self) -> bool {
+        self.shards.iter().filter(|shard| shard.revision > shard.after).count() > 1
     }
 
     /// Whether the times between `since_ms` and the point cannot be restored.

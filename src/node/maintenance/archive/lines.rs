@@ -49,6 +49,9 @@ impl Archive {
     /// restore: a cluster that was founded again may lack the data. If an earlier line goes on after the beginning of
     /// that line, two clusters have shared the archive, and the user must choose.
     pub(crate) fn choose(mut self, target: &Target) -> Result<Line, ArchiveError> {
+        let newest = self.lines.pop();
+        self.lines.retain(|line| !is_abandoned(line));
+        self.lines.extend(newest);
         let names = Vec::from_iter(self.lines.iter().map(|line| line.name.clone()));
         if let Target::At(unix_ms) = target {
             let began = self.lines.iter().take_while(|line| first_ms(line) <= *unix_ms).count();
@@ -71,6 +74,12 @@ pub(super) fn names(store: &Arc<dyn Store>) -> Result<Vec<String>, ArchiveError>
     names.sort_by(|one, other| (one.len(), one).cmp(&(other.len(), other)));
     names.dedup();
     Ok(names)
+}
+
+/// Whether a line has only the first points of a follower that was paused before its first upload. Another follower has
+/// begun a line meanwhile, so this one never gets a base.
+fn is_abandoned(line: &Line) -> bool {
+    matches!(&line.index.runs[..], [run] if run.bases.is_empty() && run.files.len() <= 2)
 }
 
 fn first_ms(line: &Line) -> u64 {

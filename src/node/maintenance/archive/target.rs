@@ -154,6 +154,12 @@ fn before(line: &Line, named: &BTreeMap<ShardId, Revision>) -> Result<Cut, Archi
         }
     }
     let is_next = |point: &Point| has_any(&mut point.shards.iter().map(|shard| shard.revision));
+    // The line of an idle cluster may begin with its last point, whose file shows which revisions are still to come.
+    if let Some(tip) = line.index.tip.filter(|_| files.is_empty())
+        && !is_next(&line.verify_changes(tip)?)
+    {
+        return Err(unknown(first_named));
+    }
     let found = files[..low].last().map(|(_, file)| first_point(line, *file, is_next)).transpose()?.flatten();
     let Some((next, mut points)) = found else {
         // The revision is between two runs, or outside of all.
@@ -172,7 +178,7 @@ fn before(line: &Line, named: &BTreeMap<ShardId, Revision>) -> Result<Cut, Archi
         Vec::from_iter(next.shards.iter().enumerate().map(|(shard, it)| it.revision.min(limit(shard) - 1)));
     let mut first_ms = first_time_after(&times, &revisions).unwrap_or(next.unix_ms);
     // The parts of a transaction have the same time. So none is split if all included changes are older than the rest.
-    while !next.is_divisible() {
+    while next.spans_shards() {
         revisions = cut_at(&next, &times, first_ms);
         revisions.iter_mut().enumerate().for_each(|(shard, it)| *it = (*it).min(limit(shard) - 1));
         match first_time_after(&times, &revisions) {
