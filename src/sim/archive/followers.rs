@@ -88,8 +88,10 @@ impl Followers {
         let each = self.0.iter().map(|(process, connection)| {
             let mut random = random.fork();
             async move {
+                // A line is most fragile before its first base.
+                let mut next_ms = if random.bool() { 200 } else { longest_ms };
                 loop {
-                    pause(&mut random, longest_ms).await;
+                    pause(&mut random, std::mem::replace(&mut next_ms, longest_ms)).await;
                     if run.is_calm || run.has_ended.get() {
                         return;
                     }

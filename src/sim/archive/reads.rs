@@ -169,7 +169,8 @@ impl Run {
             (ArchiveError::NoBase, _) => line.index.bases().next().is_none(),
             (ArchiveError::InGap(gap), _) => {
                 self.cluster.watch().coverage().excuse(IN_GAP);
-                let unix_ms = if let Target::At(unix_ms) = target { *unix_ms } else { gap.to_ms };
+                let end_ms = line.index.runs.last().map_or(0, |run| run.to.unix_ms);
+                let unix_ms = if let Target::At(unix_ms) = target { end_ms.min(*unix_ms) } else { gap.to_ms };
                 let is_listed = gaps.iter().any(|it| jumps || (it.from_ms..=it.to_ms).contains(&unix_ms));
                 let is_promised = matches!(target, Target::At(_))
                     && line.index.periods().iter().any(|(from, to)| (*from..=*to).contains(&unix_ms));

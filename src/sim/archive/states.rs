@@ -159,7 +159,13 @@ impl Run {
                 Lifetime::Ttl(left_ms) if self.is_calm => {
                     let call = &calls.writes[call_of(record).expect("only puts have a time to live")];
                     let expected_ms = (call.began_ms + call.ttl_ms).saturating_sub(state.unix_ms);
-                    let is_right = left_ms.abs_diff(expected_ms) <= CALM_LAG_MS;
+                    // The time of a replica advances only with its log, so the base of an idle shard has more left.
+                    let shard = self.sharding.shard_of(&record.key);
+                    let revision = state.revisions[shard.0 as usize - 1];
+                    let changed = self.cluster.watch().oracle(|oracle| oracle.commit_of(shard, revision));
+                    let idle_ms = changed.map_or(0, |at| state.unix_ms.saturating_sub(self.unix_ms(at)));
+                    let is_right = expected_ms <= left_ms + CALM_LAG_MS
+                        && left_ms <= expected_ms + idle_ms + CALM_LAG_MS;
                     self.require(STATE, is_right, || {
                         format!("{record:?} should have {expected_ms} ms left")
                     })?;
