@@ -1,4 +1,4 @@
-"""Tests backups and jobs on MinIO and SeaweedFS: python3 tests/buckets BINARY [WORD...]
+"""Tests backups, archives and jobs on MinIO and SeaweedFS: python3 tests/buckets BINARY [WORD...]
 
 Runs each function `check_*` on both servers, or those whose names, such as `minio-csv_parts_get_one_header`, contain
 all words. Needs `minio`, `mc`, `weed`, `openssl`, and a program with the feature `object-store`.
@@ -9,7 +9,9 @@ from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[2] / "tests/common"))
 
+import archive
 import backups
+import disaster
 import jobs
 import overwrite
 import released
@@ -24,7 +26,7 @@ def main() -> None:
         servers = [MinIO(launcher), SeaweedFS(launcher)]
         checks = [
             (f"{server.name}-{name.removeprefix('check_')}", server, check)
-            for module in (overwrite, jobs, backups, released)
+            for module in (disaster, overwrite, jobs, backups, archive, released)
             for name, check in vars(module).items()
             if name.startswith("check_")
             for server in servers

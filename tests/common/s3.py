@@ -78,7 +78,7 @@ class Server:
         self.directory = launcher.directory / self.name
         (self.directory / "data").mkdir(parents=True)
         self.idle: list[http.client.HTTPConnection] = []
-        process = self.start(launcher)
+        self.process = self.start(launcher)
         wait_for(self.name, lambda: self.request("PUT", "").status == 200)
         self.add_users()
         self.expect("PUT", "", bucket=VERSIONED)
@@ -92,12 +92,19 @@ class Server:
         self.expect("PUT", "", lock, {"object-lock": ""}, bucket=LOCKED)
         for bucket in (BUCKET, VERSIONED, LOCKED):
             self.expect("PUT", "ready", b"ready", bucket=bucket)
-        hosts = bound_hosts(process)
+        hosts = bound_hosts(self.process)
         if not hosts or not all(host.is_loopback for host in hosts):
             raise Failure(f"{self.name} must listen only on loopback, but has sockets at {hosts}")
 
     def start(self, launcher: Launcher) -> Process:
         raise NotImplementedError
+
+    def restart(self, launcher: Launcher) -> None:
+        """Starts a killed server with its data, and waits until it stores objects."""
+        self.idle.clear()
+        assert isinstance(self.process.args, list)
+        self.process = launcher.start(self.name, self.process.args)
+        wait_for(self.name, lambda: self.request("PUT", "ready", b"ready").status == 200)
 
     def add_users(self) -> None:
         """Adds the access keys that the server has not read at its start."""
