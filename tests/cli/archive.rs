@@ -407,10 +407,15 @@ async fn report_283_no_file_ends_within_a_transaction() {
     follower.stop();
 
     let mut amounts = Vec::new();
+    let begins = text(&operator.lines()[0]["periods"][0]["from"]);
     for file in operator.files("changes") {
         let end_ms = name(&file).split(['-', '_']).nth(2).and_then(|it| it.parse().ok()).expect("a time");
         let end = chrono::DateTime::from_timestamp_millis(end_ms).expect("a time");
         let end = end.to_rfc3339_opts(chrono::SecondsFormat::Millis, true);
+        // The first base may be of a later point than the first file.
+        if end < begins {
+            continue;
+        }
         let listed = operator.run(&format!("range --backup b/ --at {end}"));
         let values =
             Vec::from_iter(listed.lines().filter_map(|line| line.split_once('\t')?.1.parse::<i64>().ok()));
