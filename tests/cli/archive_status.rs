@@ -313,6 +313,30 @@ async fn the_follower_of_up_has_the_certificates_of_the_nodes() {
     check_up(Some(common::Certificates::create())).await;
 }
 
+#[tokio::test]
+async fn the_three_lines_of_the_readme_read_the_archive() {
+    let readme = std::fs::read_to_string(common::project_file("README.md")).expect("it is there");
+    let dir = tempfile::tempdir().expect("a directory");
+    let place = format!("{}/", dir.path().display());
+    let lines = readme.lines().filter(|line| line.contains(" backups/")).map(|line| {
+        let words = line.split_whitespace().skip(1).take_while(|word| *word != "#");
+        Vec::from_iter(words.map(|word| if word == "backups/" { &place } else { word }))
+    });
+    let [up, history, get] = &Vec::from_iter(lines)[..] else { panic!("the README has three such lines") };
+    assert_eq!(up[0], "up");
+    let cluster = Cluster::start_with(1, "", |command| {
+        command.args(&up[1..]);
+    });
+    reaches(&cluster, "up_to_date").await;
+    succeed(&cluster, &["put", "color", "red"]);
+    let reads = async |value| run(&mut command(&cluster, get)).1.trim() == value;
+    wait_until("the first value to be old enough", async || reads("red").await).await;
+    succeed(&cluster, &["put", "color", "blue"]);
+    wait_until("the second value to be old enough", async || reads("blue").await).await;
+    let changes = succeed(&cluster, history);
+    assert!(changes.contains("\"red\"") && changes.contains("\"blue\""), "{changes}");
+}
+
 #[test]
 fn up_does_not_run_without_the_archive_that_it_was_given() {
     let reserved = Reserved::addresses(1);
