@@ -148,7 +148,8 @@ fn spare_catalog(txn: &mut Txn) -> Result<(), Refusal> {
     })
 }
 
-/// Empties the value of the catalog in an answer for a client.
+/// Empties the value of the catalog in an answer for a client, and leaves the records of archives out of a listing:
+/// clients of earlier releases expect no reserved key in one of several shards, and would take it for one of theirs.
 pub(crate) fn conceal(answer: &mut Answer) {
     fn conceal_in(result: &mut OpResult) {
         let records: &mut [Record] = match result {
@@ -160,6 +161,9 @@ pub(crate) fn conceal(answer: &mut Answer) {
         records.iter_mut().filter(|record| record.key == CATALOG_KEY).for_each(|record| record.value.clear());
     }
     if let Answer::Kv(reply) = answer {
+        if let OpResult::Records { records, .. } = &mut reply.result {
+            records.retain(|record| !record.key.starts_with(ARCHIVE_KEYS.as_bytes()));
+        }
         conceal_in(&mut reply.result);
     } else if let Answer::Admin(admin) = answer
         && let AdminReply::Backup { reply, .. } = &mut **admin
@@ -240,6 +244,18 @@ mod tests {
         assert_eq!(compare("a/1", &reader), Ok(()));
         assert!(matches!(compare("b/1", &reader), Err(Refusal::Denied { .. })));
         assert_eq!(compare(CATALOG_KEY, &Access { admin: true, ..reader }), Err(Refusal::ReservedKeys));
+    }
+
+    #[test]
+    fn a_listing_for_a_client_has_no_record_of_an_archive() {
+        let listing = |keys: &[&str]| {
+            let record = |key: &&str| Record { key: key.to_string().into(), ..Record::default() };
+            let result = OpResult::Records { records: keys.iter().map(record).collect(), next: "b".into() };
+            Answer::Kv(crate::logic::kv::op::Reply { revision: 1, result })
+        };
+        let mut answer = listing(&["A", &format!("{ARCHIVE_KEYS}a1"), "a"]);
+        conceal(&mut answer);
+        assert_eq!(answer, listing(&["A", "a"]));
     }
 
     #[test]

@@ -8,9 +8,9 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 use tokio::time::{Instant, sleep};
 
-use crate::client::Client;
+use crate::client::{Client, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
-use crate::logic::kv::op::{Range, Version};
+use crate::logic::kv::op::{Op, OpResult, Range, Txn, Version};
 pub(crate) use crate::messages::admin::ARCHIVE_KEYS;
 
 /// How often the follower at work writes the record.
@@ -40,7 +40,12 @@ pub(crate) struct Claim {
 
 /// Returns the records of all archives of the cluster, each with its key.
 pub(crate) async fn all(client: &Client) -> Result<Vec<(String, Claim)>, ClerkError> {
-    let records = client.range(Range::prefix(ARCHIVE_KEYS)).await?.records;
+    // A plain listing leaves them out.
+    let listing = Txn { then: vec![Op::Range(Range::prefix(ARCHIVE_KEYS))], ..Txn::default() };
+    let OpResult::Txn { results, .. } = client.read(Op::Txn(Box::new(listing))).await?.result else {
+        return Err(unexpected_response());
+    };
+    let [OpResult::Records { records, .. }] = &results[..] else { return Err(unexpected_response()) };
     let claims = records.iter().filter_map(|record| {
         Some((String::from_utf8(record.key.to_vec()).ok()?, serde_json::from_slice(&record.value).ok()?))
     });
