@@ -110,8 +110,7 @@ def a_node_waits_for_its_address(site: Site) -> None:
     address = machine.run("ip -brief -4 address show eth0").split()[2]
     machine.run(f"systemctl stop quorate; ip address del {address} dev eth0")
     machine.fails("systemctl start quorate")
-    # By default, systemd gives up after five.
-    wait_for("restarts", lambda: int(machine.show("quorate", "NRestarts")) > 6)
+    machine.wait_for_status("quorate", f"waiting for the network to have {machine.address}:7101")
     machine.run(f"ip address add {address} dev eth0")
     machine.wait_for_status("quorate", "serving")
 

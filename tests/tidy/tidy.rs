@@ -607,7 +607,8 @@ fn configuration_keys_in_messages_exist() {
                 let is_unknown = |word: &&str| match word.trim_end_matches('.').split_once('.') {
                     Some((section, key)) => {
                         let is_of_hadoop = section == "mapreduce" && source.name.starts_with(HADOOP);
-                        let is_no_key = *word == SERVER_NAME || key == "md" || is_of_hadoop;
+                        let is_no_key =
+                            *word == SERVER_NAME || ["md", "service"].contains(&key) || is_of_hadoop;
                         reference.contains_key(section) && !has_key(section, key) && !is_no_key
                     }
                     None => {

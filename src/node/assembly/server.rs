@@ -19,6 +19,7 @@ use crate::net::serve::serve_connection;
 use crate::net::transport::Transport;
 use crate::net::{LogLimiter, NetSettings};
 use crate::node::exit::{DAMAGED, Failure, OUTDATED, UNAVAILABLE};
+use crate::node::process::notify;
 
 /// The log target, which users filter by.
 const LOG: &str = "quorate::node::server";
@@ -39,11 +40,17 @@ pub(crate) async fn probe(transport: &dyn Transport, address: &str) -> Result<()
     let mut deadline = None;
     loop {
         match transport.check_bind(address).await {
-            Ok(()) => return Ok(()),
+            Ok(()) => {
+                if deadline.is_some() {
+                    notify::working_if_own_process("starting");
+                }
+                return Ok(());
+            }
             Err(error) if error.kind() == ErrorKind::AddrNotAvailable => {
                 let failure = bind_failure(address, &error);
                 let deadline = *deadline.get_or_insert_with(|| {
                     tracing::warn!(target: LOG, "{failure}. Waiting up to {NETWORK_TIMEOUT:?} for the network");
+                    notify::working_if_own_process(&format!("waiting for the network to have {address}"));
                     Instant::now() + NETWORK_TIMEOUT
                 });
                 if Instant::now() >= deadline {

@@ -57,6 +57,13 @@ pub(crate) fn waiting(status: impl Into<String>) {
     report(Event::Waiting(status.into()));
 }
 
+/// Like [`working`], for code that also runs within other programs, whose status is their own.
+pub(crate) fn working_if_own_process(status: &str) {
+    if EVENTS.get().is_some() {
+        working(status);
+    }
+}
+
 pub(super) fn ready() {
     report(Event::Ready);
 }
