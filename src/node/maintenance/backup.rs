@@ -11,6 +11,7 @@
 //! other, by what `trailer` appends to each, and `falls` which are spared. `record` asks the cluster who it is, and
 //! tells it of a verified backup.
 
+mod earlier_leases;
 pub(crate) mod falls;
 mod layout;
 mod listing;
@@ -35,6 +36,7 @@ use futures_util::stream::{StreamExt, TryStreamExt, iter};
 use thiserror::Error;
 use xxhash_rust::xxh3::xxh3_64;
 
+pub(super) use self::earlier_leases::LeaseTable;
 pub(crate) use self::listing::{Listed, list, list_snapshot};
 use self::loading::Restore;
 pub(crate) use self::placing::Options;
@@ -184,22 +186,23 @@ pub(crate) async fn save_with_totals(
     save_at(client, out, date, None, progress).await
 }
 
-/// Saves the keys of a recent moment with the users of that moment, and returns the number of keys.
+/// Saves the keys of a recent moment with the users and leases of that moment, and returns the number of keys.
 pub(super) async fn save_moment(
     client: &Client,
     out: &mut Target,
     date: SystemTime,
     moment: &Moment,
     users: &Roster,
+    leases: &LeaseTable,
 ) -> Result<u64, BackupError> {
-    Ok(save_at(client, out, Some(date), Some((moment, users)), &|_, _| ()).await?.0.keys)
+    Ok(save_at(client, out, Some(date), Some((moment, users, leases)), &|_, _| ()).await?.0.keys)
 }
 
 async fn save_at(
     client: &Client,
     out: &mut Target,
     date: Option<SystemTime>,
-    at: Option<(&Moment, &Roster)>,
+    at: Option<(&Moment, &Roster, &LeaseTable)>,
     progress: &dyn Fn(u64, u64),
 ) -> Result<(Summary, Totals), BackupError> {
     let mut warnings = Vec::new();
@@ -216,7 +219,7 @@ async fn save_at(
         }
     }
     let was_restoring = is_restoring(client).await;
-    let roster = if let Some((_, users)) = at {
+    let roster = if let Some((_, users, _)) = at {
         users.clone()
     } else if map.level < ACCOUNTS {
         Roster { users: std::mem::take(&mut map.users), ..Roster::default() }
@@ -236,7 +239,7 @@ async fn save_at(
     };
     out.writer().write_all(&head).map_err(unwritable)?;
     let totals = if at.is_some() || (map.shards > 1 && map.level >= TRANSACTIONS && !client.reads_stale()) {
-        moment::save(client, out, at.map(|(moment, _)| moment), progress).await?
+        moment::save(client, out, at.map(|(moment, _, leases)| (moment, leases)), progress).await?
     } else {
         warnings.extend((map.shards > 1).then(|| SEVERAL_MOMENTS.to_owned()));
         let mut totals = Totals::default();

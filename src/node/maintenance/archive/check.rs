@@ -61,7 +61,7 @@ pub(crate) fn check(line: &mut Line, progress: &dyn Fn(u64, u64)) -> Result<Chec
 fn damage(line: &Line, named_bases: &BTreeSet<Name>) -> Vec<Damage> {
     let index = &line.index;
     let start = index.start.unwrap_or_default();
-    let is_absent = |name: &&Name| name.end() >= start && index.bases().all(|base| base.name() != **name);
+    let is_absent = |name: &&Name| name.end() >= start && index.bases().all(|base| base.at != name.end());
     let holes = index.gaps().into_iter().filter_map(|gap| match gap.cause {
         Cause::Missing(name) => Some(name),
         Cause::Lost | Cause::Late | Cause::NoBase => None,

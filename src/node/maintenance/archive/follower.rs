@@ -32,6 +32,7 @@ use super::store::Store;
 use crate::client::{Client, Moment};
 use crate::logic::access::Roster;
 use crate::net::wait::wait_until;
+use crate::node::maintenance::backup::LeaseTable;
 
 /// The pause after a failure.
 const RETRY: Duration = Duration::from_millis(500);
@@ -74,8 +75,9 @@ struct Head {
     line: String,
     moment: Moment,
     position: Position,
-    /// Users have no history, and a base is saved later than its cut.
+    /// Users and leases have no history, and a base is saved later than its cut.
     users: Arc<Roster>,
+    leases: Arc<LeaseTable>,
 }
 
 /// What the actors have in common.
@@ -102,8 +104,8 @@ struct State {
     /// Whether the keeper should look at the line at once, and whether it has new files.
     wants_keeper: bool,
     has_new_files: bool,
-    /// A base that no point names yet.
-    new_base: Option<Name>,
+    /// A base that no point names yet, with its line.
+    new_base: Option<(String, Name)>,
     /// When the failure of each actor was reported.
     failures: BTreeMap<&'static str, Instant>,
     is_stopping: bool,

@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::Instant;
 
+use super::earlier_leases::{EarlierLeases, LeaseTable};
 use super::series::Totals;
 use super::{BackupError, MAX_ATTEMPTS, Target, suggest_stale};
 use crate::client::{Client, Moment, unexpected_response};
@@ -28,13 +29,14 @@ const HOLD_INTERVAL: Duration = Duration::from_secs(10);
 pub(super) async fn save(
     client: &Client,
     out: &mut Target,
-    at: Option<&Moment>,
+    at: Option<(&Moment, &LeaseTable)>,
     progress: &dyn Fn(u64, u64),
 ) -> Result<Totals, BackupError> {
     let begin = out.position()?;
+    let (at, leases) = at.unzip();
     for attempt in 1.. {
         let mut copies = Copies::choose(client, at).await?;
-        let saved = copies.save(out, progress).await;
+        let saved = copies.save(out, leases, progress).await;
         copies.release().await;
         match (saved, begin) {
             (Err(BackupError::Cluster(_)), _) if !copies.has_written && attempt < MAX_ATTEMPTS => {}
@@ -98,14 +100,23 @@ impl Copies {
         Ok(Copies { client, number, unsaved, holders, held_at: Instant::now(), keys, has_written: false })
     }
 
-    async fn save(&mut self, out: &mut Target, progress: &dyn Fn(u64, u64)) -> Result<Totals, BackupError> {
+    async fn save(
+        &mut self,
+        out: &mut Target,
+        leases: Option<&LeaseTable>,
+        progress: &dyn Fn(u64, u64),
+    ) -> Result<Totals, BackupError> {
         self.hold().await?;
         let shards = self.unsaved.len() as u32;
         let mut totals = Totals::default();
         while let Some(&shard) = self.unsaved.keys().next() {
             let mut saver = ShardSaver::of_held_copy(shards, self.number);
+            let mut earlier = leases.map(|leases| EarlierLeases::new(shard, leases));
             while let Some(request) = saver.request() {
-                let parts = saver.parts(self.read(shard, request).await?)?;
+                let mut parts = saver.parts(self.read(shard, request).await?)?;
+                if let Some(earlier) = &mut earlier {
+                    parts = earlier.rewrite(parts);
+                }
                 self.has_written = true;
                 parts.iter().try_for_each(|part| out.part(part))?;
                 progress(totals.keys + saver.keys, self.keys.max(totals.keys + saver.keys));

@@ -25,6 +25,7 @@ use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Audit, AuditEntry, Op, Revision, Revisions};
 use crate::messages::admin::{AdminReply, AdminRequest};
 use crate::messages::backup::PART_BYTES;
+use crate::node::maintenance::backup::LeaseTable;
 
 /// The number of shards whose changes are read at the same time.
 const SHARDS_IN_FLIGHT: usize = 4;
@@ -113,6 +114,11 @@ impl Collector {
         let moment =
             self.shards.iter().copied().zip(last.shards.iter().map(|shard| shard.revision)).collect();
         Some((moment, Position { unix_ms: self.looked_ms, ..last.position() }))
+    }
+
+    /// Returns the leases at the last look.
+    pub(super) fn leases(&self) -> Arc<LeaseTable> {
+        self.leases.known.clone()
     }
 
     /// Whether the cluster still has the history that led to the last point, as far as it can show that. It has not if

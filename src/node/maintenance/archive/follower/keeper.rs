@@ -13,7 +13,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::super::format::{Decoder, FORMAT};
-use super::super::index::ChangesFile;
+use super::super::index::{Base, ChangesFile};
 use super::super::line::Line;
 use super::super::names::{Name, Span};
 use super::super::store::offload;
@@ -143,7 +143,8 @@ impl Keeper {
         let mut out =
             Target::Stream(Box::new(BufWriter::new(file.try_clone().map_err(ArchiveError::Temporary)?)));
         let date = UNIX_EPOCH + Duration::from_millis(head.position.unix_ms);
-        let saved = backup::save_moment(&self.shared.client, &mut out, date, &head.moment, &head.users).await;
+        let Head { moment, users, leases, .. } = &head;
+        let saved = backup::save_moment(&self.shared.client, &mut out, date, moment, users, leases).await;
         let keys = saved.map_err(ArchiveError::of_temporary)?;
         drop(out);
         // The cluster may have been replaced since the cut, and another follower may have advanced the clock.
@@ -166,7 +167,7 @@ impl Keeper {
             Ok(line.store.locate(&path))
         });
         let file = uploaded.await?;
-        self.shared.change(|state| state.new_base = Some(name));
+        self.shared.change(|state| state.new_base = Some((head.line.clone(), name)));
         (self.shared.report)(Event::Base { file, keys, unix_ms: head.position.unix_ms });
         self.verified = Some(name);
         Ok(())
@@ -222,13 +223,24 @@ fn tidy_up(
         line.damaged.remove(&name);
     }
     let first = keep_for.and_then(|keep_for| tidy::oldest_needed(&line.index, keep_for, followed_s));
-    let first = first.filter(|first| line.index.start.is_none_or(|start| start < first.at));
-    if let Some(first) = first {
+    let has_pruned = first.map_or(Ok(false), |first| begin_with(line, first, report))?;
+    Ok(!merges.is_empty() || has_pruned)
+}
+
+/// Makes a base the first of its line. Returns whether that has moved the start, so that earlier files have expired.
+fn begin_with(line: &mut Line, first: Base, report: &dyn Fn(Event)) -> Result<bool, ArchiveError> {
+    let moves = line.index.start.is_none_or(|start| start < first.at);
+    // While its clock is behind, an idle cluster gets bases with the same position, which no start can separate.
+    let twins = Vec::from_iter(line.index.bases().filter(|base| base.at == first.at && *base < first));
+    if moves || !twins.is_empty() {
         line.verify_base(first.name())?;
+    }
+    twins.iter().try_for_each(|twin| delete(line, twin.name()))?;
+    if moves {
         line.store.write_bytes(&line.path(Name::Start(first.at)), &[])?;
         report(Event::Pruned { first_ms: first.at.unix_ms });
     }
-    Ok(!merges.is_empty() || first.is_some())
+    Ok(moves)
 }
 
 fn delete(line: &Line, name: Name) -> Result<(), ArchiveError> {

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::Arc;
 
 use futures_util::future::try_join_all;
 use futures_util::stream::{StreamExt, TryStreamExt, iter};
@@ -15,6 +16,7 @@ use crate::client::{Client, unexpected_response};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Event, LeaseId, LeaseStatus, Lifetime, LoadedLease, Op, OpResult, Revision};
+use crate::node::maintenance::backup::LeaseTable;
 
 /// Listing all leases is cheaper than looking up more than this many.
 const MAX_LOOKUPS: usize = 4096;
@@ -23,7 +25,8 @@ const LEASES_IN_BLOCK: usize = 8192;
 
 #[derive(Default)]
 pub(super) struct Leases {
-    known: BTreeMap<LeaseId, LoadedLease>,
+    /// Shared with the keeper, which gives them to a base.
+    pub known: Arc<LeaseTable>,
     /// The sum of their hashes.
     digest: u64,
     /// The last lease of each shard's last page, unless that was the end of its list.
@@ -54,9 +57,10 @@ impl Leases {
         }
         self.unsaved.insert(id);
         self.digest = self.digest.wrapping_add(lease.as_ref().map_or(0, hash));
+        let known = Arc::make_mut(&mut self.known);
         let old = match lease {
-            Some(lease) => self.known.insert(id, lease),
-            None => self.known.remove(&id),
+            Some(lease) => known.insert(id, lease),
+            None => known.remove(&id),
         };
         self.digest = self.digest.wrapping_sub(old.as_ref().map_or(0, hash));
     }

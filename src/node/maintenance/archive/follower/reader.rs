@@ -311,7 +311,8 @@ impl<'a> Reader<'a> {
         if !is_trusted && !self.fits().await? {
             return Ok(false);
         }
-        let base = self.shared.state.lock().new_base;
+        let new_base = self.shared.state.lock().new_base.clone();
+        let base = new_base.as_ref().filter(|(line, _)| *line == self.line).map(|(_, base)| *base);
         let began = Instant::now();
         let mut outcome = self.collector.take(base).await?;
         // The cluster may have been replaced while a request waited for it.
@@ -325,7 +326,7 @@ impl<'a> Reader<'a> {
         if let Outcome::Taken(mut taken) = outcome {
             let added = self.shared.change(|state| {
                 state.outbox.add(&self.line, &mut taken)?;
-                state.new_base = state.new_base.filter(|newer| Some(*newer) != base);
+                state.new_base.take_if(|named| Some(&*named) == new_base.as_ref());
                 Ok(())
             });
             added.map_err(ArchiveError::Temporary)?;
@@ -347,6 +348,7 @@ impl<'a> Reader<'a> {
             moment,
             position,
             users: self.collector.users.clone(),
+            leases: self.collector.leases(),
         });
         self.shared.change(|state| {
             if let Some(head) = head.as_ref().filter(|_| state.outbox.is_empty()) {
