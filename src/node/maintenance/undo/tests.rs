@@ -1,5 +1,7 @@
 //! Undo compared with a model that keeps every state of every key, on a node in virtual time.
 
+mod archived;
+
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -63,6 +65,22 @@ struct State {
     value: u8,
     life: Life,
     ends_before: Option<usize>,
+}
+
+impl State {
+    /// Returns the state as [`state_of`] does.
+    fn as_read(self) -> (u8, bool, Option<usize>) {
+        (self.value, self.life == Life::Leased, self.ends_before)
+    }
+}
+
+/// Reads the value of a key in the act `now`, whether it has a lease, and the act before which it expires.
+async fn state_of(client: &Client, key: &'static str, now: usize) -> Option<(u8, bool, Option<usize>)> {
+    client.get(key).await.expect("it is read").map(|record| {
+        let left = if let Lifetime::Ttl(ms) = record.lifetime { Some(ms.div_ceil(ACT_MS)) } else { None };
+        let is_leased = matches!(record.lifetime, Lifetime::Lease(_));
+        (record.value[0], is_leased, left.map(|left| now + left as usize))
+    })
 }
 
 /// A change of a key: the number of the act, its user unless it is an expiry, and the new state.
@@ -334,12 +352,7 @@ proptest! {
             writer.run(&mut plan, &|_| {}).await.expect("it is written");
 
             for (key, expected) in KEYS.into_iter().zip(expected) {
-                let found = clients[0].get(key).await.expect("it is read").map(|record| {
-                    let left = if let Lifetime::Ttl(ms) = record.lifetime { Some(ms.div_ceil(ACT_MS)) } else { None };
-                    let is_leased = matches!(record.lifetime, Lifetime::Lease(_));
-                    (record.value[0], is_leased, left.map(|left| now + left as usize))
-                });
-                assert_eq!(found, expected.map(|it| (it.value, it.life == Life::Leased, it.ends_before)), "{key}");
+                assert_eq!(state_of(&clients[0], key, now).await, expected.map(State::as_read), "{key}");
             }
         });
     }
