@@ -233,12 +233,11 @@ async fn the_record_is_no_key_of_a_user_and_does_not_use_a_restored_cluster() {
 
     let file = dir.path().join("one.backup");
     output(command(&cluster, &["backup"]).arg(&file));
-    let copy = Cluster::start_without_launcher(1, "[restore]\nstart_closed = true\n").await;
-    succeed(&copy, &["put", &format!("{KEYS}b2"), "{}"]);
-    assert_eq!(status(&copy)["archives"][0]["id"], "b2", "a closed store has records, too");
-    output(command(&copy, &["restore"]).arg(&file));
-    assert!(!status(&copy)["archives"].to_string().contains("a1"));
+    let copy = Cluster::start(1, "[restore]\nstart_closed = true\n");
+    // It waits for the restore, and does not hinder it.
     let follower = Follower::start(&copy, &dir.path().join("of-copy"));
+    output(command(&copy, &["restore"]).arg(&file));
+    assert!(status(&copy)["archives"].as_array().expect("a list").iter().all(|it| it["id"] != "a1"));
     let has_followed = async || status(&copy)["archives"].to_string().contains("up_to_date");
     wait_until("the archive of the copy", has_followed).await;
     follower.stop();

@@ -44,7 +44,7 @@ pub(super) struct Call {
 
 /// Returns the number of the call that has written a record, unless it is an account or a deletion.
 pub(super) fn call_of(record: &Record) -> Option<usize> {
-    str::from_utf8(&record.value).ok()?.strip_prefix("call ")?.split(' ').next()?.parse().ok()
+    str::from_utf8(&record.value).ok()?.strip_prefix("call-")?.split(' ').next()?.parse().ok()
 }
 
 pub(super) fn user(number: usize) -> String {
@@ -127,7 +127,7 @@ impl Run {
             ttl_ms: if let Lifetime::Ttl(ttl_ms) = lifetime { ttl_ms } else { 0 },
         });
         // Some blocks are long enough to be compressed.
-        let value = format!("call {number} {}", "x".repeat(number % 7 * 20));
+        let value = format!("call-{number} {}", "x".repeat(number % 7 * 20));
         let put = |key: &String| Op::Put { key: key.clone().into(), value: value.clone().into(), lifetime };
         ops.extend(keys.iter().map(put));
         client.batch(ops).await?;

@@ -225,7 +225,14 @@ impl Run {
         let state = State::of(&read(&mut line, &Target::Latest).map_err(failed)?);
         let is_same = state.records.values().map(timeless).eq(last.records.values().map(timeless));
         self.require(NEW_LINE, is_same && state.revisions == last.revisions, || {
-            format!("the old line ended at {:?}, and now ends at {:?}", last.revisions, state.revisions)
+            let other = state
+                .records
+                .values()
+                .find(|it| last.records.get(&it.key).map(timeless) != Some(timeless(it)));
+            format!(
+                "the old line ended at {:?}, and now ends at {:?} with {other:?}",
+                last.revisions, state.revisions
+            )
         })
     }
 }

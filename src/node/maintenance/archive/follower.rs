@@ -27,9 +27,10 @@ use tokio::time::Instant;
 use self::outbox::Outbox;
 use super::ArchiveError;
 use super::claim::Claimant;
+use super::format::ShardPoint;
 use super::names::{Name, Position};
 use super::store::Store;
-use crate::client::{Client, Moment};
+use crate::client::Client;
 use crate::logic::access::Roster;
 use crate::net::wait::wait_until;
 use crate::node::maintenance::backup::LeaseTable;
@@ -73,7 +74,7 @@ pub(crate) enum Event {
 #[derive(Clone)]
 struct Head {
     line: String,
-    moment: Moment,
+    shards: Vec<ShardPoint>,
     position: Position,
     /// Users and leases have no history, and a base is saved later than its cut.
     users: Arc<Roster>,

@@ -187,7 +187,10 @@ fn before(line: &Line, named: &BTreeMap<ShardId, Revision>) -> Result<Cut, Archi
         }
     }
     let cut_ms = first_ms.min(next.unix_ms).saturating_sub(1).max(next.since_ms);
-    cut_of(line, files[low - 1].0, Position::new(revisions.iter().copied(), cut_ms), Some(revisions))
+    let (run, position) = (files[low - 1].0, Position::new(revisions.iter().copied(), cut_ms));
+    // After the clock has gone back, a base with these very revisions has a later time.
+    let twin = run.bases.iter().map(|base| base.at).rfind(|at| at.sum == position.sum);
+    cut_of(line, run, position.max(twin.unwrap_or_default()), Some(revisions))
 }
 
 /// Returns the first point of a file that is wanted, with the reader of its blocks.

@@ -18,7 +18,7 @@ use super::super::format::{Block, Change, LATE_MS, Point, ShardPoint};
 use super::super::names::{Name, Position, Span};
 use super::leases::Leases;
 use super::outbox::{Taken, new_spool};
-use crate::client::{Client, Moment, RequestError, unexpected_response};
+use crate::client::{Client, RequestError, unexpected_response};
 use crate::logic::access::Roster;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
@@ -89,6 +89,25 @@ pub(super) async fn clock(client: &Client) -> Result<u64, ClerkError> {
     }
 }
 
+/// Whether the cluster has the history that led to a point, as far as it can show that. It has not if all its disks
+/// were set back.
+pub(super) async fn has_history(client: &Client, point: &[ShardPoint]) -> Result<bool, ClerkError> {
+    for (ShardPoint { revision, label_ms, .. }, shard) in point.iter().zip(1..) {
+        let revisions = Revisions { min: *revision, max: *revision };
+        let request = Audit { revisions, max_changes: 1, ..Audit::default() };
+        let mut reader = client.with_shard(ShardId(shard)).audits(request).await?.remove(0);
+        let page = match reader.next().await {
+            Err(RequestError::FutureRevision { .. }) => return Ok(false),
+            page => page?.expect("a reader has a first page"),
+        };
+        let found_ms = page.entries.first().and_then(|entry| Some(entry.label.as_ref()?.unix_ms));
+        if *label_ms != 0 && *revision > page.oldest && found_ms != Some(*label_ms) {
+            return Ok(false);
+        }
+    }
+    Ok(true)
+}
+
 impl Collector {
     /// `looked_ms` is the last time at which a follower is known to have seen no change after `before`.
     pub(super) async fn new(
@@ -109,11 +128,9 @@ impl Collector {
     }
 
     /// Returns the cut of the last point, with the last time at which it was the state of the cluster.
-    pub(super) fn head(&self) -> Option<(Moment, Position)> {
+    pub(super) fn head(&self) -> Option<(Vec<ShardPoint>, Position)> {
         let Before::Point(last) = &self.before else { return None };
-        let moment =
-            self.shards.iter().copied().zip(last.shards.iter().map(|shard| shard.revision)).collect();
-        Some((moment, Position { unix_ms: self.looked_ms, ..last.position() }))
+        Some((last.shards.clone(), Position { unix_ms: self.looked_ms, ..last.position() }))
     }
 
     /// Returns the leases at the last look.
@@ -121,27 +138,13 @@ impl Collector {
         self.leases.known.clone()
     }
 
-    /// Whether the cluster still has the history that led to the last point, as far as it can show that. It has not if
-    /// all its disks were set back.
+    /// Whether the cluster still has the history that led to the last point.
     pub(super) async fn has_same_history(&self) -> Result<bool, ClerkError> {
         let Before::Point(last) = &self.before else { return Ok(true) };
         if last.shards.len() != self.shards.len() {
             return Ok(false);
         }
-        for (shard, ShardPoint { revision, label_ms, .. }) in self.shards.iter().zip(&last.shards) {
-            let revisions = Revisions { min: *revision, max: *revision };
-            let request = Audit { revisions, max_changes: 1, ..Audit::default() };
-            let mut reader = self.client.with_shard(*shard).audits(request).await?.remove(0);
-            let page = match reader.next().await {
-                Err(RequestError::FutureRevision { .. }) => return Ok(false),
-                page => page?.expect("a reader has a first page"),
-            };
-            let found_ms = page.entries.first().and_then(|entry| Some(entry.label.as_ref()?.unix_ms));
-            if *label_ms != 0 && *revision > page.oldest && found_ms != Some(*label_ms) {
-                return Ok(false);
-            }
-        }
-        Ok(true)
+        has_history(&self.client, &last.shards).await
     }
 
     /// Gives up the changes after the last point. The next point begins a run.

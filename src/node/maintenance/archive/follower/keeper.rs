@@ -18,8 +18,10 @@ use super::super::line::Line;
 use super::super::names::{Name, Span};
 use super::super::store::offload;
 use super::super::{ArchiveError, tidy};
+use super::collector::has_history;
 use super::{Event, Head, RETRY, Shared};
 use crate::client::unexpected_response;
+use crate::logic::ids::ShardId;
 use crate::messages::admin::{AdminReply, AdminRequest};
 use crate::node::maintenance::backup::{self, BackupError, Target, record};
 use crate::node::maintenance::load::temporary_file;
@@ -143,14 +145,19 @@ impl Keeper {
         let mut out =
             Target::Stream(Box::new(BufWriter::new(file.try_clone().map_err(ArchiveError::Temporary)?)));
         let date = UNIX_EPOCH + Duration::from_millis(head.position.unix_ms);
-        let Head { moment, users, leases, .. } = &head;
-        let saved = backup::save_moment(&self.shared.client, &mut out, date, moment, users, leases).await;
+        let Head { shards, users, leases, .. } = &head;
+        let moment = shards.iter().zip(1..).map(|(it, shard)| (ShardId(shard), it.revision)).collect();
+        let saved = backup::save_moment(&self.shared.client, &mut out, date, &moment, users, leases).await;
         let keys = saved.map_err(ArchiveError::of_temporary)?;
         drop(out);
         // The cluster may have been replaced since the cut, and another follower may have advanced the clock.
         let Some((_, followed_s)) = self.standing().await?.filter(|(head, _)| is_of_line(head)) else {
             return Ok(());
         };
+        // A cluster that was set back still has the claim, and has reused these revisions for other changes.
+        if !has_history(&self.shared.client, shards).await? {
+            return Ok(());
+        }
         let name = Name::Base { at: head.position, followed_s };
         let uploaded = self.on_line(move |line| {
             let bytes = file.stream_position().map_err(ArchiveError::Temporary)?;

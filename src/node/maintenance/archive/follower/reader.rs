@@ -343,9 +343,9 @@ impl<'a> Reader<'a> {
             }
             self.collector.accept(taken.point);
         }
-        let head = self.collector.head().map(|(moment, position)| Head {
+        let head = self.collector.head().map(|(shards, position)| Head {
             line: self.line.clone(),
-            moment,
+            shards,
             position,
             users: self.collector.users.clone(),
             leases: self.collector.leases(),
