@@ -10,7 +10,7 @@ use quorate::{Client, ClientOptions};
 use crate::diary::{self, Diary, Event};
 use crate::each_release::test_each_release;
 use crate::messagepack::to_json;
-use crate::recorded::releases_from_level;
+use crate::recorded::{releases_from_level, with_archives};
 use crate::replay::{replay_after, replay_and_inspect, replay_from_level};
 use crate::sample::{self, Sample};
 
@@ -159,6 +159,11 @@ async fn a_recorded_success_is_not_repeated_and_a_limit_is_shared() {
 #[tokio::test]
 async fn a_directory_of_backups_is_listed_pruned_and_restored() {
     replay_from_level(13, "backup-directory").await;
+}
+
+#[tokio::test]
+async fn an_archive_is_listed_checked_and_restored() {
+    replay_and_inspect("archive", with_archives(), async |_| {}).await;
 }
 
 #[tokio::test]

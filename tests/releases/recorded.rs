@@ -7,7 +7,7 @@ use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 /// The releases that lack some recordings, from the first to the last, with their feature levels.
-const EARLY_RELEASES: [(&str, u32); 7] = [
+const EARLY_RELEASES: [(&str, u32); 8] = [
     ("d425237", 5),
     ("5d6c033", 6),
     ("64dbc58", 8),
@@ -15,6 +15,7 @@ const EARLY_RELEASES: [(&str, u32); 7] = [
     ("2bb2aa3", 11),
     ("32633a6", 11),
     ("c3af60e", 12),
+    ("097e793", 13),
 ];
 
 /// Returns the directory of each recorded release.
@@ -44,10 +45,19 @@ pub fn releases_after(commit: &str) -> Vec<PathBuf> {
     later
 }
 
+/// Returns the directories that may have a recorded archive. Its first format was recorded before its release.
+pub fn with_archives() -> Vec<PathBuf> {
+    let mut later = releases();
+    later.retain(|release| !EARLY_RELEASES.iter().any(|(name, _)| release.ends_with(name)));
+    later.push(project_file("tests/releases/archive-1"));
+    later
+}
+
 /// Leaves out each release that has omitted this recording, because an earlier release has recorded its formats.
 pub fn with_recording(name: &str, mut releases: Vec<PathBuf>) -> Vec<PathBuf> {
     releases.retain(|release| {
-        let description: Value = read_json(&release.join("release.json"));
+        let file = release.join("release.json");
+        let description: Value = if file.exists() { read_json(&file) } else { Value::Null };
         !description["omitted"].as_array().is_some_and(|omitted| omitted.contains(&name.into()))
     });
     assert!(!releases.is_empty(), "each release has omitted the recording {name}");

@@ -13,6 +13,7 @@ import tempfile
 from collections.abc import Callable
 from pathlib import Path
 
+import archives
 import backups
 import beside
 import build
@@ -87,6 +88,7 @@ def optional_recorders(source: Path) -> dict[str, Callable[[Program, Path], None
         "level-13": level_13.record_level_13,
         "locks": locks.record_locks,
         "backup-directory": backups.record_directory,
+        "archive": archives.record_archive,
         "http": http_api.record_routes,
         "etcd": etcd.record_ports,
         "jobs": jobs.record_waiting_jobs,
@@ -136,6 +138,12 @@ def record(commit: str, binary: Path | None, omitted: list[str]) -> None:
     print(f"recorded {program.name}; run `cargo test --test releases`, and commit tests/releases")
 
 
+def record_archive(number: int, binary: Path) -> None:
+    directory = RELEASES / f"archive-{number}"
+    directory.mkdir(exist_ok=True)
+    archives.record_archive(Program(build.resolve("HEAD")[:7], binary.resolve(), build.ROOT), directory)
+
+
 def build_all(commits: list[str], binaries: dict[str, Path]) -> tuple[list[Program], Program]:
     """Compiles what is missing or outdated. Returns the programs of the releases, and the present one."""
     known = recorded()
@@ -158,6 +166,7 @@ def check(releases: list[Program], new: Program) -> None:
         scenarios = runpy.run_path(str(own))["check"] if own.exists() else beside.check
         scenarios(old, new)
         way_back.check(old, new)
+        archives.check(old, new)
         machine.check(old, new)
         remote.check(old, new)
 
@@ -176,6 +185,9 @@ def main() -> None:
     mode.add_argument(
         "--omit", nargs="+", default=[], metavar="NAME", help="recordings whose formats an earlier release has recorded"
     )
+    mode = modes.add_parser("record-archive", help="record a new format of the archive before its release")
+    mode.add_argument("format", type=int, metavar="FORMAT", help="write to tests/releases/archive-FORMAT")
+    mode.add_argument("binary", type=Path, metavar="FILE", help="the present program")
     for name, purpose in [
         ("build", "compile all that `check` needs, and run nothing"),
         ("check", "run releases beside the present program"),
@@ -197,6 +209,8 @@ def main() -> None:
     try:
         if options.mode == "record":
             record(options.commit, options.binary, options.omit)
+        elif options.mode == "record-archive":
+            record_archive(options.format, options.binary)
         else:
             commits = recorded()[-1:] if options.last else recorded()[:-1] if options.older else options.commits
             releases, new = build_all(commits, dict(options.binary))

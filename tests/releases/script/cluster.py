@@ -67,6 +67,11 @@ class Program:
         return (self.source / "src/client/once.rs").exists()
 
     @property
+    def has_directories_of_backups(self) -> bool:
+        """Whether `backup` has --keep and --list."""
+        return (self.source / "src/cli/backup/directory.rs").exists()
+
+    @property
     def has_python_jobs(self) -> bool:
         """Whether `mr run` accepts a Python file."""
         return (self.source / "examples/word_count.py").exists()
