@@ -32,6 +32,29 @@ fn a_leader_whose_actor_panics_is_reelected_within_the_election_timeout() {
     }
 }
 
+/// The first requests for votes are lost, because no link exists yet, and the other nodes may start later.
+#[test]
+fn a_restarted_cluster_has_a_leader_soon_after_it_has_a_majority() {
+    for delay_ms in [0, 700] {
+        simulate(async || {
+            let mut options = ClusterOptions::new(1, 3);
+            options.config.raft.election_timeout_ms = 8000;
+            let cluster = Cluster::start(options);
+            let leader = cluster.wait_for_leader(Duration::from_secs(30)).await.expect("a leader");
+            cluster.run_for(Duration::from_secs(1)).await;
+            cluster.nodes().into_iter().for_each(|node| cluster.crash(node));
+            cluster.start_node(leader);
+            cluster.run_for(Duration::from_millis(delay_ms)).await;
+            cluster
+                .nodes()
+                .into_iter()
+                .filter(|node| *node != leader)
+                .for_each(|node| cluster.start_node(node));
+            assert_eq!(cluster.wait_for_leader(Duration::from_secs(1)).await, Ok(leader), "{delay_ms}");
+        });
+    }
+}
+
 #[test]
 fn an_actor_that_hangs_is_reported_as_hung() {
     simulate(async || {

@@ -477,6 +477,7 @@ impl Actor for RaftPeer {
         // Carry out the actions of a core that already started an election, without waiting for the first timer.
         self.flushing = true;
         ctx.notify(Flush);
+        self.repeat_pre_vote(timing::FIRST_PRE_VOTE_PAUSE, ctx);
         self.schedule_housekeeping(ctx);
     }
 }

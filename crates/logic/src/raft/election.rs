@@ -69,13 +69,22 @@ impl Raft {
         let votes = BTreeMap::from([(self.config.id, true)]);
         let undecided = self.undecided_elections();
         self.state = State::Candidate { pre: true, votes, undecided };
+        self.request_pre_votes();
+        self.count_votes();
+    }
+
+    /// Asks the voters that have not answered the current pre-vote, if there is one. That is safe at any time.
+    #[doc(hidden)]
+    pub fn request_pre_votes(&mut self) {
+        let State::Candidate { pre: true, votes, .. } = &self.state else { return };
+        let mut silent = self.other_voters();
+        silent.retain(|voter| !votes.contains_key(voter));
         let body = Message::RequestVote { last: self.log.last(), pre: true, transfer: false };
-        for voter in self.other_voters() {
+        for voter in silent {
             // The request names the next term without entering it. So a replica that is cut off does not raise its
             // term, and does not depose the leader when it returns.
             self.send_in_term(voter, self.hard_state.term + 1, body.clone());
         }
-        self.count_votes();
     }
 
     /// The leader asked this replica to take over (dissertation, section 3.10).

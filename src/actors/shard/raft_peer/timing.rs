@@ -9,7 +9,7 @@ use actix::prelude::*;
 
 use super::RaftPeer;
 use crate::actors::common::ticks::every;
-use crate::logic::raft::Input;
+use crate::logic::raft::{Input, Role};
 use crate::logic::until_multiple;
 
 /// The shortest timer.
@@ -18,7 +18,22 @@ const MIN_WAIT: Duration = Duration::from_millis(1);
 /// The interval of housekeeping: membership and size limits.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
 
+/// The first pause before the pre-vote of a start is repeated. Each further one is a quarter longer.
+pub(super) const FIRST_PRE_VOTE_PAUSE: Duration = Duration::from_millis(10);
+
 impl RaftPeer {
+    /// Repeats the pre-vote with which this actor has started. Its requests are lost until there is a link, and the
+    /// other replica has loaded its data, so a restarted cluster would otherwise idle for an election timeout.
+    pub(super) fn repeat_pre_vote(&self, pause: Duration, ctx: &mut Context<Self>) {
+        if self.core.role() == Role::PreCandidate && pause < HOUSEKEEPING_INTERVAL {
+            ctx.run_later(pause, move |peer, ctx| {
+                peer.join_batch(ctx);
+                peer.core.request_pre_votes();
+                peer.repeat_pre_vote(pause + pause / 4, ctx);
+            });
+        }
+    }
+
     pub(super) fn schedule_housekeeping(&self, ctx: &mut Context<Self>) {
         let first = until_multiple(self.replica.clock.now(), HOUSEKEEPING_INTERVAL);
         ctx.run_later(first, |peer, ctx| {
