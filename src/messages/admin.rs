@@ -14,7 +14,7 @@ use crate::logic::ids::{Index, NodeId, ShardId, Term};
 use crate::logic::integrity::Integrity;
 use crate::logic::is_default;
 use crate::logic::kv::op::{LeaseId, Range, Reply, Revision};
-use crate::logic::kv::{HeldLock, TxnStatus};
+use crate::logic::kv::{HeldLock, Stats, TxnStatus};
 use crate::logic::requests::keeping::KeptDeletions;
 
 /// The reserved keys that the followers of archives write. The tag keeps them in one shard.
@@ -479,6 +479,21 @@ impl ShardStatus {
     /// Returns the role; `None` for one that a later release has added.
     pub(crate) fn known_role(&self) -> Option<ReplicaRole> {
         ReplicaRole::NAMES.iter().find(|(_, name)| *name == self.role).map(|(role, _)| *role)
+    }
+
+    /// Adds the numbers that describe the store to the status of its Raft peer.
+    pub(crate) fn add_store(&mut self, applied: Index, stats: &Stats) {
+        self.applied = applied;
+        self.keys = stats.keys;
+        self.bytes = stats.bytes;
+        self.leases = stats.leases;
+        self.time_ms = stats.time_ms;
+        self.revision = stats.revision;
+        self.oldest_revision = stats.oldest_revision;
+        self.history_bytes = stats.history_bytes;
+        self.history_since_ms = stats.history_since_ms;
+        self.is_closed = stats.is_closed;
+        self.is_read_only = stats.is_read_only;
     }
 
     /// Whether the store has reported. If not, the numbers that describe it are 0.

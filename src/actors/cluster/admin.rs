@@ -400,17 +400,7 @@ async fn peer_status(ports: &ShardPorts) -> ShardStatus {
 async fn shard_status(ports: &ShardPorts) -> ShardStatus {
     let mut status = peer_status(ports).await;
     if let Ok(Some(applier)) = ports.applier.ask(ObserveApplier, TIMEOUT).await {
-        status.applied = applier.applied;
-        status.keys = applier.stats.keys;
-        status.bytes = applier.stats.bytes;
-        status.leases = applier.stats.leases;
-        status.time_ms = applier.stats.time_ms;
-        status.revision = applier.stats.revision;
-        status.oldest_revision = applier.stats.oldest_revision;
-        status.history_bytes = applier.stats.history_bytes;
-        status.history_since_ms = applier.stats.history_since_ms;
-        status.is_closed = applier.stats.is_closed;
-        status.is_read_only = applier.stats.is_read_only;
+        status.add_store(applier.applied, &applier.stats);
         status.hash = applier.hash;
         status.locks = applier.locks;
     }

@@ -39,6 +39,16 @@ impl Gateway {
         self.spec.freeze.ask(Freeze, TIMEOUT).await.ok()
     }
 
+    /// Like [`local_status`](Self::local_status), with the numbers of the store. The status of a node also has a hash,
+    /// which takes time for each lease.
+    pub(super) async fn local_status_with_store(&self) -> Option<ShardStatus> {
+        let mut status = self.local_status().await?;
+        if let Some(store) = self.local_store().await {
+            status.add_store(store.applied(), &store.stats());
+        }
+        Some(status)
+    }
+
     /// Returns the CORRUPT alarms: of the members that have set diverged files aside, or else of this member.
     pub(super) fn corrupt_members(&self) -> Vec<AlarmMember> {
         let router = &self.spec.router;

@@ -92,7 +92,7 @@ impl CallContext<'_> {
 
     /// Returns the status of the replica on this node. Only a node that is meant to have none asks another.
     async fn nearest_status(self) -> Result<ShardStatus, Status> {
-        let mut shard = self.shard_status(self.gateway.spec.router.me().node).await?;
+        let mut shard = self.gateway.local_status_with_store().await;
         if self.gateway.should_have_replica() {
             return Ok(shard.unwrap_or_default());
         }

@@ -19,7 +19,7 @@ impl Gateway {
             if !self.has_cluster() {
                 continue;
             }
-            let Ok(Some(shard)) = self.own().shard_status(me).await else { continue };
+            let Some(shard) = self.local_status_with_store().await else { continue };
             let now = start.elapsed();
             let Some(below) = compactor.observe(now, shard.revision) else { continue };
             if shard.leader != Some(me) {

@@ -17,7 +17,7 @@ use crate::kv::journal::{Change, State};
 use crate::kv::label::Mark;
 use crate::kv::lease::{Lease, LeaseTable};
 use crate::kv::load::LastLoad;
-use crate::kv::machine::{Machine, Scalars};
+use crate::kv::machine::{Machine, Scalars, Stats};
 use crate::kv::op::{KvError, LeaseId, Outcome, Range, Reply, Revision, Select, Txn};
 use crate::kv::read::{list_leases, read_range};
 use crate::kv::row::Row;
@@ -43,6 +43,7 @@ pub struct Frozen {
     transactions: Transactions,
     successor: Option<Successor>,
     puts: u64,
+    stats: Stats,
     lineage: Option<Lineage>,
 }
 
@@ -60,6 +61,7 @@ impl Machine {
             transactions: self.transactions.clone(),
             successor: self.successor.clone(),
             puts: self.puts,
+            stats: self.stats(),
             lineage: None,
         }
     }
@@ -88,6 +90,12 @@ impl Frozen {
     #[doc(hidden)]
     pub fn puts(&self) -> u64 {
         self.puts
+    }
+
+    /// Returns what [`Machine::stats`] has returned for this state.
+    #[doc(hidden)]
+    pub fn stats(&self) -> Stats {
+        self.stats
     }
 
     /// Returns the revision of the copy.
