@@ -204,6 +204,8 @@ def the_timer_backs_up(site: Site) -> None:
     machine.write(BACKUP_VARIABLES, "BACKUPS=/opt/backups/\n")
     machine.fails("systemctl start quorate-backup")
     machine.wait_for_log("quorate-backup", "err", "add ReadWritePaths=")
+    machine.write(BACKUP_VARIABLES, "BACKUPS=/var/tmp/backups/\n")
+    machine.fails("systemctl start quorate-backup")
     machine.write(BACKUP_VARIABLES, "BACKUPS=/srv/backups/\n")
     machine.write(
         "/etc/systemd/system/quorate-backup.timer.d/soon.conf", "[Timer]\nOnActiveSec=1\nRandomizedDelaySec=0\n"
