@@ -32,7 +32,7 @@ use super::output::print_text;
 use crate::logic::etcd::reported_version;
 use crate::net::transport::TcpTransport;
 use crate::node::exit::{self, Failure};
-use crate::node::machine::identity::DataDir;
+use crate::node::machine::identity::{DATA_SETTING, DataDir};
 use crate::node::maintenance::force;
 use crate::node::maintenance::takeover::{self, Fence};
 use crate::node::process::member::run_member;
@@ -164,7 +164,10 @@ impl Args {
             Err(Failure { code: exit::REMOVED, message }) => {
                 tracing::warn!("the member has been permanently removed from the cluster: {message}");
             }
-            ended => ended?,
+            Err(Failure { code, message }) => {
+                return Err(Failure::new(code, message.replace(DATA_SETTING, "--data-dir")));
+            }
+            Ok(()) => {}
         }
         Ok(exit::OK)
     }

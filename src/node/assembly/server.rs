@@ -69,7 +69,8 @@ fn bind_failure(address: &str, error: &io::Error) -> Failure {
         ErrorKind::AddrInUse => "is another node running on this machine?",
         ErrorKind::AddrNotAvailable => {
             "the address does not belong to this machine: check the node's id and address, or pass its new address \
-             with --address; behind address translation, add --listen 0.0.0.0:PORT"
+             with --address; behind address translation, add --listen 0.0.0.0:PORT. With `quorate etcd`, check \
+             --listen-peer-urls and --listen-client-urls instead"
         }
         _ => "check the node's address",
     };

@@ -54,6 +54,9 @@ const JOINING_FILE: &str = "joining";
 /// Files that exist only in the data directory of a node, besides the identity file, which is written first.
 const NODE_FILES: [&str; 6] = [LOG_NOTE_FILE, MAP_FILE, MEETINGS_FILE, MARKS_FILE, "log", "snapshots"];
 
+/// How an error names the setting of the data directory. `quorate etcd` has another.
+pub(crate) const DATA_SETTING: &str = "data_dir (or --data)";
+
 fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Failure {
     use io::ErrorKind::{NotADirectory, NotFound, PermissionDenied, ReadOnlyFilesystem};
     let path = path.display().to_string();
@@ -63,13 +66,13 @@ fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Fail
             Failure::usage(format!("cannot {action} {path}: {}", sandbox::explain(&error)))
         }
         NotADirectory | NotFound | ReadOnlyFilesystem => Failure::usage(format!(
-            "cannot {action} {path}: {error}; set data_dir (or --data) to a directory that this user can write to"
+            "cannot {action} {path}: {error}; set {DATA_SETTING} to a directory that this user can write to"
         )),
         PermissionDenied => {
             // In a container, the operator has not chosen the user.
             let user = rustix::process::geteuid().as_raw();
             Failure::usage(format!(
-                "cannot {action} {path}: {error}; set data_dir (or --data) to a directory that user {user} can write \
+                "cannot {action} {path}: {error}; set {DATA_SETTING} to a directory that user {user} can write \
                  to, or give that user the directory with `chown -R {user} DIRECTORY`"
             ))
         }
