@@ -74,6 +74,15 @@ pub(super) fn explain(error: ClerkError) -> ClerkError {
     }
 }
 
+/// What was read from an archive.
+struct Archived {
+    lines: Vec<Line>,
+    /// The gaps in the files that were read.
+    gaps: Vec<Gap>,
+    /// The last revision of each shard in those files.
+    reached: Vec<Revision>,
+}
+
 impl Args {
     pub(super) fn run(self) -> Result<u8, Failure> {
         let keys = self.selection.keys()?.unwrap_or_else(|| Keys::prefix(Default::default()));
@@ -150,7 +159,7 @@ impl Args {
             let shards = line.shards().map_err(|error| place.explain(error))?;
             selection = self.selection.resolve_in(Sharding::new(shards), selection)?;
         }
-        let (lines, mut gaps, reached) =
+        let Archived { lines, mut gaps, reached } =
             self.read_archive(&mut line, &selection).map_err(|error| place.explain(error))?;
         let is_cut = self.limit == Some(lines.len());
         if is_cut {
@@ -188,12 +197,11 @@ impl Args {
         Ok(exit::OK)
     }
 
-    /// Returns the lines to show, the gaps in the files that were read, and the last revision of each shard in them.
     fn read_archive(
         &self,
         line: &mut archive::Line,
         selection: &Selection,
-    ) -> Result<(Vec<Line>, Vec<Gap>, Vec<Revision>), ArchiveError> {
+    ) -> Result<Archived, ArchiveError> {
         let progress = Progress::waiting("reading the archive".to_owned());
         let times_ms = (selection.request.since_ms, selection.request.until_ms);
         let whole = Walk::new(line, times_ms, &selection.revisions, times::now_ms())?;
@@ -230,7 +238,7 @@ impl Args {
             }
             next = whole.backwards(line, Some(&walk)).filter(|_| count < limit);
         }
-        Ok((self.last_of(shards.into_values().collect()), gaps, reached))
+        Ok(Archived { lines: self.last_of(shards.into_values().collect()), gaps, reached })
     }
 
     /// Returns the selected changes of a range in a shard, the newest first.

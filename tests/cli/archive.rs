@@ -621,6 +621,50 @@ async fn a_follower_waits_for_its_cluster_and_says_if_changes_stay_unsaved() {
     assert!(follower.log().contains("stopped before the last changes were saved"), "{}", follower.log());
 }
 
+#[tokio::test]
+async fn a_follower_that_stops_without_its_cluster_does_not_report_success() {
+    let (mut cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
+    let operator = Operator::new(&cluster, &dir);
+    let mut follower = operator.start_follower("--interval 20ms --timeout 1s");
+    follower.event("base", 0);
+    signal(follower.child.id(), libc::SIGSTOP);
+    operator.run("put k unsaved");
+    cluster.kill_node(NodeId(1));
+    signal(follower.child.id(), libc::SIGCONT);
+    signal(follower.child.id(), libc::SIGTERM);
+    assert_eq!(follower.child.wait().expect("it ends").code(), Some(3), "{}", follower.log());
+}
+
+#[tokio::test]
+async fn an_archive_that_was_deleted_is_reported_and_written_again() {
+    let (cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
+    let operator = Operator::new(&cluster, &dir);
+    // A follower that is stopped at once still saves its base.
+    let follower = operator.start_follower("--interval 20ms");
+    follower.event("following", 0);
+    operator.run("put k first");
+    block_until("a file", || run(&mut operator.command("backup b/ --list")).1.contains("line-"));
+    follower.stop();
+    operator.run("check b/");
+    operator.files("backup").iter().for_each(|base| fs::remove_file(base).expect("it can be deleted"));
+    assert_ne!(run(&mut operator.command("check b/")).0, Some(0));
+
+    // The keeper lists the line twice in this period.
+    let follower = operator.start_follower("--interval 20ms --keep-for 4s");
+    follower.event("base", 0);
+    let line = operator.lines().remove(0);
+    fs::rename(dir.path().join("b/archive"), dir.path().join("away")).expect("it can be moved");
+    block_until(with_details("a warning", || follower.log()), || {
+        follower.log().contains("has lost its bases")
+    });
+    follower.event("base", 1);
+    follower.stop();
+    assert_eq!(operator.run("get k --backup b/"), "first");
+    let follower = operator.start_follower("--interval 20ms");
+    assert_eq!(follower.event("following", 0)["line"], line["line"]);
+    assert_eq!(operator.lines()[0]["cluster"], line["cluster"]);
+}
+
 #[test]
 fn options_that_do_not_fit_an_archive_are_refused() {
     let (reserved, dir) = (common::Reserved::addresses(1), directory());

@@ -103,7 +103,17 @@ pub(super) fn explain_with(
                 ErrorKind::InvalidInput | ErrorKind::NotADirectory => exit::USAGE,
                 _ => exit::UNAVAILABLE,
             };
-            Failure::new(code, format!("cannot {action} {file}: {}", sandbox::explain(&error)))
+            let is_of_other_user = error.kind() == ErrorKind::PermissionDenied && !medium::is_url(path);
+            let remedy = if is_of_other_user {
+                let user = rustix::process::geteuid().as_raw();
+                format!(
+                    "; run the command as the owner, or give it to this user with `chown -R {user} {}`",
+                    word(path)
+                )
+            } else {
+                String::new()
+            };
+            Failure::new(code, format!("cannot {action} {file}: {}{remedy}", sandbox::explain(&error)))
         }
         ArchiveError::Temporary(_) => Failure::unavailable(error.to_string()),
         ArchiveError::Damaged(damage @ Damage { intact_until_ms, .. }) => {

@@ -48,7 +48,13 @@ pub(super) fn run(path: &Path, json: bool) -> Result<u8, Failure> {
     let all = || backups.iter().chain(&lines);
     let bad_files: u64 = all().map(|finding| finding.bad_files).sum();
     let mut text = Vec::from_iter(all().map(|finding| printable(&finding.text, Keep::Lines)));
+    // No file names the base of a cluster that has been idle since, so its loss shows only in this way.
+    let lacks_base = archive.lines.last().is_some_and(|line| line.index.bases().next().is_none());
     text.push(match bad_files {
+        0 if lacks_base => format!(
+            "{}: the archive has no base; let `quorate backup --follow` run until it reports one",
+            path.display()
+        ),
         0 => format!("{}: all files are good", path.display()),
         _ => format!(
             "{}: {} cannot be used; put good copies in their place. The good backups, and the times after \
@@ -59,11 +65,15 @@ pub(super) fn run(path: &Path, json: bool) -> Result<u8, Failure> {
     });
     let values = |findings: &[Finding]| findings.iter().map(|it| it.value.clone()).collect::<Value>();
     let value = json!({
-        "good": bad_files == 0, "format": "directory", "backups": values(&backups), "lines": values(&lines),
-        "notes": [],
+        "good": bad_files == 0 && !lacks_base, "format": "directory", "backups": values(&backups),
+        "lines": values(&lines), "notes": [],
     });
     output::print(json, text.join("\n"), &value)?;
-    Ok(if bad_files == 0 { exit::OK } else { exit::DAMAGED })
+    Ok(match bad_files {
+        0 if lacks_base => exit::REFUSED,
+        0 => exit::OK,
+        _ => exit::DAMAGED,
+    })
 }
 
 /// Returns `None` if `--keep` has deleted the file since the listing.

@@ -13,7 +13,7 @@ pub(super) fn reason(cause: Cause) -> String {
         Cause::Late => {
             "no follower was at work; --before, history and undo still have the changes".to_owned()
         }
-        Cause::NoBase => "no base was complete yet".to_owned(),
+        Cause::NoBase => "there is no complete base before these changes".to_owned(),
         Cause::Missing(name) => format!("{name} is missing or damaged"),
     }
 }

@@ -109,6 +109,10 @@ struct State {
     new_base: Option<(String, Name)>,
     /// When the failure of each actor was reported.
     failures: BTreeMap<&'static str, Instant>,
+    /// The files that describe the archive and the line, by their paths. The keeper replaces those that are deleted.
+    descriptions: BTreeMap<String, Vec<u8>>,
+    /// Whether the reader takes points. The cluster may then have changes that it has not seen.
+    is_following: bool,
     is_stopping: bool,
     /// How the reader has ended.
     end: Option<Result<(), ArchiveError>>,
@@ -118,6 +122,11 @@ impl State {
     /// Returns the time up to which all changes can be restored, if this follower knows it.
     fn saved_ms(&self) -> Option<u64> {
         Some(self.uploaded_ms).filter(|uploaded_ms| self.has_base && *uploaded_ms > 0)
+    }
+
+    /// Whether the next point may be the last. Without a base, nothing could be restored from it.
+    fn may_stop(&self) -> bool {
+        self.is_stopping && self.has_base
     }
 }
 
@@ -198,13 +207,14 @@ impl Follower {
     }
 
     /// Waits until the follower has stopped, or has met an error that trying again cannot cure. A stop waits for the
-    /// store without a limit. Cancel-safe.
+    /// cluster and the store without a limit. Cancel-safe.
     pub(crate) async fn ended(&self) -> Result<(), ArchiveError> {
         self.0.until(|state| state.end.take()).await
     }
 
-    /// Whether changes were read that are not in the archive yet.
+    /// Whether the archive may lack changes that this follower should have saved.
     pub(crate) fn has_unsaved_changes(&self) -> bool {
-        !self.0.state.lock().outbox.is_empty()
+        let state = self.0.state.lock();
+        state.is_following || !state.outbox.is_empty()
     }
 }

@@ -105,6 +105,9 @@ fn at(line: &Line, unix_ms: u64) -> Result<Cut, ArchiveError> {
         revisions = cut_at(&next, &times_of(&next, &mut points)?, unix_ms + 1);
         cut_ms = unix_ms;
     } else if unix_ms > next.since_ms && next.follows_gap() {
+        if let Some(first) = line.index.bases().next().filter(|first| next.position() <= first.at) {
+            return Err(ArchiveError::TooEarly { first_ms: first.at.unix_ms });
+        }
         return Err(ArchiveError::InGap(Gap {
             from_ms: next.since_ms,
             to_ms: next.unix_ms,

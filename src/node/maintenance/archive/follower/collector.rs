@@ -189,7 +189,9 @@ impl Collector {
         let sum = Position::new(revisions, 0).sum;
         // Only a clock that was wrong goes back by more than a few seconds, and the points then follow it.
         let follows_clock = |last: Position| last.sum < sum && unix_ms + LATE_MS < self.looked_ms;
-        let unix_ms = if last.is_some_and(follows_clock) { unix_ms } else { unix_ms.max(self.looked_ms + 1) };
+        let known = if let Before::Gap(known) = self.before { Some(known) } else { last };
+        let unix_ms =
+            if known.is_some_and(follows_clock) { unix_ms } else { unix_ms.max(self.looked_ms + 1) };
         // Users have no times, but changes have.
         let since_ms = self.looked_ms.max(blocks.first_ms.filter(|_| !has_users).unwrap_or(0));
         let point = Point {

@@ -90,8 +90,16 @@ impl Keeper {
             self.line = Some(Line::unlisted(self.shared.store.clone(), head.line));
         }
         let keep_for = self.shared.settings.keep_for;
+        let shared = self.shared.clone();
+        let had_base = shared.state.lock().has_base;
         let needs_base = self.on_line(move |line| {
             line.list()?;
+            if had_base && line.index.bases().next().is_none() {
+                shared.fail(
+                    NAME,
+                    format!("{} has lost its bases, so no earlier time can be restored", line.place()),
+                );
+            }
             Ok(tidy::needs_base(&line.index, keep_for, followed_s))
         });
         // A base that keeps failing must not let small files pile up.
@@ -159,7 +167,13 @@ impl Keeper {
             return Ok(());
         }
         let name = Name::Base { at: head.position, followed_s };
+        let descriptions = self.shared.state.lock().descriptions.clone();
         let uploaded = self.on_line(move |line| {
+            for (file, content) in &descriptions {
+                if line.store.read_short(file)?.is_none() {
+                    line.store.write_bytes(file, content)?;
+                }
+            }
             let bytes = file.stream_position().map_err(ArchiveError::Temporary)?;
             file.rewind().map_err(ArchiveError::Temporary)?;
             let path = line.path(name);

@@ -33,7 +33,10 @@ pub(super) async fn run(shared: Arc<Shared>) {
     let end = loop {
         shared.change(|state| state.head = None);
         let result = work(&shared).await;
-        shared.change(|state| state.outbox.flush());
+        shared.change(|state| {
+            state.is_following = false;
+            state.outbox.flush();
+        });
         match result {
             Err(error) if is_fatal(&error) => break Err(error),
             Err(error) => shared.fail(NAME, error),
@@ -78,6 +81,7 @@ async fn work(shared: &Arc<Shared>) -> Result<(), ArchiveError> {
             () = stopping() => return Ok(()),
             reader = Reader::open(shared, &claimant) => reader?,
         };
+        shared.change(|state| state.is_following = true);
         reader.follow().await
     };
     tokio::select! {
@@ -97,7 +101,12 @@ async fn acquire(shared: &Arc<Shared>) -> Result<Claimant, ArchiveError> {
         None => {
             let proposal = format!("{:016x}", fastrand::u64(..));
             let id = offload(&shared.store, move |store| archive_id(&store, &proposal)).await?;
-            shared.change(|state| state.claimant.insert(Claimant::new(shared.client.clone(), &id)).clone())
+            // Any content will do, so a damaged file only begins a new line.
+            let claimant = Claimant::new(shared.client.clone(), &format!("{:016x}", xxh3_64(&id)));
+            shared.change(|state| {
+                state.descriptions.insert(ID.to_owned(), id);
+                state.claimant.insert(claimant).clone()
+            })
         }
     };
     let level = shared.client.await_cluster().await?.level;
@@ -124,19 +133,15 @@ async fn acquire(shared: &Arc<Shared>) -> Result<Claimant, ArchiveError> {
     }
 }
 
-/// Returns the ID of an archive. A new archive gets the `proposal`, unless another follower is faster.
-fn archive_id(store: &Arc<dyn Store>, proposal: &str) -> Result<String, ArchiveError> {
+/// Returns the content of the file [`ID`]. A new archive gets the `proposal`, unless another follower is faster.
+fn archive_id(store: &Arc<dyn Store>, proposal: &str) -> Result<Vec<u8>, ArchiveError> {
     // Some servers would create a mistyped bucket at the first write.
     store.list("").map_err(store.failure("list", ""))?;
-    let content = match store.read_short(ID)? {
-        Some(content) => content,
-        None => {
-            store.write_once(ID, proposal.as_bytes()).map_err(store.failure("write", ID))?;
-            store.read_short(ID)?.ok_or_else(|| store.failure("read", ID)(ErrorKind::NotFound.into()))?
-        }
-    };
-    // Any content will do, so a damaged file only begins a new line.
-    Ok(format!("{:016x}", xxh3_64(&content)))
+    if let Some(content) = store.read_short(ID)? {
+        return Ok(content);
+    }
+    store.write_once(ID, proposal.as_bytes()).map_err(store.failure("write", ID))?;
+    store.read_short(ID)?.ok_or_else(|| store.failure("read", ID)(ErrorKind::NotFound.into()))
 }
 
 /// Renews the claim until another follower has it. While the cluster does not answer, none can take it.
@@ -235,11 +240,21 @@ impl<'a> Reader<'a> {
             sleep(POINT_INTERVAL).await;
         };
         let Origin { digest, mut about, .. } = origin;
+        let describe = |line: &str, about: &About| {
+            let file = format!("{line}/{ABOUT}");
+            let content = serde_json::to_vec(about).expect("plain data can be serialized");
+            shared.change(|state| {
+                state.descriptions.retain(|file, _| file == ID);
+                state.descriptions.insert(file.clone(), content.clone());
+            });
+            (file, content)
+        };
         if is_known {
             let line = Line::unlisted(shared.store.clone(), claim.line);
             let (line, before) = offload(&shared.store, move |_| end_of(line)).await?;
             let collector = Collector::new(&shared.client, before, claim.saved_unix_ms.unwrap_or(0)).await?;
             if !line.index.names.is_empty() && collector.has_same_history().await? {
+                describe(&line.name, &about);
                 let others = lines.iter().filter(|name| **name != line.name).count();
                 (shared.report)(Event::Following { line: line.place(), is_new: false, others });
                 shared.change(|state| {
@@ -253,8 +268,7 @@ impl<'a> Reader<'a> {
             about.is_restored &= line.index.names.is_empty();
         }
         let line = lines::new_name(clock(&shared.client).await?);
-        let file = format!("{line}/{ABOUT}");
-        let about = serde_json::to_vec(&about).expect("plain data can be serialized");
+        let (file, about) = describe(&line, &about);
         offload(&shared.store, move |store| store.write_bytes(&file, &about)).await?;
         let noted = claimant.update(|claim| {
             claim.line.clone_from(&line);
@@ -277,7 +291,7 @@ impl<'a> Reader<'a> {
         let mut trusted = Some(Instant::now());
         loop {
             let began = Instant::now();
-            let is_last = self.shared.state.lock().is_stopping;
+            let is_last = self.shared.state.lock().may_stop();
             match self.step(trusted.is_some_and(|since| since.elapsed() < TRUSTED_PAUSE)).await {
                 Ok(false) => return Ok(()),
                 Ok(true) => {
@@ -294,12 +308,12 @@ impl<'a> Reader<'a> {
             if is_due && self.shared.change(|state| (state.outbox.flush(), !state.outbox.is_empty()).1) {
                 flushed = Some(began);
             }
-            if is_last {
+            if is_last && trusted.is_some() {
                 return Ok(());
             }
             tokio::select! {
                 biased;
-                () = self.shared.until(|state| state.is_stopping.then_some(())) => {}
+                () = self.shared.until(|state| state.may_stop().then_some(())), if !is_last => {}
                 () = sleep_until(began + if trusted.is_some() { pause } else { RETRY }) => {}
             }
         }
