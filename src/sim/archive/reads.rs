@@ -12,6 +12,7 @@ use super::states::{Division, State};
 use super::{
     CHANGES, CLAIM, Clocks, IN_GAP, INTACT, KEPT, LEASES, REFUSAL, Run, SECOND, TIME, failed, pause,
 };
+use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Lifetime, Range, Revision};
 use crate::node::maintenance::archive::{
@@ -249,8 +250,15 @@ impl Run {
     /// Waits until the archive has the final state of the cluster, and its claim says so.
     pub(super) async fn catch_up(&self) -> Result<(), Broken> {
         let client = self.operator().await;
+        let deadline = Instant::now() + RECOVERY;
         // It gets the right time, whatever the clocks have shown before.
-        self.put(&client, &["last".to_owned()], Lifetime::Forever, Vec::new()).await.map_err(failed)?;
+        while let Err(error) = self.put(&client, &["last".to_owned()], Lifetime::Forever, Vec::new()).await {
+            // A failure that was set for the next snapshot may strike only now. The disk counts as full for a while.
+            if !matches!(error, ClerkError::Limit { max: 0, .. }) || Instant::now() > deadline {
+                return Err(failed(error));
+            }
+            sleep(SECOND).await;
+        }
         sleep(Duration::from_millis(SHORT_TTL_MS) + SECOND).await;
         let quiet_ms = self.now_ms();
         let deadline = Instant::now() + RECOVERY;
