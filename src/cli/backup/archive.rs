@@ -104,14 +104,11 @@ pub(super) fn explain_with(
                 _ => exit::UNAVAILABLE,
             };
             let is_of_other_user = error.kind() == ErrorKind::PermissionDenied && !medium::is_url(path);
+            // Advice to take the files over would lock out a follower that is at work.
             let remedy = if is_of_other_user {
-                let user = rustix::process::geteuid().as_raw();
-                format!(
-                    "; run the command as the owner, or give it to this user with `chown -R {user} {}`",
-                    word(path)
-                )
+                "; use the account that runs the follower, which must own all files of the archive"
             } else {
-                String::new()
+                ""
             };
             Failure::new(code, format!("cannot {action} {file}: {}{remedy}", sandbox::explain(&error)))
         }

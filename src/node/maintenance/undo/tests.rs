@@ -83,6 +83,30 @@ async fn state_of(client: &Client, key: &'static str, now: usize) -> Option<(u8,
     })
 }
 
+fn pattern(text: &&'static str) -> Pattern {
+    Pattern::new(text.split('*').map(Bytes::from).collect())
+}
+
+/// Selects the changes below `a/` from the act at one time to the act at another.
+fn selection_of(
+    since_ms: u64,
+    until_ms: Option<u64>,
+    by: Option<usize>,
+    patterns: &[&'static str],
+) -> Selection {
+    let Range { start, end, .. } = Range::prefix("a/");
+    let request = Audit {
+        start,
+        end,
+        since_ms: Some(since_ms - 1000),
+        until_ms: until_ms.map(|until_ms| until_ms + 1000),
+        by: by.map(|by| USERS[by].to_owned()),
+        max_bytes: 300,
+        ..Audit::default()
+    };
+    Selection { request, patterns: patterns.iter().map(pattern).collect(), ..Selection::default() }
+}
+
 /// A change of a key: the number of the act, its user unless it is an expiry, and the new state.
 type Noted = (usize, Option<usize>, Option<State>);
 
@@ -279,19 +303,7 @@ proptest! {
 
             let now = acts.len();
             begin(&mut model, now).await;
-            let Range { start: first, end, .. } = Range::prefix("a/");
-            let request = Audit {
-                start: first,
-                end,
-                since_ms: Some(time_of(since) - 1000),
-                until_ms: until.map(|until| time_of(until) + 1000),
-                by: by.map(|by| USERS[by].to_owned()),
-                max_bytes: 300,
-                ..Audit::default()
-            };
-            let pattern = |text: &&'static str| Pattern::new(text.split('*').map(Bytes::from).collect());
-            let patterns = patterns.iter().map(pattern).collect();
-            let mut selection = Selection { request, patterns, ..Selection::default() };
+            let mut selection = selection_of(time_of(since), until.map(time_of), by, patterns);
             let (mut since, mut until, mut by, mut selected) = (since, until, by, selected.to_vec());
 
             // A compaction loses every change of its shard before it.

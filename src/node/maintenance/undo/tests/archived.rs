@@ -117,19 +117,7 @@ proptest! {
             let line = Archive::open(&store, None).and_then(|it| it.choose(&Target::Latest)).expect("it has a line");
             let mut archived = Archived::open(&clients[0], line).await.expect("it is of this cluster");
             let until = length.map(|length| since + length);
-            let Range { start: first, end, .. } = Range::prefix("a/");
-            let request = Audit {
-                start: first,
-                end,
-                since_ms: Some(time_of(since) - 1000),
-                until_ms: until.map(|until| time_of(until) + 1000),
-                by: by.map(|by| USERS[by].to_owned()),
-                max_bytes: 300,
-                ..Audit::default()
-            };
-            let pattern = |text: &&'static str| Pattern::new(text.split('*').map(Bytes::from).collect());
-            let patterns = patterns.iter().map(pattern).collect();
-            let mut selection = Selection { request, patterns, ..Selection::default() };
+            let mut selection = selection_of(time_of(since), until.map(time_of), by, patterns);
             let (mut since, mut until, mut by, mut selected) = (since, until, by, selected.to_vec());
             match naming {
                 Naming::Open => (selection.request.since_ms, since) = (None, 0),
