@@ -3,7 +3,7 @@
 #
 #   quorate   Three node processes (`quorate up`). A put is acknowledged when a majority has synced it to disk, and is
 #             applied exactly once, because each client has a session. Gets are linearizable. Load generator:
-#             `quorate bench --direct`, with all connections to the leader.
+#             `quorate bench`, which uses the client library.
 #   quorate-etcd
 #             The same with `etcd.address`, measured through etcd's API with the load generator of etcd.
 #   etcd      Three members. A put is acknowledged when a majority has synced it to disk. Gets are linearizable. Default
@@ -259,7 +259,7 @@ fill_quorate() {
 }
 
 load_quorate() { # op clients conns
-    run_load $((warmup + seconds + 30)) "$quorate" bench "$1" --config "$work/quorate.toml" --json --no-fill --direct \
+    run_load $((warmup + seconds + 30)) "$quorate" bench "$1" --config "$work/quorate.toml" --json --no-fill \
         --clients "$2" --conns "$3" --seconds "$seconds" --warmup "$warmup" --keys "$keys" --value-size "$value_size"
 }
 
