@@ -50,10 +50,12 @@ impl Machine {
     /// which takes less time than when they are executed one by one.
     #[doc(hidden)]
     pub fn prefetch<'a>(&self, ops: impl IntoIterator<Item = &'a Op>) {
+        let mut ops = ops.into_iter().peekable();
+        let is_get = matches!(ops.peek(), Some(Op::Get { .. }));
         // A conditional update names its key in both branches.
         let mut last = None;
-        let keys = ops.into_iter().map(|op| &op.key()[..]).filter(|key| last.replace(*key) != Some(*key));
-        self.rows.map().prefetch(keys);
+        let keys = ops.map(|op| &op.key()[..]).filter(|key| last.replace(*key) != Some(*key));
+        if is_get { self.rows.map().prefetch_values(keys) } else { self.rows.map().prefetch(keys) }
     }
 
     fn read_within(&self, op: &Op, steps: u64) -> Option<(Outcome, u64)> {

@@ -259,6 +259,12 @@ impl Row {
         record[0] ^ record.get(CACHE_LINE).unwrap_or(&0)
     }
 
+    /// Like [`touch`](Self::touch), for the next lines. The processor prefetches the rest of a long value by itself.
+    #[inline]
+    pub(super) fn touch_value(&self) -> u8 {
+        self.0.slice.iter().step_by(CACHE_LINE).skip(2).take(6).fold(0, |sum, byte| sum ^ byte)
+    }
+
     #[inline]
     pub(super) fn version(&self) -> Version {
         self.number(0)

@@ -37,6 +37,21 @@ fn a_finished_snapshot_survives_a_power_loss() {
 }
 
 #[test]
+fn chunks_of_any_size_are_read_back_from_a_real_disk() {
+    let directory = tempfile::tempdir().expect("a temporary directory");
+    let disk = Arc::new(crate::RealDisk::open(directory.path()).expect("a free directory"));
+    let store = SnapshotStore::open(disk, None).expect("a directory that opens");
+    let sizes = [1, (1 << 20) - 1, 0, 1 << 20, (3 << 20) + 5, 4096];
+    let chunks = sizes.map(|size| Vec::from_iter((0..size).map(|at| ((at + size) % 251) as u8)));
+    let mark = written(&store, 9, &chunks.each_ref().map(Vec::as_slice));
+    let reader = store.read(&mark).expect("complete");
+    assert_eq!(reader.chunk_count() as usize, chunks.len());
+    for (number, chunk) in (0..).zip(chunks) {
+        assert!(reader.chunk(number).expect("verified") == chunk, "chunk {number}");
+    }
+}
+
+#[test]
 fn an_unfinished_snapshot_leaves_nothing() {
     let disk = Arc::new(SimDisk::new(1));
     let mut writer = store(&disk).create(meta(1)).expect("enough space");

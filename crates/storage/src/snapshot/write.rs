@@ -5,11 +5,12 @@ use std::time::{Duration, Instant};
 use super::format::{self, MAX_CHUNK, Summary};
 use super::{SnapshotStore, complete_name, stem};
 use crate::error::StorageError;
+use crate::real::DIRECT_ALIGN;
 use crate::segment::discard;
 use quorate_logic::raft::entry::{SnapshotMark, SnapshotMeta};
 
-/// Bytes to write between syncs. One large sync at the end would delay the log by a tenth of a second.
-const SYNC_EVERY: u64 = 1 << 20;
+/// The bytes that are made durable at a time. One large sync at the end would delay the log by a tenth of a second.
+const PIECE_BYTES: usize = 1 << 20;
 
 /// A chunk takes longer while the processors or the disk are busy, and then so does the pause after it.
 const PAUSE_PER_WORK: u32 = 2;
@@ -23,10 +24,11 @@ pub struct SnapshotWriter {
     name: String,
     /// Whether the file has its final name.
     published: bool,
+    /// The bytes that are in the file.
     offset: u64,
-    unsynced: u64,
-    /// A received snapshot is loaded next. Most others are replaced unread, and it takes less time to use a few pages
-    /// of the cache again and again than to get new ones for all of the file.
+    /// The bytes that follow them.
+    piece: Piece,
+    /// A received snapshot is loaded next. Most others are replaced unread, so they bypass the page cache.
     stays_cached: bool,
     /// Covers the header and all stored chunks.
     summary: Summary,
@@ -36,6 +38,37 @@ pub struct SnapshotWriter {
     due: Instant,
     /// When the last pause ended.
     resumed: Instant,
+}
+
+/// A buffer for [`PIECE_BYTES`] that is aligned for a direct write.
+struct Piece {
+    memory: Vec<u8>,
+    start: usize,
+}
+
+impl Piece {
+    fn new() -> Piece {
+        let mut memory: Vec<u8> = Vec::with_capacity(DIRECT_ALIGN + PIECE_BYTES);
+        let address = memory.as_ptr().addr();
+        let start = address.next_multiple_of(DIRECT_ALIGN) - address;
+        memory.resize(start, 0);
+        Piece { memory, start }
+    }
+
+    fn bytes(&self) -> &[u8] {
+        &self.memory[self.start..]
+    }
+
+    /// Appends as much as fits, and returns the rest.
+    fn fill<'a>(&mut self, bytes: &'a [u8]) -> &'a [u8] {
+        let (taken, rest) = bytes.split_at(bytes.len().min(PIECE_BYTES - self.bytes().len()));
+        self.memory.extend_from_slice(taken);
+        rest
+    }
+
+    fn clear(&mut self) {
+        self.memory.truncate(self.start);
+    }
 }
 
 impl SnapshotWriter {
@@ -53,23 +86,22 @@ impl SnapshotWriter {
             discard(&*disk, &name)?;
         }
         let header = format::encode_header(&meta);
-        let offset = header.len() as u64;
-        let of_write = |error| StorageError::of_write("create", &name, offset, &error);
-        disk.create(&name).map_err(of_write)?;
-        let writer = SnapshotWriter {
+        disk.create(&name)
+            .map_err(|error| StorageError::of_write("create", &name, header.len() as u64, &error))?;
+        let mut writer = SnapshotWriter {
             store,
             meta,
-            name: name.clone(),
+            name,
             published: false,
-            offset,
-            unsynced: 0,
+            offset: 0,
+            piece: Piece::new(),
             stays_cached: is_received,
             summary: Summary::new(&header),
             urgency: 1.0,
             due: Instant::now(),
             resumed: Instant::now(),
         };
-        disk.write(&name, 0, &header).map_err(of_write)?;
+        writer.append(&header)?;
         Ok(writer)
     }
 
@@ -83,7 +115,7 @@ impl SnapshotWriter {
     pub fn push(&mut self, chunk: &[u8]) -> Result<(), StorageError> {
         assert!(chunk.len() <= MAX_CHUNK, "a snapshot chunk must be at most 64 MiB");
         let header = format::encode_chunk_header(self.summary.count, chunk);
-        let result = self.write(&header).and_then(|()| self.write(chunk)).map(|()| self.summary.add(&header));
+        let result = self.write(&[&header, chunk]).map(|()| self.summary.add(&header));
         self.keep_to_rate(chunk.len());
         result
     }
@@ -98,24 +130,38 @@ impl SnapshotWriter {
         if let Err(reason) = format::verify_chunk(stored, number) {
             return Err(StorageError::Refused(format!("refused chunk {number} of {}: {reason}", self.name)));
         }
-        self.write(stored)?;
+        self.write(&[stored])?;
         self.summary.add(stored);
         Ok(())
     }
 
-    fn write(&mut self, bytes: &[u8]) -> Result<(), StorageError> {
-        self.store.ensure_space(&self.name, bytes.len() as u64)?;
-        let of_write = |error| StorageError::of_write("write", &self.name, bytes.len() as u64, &error);
-        self.store.disk.write(&self.name, self.offset, bytes).map_err(of_write)?;
-        self.offset += bytes.len() as u64;
-        self.unsynced += bytes.len() as u64;
-        if self.unsynced >= SYNC_EVERY {
-            self.store.disk.sync(&self.name).map_err(of_write)?;
-            self.unsynced = 0;
-            if !self.stays_cached {
-                self.store.disk.evict(&self.name).map_err(of_write)?;
+    fn write(&mut self, parts: &[&[u8]]) -> Result<(), StorageError> {
+        let unwritten = self.piece.bytes().len() + parts.iter().map(|part| part.len()).sum::<usize>();
+        self.store.ensure_space(&self.name, unwritten as u64)?;
+        parts.iter().try_for_each(|part| self.append(part))
+    }
+
+    fn append(&mut self, mut bytes: &[u8]) -> Result<(), StorageError> {
+        while !bytes.is_empty() {
+            bytes = self.piece.fill(bytes);
+            if self.piece.bytes().len() == PIECE_BYTES {
+                self.write_piece()?;
             }
         }
+        Ok(())
+    }
+
+    fn write_piece(&mut self) -> Result<(), StorageError> {
+        let (disk, name, bytes) = (&self.store.disk, &self.name, self.piece.bytes());
+        let written = if self.stays_cached {
+            disk.write(name, self.offset, bytes).and_then(|()| disk.sync(name))
+        } else {
+            // A file system without direct writes has used the cache.
+            disk.write_durable(name, self.offset, bytes).and_then(|()| disk.evict(name))
+        };
+        written.map_err(|error| StorageError::of_write("write", name, bytes.len() as u64, &error))?;
+        self.offset += bytes.len() as u64;
+        self.piece.clear();
         Ok(())
     }
 
@@ -145,8 +191,11 @@ impl SnapshotWriter {
         if self.summary.count == 0 {
             self.push(&[])?;
         }
-        self.write(&self.summary.encode())?;
+        self.write(&[&self.summary.encode()])?;
         let disk = &self.store.disk;
+        let rest = self.piece.bytes();
+        disk.write(&self.name, self.offset, rest)
+            .map_err(|error| StorageError::of_write("write", &self.name, rest.len() as u64, &error))?;
         let digest = self.summary.digest();
         let name = complete_name(&self.meta, digest);
         // The contents are durable before the name, and the name before the log refers to it. So no crash leaves a

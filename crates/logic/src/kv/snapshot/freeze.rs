@@ -1,8 +1,10 @@
 //! Takes and encodes snapshots.
 
+use std::hint::black_box;
 use std::iter;
 use std::sync::Arc;
 
+use arrayvec::ArrayVec;
 use xxhash_rust::xxh3::{Xxh3, xxh3_64};
 
 use super::{
@@ -11,6 +13,7 @@ use super::{
 };
 use crate::clients::ClientLoad;
 use crate::ids::Index;
+use crate::kv::PREFETCH_KEYS;
 use crate::kv::history::History;
 use crate::kv::holdings::Holdings;
 use crate::kv::journal::{Change, State};
@@ -217,7 +220,12 @@ impl Frozen {
         let lineage =
             self.lineage.iter().map(|it| rmp_serde::to_vec_named(it).expect("a lineage is plain data"));
         let mut last: Option<&Mark> = None;
-        let changes = self.history.journal().changes.iter().flat_map(move |change| {
+        let journal = &self.history.journal().changes;
+        let old_rows = journal.iter().map(|change| match &change.old {
+            State::Whole(row) | State::Prefix(row, _) => Some(row),
+            State::Absent => None,
+        });
+        let changes = prefetching(journal.iter(), old_rows).flat_map(move |change| {
             let is_same = *last.replace(&change.mark).unwrap_or(&Mark::default()) == change.mark;
             (!is_same).then_some(Item::Label(&change.mark)).into_iter().chain([Item::Change(change)])
         });
@@ -229,7 +237,7 @@ impl Frozen {
             .chain(self.has_succession().then(|| encoded(SUCCESSION, put_succession)))
             .chain(self.transactions.items().map(|body| Item::Encoded(TXN, body)))
             .chain(leases)
-            .chain(self.rows.values().map(Item::Record))
+            .chain(prefetching(self.rows.values(), self.rows.values().map(Some)).map(Item::Record))
             .chain(changes)
             .chain(iter::once_with(|| Item::Encoded(END, self.hash().to_bytes().into())))
     }
@@ -260,6 +268,22 @@ impl Frozen {
             Some(chunk)
         })
     }
+}
+
+/// Returns `items`, and loads the record of each, which `rows` yields, a little earlier. Records are scattered over the
+/// memory, and the processor fetches a group of them almost as quickly as one.
+fn prefetching<'a, T>(
+    items: impl Iterator<Item = T>,
+    mut rows: impl Iterator<Item = Option<&'a Row>>,
+) -> impl Iterator<Item = T> {
+    items.enumerate().map(move |(number, item)| {
+        if number % PREFETCH_KEYS == 0 {
+            let group: ArrayVec<&Row, PREFETCH_KEYS> = rows.by_ref().take(PREFETCH_KEYS).flatten().collect();
+            black_box(group.iter().fold(0, |sum, row| sum ^ row.touch()));
+            black_box(group.iter().fold(0, |sum, row| sum ^ row.touch_value()));
+        }
+        item
+    })
 }
 
 /// An item of a snapshot.

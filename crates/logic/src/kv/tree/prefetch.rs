@@ -23,6 +23,13 @@ impl Tree {
         black_box(self.candidates(keys).iter().fold(0, |sum, row| sum ^ row.touch()));
     }
 
+    /// Like [`prefetch`](Self::prefetch), and also loads the beginnings of the values.
+    pub(in crate::kv) fn prefetch_values<'a>(&self, keys: impl Iterator<Item = &'a [u8]>) {
+        let rows = self.candidates(keys);
+        black_box(rows.iter().fold(0, |sum, row| sum ^ row.touch()));
+        black_box(rows.iter().fold(0, |sum, row| sum ^ row.touch_value()));
+    }
+
     /// Returns the record that each lookup will compare with its key first, without reading it.
     pub(super) fn candidates<'a>(
         &self,
