@@ -4,9 +4,13 @@
 //! then spends its time merging them with their neighbours. Large blocks are the buffers of jobs and connections, whose
 //! budgets rely on memory going back to the system as soon as it is freed, which mimalloc delays.
 
+mod recent;
+
 use std::alloc::{GlobalAlloc, Layout, System};
 
 use mimalloc::MiMalloc;
+
+use self::recent::Class;
 
 const MAX_SMALL_BYTES: usize = 8 << 10;
 
@@ -14,6 +18,7 @@ pub struct BySize;
 
 /// Returns the pages of the calling thread that have no more blocks to the system.
 pub fn collect() {
+    recent::release();
     mimalloc::collect(true);
 }
 
@@ -21,42 +26,52 @@ fn is_small(size: usize) -> bool {
     size <= MAX_SMALL_BYTES
 }
 
-// SAFETY: the size of a block selects its allocator, and callers pass the current size with each block. So every block
-// returns to the allocator that it came from, with the caller's guarantees.
+// SAFETY: the layout of a block selects its allocator, and callers pass the current layout with each block. So every
+// block returns to the allocator that it came from, with the caller's guarantees.
 unsafe impl GlobalAlloc for BySize {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
-        unsafe { if is_small(layout.size()) { MiMalloc.alloc(layout) } else { System.alloc(layout) } }
-    }
-
-    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
-        unsafe {
-            if is_small(layout.size()) { MiMalloc.alloc_zeroed(layout) } else { System.alloc_zeroed(layout) }
+        match Class::of(layout) {
+            Some(class) => class.allocate(),
+            None if is_small(layout.size()) => unsafe { MiMalloc.alloc(layout) },
+            None => unsafe { System.alloc(layout) },
         }
     }
 
+    unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
+        if !is_small(layout.size()) {
+            return unsafe { System.alloc_zeroed(layout) };
+        }
+        let block = unsafe { self.alloc(layout) };
+        if !block.is_null() {
+            unsafe { block.write_bytes(0, layout.size()) };
+        }
+        block
+    }
+
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        unsafe {
-            if is_small(layout.size()) {
-                MiMalloc.dealloc(block, layout)
-            } else {
-                System.dealloc(block, layout)
-            }
+        match Class::of(layout) {
+            Some(class) => unsafe { class.free(block) },
+            None if is_small(layout.size()) => unsafe { MiMalloc.dealloc(block, layout) },
+            None => unsafe { System.dealloc(block, layout) },
         }
     }
 
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, size: usize) -> *mut u8 {
-        match (is_small(layout.size()), is_small(size)) {
-            (true, true) => unsafe { MiMalloc.realloc(block, layout, size) },
-            (false, false) => unsafe { System.realloc(block, layout, size) },
-            // SAFETY: the caller guarantees that the new size is valid for the alignment.
-            _ => unsafe {
-                let moved = self.alloc(Layout::from_size_align_unchecked(size, layout.align()));
-                if !moved.is_null() {
-                    moved.copy_from_nonoverlapping(block, size.min(layout.size()));
-                    self.dealloc(block, layout);
-                }
-                moved
-            },
+        if !is_small(layout.size()) && !is_small(size) {
+            return unsafe { System.realloc(block, layout, size) };
+        }
+        // SAFETY: the caller guarantees that the new size is valid for the alignment.
+        let new = unsafe { Layout::from_size_align_unchecked(size, layout.align()) };
+        if Class::of(layout).is_some_and(|class| Class::of(new) == Some(class)) {
+            return block;
+        }
+        unsafe {
+            let moved = self.alloc(new);
+            if !moved.is_null() {
+                moved.copy_from_nonoverlapping(block, size.min(layout.size()));
+                self.dealloc(block, layout);
+            }
+            moved
         }
     }
 }
@@ -69,7 +84,9 @@ mod tests {
     fn a_block_keeps_its_content_when_it_changes_the_allocator() {
         let content = |length: usize| (0..length).map(|at| (at % 251) as u8);
         let mut block: Vec<u8> = Vec::new();
-        for length in [1, MAX_SMALL_BYTES, MAX_SMALL_BYTES + 1, 1 << 20, MAX_SMALL_BYTES, 1 << 20, 7] {
+        for length in
+            [1, 130, 150, 1000, MAX_SMALL_BYTES, MAX_SMALL_BYTES + 1, 1 << 20, MAX_SMALL_BYTES, 1 << 20, 7]
+        {
             block.truncate(length);
             block.reserve_exact(length - block.len());
             block.extend(content(length).skip(block.len()));
