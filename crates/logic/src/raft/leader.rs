@@ -1,6 +1,7 @@
 //! The leader: appends proposals, replicates and commits them (paper, sections 5.3 and 5.4.2), answers reads, and
 //! steps down if it loses contact with a quorum (dissertation, section 6.2).
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
@@ -32,8 +33,10 @@ pub(super) struct LeaderState {
     pub reads: Reads,
     /// Whether to send a heartbeat to all members.
     heartbeat_due: bool,
-    /// Whether reads wait for that heartbeat.
-    is_heartbeat_urgent: bool,
+    /// Whether a round has just started that reads wait for.
+    has_new_reads: bool,
+    /// The last round that was sent to all members.
+    round_sent_to_all: u64,
     heartbeat_at: Duration,
     /// When to send the commit index to the followers that lack it.
     announce_at: Option<Duration>,
@@ -98,9 +101,32 @@ impl LeaderState {
 
     pub fn next_timer(&self) -> Duration {
         let transfer_ends_at = self.transfer.as_ref().map(|transfer| transfer.deadline);
-        [transfer_ends_at, self.announce_at].into_iter().flatten().fold(self.heartbeat_at, Duration::min)
+        let others = [transfer_ends_at, self.announce_at, self.ask_all_at()];
+        others.into_iter().flatten().fold(self.heartbeat_at, Duration::min)
+    }
+
+    /// Returns when all members are asked to confirm the reads that still wait for the quickest ones.
+    fn ask_all_at(&self) -> Option<Duration> {
+        Some(self.reads.first_start_after(self.round_sent_to_all)?.saturating_add(QUICKEST_PATIENCE))
+    }
+
+    /// Returns the last rank that a quorum needs, if the leader and the quickest followers form it.
+    fn rank_of_quickest_quorum(&self, membership: &Membership) -> Option<Rank> {
+        let own = (u64::MAX, Reverse(Duration::ZERO), NodeId(0));
+        quorum::reached(membership, |node| self.progress.get(&node).map_or(own, |it| rank(node, it)))
     }
 }
+
+/// Orders the followers by how quickly they answer: by the last round that they have confirmed, and then by when.
+type Rank = (u64, Reverse<Duration>, NodeId);
+
+fn rank(node: NodeId, progress: &Progress) -> Rank {
+    (progress.round, Reverse(progress.round_at), node)
+}
+
+/// A round for reads needs only a quorum, so it goes to the quickest followers, and to the others after this time. Each
+/// regular heartbeat goes to all, and shows again which are the quickest.
+const QUICKEST_PATIENCE: Duration = Duration::from_millis(3);
 
 /// After this many heartbeats with nothing else to do, the shard is idle and heartbeats become less frequent. By then
 /// all followers know that everything is committed.
@@ -305,7 +331,10 @@ impl Raft {
         }
         // A rejection counts as well: the follower has accepted this replica as the leader of the term.
         progress.heard(self.now);
-        progress.round = progress.round.max(round);
+        if round > progress.round {
+            progress.round = round;
+            progress.round_at = self.now;
+        }
         if let Some(transfer) = &mut leading.transfer {
             let deadline = self.now.saturating_add(self.config.timeouts.leadership_transfer);
             transfer.note_reply(from, progress.matched > matched_before, round, deadline);
@@ -477,9 +506,8 @@ impl Raft {
             reads.answer_lease_reads(trusts_lease.then_some(now), commit, &mut self.output.reads);
             // Only a round that starts after a read has arrived proves that no later leader existed at that time
             // (dissertation, section 6.4).
-            leading.is_heartbeat_urgent = reads.needs_round();
-            leading.heartbeat_due |= leading.is_heartbeat_urgent;
-            if leading.heartbeat_due {
+            leading.has_new_reads = reads.needs_round();
+            if leading.heartbeat_due || leading.has_new_reads {
                 reads.start_round(now, commit);
             }
         }
@@ -493,7 +521,16 @@ impl Raft {
     fn broadcast(&mut self) {
         let State::Leader(leading) = &mut self.state else { return };
         let heartbeat_due = std::mem::take(&mut leading.heartbeat_due);
-        let is_urgent = std::mem::take(&mut leading.is_heartbeat_urgent);
+        let has_new_reads = std::mem::take(&mut leading.has_new_reads);
+        // Only a caller that announces commits sets timers of a few milliseconds.
+        let asks_all = (has_new_reads && (heartbeat_due || self.announce_delay.is_none()))
+            || leading.ask_all_at().is_some_and(|at| at <= self.now);
+        if asks_all {
+            leading.round_sent_to_all = leading.reads.round();
+        }
+        let round = leading.reads.round();
+        let least_rank =
+            has_new_reads.then(|| leading.rank_of_quickest_quorum(self.history.current())).flatten();
         // While proposals are rare, no append will carry the commit index in time, and the timer would cost a wake-up.
         let is_quiet = self.announce_delay.is_some_and(|delay| leading.proposal_gap > 2 * delay);
         let is_announcing = leading.announce_at.take_if(|at| *at <= self.now).is_some() || is_quiet;
@@ -504,8 +541,11 @@ impl Raft {
         // Taken out while the messages are created from the rest of the state.
         let mut followers = std::mem::take(&mut leading.progress);
         for (node, progress) in &mut followers {
-            let heartbeat_due = heartbeat_due && (is_urgent || !self.can_spare_heartbeat(progress));
-            self.replicate(*node, progress, heartbeat_due || (is_announcing && lacks_commit(progress)));
+            let is_quick = least_rank.is_some_and(|least| rank(*node, progress) >= least);
+            let is_due = (heartbeat_due && !self.can_spare_heartbeat(progress))
+                || ((asks_all || is_quick) && progress.round_sent < round)
+                || (is_announcing && lacks_commit(progress));
+            self.replicate(*node, progress, is_due);
         }
         if let State::Leader(leading) = &mut self.state {
             leading.announce_at = match self.announce_delay {

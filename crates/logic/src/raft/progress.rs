@@ -27,6 +27,8 @@ pub(super) struct Progress {
     pub mode: Mode,
     /// The highest heartbeat round that the follower has confirmed.
     pub round: u64,
+    /// When it has confirmed that round.
+    pub round_at: Duration,
     /// The commit index in the last append to the follower.
     pub commit_sent: Index,
     /// The heartbeat round in that append, and when it was sent.
@@ -178,6 +180,7 @@ impl Progress {
             next,
             mode: Mode::Probe { waiting: false },
             round: 0,
+            round_at: now,
             commit_sent: 0,
             contact: now,
             round_sent: 0,

@@ -86,6 +86,12 @@ impl Reads {
         self.latest.id()
     }
 
+    /// Returns when the first round after this one has started that reads still wait for.
+    pub fn first_start_after(&self, round: u64) -> Option<Duration> {
+        let later = self.rounds.range(self.rounds.partition_point(|it| it.id <= round)..);
+        later.filter(|it| !it.reads.is_empty()).map(|it| it.sent_at).next()
+    }
+
     /// Whether reads are waiting for a new round.
     pub fn needs_round(&self) -> bool {
         !self.waiting.is_empty()

@@ -156,6 +156,60 @@ fn rare_proposals_are_announced_at_once_and_replace_heartbeats() {
 }
 
 #[test]
+fn a_read_asks_the_quickest_follower_and_the_other_only_if_that_is_late() {
+    let mut raft = start(restored(0, None, Vec::new())).expect("valid state");
+    raft.announce_commits(Duration::from_millis(1));
+    lead(&mut raft);
+    acknowledge(2, &mut raft, 1);
+    acknowledge(3, &mut raft, 1);
+    let asked = |output: Output| {
+        Vec::from_iter(output.send.iter().map(|envelope| match envelope.body {
+            Message::Append { round, .. } => (envelope.to.0, round),
+            _ => panic!("{envelope:?}"),
+        }))
+    };
+    let wait = |raft: &mut Raft, ms| asked(drive(raft, Input::Tick { elapsed: Duration::from_millis(ms) }));
+    let read = |raft: &mut Raft, id| asked(drive(raft, Input::Read { id, lease: false }));
+    let confirm = |raft: &mut Raft, (node, round)| {
+        let reply = Message::AppendReply { outcome: AppendOutcome::Accepted { matched: 1 }, round };
+        drive(raft, from(node, raft.term(), reply)).reads
+    };
+    for quickest in [2, 3, 2] {
+        let mut heartbeats = wait(&mut raft, 60);
+        assert_eq!(heartbeats.len(), 2);
+        heartbeats.sort_by_key(|(node, _)| *node != quickest);
+        for heartbeat in heartbeats {
+            confirm(&mut raft, heartbeat);
+            wait(&mut raft, 1);
+        }
+        let [request] = read(&mut raft, 1)[..] else { panic!("one follower completes the quorum") };
+        assert_eq!(request.0, quickest);
+        assert_eq!(confirm(&mut raft, request), [(1, 1)]);
+        assert_eq!(wait(&mut raft, 10), []);
+    }
+    let [(2, round)] = read(&mut raft, 2)[..] else { panic!("n2 was the quickest") };
+    assert_eq!(raft.until_timer(), Duration::from_millis(3));
+    assert_eq!((wait(&mut raft, 2), wait(&mut raft, 1)), (vec![], vec![(3, round)]));
+    assert!(raft.until_timer() > Duration::from_millis(3), "all were asked");
+    assert_eq!(confirm(&mut raft, (3, round)), [(2, 1)]);
+    assert!(matches!(read(&mut raft, 3)[..], [(3, _)]), "only one read waits for the silent follower");
+}
+
+#[test]
+fn a_leader_without_answers_outlasts_a_long_election_timeout_only_briefly() {
+    for (timeout_ms, lasts_ms) in [(100, 200), (300, 600), (1000, 1300), (8000, 8300)] {
+        let timeouts = Timeouts::new(Duration::from_millis(timeout_ms));
+        let config = Config { timeouts, ..Config::new(SHARD, NodeId(1), 1) };
+        let mut raft = Raft::new(config, restored(0, None, Vec::new())).expect("valid state");
+        lead(&mut raft);
+        drive(&mut raft, Input::Tick { elapsed: Duration::from_millis(lasts_ms - 1) });
+        assert_eq!(raft.role(), Role::Leader, "{timeout_ms}");
+        drive(&mut raft, Input::Tick { elapsed: Duration::from_millis(1) });
+        assert_ne!(raft.role(), Role::Leader, "{timeout_ms}");
+    }
+}
+
+#[test]
 fn only_a_follower_with_a_backlog_gets_fewer_heartbeats_and_no_read_waits_for_that() {
     let mut raft = start(restored(0, None, Vec::new())).expect("valid state");
     lead(&mut raft);

@@ -10,6 +10,9 @@ const MAX_IDLE_HEARTBEAT: Duration = Duration::from_secs(1);
 /// The time before the first election of a new shard, unless the election timeout is shorter.
 const FIRST_ELECTION: Range<Duration> = Duration::from_millis(300)..Duration::from_millis(600);
 
+/// The longest time for which a leader without answers outlasts the election timeout.
+const MAX_QUORUM_GRACE: Duration = Duration::from_millis(300);
+
 /// A healthy disk can take this long for one write.
 const MIN_DISK_STALL: Duration = Duration::from_secs(5);
 
@@ -32,7 +35,8 @@ pub struct Timeouts {
     /// `0.9 t`: how long after the start of a confirmed heartbeat round the leader may answer lease reads without
     /// another round. Shorter than `leader_contact`, which protects the lease, because clocks drift.
     pub lease: Duration,
-    /// `2t`: a leader that does not hear from a quorum for this time steps down.
+    /// `2t`, but at most `t` and 300 ms: a leader that does not hear from a quorum for this time steps down. If its
+    /// followers still hear it, the shard stands still until then.
     pub quorum_contact: Duration,
     /// `2t`: a follower that has not answered for this time is considered unreachable. It is sent no snapshot, and does
     /// not become a voter or the leader.
@@ -66,7 +70,7 @@ impl Timeouts {
             election: shortest..longest,
             leader_contact: shortest,
             lease: shortest / 10 * 9,
-            quorum_contact: longest,
+            quorum_contact: shortest + shortest.min(MAX_QUORUM_GRACE),
             follower_contact: longest,
             snapshot_retry: longest,
             leadership_transfer: longest,
