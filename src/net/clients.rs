@@ -250,7 +250,9 @@ impl Visit {
     /// Returns the account for a request of this connection.
     pub(crate) fn account(&self, principal: &Principal) -> Arc<Account> {
         let mut connection = self.connection.lock();
-        if connection.account.name.user != user_of(principal) {
+        let (before, now) = (connection.account.name.user.as_str(), user_of(principal));
+        // glibc's `memcmp` takes a hundred nanoseconds for empty strings, whose pointers lead nowhere.
+        if !(before.is_empty() && now.is_empty()) && before != now {
             *connection =
                 self.clients.account(principal, self.host()).hold(Holding::Connections, connection.count);
         }

@@ -152,10 +152,7 @@ impl<'a> Gate<'a> {
     fn refresh(&mut self, rights: &Rights) {
         self.account.take();
         let principal = self.principal();
-        let is_unlimited = rights.decide(&principal, Need::Operate).is_ok();
-        // No user has the empty name, so the answers show nothing that only users may see.
-        let name = principal.login().map_or_else(|| "".into(), |login| login.name.clone());
-        self.limited_to = if is_unlimited { None } else { Some(name) };
+        self.limited_to = limited_to(&principal, rights);
         let is_visiting_user = self.login.is_none() && principal.login().is_some();
         let grounds = self.router.grounds(principal, rights, self.map_within(), is_visiting_user);
         self.outbound = self.outbound.on_grounds(grounds);
@@ -350,6 +347,13 @@ impl<'a> Gate<'a> {
         }
         Err(Rejection::Answer(refusal.into()))
     }
+}
+
+/// Returns the name for [`Responder::user`].
+pub(super) fn limited_to(principal: &Principal, rights: &Rights) -> Option<Arc<str>> {
+    let is_limited = rights.decide(principal, Need::Operate).is_err();
+    // No user has the empty name, so the answers show nothing that only users may see.
+    is_limited.then(|| principal.login().map_or_else(Arc::default, |login| login.name.clone()))
 }
 
 fn asks_for_status(request: &Request, rights: &Rights) -> bool {

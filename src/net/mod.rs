@@ -23,7 +23,8 @@
 //!   `admission`: which requests a user may make. `translator`: serves clients that use another encoding.
 //!   `clients`: what each client uses.
 //! * `trust`: whether the nodes' data is sound. `health`: whether they work. `modes`: which stores take no writes.
-//! * `local`: the connection of a client to the node in its own process. `etcd`: the port for clients of etcd.
+//! * `local`: the connection of a client to the node in its own process. `shortcut`: the path of a port's short reads
+//!   to the replica on its node. `etcd`: the port for clients of etcd.
 //! * `exchange`: messages before the nodes run. `latecomer`: answers a member of etcd that has missed the takeover.
 //! * `wrong_port`: answers a native client at an HTTP port.
 //!
@@ -86,6 +87,8 @@ pub mod router;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod serve;
 mod settings;
+#[cfg(feature = "server")]
+pub(crate) mod shortcut;
 pub mod tls;
 pub(crate) mod token_file;
 pub(crate) mod traffic;

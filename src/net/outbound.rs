@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use thiserror::Error;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, oneshot};
 
 use super::budget::Share;
 use super::clients::{Account, Ticket};
@@ -61,7 +61,11 @@ pub struct Outbound {
     grounds: Option<Arc<Grounds>>,
     /// If it is for the response to one request of a client, the ticket of that request.
     ticket: Option<Arc<Ticket>>,
+    /// If a task of this process waits for that response, the channel that takes the place of the queue.
+    waiter: Option<Arc<Waiter>>,
 }
+
+type Waiter = Mutex<Option<oneshot::Sender<Result<Answer, ServerError>>>>;
 
 #[derive(Default)]
 struct Shared {
@@ -104,7 +108,7 @@ impl Outbound {
     pub fn new(settings: &NetSettings, connected: bool) -> Self {
         let state = Mutex::new(State { connected, ..State::default() });
         let shared = Shared { settings: settings.clone(), state, ..Shared::default() };
-        Outbound { shared: Arc::new(shared), grounds: None, ticket: None }
+        Outbound { shared: Arc::new(shared), grounds: None, ticket: None, waiter: None }
     }
 
     /// Makes the queued responses count for a budget.
@@ -124,12 +128,24 @@ impl Outbound {
 
     /// Returns a clone for the responses to requests that were allowed on these grounds.
     pub(super) fn on_grounds(&self, grounds: Arc<Grounds>) -> Outbound {
-        Outbound { shared: self.shared.clone(), grounds: Some(grounds), ticket: None }
+        Outbound { shared: self.shared.clone(), grounds: Some(grounds), ticket: None, waiter: None }
     }
 
     /// Returns a clone for the response that ends a ticket.
     pub(super) fn with_ticket(&self, ticket: Option<Arc<Ticket>>) -> Outbound {
-        Outbound { shared: self.shared.clone(), grounds: self.grounds.clone(), ticket }
+        Outbound { shared: self.shared.clone(), grounds: self.grounds.clone(), ticket, waiter: None }
+    }
+
+    /// Returns a clone for one response, which is passed to `waiter` instead of being queued.
+    #[cfg(feature = "server")]
+    pub(super) fn for_waiter(
+        &self,
+        grounds: Arc<Grounds>,
+        ticket: Option<Arc<Ticket>>,
+        waiter: oneshot::Sender<Result<Answer, ServerError>>,
+    ) -> Outbound {
+        let waiter = Some(Arc::new(Mutex::new(Some(waiter))));
+        Outbound { shared: self.shared.clone(), grounds: Some(grounds), ticket, waiter }
     }
 
     /// Returns when the request of this ticket has arrived.
@@ -172,6 +188,11 @@ impl Outbound {
             let Packet::Response(response) = &packet else { return Err(SendError::TooLarge) };
             packet = Packet::Response(too_large(response, self.shared.settings.max_frame));
             cost = packet.cost();
+        }
+        if let Some(waiter) = &self.waiter {
+            let Packet::Response(response) = packet else { unreachable!("a waiter gets only its response") };
+            let waiter = waiter.lock().take().ok_or(SendError::Closed)?;
+            return waiter.send(response.result).map_err(|_| SendError::Closed);
         }
         let mut state = self.shared.state.lock();
         let taken = state.push(packet, cost, &self.shared.settings);
@@ -221,6 +242,9 @@ impl Outbound {
 
     /// Returns whether the client has cancelled the request, or is gone.
     pub(crate) fn is_abandoned(&self, id: u64) -> bool {
+        if let Some(waiter) = &self.waiter {
+            return waiter.lock().as_ref().is_none_or(oneshot::Sender::is_closed);
+        }
         let state = self.shared.state.lock();
         state.closed || state.cancelled.contains(&id)
     }

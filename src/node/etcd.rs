@@ -32,6 +32,7 @@ use crate::logic::etcd::reported_version;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::net::etcd::{EtcdPort, PortSpec};
+use crate::net::shortcut::Shortcut;
 use crate::net::tls::{PortFiles, PortTls};
 use crate::net::transport::Transport;
 use crate::net::unix;
@@ -213,6 +214,7 @@ pub(super) fn supervisor(
     let metrics = shared.etcd_metrics.of_port(&label);
     let marks = marks.of_port(keys.shard);
     let spec = GatewaySpec {
+        shortcut: Shortcut::new(shared.router.clone(), &net),
         memory: shared.memory.clone(),
         monitor: monitor.port(),
         revisions: monitor.port(),

@@ -152,6 +152,23 @@ fn watches_get_each_change_in_time_while_a_replica_falls_behind_and_catches_up()
     }
 }
 
+/// The port still sends these gets to its replica, because it has not noticed the sickness yet.
+#[test]
+fn a_get_that_the_replica_cannot_answer_goes_to_the_leader() {
+    for sickness in SICKNESSES {
+        simulate(async || {
+            let rig = Rig::start(1).await;
+            rig.switch(sickness, true);
+            let get = RangeRequest { key: "key".into(), ..RangeRequest::default() };
+            for _ in 0..20 {
+                let revision = put(&rig.at_leader, "key", vec![0; 4 << 10]).await;
+                let read: RangeResponse = rig.at_sick.call(Method::Range, &get).await.expect("it is read");
+                assert_eq!(read.kvs.first().map(|kv| kv.mod_revision), Some(revision), "{sickness:?}");
+            }
+        });
+    }
+}
+
 #[test]
 fn a_serializable_read_sees_the_put_before_it() {
     for sickness in SICKNESSES {

@@ -12,6 +12,7 @@
 //! `accounts` has the calls for users and roles, and `logins` finds out who a client is. `readiness` checks whether
 //! the replica on this node has caught up and votes. `stopped` refuses calls to a read-only or replaced store.
 //! `term` has the term in the headers, and `returned` the revision below which the port serves nothing.
+//! `short_reads` asks the replica on this node without a clerk.
 
 mod accounts;
 mod alarms;
@@ -29,6 +30,7 @@ mod monitor;
 mod readiness;
 mod restores;
 mod returned;
+mod short_reads;
 mod snapshot;
 mod source;
 mod stopped;
@@ -84,6 +86,7 @@ use crate::net::clients::{Account, Holding};
 use crate::net::etcd::{Call, Check, Member, PortMetrics, Requests, Responses, Service, Unhealthy};
 use crate::net::health::measure_health;
 use crate::net::router::Router;
+use crate::net::shortcut::Shortcut;
 use crate::net::wait::Unfinished;
 
 /// The time that a request to the store may take, as in etcd. A change of the leader takes much less.
@@ -121,6 +124,7 @@ pub(crate) struct GatewaySpec {
     pub(crate) election_timeout: Duration,
     pub(crate) router: Arc<Router>,
     pub(crate) clerks: Arc<dyn Clerks>,
+    pub(crate) shortcut: Arc<Shortcut>,
     pub(crate) memory: Arc<Memory>,
     pub(crate) monitor: Port<Detach>,
     pub(crate) revisions: Port<AskRevision>,
@@ -480,13 +484,20 @@ impl<'a> CallContext<'a> {
         Some(self.gateway.header(revision))
     }
 
-    /// Passes a request of this client to a clerk. Dropping the future cancels it.
+    /// Sends a request of this client. Dropping the future cancels it.
     async fn send(self, action: Action) -> Result<Outcome, Status> {
         self.check_at_named_port(&action)?;
         // The main port admits these from an administrator, but a client of etcd could not read what it has written.
         if matches!(&action, Action::Write(command) if command.ops().any(is_of_archive)) {
             return Err(ClerkError::Invalid(Refusal::ReservedKeys.to_string()).into());
         }
+        match self.begin_short_read(&action) {
+            Some(pending) => self.finish_short_read(pending, action).await,
+            None => self.send_to_clerk(action, REQUEST_TIMEOUT).await,
+        }
+    }
+
+    async fn send_to_clerk(self, action: Action, time_limit: Duration) -> Result<Outcome, Status> {
         let clerk = self.running_clerk().await?;
         let (reply, outcome) = oneshot::channel();
         let is_for_controller = matches!(
@@ -499,7 +510,7 @@ impl<'a> CallContext<'a> {
             }
         );
         let shard = if is_for_controller { None } else { Some(self.keys.shard) };
-        let deadline = Some(REQUEST_TIMEOUT);
+        let deadline = Some(time_limit);
         // The controller answers `Busy` until a member has left.
         let fail_fast = !is_for_controller;
         // If the clerk is gone, the channel closes.

@@ -7,16 +7,19 @@ use std::task::{Context, Poll};
 
 use bytes::Bytes;
 use futures_util::stream::LocalBoxStream;
-use futures_util::{Stream, StreamExt};
+use futures_util::{Stream, StreamExt, stream};
 use hyper::body::{Frame, SizeHint};
 use hyper::header::{CONTENT_TYPE, HeaderValue};
 use hyper::{Response, StatusCode};
 
 use super::flow::Flow;
+use super::grpc;
 
 pub(super) enum Body {
     /// The bytes that have not been sent yet.
     Whole(Bytes),
+    /// The only message of a call in gRPC that has succeeded. The trailers follow it.
+    Message(Bytes),
     /// The frames, and the call that makes them.
     Frames(LocalBoxStream<'static, Frame<Bytes>>, Option<Rc<Flow>>),
 }
@@ -51,7 +54,13 @@ impl hyper::body::Body for Body {
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
-        match self.get_mut() {
+        let body = self.get_mut();
+        match body {
+            Body::Message(message) => {
+                let message = Frame::data(std::mem::take(message));
+                *body = Body::of(stream::iter([Frame::trailers(grpc::trailers(None))]), None);
+                Poll::Ready(Some(Ok(message)))
+            }
             Body::Whole(bytes) if bytes.is_empty() => Poll::Ready(None),
             Body::Whole(bytes) => Poll::Ready(Some(Ok(Frame::data(std::mem::take(bytes))))),
             Body::Frames(frames, _) => frames.poll_next_unpin(cx).map(|frame| frame.map(Ok)),

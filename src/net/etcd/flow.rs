@@ -135,6 +135,11 @@ impl Running {
         flow.work.replace(Some(work(flow.clone())));
         Running { flow, error: None, meter }
     }
+
+    /// Whether the call has ended without an error, and all its responses are taken.
+    pub(super) fn has_succeeded(&self) -> bool {
+        self.meter.outcome == Some(Ok(())) && self.flow.outbox.borrow().is_empty()
+    }
 }
 
 impl Drop for Running {

@@ -34,9 +34,11 @@ pub(super) async fn respond(method: Method, mut running: Running) -> Response<Bo
         first => first,
     });
     let first = if begins_at_once { None } else { first.await };
-    if let Some(Err(status)) = &first {
-        return refuse(status);
-    }
+    let first = match first {
+        Some(Err(status)) => return refuse(&status),
+        Some(Ok(message)) if running.has_succeeded() => return reply(Ok(message)),
+        first => first,
+    };
     let flow = running.flow.clone();
     let frames = stream::unfold(Some(stream::iter(first).chain(running)), async |parts| {
         let mut parts = parts?;
@@ -51,8 +53,8 @@ pub(super) async fn respond(method: Method, mut running: Running) -> Response<Bo
 
 /// Returns the response with this framed message, or with this error.
 pub(super) fn reply(result: Result<Bytes, Status>) -> Response<Body> {
-    match result.map(|framed| [Frame::data(framed), Frame::trailers(trailers(None))]) {
-        Ok(frames) => response(HeaderMap::new(), Body::of(stream::iter(frames), None)),
+    match result {
+        Ok(framed) => response(HeaderMap::with_capacity(1), Body::Message(framed)),
         Err(status) => refuse(&status),
     }
 }
@@ -89,8 +91,8 @@ fn response(mut headers: HeaderMap, body: Body) -> Response<Body> {
     response
 }
 
-fn trailers(error: Option<&Status>) -> HeaderMap {
-    let mut trailers = HeaderMap::new();
+pub(super) fn trailers(error: Option<&Status>) -> HeaderMap {
+    let mut trailers = HeaderMap::with_capacity(1);
     trailers
         .insert(STATUS, error.map_or(HeaderValue::from_static("0"), |status| (status.code as u16).into()));
     if let Some(status) = error {

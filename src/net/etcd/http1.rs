@@ -77,6 +77,7 @@ pub(super) async fn serve(
 fn paced(body: Body, backlog: Rc<Backlog>, writer: ChunkWriter) -> Body {
     let (mut frames, flow) = match body {
         Body::Whole(bytes) => return Body::Whole(backlog.charge(bytes)),
+        Body::Message(bytes) => return Body::Message(backlog.charge(bytes)),
         Body::Frames(frames, flow) => (frames, flow),
     };
     let charge = move |frame: Frame<Bytes>| frame.map_data(|data| backlog.charge(data));

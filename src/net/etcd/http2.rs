@@ -141,6 +141,16 @@ async fn send(
         (reply.send_response(Response::from_parts(head, ()), body.is_end_stream()).ok()?, body)
     };
     drop(response);
+    // Most calls end here.
+    if let Body::Message(message) = &mut body
+        && message.len() <= FREE_BYTES
+    {
+        stream.reserve_capacity(message.len());
+        if stream.capacity() >= message.len() {
+            stream.send_data(std::mem::take(message), false).ok()?;
+            return stream.send_trailers(grpc::trailers(None)).ok();
+        }
+    }
     let mut has_reserved = false;
     while !body.is_end_stream() {
         let frame = poll_fn(|cx| {

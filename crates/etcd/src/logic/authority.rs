@@ -57,12 +57,13 @@ impl Repair {
             } else if self.block > 0 {
                 used = self.block.min(bytes.len());
                 self.block -= used;
-                bytes[..used].iter_mut().for_each(|byte| self.fields.apply(byte));
+                self.fields.apply_all(&mut bytes[..used]);
             } else if self.padding > 0 {
                 self.padding -= 1;
             } else {
-                self.header[self.filled] = first;
-                self.filled = (self.filled + 1) % FRAME_HEADER;
+                used = (FRAME_HEADER - self.filled).min(bytes.len());
+                self.header[self.filled..][..used].copy_from_slice(&bytes[..used]);
+                self.filled = (self.filled + used) % FRAME_HEADER;
                 if self.filled == 0 {
                     data_frames += usize::from(self.begin_frame() == DATA);
                 }
@@ -122,6 +123,20 @@ enum Part {
 }
 
 impl Fields {
+    fn apply_all(&mut self, bytes: &mut [u8]) {
+        let mut at = 0;
+        while at < bytes.len() {
+            // Only the last byte of another value changes the state.
+            if self.next == Part::Value && !self.is_authority {
+                let skipped = (self.number - self.position).min(bytes.len() - at) - 1;
+                self.position += skipped;
+                at += skipped;
+            }
+            self.apply(&mut bytes[at]);
+            at += 1;
+        }
+    }
+
     fn apply(&mut self, byte: &mut u8) {
         match (self.next, self.shift) {
             (_, Some(shift)) => {

@@ -1,0 +1,83 @@
+//! Reads of one key at the replica of this node. They take the [shortcut](crate::net::shortcut), and need a clerk only
+//! if the replica cannot answer, or is slow to.
+
+use std::pin::pin;
+use std::time::Duration;
+
+use tokio::time::{Instant, timeout_at};
+
+use super::{CallContext, REQUEST_TIMEOUT};
+use crate::logic::clerk_error::ClerkError;
+use crate::logic::etcd::status::Status;
+use crate::logic::kv::op::Op;
+use crate::logic::kv::scans::is_long;
+use crate::messages::call::{Action, Outcome};
+use crate::messages::client::{Answer, Consistency, ServerError};
+use crate::net::shortcut::Pending;
+
+/// How long a read waits before it also asks the leader. A clerk waits as long for an attempt.
+const PATIENCE: Duration = Duration::from_secs(1);
+
+impl CallContext<'_> {
+    /// Starts an action, if it is such a read.
+    pub(super) fn begin_short_read(self, action: &Action) -> Option<Pending> {
+        let spec = &self.gateway.spec;
+        let Action::Read { op, consistency, wait_ms: 0, node: Some(node) } = action else { return None };
+        // Long reads take turns in the clerk.
+        let is_short = matches!(op, Op::Get { .. } | Op::Select(_)) && !is_long(op);
+        if !is_short || *node != spec.router.me().node {
+            return None;
+        }
+        self.verify().ok()?;
+        spec.shortcut.read(self.keys.shard, op.clone(), *consistency, self.principal, self.account)
+    }
+
+    pub(super) async fn finish_short_read(
+        self,
+        mut pending: Pending,
+        action: Action,
+    ) -> Result<Outcome, Status> {
+        let began = Instant::now();
+        match timeout_at(began + PATIENCE, &mut pending).await {
+            Ok(result) => match result.ok().and_then(final_outcome) {
+                Some(outcome) => Ok(outcome),
+                None => {
+                    Box::pin(self.send_to_clerk(action, REQUEST_TIMEOUT.saturating_sub(began.elapsed())))
+                        .await
+                }
+            },
+            Err(_) => Box::pin(self.race_with_leader(pending, action)).await,
+        }
+    }
+
+    /// Returns the first answer: that of the leader, or the late one of the replica.
+    async fn race_with_leader(self, pending: Pending, mut action: Action) -> Result<Outcome, Status> {
+        if let Action::Read { consistency: consistency @ Consistency::Replica, node, .. } = &mut action {
+            *consistency = Consistency::Linearizable;
+            *node = None;
+        }
+        let mut other = pin!(self.send_to_clerk(action, REQUEST_TIMEOUT - PATIENCE));
+        tokio::select! {
+            biased;
+            Some(outcome) = async { final_outcome(pending.await.ok()?) } => Ok(outcome),
+            outcome = &mut other => outcome,
+        }
+    }
+}
+
+/// Returns what a clerk makes of a result; `None` if a clerk would try again.
+fn final_outcome(result: Result<Answer, ServerError>) -> Option<Outcome> {
+    match result {
+        Ok(answer) => Some(Ok(answer)),
+        Err(ServerError::Refused(error)) => Some(Ok(Answer::Rejected(error))),
+        Err(ServerError::Invalid(text)) => Some(Err(ClerkError::Invalid(text))),
+        Err(ServerError::PermissionDenied(text)) => Some(Err(ClerkError::PermissionDenied(text))),
+        Err(
+            ServerError::NotLeader { .. }
+            | ServerError::Busy { .. }
+            | ServerError::Unknown
+            | ServerError::NoSuchShard
+            | ServerError::Cancelled,
+        ) => None,
+    }
+}
