@@ -196,8 +196,10 @@ impl Callers {
 impl ClerkActor {
     /// Creates a clerk. It connects when it starts.
     pub fn new(settings: ClerkSettings) -> Self {
+        let mut clerk = Clerk::new(settings.clerk.clone());
+        clerk.lets_sessions_expire = true;
         ClerkActor {
-            clerk: Clerk::new(settings.clerk.clone()),
+            clerk,
             settings,
             node: None,
             relay: None,
@@ -534,6 +536,7 @@ impl Handler<OpenSessions> for ClerkActor {
     type Result = Vec<LeaseId>;
 
     fn handle(&mut self, _: OpenSessions, _: &mut Context<Self>) -> Self::Result {
+        self.clerk.lets_sessions_expire = false;
         self.clerk.sessions()
     }
 }

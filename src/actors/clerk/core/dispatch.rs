@@ -210,6 +210,9 @@ impl Clerk {
         while session.has_capacity() {
             let Some(serial) = shard.unstamped.pop_first() else { break };
             if let Some(pending) = self.pending.get_mut(&serial) {
+                if pending.owner != Owner::KeepAlive {
+                    session.note_use(self.now);
+                }
                 pending.stamp = Some((session.id(), session.next_seq()));
                 pending.state = State::Ready;
                 shard.ready.insert(serial);
@@ -217,7 +220,7 @@ impl Clerk {
         }
     }
 
-    /// Renews the session of a shard after a third of its TTL without a command.
+    /// Renews the session of a shard after a third of its TTL without a command, unless it has long been idle.
     fn keep_alive(&mut self, id: ShardId, out: &mut Output) {
         let Some(shard) = self.shards.get_mut(&id) else { return };
         let Some(session) = &shard.session else { return };
@@ -227,6 +230,11 @@ impl Clerk {
         let at = session.keep_alive_at();
         if at > self.now {
             return self.wake_by(at);
+        }
+        if self.lets_sessions_expire && session.is_idle(self.now) {
+            // The next write opens another.
+            shard.session = None;
+            return;
         }
         let renew = Action::Write(Command::Renew { lease: session.id() });
         shard.renewing = true;

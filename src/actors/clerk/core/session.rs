@@ -5,6 +5,10 @@ use std::time::Duration;
 
 use crate::logic::kv::op::{LeaseId, Stamp};
 
+/// An unused session is renewed for this many times its TTL. Each renewal is a log entry in its shard, so idle clients
+/// would otherwise cost in proportion to clients times shards.
+const IDLE_TTLS: u32 = 2;
+
 /// An open session.
 ///
 /// A sequence number is complete when the response has arrived *or the call was abandoned*. The clerk never sends an
@@ -21,6 +25,8 @@ pub(super) struct Session {
     incomplete: BTreeSet<u64>,
     /// The time at which the newest command that has reached the store was sent.
     touched: Duration,
+    /// The time at which a command of a caller has last got a number.
+    used: Duration,
 }
 
 impl Session {
@@ -33,6 +39,7 @@ impl Session {
             next: 1,
             incomplete: BTreeSet::new(),
             touched: now,
+            used: now,
         }
     }
 
@@ -73,6 +80,15 @@ impl Session {
     /// Records that a command sent at `sent` has reached the store, which renews the session.
     pub(super) fn touch(&mut self, sent: Duration) {
         self.touched = self.touched.max(sent);
+    }
+
+    pub(super) fn note_use(&mut self, now: Duration) {
+        self.used = now;
+    }
+
+    /// Whether no command depends on the session, and callers have not used it for [`IDLE_TTLS`].
+    pub(super) fn is_idle(&self, now: Duration) -> bool {
+        self.incomplete.is_empty() && now >= self.used.saturating_add(self.ttl.saturating_mul(IDLE_TTLS))
     }
 
     /// Returns the time of the next renewal: a third of the TTL after the last one.

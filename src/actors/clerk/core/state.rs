@@ -183,6 +183,8 @@ pub struct Clerk {
     pub(crate) expects_new_token: bool,
     /// The sessions that were opened with an earlier token, which may be that of another user.
     pub(super) inherited_sessions: Vec<LeaseId>,
+    /// Whether idle sessions may end. A caller that knows their IDs may have attached keys to them.
+    pub(crate) lets_sessions_expire: bool,
     pub(super) shards: BTreeMap<ShardId, Shard>,
     /// The calls in progress, by serial number, that is, in the order in which they were made.
     pub(super) pending: BTreeMap<u64, Box<Pending>>,
@@ -209,6 +211,7 @@ impl Clerk {
             is_cluster_replaced: false,
             expects_new_token: false,
             inherited_sessions: Vec::new(),
+            lets_sessions_expire: false,
             shards: BTreeMap::new(),
             pending: BTreeMap::new(),
             next_serial: 1,

@@ -210,6 +210,34 @@ fn an_idle_session_is_kept_alive() {
     assert!(rig.results().iter().all(|(id, _)| *id == 1));
 }
 
+#[test]
+fn a_session_that_callers_no_longer_use_expires_and_the_next_write_opens_another() {
+    // Returns the number of renewals in ten TTLs.
+    let idle = |rig: &mut Rig| {
+        let mut renewals = 0;
+        for _ in 0..300 {
+            rig.wait(ms(100));
+            for request in rig.sent().iter().filter(|(_, request)| renews(request)) {
+                rig.answer(request, done());
+                renewals += 1;
+            }
+        }
+        renewals
+    };
+    assert_eq!(idle(&mut Rig::session(8)), 30, "keys may be attached to this one");
+    let mut rig = Rig::session(8);
+    rig.clerk.lets_sessions_expire = true;
+    assert_eq!((idle(&mut rig), rig.clerk.sessions()), (5, vec![]));
+    rig.call(1, append(None), None);
+    let open = rig.sent1();
+    assert!(opens(&open.1));
+    rig.answer(&open, opened(20, 8));
+    let write = rig.sent1();
+    assert_eq!(stamp(&write.1).map(|stamp| (stamp.session.revision, stamp.seq)), Some((20, 1)));
+    rig.wait(ms(30_000));
+    assert_eq!(rig.clerk.sessions().len(), 1, "a write without an answer needs its session");
+}
+
 /// The store has not seen the command, so it does not renew the session.
 #[test]
 fn commands_rejected_by_a_limit_do_not_renew_the_session() {
