@@ -1,11 +1,13 @@
-//! Timers that repeat. Unlike actix's `run_interval`, they do not make up for the ticks that a paused process has
+//! Timers for busy actors. Actix polls all timers of an actor whenever it has a message, which costs these only one
+//! atomic load. And unlike actix's `run_interval`, [`every`] does not make up for the ticks that a paused process has
 //! missed.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::task::{self, Poll, ready};
 use std::time::Duration;
 
-use actix::{Actor, ActorFuture, AsyncContext, Context, SpawnHandle};
+use actix::{Actor, ActorFuture, ActorFutureExt, AsyncContext, Context, SpawnHandle};
+use tokio::task::coop::unconstrained;
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::logic::until_multiple;
@@ -16,11 +18,49 @@ pub(crate) fn every<A: Actor<Context = Context<A>>>(
     interval: Duration,
     tick: impl FnMut(&mut A, &mut Context<A>) + Unpin + 'static,
 ) -> SpawnHandle {
-    ctx.spawn(Ticks { timer: Box::pin(sleep(interval)), interval, tick })
+    ctx.spawn(Ticks { timer: Timer::new(interval), interval, tick })
+}
+
+/// Calls `action` once after a delay, unless the handle is cancelled.
+pub(crate) fn after<A: Actor<Context = Context<A>>>(
+    ctx: &mut Context<A>,
+    delay: Duration,
+    action: impl FnOnce(&mut A, &mut Context<A>) + 'static,
+) -> SpawnHandle {
+    ctx.spawn(actix::fut::wrap_future::<_, A>(Timer::new(delay)).map(|(), actor, ctx| action(actor, ctx)))
+}
+
+/// A sleep that registers its waker only once. The waker of an actor does not change.
+struct Timer {
+    sleep: Pin<Box<Sleep>>,
+    is_registered: bool,
+}
+
+impl Timer {
+    fn new(delay: Duration) -> Timer {
+        Timer { sleep: Box::pin(sleep(delay)), is_registered: false }
+    }
+
+    fn reset(&mut self, at: Instant) {
+        self.sleep.as_mut().reset(at);
+        self.is_registered = false;
+    }
+}
+
+impl Future for Timer {
+    type Output = ();
+
+    fn poll(mut self: Pin<&mut Self>, task: &mut task::Context<'_>) -> Poll<()> {
+        if std::mem::replace(&mut self.is_registered, true) && !self.sleep.is_elapsed() {
+            return Poll::Pending;
+        }
+        // A task that has used up its budget would not register the timer.
+        pin!(unconstrained(self.sleep.as_mut())).poll(task)
+    }
 }
 
 struct Ticks<F> {
-    timer: Pin<Box<Sleep>>,
+    timer: Timer,
     interval: Duration,
     tick: F,
 }
@@ -35,13 +75,13 @@ impl<A: Actor<Context = Context<A>>, F: FnMut(&mut A, &mut Context<A>) + Unpin> 
         task: &mut task::Context<'_>,
     ) -> Poll<()> {
         let Ticks { timer, interval, tick } = self.get_mut();
-        ready!(timer.as_mut().poll(task));
+        ready!(Pin::new(&mut *timer).poll(task));
         // The timer keeps its phase, so that those of all shards go on firing together.
         let now = Instant::now();
-        let next = now + until_multiple(now - timer.deadline(), *interval);
-        timer.as_mut().reset(next);
+        let next = now + until_multiple(now - timer.sleep.deadline(), *interval);
+        timer.reset(next);
         // Actix drops a cancelled future only after this call, so there must be no second tick in it.
-        if timer.as_mut().poll(task).is_ready() {
+        if Pin::new(timer).poll(task).is_ready() {
             task.waker().wake_by_ref();
         }
         tick(actor, ctx);
@@ -69,6 +109,21 @@ mod tests {
         fn started(&mut self, ctx: &mut Context<Self>) {
             every(ctx, SECOND, |actor, _| actor.0.borrow_mut().push(Instant::now()));
         }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_timer_that_is_first_polled_without_a_budget_still_fires() {
+        let start = Instant::now();
+        let mut timer = Timer::new(SECOND);
+        let mut is_first = true;
+        let wait = std::future::poll_fn(|task| {
+            if std::mem::take(&mut is_first) {
+                while pin!(tokio::task::coop::consume_budget()).poll(task).is_ready() {}
+            }
+            Pin::new(&mut timer).poll(task)
+        });
+        tokio::time::timeout(10 * SECOND, wait).await.expect("it fires");
+        assert_eq!(start.elapsed(), SECOND);
     }
 
     #[tokio::test(start_paused = true)]

@@ -34,6 +34,7 @@ use super::store_size::TotalLimit;
 use super::watching::{WatchCounts, WatchMessage};
 use crate::actors::common::caller::{Caller, Incoming, Kind, Meter};
 use crate::actors::common::clock::WallClock;
+use crate::actors::common::ticks::after;
 use crate::actors::common::timings::Timings;
 pub use crate::compat::kv_server::KvServerSpec;
 use crate::logic::ids::{Index, LogPosition, ShardId, Term};
@@ -175,6 +176,8 @@ struct Writes {
     /// Commands that are proposed before those and without pacing: renewals, because a late one loses its lease; the
     /// steps that end transactions, because other commands wait for them; and changes of rights.
     urgent: Vec<Proposal>,
+    /// Whether one of them may not wait for the next batch. Only the steps do.
+    is_due_at_once: bool,
     pacer: Pacer,
 }
 
@@ -503,7 +506,7 @@ impl KvServer {
             return;
         }
         self.next_check = Some(at);
-        ctx.run_later(pause, move |server, ctx| {
+        after(ctx, pause, move |server, ctx| {
             // Another check may have been scheduled for an earlier time.
             server.next_check.take_if(|next| *next == at);
             server.expire_waits();
@@ -511,7 +514,6 @@ impl KvServer {
             server.expire_redirects();
             server.tick_transactions();
             server.advance();
-            server.propose_urgent();
             server.propose_some();
             server.request_barrier_for_all();
             server.schedule_check(ctx);

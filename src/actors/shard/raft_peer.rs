@@ -60,6 +60,9 @@ const ANNOUNCE_DELAY: Duration = Duration::from_millis(1);
 /// milliseconds, because it waits for the batches of those shards.
 const BUSY_ANNOUNCE_DELAY: Duration = Duration::from_millis(10);
 
+/// How long a shard counts as having several writers. Some of its batches have a single command by chance.
+const BUSY_TIME: Duration = Duration::from_millis(50);
+
 /// The number of entries that are freed at once. More would delay the thread, so another one frees them.
 const QUICK_GARBAGE: usize = 4096;
 
@@ -95,6 +98,8 @@ pub struct RaftPeer {
     unsent_leadership: Option<Leadership>,
     /// The last entry that was proposed on this node. The KV server needs the outcomes up to this index.
     last_accepted: Index,
+    /// Until when [`BUSY_ANNOUNCE_DELAY`] applies.
+    busy_until: Duration,
     schedule: Schedule,
     /// A clone exists from the end of a snapshot until the log names it, and the one before it is deleted.
     replacing: Arc<()>,
@@ -180,6 +185,7 @@ impl RaftPeer {
             timer: None,
             unsent_leadership: None,
             last_accepted: 0,
+            busy_until: Duration::ZERO,
             schedule,
             replacing: Arc::default(),
             pins_segments: false,
@@ -542,7 +548,10 @@ impl Handler<PeerMessage> for RaftPeer {
                 self.report_results(Vec::new(), refused, Vec::new());
             }
             PeerMessage::Propose(proposals) => {
-                let is_busy = proposals.len() > 1 && self.replica.router.me().shards > 1;
+                if proposals.len() > 1 && self.replica.router.me().shards > 1 {
+                    self.busy_until = self.last_tick + BUSY_TIME;
+                }
+                let is_busy = self.last_tick < self.busy_until;
                 self.core.announce_commits(if is_busy { BUSY_ANNOUNCE_DELAY } else { ANNOUNCE_DELAY });
                 for Proposal { id, command } in proposals {
                     self.feed(Input::Propose { id, command }, ctx);

@@ -47,6 +47,9 @@ const AGING_PER_TICK: usize = 100;
 /// The reads that are sent to the applier at a time.
 const READS: usize = 64;
 
+/// A turn for at most this many watchers is too short to be worth a yield.
+const FEW_WATCHERS: usize = 16;
+
 /// The dependencies of a watch server.
 #[derive(Clone)]
 pub(crate) struct WatchServerSpec {
@@ -250,9 +253,18 @@ impl WatchServer {
 
     /// Schedules a turn after the thread's other actors, which also lets further messages arrive.
     fn continue_later(&mut self, ctx: &mut Context<Self>) {
+        self.schedule_turn(true, ctx);
+    }
+
+    /// Without a yield, which costs a system call, the turn follows the messages that are in the mailbox.
+    fn schedule_turn(&mut self, yields: bool, ctx: &mut Context<Self>) {
         if !std::mem::replace(&mut self.has_turn, true) {
-            let turn = tokio::task::yield_now().into_actor(self);
-            ctx.spawn(turn.map(|(), server, ctx| server.take_turn(ctx)));
+            let turn = async move {
+                if yields {
+                    tokio::task::yield_now().await;
+                }
+            };
+            ctx.spawn(turn.into_actor(self).map(|(), server, ctx| server.take_turn(ctx)));
         }
     }
 
@@ -302,6 +314,9 @@ impl Handler<WatchMessage> for WatchServer {
     type Result = ();
 
     fn handle(&mut self, message: WatchMessage, ctx: &mut Self::Context) {
+        // A change for many watchers must not delay the answer to its writer.
+        let is_small =
+            matches!(message, WatchMessage::Subscriber(..)) || self.watchers.waiting() <= FEW_WATCHERS;
         match message {
             WatchMessage::Poll(changes, wait, watcher) => self.add(changes, wait, watcher, ctx),
             WatchMessage::Deposed => {
@@ -331,6 +346,6 @@ impl Handler<WatchMessage> for WatchServer {
                 return;
             }
         }
-        self.continue_later(ctx);
+        self.schedule_turn(!is_small, ctx);
     }
 }

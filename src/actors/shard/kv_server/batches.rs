@@ -9,6 +9,7 @@ use actix_supervision::Port;
 use parking_lot::Mutex;
 
 use super::KvServer;
+use crate::actors::common::ticks::after;
 use crate::logic::ids::ShardId;
 use crate::logic::requests::batcher::{Batcher, Decision, Load};
 use crate::messages::shard::ProposeBatch;
@@ -45,13 +46,15 @@ impl KvServer {
     }
 
     fn load(&self) -> Load {
-        let waiting = self.writes.proposals.len();
+        let waiting = self.writes.proposals.len() + self.writes.urgent.len();
         Load { waiting, bytes: self.writes.waiting_bytes, in_flight: self.pending.len() - waiting }
     }
 
     /// Lets all shards propose their batches, unless these should wait.
     pub(super) fn flush_writes(&mut self, ctx: &mut Context<Self>) {
-        self.propose_urgent();
+        if self.writes.is_due_at_once {
+            self.propose_urgent();
+        }
         // A follower has no batches, and what it has proposed as the leader soon stops counting.
         if !self.leadership.leads {
             return self.propose_some();
@@ -75,7 +78,7 @@ impl KvServer {
             Decision::WaitUntil(at) => {
                 state.timer = Some(at);
                 drop(state);
-                ctx.run_later(at - now, move |server, ctx| {
+                after(ctx, at - now, move |server, ctx| {
                     server.spec.neighbors.0.lock().timer.take_if(|set| *set == at);
                     server.flush_writes(ctx);
                 });

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use actix::Context;
 
+use super::writing::Priority;
 use super::{Caller, KvServer};
 use crate::logic::features::TERM_NUMBERS;
 use crate::logic::kv::op::Command;
@@ -29,7 +30,7 @@ impl KvServer {
         self.numbering = (term, now);
         let command = Command::NumberTerm { term, unix_ms: wall_clock() };
         // The answers of the etcd port wait for it.
-        self.propose_encoded(Caller::none(), self.encode(None, None, command), true);
+        self.propose_encoded(Caller::none(), self.encode(None, None, command), Priority::AtOnce);
         self.flush_later(ctx);
     }
 }

@@ -7,6 +7,7 @@ use actix::Context;
 use bytes::Bytes;
 
 use super::reading::ReadBatch;
+use super::writing::Priority;
 use super::{Caller, KvServer, quota};
 use crate::logic::kv::op::{Command, KvError, LogCommand, Op, OpResult, Reply, Stamp, Txn};
 use crate::logic::kv::two_phase::{Attempt, Blocker, Claim, Departure, MAX_WAIT, Step, Vote, Want};
@@ -60,7 +61,7 @@ impl KvServer {
         let encoded = self.encode(Some(user), None, Command::Step(Box::new(step)).restricted(restrictions));
         match waits_for {
             Some(claims) => self.park(caller, Parked::Part(encoded), want, claims),
-            None => drop(self.propose_encoded(caller, encoded, false)),
+            None => drop(self.propose_encoded(caller, encoded, Priority::Paced)),
         }
     }
 
@@ -163,7 +164,7 @@ impl KvServer {
                     self.count_read(caller).into_iter().for_each(|caller| reads.push(caller, op.clone()));
                 }
                 (Parked::Write(encoded) | Parked::Part(encoded), Departure::Go) => {
-                    self.propose_encoded(caller, encoded, false);
+                    self.propose_encoded(caller, encoded, Priority::Paced);
                 }
                 (_, Departure::Conflict) => {
                     answer_vote(caller, Vote::Conflict { clock: self.parked.clock() })

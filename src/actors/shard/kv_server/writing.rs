@@ -20,6 +20,17 @@ use crate::net::admission::Refusal;
 /// A decision with larger results takes its turn with the other commands.
 const URGENT_STEP_BYTES: usize = 4 << 10;
 
+/// When a command is proposed.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Priority {
+    /// With a batch, when the log has room.
+    Paced,
+    /// With the next batch, ahead of the paced commands.
+    NextBatch,
+    /// At the end of this turn, ahead of the paced commands.
+    AtOnce,
+}
+
 impl KvServer {
     pub(super) fn handle_write(&mut self, caller: Caller, stamp: Option<Stamp>, mut command: Command) {
         if !self.leadership.leads {
@@ -72,7 +83,7 @@ impl KvServer {
             return self
                 .refuse_caller(caller, ProposalError::Busy("requests before the shard has their level"));
         }
-        self.propose_encoded(caller, self.encode(None, None, command), true);
+        self.propose_encoded(caller, self.encode(None, None, command), Priority::AtOnce);
     }
 
     /// Checks the command of a user against the limits. Returns the rules that only the store can check.
@@ -141,7 +152,11 @@ impl KvServer {
     ) -> Option<u64> {
         let is_ending = command.step().is_some_and(Step::is_ending) && command.payload() <= URGENT_STEP_BYTES;
         // Nothing may pass the entry that starts the history, because that entry may also close the store.
-        let is_urgent = (command.is_renewal() || is_ending) && self.stats.oldest_revision > 0;
+        let priority = match self.stats.oldest_revision {
+            1.. if command.is_renewal() => Priority::AtOnce,
+            1.. if is_ending => Priority::NextBatch,
+            _ => Priority::Paced,
+        };
         // If the log has a change of rights that this server has not seen yet, the store sends the command back.
         let command = match caller.grounds() {
             Some(grounds) if user.is_some() && self.stats.rights > 0 => command.judged_by(grounds.map),
@@ -151,13 +166,13 @@ impl KvServer {
             stamp.is_some() && caller.grounds().is_some_and(|grounds| grounds.is_visiting_user);
         let command = if borrows_session { command.in_borrowed_session() } else { command };
         let command = self.name_client(&caller, stamp, command);
-        let wait = if is_urgent { None } else { self.wait_of_write(stamp, &command) };
+        let wait = if priority == Priority::Paced { self.wait_of_write(stamp, &command) } else { None };
         let command = self.label(&caller, command);
         if let Some((want, claims)) = wait {
             self.park(caller, Parked::Write(self.encode(user, stamp, command)), want, claims);
             return None;
         }
-        self.propose_encoded(caller, self.encode(user, stamp, command), is_urgent)
+        self.propose_encoded(caller, self.encode(user, stamp, command), priority)
     }
 
     /// Adds the time and the author for the history. Both come from this node, so no client can forge them.
@@ -178,7 +193,13 @@ impl KvServer {
     }
 
     /// Returns the ID of the proposal, unless it is refused.
-    pub(super) fn propose_encoded(&mut self, caller: Caller, encoded: Bytes, is_urgent: bool) -> Option<u64> {
+    pub(super) fn propose_encoded(
+        &mut self,
+        caller: Caller,
+        encoded: Bytes,
+        priority: Priority,
+    ) -> Option<u64> {
+        let is_urgent = priority != Priority::Paced;
         self.log_clock.expect_commit(|| self.replica.clock.now());
         let admit = if is_urgent { Pending::admit_urgent } else { Pending::admit };
         let id = match admit(&mut self.pending, caller, encoded.len()) {
@@ -189,6 +210,7 @@ impl KvServer {
             }
         };
         if is_urgent {
+            self.writes.is_due_at_once |= priority == Priority::AtOnce;
             self.writes.urgent.push(Proposal { id, command: encoded });
             return Some(id);
         }
@@ -199,6 +221,7 @@ impl KvServer {
 
     /// Proposes as many commands as the log and the followers can accept now. The rest waits.
     pub(super) fn propose_some(&mut self) {
+        self.propose_urgent();
         if self.writes.proposals.is_empty() {
             return;
         }
@@ -237,6 +260,7 @@ impl KvServer {
     }
 
     pub(super) fn propose_urgent(&mut self) {
+        self.writes.is_due_at_once = false;
         let urgent = std::mem::take(&mut self.writes.urgent);
         self.send_to_peer(urgent);
     }

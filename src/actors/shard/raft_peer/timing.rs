@@ -8,7 +8,7 @@ use std::time::Duration;
 use actix::prelude::*;
 
 use super::RaftPeer;
-use crate::actors::common::ticks::every;
+use crate::actors::common::ticks::{after, every};
 use crate::logic::raft::{Input, Role};
 use crate::logic::until_multiple;
 
@@ -94,7 +94,7 @@ impl RaftPeer {
         if self.timer.is_some_and(|(set, _)| set <= at) {
             return;
         }
-        let handle = ctx.run_later(wait, |peer, ctx| {
+        let handle = after(ctx, wait, |peer, ctx| {
             peer.timer = None;
             peer.flush(ctx);
         });
