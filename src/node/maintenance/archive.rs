@@ -1,15 +1,17 @@
-//! The archive: backups, and the changes between them. `docs/reference/archive-format.md` describes its files.
+//! The archive: a continuous backup, made of full backups and the changes between them.
+//! `docs/reference/archive-format.md` describes its files.
 //!
-//! The consistent cuts of a cluster are totally ordered, so an archive is a set of intervals on one line. A *base* is
-//! a backup at one position, and a file of changes leads from one position to a later one. Files never change, and may
-//! overlap. So two followers, a repeated upload or an interrupted merge can only add what is already there.
+//! * A *cut* is one revision of each shard, chosen so that no transaction is split.
+//! * A *point* is a saved cut, together with everything that changed since the previous point.
+//! * A *base* is a full backup of one cut, and a *file of changes* is a sequence of points.
+//! * A *line* is the directory that holds the files of one cluster.
+//! * The *follower* is the client that writes the archive (`quorate backup --follow`). It is not a Raft follower.
 //!
-//! * `store`: where the files are. `names` and `format`: what they are called, and what they contain.
-//! * `index`: what the names of a line's files say. `tidy` decides from that what to merge, delete and save again.
-//! * `line`: reads the files of one cluster. `lines` chooses among those of several.
-//! * `target` finds the cut for a time or for revisions, and `rebuild` makes a backup of it. `check` reads all files.
-//! * `changes`: the changes themselves in their order, for `history` and `undo`.
-//! * `follower`: the actors that write an archive. `claim`: the record in the cluster that lets one follower work.
+//! The cuts of a cluster are totally ordered, so each file of changes covers an interval of that order. Files are
+//! immutable, and may overlap. So a second follower, a repeated upload or an interrupted merge can only add duplicates.
+//!
+//! Begin with `names` and `index`, which derive the contents of a line from one directory listing. Then read `follower`
+//! for how an archive is written, and `rebuild` for how it is restored.
 
 mod changes;
 mod check;
@@ -44,12 +46,12 @@ use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::Revision;
 
-/// Why an archive cannot be written or read. Times are in milliseconds since 1970, and commands show them.
+/// Why an archive cannot be written or read. Times are in milliseconds since 1970; the commands format them.
 #[derive(Debug, Error)]
 pub(crate) enum ArchiveError {
     #[error(transparent)]
     Cluster(#[from] ClerkError),
-    /// The store has failed. `file` is a path or a URL.
+    /// An operation on the archive's storage failed. `file` is a path or a URL.
     #[error("cannot {action} {file}: {error}")]
     Store { action: &'static str, file: String, error: io::Error },
     #[error("cannot use a temporary file: {0}; set TMPDIR to a directory with space")]
@@ -75,16 +77,16 @@ pub(crate) enum ArchiveError {
 #[derive(Clone, Debug, Error, PartialEq, Eq)]
 #[error("{file} {problem}")]
 pub(crate) struct Damage {
-    /// Its path or URL. A hole that several files have filled gets the name that they would have after a merge.
+    /// The path or URL of the file. A missing interval is named like the single file that would cover it.
     pub file: String,
-    /// The rest of a sentence about the file.
+    /// What is wrong, as a phrase that follows the file name, such as "is missing".
     pub problem: String,
     /// The last time before the damage that can be restored, if that is known.
     pub intact_until_ms: Option<u64>,
 }
 
 impl ArchiveError {
-    /// Converts an error of a backup that is written to a temporary file.
+    /// Converts an error that occurred while a backup was written to a temporary file.
     fn of_temporary(error: BackupError) -> ArchiveError {
         match error {
             BackupError::Cluster(error) => error.into(),

@@ -1,4 +1,4 @@
-//! Reads the changes of a line in their order, each once, and says which are missing. `history` and `undo` use it.
+//! Reads the changes of a line in order, without duplicates, and reports missing ones. Used by `history` and `undo`.
 
 use std::collections::BTreeMap;
 
@@ -12,66 +12,69 @@ use super::{ArchiveError, Damage};
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Lifetime, Revision, Revisions};
 
-/// How far the time of a change may lie outside the times in the name of its file. Each shard has its own clock.
+/// How far a change's timestamp may lie outside the interval in its file's name. Each shard has its own clock.
 pub(crate) const SKEW_MS: u64 = 5000;
 
 /// The revision of a shard that has had no change.
 const UNCHANGED: Revision = 1;
 
-/// Changes that the archive does not have.
+/// A range of changes that is missing from the archive.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct Hole {
     #[serde(flatten)]
     pub cause: Lack,
-    /// The time of the last point before them, if there is one.
+    /// The time of the last point before the hole, if there is one.
     pub from_ms: Option<u64>,
-    /// The time from which on the changes are known again.
+    /// The time from which changes are available again.
     #[serde(skip)]
     pub to_ms: u64,
-    /// The revisions in the shards that have such changes, and the number of all shards.
+    /// The missing revisions of each affected shard.
     #[serde(skip)]
     pub revisions: BTreeMap<ShardId, Revisions>,
+    /// The total number of shards.
     #[serde(skip)]
     pub shards: u32,
 }
 
-/// Why changes are not there.
+/// The cause of a `Hole`.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 #[serde(tag = "cause", rename_all = "snake_case")]
 pub(crate) enum Lack {
-    /// They are older than the line.
+    /// The changes are older than the line.
     Start,
-    /// The history of the cluster had lost them before a follower saved them.
+    /// The cluster's history dropped the changes before a follower saved them.
     Lost,
-    /// Their file is missing or damaged.
+    /// The file with the changes is missing or damaged.
     File { file: String, problem: String },
-    /// They are newer than the line, and the history of the cluster has lost them.
+    /// The changes are newer than the line, and the cluster's history has dropped them.
     End,
 }
 
+/// An item that a walk yields.
 pub(crate) enum Found {
-    /// A time to live is what is left at [`Walk::now_ms`].
+    /// A change. Its TTLs are the time remaining at [`Walk::now_ms`].
     Change(ShardId, Change),
     Hole(Hole),
 }
 
-/// Reads a part of a line file by file. It keeps its place while a follower merges the files.
+/// A cursor over a range of a line, which reads one file at a time. It stays valid while a follower merges files.
 #[derive(Clone, Debug)]
 pub(crate) struct Walk {
-    /// The time from which the times to live count.
+    /// The reference time for the remaining TTLs of the changes.
     pub now_ms: u64,
-    /// The files that end up to here are done.
+    /// Files that end at or before this position have been read.
     cursor: Position,
-    /// The sum of the revisions at which the part ends.
+    /// The sum of the shards' revisions at which the range ends.
     end: u128,
-    /// The revisions after which another walk has read the changes.
+    /// For each shard, the last revision to yield, because another walk has read the later ones. Empty: no limit.
     limits: Vec<Revision>,
-    /// Whether it reports a hole before its first point.
+    /// Whether the walk reports a hole that precedes its first point.
     looks_back: bool,
-    /// Where the first file began.
+    /// The start position of the first file read, and the revisions just before its first point.
     first: Option<(Position, Vec<Revision>)>,
-    /// The revision of each shard so far, and the time of the last point.
+    /// The revision up to which each shard has been read.
     reached: Vec<Revision>,
+    /// The time of the last point read.
     reached_ms: Option<u64>,
 }
 
@@ -83,7 +86,7 @@ fn first_point(line: &Line, file: ChangesFile) -> Result<Point, ArchiveError> {
     Ok(line.read(file)?.next()?.expect("an intact file has a point"))
 }
 
-/// Returns the number of files that begin with a point for which something holds. It must hold for the earliest ones.
+/// Counts, by binary search, the files whose first point satisfies `holds`. These files must precede all others.
 fn count_files(line: &Line, holds: impl Fn(&Point) -> bool) -> Result<usize, ArchiveError> {
     let files = files(line);
     let (mut low, mut high) = (0, files.len());
@@ -114,7 +117,7 @@ impl Line {
         self.avoiding_damage(|line| Ok(first_point(line, line.last_file()?)?.shards.len() as u32))
     }
 
-    /// Returns the times between which the line has changes. They need no base, and may have holes.
+    /// Returns the first and last time of the line's changes, regardless of bases and of holes in between.
     pub(crate) fn changes_ms(&self) -> (u64, u64) {
         let runs = || self.index.runs.iter().filter(|run| !run.files.is_empty());
         let first_ms = runs().next().map_or(0, |run| run.from.unix_ms);
@@ -123,14 +126,14 @@ impl Line {
 }
 
 impl Walk {
-    /// Finds the files for the changes between two times, and with these revisions if there are any.
+    /// Creates a walk over the files with the changes between two times, narrowed to `revisions` unless that is empty.
     pub(crate) fn new(
         line: &mut Line,
         (since_ms, until_ms): (Option<u64>, Option<u64>),
         revisions: &BTreeMap<ShardId, Revisions>,
         now_ms: u64,
     ) -> Result<Walk, ArchiveError> {
-        // A listing can miss both a merged file and its parts.
+        // A listing that races with a merge can miss both the merged file and its inputs.
         if line.index.runs.iter().any(|run| matches!(run.after, Some((_, false)))) {
             line.list()?;
         }
@@ -146,11 +149,11 @@ impl Walk {
             if !revisions.is_empty() {
                 let before =
                     count_files(line, |point| named(point).iter().all(|(after, it)| *after < it.min))?;
-                // The other parts of a deletion may be a little older, so this file is only found by its time.
+                // Other shards' parts of a deletion may be slightly older, so choose the first file by time.
                 since_ms = since_ms.max(files[..before].last().map_or(0, |span| span.from.unix_ms));
                 count = count_files(line, |point| named(point).iter().any(|(after, it)| *after < it.max))?;
             }
-            // A clock that was wrong for a while leaves the times out of order.
+            // File times can be out of order if the clock was wrong for a while.
             let first = files.iter().find(|span| span.to.unix_ms.saturating_add(SKEW_MS) >= since_ms);
             let until_ms = until_ms.unwrap_or(u64::MAX).saturating_add(SKEW_MS);
             let end = match files[..count].iter().rfind(|span| span.from.unix_ms <= until_ms) {
@@ -176,7 +179,8 @@ impl Walk {
         Walk { end: u128::MAX, ..self }
     }
 
-    /// Returns a walk through the last file of this part, or through the file before those that `later` has read.
+    /// Steps backwards through this walk's range. Returns a walk over the last file if `later` is `None`, and otherwise
+    /// over the file before those that `later` has read. Returns `None` once the start is reached.
     pub(crate) fn backwards(&self, line: &Line, later: Option<&Walk>) -> Option<Walk> {
         let mut walk = self.clone();
         let mut spans = files(line).into_iter().map(|(_, file)| file.span);
@@ -200,8 +204,8 @@ impl Walk {
         &self.reached
     }
 
-    /// Reads the next file, and returns whether there was one. `found` gets the holes, and the changes of the keys that
-    /// are wanted. Those of one shard come from the oldest to the newest.
+    /// Reads the next file, and returns whether there was one. Passes the holes and the changes of wanted keys to
+    /// `found`. The changes of each shard arrive oldest first.
     pub(crate) fn step(
         &mut self,
         line: &mut Line,
@@ -209,7 +213,7 @@ impl Walk {
         found: &mut dyn FnMut(Found),
     ) -> Result<bool, ArchiveError> {
         line.avoiding_damage(|line| {
-            // The files at the end may have turned out to be damaged. Only an earlier one then has the last revisions.
+            // If the last files turned out to be damaged, step back to an intact one to learn the last revisions.
             let last = line.last_file()?;
             if self.first.is_none() && last.span.to <= self.cursor {
                 self.cursor = last.span.from;
@@ -230,7 +234,7 @@ impl Walk {
                 if Position::new(point.shards.iter().map(|shard| shard.after), 0).sum >= self.end {
                     return Ok(false);
                 }
-                // Nothing of a point is passed on before all of it was checked.
+                // Buffer the changes, so that none is yielded before the whole point has been verified.
                 let mut changes = Vec::new();
                 while let Some(block) = points.block()? {
                     let Block::Changes(shard, all) = block else { continue };
@@ -253,7 +257,7 @@ impl Walk {
         })
     }
 
-    /// Goes to the beginning of a point. Returns the hole between it and what was read, or the file `before` it.
+    /// Advances to the start of `point`, and returns the hole that this skips, if any. `before` is the previous file.
     fn begin(
         &mut self,
         line: &Line,
@@ -284,7 +288,7 @@ impl Walk {
         let cause = match run.after {
             Some((span, false)) => line.missing(Name::Changes(span)).into(),
             Some((span, true)) if before.is_some() => {
-                // The record says how long the cluster was idle before it lost the changes.
+                // The `Lost` marker shows how long the cluster was idle before the lost changes.
                 if before.is_some_and(|before| before.span.to.sum == span.from.sum) {
                     from_ms = Some(span.from.unix_ms);
                 }
@@ -295,7 +299,7 @@ impl Walk {
         Some(Hole { cause, from_ms, to_ms: from.unix_ms + 1, revisions, shards: afters.len() as u32 })
     }
 
-    /// Returns the hole that a damaged file has left after the last one that can be read, if the walk has come there.
+    /// Returns the hole that a damaged file leaves after the last readable file, if the walk has reached that far.
     pub(crate) fn last_hole(&self, line: &Line) -> Option<Hole> {
         let last = line.last_file().ok().filter(|last| last.span.to <= self.cursor)?;
         let sum = Position::new(self.reached.iter().copied(), 0).sum.max(last.span.to.sum);
@@ -313,7 +317,7 @@ impl Walk {
 }
 
 impl Change {
-    /// Converts times to live that were read at one time to what is left of them at another.
+    /// Converts TTLs that were read at `read_ms` to the time remaining at `now_ms`.
     pub(crate) fn aged(mut self, read_ms: u64, now_ms: u64) -> Change {
         for record in std::iter::once(&mut self.event.record).chain(&mut self.event.previous) {
             if let Lifetime::Ttl(left_ms @ 1..) = &mut record.lifetime {

@@ -8,19 +8,19 @@ use super::line::Line;
 use super::names::Name;
 use super::{ArchiveError, Damage};
 
-/// What a line has. Its index has the periods that can be restored without the damaged files.
+/// The result of checking a line. Afterwards, the line's index excludes the damaged files.
 #[derive(Debug, Default)]
 pub(crate) struct Checked {
     pub bases: u64,
     pub files: u64,
-    /// The number of changes, counted once even if several files have them.
+    /// The number of changes. A change that is in several files counts once.
     pub changes: u64,
     pub damage: Vec<Damage>,
 }
 
-/// Checks a line. `progress` gets the bytes that were read, and all bytes.
+/// Checks a line. `progress` receives the bytes read so far and the total.
 pub(crate) fn check(line: &mut Line, progress: &dyn Fn(u64, u64)) -> Result<Checked, ArchiveError> {
-    /// A follower may merge files while they are checked. Its new files are then checked too, but not forever.
+    /// Limits how often the line is listed to pick up files that a follower merges during the check.
     const MAX_LISTINGS: usize = 3;
     let mut checked = Checked::default();
     let mut seen = BTreeSet::new();
@@ -73,7 +73,8 @@ fn damage(line: &Line, named_bases: &BTreeSet<Name>) -> Vec<Damage> {
     damage
 }
 
-/// Reads a file, and returns the number of its changes after the revisions that earlier files have `reached`.
+/// Reads a file, and counts its changes after the revisions in `reached`. Advances `reached`, and adds the bases that
+/// the file mentions to `named_bases`.
 fn read(
     line: &Line,
     file: ChangesFile,

@@ -1,7 +1,8 @@
-//! The record that a cluster has of each archive: which follower works, and how far it has come.
+//! The *claim*: a key in the cluster that records which follower writes an archive, and how far it has got.
 //!
-//! The key is reserved. So its changes take no revision and never reach the archive, no backup has it, and it does not
-//! keep a restore from a new cluster, as a lock would. It only avoids duplicate work: two followers are safe.
+//! The key is reserved, so its updates consume no revision and never reach the archive or a backup. Unlike a lock, it
+//! also does not block a restore into a new cluster. The claim only avoids duplicate work: two active followers are
+//! safe.
 
 use std::time::Duration;
 
@@ -13,10 +14,10 @@ use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Op, OpResult, Range, Txn, Version};
 pub(crate) use crate::messages::admin::ARCHIVE_KEYS;
 
-/// How often the follower at work writes the record.
+/// How often the active follower renews the claim.
 pub(super) const HEARTBEAT: Duration = Duration::from_secs(1);
 
-/// Another follower takes over when it has seen the same record for this long.
+/// A standby follower takes over once the claim has not changed for this long.
 const TAKEOVER: Duration = Duration::from_secs(5);
 
 /// The value of a key below [`ARCHIVE_KEYS`], as JSON.
@@ -25,22 +26,25 @@ const TAKEOVER: Duration = Duration::from_secs(5);
 pub(crate) struct Claim {
     /// The path or the URL of the archive.
     pub place: String,
-    /// A random ID of the follower at work. It is empty after a clean stop.
+    /// The random ID of the active follower. Empty after a clean stop.
     pub follower: String,
-    /// The name of the line, and a digest of the cluster's restores and recoveries when that line began.
+    /// The name of the line that is being written.
     pub line: String,
+    /// A digest of the cluster's restores and recoveries, taken when the line began.
     pub origin: String,
-    /// The time up to which all changes can be restored, in milliseconds since 1970. It advances while none are made.
+    /// The time up to which all changes can be restored, in milliseconds since 1970. It also advances while the cluster
+    /// is idle.
     pub saved_unix_ms: Option<u64>,
     /// The time between two files of changes.
     pub interval_ms: u64,
-    /// The clock for pruning: how long followers have worked. No wall clock can advance it.
+    /// The *pruning clock*: the total time for which followers have been active. Retention is measured with it, so that
+    /// a wrong wall clock cannot expire files.
     pub followed_ms: u64,
 }
 
-/// Returns the records of all archives of the cluster, each with its key.
+/// Returns the claims of all archives of the cluster, each with its key.
 pub(crate) async fn all(client: &Client) -> Result<Vec<(String, Claim)>, ClerkError> {
-    // A plain listing leaves them out.
+    // A plain range read omits reserved keys.
     let listing = Txn { then: vec![Op::Range(Range::prefix(ARCHIVE_KEYS))], ..Txn::default() };
     let OpResult::Txn { results, .. } = client.read(Op::Txn(Box::new(listing))).await?.result else {
         return Err(unexpected_response());
@@ -52,7 +56,7 @@ pub(crate) async fn all(client: &Client) -> Result<Vec<(String, Claim)>, ClerkEr
     Ok(claims.collect())
 }
 
-/// The record of one archive, as one follower sees it.
+/// One follower's handle on the claim of an archive.
 #[derive(Clone)]
 pub(super) struct Claimant {
     client: Client,
@@ -61,7 +65,7 @@ pub(super) struct Claimant {
 }
 
 impl Claimant {
-    /// `archive` is the ID in the store, so that all names of one directory lead to the same record.
+    /// `archive` is the ID stored in the archive, so that all paths to one directory lead to the same claim.
     pub(super) fn new(client: Client, archive: &str) -> Claimant {
         Claimant {
             client,
@@ -76,7 +80,7 @@ impl Claimant {
         Ok((record.map_or(0, |record| record.version), claim.unwrap_or_default()))
     }
 
-    /// Returns whether the record still had this version.
+    /// Writes the claim if it still has `version`. Returns whether it was written.
     async fn write(&self, claim: &Claim, version: Version) -> Result<bool, ClerkError> {
         let value = serde_json::to_vec(claim).expect("plain data can be serialized");
         match self.client.put_if(self.key.clone(), value, version).await {
@@ -85,7 +89,7 @@ impl Claimant {
         }
     }
 
-    /// Waits until no other follower works, and takes the record. `waits` is called if another follower has it.
+    /// Waits until no other follower is active, and takes the claim. Calls `waits` while another follower holds it.
     pub(super) async fn acquire(
         &self,
         place: &str,
@@ -110,12 +114,12 @@ impl Claimant {
         }
     }
 
-    /// Returns the record, if this follower has it.
+    /// Returns the claim if this follower holds it.
     pub(super) async fn own(&self) -> Result<Option<Claim>, ClerkError> {
         Ok(Some(self.read().await?.1).filter(|claim| claim.follower == self.id))
     }
 
-    /// Changes the record. Returns whether this follower has it.
+    /// Applies `change` to the claim if this follower holds it, and returns whether it does.
     pub(super) async fn update(&self, change: impl Fn(&mut Claim)) -> Result<bool, ClerkError> {
         loop {
             let (version, mut claim) = self.read().await?;

@@ -1,11 +1,10 @@
 //! The follower: a client that writes an archive. It consists of three supervised actors.
 //!
-//! * `reader` holds the claim, and takes a point each second. `collector` reads what has changed, and `leases` keeps
-//!   track of the leases, which have no history.
-//! * `writer` uploads the points. They wait in the `outbox`, so a store that does not answer loses none.
-//! * `keeper` takes bases, and merges and deletes files.
+//! * The `reader` holds the claim, and takes a point each second. Begin reading there.
+//! * The `writer` uploads the points. They are queued in the `outbox`, so none is lost while the store is unavailable.
+//! * The `keeper` takes bases, and merges and deletes files.
 //!
-//! An actor that restarts learns what it needs from the archive and from the claim.
+//! A restarted actor recovers its state from the archive and the claim.
 
 mod collector;
 mod keeper;
@@ -38,7 +37,7 @@ use crate::node::maintenance::backup::LeaseTable;
 /// The pause after a failure.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// A failure that goes on is reported again after this time.
+/// A persistent failure is reported again at this interval.
 const REMINDER: Duration = Duration::from_secs(60);
 
 #[derive(Clone, Copy, Debug)]
@@ -49,24 +48,24 @@ pub(crate) struct Settings {
     pub keep_for: Option<Duration>,
 }
 
-/// What a follower tells its user. Places are paths or URLs, and times are in milliseconds since 1970.
+/// An event that the follower reports to the user. Locations are paths or URLs; times are in milliseconds since 1970.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Event {
-    /// Another follower is at work.
+    /// Another follower is active.
     Standby,
-    /// The cluster is being restored, or is empty while the archive has the data of another.
+    /// The cluster is being restored, or is empty while the archive holds the data of another cluster.
     AwaitingData,
-    /// It writes this line. The archive also has `others`, which it never deletes.
+    /// The follower writes to `line`. `others` counts the archive's other lines, which it never deletes.
     Following { line: String, is_new: bool, others: usize },
     /// A base is saved and verified.
     Base { file: String, keys: u64, unix_ms: u64 },
-    /// The history has lost the changes between these times. A new base follows.
+    /// The cluster's history dropped the changes between these times. A new base follows.
     Lost { from_ms: u64, to_ms: u64 },
     /// The line now begins at this time.
     Pruned { first_ms: u64 },
-    /// An actor has failed, and tries again.
+    /// An actor has failed, and is retrying.
     Failing { actor: &'static str, error: String },
-    /// That actor works again.
+    /// An actor that was failing works again.
     Recovered { actor: &'static str },
 }
 
@@ -76,12 +75,13 @@ struct Head {
     line: String,
     shards: Vec<ShardPoint>,
     position: Position,
-    /// Users and leases have no history, and a base is saved later than its cut.
+    /// The users and leases at this cut. They are kept for the next base, which is saved later and cannot read them
+    /// from the history.
     users: Arc<Roster>,
     leases: Arc<LeaseTable>,
 }
 
-/// What the actors have in common.
+/// The state that the three actors share.
 struct Shared {
     client: Client,
     store: Arc<dyn Store>,
@@ -95,26 +95,27 @@ struct Shared {
 struct State {
     /// Set once the ID of the archive is known.
     claimant: Option<Claimant>,
-    /// Set while this follower is at work.
+    /// The latest cut. Set while this follower is active.
     head: Option<Head>,
     outbox: Outbox,
     /// The time up to which all changes are uploaded; 0 if that is not known.
     uploaded_ms: u64,
-    /// Whether the last points have a base.
+    /// Whether the latest points have a base from which they can be restored.
     has_base: bool,
-    /// Whether the keeper should look at the line at once, and whether it has new files.
+    /// Whether the keeper should start a round at once.
     wants_keeper: bool,
+    /// Whether the line has new files for the keeper's next round.
     has_new_files: bool,
-    /// A base that no point names yet, with its line.
+    /// A new base that no point mentions yet, and the name of its line.
     new_base: Option<(String, Name)>,
     /// When the failure of each actor was reported.
     failures: BTreeMap<&'static str, Instant>,
-    /// The files that describe the archive and the line, by their paths. The keeper replaces those that are deleted.
+    /// The contents of the archive's ID file and the line's description, by path. The keeper rewrites missing ones.
     descriptions: BTreeMap<String, Vec<u8>>,
-    /// Whether the reader takes points. The cluster may then have changes that it has not seen.
+    /// Whether the reader is taking points. If so, the cluster may have changes that the reader has not seen yet.
     is_following: bool,
     is_stopping: bool,
-    /// How the reader has ended.
+    /// The reader's result, once it has finished.
     end: Option<Result<(), ArchiveError>>,
 }
 
@@ -124,7 +125,7 @@ impl State {
         Some(self.uploaded_ms).filter(|uploaded_ms| self.has_base && *uploaded_ms > 0)
     }
 
-    /// Whether the next point may be the last. Without a base, nothing could be restored from it.
+    /// Whether the follower may stop after the next point. It first needs a base, or the points could not be restored.
     fn may_stop(&self) -> bool {
         self.is_stopping && self.has_base
     }
@@ -163,7 +164,7 @@ impl Shared {
 pub(crate) struct Follower(Arc<Shared>);
 
 impl Follower {
-    /// Returns a follower with the tree of its actors, which the caller starts.
+    /// Returns a follower and its supervision tree, which the caller must start.
     pub(crate) fn new(
         client: Client,
         store: Arc<dyn Store>,
@@ -201,13 +202,13 @@ impl Follower {
         (Follower(shared), tree)
     }
 
-    /// Makes the follower save the changes up to now, and then leave the work to another.
+    /// Tells the follower to save the changes up to now, and then to release the claim.
     pub(crate) fn stop(&self) {
         self.0.change(|state| state.is_stopping = true);
     }
 
-    /// Waits until the follower has stopped, or has met an error that trying again cannot cure. A stop waits for the
-    /// cluster and the store without a limit. Cancel-safe.
+    /// Waits until the follower has stopped, or has failed with an error that retrying cannot fix. A stop waits for the
+    /// cluster and the store without a timeout. Cancel-safe.
     pub(crate) async fn ended(&self) -> Result<(), ArchiveError> {
         self.0.until(|state| state.end.take()).await
     }

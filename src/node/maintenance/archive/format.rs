@@ -1,5 +1,5 @@
-//! The contents of a file of changes: a line with the format, and a series of points, each followed by its blocks. So
-//! files are merged by joining them.
+//! The format of a file of changes: a header line, and then a sequence of points, each followed by its blocks. Files
+//! can therefore be merged by concatenating their points.
 
 use std::io::{self, Read};
 
@@ -26,29 +26,29 @@ const ZSTD: u8 = 1;
 /// A shorter body gains too little from compression.
 const COMPRESSED_BYTES: usize = 512;
 
-/// A consistent cut of all shards. Its blocks have what has changed since the point before.
+/// A consistent cut of all shards. The blocks that follow it contain everything that changed since the previous point.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Point {
     pub unix_ms: u64,
-    /// The time until which the point before was the state of the cluster.
+    /// The time until which the previous point was still the state of the cluster.
     pub since_ms: u64,
     pub shards: Vec<ShardPoint>,
-    /// Whether a block has the users.
+    /// Whether one of the blocks contains the users.
     pub has_users: bool,
-    /// The digests of all users and of all leases, so that a follower that starts again saves them only if they differ.
+    /// The digests of all users and of all leases, so that a restarted follower saves them only if they differ.
     pub users: u64,
     pub leases: u64,
     /// The number of blocks that follow.
     pub blocks: u64,
 }
 
-/// The part of a point in one shard.
+/// One shard's revisions in a point.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct ShardPoint {
-    /// The revision of the point before.
+    /// The shard's revision at the previous point.
     pub after: Revision,
     pub revision: Revision,
-    /// The time of the change with that revision, or 0. It shows whether a cluster still has the same history.
+    /// The timestamp of the change at `revision`, or 0. Used to check that a cluster still has the same history.
     pub label_ms: u64,
 }
 
@@ -57,7 +57,8 @@ impl Point {
         Position::new(self.shards.iter().map(|shard| shard.revision), self.unix_ms)
     }
 
-    /// Whether at most one shard has changed, and nothing else. Each revision of that shard is then a consistent cut.
+    /// Whether the users are unchanged and at most one shard has changed. Each revision of that shard is then a
+    /// consistent cut.
     pub(super) fn is_divisible(&self) -> bool {
         !self.has_users && !self.spans_shards()
     }
@@ -73,7 +74,7 @@ impl Point {
     }
 }
 
-/// A change of a key. A time to live is what was left at the time of the point.
+/// A change of a key. TTLs are the time remaining at the point.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Change {
     /// The records before and after the change.
@@ -89,11 +90,11 @@ pub(crate) enum Block {
     /// All leases have ended, apart from those that the next blocks grant.
     AllLeasesEnded,
     Granted(Vec<LoadedLease>),
-    /// These leases have ended, unless a key still has them at this point.
+    /// These leases have ended. A lease to which a key is still attached at this point is restored anyway.
     Ended(Vec<LeaseId>),
     /// All users and roles.
     Users(Box<Roster>),
-    /// The name of a base that was verified, so that it is missed if it disappears.
+    /// The name of a verified base, recorded so that its loss can be detected.
     Base(String),
 }
 
@@ -105,7 +106,7 @@ impl Point {
 
 impl Block {
     pub(crate) fn encode(&self) -> Vec<u8> {
-        // Permissions omit their empty fields, so the others need names.
+        // Permissions omit their empty fields, so they must be encoded with field names.
         let has_names = matches!(self, Block::Users(_));
         pack(if has_names { rmp_serde::to_vec_named(self) } else { rmp_serde::to_vec(self) })
     }
@@ -140,7 +141,7 @@ fn unpack<T: DeserializeOwned>(body: &[u8]) -> Result<T, BackupError> {
 pub(super) struct Decoder<R> {
     from: R,
     span: Span,
-    /// The last point, with the number of its blocks that are left.
+    /// The last point read. Its `blocks` field counts the blocks that are still unread.
     last: Option<Point>,
 }
 
@@ -161,7 +162,7 @@ impl<R: Read> Decoder<R> {
         }
     }
 
-    /// Returns the next point, after skipping the blocks that are left. `None` at the end of the file.
+    /// Skips any unread blocks, and returns the next point, or `None` at the end of the file.
     pub(super) fn point(&mut self) -> Result<Option<Point>, BackupError> {
         while self.next_body()?.is_some() {}
         if self.last.as_ref().is_some_and(|last| last.position() == self.span.to) {

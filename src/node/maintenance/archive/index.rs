@@ -1,4 +1,4 @@
-//! What the names of a line's files say: which files lead to a position, and where the line is interrupted.
+//! Derives the contents of a line from its file names alone: which files lead to a position, and where the gaps are.
 
 use std::cmp::Reverse;
 
@@ -30,20 +30,21 @@ impl Base {
     }
 }
 
-/// A part of a line that has every change. It can be restored from its first base on.
+/// A stretch of a line in which no change is missing. It can be restored from its first base onwards.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Run {
     pub from: Position,
-    /// Its time is the last at which these revisions are known to have been those of the cluster.
+    /// The end of the run. Its time is the last at which the cluster is known to have had these revisions.
     pub to: Position,
     /// Each file begins and ends later than the one before. There are none if the run is a single base.
     pub files: Vec<ChangesFile>,
     pub bases: Vec<Base>,
-    /// What separates it from the run before, or from the start of the line: the span, and whether that is recorded.
+    /// The break between the previous run, or the start of the line, and this run. The flag is true if the break is
+    /// expected, as when a `Lost` marker records it, and false if a file is missing.
     pub after: Option<(Span, bool)>,
 }
 
-/// Times that cannot be restored, in milliseconds since 1970. The two ends are not among them.
+/// An interval that cannot be restored, in milliseconds since 1970. Both ends are exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Gap {
     pub from_ms: u64,
@@ -53,9 +54,9 @@ pub(crate) struct Gap {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Cause {
-    /// The history of the cluster had lost changes before a follower saved them.
+    /// The cluster's history dropped changes before a follower saved them.
     Lost,
-    /// No follower was at work. The changes were saved later, but no consistent cut between them.
+    /// No follower was active. The changes were saved later, but without consistent cuts between them.
     Late,
     /// The changes were saved, but the next base was not complete yet.
     NoBase,
@@ -68,11 +69,11 @@ pub(crate) enum Cause {
 pub(crate) struct Index {
     /// All names with the sizes of their files.
     pub names: Vec<(Name, u64)>,
-    /// The position before which files are no longer part of the line.
+    /// The start of the line. Earlier files have expired.
     pub start: Option<Position>,
-    /// In the order of their positions.
+    /// The runs, ordered by position.
     pub runs: Vec<Run>,
-    /// The files whose changes another file has too, each with that file.
+    /// The redundant files, each paired with a file that contains all its changes.
     pub covered: Vec<(ChangesFile, ChangesFile)>,
     /// The file that reaches furthest. A follower continues after it.
     pub tip: Option<ChangesFile>,
@@ -102,7 +103,7 @@ impl Index {
         Index { names, ..index }
     }
 
-    /// The files must come in the order of their beginnings, the longest first.
+    /// Adds a file to the runs. Files must be added in order of their start, the longest first among equals.
     fn add_file(&mut self, file: ChangesFile) {
         if let Some(tip) = self.tip.filter(|tip| file.span.to <= tip.span.to) {
             return self.covered.push((file, tip));
@@ -144,7 +145,7 @@ impl Index {
             let Run { from: to, to: end, .. } = self.runs[place];
             if let Some(mut from) = reached.filter(|reached| *reached < to) {
                 let record = lost.iter().find(|lost| lost.from.sum <= from.sum && to <= lost.to);
-                // The record also says how long the cluster was idle before it lost the changes.
+                // The `Lost` marker also shows how long the cluster was idle before the lost changes.
                 if let Some(lost) = record.filter(|lost| from < lost.from && lost.from < to && place > 0) {
                     from = lost.from;
                     self.runs[place - 1].to = from;

@@ -1,4 +1,4 @@
-//! A *line*: the files of one cluster, as long as its history is not set back or replaced.
+//! A *line*: the archived files of one cluster. A cluster whose history is rolled back or replaced starts a new line.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufReader, Read};
@@ -16,7 +16,7 @@ use crate::node::maintenance::backup::{self, BackupError};
 /// The file that has the [`About`] of a line.
 pub(super) const ABOUT: &str = "about.json";
 
-/// What people and commands need to choose between lines. No restore depends on it.
+/// The description of a line, which helps users and commands choose between lines. A restore does not need it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct About {
@@ -25,18 +25,19 @@ pub(crate) struct About {
     pub shards: u32,
     /// Whether the cluster was restored, imported or recovered, so that an operator has chosen its data.
     pub is_restored: bool,
-    /// The IDs of the members' data directories when the line began, and the last recovery. The labels of ordinary
-    /// backups have them too, so they tell whether a backup is of the same cluster.
+    /// The IDs of the members' data directories when the line began. The labels of ordinary backups also contain
+    /// `stores` and `recovery`, so these show whether a backup comes from the same cluster.
     pub stores: Vec<u64>,
+    /// The cluster's last recovery.
     pub recovery: u64,
 }
 
 #[derive(Clone)]
 pub(crate) struct Line {
     pub store: Arc<dyn Store>,
-    /// The name of its directory.
+    /// The name of the line's directory.
     pub name: String,
-    /// Its files, without the damaged ones.
+    /// The line's files, excluding the damaged ones.
     pub index: Index,
     pub(super) damaged: BTreeMap<Name, Damage>,
 }
@@ -71,13 +72,13 @@ impl Line {
         format!("{}/{name}", self.name)
     }
 
-    /// Runs `work` until it succeeds, or fails for another reason than a bad file. Each bad file is left out from then
-    /// on, because others may have the same changes: a follower merges and deletes files while they are read.
+    /// Runs `work`, and retries without each file that turns out to be missing or damaged. Other files may contain the
+    /// same changes, because a follower merges and deletes files while they are read.
     pub(crate) fn avoiding_damage<T>(
         &mut self,
         mut work: impl FnMut(&Line) -> Result<T, ArchiveError>,
     ) -> Result<T, ArchiveError> {
-        /// A listing can miss both a merged file and its parts, but not again and again.
+        /// A listing that races with a merge can miss both the merged file and its inputs, but not repeatedly.
         const MAX_LISTINGS: usize = 3;
         let mut listings = 0;
         loop {
@@ -93,7 +94,7 @@ impl Line {
         }
     }
 
-    /// Leaves a file out of the index. Returns whether it was in it.
+    /// Removes a damaged file from the index. Returns whether the index contained it.
     pub(super) fn set_aside(&mut self, damage: &Damage) -> bool {
         let name = damage.file.rsplit('/').next().and_then(Name::parse);
         let Some(place) = self.index.names.iter().position(|(listed, _)| Some(*listed) == name) else {
@@ -105,12 +106,13 @@ impl Line {
         true
     }
 
-    /// Returns the files that were left out, apart from those that a follower has deleted since the listing.
+    /// Returns the damaged files, except those that merely vanished after the listing, as when a follower deletes them.
     pub(crate) fn damage(&self) -> impl Iterator<Item = &Damage> {
         self.damaged.values().filter(|damage| damage.problem != MISSING)
     }
 
-    /// Describes a hole, or a base that is not in the index. A damaged file that was set aside may have caused it.
+    /// Describes a file or an interval that the index lacks. If a damaged file is the cause, returns that file's
+    /// damage.
     pub(crate) fn missing(&self, name: Name) -> Damage {
         let is_cause = |damaged: &Name| match (*damaged, name) {
             (Name::Changes(file), Name::Changes(hole)) => file.from < hole.to && hole.from < file.to,
@@ -191,7 +193,7 @@ impl Points<'_> {
         self.decoder.point().map_err(|error| self.line.unreadable(self.file.name(), error))
     }
 
-    /// Returns the next block of that point.
+    /// Returns the next block of the current point.
     pub(crate) fn block(&mut self) -> Result<Option<Block>, ArchiveError> {
         self.decoder.block().map_err(|error| self.line.unreadable(self.file.name(), error))
     }

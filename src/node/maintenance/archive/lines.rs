@@ -10,7 +10,7 @@ use super::{ArchiveError, Target};
 /// The name of the archive within a directory of backups.
 pub(crate) const DIRECTORY: &str = "archive";
 
-/// What the name of a line's directory begins with.
+/// The prefix of a line's directory name.
 const PREFIX: &str = "line-";
 
 /// Returns the name of a new line.
@@ -43,11 +43,12 @@ impl Archive {
         Ok(Archive { lines })
     }
 
-    /// Returns the line that has a target.
+    /// Returns the line from which to restore `target`.
     ///
-    /// For a time, that is the last line that began before it. Otherwise it is the last line of all, if it began with a
-    /// restore: a cluster that was founded again may lack the data. If an earlier line goes on after the beginning of
-    /// that line, two clusters have shared the archive, and the user must choose.
+    /// For a time, chooses the last line that began before that time. For other targets, chooses the newest line, but
+    /// only if it is the only one or began with a restore: a cluster that was founded again may lack the data. If an
+    /// earlier line continues past the start of the chosen line, two clusters have shared the archive, and the user
+    /// must choose.
     pub(crate) fn choose(mut self, target: &Target) -> Result<Line, ArchiveError> {
         let newest = self.lines.pop();
         self.lines.retain(|line| !is_abandoned(line));
@@ -76,8 +77,8 @@ pub(super) fn names(store: &Arc<dyn Store>) -> Result<Vec<String>, ArchiveError>
     Ok(names)
 }
 
-/// Whether a line has only the first points of a follower that was paused before its first upload. Another follower has
-/// begun a line meanwhile, so this one never gets a base.
+/// Whether a line contains only the first points of a follower that was paused before its first upload. Another
+/// follower has started a line in the meantime, so the abandoned line never gets a base.
 fn is_abandoned(line: &Line) -> bool {
     matches!(&line.index.runs[..], [run] if run.bases.is_empty() && run.files.len() <= 2)
 }

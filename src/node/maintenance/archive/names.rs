@@ -1,12 +1,12 @@
-//! The names of the files of a line. They say which part of the cluster's history a file has, so one listing describes
-//! a whole archive.
+//! The file names of a line. Each name says which part of the cluster's history the file covers, so one listing
+//! describes the whole line.
 
 use std::fmt;
 
 use crate::logic::kv::op::Revision;
 
-/// A consistent cut of all shards. Cuts are ordered by their revisions. The time orders those between which only leases
-/// or users have changed.
+/// The position of a consistent cut in a line. Cuts are ordered by the sum of their revisions. The time breaks ties,
+/// which occur when only leases or users have changed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Position {
     /// The sum of the revisions of all shards.
@@ -32,7 +32,7 @@ impl fmt::Display for Position {
     }
 }
 
-/// What has happened after one position, up to and including another.
+/// The interval after `from`, up to and including `to`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Span {
     pub from: Position,
@@ -42,22 +42,22 @@ pub(crate) struct Span {
 /// The name of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Name {
-    /// An ordinary backup. `followed_s` is the [clock for pruning](super::claim::Claim::followed_ms) at its end.
+    /// An ordinary backup. `followed_s` is the [pruning clock](super::claim::Claim::followed_ms) when it was completed.
     Base {
         at: Position,
         followed_s: u64,
     },
     Changes(Span),
-    /// An empty file: the line begins here, and earlier files are being deleted.
+    /// An empty marker file: the line begins here, and earlier files are being deleted.
     Start(Position),
-    /// An empty file: the cluster's history had lost these changes before a follower read them.
+    /// An empty marker file: the cluster's history dropped these changes before a follower read them.
     Lost(Span),
-    /// An empty file: the line has these changes, but no cut between them.
+    /// An empty marker file: the line contains these changes, but no consistent cut between them.
     Late(Span),
 }
 
 impl Name {
-    /// Returns `None` for a file that someone else has named.
+    /// Parses a file name. Returns `None` unless it has exactly the form that a follower writes.
     pub(crate) fn parse(text: &str) -> Option<Name> {
         let (stem, extension) = text.split_once('.')?;
         let (first, second) = stem.split_once('_').unwrap_or((stem, ""));

@@ -1,8 +1,8 @@
-//! Makes an ordinary backup of a cut, by merging a base with the changes after it. All that reads backups can then read
-//! the archive, and every file is checked before a restore writes anything.
+//! Builds an ordinary backup of a cut by merging a base with the changes after it. So everything that reads backups can
+//! also read the archive, and every file is verified before a restore writes anything.
 //!
-//! The changes are sorted by key in a temporary file, and the last one of each key replaces its record. No command is
-//! executed again, so a lease that has expired since cannot make a change fail.
+//! The changes are sorted by key in a temporary file, and the last change of each key replaces its record in the base.
+//! No command is replayed, so a lease that has expired in the meantime cannot make a change fail.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -40,14 +40,14 @@ pub(crate) struct Rebuilt {
     /// The number of keys in the backup, and in its base.
     pub keys: u64,
     pub base_keys: u64,
-    /// Whether the line ends before the time that was asked for, or has later changes that lack a base.
+    /// Whether the line ends before the requested time, or has later changes that lack a base.
     pub is_short: bool,
-    /// The damaged files for which others have stood in.
+    /// The damaged files that were bypassed by reading other files with the same data.
     pub avoided: Vec<Damage>,
 }
 
 impl Rebuilt {
-    /// Reads the backup from its beginning. Only the last reader may be used.
+    /// Opens the backup from its start. All readers share one file offset, so only the newest reader may be used.
     pub(crate) fn open(&self) -> io::Result<Box<dyn Read>> {
         let mut file = self.file.try_clone()?;
         file.rewind()?;
@@ -55,7 +55,7 @@ impl Rebuilt {
     }
 }
 
-/// Makes a backup of the keys in a range. `progress` gets the bytes of the archive that were read, and all bytes.
+/// Builds a backup of the keys in `range` at `target`. `progress` receives the archive bytes read so far and the total.
 pub(crate) fn rebuild(
     line: &mut Line,
     target: &Target,
@@ -88,12 +88,14 @@ pub(crate) fn rebuild(
     Ok(rebuilt)
 }
 
-/// Returns the byte that the IDs of all backups of a line have. A restored cluster keeps the ID.
+/// Returns the tag byte that is embedded in the ID of every backup rebuilt from `line`. A restored cluster keeps the
+/// ID.
 fn tag_of(line: &Line) -> u64 {
     xxh3_64(line.name.as_bytes()) & 0xff
 }
 
-/// Whether the backup with this ID can have been made of a line: it has the tag, and is not older than the line.
+/// Whether the backup `id` may have been rebuilt from `line`: it carries the line's tag, and is not older than the
+/// line.
 pub(crate) fn is_rebuilt_from(id: u64, line: &Line) -> bool {
     let began_s = line.name.split('-').nth(1).and_then(|seconds| seconds.parse::<u64>().ok());
     id >> 8 & 0xff == tag_of(line) && date_of(id).zip(began_s).is_some_and(|(it_ms, s)| it_ms / 1000 >= s)
@@ -103,7 +105,7 @@ fn contains(range: &Range, key: &Bytes) -> bool {
     *key >= range.start && (range.end.is_empty() || *key < range.end)
 }
 
-/// Returns a record whose time to live was read at one time, as it is at another.
+/// Converts a record's TTL, which was read at `read_ms`, to the time remaining at `now_ms`, but at least 1 ms.
 fn aged(mut record: Record, read_ms: u64, now_ms: u64) -> Record {
     if let Lifetime::Ttl(left_ms) = &mut record.lifetime {
         *left_ms = left_ms.saturating_add(read_ms).saturating_sub(now_ms).max(1);
@@ -111,11 +113,11 @@ fn aged(mut record: Record, read_ms: u64, now_ms: u64) -> Record {
     record
 }
 
-/// What the points up to a cut have changed.
+/// The accumulated changes of the points up to a cut, to be laid over the base.
 struct Overlay<'a> {
     cut: &'a Cut,
     range: &'a Range,
-    /// The last change of each key so far. That of a deletion has version 0.
+    /// The last change of each key in the current batch. A deletion has version 0.
     batch: BTreeMap<(ShardId, Bytes), Record>,
     batch_bytes: usize,
     earlier_batches: Spool<(ShardId, Record)>,
@@ -126,13 +128,13 @@ struct Overlay<'a> {
 
 #[derive(Default)]
 struct Leases {
-    /// Whether those of the base no longer count.
+    /// Whether `live` is a complete list, which supersedes the leases of the base.
     is_complete: bool,
     live: BTreeMap<LeaseId, LoadedLease>,
-    /// The leases that have ended. They are forgotten with those of the base.
+    /// The leases that have ended, and must be dropped from the base. Not needed once `is_complete` is set.
     ended: BTreeSet<LeaseId>,
-    /// The leases that keys of the cut may have although they are not live: the follower reads leases a little later
-    /// than it takes a cut.
+    /// Leases that are not live, but to which keys of the cut may be attached. This happens because the follower reads
+    /// the leases slightly after it takes a cut.
     recent: BTreeMap<LeaseId, LoadedLease>,
 }
 
@@ -292,11 +294,12 @@ impl Output<'_> {
         if self.new_leases.len() >= PART_ITEMS { self.flush() } else { Ok(()) }
     }
 
-    /// Writes the changes up to the key of a record of the base, and then that record unless a change replaces it.
+    /// Writes the changes up to the key of the base record `record`, and then `record` unless a change replaces it.
+    /// `None` writes the shard's remaining changes.
     fn base_record(&mut self, record: Option<Record>) -> io::Result<()> {
         let mut is_replaced = false;
         while let Some(change) = self.changes.next_upto(self.shard, record.as_ref().map(|it| &it.key))? {
-            // A file may begin before the base, which then has the effect of the change.
+            // A file may begin before the base, so skip changes that the base already includes.
             if change.modified > self.base_revision {
                 is_replaced = record.as_ref().is_some_and(|record| record.key == change.key);
                 if change.version > 0 {
@@ -339,7 +342,7 @@ impl Output<'_> {
     }
 }
 
-/// Reads the base of a cut, and writes it with the changes. `progress` gets the approximate bytes of the base so far.
+/// Merges the overlay into the cut's base. `progress` receives the approximate number of base bytes read so far.
 fn merge(line: &Line, mut overlay: Overlay<'_>, progress: &dyn Fn(u64)) -> Result<Rebuilt, ArchiveError> {
     let temporary = ArchiveError::Temporary;
     overlay.flush().map_err(temporary)?;

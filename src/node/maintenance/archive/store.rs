@@ -1,4 +1,4 @@
-//! Where the files of an archive are: in a directory, in a bucket, or in the memory of a simulation.
+//! The storage of an archive's files: a directory, a bucket, or the memory of a simulation.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -16,13 +16,13 @@ pub(crate) struct Listed {
 
 /// The directory `archive` within a directory of backups. Paths are relative to it, and all methods block.
 pub(crate) trait Store: Send + Sync {
-    /// Lists a directory in any order. One that does not exist is empty.
+    /// Lists a directory in any order. A missing directory is listed as empty.
     fn list(&self, directory: &str) -> io::Result<Vec<Listed>>;
 
     /// Opens a file. Fails with `NotFound` if it does not exist.
     fn read(&self, file: &str) -> io::Result<Box<dyn Read>>;
 
-    /// Writes a file of this size, and its directory. The file appears whole and durable, or not at all.
+    /// Writes a file of `bytes` bytes atomically and durably, and creates its directory if necessary.
     fn write(&self, file: &str, content: &mut dyn Read, bytes: u64) -> io::Result<()>;
 
     /// Writes a short file, unless it exists.

@@ -1,4 +1,4 @@
-//! Finds the cut of a line that a user has asked for, and the files that lead to it.
+//! Finds the cut of a line that the user asked for, and the files needed to rebuild it.
 
 use std::collections::BTreeMap;
 
@@ -13,15 +13,15 @@ use crate::logic::kv::op::Revision;
 /// The state to read or to restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Target {
-    /// The last one that was saved.
+    /// The last saved state.
     Latest,
-    /// The last one up to this time, in milliseconds since 1970.
+    /// The last state up to this time, in milliseconds since 1970.
     At(u64),
-    /// The last one that has none of these revisions, and no part of a transaction.
+    /// The last state that includes none of these revisions, and splits no transaction.
     Before(BTreeMap<ShardId, Revision>),
 }
 
-/// A consistent cut, with what leads to it.
+/// A consistent cut, with the base and the files from which it is rebuilt.
 #[derive(Debug)]
 pub(super) struct Cut {
     pub base: Base,
@@ -30,11 +30,11 @@ pub(super) struct Cut {
     pub position: Position,
     /// The revision of each shard, unless the cut is the end of its files.
     pub revisions: Option<Vec<Revision>>,
-    /// The line has changes after the cut that cannot be restored, or ends before the time that was asked for.
+    /// Whether the line has changes after the cut that cannot be restored, or ends before the requested time.
     pub is_short: bool,
 }
 
-/// The revisions of a point's shards, each with the time of its changes.
+/// For each shard of a point, the timestamps of its changes by revision.
 type Times = Vec<BTreeMap<Revision, u64>>;
 
 pub(super) fn find(line: &Line, target: &Target) -> Result<Cut, ArchiveError> {
@@ -59,7 +59,7 @@ fn latest(line: &Line) -> Result<Cut, ArchiveError> {
     Err(ArchiveError::NoBase)
 }
 
-/// Fails if a file that was set aside has changes after all others, and before this position.
+/// Fails if a damaged file contains changes after the last intact file and before `position`.
 fn check_end(line: &Line, position: Position) -> Result<(), ArchiveError> {
     let end = line.index.runs.last().map(|run| run.to).unwrap_or_default();
     let is_beyond = |name: &Name| match name {
@@ -82,7 +82,7 @@ fn at(line: &Line, unix_ms: u64) -> Result<Cut, ArchiveError> {
             candidates.push((unix_ms - last_ms, run, None));
         }
     }
-    // A clock that was wrong for a while has left a file that seems to span a long time, beside the true one.
+    // Prefer the shortest match: a clock that was wrong for a while leaves a file that seems to span a long time.
     let Some((_, run, file)) = candidates.into_iter().min_by_key(|(length_ms, ..)| *length_ms) else {
         return Err(no_such_time(line, unix_ms));
     };
@@ -138,7 +138,7 @@ fn before(line: &Line, named: &BTreeMap<ShardId, Revision>) -> Result<Cut, Archi
             .zip(1..)
             .any(|(revision, shard)| named.get(&ShardId(shard)).is_some_and(|it| *it <= revision))
     };
-    // The names have only the sum of the revisions, so a binary search reads the beginnings of a few files.
+    // File names contain only the sum of the revisions, so the binary search reads the first point of a few files.
     let files =
         Vec::from_iter(line.index.runs.iter().flat_map(|run| run.files.iter().map(move |it| (run, *it))));
     let (mut low, mut high) = (0, files.len());
@@ -157,7 +157,7 @@ fn before(line: &Line, named: &BTreeMap<ShardId, Revision>) -> Result<Cut, Archi
         }
     }
     let is_next = |point: &Point| has_any(&mut point.shards.iter().map(|shard| shard.revision));
-    // The line of an idle cluster may begin with its last point, whose file shows which revisions are still to come.
+    // The line of an idle cluster may begin at its last point. That point shows whether the revision is in the future.
     if let Some(tip) = line.index.tip.filter(|_| files.is_empty())
         && !is_next(&line.verify_changes(tip)?)
     {
@@ -191,12 +191,12 @@ fn before(line: &Line, named: &BTreeMap<ShardId, Revision>) -> Result<Cut, Archi
     }
     let cut_ms = first_ms.min(next.unix_ms).saturating_sub(1).max(next.since_ms);
     let (run, position) = (files[low - 1].0, Position::new(revisions.iter().copied(), cut_ms));
-    // After the clock has gone back, a base with these very revisions has a later time.
+    // If the clock has gone back, a base with exactly these revisions can have a later time.
     let twin = run.bases.iter().map(|base| base.at).rfind(|at| at.sum == position.sum);
     cut_of(line, run, position.max(twin.unwrap_or_default()), Some(revisions))
 }
 
-/// Returns the first point of a file that is wanted, with the reader of its blocks.
+/// Returns the first point in `file` that satisfies `is_wanted`, and a reader for its blocks.
 fn first_point(
     line: &Line,
     file: ChangesFile,
@@ -211,7 +211,8 @@ fn first_point(
     Ok(None)
 }
 
-/// Reads the times of a point's changes. Of several revisions in a row with the same time, it keeps the two ends.
+/// Reads the timestamps of a point's changes. Of consecutive revisions with the same time, keeps only the first and
+/// last.
 fn times_of(point: &Point, points: &mut Points<'_>) -> Result<Times, ArchiveError> {
     let mut times: Times = vec![BTreeMap::new(); point.shards.len()];
     while let Some(block) = points.block()? {
@@ -229,7 +230,7 @@ fn times_of(point: &Point, points: &mut Points<'_>) -> Result<Times, ArchiveErro
     Ok(times)
 }
 
-/// Returns the revision of each shard before its first change from this time on.
+/// Returns, for each shard, the revision just before its first change at or after `unix_ms`.
 fn cut_at(point: &Point, times: &Times, unix_ms: u64) -> Vec<Revision> {
     let first =
         |times: &BTreeMap<Revision, u64>| times.iter().find(|(_, it)| **it >= unix_ms).map(|(it, _)| *it);
@@ -277,7 +278,7 @@ fn no_base(line: &Line, run: &Run, position: Position) -> Result<ArchiveError, A
     if let Some((span, false)) = run.after {
         return Ok(line.missing(Name::Changes(span)).into());
     }
-    // The points after a base name it.
+    // A base is mentioned by a point after it, so search the points for a base that has disappeared.
     let first = run.bases.first().map(|base| base.at);
     for file in run.files.iter().filter(|file| first.is_none_or(|first| file.span.from < first)) {
         let mut points = line.read(*file)?;

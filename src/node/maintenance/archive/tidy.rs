@@ -1,41 +1,41 @@
-//! Decides which files of a line to merge and to delete, and when it needs a new base. So a restore and a listing cost
-//! what the data costs, and not its age.
+//! Decides which files of a line to merge and delete, and when the line needs a new base. These rules make the cost of
+//! a restore or a listing depend on the amount of data rather than on the age of the archive.
 
 use std::time::Duration;
 
 use super::index::{Base, ChangesFile, Index};
 use super::names::Name;
 
-/// Files are merged with the others of their minute, and then of their hour.
+/// The merge windows. Files are merged first by minute, and later by hour.
 const WINDOWS_MS: [u64; 2] = [3_600_000, 60_000];
 
 /// The largest file that a merge makes. It is built in memory, and a larger one would save few requests.
 const MERGED_BYTES: u64 = 8 << 20;
 
-/// A new base is due when the changes since the last one are as large as that, or as this for a small base.
+/// A new base is due once the changes since the last base are as large as that base, and at least this large.
 const LEAST_CHANGES_BYTES: u64 = 32 << 20;
 
-/// What a revision counts for at least. Changes that compress well still take time to apply.
+/// The minimum size that a revision counts as. Changes that compress well still take time to apply.
 const REVISION_BYTES: u128 = 128;
 
 /// Even an idle cluster gets a base this often, so that `status` shows a recent backup.
 const DAY: Duration = Duration::from_secs(86_400);
 
-/// Covers the steps in which the clock for pruning advances. A hundredth of the period covers its drift.
+/// A safety margin for the step size of the pruning clock. Another 1% of the retention period covers the clock's drift.
 const MARGIN: Duration = Duration::from_secs(3);
 
-/// Returns the longest time between two bases of a cluster that changes. Files outlive `keep_for` by at most that.
+/// Returns the longest time between two bases of a changing cluster. Files outlive `keep_for` by at most this time.
 pub(super) fn base_interval(keep_for: Option<Duration>) -> Duration {
     keep_for.map_or(DAY, |keep_for| DAY.min(keep_for / 2))
 }
 
-/// Whether the line needs a base. `followed_s` is the present time of the clock for pruning.
+/// Whether the line needs a new base. `followed_s` is the current value of the pruning clock.
 pub(super) fn needs_base(index: &Index, keep_for: Option<Duration>, followed_s: u64) -> bool {
     let Some((run, base)) = index.runs.last().and_then(|run| Some((run, run.bases.last()?))) else {
         return true;
     };
     let age = Duration::from_secs(followed_s.saturating_sub(base.followed_s));
-    // A merged file that begins before the base would make the next base due at once.
+    // Skip a merged file that begins before the base: counting it would make the next base due at once.
     let bytes: u64 = run.files.iter().filter(|file| file.span.from >= base.at).map(|file| file.bytes).sum();
     let weight = u128::from(bytes).max((run.to.sum - base.at.sum).saturating_mul(REVISION_BYTES));
     let has_changed = run.to > base.at;
@@ -43,8 +43,8 @@ pub(super) fn needs_base(index: &Index, keep_for: Option<Duration>, followed_s: 
         || age >= if has_changed { base_interval(keep_for) } else { DAY }
 }
 
-/// Returns the groups of files to merge. The window of the last file is still open, and is left alone. So a line that
-/// no longer grows gets no more files.
+/// Returns the groups of files to merge. The window that contains the last file is still open, and is skipped. So
+/// nothing new is written to a line that has stopped growing.
 pub(super) fn merges(index: &Index) -> Vec<Vec<ChangesFile>> {
     let Some(tip) = index.tip else { return Vec::new() };
     let window = |file: &ChangesFile| {

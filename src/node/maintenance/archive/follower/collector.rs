@@ -30,7 +30,7 @@ use crate::node::maintenance::backup::LeaseTable;
 /// The number of shards whose changes are read at the same time.
 const SHARDS_IN_FLIGHT: usize = 4;
 
-/// How often a cut is taken at most, until its time and its users are certain.
+/// The maximum number of attempts to take a cut promptly and without a concurrent change of the users.
 const MAX_CUTS: usize = 3;
 
 /// What precedes the next point.
@@ -49,9 +49,9 @@ pub(super) struct Collector {
     /// The last time at which the last point was still the state of the cluster.
     looked_ms: u64,
     leases: Leases,
-    /// Whether the leases that were saved last may differ from those that `leases` knew then.
+    /// Whether the next point must list all leases, because the saved leases may differ from those in `leases`.
     needs_all_leases: bool,
-    /// The users at the last look.
+    /// The users when the cluster was last polled.
     pub users: Arc<Roster>,
 }
 
@@ -62,7 +62,7 @@ struct Seen {
     users: Roster,
 }
 
-/// The blocks of a point so far.
+/// The encoded blocks of the point that is being collected.
 struct Blocks {
     spool: SpooledTempFile,
     count: u64,
@@ -89,8 +89,8 @@ pub(super) async fn clock(client: &Client) -> Result<u64, ClerkError> {
     }
 }
 
-/// Whether the cluster has the history that led to a point, as far as it can show that. It has not if all its disks
-/// were set back.
+/// Whether the cluster's history matches `point`, as far as can be checked. It does not match after all disks were
+/// rolled back.
 pub(super) async fn has_history(client: &Client, point: &[ShardPoint]) -> Result<bool, ClerkError> {
     for (ShardPoint { revision, label_ms, .. }, shard) in point.iter().zip(1..) {
         let revisions = Revisions { min: *revision, max: *revision };
@@ -133,7 +133,7 @@ impl Collector {
         Some((last.shards.clone(), Position { unix_ms: self.looked_ms, ..last.position() }))
     }
 
-    /// Returns the leases at the last look.
+    /// Returns the leases as of the last poll.
     pub(super) fn leases(&self) -> Arc<LeaseTable> {
         self.leases.known.clone()
     }
@@ -147,15 +147,15 @@ impl Collector {
         has_history(&self.client, &last.shards).await
     }
 
-    /// Gives up the changes after the last point. The next point begins a run.
+    /// Abandons the changes after the last point, which leaves a gap. The next point begins a new run.
     pub(super) fn skip(&mut self) {
         if let Some((_, position)) = self.head() {
             self.before = Before::Gap(position);
         }
     }
 
-    /// Takes a point, unless nothing has changed. The collector goes on from it only after [`accept`](Self::accept).
-    /// `base` is one that no point names yet.
+    /// Takes a point, unless nothing has changed. The collector advances to the point only in [`accept`](Self::accept).
+    /// `base` is a new base that the point should mention.
     pub(super) async fn take(&mut self, base: Option<Name>) -> Result<Outcome, ArchiveError> {
         let Some(Seen { revisions, unix_ms, users }) = self.look().await? else { return Ok(Outcome::Idle) };
         let last = if let Before::Point(last) = &self.before { Some(last) } else { None };
@@ -177,7 +177,7 @@ impl Collector {
             return Ok(Outcome::Lost);
         }
         self.leases.resolve(&self.client).await?;
-        // A base has the leases of a moment between two lists, so only a complete list replaces all of them.
+        // The leases in a base date from between two points, so send a complete list to replace them.
         let has_all_leases = self.needs_all_leases || last.is_none() || base.is_some();
         self.leases.blocks(has_all_leases).iter().try_for_each(|block| blocks.add(block))?;
         base.iter().try_for_each(|base| blocks.add(&Block::Base(base.to_string())))?;
@@ -187,12 +187,12 @@ impl Collector {
         }
 
         let sum = Position::new(revisions, 0).sum;
-        // Only a clock that was wrong goes back by more than a few seconds, and the points then follow it.
+        // A step back of more than a few seconds means that the clock was wrong, so accept the new time.
         let follows_clock = |last: Position| last.sum < sum && unix_ms + LATE_MS < self.looked_ms;
         let known = if let Before::Gap(known) = self.before { Some(known) } else { last };
         let unix_ms =
             if known.is_some_and(follows_clock) { unix_ms } else { unix_ms.max(self.looked_ms + 1) };
-        // Users have no times, but changes have.
+        // User changes have no timestamps, so the first key change bounds `since_ms` only if the users are unchanged.
         let since_ms = self.looked_ms.max(blocks.first_ms.filter(|_| !has_users).unwrap_or(0));
         let point = Point {
             unix_ms,
@@ -214,7 +214,7 @@ impl Collector {
         Ok(Outcome::Taken(Taken { from, point, blocks: blocks.spool, markers: Vec::from_iter(marker) }))
     }
 
-    /// Goes on from a point that is in the outbox.
+    /// Advances to a point that has been added to the outbox.
     pub(super) fn accept(&mut self, point: Point) {
         self.looked_ms = point.unix_ms;
         self.before = Before::Point(point);
@@ -222,11 +222,11 @@ impl Collector {
         self.needs_all_leases = false;
     }
 
-    /// Returns a cut of the cluster, unless it is still as at the last point.
+    /// Polls the cluster, and returns a new cut unless nothing has changed since the last point.
     async fn look(&mut self) -> Result<Option<Seen>, ClerkError> {
         let asked_ms = clock(&self.client).await?;
         let mut users = self.client.roster(true).await?;
-        // A moment stops the writes of all shards until each has answered, so it is taken only after they all have.
+        // Taking a cut blocks writes on all shards until each has answered, so first check that all of them respond.
         let mut revisions = self.leases.scan(&self.client, &self.shards).await?;
         if let Before::Point(last) = &self.before
             && last.shards.iter().map(|shard| shard.revision).eq(revisions.iter().copied())
@@ -301,9 +301,10 @@ impl Collector {
     }
 }
 
+/// The result of trying to take a point.
 pub(super) enum Outcome {
     Idle,
     Taken(Taken),
-    /// The cluster cannot say what has changed since the last point.
+    /// The cluster's history does not contain all changes since the last point.
     Lost,
 }

@@ -1,7 +1,7 @@
 //! The actor that takes bases, and merges and deletes files. `tidy` decides which.
 //!
-//! A file is deleted only after the file that replaces it was read back. That happens one round after it was written,
-//! so a restore that has listed the old files usually still finds them.
+//! A file is deleted only after its replacement has been read back. That happens one round after the replacement was
+//! written, so a restore that has already listed the old files usually still finds them.
 
 #[cfg(test)]
 mod tests;
@@ -32,17 +32,19 @@ pub(super) const NAME: &str = "keeper";
 const ROUND: Duration = Duration::from_secs(60);
 const IDLE_ROUND: Duration = Duration::from_secs(3600);
 
-/// The longest pause after failures. It begins with [`RETRY`], and doubles.
+/// The longest backoff after failures. The backoff starts at [`RETRY`], and doubles.
 const MAX_RETRY: Duration = Duration::from_secs(30);
 
-/// The cluster keeps a limited number of maps, and takes one for each backup that it is told of.
+/// The minimum time between reports of a base to the cluster. Each report creates a cluster map, and the cluster keeps
+/// only a limited number of maps.
 const NOTE_INTERVAL: Duration = Duration::from_secs(6 * 3600);
 
 struct Keeper {
     shared: Arc<Shared>,
     line: Option<Line>,
-    /// The last base that this actor has read back, and the last that it has told the cluster of.
+    /// The last base that this actor has read back.
     verified: Option<Name>,
+    /// The last base that this actor has reported to the cluster.
     noted: Option<Name>,
 }
 
@@ -112,7 +114,7 @@ impl Keeper {
         self.note_base(head.position.unix_ms).await
     }
 
-    /// Returns the last cut and the clock for pruning, if this follower is still at work.
+    /// Returns the last cut and the pruning clock in seconds, if this follower is still active.
     async fn standing(&self) -> Result<Option<(Head, u64)>, ArchiveError> {
         let Some(claimant) = self.shared.state.lock().claimant.clone() else { return Ok(None) };
         let claim = claimant.own().await?;
@@ -123,7 +125,7 @@ impl Keeper {
             .map(|(head, claim)| (head, claim.followed_ms / 1000)))
     }
 
-    /// Runs work with the line, and then tells the other actors whether it has a base.
+    /// Runs `work` on the line in a blocking thread, and then tells the other actors whether the line has a base.
     async fn on_line<T: Send + 'static>(
         &mut self,
         work: impl FnOnce(&mut Line) -> Result<T, ArchiveError> + Send + 'static,
@@ -135,7 +137,7 @@ impl Keeper {
             line.set_aside(damage);
         }
         self.shared.change(|state| {
-            // Otherwise a run has begun that the listing may lack.
+            // If `wants_keeper` is set, a new run may have begun that this listing does not show.
             if !state.wants_keeper && state.head.as_ref().is_some_and(|head| head.line == line.name) {
                 state.has_base = line.index.is_restorable();
             }
@@ -144,7 +146,8 @@ impl Keeper {
         result
     }
 
-    /// Saves the last cut to a temporary file, so that a slow store makes no node keep its copy, and uploads that.
+    /// Saves a base at the last cut, and uploads it. The base goes through a temporary file, so that a slow store does
+    /// not force the nodes to hold their copies of the shards.
     async fn save_base(&mut self) -> Result<(), ArchiveError> {
         let name_of_line = self.line.as_ref().map(|line| line.name.clone());
         let is_of_line = |head: &Head| Some(&head.line) == name_of_line.as_ref();
@@ -162,7 +165,7 @@ impl Keeper {
         let Some((_, followed_s)) = self.standing().await?.filter(|(head, _)| is_of_line(head)) else {
             return Ok(());
         };
-        // A cluster that was set back still has the claim, and has reused these revisions for other changes.
+        // A cluster that was rolled back still has the claim, but has reused these revisions for other changes.
         if !has_history(&self.shared.client, shards).await? {
             return Ok(());
         }
@@ -194,8 +197,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Tells the cluster of the newest base, unless the cluster knows of a recent or a newer backup. Each round tries,
-    /// because the next base may be a day away, and the alert for old backups would not wait for it.
+    /// Reports the newest base to the cluster, unless the cluster already knows of a recent or newer backup. This runs
+    /// in every round, because the next base may be a day away, and the alert for old backups could fire before then.
     async fn note_base(&mut self, now_ms: u64) -> Result<(), ArchiveError> {
         let newest = self.line.as_ref().and_then(|line| line.index.bases().next_back());
         let Some(base) = newest.filter(|base| self.noted != Some(base.name())) else { return Ok(()) };
@@ -248,10 +251,11 @@ fn tidy_up(
     Ok(!merges.is_empty() || has_pruned)
 }
 
-/// Makes a base the first of its line. Returns whether that has moved the start, so that earlier files have expired.
+/// Moves the start of the line to the base `first`. Returns whether the start moved, which expires earlier files.
 fn begin_with(line: &mut Line, first: Base, report: &dyn Fn(Event)) -> Result<bool, ArchiveError> {
     let moves = line.index.start.is_none_or(|start| start < first.at);
-    // While its clock is behind, an idle cluster gets bases with the same position, which no start can separate.
+    // While the clock is behind, an idle cluster gets several bases at one position. A start marker cannot expire only
+    // some of them, so delete the older ones directly.
     let twins = Vec::from_iter(line.index.bases().filter(|base| base.at == first.at && *base < first));
     if moves || !twins.is_empty() {
         line.verify_base(first.name())?;
@@ -269,7 +273,7 @@ fn delete(line: &Line, name: Name) -> Result<(), ArchiveError> {
     line.store.delete(&path).map_err(line.store.failure("delete", &path))
 }
 
-/// Checks files that follow each other, and writes their points to one file.
+/// Verifies consecutive files, and concatenates their points into one file.
 fn merge(line: &mut Line, files: &[ChangesFile]) -> Result<(), ArchiveError> {
     assert!(
         files.is_sorted_by(|one, next| one.span.to == next.span.from),

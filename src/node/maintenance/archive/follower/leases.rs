@@ -1,7 +1,7 @@
-//! Keeps track of the leases of a cluster. They have no history, so the follower compares lists.
+//! Tracks the leases of a cluster. Leases have no history, so the follower polls them and compares the results.
 //!
-//! The lease of a changed key is looked up with that change. The others are listed, one page of each shard for each
-//! point, so that 100,000 leases cost an idle cluster no more than a page of them.
+//! The lease of a changed key is looked up when the change is read. All other leases are found by an incremental scan
+//! of one page per shard and poll, so an idle cluster with 100,000 leases serves only one page at a time.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
@@ -25,15 +25,15 @@ const LEASES_IN_BLOCK: usize = 8192;
 
 #[derive(Default)]
 pub(super) struct Leases {
-    /// Shared with the keeper, which gives them to a base.
+    /// All known leases. Shared with the keeper, which writes them into bases.
     pub known: Arc<LeaseTable>,
-    /// The sum of their hashes.
+    /// The wrapping sum of the hashes of the known leases.
     digest: u64,
-    /// The last lease of each shard's last page, unless that was the end of its list.
+    /// For each shard whose scan is incomplete, the last lease that was read.
     cursors: BTreeMap<ShardId, LeaseId>,
-    /// The leases whose state no point has yet.
+    /// The leases that have changed since the last point.
     unsaved: BTreeSet<LeaseId>,
-    /// The leases that changes have named, and that are still to be looked up.
+    /// The leases that key changes refer to, and that still have to be looked up.
     doubtful: BTreeSet<LeaseId>,
 }
 
@@ -65,7 +65,7 @@ impl Leases {
         self.digest = self.digest.wrapping_sub(old.as_ref().map_or(0, hash));
     }
 
-    /// Reads the next page of each of these shards, and returns their revisions.
+    /// Reads the next page of leases from each of `shards`, and returns the shards' revisions.
     pub(super) async fn scan(
         &mut self,
         client: &Client,
@@ -106,7 +106,8 @@ impl Leases {
         Ok(())
     }
 
-    /// Notes the lease that a change has given a key, and the one that it has taken away, which may have ended.
+    /// Queues lookups for a change: of the key's new lease if that is unknown, and of its old lease, which may have
+    /// ended.
     pub(super) fn note(&mut self, Event { record, previous }: &Event) {
         if let Lifetime::Lease(id) = record.lifetime
             && !self.known.contains_key(&id)
@@ -120,7 +121,7 @@ impl Leases {
         }
     }
 
-    /// Looks up the leases that were noted.
+    /// Looks up the leases that `note` has queued.
     pub(super) async fn resolve(&mut self, client: &Client) -> Result<(), ClerkError> {
         if self.doubtful.len() > MAX_LOOKUPS {
             let shards = BTreeSet::from_iter(self.doubtful.iter().map(|id| id.shard));
@@ -148,7 +149,7 @@ impl Leases {
         blocks
     }
 
-    /// Notes that a point has the present state.
+    /// Records that the current state of all leases has been saved in a point.
     pub(super) fn note_saved(&mut self) {
         self.unsaved.clear();
     }

@@ -1,4 +1,4 @@
-//! The points that wait for their upload, in temporary files.
+//! The queue of points that await upload, buffered in memory or in temporary files.
 
 use std::collections::VecDeque;
 use std::io::{self, Seek, SeekFrom, Write};
@@ -10,13 +10,13 @@ use tempfile::SpooledTempFile;
 use super::super::format::{FORMAT, Point};
 use super::super::names::{Name, Position, Span};
 
-/// More points than this move from memory to a file.
+/// A buffer spills from memory to a temporary file beyond this size.
 const MEMORY_BYTES: usize = 1 << 20;
 
-/// A file takes no further point beyond this size, so that a failed upload repeats little.
+/// No more points are appended to an upload beyond this size, so that retrying it stays cheap.
 const FILE_BYTES: u64 = 64 << 20;
 
-/// The reader pauses while this much is waiting. The history of the cluster then has to keep the changes.
+/// The reader pauses while this many bytes are queued. The cluster's history must then retain the changes.
 const MAX_BYTES: u64 = 1 << 30;
 
 pub(super) fn new_spool() -> SpooledTempFile {
@@ -25,25 +25,25 @@ pub(super) fn new_spool() -> SpooledTempFile {
 
 /// A point that the reader has taken.
 pub(super) struct Taken {
-    /// The position of the point before.
+    /// The position of the previous point.
     pub from: Position,
     pub point: Point,
     pub blocks: SpooledTempFile,
-    /// The empty files that must exist before the point does.
+    /// The empty marker files that must be uploaded before the point.
     pub markers: Vec<Name>,
 }
 
-/// A future file of changes.
+/// A file of changes that awaits upload.
 #[derive(Clone)]
 pub(super) struct Upload {
     pub line: String,
     pub span: Span,
     pub markers: Vec<Name>,
-    /// What follows its first `bytes` is left from a failure.
+    /// The file's contents. Anything after the first `bytes` bytes is left over from a failed append.
     pub content: Arc<Mutex<SpooledTempFile>>,
     pub bytes: u64,
     is_due: bool,
-    /// Whether the writer has begun with it. It may then be in the store, and must not change.
+    /// Whether the writer has started the upload. The file may then be in the store, so it must not change.
     is_sealed: bool,
 }
 
@@ -59,7 +59,7 @@ impl Outbox {
         self.0.iter().map(|upload| upload.bytes).sum::<u64>() >= MAX_BYTES
     }
 
-    /// Adds a point. After an error, the outbox is as it was.
+    /// Adds a point. On error, the outbox is unchanged.
     pub(super) fn add(&mut self, line: &str, taken: &mut Taken) -> io::Result<()> {
         let span = Span { from: taken.from, to: taken.point.position() };
         assert!(span.from < span.to, "a point must come after the one before");
@@ -86,7 +86,7 @@ impl Outbox {
         Ok(())
     }
 
-    /// Lets the writer upload all points. Those that arrive before it begins go with them.
+    /// Marks all queued points as due for upload. Points that arrive before the upload starts are included in it.
     pub(super) fn flush(&mut self) {
         self.0.iter_mut().for_each(|upload| upload.is_due = true);
     }

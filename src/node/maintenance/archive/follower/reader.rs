@@ -20,13 +20,13 @@ use crate::logic::features::LABELS;
 
 pub(super) const NAME: &str = "reader";
 
-/// The longest time between two points of a cluster that changes, whatever the interval of the files.
+/// The longest time between two points while the cluster changes, regardless of the upload interval.
 const POINT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// After a longer pause between two points, the reader checks that it still talks to the same cluster.
 const TRUSTED_PAUSE: Duration = Duration::from_secs(3);
 
-/// The file that tells an archive from others with the same path on other machines.
+/// The file with the archive's random ID, which distinguishes archives that have the same path on different machines.
 const ID: &str = "id";
 
 pub(super) async fn run(shared: Arc<Shared>) {
@@ -92,7 +92,7 @@ async fn work(shared: &Arc<Shared>) -> Result<(), ArchiveError> {
 }
 
 async fn acquire(shared: &Arc<Shared>) -> Result<Claimant, ArchiveError> {
-    // Only a listing that has all earlier points shows where to go on.
+    // Drain the outbox first: a listing shows where to resume only if it includes all earlier points.
     shared.change(|state| state.outbox.flush());
     shared.until(|state| state.outbox.is_empty().then_some(())).await;
     let known = shared.state.lock().claimant.clone();
@@ -101,7 +101,7 @@ async fn acquire(shared: &Arc<Shared>) -> Result<Claimant, ArchiveError> {
         None => {
             let proposal = format!("{:016x}", fastrand::u64(..));
             let id = offload(&shared.store, move |store| archive_id(&store, &proposal)).await?;
-            // Any content will do, so a damaged file only begins a new line.
+            // Any content serves as an ID, so a damaged file merely starts a new line.
             let claimant = Claimant::new(shared.client.clone(), &format!("{:016x}", xxh3_64(&id)));
             shared.change(|state| {
                 state.descriptions.insert(ID.to_owned(), id);
@@ -133,7 +133,7 @@ async fn acquire(shared: &Arc<Shared>) -> Result<Claimant, ArchiveError> {
     }
 }
 
-/// Returns the content of the file [`ID`]. A new archive gets the `proposal`, unless another follower is faster.
+/// Returns the content of the [`ID`] file. A new archive gets `proposal`, unless another follower writes first.
 fn archive_id(store: &Arc<dyn Store>, proposal: &str) -> Result<Vec<u8>, ArchiveError> {
     // Some servers would create a mistyped bucket at the first write.
     store.list("").map_err(store.failure("list", ""))?;
@@ -144,12 +144,13 @@ fn archive_id(store: &Arc<dyn Store>, proposal: &str) -> Result<Vec<u8>, Archive
     store.read_short(ID)?.ok_or_else(|| store.failure("read", ID)(ErrorKind::NotFound.into()))
 }
 
-/// Renews the claim until another follower has it. While the cluster does not answer, none can take it.
+/// Renews the claim, and returns once another follower holds it. Errors are ignored, because no follower can take over
+/// while the cluster is unavailable.
 async fn keep_claim(shared: &Shared, claimant: &Claimant) {
     let mut last = Instant::now();
     loop {
         sleep(HEARTBEAT).await;
-        // The clock for pruning must not count an outage in one step, or a base from its end would seem old.
+        // Cap the step of the pruning clock. Otherwise a base taken at the end of an outage would look old.
         let worked_ms =
             std::mem::replace(&mut last, Instant::now()).elapsed().min(2 * HEARTBEAT).as_millis() as u64;
         let renewed = claimant.update(|claim| {
@@ -177,12 +178,12 @@ async fn hand_over(shared: &Shared) {
             note_progress(shared, claim);
             claim.follower.clear();
         });
-        // Otherwise the other follower waits a few seconds.
+        // If the release fails, a standby follower merely takes over a few seconds later.
         let _ = released.await;
     }
 }
 
-/// What tells the data of a cluster from that before a restore or a recovery.
+/// Identifies a cluster's data, and distinguishes it from the data before a restore or a recovery.
 struct Origin {
     digest: String,
     about: About,
@@ -229,7 +230,8 @@ impl<'a> Reader<'a> {
             let origin = Origin::read(shared).await?;
             let claim = claimant.own().await?.ok_or_else(lost_claim)?;
             let is_known = !claim.line.is_empty() && claim.origin == origin.digest;
-            // A new line would make the user choose, although the empty cluster probably waits for the old one.
+            // An empty cluster probably awaits a restore from an old line. A new line would make that restore
+            // ambiguous.
             if !origin.is_closed && (is_known || origin.has_keys || lines.is_empty()) {
                 break (origin, claim, is_known);
             }
@@ -264,7 +266,7 @@ impl<'a> Reader<'a> {
                 });
                 return Ok(Reader { shared, claimant, line: line.name, origin: digest, collector });
             }
-            // No operator has chosen this state, and the old line may have more.
+            // The cluster was rolled back: no operator chose this state, and the old line may hold more data.
             about.is_restored &= line.index.names.is_empty();
         }
         let line = lines::new_name(clock(&shared.client).await?);
@@ -283,7 +285,7 @@ impl<'a> Reader<'a> {
         Ok(Reader { shared, claimant, line, origin: digest, collector })
     }
 
-    /// Takes points until the follower stops, or the line does not fit the cluster any more.
+    /// Takes points until the follower stops, or the cluster stops matching the line.
     async fn follow(&mut self) -> Result<(), ArchiveError> {
         let interval = self.shared.settings.interval;
         let pause = interval.min(POINT_INTERVAL);
@@ -319,7 +321,7 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// Takes one point if something has changed. Returns whether the line still fits the cluster.
+    /// Takes one point if something has changed. Returns whether the cluster still matches the line.
     async fn step(&mut self, is_trusted: bool) -> Result<bool, ArchiveError> {
         self.shared.until(|state| (!state.outbox.is_full()).then_some(())).await;
         if !is_trusted && !self.fits().await? {
@@ -352,7 +354,7 @@ impl<'a> Reader<'a> {
                     Name::Start(_) => {}
                     _ => continue,
                 }
-                // The base is taken when this point is saved.
+                // Upload at once, because the keeper takes the base only after this point is saved.
                 self.shared.change(|state| state.outbox.flush());
             }
             self.collector.accept(taken.point);
@@ -373,7 +375,7 @@ impl<'a> Reader<'a> {
         Ok(true)
     }
 
-    /// Whether the cluster is still the one of the line.
+    /// Whether the line still belongs to this cluster, and the cluster's history still matches it.
     async fn fits(&self) -> Result<bool, ClerkError> {
         let origin = Origin::read(self.shared).await?;
         Ok(origin.digest == self.origin
@@ -382,7 +384,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Lists a line, and finds what its next point follows.
+/// Lists a line, and determines what precedes its next point.
 fn end_of(mut line: Line) -> Result<(Line, Before), ArchiveError> {
     line.list()?;
     let last = line.avoiding_damage(|line| line.index.tip.map(|tip| line.verify_changes(tip)).transpose())?;

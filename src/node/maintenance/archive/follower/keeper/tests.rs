@@ -1,4 +1,5 @@
-//! Weeks of a line without a cluster: a driver writes the files of a follower, and the keeper's rules tidy them.
+//! Simulates weeks of archiving without a cluster: a driver writes a follower's files, and the keeper's rules merge and
+//! prune them.
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read};
@@ -93,7 +94,7 @@ impl Store for Memory {
     }
 }
 
-/// Returns the record that a revision writes. The revisions take the keys in turn.
+/// Returns the record that a revision writes. Revisions cycle through the keys.
 fn record(revision: Revision) -> Record {
     let key = format!("key{}", revision % KEYS).into();
     Record { key, value: revision.to_string().into(), version: 1, modified: revision, ..Record::default() }
@@ -262,7 +263,7 @@ fn prune_for_weeks(seed: u64) {
                 let (mut line, followed_s) = paused.take().expect("the last arm has matched otherwise");
                 let memory = &driver.memory;
                 memory.fails_from.store(memory.requests.load(Relaxed) + random.u64(1..20), Relaxed);
-                // It may also miss a file that the other follower has deleted.
+                // This may also fail on a file that the other follower has deleted.
                 let _ = tidy_up(&mut line, Some(driver.keep_for), followed_s, &|_| {});
                 memory.fails_from.store(0, Relaxed);
             }
@@ -281,7 +282,7 @@ fn prune_for_weeks(seed: u64) {
             run.bases[0].at.sum <= made[oldest].1.into() && run.to.sum == driver.revision.into(),
             "{run:?}"
         );
-        // Pruning waits for the margin, for the next base, and for the round after its mark.
+        // Pruning lags by the safety margin, the wait for the next base, and the round after the start marker.
         let reach_s = keep_for_s + keep_for_s / 100 + DAY_S + 4 * HOUR_S;
         assert!(followed_s - run.bases[0].followed_s <= reach_s, "{:?} at {followed_s}", run.bases);
         let most_files = 2 * reach_s / HOUR_S + 20 + 2 * jumps;
