@@ -7,9 +7,9 @@
 //! [`HISTORY`] writes format 1 or 2, which have only keys, values and users, and are restored with ordinary puts.
 //! `placing` maps a backup to the cluster: `layout` its keys and leases, and `port_move` the permissions of a port that
 //! gets a name. `reshard` copies a cluster into one with another number of shards, and `reopen` gives that copy up.
-//! `listing` reads the keys of a backup without a cluster. `series` decides which backups of a directory replace each
-//! other, by what `trailer` appends to each, and `falls` which are spared. `record` asks the cluster who it is, and
-//! tells it of a verified backup.
+//! `listing` reads the keys of a backup without a cluster. `series` decides which backups in a directory supersede each
+//! other, using the metadata that `trailer` appends to each. `falls` spares the backups from before a large loss of
+//! keys. `record` reads the cluster's identity, and reports a verified backup to the cluster.
 
 mod earlier_leases;
 pub(crate) mod falls;
@@ -104,7 +104,7 @@ impl Summary {
 }
 
 impl Totals {
-    /// Counts the next shard.
+    /// Adds the totals of the next shard.
     fn add(&mut self, saver: &ShardSaver) {
         self.keys += saver.keys;
         self.permanent_keys += saver.permanent_keys;
@@ -176,7 +176,7 @@ pub(crate) async fn save_with_summary(
     Ok(save_with_totals(client, out, date, progress).await?.0)
 }
 
-/// Like [`save_with_summary`], but also returns what decides the series of the backup.
+/// Like [`save_with_summary`], but also returns the totals from which the backup's series is determined.
 pub(crate) async fn save_with_totals(
     client: &Client,
     out: &mut Target,
@@ -186,7 +186,7 @@ pub(crate) async fn save_with_totals(
     save_at(client, out, date, None, progress).await
 }
 
-/// Saves the keys of a recent moment with the users and leases of that moment, and returns the number of keys.
+/// Saves the keys at a recent consistent snapshot, with the given users and leases. Returns the number of keys.
 pub(super) async fn save_moment(
     client: &Client,
     out: &mut Target,
@@ -339,7 +339,7 @@ async fn replica(
     down: &mut BTreeSet<NodeId>,
     tried: &mut BTreeSet<NodeId>,
 ) -> Option<(NodeId, u64)> {
-    // It waits for nodes that are down only if no other node has a replica.
+    // Fail fast at first, and wait for unreachable nodes only if no other node has a replica.
     for client in [&client.failing_fast(), client] {
         let mut nodes = cluster_status::addresses(map);
         nodes.retain(|(node, _)| !down.contains(node));
@@ -469,7 +469,7 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// Reads a frame, and returns its body if the checksum fits.
+/// Reads a frame, and returns its body if the checksum matches.
 pub(super) fn read_frame(from: &mut dyn Read) -> Result<Vec<u8>, BackupError> {
     let mut length = [0; 4];
     let mut sum = [0; 8];
@@ -509,7 +509,7 @@ pub fn verify(from: impl Read) -> Result<u64, BackupError> {
 #[derive(Default)]
 pub(crate) struct Contents {
     pub keys: u64,
-    /// The name of its cluster.
+    /// The name of the cluster that was backed up.
     pub cluster: String,
     /// When it was taken, in milliseconds since 1970. Backups of earlier releases have no date.
     pub unix_ms: Option<u64>,

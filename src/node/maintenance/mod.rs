@@ -1,9 +1,8 @@
-//! The tools that keep the data of a cluster safe: backup and restore, the import and the takeover from etcd, the
-//! export for etcd, the check of a data directory, and recovery, also by etcd's `--force-new-cluster`. `load` has
-//! what restores and imports share, and `plan` decides whether their data fits. `migration` converts the data
-//! directories of the first release. `salvage` saves what is readable in damaged directories. `undo` takes
-//! changes back, from the history or from a backup; `spool` keeps its lists out of memory. `archive` saves every
-//! change between backups, and reads the state of any time.
+//! The tools that protect, move and repair the data of a cluster: backup and restore, migration
+//! to and from etcd, the check and salvage of data directories, and recovery from a lost majority.
+//!
+//! Begin with `backup`. Restores and imports share `load`, which fills an empty shard. `archive` saves every change
+//! between backups, and `undo` reverts selected changes in a running cluster.
 
 pub(crate) mod archive;
 pub mod backup;

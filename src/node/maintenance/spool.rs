@@ -1,6 +1,6 @@
-//! A list that may be too long for the memory, and is read in the order of its keys.
+//! A list that spills to disk when it is too large for memory, and is read in key order.
 //!
-//! The items arrive shard by shard, and those of each shard are sorted. So reading only has to merge a few runs.
+//! Items arrive shard by shard, already sorted within each shard. So reading only has to merge a few sorted runs.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -11,13 +11,13 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tempfile::SpooledTempFile;
 
-/// A longer list moves to a temporary file without a name.
+/// A larger list spills to an unnamed temporary file.
 const MEMORY_BYTES: usize = 4 << 20;
 
-/// More than a cluster can have shards.
+/// The limit on sorted runs, which exceeds the largest possible number of shards.
 const MAX_RUNS: usize = 1 << 15;
 
-/// The lengths of the key and of the encoded item, which precede these.
+/// The size of an entry's header, which holds the lengths of the key and of the encoded item.
 const HEAD_BYTES: usize = 8;
 
 pub(crate) struct Spool<T> {
@@ -92,7 +92,7 @@ impl<T: Serialize + DeserializeOwned> Spool<T> {
 }
 
 impl<T: Serialize + DeserializeOwned> Items<'_, T> {
-    /// Notes the item at `start`, unless its run has ended.
+    /// Pushes the item at `start` onto the merge heap, unless its run has ended.
     fn queue(&mut self, start: u64, run_end: u64) -> io::Result<()> {
         if start == run_end {
             return Ok(());

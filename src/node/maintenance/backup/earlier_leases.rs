@@ -1,5 +1,5 @@
-//! Gives a backup of an earlier moment the leases of that moment. Leases have no history, so the copy of a shard has
-//! later ones, and only stand-ins for those that have ended since.
+//! Rewrites a backup of an earlier consistent snapshot to contain the leases of that time. Leases have no history, so
+//! the copy of a shard contains the current leases, and only placeholders for those that have ended since.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ const PART_LEASES: usize = 4096;
 pub(super) struct EarlierLeases<'a> {
     shard: ShardId,
     known: &'a LeaseTable,
-    /// The other leases of the copy. One is saved only if a key has it.
+    /// The copy's leases that are not in `known`. Such a lease is saved only if a key is attached to it.
     others: LeaseTable,
 }
 

@@ -1,10 +1,13 @@
-//! Decides which backups are spared because the number of keys fell after them.
+//! Decides which backups are *spared* from pruning because the number of keys fell after them. Without this, scheduled
+//! backups would soon replace the last backup from before an accidental deletion.
 //!
-//! When the number of keys falls to half of its peak or less, the last backup before that fall is spared, and so is the
-//! fullest one. They stay until the number has risen above half of that peak, and falls again.
+//! A *fall* is a drop in the number of keys to half of its peak or less. The last backup before the fall is spared, and
+//! so is the backup with the most keys. Both stay until the number has risen above half of that peak and then falls
+//! again.
 //!
-//! So each fall that stays has twice the peak of all later ones, in one of the two [`Counts`]. That bounds their
-//! number, and a further fall among the few keys that a loss has left never displaces that loss.
+//! So each retained fall has at least twice the peak of all later falls, in one of the two [`Counts`]. That bounds the
+//! number of spared backups. It also means that a further fall among the few keys that survived a loss never displaces
+//! the backups from before that loss.
 
 use std::collections::BTreeSet;
 
@@ -12,12 +15,13 @@ use serde::{Deserialize, Serialize};
 
 use super::series::{Entry, Totals};
 
-/// The numbers that can fall.
+/// The key counts that are watched for falls.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Counts {
     pub keys: u64,
-    /// Running programs write the other keys again, and many of those would hide the loss of these.
+    /// The keys without a lease or a TTL. They are counted separately because running programs rewrite the other keys,
+    /// which could mask a loss of permanent keys.
     pub permanent_keys: u64,
 }
 
@@ -42,12 +46,12 @@ pub(crate) fn is_fall(from: u64, to: u64) -> bool {
     from > 0 && to <= from / 2
 }
 
-/// What the number of keys has done since a fall.
+/// How the number of keys has developed since a fall.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Sequel {
     /// The number has stayed at half of the peak or below.
     Low,
-    /// The number has risen above half of the peak. The lost keys may be back, or others may have come.
+    /// The number has risen above half of the peak. The lost keys may be back, or other keys may have been added.
     Risen,
     /// The number has risen and fallen again, so the backups are no longer spared.
     Replaced,
@@ -57,22 +61,24 @@ pub(crate) enum Sequel {
 #[derive(Clone, Copy)]
 pub(crate) struct Fall<'a> {
     pub sequel: Sequel,
-    /// The highest counts since the fall before it.
+    /// The highest counts between the previous fall and this one.
     pub peak: Counts,
     /// The last backup before the fall.
     pub last: &'a Entry,
-    /// The backup with the most keys since the fall before it. The last one may have been taken during the loss.
+    /// The backup with the most keys since the previous fall. It is spared too, because `last` may have been taken
+    /// while the keys were being lost.
     fullest: &'a Entry,
 }
 
 impl<'a> Fall<'a> {
-    /// Returns its one or two backups, oldest first.
+    /// Returns the one or two backups that this fall spares, oldest first.
     pub(crate) fn spared(&self) -> impl Iterator<Item = &'a Entry> + use<'a> {
         (self.fullest.name != self.last.name).then_some(self.fullest).into_iter().chain([self.last])
     }
 }
 
-/// Returns the falls whose backups are spared, and the peak since the last fall. Both lists begin with the oldest.
+/// Returns the falls whose backups are spared, and the peak since the last fall. `history` and the result are ordered
+/// oldest first.
 pub(crate) fn find<'a>(history: &[&'a Entry]) -> (Vec<Fall<'a>>, Counts) {
     let (mut falls, peak) = find_all(history);
     falls.retain(|fall| fall.sequel != Sequel::Replaced);
@@ -82,7 +88,7 @@ pub(crate) fn find<'a>(history: &[&'a Entry]) -> (Vec<Fall<'a>>, Counts) {
 /// Like [`find`], but also returns the falls that later ones have replaced.
 pub(super) fn find_all<'a>(history: &[&'a Entry]) -> (Vec<Fall<'a>>, Counts) {
     let history: Vec<&Entry> = history.iter().copied().filter(|entry| !entry.is_behind()).collect();
-    // The backups that have shown a fall or a peak may be gone, so later labels repeat what they showed.
+    // The backups that revealed a fall or a peak may have been deleted, so later labels carry that information forward.
     let labels = history.iter().filter_map(|entry| entry.label.as_ref());
     let known: BTreeSet<u64> = labels.flat_map(|label| label.falls.iter().copied()).collect();
     let mut falls = Vec::new();
@@ -99,7 +105,7 @@ pub(super) fn find_all<'a>(history: &[&'a Entry]) -> (Vec<Fall<'a>>, Counts) {
         }
         peak = peak.max(match &entry.label {
             Some(label) => counts.max(label.peak),
-            // Without a trailer, it is not known how many of its keys are permanent.
+            // Without a trailer, the backup's number of permanent keys is unknown.
             None => Counts { permanent_keys: 0, ..counts },
         });
     }
@@ -117,7 +123,7 @@ pub(super) fn find_all<'a>(history: &[&'a Entry]) -> (Vec<Fall<'a>>, Counts) {
     (falls, peak)
 }
 
-/// Whether the labels show a fall between two backups. The one that was the last before it may be damaged or gone.
+/// Whether the labels record a fall between two backups. The last backup before that fall may be damaged or deleted.
 fn has_fall_between(earlier: &Entry, later: &Entry) -> bool {
     let is_new =
         |date: &u64| *date > earlier.date && earlier.label.iter().all(|label| !label.falls.contains(date));

@@ -25,8 +25,8 @@ pub(crate) struct Listed {
     pub is_from_etcd: bool,
 }
 
-/// Returns the records of a range, once the whole backup has proved to be intact. Formats 1 and 2 have no versions and
-/// revisions, so those are 0. `progress` gets the number of keys that were read.
+/// Verifies the whole backup, and returns its records in `range`. Formats 1 and 2 store no versions or revisions, so
+/// these fields are 0. `progress` receives the number of keys read so far.
 pub(crate) fn list(
     from: Box<dyn Read + '_>,
     range: &Range,
@@ -49,7 +49,7 @@ pub(crate) fn list(
     Ok(Listed { records: spool, unix_ms: date_of(reader.id), is_from_etcd: false })
 }
 
-/// Like [`list`], for a snapshot whose keys belong to this port.
+/// Like [`list`], but for a snapshot in etcd's format whose keys belong to `port`.
 pub(crate) fn list_snapshot(
     snapshot: &mut Snapshot<'_>,
     port: &Keyspace,
@@ -79,7 +79,7 @@ fn record_of(SavedKey(key, value, ttl_ms): SavedKey) -> Record {
     Record { key, value, lifetime, ..Record::default() }
 }
 
-/// Turns changes in the order of their revisions into the records that they leave, in the order of their keys.
+/// Replays changes in revision order, and produces the resulting records in key order.
 struct Replay {
     batch: BTreeMap<Bytes, Record>,
     bytes: usize,
@@ -93,7 +93,7 @@ impl Replay {
         Replay { batch: BTreeMap::new(), bytes: 0, max_bytes, sorted: Spool::new() }
     }
 
-    /// Adds a change. That of a deletion has version 0.
+    /// Adds a change. A deletion has version 0.
     fn add(&mut self, change: Record) -> io::Result<()> {
         self.bytes += size_of::<(Bytes, Record)>() + change.key.len() + change.value.len();
         self.batch.insert(change.key.clone(), change);

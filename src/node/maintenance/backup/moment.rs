@@ -24,8 +24,8 @@ use crate::node::monitoring::cluster_status::{ask_statuses, shards};
 /// How often the nodes are told to keep the copies. They drop a copy after a minute without that.
 const HOLD_INTERVAL: Duration = Duration::from_secs(10);
 
-/// Saves all shards, at this moment or else at a new one. If a replica fails and no other has the moment, it starts
-/// again, unless parts were written to a stream.
+/// Saves all shards at the consistent snapshot `at`, or at a new one if `at` is `None`. If a replica fails and no other
+/// replica has that snapshot, starts over, unless parts were already written to a stream.
 pub(super) async fn save(
     client: &Client,
     out: &mut Target,

@@ -1,4 +1,4 @@
-//! What a backup and its cluster note about each other.
+//! Reads the cluster's identity for the label of a backup, and records verified backups in the cluster.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
@@ -13,13 +13,13 @@ use crate::logic::messagepack;
 use crate::messages::client::Consistency;
 use crate::node::monitoring::cluster_status::{ask_statuses, shards};
 
-/// A backup needs only the data shards, so its command does not wait long for the system shard.
+/// The timeout for the system shard. It is short because the backup itself needs only the data shards.
 const SYSTEM_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Returns what tells this cluster from others of its name.
+/// Returns the identity that distinguishes this cluster from others with the same name.
 pub(crate) async fn identity(client: &Client) -> Result<Identity, ClerkError> {
     let map = client.await_cluster().await?;
-    // Log time starts at 0, and stands still while the cluster does.
+    // Log time starts at 0 and pauses while the cluster is down, so it is a lower bound of the cluster's age.
     let asked = ask_statuses(&client.failing_fast(), &map).await;
     let age_ms = shards(&asked).iter().map(|(_, replica)| replica.time_ms).max().unwrap_or(0);
     Ok(Identity {
@@ -31,10 +31,10 @@ pub(crate) async fn identity(client: &Client) -> Result<Identity, ClerkError> {
     })
 }
 
-/// Returns the data directories that the cluster has had. A node that heals keeps its number, so only the earlier maps
-/// name its old directory. No backup has those maps, so a restored cluster does not inherit them.
+/// Returns the IDs of the cluster's past data directories. A healed node keeps its node ID, so only earlier cluster
+/// maps name its old directory. Backups do not contain those maps, so a restored cluster does not inherit them.
 ///
-/// If they cannot be read, the cluster may not recognize its backups, and then deletes none.
+/// If the maps cannot be read, the cluster may fail to recognize its own backups, and then deletes none.
 async fn former_stores(client: &Client, map: &ClusterMap) -> BTreeSet<u64> {
     let removed = map.nodes.values().filter(|member| member.removed);
     let mut stores: BTreeSet<u64> = removed.map(|member| member.store).collect();
@@ -49,7 +49,7 @@ async fn former_stores(client: &Client, map: &ClusterMap) -> BTreeSet<u64> {
     stores
 }
 
-/// Tells the cluster that a backup of this date is verified, if its feature level lets it remember that.
+/// Records in the cluster that the backup taken at `date` is verified, if the feature level supports that.
 pub(crate) async fn note(client: &Client, date: SystemTime) -> Result<(), ClerkError> {
     let client = client.with_deadline(SYSTEM_TIMEOUT);
     if client.await_cluster().await?.level >= BACKUP_DATES {

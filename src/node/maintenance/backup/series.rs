@@ -1,15 +1,15 @@
-//! Decides which backups of a directory belong together, which of them may be deleted, and which is the latest.
+//! Decides which backups in a directory belong together, which of them may be deleted, and which is the latest.
 //!
-//! A *history* is the backups of one cluster, as long as its revisions grow. Only a backup of the same history proves
-//! that an older one is no longer needed, and `falls` names those that stay nevertheless. The name of a cluster proves
-//! nothing, because a cluster that is founded again has the same name. So each backup gets a [`Label`] with the IDs of
-//! the data directories of its nodes.
+//! A *history* consists of the backups of one cluster, for as long as its revisions do not go back. Only a newer backup
+//! of the same history can supersede a backup, and `falls` spares some even then. The cluster's name does not identify
+//! a history, because a cluster that is founded again has the same name. So each backup gets a [`Label`] with the IDs
+//! of the nodes' data directories.
 //!
-//! A history is divided into *series* where the cluster has lost all its keys. The latest backup is then a matter of
-//! choice. Release 0.7.0 knows only series, and deletes no backup of an earlier one.
+//! A history is split into *series* wherever the cluster lost all its keys. "The latest backup" is then ambiguous, and
+//! the user must choose. Release 0.7.0 knows only series, and deletes no backup of an earlier series.
 //!
-//! Earlier releases wrote no labels. The first label of a cluster adopts their backups if the cluster is old enough to
-//! have made them.
+//! Earlier releases wrote no labels. A cluster's first label *adopts* such backups into its series if the cluster is
+//! old enough to have made them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,15 +19,15 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::falls::{self, Counts, Fall, Sequel, is_fall};
 use crate::logic::kv::op::Revision;
 
-/// What a backup has, in numbers.
+/// The summary figures of a backup.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub(crate) struct Totals {
     /// The name of the cluster.
     pub cluster: String,
     pub keys: u64,
-    /// The keys without a lease or a time to live. Running programs write the others again by themselves, so those do
-    /// not show that a cluster still has its data.
+    /// The number of keys without a lease or a TTL. Running programs rewrite the other keys by themselves, so only
+    /// permanent keys show that a cluster still has its data.
     pub permanent_keys: u64,
     /// The revision of each shard. Without a trailer, only the first is known.
     pub revisions: Vec<Revision>,
@@ -48,8 +48,9 @@ impl Totals {
         self.cluster == earlier.cluster && !is_set_back
     }
 
-    /// Programs may have written a few keys since the loss. But a cluster in which about as many have taken the place
-    /// of the old ones may be a queue, or get its keys with each deployment.
+    /// Whether none of the permanent keys of `earlier` survives, and their number has at least halved. The number need
+    /// not be 0, because programs may have written a few keys since the loss. If about as many new keys have replaced
+    /// the old ones, that is no loss: the cluster may be a queue, or get new keys with each deployment.
     fn has_lost_all_of(&self, earlier: &Totals) -> bool {
         let mut shards = self.oldest_keys.iter().zip(&earlier.revisions);
         let has_survivor = shards.any(|(oldest, then)| oldest.is_some_and(|created| created <= *then));
@@ -66,12 +67,11 @@ pub(crate) struct Label {
     /// The last recovery of the cluster.
     pub recovery: u64,
     pub series: u64,
-    /// It grows with each backup of the cluster, whatever the clocks say, or is [`BEHIND`].
+    /// The backup's position in its history. It grows with each backup regardless of the clocks, or is [`BEHIND`].
     pub sequence: u64,
-    /// The first and the last date of the backups without labels that belong to the series, if their cluster has the
-    /// same name.
+    /// The range of dates in which unlabelled backups with the same cluster name belong to this series.
     pub adopts: (u64, u64),
-    /// The first series of the history, if that is another.
+    /// The first series of the history, if it differs from `series`.
     pub origin: Option<u64>,
     /// The highest counts since the last fall.
     pub peak: Counts,
@@ -79,7 +79,8 @@ pub(crate) struct Label {
     pub falls: Vec<u64>,
 }
 
-/// The sequence of a stale backup that lacks writes of the one before it. So every release takes it for the oldest.
+/// The sequence of a stale backup that lacks writes which the previous backup has. Every release sorts it as the
+/// oldest.
 const BEHIND: u64 = 0;
 
 /// A backup in a directory.
@@ -93,23 +94,23 @@ pub(crate) struct Entry {
 }
 
 impl Entry {
-    /// Whether it is a stale backup that lacks writes of the one before it.
+    /// Whether this is a stale backup that lacks writes which the previous backup has.
     pub(crate) fn is_behind(&self) -> bool {
         self.label.as_ref().is_some_and(|label| label.sequence == BEHIND)
     }
 }
 
-/// What tells a cluster from others of its name.
+/// The identity that distinguishes a cluster from others with the same name.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Identity {
     /// The IDs of the data directories of the members.
     pub stores: BTreeSet<u64>,
-    /// Those of the nodes that were removed, and those that were replaced.
+    /// The IDs of the data directories of removed nodes, and of directories that were replaced.
     pub former_stores: BTreeSet<u64>,
     pub recovery: u64,
-    /// It has existed for at least this many seconds.
+    /// A lower bound of the cluster's age, in seconds.
     pub age: u64,
-    /// Whether it is read without its leaders, so that a lower revision does not show that it was set back.
+    /// Whether the backup uses stale reads. A lower revision then does not prove that the cluster was rolled back.
     pub is_stale: bool,
 }
 
@@ -120,7 +121,7 @@ impl Identity {
     }
 }
 
-/// Returns the label of a new backup. `has_unreadable`: the directory has backups that are not among the entries.
+/// Returns the label of a new backup. `has_unreadable` is set if the directory has backups that `entries` lacks.
 pub(crate) fn label(
     entries: &[Entry],
     has_unreadable: bool,
@@ -145,12 +146,12 @@ fn place(entries: &[Entry], has_unreadable: bool, cluster: &Identity, totals: &T
     let new = Label {
         stores: cluster.stores.clone(),
         recovery: cluster.recovery,
-        // The date puts the new backup after those that cannot be read now, in case they can be later.
+        // Using the date sorts the new backup after currently unreadable backups, in case they become readable.
         sequence: last.map_or(0, |(_, last)| last.sequence).saturating_add(1).max(date),
         adopts: (date, date),
         ..Label::default()
     };
-    // Series are named without chance, so that two commands that run at the same time agree.
+    // Series IDs are deterministic, so that two concurrent commands choose the same one.
     let Some((entry, last)) = last else {
         // The new backup must not join a series with which it was not compared.
         let unique = (cluster.stores.is_empty() || has_unreadable).then_some(date);
@@ -170,7 +171,8 @@ fn place(entries: &[Entry], has_unreadable: bool, cluster: &Identity, totals: &T
     }
 }
 
-/// Returns the first series of the history of a series, if that is another. The labels of 0.7.0 do not repeat it.
+/// Returns the first series of the history that contains `series`, if that is a different series. Searches all labels
+/// of the series, because release 0.7.0 does not copy the origin into new labels.
 fn origin_of(entries: &[Entry], series: u64) -> Option<u64> {
     let labels = entries.iter().filter_map(|entry| entry.label.as_ref());
     labels.filter(|label| label.series == series).find_map(|label| label.origin)
@@ -180,9 +182,10 @@ fn hash(numbers: impl IntoIterator<Item = u64>) -> u64 {
     xxh3_64(&numbers.into_iter().flat_map(u64::to_le_bytes).collect::<Vec<_>>())
 }
 
-/// Returns the date of the oldest backup without a label from which an unbroken line leads to the new backup.
+/// Returns the date of the oldest unlabelled backup from which each later backup, up to the new one, continues the
+/// previous backup's data.
 fn first_to_adopt(entries: &[Entry], cluster: &Identity, totals: &Totals, date: u64) -> u64 {
-    // A recovery may have lost writes, and the age does not show when it happened.
+    // A recovery may have lost writes, and the cluster's age does not show when the recovery happened.
     let recovered = cluster.recovery.div_ceil(1_000_000);
     let founded = date.saturating_sub(cluster.age).max(recovered);
     let mut earlier = by_date(entries);
@@ -271,13 +274,13 @@ pub(crate) fn all_falls(entries: &[Entry]) -> Vec<Fall<'_>> {
     histories(entries).iter().flat_map(|history| falls::find(history).0).collect()
 }
 
-/// The outcome of a new backup for the others.
+/// The effect of a new backup on the existing backups.
 pub(crate) struct Pruning<'a> {
     /// The backups to delete, oldest first.
     pub surplus: Vec<&'a Entry>,
     /// The falls whose backups are spared, oldest first.
     pub falls: Vec<Fall<'a>>,
-    /// Those of the falls from which the number of keys has risen with the new backup. The next fall replaces them.
+    /// The falls after which the number of keys first recovered with the new backup. The next fall replaces them.
     pub risen: Vec<Fall<'a>>,
     /// The backups to delete that were once spared.
     pub released: Vec<&'a Entry>,
@@ -285,10 +288,10 @@ pub(crate) struct Pruning<'a> {
     pub foreign: usize,
 }
 
-/// Decides which backups a verified one replaces, if the newest `keep` of its history stay.
+/// Decides which backups the `verified` backup supersedes, keeping the newest `keep` backups of its history.
 ///
-/// A spared backup replaces others from before its fall only if `is_intact` has read it back. Otherwise it is left as
-/// it is, and another one is spared.
+/// A spared backup supersedes other backups from before its fall only if `is_intact` confirms that it is readable. A
+/// damaged backup is left in place, and another backup is spared instead.
 pub(crate) fn prune<'a>(
     entries: &'a [Entry],
     verified: &Entry,
@@ -326,7 +329,7 @@ fn prune_history<'a>(history: &[&'a Entry], verified: &Entry, keep: usize) -> Pr
     Pruning { surplus, falls, risen, released, foreign: 0 }
 }
 
-/// Returns the spared backups of each fall that is the next after a backup to delete.
+/// Returns the spared backups that must be verified: those of the first fall after each backup that is to be deleted.
 fn needing_proof<'a>(history: &[&'a Entry], pruning: &Pruning<'a>) -> Vec<&'a Entry> {
     let mut rest = history.iter().filter(|entry| !entry.is_behind());
     let mut needed = Vec::new();
@@ -339,11 +342,11 @@ fn needing_proof<'a>(history: &[&'a Entry], pruning: &Pruning<'a>) -> Vec<&'a En
     needed
 }
 
-/// Returns the newest backup of each series that someone who asks for the latest backup may mean, oldest first.
+/// Returns the backups that "the latest backup" may refer to, oldest first: the newest backup of each series.
 pub(crate) fn candidates(entries: &[Entry]) -> Vec<&Entry> {
     let mut candidates: Vec<&Entry> = all(entries).iter().map(|series| newest(series)).collect();
     let last = candidates.pop();
-    // An empty backup that another series has followed is nothing to miss.
+    // Ignore an empty backup unless its series is the newest, because it holds no data that the user could miss.
     candidates.retain(|entry| entry.totals.permanent_keys > 0);
     candidates.extend(last);
     candidates

@@ -1,5 +1,5 @@
-//! The trailer of a backup in a directory, which says what the backup has and which series it belongs to. It follows
-//! the last part, where readers of all releases ignore it. So a directory is listed without reading whole files.
+//! The trailer of a backup in a directory, which holds the backup's totals and its series, so that a directory can be
+//! listed without reading whole files. The trailer follows the last part, where all releases ignore it on a restore.
 
 use std::io::{self, Read};
 
@@ -14,7 +14,7 @@ use crate::messages::backup::{PART_HEADER_BYTES, Part, frame, unframe};
 const TAIL_BYTES: u64 = 64 << 10;
 /// The last bytes of a trailer. The length of its frame precedes them.
 const MAGIC: &[u8] = b"quorate trailer\n";
-/// The most that the last part of a backup takes.
+/// The maximum size of a backup's last part.
 const MAX_END_BYTES: usize = PART_HEADER_BYTES + 16;
 
 #[derive(Serialize, Deserialize)]
@@ -32,7 +32,8 @@ pub(crate) fn append(out: &mut Target, totals: &Totals, label: &Label) -> Result
     out.writer().flush().map_err(unwritable)
 }
 
-/// Describes a backup of this size from its ends, which `open` reads from an offset. That does not verify it.
+/// Returns the totals and the label of a backup of `size` bytes, without verifying it. Reads only the two ends of the
+/// file, which `open` opens at a given offset.
 pub(crate) fn describe(
     size: u64,
     open: impl Fn(u64) -> io::Result<Box<dyn Read>>,

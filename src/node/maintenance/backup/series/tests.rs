@@ -4,7 +4,7 @@ mod year;
 
 const HOUR: u64 = 3600;
 
-/// A cluster with a schedule. It knows the truth that the rules have to infer.
+/// A model of a cluster with scheduled backups. It knows the ground truth that the rules have to infer.
 struct World {
     entries: Vec<Entry>,
     has_unreadable: bool,
@@ -13,7 +13,7 @@ struct World {
     /// The clock that names the files.
     date: u64,
     next_store: u64,
-    /// It grows whenever data is lost.
+    /// A counter that is incremented whenever data is lost.
     era: u64,
     /// The era in which the cluster was founded.
     founded: u64,
@@ -25,8 +25,9 @@ struct World {
     damaged: Vec<&'static str>,
     /// The older backups that were read back, in order.
     read: Vec<String>,
-    /// The spared backups of which a run has said that the next fall ends their sparing, and that it deletes them.
+    /// The spared backups for which a run has announced that the next fall will release them.
     announced: BTreeSet<String>,
+    /// The formerly spared backups whose deletion a run has reported.
     released: BTreeSet<String>,
 }
 
@@ -90,7 +91,7 @@ impl World {
     fn add(&mut self, has_label: bool) -> String {
         self.date += HOUR;
         self.identity.age += HOUR;
-        // Earlier releases do not show that a key has survived, so half of them count as all.
+        // Backups of earlier releases do not show whether a key survived, so losing half counts as losing all.
         let keys = self.totals.permanent_keys;
         if self.saved_keys > 0 && keys <= self.saved_keys / 2 && (self.was_emptied || !has_label) {
             self.era += 1;
@@ -151,7 +152,7 @@ fn a_cluster_that_is_founded_again_keeps_the_earlier_backups() {
     world.back_up(2);
     assert_eq!(world.candidates(), ["b0"]);
     world.found();
-    // It soon has more keys and a higher revision than the first.
+    // The new cluster soon has more keys and a higher revision than the first.
     (0..5).for_each(|_| world.set_keys(200));
     let deleted: Vec<String> = (0..4).flat_map(|_| world.back_up(2)).collect();
     assert_eq!(deleted, ["b1", "b2"]);
@@ -231,7 +232,7 @@ fn a_damaged_backup_replaces_none_from_before_its_fall() {
     let mut world = World::new();
     world.damaged = vec!["b2", "b3"];
     world.back_up_with(4, &[1000, 1000, 1000, 1000, 1]);
-    // No backup is left whose number shows the fall.
+    // No remaining backup has a key count that shows the fall.
     world.back_up_with(1, &[2000, 2000, 2000]);
     assert_eq!(Vec::from_iter(world.entries.iter().map(|entry| &entry.name)), ["b1", "b2", "b3", "b7"]);
     world.entries.retain(|entry| !world.damaged.contains(&entry.name.as_str()));

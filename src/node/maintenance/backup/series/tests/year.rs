@@ -5,22 +5,22 @@ use super::*;
 const BACKUPS: usize = 4 * 365;
 const MAX_DATA: u64 = 1 << 20;
 
-/// What kind of keys the data of a cluster is.
+/// The kind of keys that make up a cluster's data.
 #[derive(Clone, Copy, PartialEq)]
 enum Store {
     Permanent,
     Expiring,
     /// Permanent keys, among many more that belong to leases.
     AmongLeases,
-    /// Its size jumps between any two backups.
+    /// A queue, whose size jumps between any two backups.
     Queue,
 }
 
-/// A loss, and the backups of which one must survive it.
+/// A loss of data, and the backups from before it, at least one of which must be kept.
 struct Loss {
     data: u64,
     backups: Vec<String>,
-    /// The most data since then.
+    /// The largest number of data keys since the loss.
     refill: u64,
 }
 
@@ -80,7 +80,7 @@ impl Year {
         self.check();
     }
 
-    /// Loses most data, but less than half of the rest between two backups.
+    /// Loses at least half of the data, in steps that each lose less than half between two backups.
     fn lose_slowly(&mut self) {
         let before = self.data;
         let percent = self.random.u64(55..98);
@@ -89,7 +89,7 @@ impl Year {
             self.back_up(self.data * percent / 100);
             steps += 1;
         }
-        // With few backups, the one from before the loss is gone when that turns out to be large.
+        // If few backups are kept, the backup from before the loss is deleted before the loss counts as a fall.
         let least = if steps <= self.keep { before } else { before / 2 + 1 };
         let backups = self.taken.iter().filter(|(_, data)| *data >= least).map(|(name, _)| name.clone());
         self.losses.push(Loss { data: before, backups: backups.collect(), refill: self.data });
@@ -126,7 +126,7 @@ impl Year {
             );
             assert!(loss.backups.iter().any(|name| spared.contains(&name)), "it is named");
         }
-        // The data is in one count or in equal ones, so each fall has twice the data of the next.
+        // Only one count varies, or both are equal, so each fall has at least twice the data of the next.
         assert!(falls.len() <= MAX_DATA.ilog2() as usize + 1);
         let stale = own.iter().filter(|entry| entry.is_behind()).count().min(1);
         assert!(own.len() <= self.keep + stale + spared.len(), "{} backups pile up", own.len());
