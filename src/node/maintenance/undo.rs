@@ -1,11 +1,10 @@
-//! Takes changes back while the applications keep running. `docs/reference/repair.md` has the rules.
+//! Reverts changes while the applications keep running. `docs/reference/repair.md` has the rules.
 //!
-//! * `plan`: what becomes of each key. `runs` derives that from the changes in the history, and `sources` reads these
-//!   or a backup.
-//! * `archived`: makes plans from an archive. `descent` says whether that has the past of the cluster.
-//! * `pattern`: which keys are selected. `summary` says what that came to, and `coverage` whether it may lack changes.
-//! * `parts`: what other shards have of the same change.
-//! * `writer`: carries a plan out, with a condition on each key. `trail`: the conditions once the history has moved on.
+//! An undo has two phases. First, a `Plan` decides what happens to each selected key. It is built from the cluster's
+//! history or a backup (`sources`), or from an archive (`archived`). Then the `Writer` executes the plan, with a
+//! condition on each write, so that a key which has changed in the meantime is left alone.
+//!
+//! Begin with `Selection` in this file, and then read `plan` and `writer`.
 
 mod archived;
 mod coverage;
@@ -43,17 +42,17 @@ use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{Audit, AuditEntry, Label, Op, Range, Revision, Revisions};
 
-/// How long a shard may take to say how far back its history reaches, if none of its changes are asked for.
+/// The timeout for requests to a shard whose changes are not selected, such as asking how far back its history reaches.
 const REACH_PATIENCE: Duration = Duration::from_secs(5);
 
-/// The changes that a command concerns.
+/// The changes that a command selects.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Selection {
     /// The keys, times and author.
     pub request: Audit,
-    /// The revisions in each shard. If it names any, the other shards have no selected change.
+    /// The selected revisions of each shard. If the map is not empty, shards that it omits have no selected changes.
     pub revisions: BTreeMap<ShardId, Revisions>,
-    /// If there are any, they take the place of the request's range. A key is selected if it matches one of them.
+    /// Key patterns, which replace the request's range if there are any. A key is selected if it matches any pattern.
     pub patterns: Vec<Pattern>,
 }
 
@@ -61,7 +60,7 @@ pub(crate) struct Selection {
 pub(crate) enum UndoError {
     #[error(transparent)]
     Cluster(#[from] ClerkError),
-    /// The history of a shard has all changes only from this time on, if that is known.
+    /// The shard's history is complete only from `since_ms` onwards, which is `None` if that time is unknown.
     #[error("the history of {shard} does not reach back to that time")]
     TimeLost { shard: ShardId, since_ms: Option<u64> },
     /// The history of a shard has only the changes after this revision.
@@ -86,12 +85,13 @@ impl Selection {
         vec![Range { start: self.request.start.clone(), end: self.request.end.clone(), ..Range::default() }]
     }
 
-    /// Whether a key of one of the ranges is selected. Nodes know no patterns.
+    /// Whether a key from one of the ranges is selected. Patterns are matched here, because nodes only support ranges.
     pub(crate) fn selects(&self, key: &[u8]) -> bool {
         self.patterns.is_empty() || self.patterns.iter().any(|pattern| pattern.matches(key))
     }
 
-    /// Returns a function that says of any key whether it is selected.
+    /// Returns a predicate for whether a key is selected. Unlike `selects`, it also accepts keys outside the ranges as
+    /// input.
     pub(crate) fn key_filter(&self) -> impl Fn(&[u8]) -> bool + use<> {
         let selection = self.clone();
         move |key| {
@@ -101,7 +101,7 @@ impl Selection {
         }
     }
 
-    /// Whether a change has the selected time and author. It decides as the nodes do for an [`Audit`].
+    /// Whether a change has the selected time and author. Matches the filter that the nodes apply for an [`Audit`].
     fn selects_label(&self, label: Option<&Label>) -> bool {
         let Audit { since_ms, until_ms, by, .. } = &self.request;
         since_ms.is_none_or(|since_ms| label.is_some_and(|label| label.unix_ms >= since_ms))
@@ -135,18 +135,18 @@ impl Selection {
         shards.map(|shard| Gap { shard, since_ms: Some(hole.to_ms), hole: Some(hole.clone()) }).collect()
     }
 
-    /// Whether a time or revisions say where the changes begin.
+    /// Whether the selection has an explicit start: a time, or revisions.
     pub(crate) fn has_start(&self) -> bool {
         self.request.since_ms.is_some() || !self.revisions.is_empty()
     }
 
-    /// Where the changes begin, if the selection goes back as far as it can.
+    /// Returns where the selected changes begin: at the start time if there is one, or else at the very beginning.
     pub(crate) fn start(&self) -> Start {
         self.request.since_ms.map_or(Start::Beginning, Start::Time)
     }
 
-    /// Returns the readers of each shard that may have selected changes, one for each range. The coverage has the
-    /// shards that the revisions leave out.
+    /// Returns one reader per key range for each shard that may have selected changes. The returned coverage describes
+    /// the shards that `revisions` omits.
     pub(crate) async fn readers(
         &self,
         client: &Client,

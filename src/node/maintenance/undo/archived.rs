@@ -1,8 +1,9 @@
-//! Makes plans from an archive, and from the changes after it that only the history has.
+//! Builds plans from an archive, and from the newer changes that are only in the cluster's history.
 //!
-//! Unlike the history, an archive does not know whether a change is still the last one of its key. So it is read to its
-//! end, and each key is then compared with the cluster. That settles a key that exists. One that is absent may have
-//! come and gone, so it is restored only if no later change can be missing.
+//! Unlike the history, an archive does not know whether a change is still the last one of its key. So the archive is
+//! read to its end, and each key is then compared with the cluster. That comparison is conclusive for a key that
+//! exists. An absent key may have been created and deleted again, so it is restored only if no later change can be
+//! missing.
 
 use std::collections::BTreeMap;
 
@@ -22,22 +23,24 @@ use crate::node::maintenance::archive::{
     ArchiveError, Change, Found, Hole, Lack, Line, SKEW_MS, Walk, offload,
 };
 
-/// A line of an archive that is known to have the past of a cluster.
+/// A line of an archive that is known to contain this cluster's past.
 pub(crate) struct Archived {
     pub line: Line,
-    /// The shards of the archive, and those of the cluster.
+    /// The sharding of the archive.
     pub sharding: Sharding,
+    /// The sharding of the cluster, which may differ after a restore.
     cluster: Sharding,
     descent: Descent,
 }
 
-/// What the changes so far have come to.
+/// The state accumulated from the changes read so far.
 struct Gathered {
     selection: Selection,
     cluster: Sharding,
-    /// The time after which the changes of the archive have not happened in this cluster.
+    /// The time to which the cluster was restored, or `u64::MAX`. Later archived changes did not happen in this
+    /// cluster.
     restored_ms: u64,
-    /// By the shards of the cluster.
+    /// The runs, grouped by the cluster's shards.
     runs: BTreeMap<ShardId, Runs>,
     summary: Summary,
     deletions: Deletions,
@@ -53,7 +56,7 @@ impl Gathered {
             Found::Hole(hole) => self.add_hole(&hole),
             Found::Change(shard, change) => {
                 let unix_ms = change.label.as_ref().map_or(0, |label| label.unix_ms);
-                // A change near the time of the restore may be part of the cluster, so it still keeps its key.
+                // A change just after the restore time may be included in the cluster, so it still protects its key.
                 if unix_ms <= self.restored_ms.saturating_add(SKEW_MS) {
                     self.add(shard, change, unix_ms <= self.restored_ms);
                 }
@@ -90,7 +93,7 @@ impl Gathered {
         self.runs.values_mut().for_each(|runs| runs.note_hole(is_concerned));
     }
 
-    /// Fails if changes are missing that the selection names by their time or their revision.
+    /// Fails if the selection has an explicit start, and some of its changes are missing.
     fn check(&self) -> Result<(), UndoError> {
         if self.selection.has_start() && !self.gaps.is_empty() {
             return Err(UndoError::Holes(self.gaps.clone()));
@@ -99,7 +102,7 @@ impl Gathered {
     }
 }
 
-/// Returns the time of the cluster. The points of the archive have their times from the same clock.
+/// Returns the cluster's time, from the same clock that timestamps the points of the archive.
 async fn clock(client: &Client) -> u64 {
     match client.with_shard(ShardId(1)).admin(None, AdminRequest::Usage).await {
         Ok(AdminReply::Usage(usage)) => usage.unix_ms,
@@ -119,7 +122,7 @@ impl Archived {
         Ok(Archived { line, sharding, cluster: client.sharding().await?, descent })
     }
 
-    /// Returns the end of the second whose state the cluster was restored to, if it was restored from the line.
+    /// If the cluster was restored from the line, returns the end of the second to which it was restored.
     pub(crate) fn restored_ms(&self) -> Option<u64> {
         if let Descent::Restored { unix_ms } = self.descent { Some(unix_ms) } else { None }
     }
@@ -143,7 +146,7 @@ impl Archived {
         selection: &Selection,
     ) -> Result<Option<Selection>, UndoError> {
         let mut last = LastChange::read(client, selection).await?;
-        // The revisions of two shards cannot be one range.
+        // If the shardings differ, the history and the archive have revisions that cannot form one range.
         if last.is_complete || (last.is_begun() && self.sharding != self.cluster) {
             return Ok(last.narrow(selection));
         }
@@ -176,7 +179,7 @@ impl Archived {
         Ok(self.read(search).await?)
     }
 
-    /// Plans to take the selected changes back. `progress` gets the number of changes that it has read.
+    /// Plans to revert the selected changes. `progress` receives the number of changes read so far.
     pub(crate) async fn plan(
         &mut self,
         client: &Client,
@@ -225,7 +228,7 @@ impl Archived {
         Ok(plan)
     }
 
-    /// Reads from the first selected change to the last one of the line that the cluster has had.
+    /// Reads the line from the first selected change to the last change that happened in this cluster.
     async fn read_files(
         &mut self,
         selection: &Selection,
@@ -265,19 +268,20 @@ impl Archived {
             (gathered, walk, has_read) = self.read(step).await?;
             progress(gathered.changes);
             gathered.check()?;
-            // While the files were read, the history may have lost what the follower has saved meanwhile.
+            // List once more at the end: meanwhile, the follower may have saved changes that the history has dropped.
             if !has_read && (std::mem::replace(&mut is_last_round, true) || !self.read(Line::list).await?) {
                 break;
             }
         }
-        // Otherwise the history either has these changes, or reports the hole.
+        // If the cluster was not restored, its history either has these changes or reports the hole itself.
         if let Some(hole) = walk.last_hole(&self.line).filter(|_| restored_ms.is_some()) {
             gathered.add_archived(Found::Hole(hole));
         }
         Ok((gathered, walk))
     }
 
-    /// Adds the changes after the revisions that the archive has `reached`. Returns the revisions at their end.
+    /// Adds the history's changes after the revisions that the archive has `reached`. Returns the revision up to which
+    /// each shard was read.
     async fn read_history(
         &self,
         client: &Client,
@@ -291,7 +295,7 @@ impl Archived {
         let request = Audit { start, end, max_bytes, ..Audit::default() };
         let all = Selection { request, patterns, revisions: BTreeMap::new() };
         let (shards, _) = all.readers(client).await?;
-        // Without a common end, the plan could have only a part of a transaction that commits meanwhile.
+        // Read all shards up to one consistent snapshot, or the plan could include only part of a transaction.
         let mut ends = Moment::new();
         if shards.values().flatten().count() > 1 {
             ends = client.take_moment_of_ranges(&all.ranges()).await?;

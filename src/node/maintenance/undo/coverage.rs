@@ -1,7 +1,7 @@
-//! Decides whether an answer that joins the histories of several shards may lack changes.
+//! Decides whether a result that combines the histories of several shards may be missing changes.
 //!
-//! Each history loses its oldest changes independently of the others. So one of them may have lost its part of a
-//! deletion that the others still show.
+//! Each shard drops its oldest changes independently. So one shard may have lost its part of a deletion that the other
+//! shards still show.
 
 use std::collections::BTreeMap;
 
@@ -11,29 +11,30 @@ use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{AuditEntry, AuditPage, Revision, Revisions};
 use crate::node::maintenance::archive::Hole;
 
-/// How far apart the times of one deletion may be in its shards. Unless it is atomic, each leader gives it its own.
+/// How far apart the timestamps of one deletion may be across shards. Unless the deletion is atomic, each shard's
+/// leader assigns its own timestamp.
 pub(super) const DELETION_SPREAD_MS: u64 = 2000;
 
 /// The revision of the first change of a shard.
 const FIRST_REVISION: Revision = 2;
 
-/// Where the changes begin that an answer is meant to have.
+/// The point from which a result is expected to contain all selected changes.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Start {
-    /// With the oldest change that it shows.
+    /// The oldest change in the result.
     FirstShown,
     Time(u64),
-    /// With the first change that ever fitted the selection.
+    /// The first change that ever matched the selection.
     Beginning,
 }
 
-/// A shard whose history may have lost changes that belong into an answer.
+/// A shard whose history may have lost changes that belong in a result.
 #[derive(Clone, Debug, PartialEq, Serialize)]
 pub(crate) struct Gap {
     pub shard: ShardId,
-    /// The time from which on the history has all changes, if that is known.
+    /// The time from which the history is complete, if known.
     pub since_ms: Option<u64>,
-    /// What is missing before that time, if the answer is from an archive.
+    /// What is missing before `since_ms`, if the result comes from an archive.
     #[serde(flatten)]
     pub hole: Option<Hole>,
 }
@@ -50,12 +51,12 @@ pub(super) struct Reach {
 struct Shard {
     /// `None` if the shard has not answered.
     reach: Option<Reach>,
-    /// The times of its oldest change in the answer, and of its oldest deletion there.
+    /// The times of the shard's oldest change and oldest deletion in the result.
     first_ms: Option<u64>,
     first_deletion_ms: Option<u64>,
 }
 
-/// What is known about the histories from which an answer was made.
+/// What is known about the histories from which a result was built.
 #[derive(Debug, Default)]
 pub(crate) struct Coverage {
     shards: BTreeMap<ShardId, Shard>,
@@ -78,12 +79,12 @@ impl Reach {
 }
 
 impl Coverage {
-    /// Notes how far back a history reaches. It goes on losing changes while it is read, so the last page counts.
+    /// Records how far back a shard's history reaches. It keeps shrinking while it is read, so the last page counts.
     pub(crate) fn note_page(&mut self, shard: ShardId, page: &AuditPage) {
         self.shards.entry(shard).or_default().reach = Some(Reach::of(page));
     }
 
-    /// Notes a shard that may have keys of the answer, and has not said how far back its history reaches.
+    /// Records that a shard which may hold selected keys has not reported how far back its history reaches.
     pub(crate) fn note_silence(&mut self, shard: ShardId) {
         self.shards.entry(shard).or_default().reach = None;
     }
@@ -92,14 +93,15 @@ impl Coverage {
         self.shards.get(&shard).is_some_and(|shard| shard.reach.is_none())
     }
 
-    /// Notes a change that is part of the answer.
+    /// Records a change that is part of the result.
     pub(crate) fn note_change(&mut self, shard: ShardId, AuditEntry { event, label, .. }: &AuditEntry) {
         if let Some(label) = label {
             self.note_time(shard, label.unix_ms, event.is_deletion() && !label.is_expiry);
         }
     }
 
-    /// Like [`note_change`](Self::note_change), for a caller that has kept only the time. An expiry is no deletion.
+    /// Like [`note_change`](Self::note_change), for a caller that has only the time. An expiry does not count as a
+    /// deletion.
     pub(crate) fn note_time(&mut self, shard: ShardId, unix_ms: u64, is_deletion: bool) {
         let shard = self.shards.entry(shard).or_default();
         let earlier =
@@ -110,13 +112,14 @@ impl Coverage {
         }
     }
 
-    /// Returns the time from which on all histories have all changes, as far as they have said.
+    /// Returns the time from which the histories of all shards that answered are complete.
     pub(crate) fn since_ms(&self) -> u64 {
         self.shards.values().filter_map(|shard| shard.reach?.since_ms).max().unwrap_or(0)
     }
 
-    /// Returns the shards whose histories may have lost a part of the answer. `revisions` are those that were asked
-    /// for, if any. A shard that they leave out may have been left out because its history no longer showed the change.
+    /// Returns the shards whose histories may have lost part of the result. `revisions` are the requested revisions, if
+    /// any. Shards that `revisions` omits are checked too: the user may have omitted a shard only because its history
+    /// had already dropped the change.
     pub(crate) fn gaps(&self, start: Start, revisions: &BTreeMap<ShardId, Revisions>) -> Vec<Gap> {
         let has_gap = |id: &ShardId, shard: &Shard| {
             let Some(reach) = shard.reach else { return self.others(*id).any(|it| it.first_ms.is_some()) };
@@ -140,7 +143,7 @@ impl Coverage {
         self.shards.iter().filter(move |(other, _)| **other != id).map(|(_, shard)| shard)
     }
 
-    /// Whether the part of a shard in the answer begins clearly later than that of another shard.
+    /// Whether this shard's changes in the result begin clearly later than another shard's.
     fn begins_after_others(&self, id: ShardId, shard: &Shard) -> bool {
         let is_earlier = |first_ms: u64| {
             shard.first_ms.is_none_or(|own_ms| own_ms.saturating_sub(first_ms) > DELETION_SPREAD_MS)
@@ -148,9 +151,9 @@ impl Coverage {
         self.others(id).any(|other| other.first_ms.is_some_and(is_earlier))
     }
 
-    /// Whether a history has lost changes that are as new as one that the answer has from another shard.
+    /// Whether this shard may have dropped changes that are as recent as another shard's changes in the result.
     fn ends_after_others(&self, id: ShardId, shard: &Shard, reach: Reach) -> bool {
-        // A shard without a time has had no change since the times began.
+        // A shard without `since_ms` has had no change since changes began to carry timestamps.
         let Some(since_ms) = reach.since_ms.filter(|_| !reach.has_revision(0)) else { return false };
         let may_lack_deletion = |deletion_ms: u64| {
             since_ms > deletion_ms.saturating_sub(DELETION_SPREAD_MS)

@@ -1,5 +1,5 @@
-//! Finds out whether a line of an archive has the past of a cluster. Keys and revisions do not show that: two clusters
-//! that one script has filled have the same.
+//! Determines whether a line of an archive contains the past of a given cluster. Keys and revisions are no proof: two
+//! clusters that were filled by the same script have identical keys and revisions.
 
 use crate::client::{Client, RequestError};
 use crate::logic::clerk_error::ClerkError;
@@ -11,13 +11,13 @@ use crate::node::maintenance::archive::{About, Line, Point, claim, is_rebuilt_fr
 /// How a cluster descends from a line.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(super) enum Descent {
-    /// It is the cluster of the line.
+    /// The cluster wrote the line.
     Same,
-    /// It was restored to a state of the line within the second that ends at this time.
+    /// The cluster was restored from the line, to a state within the second that ends at this time.
     Restored { unix_ms: u64 },
 }
 
-/// Takes a refusal for the lack of an answer.
+/// Converts a permission error to `None`.
 fn if_allowed<T>(result: Result<T, ClerkError>) -> Result<Option<T>, ClerkError> {
     match result {
         Err(ClerkError::PermissionDenied(_)) => Ok(None),
@@ -34,7 +34,8 @@ async fn page_at(client: &Client, shard: ShardId, revision: Revision) -> Result<
 }
 
 impl Descent {
-    /// Returns `None` if the cluster is another one, or nothing shows that it is not. `last` is the end of the line.
+    /// Returns how the cluster descends from `line`, or `None` if it is unrelated or no relation can be proven. `last`
+    /// is the line's last point.
     pub(super) async fn find(
         client: &Client,
         line: &Line,
@@ -59,7 +60,7 @@ impl Descent {
                 Err(RequestError::Other(ClerkError::PermissionDenied(_))) => break,
                 Err(error) => return Err(error.into()),
             };
-            // That also happens to the same machines, if all their disks were set back.
+            // The histories differ. That can happen even on the same machines, if all their disks were rolled back.
             if found_ms != Some(shard.label_ms) {
                 return Ok(None);
             }
@@ -74,8 +75,8 @@ impl Descent {
         Ok(is_shown.then_some(Descent::Same))
     }
 
-    /// Whether the history of a shard, which has the changes after `oldest`, continues the line without a hole. The
-    /// line was read up to `reached`.
+    /// Whether a shard's history continues the line without a hole. The history contains the changes after `oldest`,
+    /// and the line was read up to `reached`.
     pub(super) async fn is_continued(
         self,
         client: &Client,
@@ -86,7 +87,8 @@ impl Descent {
         if self == Descent::Same {
             return Ok(oldest <= reached);
         }
-        // The history of a restored shard begins with a revision that has no change. So does that of a recovered one.
+        // After a restore, a shard's history begins with an empty revision. A recovery has the same effect, so rule it
+        // out.
         match page_at(client, shard, oldest + 1).await {
             Ok(page) if page.oldest == oldest && page.entries.is_empty() => {
                 Ok(client.cluster_at(u64::MAX).await?.recovery == 0)

@@ -1,4 +1,5 @@
-//! Finds the parts of a change in other shards: those that a selection leaves out, and those that are not lost.
+//! Handles changes that span shards. Finds the parts of a deletion in shards that a selection omits, and the parts of a
+//! selection that remain when some shards' histories have dropped theirs.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -17,12 +18,13 @@ use crate::node::maintenance::archive::SKEW_MS;
 /// Deletions that look like parts of a selected one, in shards that the selection leaves out.
 #[derive(Debug, Default)]
 pub(crate) struct OtherParts {
-    /// The number of keys that an undo of them would restore.
+    /// The number of keys that undoing these deletions would restore.
     pub keys: u64,
     pub revisions: BTreeMap<ShardId, Revisions>,
 }
 
-/// The times of the selected deletions of each author. The history does not say which request has made a change.
+/// The times of the selected deletions, by author. The history does not record which request made a change, so the
+/// parts of a deletion are matched by author and time.
 #[derive(Default)]
 pub(super) struct Deletions(BTreeMap<String, BTreeSet<u64>>);
 
@@ -36,8 +38,9 @@ pub(super) struct Nearby {
 
 /// The restorable deletions of a revision.
 struct Part {
+    /// The number of deleted keys.
     keys: u64,
-    /// The time between them and the nearest selected deletion.
+    /// The time between these deletions and the nearest selected deletion.
     distance_ms: u64,
 }
 
@@ -60,7 +63,7 @@ impl OtherParts {
 }
 
 impl Nearby {
-    /// Notes the next change of a key. It `may_be_part` if only its shard keeps it from being selected.
+    /// Records the next change of a key. `may_be_part` is set if the change would be selected but for its shard.
     pub(super) fn note(&mut self, shard: ShardId, entry: &AuditEntry, may_be_part: bool) {
         self.last_ms = entry.label.as_ref().map_or(self.last_ms, |label| label.unix_ms);
         if may_be_part && label_of_deletion(entry).is_some() {
@@ -70,7 +73,8 @@ impl Nearby {
         }
     }
 
-    /// Forgets the deletions that are neither near a selected one, nor so recent that one may follow.
+    /// Drops the deletions that are neither close in time to a selected one, nor so recent that a selected one may
+    /// follow.
     pub(super) fn forget_distant(&mut self, selected: &Deletions) {
         let recent_ms = self.last_ms.saturating_sub(DELETION_SPREAD_MS + SKEW_MS);
         let is_recent = |entry: &AuditEntry| entry.label.as_ref().is_some_and(|it| it.unix_ms >= recent_ms);
@@ -100,7 +104,8 @@ impl Deletions {
         }
     }
 
-    /// Returns how close a change is to a selected deletion, if it may be a part of that, and can still be taken back.
+    /// Returns the time between `entry` and the nearest selected deletion, if `entry` may be part of that deletion and
+    /// can still be reverted.
     fn distance_ms(&self, entry: &AuditEntry) -> Option<u64> {
         let Label { unix_ms, by, .. } = label_of_deletion(entry).filter(|_| entry.last.is_none())?;
         let near = unix_ms.saturating_sub(DELETION_SPREAD_MS)..=unix_ms.saturating_add(DELETION_SPREAD_MS);
@@ -109,7 +114,7 @@ impl Deletions {
         matches!(action, Action::Restore { .. }).then_some(distance_ms)
     }
 
-    /// Searches the shards that the revisions of a selection leave out. Its other conditions still hold there.
+    /// Searches the shards that the selection's revisions omit. The selection's other filters still apply.
     pub(super) async fn other_parts(
         &self,
         client: &Client,
@@ -137,7 +142,8 @@ impl Deletions {
         Ok(found)
     }
 
-    /// Returns `None` if the shard does not answer, which must not keep the others from being repaired.
+    /// Collects the matching deletions in one shard. Returns `None` if the shard does not answer, because an
+    /// unavailable shard must not block the repair of the others.
     async fn parts_in(
         &self,
         readers: Vec<Audits>,

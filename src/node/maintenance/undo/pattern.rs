@@ -4,13 +4,13 @@ use bytes::Bytes;
 
 use crate::logic::kv::op::Range;
 
-/// Literal parts of a whole key, between which any bytes may stand.
+/// A glob that matches whole keys, stored as its literal parts. Any bytes may appear between two parts.
 #[derive(Clone, Debug, PartialEq)]
 pub(crate) struct Pattern {
     parts: Vec<Bytes>,
 }
 
-/// Whether a range begins before the end of another one.
+/// Whether `range` begins before the end of `earlier`.
 fn begins_within(range: &Range, earlier: &Range) -> bool {
     earlier.end.is_empty() || range.start < earlier.end
 }
@@ -42,7 +42,7 @@ impl Pattern {
         let Some(rest) = key.strip_prefix(&first[..]).and_then(|rest| rest.strip_suffix(&last[..])) else {
             return false;
         };
-        // The earliest place of each part leaves the most room for the others.
+        // Matching each part as early as possible leaves the most room for the later parts.
         let rest = middle.iter().filter(|part| !part.is_empty()).try_fold(rest, |rest, part| {
             let at = rest.windows(part.len()).position(|bytes| *bytes == **part)?;
             Some(&rest[at + part.len()..])
@@ -58,8 +58,8 @@ impl Pattern {
         }
     }
 
-    /// Returns ranges that cover some patterns, in order and without overlaps. They contain nothing between the
-    /// patterns, because the user may have no right to read that.
+    /// Returns sorted, disjoint ranges that cover `patterns`. The keys between the patterns are excluded, because the
+    /// user may lack permission to read them.
     pub(crate) fn ranges(patterns: &[Pattern]) -> Vec<Range> {
         let mut ranges = Vec::from_iter(patterns.iter().map(Pattern::range));
         // Two of these ranges are either apart or nested, and the outer one must come first.
@@ -70,7 +70,7 @@ impl Pattern {
         ranges
     }
 
-    /// Returns one range that covers some patterns.
+    /// Returns a single range that covers all `patterns`.
     pub(crate) fn span(patterns: &[Pattern]) -> Range {
         let ranges = Pattern::ranges(patterns);
         let (first, last) = ranges.first().zip(ranges.last()).expect("there is a pattern");

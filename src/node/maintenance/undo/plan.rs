@@ -14,10 +14,10 @@ use crate::logic::kv::is_managed;
 use crate::logic::kv::op::{Compare, Label, Lifetime, Op, Record, Relation, Revision, Revisions, Target};
 use crate::node::maintenance::spool::Spool;
 
-/// What becomes of a key.
+/// What a plan does to a key.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Action {
-    /// The time to live counts from [`Plan::began`].
+    /// Writes this value. The TTL counts from [`Plan::began`].
     Restore {
         value: Bytes,
         ttl_ms: Option<u64>,
@@ -29,21 +29,21 @@ pub(crate) enum Action {
 /// Why a key stays as it is.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub(crate) enum Kept {
-    /// Its last change is not selected, and has this label.
+    /// The key's last change is not selected, and has this label.
     ChangedLater(Option<Label>),
-    /// The same, but that change has given it the state that it should get, as an earlier undo does.
+    /// Like `ChangedLater`, but that change has already restored the wanted state, as an earlier undo would.
     Restored(Option<Label>),
-    /// It is absent, but changes after its deletion are missing, so it may have come and gone.
+    /// The key is absent, but changes after its deletion are missing, so it may have been created and deleted again.
     Unproven,
-    /// It differs from the backup, and may not be overwritten.
+    /// The key differs from the backup, and overwriting is not enabled.
     Differs,
-    /// It is as it should be.
+    /// The key already has the wanted state.
     Same,
-    /// It has expired, or would have by now.
+    /// The key has expired, or would have by now.
     Expired,
-    /// It has or had a lease, as the entries of locks do.
+    /// The key has or had a lease, as the keys of locks do.
     Leased,
-    /// It belongs to a replicated machine or an actor.
+    /// The key belongs to a replicated state machine or an actor.
     Managed,
     /// The key records the runs of a periodic job. An earlier state would make the job run again.
     Once,
@@ -52,9 +52,9 @@ pub(crate) enum Kept {
 /// The state of a key that a write depends on.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
 pub(super) enum Seen {
-    /// The revision of its record; 0 if there is none.
+    /// The revision at which the key was last modified, or 0 if the key is absent.
     Modified(Revision),
-    /// It was absent at this revision, and must not have come and gone since.
+    /// The key was absent at this revision, and must not have been created and deleted since.
     AbsentAt(Revision),
 }
 
@@ -81,12 +81,12 @@ pub(crate) struct Counts {
 pub(crate) struct Plan {
     /// The writes, and the keys that stay because they have changed. The other keys are only counted.
     pub steps: Spool<Step>,
-    /// Each key that is written although it exists, with its present value.
+    /// The existing keys that the plan overwrites or deletes, with their current values.
     pub replaced: Spool<(Bytes, Bytes)>,
     pub counts: Counts,
     /// The number of keys among `counts.same` that the selected changes have created and then deleted, except locks.
     pub came_and_went: u64,
-    /// The number of keys among `counts.keep` that already have the state that they should get.
+    /// The number of keys among `counts.keep` that already have the wanted state.
     pub already_restored: u64,
     /// The number of keys among `counts.keep` that stay absent because later changes are missing.
     pub unproven: u64,
@@ -95,20 +95,20 @@ pub(crate) struct Plan {
     pub summary: Summary,
     /// The patterns that have selected no key.
     pub unmatched: Vec<Pattern>,
-    /// The size of the keys and values that it writes.
+    /// The total size of the keys and values to write.
     pub(super) bytes: u64,
-    /// The revisions of each shard that have the changes which it takes back.
+    /// For each shard, the range of revisions that the plan reverts.
     pub revisions: BTreeMap<ShardId, Revisions>,
     /// The shards that may have lost changes which should have been selected.
     pub gaps: Vec<Gap>,
-    /// The number of keys that get the whole time to live that they had in a backup, because its age is unknown.
+    /// The number of keys that get their full TTL from the backup, because the backup's age is unknown.
     pub undated: u64,
-    /// When the times to live began to run; `None` if they begin with the write.
+    /// The instant from which the TTLs count; `None` if they count from the write.
     pub(super) began: Option<Instant>,
 }
 
 impl Action {
-    /// Decides how a key gets from its present record to a wanted one.
+    /// Returns the action that turns the `present` record of a key into the `wanted` one.
     pub(crate) fn between(key: &[u8], present: Option<&Record>, wanted: Option<&Record>) -> Action {
         if is_managed(key) {
             return Action::Keep(Kept::Managed);
@@ -116,7 +116,7 @@ impl Action {
         if present.into_iter().chain(wanted).any(|record| matches!(record.lifetime, Lifetime::Lease(_))) {
             return Action::Keep(Kept::Leased);
         }
-        // A success that is missing may come back: that can only keep its job from running twice.
+        // A missing success record may be restored, because that can only prevent its job from running twice.
         if present.and_then(job_key).is_some() || wanted.and_then(job_key) == Some(JobKey::Attempt) {
             return Action::Keep(Kept::Once);
         }
@@ -142,7 +142,7 @@ impl Step {
         !matches!(self.action, Action::Keep(_))
     }
 
-    /// Returns what the write counts for in a transaction.
+    /// Returns the size that this write adds to a transaction.
     pub(super) fn bytes(&self) -> u64 {
         let value = if let Action::Restore { value, .. } = &self.action { value.len() } else { 0 };
         (2 * self.key.len() + value) as u64
@@ -156,7 +156,7 @@ impl Step {
         Compare { result, ..Compare::new(self.key.clone(), target) }
     }
 
-    /// Returns the write, this long after the plan began.
+    /// Returns the write operation, with its TTL reduced by the `elapsed_ms` since the plan began.
     pub(super) fn op(&self, elapsed_ms: u64) -> Op {
         let key = self.key.clone();
         match &self.action {
@@ -200,12 +200,12 @@ impl Plan {
         restore + delete + keep + same + expired + leased + managed + once
     }
 
-    /// Whether it has met no key at all.
+    /// Whether no key was selected.
     pub(crate) fn is_empty(&self) -> bool {
         self.keys() == 0
     }
 
-    /// Adds the step of a key, which has this record now.
+    /// Adds a step. `present` is the key's current record.
     pub(super) fn add(&mut self, step: &Step, present: Option<&Record>) -> io::Result<()> {
         self.unmatched.retain(|pattern| !pattern.matches(&step.key));
         if let Some(present) = present.filter(|_| step.is_write()) {

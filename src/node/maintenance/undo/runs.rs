@@ -10,10 +10,10 @@ use crate::client::job_key;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{AuditEntry, Label, Lifetime, Range, Record, Revision, Revisions};
 
-/// How much two times to live may differ and still count as the same. They are compared by means of wall clocks.
+/// How much two TTLs may differ and still count as equal. The comparison relies on wall clocks.
 const TTL_TOLERANCE_MS: u64 = 1000;
 
-/// Selected changes of a key that follow each other directly.
+/// A sequence of consecutive selected changes of one key.
 pub(super) struct Run {
     /// The records before the first change and after the last.
     before: Option<Record>,
@@ -25,11 +25,11 @@ pub(super) struct Run {
     ends_lease: bool,
     /// The label of the key's last change, if that is not part of the run.
     overtaken_by: Option<Option<Label>>,
-    /// Whether that change has brought the state before the run back.
+    /// Whether the key's last change has restored the state from before the run.
     is_restored: bool,
     /// Whether changes after the run are missing from the archive.
     precedes_hole: bool,
-    /// The revision of the shard at which the last change was known.
+    /// The shard's revision at which the key's last change was determined.
     seen: Revision,
     /// How long after the start of the plan the times to live were read.
     read_ms: u64,
@@ -42,7 +42,7 @@ pub(super) struct Runs {
     runs: BTreeMap<Bytes, Option<Run>>,
 }
 
-/// Whether a change has only written again what the change before it wrote: the same value with the same lifetime.
+/// Whether `change` merely rewrote what `earlier` wrote: the same value with the same lifetime.
 pub(super) fn is_repeat(change: &AuditEntry, earlier: &AuditEntry) -> bool {
     let record = &change.event.record;
     let Some(previous) = change.event.previous.as_ref() else { return false };
@@ -50,10 +50,10 @@ pub(super) fn is_repeat(change: &AuditEntry, earlier: &AuditEntry) -> bool {
         return false;
     }
     match (record.lifetime, previous.lifetime, change.label.as_ref().zip(earlier.label.as_ref())) {
-        // The records have what is left. The same time to live ends as much later as it was written.
+        // Records hold the remaining TTL. Rewriting the same TTL extends it by the time between the two writes.
         (Lifetime::Ttl(left_ms), Lifetime::Ttl(earlier_left_ms), Some((label, earlier))) => {
             let same_ms = earlier_left_ms.saturating_add(label.unix_ms.saturating_sub(earlier.unix_ms));
-            // Of a time that has ended, the record does not say when.
+            // A TTL that has run out reads as 0, so its exact end is unknown.
             left_ms.abs_diff(same_ms) <= TTL_TOLERANCE_MS || (earlier_left_ms == 0 && left_ms < same_ms)
         }
         (lifetime, earlier, _) => lifetime == earlier,
@@ -64,7 +64,7 @@ impl Run {
     /// Begins a run with its last change.
     fn of(AuditEntry { event, follows, last, .. }: AuditEntry, seen: Revision, read_ms: u64) -> Run {
         let revision = event.revision();
-        // Of the record of a job, only the newest state is worth having back.
+        // For the record of a periodic job, only the newest state is worth restoring.
         let is_of_job = event.previous.as_ref().and_then(job_key).is_some();
         Run {
             ends_lease: matches!(event.previous, Some(Record { lifetime: Lifetime::Lease(_), .. })),
@@ -80,7 +80,7 @@ impl Run {
         }
     }
 
-    /// Whether a change that has replaced this record follows the run directly.
+    /// Whether a change that replaced `previous` directly follows the run.
     fn leads_to(&self, previous: Option<&Record>) -> bool {
         self.overtaken_by.is_none()
             && match (&self.after, previous) {
@@ -90,23 +90,23 @@ impl Run {
             }
     }
 
-    /// Compares a run from an archive with the record that its key has now. The changes of its shard were read up to
-    /// the revision `seen`.
+    /// Compares a run from an archive with the key's current record. The shard's changes were read up to revision
+    /// `seen`.
     pub(super) fn confirm(&mut self, present: Option<&Record>, seen: Revision) {
         self.seen = seen;
         let identity = |it: &Record| (it.modified, it.created, it.version, it.value.clone());
         if present.map(identity) != self.after.as_ref().map(identity) {
             self.overtaken_by.get_or_insert(None);
         } else if present.is_some() {
-            // No change leaves a record as it was. So a later one in the archive has not happened in this cluster.
+            // Every change alters the record, so any later change in the archive did not happen in this cluster.
             self.overtaken_by = None;
         }
         self.note_present(present);
     }
 
-    /// Notes the record that the key has now.
+    /// Sets `is_restored` from the key's current record.
     pub(super) fn note_present(&mut self, present: Option<&Record>) {
-        // What is left of a time to live depends on when it is read.
+        // Ignore the remaining TTL, which depends on when it is read.
         let state = |record: &Record| (record.value.clone(), std::mem::discriminant(&record.lifetime));
         self.is_restored = present.map(state) == self.before.as_ref().map(state);
     }
@@ -121,14 +121,14 @@ impl Runs {
             .collect()
     }
 
-    /// Returns those of them whose keys have changed since.
+    /// Returns the runs in a range whose keys were changed after the run.
     pub(super) fn overtaken(&mut self, range: &Range) -> Vec<(&Bytes, &mut Run)> {
         let mut runs = self.within(range);
         runs.retain(|(_, run)| run.overtaken_by.is_some());
         runs
     }
 
-    /// Adds the next change from an archive, which is newer than all before it. Each run must then be
+    /// Adds a change from an archive. Changes must be added oldest first, and each run must afterwards be
     /// [confirmed](Run::confirm).
     pub(super) fn append(&mut self, entry: AuditEntry, is_selected: bool) {
         let key = entry.event.record.key.clone();
@@ -156,8 +156,8 @@ impl Runs {
         runs.filter_map(|(_, run)| run.as_mut()).for_each(|run| run.precedes_hole = true);
     }
 
-    /// Adds the next selected change, which is older than all before it. The shard had the revision `seen` when it was
-    /// read, `read_ms` after the start of the plan.
+    /// Adds a selected change from the history. Changes must be added newest first. `seen` is the shard's revision when
+    /// the change was read, and `read_ms` the time since the start of the plan.
     pub(super) fn add(&mut self, entry: AuditEntry, seen: Revision, read_ms: u64) {
         let revision = entry.event.revision();
         let run = self.runs.entry(entry.event.record.key.clone()).or_default();
@@ -184,7 +184,7 @@ impl Runs {
 
     /// Adds a step for each key to a plan.
     pub(super) fn plan(self, shard: ShardId, plan: &mut Plan) -> io::Result<()> {
-        // A repeated command must see every run whole, also one that has changed nothing in the end.
+        // The revisions must cover every run, even one without net effect, so that a repeated command sees whole runs.
         let mut all = Revisions { min: Revision::MAX, max: 0 };
         let earlier_writes = plan.writes();
         for (key, run) in self.runs {

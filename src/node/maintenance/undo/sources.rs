@@ -16,11 +16,11 @@ use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{AuditEntry, AuditPage, Lifetime, Range, Record, Revision, Revisions};
 use crate::node::maintenance::spool::Spool;
 
-/// The number of changes of a key that are read at a time, to find the last one that has changed something.
+/// The page size of the search for a key's last effective change.
 const LAST_CHANGES: u32 = 16;
 
-/// Narrows the selection of one key to its last change that has changed something, and the repeats after that.
-/// Returns `None` if the history has no change of the key.
+/// Narrows the selection of one key to its last effective change, and any later writes that merely repeat it. Returns
+/// `None` if the history has no change of the key.
 pub(crate) async fn last_change(
     client: &Client,
     selection: &Selection,
@@ -31,9 +31,9 @@ pub(crate) async fn last_change(
 /// The search for the last change of a key, from its newest change to its oldest.
 #[derive(Default)]
 pub(super) struct LastChange {
-    /// The shard, the oldest change that belongs to it so far, and the revision of the newest.
+    /// The key's shard, the oldest change selected so far, and the revision of the newest change.
     found: Option<(ShardId, AuditEntry, Revision)>,
-    /// Whether that oldest change is known to have changed something.
+    /// Whether the oldest change in `found` is known to be effective, rather than a repeat.
     pub is_complete: bool,
 }
 
@@ -52,7 +52,7 @@ impl LastChange {
         Ok(last)
     }
 
-    /// Adds an earlier change. Those that it has seen already have no effect.
+    /// Adds an earlier change. Changes that were already seen are ignored.
     pub(super) fn add(&mut self, shard: ShardId, entry: AuditEntry) {
         let revision = entry.event.revision();
         match &mut self.found {
@@ -80,14 +80,14 @@ impl LastChange {
     }
 }
 
-/// Plans to take the selected changes back. `progress` gets the number of changes that it has read.
+/// Plans to revert the selected changes. `progress` receives the number of changes read so far.
 pub(crate) async fn from_history(
     client: &Client,
     selection: &Selection,
     progress: &dyn Fn(u64),
 ) -> Result<Plan, UndoError> {
     let (shards, mut coverage) = selection.readers(client).await?;
-    // The shard with the shortest history decides, so the error must name that one.
+    // Check the shortest history first, so that the error names the shard that limits the undo.
     let mut reaches = Vec::new();
     for readers in shards.values() {
         reaches.push((&readers[0], readers[0].reach().await?));
@@ -95,7 +95,7 @@ pub(crate) async fn from_history(
     reaches.sort_by_key(|(_, page)| std::cmp::Reverse(page.since_ms.unwrap_or(u64::MAX)));
     reaches.iter().try_for_each(|(reader, page)| check_reach(reader, page))?;
 
-    // Without a common end, the plan could have only a part of a transaction that commits meanwhile.
+    // Read all shards up to one consistent snapshot, or the plan could include only part of a transaction.
     let ranges = selection.ranges();
     let mut ends = Moment::new();
     if shards.values().flatten().count() > 1 {
@@ -141,8 +141,8 @@ pub(crate) async fn from_history(
     Ok(plan)
 }
 
-/// Passes the present records of some runs in a range to `note`. Each page begins at the key of a run, so the number of
-/// requests is small both for a few keys in a large range and for many.
+/// Passes each of `runs` to `note`, with its key's current record. Each page starts at the key of a run, so few
+/// requests are needed whether the keys are sparse or dense in the range.
 pub(super) async fn read_present(
     client: &Client,
     range: &Range,
@@ -168,7 +168,7 @@ pub(super) async fn read_present(
     Ok(())
 }
 
-/// The history goes on losing changes while it is read, so each page is checked.
+/// Reads the next page, and checks that the history still reaches back far enough: it shrinks while it is read.
 pub(super) async fn next_page(reader: &mut Audits) -> Result<Option<AuditPage>, UndoError> {
     match reader.next().await {
         Ok(None) => Ok(None),
@@ -194,7 +194,7 @@ pub(super) fn check_reach(Audits { shard, request, .. }: &Audits, page: &AuditPa
     }
 }
 
-/// What is taken from a backup.
+/// The options for restoring keys from a backup.
 pub(crate) struct Restoration {
     pub patterns: Vec<Pattern>,
     /// Whether keys that differ are written too, and not only those that the cluster lacks.
@@ -210,7 +210,7 @@ struct Present {
 }
 
 impl Present {
-    /// Returns the record of a key, which must not be smaller than that of the last call.
+    /// Returns the record of a key. Keys must be requested in ascending order.
     async fn get(&mut self, key: &[u8]) -> Result<Option<&Record>, ClerkError> {
         loop {
             while self.records.pop_front_if(|record| *record.key < *key).is_some() {}
@@ -224,7 +224,7 @@ impl Present {
     }
 }
 
-/// Plans to write the selected ones of the saved records. `progress` gets the number of records so far.
+/// Plans to restore the saved records that match the patterns. `progress` receives the number of records read so far.
 pub(crate) async fn from_backup(
     client: &Client,
     saved: &mut Spool<Record>,
@@ -248,7 +248,7 @@ pub(crate) async fn from_backup(
         let found = present.get(&wanted.key).await?;
         if let Lifetime::Ttl(left_ms) = wanted.lifetime {
             wanted.lifetime = match found {
-                // Only the time has passed.
+                // The key is unchanged apart from its TTL having run down.
                 Some(Record { value, lifetime: lifetime @ Lifetime::Ttl(_), .. })
                     if *value == wanted.value =>
                 {
@@ -258,7 +258,7 @@ pub(crate) async fn from_backup(
             };
         }
         let action = match Action::between(&wanted.key, found, Some(&wanted)) {
-            // The backup may be of another cluster, whose runs must not count here.
+            // The backup may come from another cluster, whose job runs must not count in this one.
             _ if job_key(&wanted).is_some() => Action::Keep(Kept::Once),
             // A restore deletes nothing.
             Action::Delete => Action::Keep(Kept::Expired),

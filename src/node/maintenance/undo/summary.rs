@@ -1,4 +1,4 @@
-//! What a plan has selected, in a few figures.
+//! Summary statistics of the changes that a plan selects.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,4 @@
-//! Undo compared with a model that keeps every state of every key, on a node in virtual time.
+//! Compares undo with a model that keeps every state of every key. Runs on one node in virtual time.
 
 mod archived;
 
@@ -25,9 +25,9 @@ const PATTERNS: [(&[&str], &[usize]); 5] = [
     (&["a/1", "a/2", "a/3"], &[0, 1, 2]),
 ];
 
-/// Each act begins this long after the last, so that a selection by time names whole acts.
+/// The time between two acts (steps of a scenario), so that a selection by time covers whole acts.
 const ACT_MS: u64 = 10_000;
-/// The times to live. Both end in the middle between two acts.
+/// The TTLs in use. Both expire halfway between two acts.
 const TTLS_MS: [u64; 2] = [ACT_MS * 5 / 2, ACT_MS * 2001 / 2];
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -43,11 +43,11 @@ enum Act {
     /// A transaction of a user that puts or deletes keys.
     Write(usize, BTreeMap<usize, Option<(u8, Life)>>),
     DeletePrefix(usize),
-    /// Ends the histories of the shards whose bits are set.
+    /// Compacts the histories of the shards whose bits are set.
     Compact(u8),
 }
 
-/// How the first selected change is named.
+/// How the selection specifies its first change.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Naming {
     Time,
@@ -156,7 +156,7 @@ impl Model {
         }
     }
 
-    /// Returns the act of the last change of a key that did not repeat the one before it, and the act of that one.
+    /// Returns the acts of a key's last effective change (one that is not a repeat) and of the change before it.
     fn last_effect(&self, key: usize) -> (usize, usize) {
         let written =
             |state: &Option<State>| state.map(|it| (it.value, it.life)).filter(|it| it.1 != Life::Leased);
@@ -259,7 +259,7 @@ async fn perform(clients: &[Client], act: &Act) {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 300, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// `late` acts happen between the plan and its writes. A result is complete, or says that it may not be.
+    /// The `late` acts happen between the plan and its writes. The undo must be complete, or report that it may not be.
     #[test]
     fn an_undo_gives_the_state_of_the_model(
         acts in prop::collection::vec(act(), 1..16),

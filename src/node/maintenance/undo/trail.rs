@@ -1,8 +1,9 @@
-//! Keeps "a later change wins" for absent keys while the history moves on.
+//! Ensures that an undo does not override later changes of absent keys, even when the history is compacted meanwhile.
 //!
-//! Only the history can tell that an absent key has come and gone since the plan, and the writes of a large undo may
-//! push that revision out of it. So the writer follows the changes of the keys that it has not reached yet. It then
-//! needs the history only from the revision up to which it has followed.
+//! Only the history can show that an absent key was created and deleted after the plan was made, and the writes of a
+//! large undo may push the plan's revision out of the history. So the writer keeps a *trail*: it reads the changes of
+//! the keys that it has not written yet. Its conditions then need the history only from the last revision that it has
+//! read.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::RECORD_OVERHEAD;
 use crate::logic::kv::op::{Audit, Changes, Compare, Op, OpResult, Range, Revision};
 
-/// The memory for the keys that others delete in a shard meanwhile.
+/// The memory limit for tracking the keys that other clients delete in a shard during the undo.
 const DELETED_BYTES: u64 = 16 << 20;
 
 /// The condition of a write.
@@ -22,9 +23,9 @@ const DELETED_BYTES: u64 = 16 << 20;
 pub(super) enum Guard {
     /// The condition that the plan has for the key.
     Planned,
-    /// The key is absent, and has not changed after this revision, up to which the trail has no deletion of it.
+    /// The key is absent, and has not changed after this revision. The trail saw no deletion of the key up to there.
     Followed(Revision),
-    /// The key is absent. Whether it has come and gone is not known.
+    /// The key is absent. Whether it was created and deleted in the meantime is unknown.
     Absent,
 }
 
@@ -48,13 +49,13 @@ pub(super) struct Trail {
     last: Bytes,
     /// The revision after which the history has all changes, as far as the writer has noticed.
     oldest: Revision,
-    /// The changes after `gap` and up to `upto` were read.
+    /// The trail has read the changes after revision `gap`, up to and including revision `upto`.
     gap: Revision,
     upto: Revision,
     /// The last deletion of each key among these changes.
     deleted: BTreeMap<Bytes, Revision>,
     deleted_bytes: u64,
-    /// Whether the user may not read all keys from the first to the last, or too many of them are deleted.
+    /// Whether tracking has stopped, because the user may not read the whole key range or too many keys were deleted.
     has_stopped: bool,
 }
 
@@ -74,24 +75,25 @@ impl Trail {
         }
     }
 
-    /// Adds a key that follows all others.
+    /// Extends the trail to `key`, which must sort after all keys added so far.
     pub(super) fn extend(&mut self, key: &Bytes, seen: Revision) {
         self.last = key.clone();
         self.upto = self.upto.min(seen);
     }
 
-    /// Notes that the keys before this one are done. So the trail does not read the writes of the undo itself.
+    /// Stops tracking the keys before `key`, which are done, so that the trail does not read the undo's own writes.
     pub(super) fn skip_to(&mut self, key: &Bytes) {
         self.first = key.max(&self.first).clone();
     }
 
-    /// Returns the revision at which the key was absent, unless the trail has seen it come and go since.
+    /// Returns the revision at which the key was absent, unless the trail has seen a later deletion of it.
     fn absent_at(&self, step: &Step) -> Option<Revision> {
         let Seen::AbsentAt(seen) = step.seen else { return None };
         self.deleted.get(&step.key).is_none_or(|deleted| *deleted <= seen).then_some(seen)
     }
 
-    /// Returns the condition for a step. An atomic plan may have no room for a second one.
+    /// Returns the guard for a step. An atomic plan never gets `Followed`, whose second comparison might not fit into
+    /// the transaction.
     pub(super) fn guard(&self, step: &Step, is_atomic: bool) -> Guard {
         match self.absent_at(step).filter(|seen| *seen < self.oldest) {
             None => Guard::Planned,
@@ -100,7 +102,7 @@ impl Trail {
         }
     }
 
-    /// Whether a condition may have failed only because the history has moved on.
+    /// Whether a condition may have failed only because the history has dropped its revision.
     pub(super) fn is_outdated(&self, step: &Step, guard: Guard) -> bool {
         self.absent_at(step).is_some_and(|seen| match guard {
             Guard::Planned => seen < self.oldest,
@@ -109,7 +111,8 @@ impl Trail {
         })
     }
 
-    /// Finds out how far the history has moved on. `key` is one of the plan, which the user may read.
+    /// Updates `oldest`, and catches up with the changes. `key` is any key of the plan, which the user is allowed to
+    /// read.
     pub(super) async fn check_history(&mut self, key: &Bytes) -> Result<(), ClerkError> {
         let Range { start, end, .. } = Range::version_of(key);
         for reader in self.client.audits(Audit { start, end, ..Audit::default() }).await? {
@@ -118,7 +121,7 @@ impl Trail {
         self.follow().await
     }
 
-    /// Reads the changes so far.
+    /// Reads the changes of the remaining keys up to the shard's current revision.
     pub(super) async fn follow(&mut self) -> Result<(), ClerkError> {
         let end = Range::version_of(&self.last).end;
         let mut request = Changes { start: self.first.clone(), end, after: self.upto, ..Changes::default() };
@@ -159,7 +162,7 @@ impl Trail {
     }
 
     fn note_deletion(&mut self, key: &[u8], revision: Revision) {
-        // A copy, because the key shares the memory of the whole reply.
+        // Copy the key, because it would otherwise keep the whole reply in memory.
         if self.deleted.insert(Bytes::copy_from_slice(key), revision).is_none() {
             self.deleted_bytes += key.len() as u64 + RECORD_OVERHEAD;
             self.has_stopped |= self.deleted_bytes > DELETED_BYTES;

@@ -1,4 +1,4 @@
-//! Carries a plan out. Each write has a condition, so a key that has changed since the plan stays as it is.
+//! Executes a plan. Each write is conditional, so a key that has changed since the plan was made is left alone.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,25 +16,26 @@ use crate::logic::kv::Sharding;
 use crate::logic::kv::limits::{Exceeded, Limit};
 use crate::logic::kv::op::{Compare, Op, OpResult, Relation, Txn};
 
-/// The largest plan that is offered to the cluster as one transaction. Its own limits are usually lower.
+/// The largest plan that is attempted as a single transaction. The cluster's own limits are usually lower.
 const ATOMIC_KEYS: u64 = 8000;
 const ATOMIC_BYTES: u64 = 8 << 20;
 
-/// The size of a part of a larger plan. It fits the default limits, with three operations for each key.
+/// The size of a *part*: one batch of a larger plan. It fits the default limits, with three operations for each key.
 const BATCH_KEYS: usize = 341;
 const BATCH_BYTES: u64 = 512 << 10;
 
-/// The size of the unfinished parts of all shards at which they are sent.
+/// Incomplete parts are sent once their total size across all shards reaches this limit.
 const PENDING_BYTES: u64 = 8 << 20;
 
-/// The number of parts after which a trail is followed. Their changes take a sixth of the smallest history.
+/// The number of parts after which a trail catches up. Their changes fill a sixth of the smallest history.
 const FOLLOW_PARTS: u64 = 8;
 
-/// How long a part waits for a full store, and between its attempts. A shard gets more of its node's space each second.
+/// How long a part is retried while the store is full, and the pause between attempts. Waiting helps because a shard is
+/// granted more of its node's space each second.
 const FULL_WAIT: Duration = Duration::from_secs(5);
 const FULL_PAUSE: Duration = Duration::from_millis(250);
 
-/// The number of changed keys that are named.
+/// The number of changed keys to report by name.
 const EXAMPLES: usize = 5;
 
 /// What has been done so far.
@@ -44,12 +45,12 @@ pub(crate) struct Tally {
     /// The number of keys that have changed since the plan, and the first few of them.
     pub changed: u64,
     pub examples: Vec<Bytes>,
-    /// The number of written keys that were absent, but may have come and gone since the plan.
+    /// The number of written keys that were absent, but may have been created and deleted since the plan.
     pub unchecked: u64,
 }
 
 impl Tally {
-    /// Says which guarantee has not held for the unchecked keys.
+    /// Returns a warning about the weaker guarantee for the unchecked keys, if there are any.
     pub(crate) fn warning(&self) -> Option<String> {
         (self.unchecked > 0).then(|| {
             format!(
@@ -67,22 +68,23 @@ pub(crate) struct Writer<'a> {
     sharding: Sharding,
     began: Option<Instant>,
     trails: BTreeMap<ShardId, Trail>,
-    /// The number of parts so far, and its value when each trail was last followed.
+    /// The number of parts written so far.
     parts: u64,
+    /// For each shard, the value of `parts` when its trail last caught up.
     followed: BTreeMap<ShardId, u64>,
     /// Whether the whole plan is one transaction.
     pub is_atomic: bool,
     pub tally: Tally,
 }
 
-/// What is done with the parts of a plan.
+/// The purpose of a pass over the plan.
 #[derive(Clone, Copy, PartialEq)]
 enum Pass {
     CheckRights,
     Write,
 }
 
-/// Returns a condition that never holds, so that a transaction is only checked.
+/// Returns a condition that never holds, so that a transaction is validated without writing anything.
 fn never(step: &Step) -> Compare {
     Compare { result: Relation::Less, ..Compare::version(step.key.clone(), 0) }
 }
@@ -138,7 +140,7 @@ impl<'a> Writer<'a> {
         Ok(writer)
     }
 
-    /// Makes the writes. `progress` gets the number of keys that are done.
+    /// Performs the writes. `progress` receives the number of keys that are done.
     pub(crate) async fn run(&mut self, plan: &mut Plan, progress: &dyn Fn(u64)) -> Result<(), UndoError> {
         if !self.is_atomic {
             return self.pass(plan, Pass::Write, progress).await;
@@ -149,8 +151,8 @@ impl<'a> Writer<'a> {
                 self.by_shard(steps).iter().for_each(|(shard, part)| self.note_written(*shard, part));
                 break;
             }
-            // The rest is again one transaction. A changed key never passes again, and the last condition for an absent
-            // key needs no history, so this ends.
+            // Drop the changed keys, and retry the rest as one transaction. This terminates, because a changed key is
+            // never retried, and the weakest guard for an absent key needs no history.
             for (shard, part) in self.by_shard(std::mem::take(&mut steps)) {
                 let holds = self.send(&part, |step| (self.guard(shard, step).conditions(step), None)).await?;
                 let (unchanged, failed) = split(part, &holds);
@@ -240,7 +242,8 @@ impl<'a> Writer<'a> {
         Ok(())
     }
 
-    /// Sends the conditions and the write for each of some keys in one shard. Returns for which keys they have held.
+    /// Sends one conditional operation, built by `of`, for each step of a part. Returns whether each step's conditions
+    /// held.
     async fn send(
         &self,
         part: &[Step],
@@ -272,7 +275,7 @@ impl<'a> Writer<'a> {
         Ok(holds)
     }
 
-    /// Notes a write of the plan. They come in the order of their keys.
+    /// Adds a step to its shard's trail if the key is absent. Steps must be added in key order.
     fn expect(&mut self, shard: ShardId, step: &Step) {
         if let Seen::AbsentAt(seen) = step.seen {
             let new = || Trail::new(self.client.with_shard(shard), &step.key, seen);
@@ -290,8 +293,8 @@ impl<'a> Writer<'a> {
             steps.iter().filter(|step| self.guard(shard, step) == Guard::Absent).count() as u64;
     }
 
-    /// Counts the keys whose conditions have failed. That of an absent key also fails when the history has lost its
-    /// revision. Returns those steps, which now have another condition.
+    /// Counts the steps whose conditions failed because their keys changed. The condition of an absent key also fails
+    /// if the history has dropped its revision. Returns such steps, to be retried with a new guard.
     async fn note_failed(&mut self, shard: ShardId, mut failed: Vec<Step>) -> Result<Vec<Step>, UndoError> {
         let mut again = Vec::new();
         let guards = Vec::from_iter(failed.iter().map(|step| self.guard(shard, step)));

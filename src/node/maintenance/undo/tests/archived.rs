@@ -1,4 +1,5 @@
-//! The same model, with an archive as the source. Its follower is stopped at times, so a compaction may leave a hole.
+//! The model test of undo, with an archive as the source. The follower is stopped at times, so a compaction may leave a
+//! hole.
 
 use std::io::{self, Cursor, Read};
 use std::sync::Arc;
@@ -55,8 +56,8 @@ impl Store for Memory {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 200, failure_persistence: None, ..ProptestConfig::default() })]
 
-    /// Each act says whether a follower is at work during it. Without a hole, the result is that of the model. With
-    /// one, a key is never written wrongly, and the plan says what it leaves undone.
+    /// Each act comes with a flag for whether a follower runs during it. Without a hole, the result must match the
+    /// model. With a hole, no key may be written wrongly, and the plan must report what it cannot revert.
     #[test]
     fn an_undo_from_an_archive_gives_the_state_of_the_model(
         acts in prop::collection::vec(

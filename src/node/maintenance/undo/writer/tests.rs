@@ -39,7 +39,7 @@ async fn fill(client: &Client, keys: usize, value_bytes: usize) {
     }
 }
 
-/// Deletes the keys, and selects that deletion.
+/// Deletes the keys, and returns a selection of that deletion.
 async fn delete(client: &Client) -> Selection {
     let range = Range::prefix("app/");
     let deletion = client.delete_keys(range.clone(), false).await.expect("they are deleted");
@@ -119,7 +119,7 @@ fn a_large_deletion_can_be_undone_for_an_hour_through_a_new_leader_and_a_restart
         sleep(Duration::from_secs(1)).await;
         set_time(1057);
         cluster.nodes().into_iter().for_each(|node| cluster.start_node(node));
-        // What a leader keeps for the watchers ends within this time.
+        // The leader's retention of history for watchers ends within this time.
         sleep(2 * MINUTE + Duration::from_secs(10)).await;
         overwrite(&client, 10).await;
         assert_eq!(minutes_left().await, Some(1));
