@@ -1,4 +1,6 @@
-//! What `history` and `undo` have in common with `--backup`: the choice of a line, and the words for what it lacks.
+//! The `--backup` option of `history` and `undo`: chooses a line of the archive, and reports the changes it lacks.
+//!
+//! A *line* is the part of an archive that belongs to one cluster. A restored or recreated cluster starts a new line.
 
 use std::path::{Path, PathBuf};
 
@@ -12,17 +14,17 @@ use crate::node::exit::Failure;
 use crate::node::maintenance::archive::{ArchiveError, DIRECTORY, Hole, Lack, Line, Target, claim};
 use crate::node::maintenance::undo::Selection;
 
-/// Where the chosen line is, and which others the selection reaches.
+/// The location of the chosen line, and the other lines that overlap the selected period.
 pub(super) struct Place {
     path: PathBuf,
-    /// The value of `--backup` that leads to the same line with any selection.
+    /// A `--backup` value that identifies this line regardless of the selection.
     pub(super) name: String,
-    /// The directories of the other lines, each with the times of its changes.
+    /// The directories of the other lines, each with the times of its first and last change.
     others: Vec<(String, (u64, u64))>,
 }
 
 impl Place {
-    /// Chooses the line that has the beginning of a selection.
+    /// Opens the archive, and chooses the line that contains the start of the selection.
     pub(super) fn open(
         path: &Path,
         selection: &Selection,
@@ -41,7 +43,7 @@ impl Place {
         others.retain(|(_, (first_ms, last_ms))| {
             since_ms.is_none_or(|it| it <= *last_ms) && until_ms.is_none_or(|it| it >= *first_ms)
         });
-        // Between two lines, the changes are in the later one.
+        // If the selection starts between two lines, its first changes are in the later line.
         let first_ms = others.iter().map(|(_, (first_ms, _))| *first_ms).min();
         let time_ms = since_ms.map(|since_ms| first_ms.map_or(since_ms, |it| it.max(since_ms))).or(until_ms);
         let line = archive.choose(&time_ms.map_or(Target::Latest, Target::At));
@@ -59,7 +61,7 @@ impl Place {
         archive::explain(error, &self.path)
     }
 
-    /// Says which other lines the selection reaches, of those that have changes between two times.
+    /// Returns a warning for each other line that overlaps the selection and the given period.
     pub(super) fn other_lines(&self, since_ms: u64, until_ms: u64) -> Vec<String> {
         let text = |(place, (first_ms, last_ms)): &(String, (u64, u64))| {
             format!(
@@ -94,7 +96,7 @@ pub(super) fn hole_text(Hole { cause, from_ms, to_ms, .. }: &Hole) -> String {
 
 /// Returns the advice to repeat a command with an archive, for a history that is too short.
 pub(super) async fn advice(client: &Client, name: &str, words: Vec<String>, cluster: &ClusterArgs) -> String {
-    // The user may lack the right to know the archives, and the advice is not worth a failure.
+    // The user may lack permission to list the archives. The advice is optional, so errors are ignored.
     let claims = claim::all(client).await.unwrap_or_default();
     let newest = claims.into_iter().map(|(_, claim)| claim).max_by_key(|claim| claim.saved_unix_ms);
     let Some(claim) = newest.filter(|claim| claim.saved_unix_ms.is_some()) else {

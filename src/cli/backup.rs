@@ -1,10 +1,10 @@
 //! backup, restore, check: save and restore all keys and users, and check a data directory for damage.
 //!
-//! `save` takes a backup, `directory` reads a directory of them, whose `names` have dates, and `housekeeping` deletes
-//! old ones, apart from the `spared`. A `medium` keeps them in `files`, or as `objects` in a bucket.
+//! A backup directory, on a file system or in a bucket (see `medium`), contains dated backups and optionally an
+//! *archive*: full backups (*bases*) plus all changes between them. A *follower* (`backup --follow`) writes the
+//! archive, which has one *line* for each cluster that has been saved there.
 //!
-//! `follow` writes the `archive` of a directory. A `source` is a backup or a state of the archive, and `latest` chooses
-//! between the two. `reading` lists a source for `get` and `range`, and `inspection` checks a whole directory.
+//! Start with `save` for how a backup is taken, and with `source` for how a command chooses what to read.
 
 pub(super) mod archive;
 mod directory;
@@ -231,12 +231,12 @@ impl Command {
     }
 }
 
-/// Returns the directory of backups that an option such as `--keep` is for.
+/// Checks that `path` can be a backup directory, as `--keep`, `--list` and `--latest` require.
 fn as_directory(path: &Path) -> Result<&Path, Failure> {
     as_directory_for(path, "--keep, --list and --latest need")
 }
 
-/// Like [`as_directory`]. An error begins with `who_needs`.
+/// Like [`as_directory`]. `who_needs` is the start of the error message, such as `"--at needs"`.
 fn as_directory_for<'a>(path: &'a Path, who_needs: &str) -> Result<&'a Path, Failure> {
     let path = medium::without_file_scheme(path);
     let is_named_as_file = !medium::is_directory(path) && path.to_string_lossy().ends_with(names::EXTENSION);
@@ -257,9 +257,10 @@ fn as_directory_for<'a>(path: &'a Path, who_needs: &str) -> Result<&'a Path, Fai
     Ok(path)
 }
 
-/// Whether a local directory has backups or an archive. `failure` says why it is not that of a node.
+/// Whether a local directory contains backups or an archive. `failure` is the result of checking it as a data
+/// directory.
 fn has_backups(path: &Path, failure: &Failure) -> bool {
-    // A damaged node must not be called good because someone has left a backup in its directory.
+    // A stray backup in the data directory of a damaged node must not make the check pass.
     let is_of_node = failure.code == exit::DAMAGED || path.join("snapshots").is_dir();
     let is_ours =
         |name: &str| name.ends_with(names::EXTENSION) || name == DIRECTORY || Archive::is_line(name);
@@ -287,7 +288,7 @@ fn print_warnings(warnings: &[String]) {
     }
 }
 
-/// Whether a path can be read only once, as that of `<(zstd -d < FILE)`.
+/// Whether a path is a pipe, such as `<(zstd -d < FILE)`, and so can be read only once.
 fn is_pipe(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|found| found.file_type().is_fifo())
 }
@@ -313,7 +314,8 @@ fn open_backup(path: &Path) -> Result<Box<dyn Read>, Failure> {
     Ok(Box::new(BufReader::new(input::open(Some(path))?.1)))
 }
 
-/// Reads the records of a range, and what the source says about itself. The keys of a snapshot belong to `port`.
+/// Reads the records of a range, and the date and format of the source. `port` is the etcd port to which the keys of an
+/// etcd snapshot belong.
 pub(super) fn list_dated(source: &Source, range: &Range, port: Option<&Keyspace>) -> Result<Listed, Failure> {
     let path = &source.file;
     if let Some(mut snapshot) = as_etcd_snapshot(source)? {
@@ -337,7 +339,7 @@ pub(super) fn list_dated(source: &Source, range: &Range, port: Option<&Keyspace>
     })
 }
 
-/// The failure to read what [`list`] has returned.
+/// Converts an error from reading the records that [`list`] returned.
 pub(super) fn unsortable(error: io::Error) -> Failure {
     BackupError::Io("sort", error).into()
 }
@@ -365,7 +367,7 @@ fn open_etcd_snapshot(path: &Path) -> Result<Option<Snapshot<'static>>, Failure>
     import::open_snapshot(file).map(Some)
 }
 
-/// Like [`open_etcd_snapshot`]. Such a snapshot is read in no fixed order, so it needs a temporary file.
+/// Like [`open_etcd_snapshot`], for a URL. The format needs random access, so this downloads to a temporary file.
 fn download_etcd_snapshot(url: &Path) -> Result<Option<Snapshot<'static>>, Failure> {
     let mut from = open_backup(url)?;
     let mut start = Vec::new();

@@ -37,7 +37,7 @@ type Parsed = (usize, Result<Step, Failure>);
 /// The operation of a line with its condition.
 #[derive(Default)]
 struct Step {
-    /// The key of the line, and the shard that its revision names.
+    /// The line's key, and the shard named in its `--modified SHARD:REVISION`.
     named_shard: Option<(Bytes, ShardId)>,
     txn: Txn,
     /// Whether the line was printed by `quorate range --json`.
@@ -361,9 +361,9 @@ pub fn parse(text: &str) -> Result<Txn, Vec<String>> {
 #[derive(Debug, Default)]
 struct Atomic {
     batch: Batch,
-    /// Keys, and the shards that their revisions name.
+    /// The keys with a `--modified SHARD:REVISION` condition, each with the named shard.
     named_shards: Vec<(Bytes, ShardId)>,
-    /// A warning if a line has two meanings.
+    /// A warning if a line is ambiguous.
     note: Option<String>,
 }
 

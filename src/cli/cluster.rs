@@ -25,7 +25,8 @@ use crate::node::security;
 /// The time limit for closing a session.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// With this variable, `quorate up` gives its follower the rights of a node. The value is the ID of a data directory.
+/// The variable with which `quorate up` gives its archive follower the rights of a node. The value is the ID of a data
+/// directory.
 pub(super) const NODE_STORE_VARIABLE: &str = "QUORATE_INTERNAL_STORE";
 
 // How to reach the cluster. Not a doc comment, which would replace the description of commands that flatten this.

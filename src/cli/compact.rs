@@ -44,7 +44,7 @@ impl Args {
         print(self.cluster.json, text, &json!({"compacted": compacted}))
     }
 
-    /// Checks all revisions before the first is used, because a compaction cannot be taken back.
+    /// Checks all revisions before any shard is compacted, because a compaction cannot be undone.
     async fn check(&self, client: &Client, moment: &Moment) -> Result<(), Failure> {
         let sharding = client.sharding().await?;
         for (&shard, &below) in moment {
@@ -77,7 +77,7 @@ impl Args {
     }
 }
 
-/// Returns whether a history has become shorter, and a line for each shard.
+/// Compacts each shard. Returns whether any history was shortened, and a line of output for each shard.
 async fn compact_shards(client: &Client, moment: &Moment) -> Result<(bool, String), Failure> {
     let mut has_compacted = false;
     let mut lines = Vec::new();
@@ -87,7 +87,7 @@ async fn compact_shards(client: &Client, moment: &Moment) -> Result<(bool, Strin
             if !has_compacted {
                 return failure;
             }
-            // The other codes promise that nothing has changed.
+            // Earlier shards were compacted, and the other exit codes would promise that nothing changed.
             Failure::new(
                 exit::MAYBE,
                 format!("{}; {}; repeat the command", failure.message, lines.join("; ")),

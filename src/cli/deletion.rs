@@ -1,4 +1,6 @@
-//! `del --prefix`: deletes keys, and says how and for how long that can be taken back. Also that line of `status`.
+//! `del --prefix`: deletes keys, and reports how to undo the deletion and for how long that is possible.
+//!
+//! Also formats the lines of `quorate status` about *large deletions*, for which a history exceeds its usual budget.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal};
@@ -23,13 +25,13 @@ use crate::node::exit::Failure;
 use crate::node::maintenance::undo::Selection;
 use crate::node::monitoring::cluster_status::{NodeResponse, addresses, ask_all, kept_deletions};
 
-/// How long a finished deletion waits for what the leaders say about it.
+/// How long the command waits, after the deletion, for the leaders to report how long they keep it.
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A large deletion has more than this time left only while it may still grow.
+/// A large deletion has more than this time left only while later requests may still extend it.
 const HOUR_MS: u64 = 3_600_000;
 
-/// From this number of keys on, a script is warned, too, if the history has dropped its deletion.
+/// From this number of keys on, the command warns even without a terminal if the history has dropped the deletion.
 const MANY_KEYS: u64 = 1000;
 
 /// How much of a deletion is read back from each shard, to learn its time and to notice keys with a lease.
@@ -38,16 +40,16 @@ const SAMPLE_BYTES: u32 = 64 << 10;
 /// How long the histories of some shards keep their large deletions.
 #[derive(Debug, PartialEq)]
 struct Promise {
-    /// 0 if a history has no room.
+    /// The remaining time; 0 if a history has no room for the deletion.
     left_ms: u64,
     spare_bytes: u64,
     compaction: Option<Compaction>,
-    /// Whether some node would not keep them as a leader.
+    /// Whether some node runs an earlier release, and would not keep the deletions if it became the leader.
     has_older_nodes: bool,
 }
 
 impl Promise {
-    /// Returns what holds in all shards for the deletion that `which` selects.
+    /// Returns the weakest promise of all shards for the deletion that `which` selects.
     fn of(shards: &[KeptDeletions], which: fn(&KeptDeletions) -> KeptDeletion) -> Option<Promise> {
         Some(Promise {
             left_ms: shards.iter().map(|kept| which(kept).left_ms).min()?,
@@ -88,7 +90,7 @@ fn is_older(status: &NodeStatus) -> bool {
 
 /// Returns the lines of `status` about large deletions.
 pub(super) fn status_lines(asked: &[NodeResponse<NodeStatus>]) -> Vec<String> {
-    /// The shards make their parts of one deletion at slightly different times.
+    /// Deletions within this time count as one, because shards delete their parts at slightly different times.
     const SAME_MS: u64 = 60_000;
     let kept = kept_deletions(asked);
     let has_older_nodes = asked.iter().any(|asked| asked.answer.as_ref().is_ok_and(is_older));
@@ -97,7 +99,7 @@ pub(super) fn status_lines(asked: &[NodeResponse<NodeStatus>]) -> Vec<String> {
         let parts = Vec::from_iter(parts.copied());
         let promise = Promise { has_older_nodes, ..Promise::of(&parts, which)? };
         let size = size_text(parts.iter().map(|kept| which(kept).bytes).sum());
-        // Requests count as one deletion until they pause for a minute, so the time is that of the first.
+        // Requests count as one deletion until they pause for a minute. The time shown is when the first request ran.
         let what = format!(
             "{size} in {}, in requests from {} on",
             counted(parts.len() as u64, "shard"),
@@ -120,13 +122,13 @@ pub(super) fn status_lines(asked: &[NodeResponse<NodeStatus>]) -> Vec<String> {
 /// What `del --prefix` has done.
 pub(super) struct Deleted {
     pub count: u64,
-    /// The command that takes exactly this deletion back.
+    /// The command that undoes exactly this deletion.
     undo: Option<String>,
-    /// `None` unless all its shards keep it as a large deletion.
+    /// How long the histories keep the deletion; `None` unless all affected shards keep it as a large deletion.
     promise: Option<Promise>,
-    /// Whether a history has already dropped it.
+    /// Whether a shard's history has already dropped the deletion.
     is_lost: bool,
-    /// The number of its keys that are known to have had a lease.
+    /// The number of deleted keys that are known to have had a lease.
     leased: u64,
     /// Whether the prefix looks like a pattern.
     has_star: bool,
@@ -167,8 +169,8 @@ impl Deleted {
     }
 }
 
-/// Deletes the keys with a prefix. Looks for the command that takes this back if the user can read the history, and
-/// either is at a terminal or has deleted much.
+/// Deletes the keys with a prefix. Also determines the `undo` command, if the user can read the history and either is
+/// at a terminal or has deleted a lot.
 pub(super) async fn delete_prefix(
     client: &Client,
     prefix: Bytes,
@@ -193,14 +195,14 @@ pub(super) async fn delete_prefix(
     // The deletion is done, so from here on a failure only costs the advice.
     let find = async || selection_of(client, request.clone(), &range, &deletion.before).await;
     let mut selection = if is_traced { Some(find().await) } else { None };
-    // A transaction without a trace does not tell which of its shards had keys.
+    // Without `is_traced`, a transaction does not report which shards had keys, so ask all of them.
     let shards = readers.iter().map(|reader| reader.shard);
     let shards = shards.filter(|shard| deletion.before.is_empty() || deletion.before.contains_key(shard));
     let keeps = async |shard| {
         let kept = kept_in(client, shard).await?;
         let revision = deletion.before.get(&shard).map(|before| before + 1);
         let KeptDeletion { revision: first, left_ms, .. } = kept.newest;
-        // The history also keeps a small deletion that follows a large one, but a script need not hear of that.
+        // The history also keeps a small deletion that follows a large one. Report that only on a terminal.
         let is_part = revision == Some(first) || left_ms > HOUR_MS;
         (revision.is_none_or(|revision| first <= revision) && (is_part || is_terminal)).then_some(kept)
     };
@@ -238,8 +240,8 @@ async fn kept_in(client: &Client, shard: ShardId) -> Option<KeptDeletions> {
     usage.kept_deletions.map(|kept| *kept)
 }
 
-/// Finds the revisions of a deletion that was the first change of its range after `before`. Also returns the number of
-/// keys with a lease that it has seen among the deleted ones.
+/// Finds the revisions of a deletion, which is the first change in `range` after `before`. Also returns how many of the
+/// sampled deleted keys had a lease.
 async fn selection_of(
     client: &Client,
     mut request: Audit,
@@ -254,7 +256,7 @@ async fn selection_of(
         let Some(before) = before.get(&reader.shard) else { continue };
         // Unlike a read of changes, this waits until the shard has applied its part of a transaction.
         reader.reach().await?;
-        // If the shard had no keys, its next change is that of another client, and creates one.
+        // If the shard had no keys to delete, its next change comes from another client, and creates a key.
         let first = first_change(&client.with_shard(reader.shard), range, *before).await?;
         if let Some(Record { version: 0, modified, .. }) = first {
             reader.request.revisions = Revisions { min: modified, max: modified };
@@ -265,7 +267,8 @@ async fn selection_of(
     if revisions.is_empty() {
         return Err(unexpected_response().into());
     }
-    // Without its times, `undo` would take a deletion nearby in another shard for a part that the command leaves out.
+    // Add the deletion's times. Otherwise `undo` would mistake a nearby deletion in another shard for a part of this
+    // deletion that the command omits.
     let times_ms: Option<Vec<u64>> =
         samples.iter().map(|entries| Some(entries.first()?.label.as_ref()?.unix_ms)).collect();
     if let Some(times_ms) = times_ms.filter(|_| revisions.len() < shards) {

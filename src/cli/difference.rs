@@ -13,7 +13,7 @@ const BYTES_BEFORE: usize = 24;
 const BYTES_AFTER: usize = 12;
 /// The number of equal bytes that end a difference.
 const ANCHOR_BYTES: usize = 16;
-/// How far the end of a difference is looked for. This bounds the memory, and the time for unrelated values.
+/// How many bytes are searched for the end of a difference. This bounds the memory, and the time for unrelated values.
 const SEARCHED_BYTES: usize = 4096;
 
 /// Quotes the beginning of a value.
@@ -34,7 +34,7 @@ pub(super) fn quoted_pair(one: &[u8], other: &[u8]) -> [String; 2] {
     [excerpt(one, &in_one), excerpt(other, &in_other)]
 }
 
-/// Returns the ranges in which the values differ. After those that are shown, one range covers all others.
+/// Returns the ranges in which the values differ. After `SHOWN_DIFFERENCES` ranges, one last range covers the rest.
 fn differences(one: &[u8], other: &[u8]) -> [Vec<Range<usize>>; 2] {
     let start = equal_length(one.iter(), other.iter());
     let tail = equal_length(one[start..].iter().rev(), other[start..].iter().rev());
@@ -200,7 +200,7 @@ mod tests {
         assert_eq!(unrelated, format!("{} [1048576 bytes, more differences]", quoted(&[b'a'; 100])));
     }
 
-    /// Draws a value of these pieces, and the same value after a few edits.
+    /// Generates a value from these pieces, and the same value after a few edits.
     fn versions(pieces: &[&'static [u8]]) -> impl Strategy<Value = [Vec<u8>; 2]> + use<> {
         let piece = select(pieces.to_vec());
         let edit = (any::<Index>(), 0..3_usize, vec(piece.clone(), 0..3));

@@ -13,7 +13,8 @@ use crate::node::monitoring::cluster_status::leaders;
 /// The number of largest keys that are shown, unless `--limit` is lower.
 const KEYS: usize = 10;
 
-/// The space beside the keys that is worth a remark, if it is also a tenth of theirs. Every store has a little.
+/// Space that the keys do not account for is reported from this size on, if it is also at least a tenth of the keys'
+/// size. Every store has a little overhead.
 const NOTABLE_BYTES: u64 = 64 << 10;
 
 /// Show which folders and keys take the most space.
@@ -100,7 +101,7 @@ async fn store_bytes(client: &Client, cluster: &ClusterArgs) -> Option<u64> {
     measured.map(|shard| Some(leaders.get(&shard)?.1.bytes)).sum()
 }
 
-/// Says what the tables do not show.
+/// Returns notes on the folders and the space that the tables omit.
 fn gaps(sizes: &Sizes, store_bytes: Option<u64>) -> impl Iterator<Item = String> {
     let folders = (sizes.omitted_folders > 0).then(|| {
         format!("not shown: {}; raise --limit to see more", counted(sizes.omitted_folders, "smaller folder"))

@@ -1,4 +1,4 @@
-//! Shows the plan of `undo` or `restore --prefix`, asks, and carries it out.
+//! Shows the plan of `undo` or `restore --prefix`, asks for confirmation, and executes the plan.
 
 use std::collections::BTreeMap;
 use std::io::{self, IsTerminal, Write};
@@ -57,12 +57,12 @@ pub(super) fn failure_of(error: UndoError, keys: &Keys) -> Failure {
     Failure::new(exit::REFUSED, text)
 }
 
-/// What the two commands do with a plan.
+/// The context in which `undo` or `restore --prefix` executes a plan.
 pub(super) struct Execution<'a> {
     pub client: &'a Client,
     pub keys: &'a Keys,
     pub consent: Consent,
-    /// The command that makes the same plan again, without the writes that are done.
+    /// The command that resumes the plan: it plans again, without the writes that are done.
     pub again: String,
     pub json: bool,
     /// What is selected, as the first line of the plan.
@@ -76,7 +76,7 @@ pub(super) struct Execution<'a> {
 }
 
 impl Execution<'_> {
-    /// Returns the number of keys that it has changed.
+    /// Shows, confirms and executes the plan. Returns the number of changed keys.
     pub(super) async fn run(&self, plan: &mut Plan) -> Result<u64, Failure> {
         self.show(plan)?;
         self.warnings(plan).iter().for_each(warn);
@@ -95,7 +95,7 @@ impl Execution<'_> {
         let waiting = Progress::waiting("checking the plan".to_owned());
         let mut writer = Writer::prepare(self.client, plan).await.map_err(|error| {
             let Failure { code, message } = failure_of(error, self.keys);
-            // A trial that has no answer has no effect either.
+            // Preparing the writer changes nothing, even if a request goes unanswered, so the outcome is known.
             Failure::new(
                 if code == exit::MAYBE { exit::UNAVAILABLE } else { code },
                 format!("{message}; no key was changed"),
@@ -127,7 +127,7 @@ impl Execution<'_> {
             warn(text);
         }
         if let Err(Failure { code, message }) = outcome {
-            // The command is easier than a receipt, and right whatever has become of the last write.
+            // Discard the receipts: rerunning the command is safe whether or not the last write applied.
             self.client.take_receipts();
             let is_partial = tally.written > 0 && code != exit::INTERRUPTED;
             let text = format!(
@@ -185,7 +185,7 @@ impl Execution<'_> {
             if present.is_some() {
                 next_replaced = replaced.next().map_err(unreadable)?;
             }
-            // These lines would hide the keys that another writer has changed.
+            // Lines for keys that are already restored would bury the keys that another writer has changed.
             if !self.json && matches!(step.action, Action::Keep(Kept::Restored(_))) {
                 continue;
             }
@@ -276,7 +276,8 @@ fn print_rows(out: &mut Output, rows: &mut Vec<[String; 3]>) -> Result<(), Failu
         .try_for_each(|[verb, key, detail]| out.line(format!("{verb:7}  {key:width$}  {detail}").trim_end()))
 }
 
-/// Quotes a value. It adds the present one for a single key, and if either is too long to be shown whole.
+/// Quotes the value to restore. Adds the current value if a single key is selected, or if either value is too long to
+/// be shown whole.
 fn value_text(value: &[u8], present: Option<&[u8]>, is_single: bool) -> String {
     let Some(present) = present else {
         return quoted_value(value) + if is_single { "  (now absent)" } else { "" };
@@ -337,7 +338,7 @@ fn deed(plan: &Plan) -> String {
     Vec::from_iter(parts.map(|(verb, count)| format!("{verb} {}", counted(count, "key")))).join(" and ")
 }
 
-/// Asks on the terminal. The connections stay alive meanwhile.
+/// Asks for confirmation on the terminal. Blocks another thread, so that the connections stay alive.
 pub(super) async fn confirm(deed: String) -> bool {
     let ask = move || {
         let (first, rest) = deed.split_at(1);

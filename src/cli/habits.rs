@@ -1,7 +1,7 @@
 //! Accepts the forms of a command line that people know from etcdctl and other programs.
 //!
-//! They are rewritten before the parser sees them. Only command lines that the parser would reject are changed, and
-//! those in which it would take a printed time for a key.
+//! These forms are rewritten before the parser sees them. A command line is changed only if the parser would reject it,
+//! or would mistake the second half of an unquoted time for a key.
 
 use std::ffi::OsString;
 
@@ -122,7 +122,7 @@ fn move_connection_options(root: &Command, words: &mut [OsString]) {
     }
 }
 
-/// Returns the options that name a time, each with its value and the position of the word after that.
+/// Returns the options that take a time, each as its name, its value, and the index of the next word.
 pub(super) fn time_options(words: &[OsString]) -> Vec<(&str, &str, usize)> {
     let option = |at: usize| {
         let word = words[at].to_str()?;
@@ -135,7 +135,7 @@ pub(super) fn time_options(words: &[OsString]) -> Vec<(&str, &str, usize)> {
     (0..options(words).count()).filter_map(option).collect()
 }
 
-/// Turns `--since DAY TIME`, a copy without quotes, into `--since 'DAY TIME'`. Returns whether it has changed a word.
+/// Turns `--since DAY TIME`, pasted without quotes, into `--since 'DAY TIME'`. Returns whether it changed a word.
 fn join_times(command: &Command, words: &mut Vec<OsString>) -> bool {
     let is_rejected = || command.clone().try_get_matches_from(words.iter()).is_err();
     let second_half = |(_, day, next): (&str, &str, usize)| {

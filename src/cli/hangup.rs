@@ -1,4 +1,4 @@
-//! SIGHUP for the commands that serve: they read their settings again, and apply the log level.
+//! Handles SIGHUP in long-running commands: rereads the settings, and applies the log level.
 //!
 //! A terminal that closes sends the same signal. The process then stops, unless it was started with `nohup`.
 
@@ -19,7 +19,7 @@ use crate::node::process::logging::{self, LEVEL_VARIABLE};
 /// The only key that changes without a restart.
 const LEVEL_KEY: &str = "log.level";
 
-/// A shell that ends sends the signal first, and gives up the terminal afterwards.
+/// The delay before the terminal is checked again. An exiting shell sends SIGHUP before it releases the terminal.
 const TERMINAL_DELAY: Duration = Duration::from_secs(1);
 
 /// The valid settings of a process.
@@ -41,7 +41,7 @@ impl Settings {
         Settings { level: config.log.level.clone(), keys, flags }
     }
 
-    /// Returns the names of the changed settings that need a restart. Values may be secret.
+    /// Returns the names of the changed settings that need a restart. It omits their values, which may be secret.
     fn changed_in(&self, new: &Settings) -> Vec<String> {
         let mut names = differences(&self.flags, &new.flags);
         let values = flatten(&new.keys);
@@ -70,7 +70,8 @@ fn flatten(keys: &Table) -> BTreeMap<String, Value> {
     values
 }
 
-/// Whether another value of a key is more than another spelling, or the default written out.
+/// Whether setting `path` to `value` changes the parsed configuration. A different spelling, or an explicit default,
+/// does not.
 fn has_effect(keys: &Table, path: &str, value: Option<&Value>) -> bool {
     let Some((name, key)) = path.split_once('.') else { return true };
     let mut changed = keys.clone();
@@ -90,7 +91,8 @@ pub(super) fn listen(
     read: impl Fn() -> Result<Settings, Failure> + Send + 'static,
 ) -> Result<(), Failure> {
     let ends_with_terminal = !is_ignored(libc::SIGHUP) && has_terminal();
-    // A node has one runtime after another, and blocks between them. And reading a file must not delay its actors.
+    // Use a separate runtime: a node runs several in sequence and blocks between them, and reading a file must not
+    // delay its actors.
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build().map_err(no_thread)?;
     let mut hangups = runtime.block_on(async { watch(SignalKind::hangup()) })?;
     let handle_signals = move || {

@@ -60,11 +60,11 @@ struct Line {
     /// Whether a client has deleted the key.
     is_deletion: bool,
     by: String,
-    /// The whole line if the output is JSON.
+    /// The columns after the author, or the whole line if the output is JSON.
     rest: String,
 }
 
-/// Explains a refusal to read a history.
+/// Adds advice to a permission error from reading the history.
 pub(super) fn explain(error: ClerkError) -> ClerkError {
     match error {
         ClerkError::PermissionDenied(text) => ClerkError::PermissionDenied(format!(
@@ -128,7 +128,7 @@ impl Args {
         })?;
         self.print(&lines, &gaps)?;
         if !gaps.is_empty() {
-            // A look at all keys is no reason to advise restoring all of them.
+            // If all keys are selected, omit the advice to restore them: the user is only browsing.
             let text = if keys.are_all() { gaps_text(&gaps) } else { keys.explain_gaps(&gaps) };
             warn(format_args!("earlier changes may be missing: {text}{advice}"));
         } else if lines.is_empty() {
@@ -146,7 +146,7 @@ impl Args {
         words
     }
 
-    /// Returns the lines to show, the oldest first. Each shard has its newest line first.
+    /// Returns the lines to show, oldest first. The lines of each shard in `shards` are newest first.
     fn last_of(&self, shards: Vec<Vec<Line>>) -> Vec<Line> {
         let mut lines = merge(shards);
         lines.drain(..lines.len().saturating_sub(self.limit.unwrap_or(usize::MAX)));
@@ -211,7 +211,7 @@ impl Args {
         let mut gaps = Vec::new();
         let mut reached = Vec::new();
         let mut count = 0;
-        // The last changes are found by reading one file after the other from the end.
+        // With `--limit`, read the files from newest to oldest until there are enough changes.
         let mut next = if self.limit.is_some() { whole.backwards(line, None) } else { Some(whole.clone()) };
         while let Some(mut walk) = next {
             let mut newest = BTreeMap::<ShardId, VecDeque<Line>>::new();
@@ -306,7 +306,7 @@ impl Args {
             } else if gaps.is_empty() {
                 out.line(rest)?;
             } else {
-                // Programs take every line for a change, so the gaps cannot have one of their own.
+                // Programs parse every line as a change, so the gaps are a field of each change rather than a line.
                 let fields = rest.strip_suffix('}').expect("a change is an object");
                 out.line(format_args!(r#"{fields},"incomplete":{incomplete}}}"#))?;
             }
@@ -315,8 +315,8 @@ impl Args {
     }
 }
 
-/// Merges the lines of shards by their times, the oldest first. Those of one shard keep the order of their revisions,
-/// whatever the clocks have said.
+/// Merges the lines of all shards by time, oldest first. The lines of one shard stay in revision order, even if their
+/// timestamps disagree.
 fn merge(mut shards: Vec<Vec<Line>>) -> Vec<Line> {
     let mut merged = Vec::new();
     shards.retain(|lines| !lines.is_empty());

@@ -27,7 +27,7 @@ use crate::node::exit::{self, Failure};
 /// The number of requests for leases in flight.
 const IN_FLIGHT: usize = 256;
 
-/// The number of leases that are shown before a confirmation, and of keys that are shown of each.
+/// The number of leases that are shown before a confirmation, and the number of keys shown per lease.
 const SHOWN_LEASES: usize = 40;
 const SHOWN_KEYS: u32 = 2;
 
@@ -116,14 +116,14 @@ enum Action {
 #[derive(Clone, Copy, Debug)]
 enum Id {
     Native(LeaseId),
-    /// The number of a lease, from an ID of etcd, which names no shard.
+    /// The lease number from an etcd lease ID, which does not identify a shard.
     Etcd(u64),
 }
 
 impl FromStr for Id {
     type Err = String;
 
-    /// etcdctl prints 16 hexadecimal digits, and a decimal number in JSON. A shorter word is rather a mistake.
+    /// etcdctl prints 16 hexadecimal digits, or a decimal number in JSON. A shorter number is probably a mistake.
     fn from_str(text: &str) -> Result<Id, String> {
         let of_etcd = match text.len() {
             16 if text.bytes().all(|byte| byte.is_ascii_hexdigit()) => i64::from_str_radix(text, 16).ok(),
@@ -140,7 +140,7 @@ impl FromStr for Id {
 }
 
 impl Id {
-    /// Returns the leases that it may stand for. `shard` is the choice of the user.
+    /// Returns the leases to which this ID may refer. `shard` is the value of `--shard`.
     async fn candidates(self, client: &Client, shard: Option<u32>) -> Result<Vec<LeaseId>, ClerkError> {
         Ok(match (self, shard) {
             (Id::Native(lease), _) => vec![lease],
@@ -151,7 +151,7 @@ impl Id {
         })
     }
 
-    /// Returns the existing lease that it stands for.
+    /// Resolves this ID to one lease. If several shards are candidates, exactly one must have the lease.
     async fn find(self, client: &Client, shard: Option<u32>) -> Result<LeaseId, Failure> {
         let candidates = self.candidates(client, shard).await?;
         if let [only] = candidates[..] {
@@ -218,7 +218,7 @@ impl Args {
     }
 }
 
-/// Whether a lease is that of a user or a host.
+/// Whether a lease belongs to the user or host `name`.
 pub(super) fn belongs_to(lease: &LeaseStatus, name: &str) -> bool {
     [&lease.owner, &lease.user, &lease.host].into_iter().any(|known| known == name)
 }
@@ -226,12 +226,12 @@ pub(super) fn belongs_to(lease: &LeaseStatus, name: &str) -> bool {
 /// The leases of a user or a host.
 struct Owned {
     leases: Vec<LeaseStatus>,
-    /// The number of other leases whose client is not known, so that they may be of this user or host, too.
+    /// The number of other leases whose client is unknown, and which may therefore also belong to this user or host.
     unknown: u64,
 }
 
 impl Owned {
-    /// Lists the leases, and warns of what the list may lack.
+    /// Lists the leases, and warns if the list may be incomplete.
     async fn list(client: &Client, owner: &str) -> Result<Owned, Failure> {
         let (leases, others): (Vec<_>, Vec<_>) =
             client.leases().await?.into_iter().partition(|lease| belongs_to(lease, owner));
@@ -266,7 +266,7 @@ impl Owned {
             return Ok(());
         }
         let leases = counted(self.leases.len() as u64, "lease");
-        // The question may go to a file, and the command must not seem to hang.
+        // If standard error is redirected, also prompt on the terminal, so that the command does not seem to hang.
         if !io::stderr().is_terminal()
             && let Ok(terminal) = io::stdin().as_fd().try_clone_to_owned()
         {
@@ -294,7 +294,7 @@ impl Owned {
             match outcome {
                 Ok(()) => revoked += 1,
                 Err(ClerkError::LeaseExpired) => {}
-                // Others may have been revoked, which only this exit code allows.
+                // Other leases may have been revoked already, and only `MAYBE` allows for a partial effect.
                 Err(error) => {
                     let text = format!(
                         "{error}; revoked {} so far, so repeat the command",

@@ -151,7 +151,7 @@ impl Args {
         };
         if let Some(call) = call {
             let ended = self.run_once(&call, &guard, target, &mut relay).await;
-            // The record decides the outcome. A lock that cannot be released expires.
+            // The outcome depends only on the recorded success. A lock that cannot be released expires.
             let _ = guard.release().await;
             unrevoked::linger(client, self.ttl, &ended, &mut relay).await;
             return ended;
@@ -161,7 +161,7 @@ impl Args {
         unrevoked::linger(client, self.ttl, &ended, &mut relay).await;
         let code = ended?;
         match released {
-            // The client has kept trying, and reports a lease that is left.
+            // The client has retried the release, and any unrevoked lease is reported separately.
             Ok(())
             | Err(ClerkError::Timeout { .. } | ClerkError::Unavailable(_) | ClerkError::Overloaded { .. }) => {
                 Ok(code)
@@ -290,7 +290,7 @@ impl Args {
                 if is_interrupted {
                     self.terminate(processes, guard).await;
                 }
-                // A job that shuts down cleanly has not done the work of its period.
+                // With `--once-per`, a cancelled job has not done its work, even if it exits with 0.
                 let cancellation =
                     cancellation.or(CANCELLATIONS.into_iter().find(|it| relay.is_pending(*it)));
                 return Ok(match cancellation {

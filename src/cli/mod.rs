@@ -1,23 +1,8 @@
 //! The `quorate` command line, with one file per command or family of commands.
 //!
-//! * `kv.rs`: commands for a single key; `range.rs`: range; `batch.rs`: batch and its input format; `lease.rs`:
-//!   lease; `lock.rs`: lock; `watch.rs`: watch. `entries.rs` divides the input of batch and verify.
-//! * `history.rs`: history; `undo.rs`: undo, and `restore --prefix`. `selection.rs` has their options, and `times.rs`
-//!   reads and writes dates.
-//! * `admin.rs`: status, tree, leader; `chaos.rs`: chaos; `bench/`: bench; `sim.rs`: sim; `top.rs`: top;
-//!   `du.rs`: du.
-//! * `mr/`: mr and hadoop. `etcd/`: etcd.
-//! * `up.rs`: up; `node.rs`: node; `group.rs`: group, and `--wait` for replicas that move; `shard.rs`: shard;
-//!   `config.rs`: config; `verify.rs`: verify; `cert.rs`: cert; `user.rs`, `password.rs`: user; `role.rs`: role;
-//!   `backup.rs`: backup, restore, check; `salvage.rs`: salvage;
-//!   `migrate.rs`: migrate; `generate.rs`: generate; `compact.rs`: compact; `import.rs`: import;
-//!   `alarm.rs`: alarm; `machine.rs`: machine;
-//!   `reshard.rs`: reshard, read-only; `settle.rs`: settle; `version.rs`: version.
-//! * `habits.rs` accepts the forms of etcdctl; `overview.rs` groups the commands in the help.
-//! * Shared: `cluster.rs` (finds and calls the cluster), `input.rs`, `output.rs`, `progress.rs`, `signals.rs`,
-//!   `text.rs`, `revisions.rs` (reads `2:6`), `difference.rs` (shows where two values differ).
-//! * For child processes: `process_tree.rs` (finds and reaps them), `relay.rs` (receives their signals), `init.rs`
-//!   (process 1 of a container).
+//! Start with `main` in this file, which parses the command line and dispatches it. `kv.rs` has the commands for a
+//! single key, and `cluster.rs` the options with which commands find and call the cluster. Results are printed through
+//! `output.rs`.
 //!
 //! Rules for all commands:
 //!

@@ -188,7 +188,7 @@ impl Args {
     }
 }
 
-/// Installs the logger, whose level follows `file` at each SIGHUP.
+/// Installs the logger, and rereads its level from `file` at each SIGHUP.
 fn start_log(config: &Config, file: Option<PathBuf>, settings: Settings) -> Result<(), Failure> {
     logging::init(&config.log)?;
     let Some(file) = file else { return hangup::listen_without_files() };
@@ -198,7 +198,7 @@ fn start_log(config: &Config, file: Option<PathBuf>, settings: Settings) -> Resu
     })
 }
 
-/// Names the nodes with replicas, because a former spare is now among them.
+/// Describes a finished drain. Lists the nodes that must keep running, because they now include a former spare.
 fn describe_drain(node: NodeId, map: &ClusterMap) -> String {
     let needed = map.members().filter(|(other, _)| map.groups_of(*other).next().is_some());
     let needed: Vec<String> = needed.map(|(other, _)| other.to_string()).collect();

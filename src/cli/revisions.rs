@@ -17,7 +17,7 @@ pub(super) struct Named {
 }
 
 impl Named {
-    /// Parses a revision. In requests, 0 would mean the current one.
+    /// Parses a revision. Rejects 0, which in a request would mean the current revision.
     pub(super) fn parse(text: &str) -> Result<Named, Failure> {
         Named::parse_or_zero(text).ok().filter(|named| named.revision > 0).ok_or_else(|| invalid(text))
     }
@@ -77,7 +77,8 @@ impl Point {
         }
     }
 
-    /// Keeps the revisions of the shards of a range. All are needed, because a part could pass for the whole range.
+    /// Returns the revisions of the shards that a range spans. Fails if one is missing, because a partial result could
+    /// be mistaken for the whole range.
     pub(super) async fn of_range(&self, client: &Client, range: &Range) -> Result<Point, ClerkError> {
         let Point::OfShards(named) = self else { return Ok(self.clone()) };
         let shards = client.shards_of_range(&Op::Range(range.clone())).await?;
@@ -101,7 +102,8 @@ impl Point {
     }
 }
 
-/// Refuses a revision that names another shard than that of its key. The key's own shard has that number, too.
+/// Rejects a `SHARD:REVISION` whose shard does not own the key. Otherwise the number would be taken for an unrelated
+/// revision of the key's shard.
 pub(super) async fn check_shard(client: &Client, key: &Bytes, named: ShardId) -> Result<(), ClerkError> {
     let shard = shard_of(client, key).await?;
     if shard == named { Ok(()) } else { Err(other_shard(key, shard)) }

@@ -58,7 +58,7 @@ pub(super) enum Keys {
     Matching(Vec<Pattern>),
 }
 
-/// A script may have forgotten to set a variable.
+/// Parses `--by`. Rejects an empty name, which probably comes from an unset variable in a script.
 fn parse_author(text: &str) -> Result<String, Failure> {
     if text.is_empty() {
         return Err(Failure::usage("the name is empty; `quorate history` shows the users and hosts"));
@@ -155,7 +155,7 @@ impl Keys {
         }
     }
 
-    /// Returns one range that covers the keys. It may have others, too.
+    /// Returns one range that covers the keys. It may also contain other keys.
     pub(super) fn range(&self) -> Range {
         Pattern::span(&self.patterns())
     }
@@ -164,7 +164,7 @@ impl Keys {
         self.patterns().iter().any(Pattern::matches_all)
     }
 
-    /// Returns what may be the reason that these keys have no changes, as the end of a message.
+    /// Returns a hint at a likely typing mistake, to append to a message that nothing matched.
     pub(super) fn other_spellings(&self) -> &'static str {
         let patterns = self.patterns();
         if patterns.iter().any(|pattern| matches!(pattern.parts(), [key] if key.ends_with(b"/"))) {
@@ -178,7 +178,7 @@ impl Keys {
         }
     }
 
-    /// Returns the words that name these keys for `history`.
+    /// Returns the arguments that select these keys in `history`.
     pub(super) fn names(&self) -> Vec<String> {
         let is_hex = !self.patterns().iter().flat_map(Pattern::parts).all(|part| is_plain(part));
         let mut words = match self {
@@ -189,7 +189,7 @@ impl Keys {
         words
     }
 
-    /// Returns the words that name these keys for a command that changes them.
+    /// Returns the arguments that select these keys in a command that writes, which may need `--all`.
     pub(super) fn words(&self) -> Vec<String> {
         self.names().into_iter().chain(self.are_all().then(|| "--all".to_owned())).collect()
     }
@@ -244,12 +244,12 @@ impl SelectionArgs {
         Ok(keys)
     }
 
-    /// Whether the options bound the changes in more than their keys.
+    /// Whether the options filter the changes by time, author or revision.
     pub(super) fn has_filter(&self) -> bool {
         self.since.is_some() || self.until.is_some() || self.by.is_some() || !self.revision.is_empty()
     }
 
-    /// Whether they say where the changes begin, or who has made them.
+    /// Whether the options identify what to undo: by a start time, an author or revisions.
     pub(super) fn names_a_mistake(&self) -> bool {
         self.since.is_some() || self.by.is_some() || !self.revision.is_empty()
     }
@@ -258,7 +258,8 @@ impl SelectionArgs {
     pub(super) fn selection(&self, keys: &Keys) -> Result<Selection, Failure> {
         let since_ms = self.since.map(|span| span.first_ms);
         let until_ms = self.until.map(|span| span.last_ms);
-        // A command that was printed for finishing has the times of the leaders, whose clocks may be ahead.
+        // Allow a future time with `--revision`: the command printed for resuming an undo contains the times of the
+        // leaders, whose clocks may be ahead.
         if let Some(since_ms) =
             since_ms.filter(|since_ms| self.revision.is_empty() && *since_ms > times::now_ms())
         {
@@ -334,7 +335,7 @@ pub(super) fn words_of(keys: &Keys, selection: &Selection) -> Vec<String> {
     [keys.words(), filter_words(selection)].concat()
 }
 
-/// Returns those of them that do not name keys.
+/// Returns the options of `words_of` that filter by time, author and revision.
 pub(super) fn filter_words(Selection { request, revisions, .. }: &Selection) -> Vec<String> {
     let of_shard = |(shard, Revisions { min, max }): (&ShardId, &Revisions)| {
         if min == max { format!("{}:{min}", shard.0) } else { format!("{}:{min}..{max}", shard.0) }

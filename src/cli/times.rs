@@ -1,7 +1,7 @@
 //! Reads times as people type them, and writes them so that they can be typed back.
 //!
-//! A typed time without a zone is local. So a terminal shows local times, whose digits mean the same with and without
-//! their offset. Programs get UTC.
+//! A typed time without a zone is local. So a terminal shows local times, which mean the same whether or not the user
+//! copies the offset. Other output is in UTC.
 
 use std::io::{self, IsTerminal};
 use std::sync::LazyLock;
@@ -29,7 +29,7 @@ pub(super) fn now_ms() -> u64 {
     UNIX_EPOCH.elapsed().unwrap_or_default().as_millis() as u64
 }
 
-/// Parses a duration before now, or a date and a time. Without a zone, they are in that of this machine.
+/// Parses a duration before now, or a date and a time. The default zone is the local one.
 pub(super) fn parse(text: &str) -> Result<Span, Failure> {
     parse_at(text, now_ms(), &Local).map_err(|why| {
         Failure::usage(format!(
@@ -39,7 +39,8 @@ pub(super) fn parse(text: &str) -> Result<Span, Failure> {
     })
 }
 
-/// Says on a terminal what a time without a zone was taken for. Its digits may come from a pipe or a log, in UTC.
+/// Tells a user at a terminal that a time without a zone was read as local time. The user may have copied it from a
+/// pipe or a log, where times are in UTC.
 pub(super) fn explain_local(name: &str, text: &str) {
     let now_ms = now_ms();
     if io::stderr().is_terminal()
@@ -51,12 +52,12 @@ pub(super) fn explain_local(name: &str, text: &str) {
     }
 }
 
-/// Whether two words are a day and a time of that day, as a copy without quotes gives them.
+/// Whether two words are a date and a time of day, as when a printed time is pasted without quotes.
 pub(super) fn is_day_and_time(day: &str, time: &str) -> bool {
     !day.contains(':') && time.contains(':') && parse_at(&format!("{day} {time}"), now_ms(), &Utc).is_ok()
 }
 
-/// Whether a time ends with a zone, as all times do that commands print.
+/// Whether a time ends with a zone, as all printed times do.
 pub(super) fn has_zone(text: &str) -> bool {
     split_zone(text).1.is_some()
 }
@@ -149,7 +150,7 @@ fn moments_ms(time: NaiveDateTime, zone: &impl TimeZone) -> Vec<i64> {
         MappedLocalTime::Single(only) => vec![only],
         MappedLocalTime::Ambiguous(one, other) => vec![one, other],
     };
-    // At the moment of a change, chrono also offers the reading that the clocks have just lost.
+    // At the instant of a clock change, chrono also maps the local time that has just been skipped or left. Drop that.
     let shown = moments.into_iter().filter(|moment| moment.with_timezone(zone).naive_local() == time);
     shown.map(|moment| moment.timestamp_millis()).collect()
 }
@@ -165,10 +166,10 @@ fn utc(unix_ms: u64) -> DateTime<Utc> {
     i64::try_from(unix_ms).ok().and_then(DateTime::from_timestamp_millis).unwrap_or(DateTime::<Utc>::MAX_UTC)
 }
 
-/// Returns a time with the offset that a zone has then.
+/// Converts a time to a zone, with the zone's offset at that time.
 fn in_zone(unix_ms: u64, zone: &impl TimeZone) -> DateTime<FixedOffset> {
     let time = utc(unix_ms);
-    // An offset could move the last time beyond what chrono can format.
+    // An offset could move the maximum time beyond what chrono can format.
     if time.year() > 9999 {
         return time.fixed_offset();
     }
@@ -190,7 +191,7 @@ fn text_in(unix_ms: u64, zone: &impl TimeZone) -> String {
     in_zone(unix_ms, zone).to_rfc3339_opts(SecondsFormat::Secs, true).replacen('T', " ", 1)
 }
 
-/// Formats a time that names only its millisecond, also as `--until` and at a full second.
+/// Formats a time in UTC, always with milliseconds, so that `--until` does not widen it to a whole second.
 pub(super) fn instant(unix_ms: u64) -> String {
     utc(unix_ms).to_rfc3339_opts(SecondsFormat::Millis, true)
 }
@@ -209,7 +210,7 @@ pub(super) fn exact(unix_ms: u64) -> String {
     utc(unix_ms).to_rfc3339_opts(SecondsFormat::AutoSi, true)
 }
 
-/// Says how far back a history reaches that is complete from this time on.
+/// Describes how far back a history reaches, given the time from which it is complete.
 pub(super) fn reach_text(since_ms: u64) -> String {
     if since_ms == 0 {
         return "has all changes so far".to_owned();

@@ -1,4 +1,4 @@
-//! undo: takes changes of keys back.
+//! undo: reverts changes of keys.
 
 use bytes::Bytes;
 use serde_json::{Value, json};
@@ -87,12 +87,12 @@ impl Args {
     }
 }
 
-/// The command with its cluster.
+/// A running `undo` command, with its connection to the cluster.
 struct Undo<'a> {
     args: &'a Args,
     client: &'a Client,
     keys: &'a Keys,
-    /// The archive, and the time of the state to which the cluster was restored from it.
+    /// The archive of `--backup`. If the cluster was restored from it, `restored_ms` is the time of the restored state.
     place: Option<Place>,
     restored_ms: Option<u64>,
 }
@@ -136,7 +136,7 @@ impl Undo<'_> {
         }
         let mut rest = selection.clone();
         if plan.revisions.is_empty() {
-            // The cluster has other shards than the archive, so only a time can leave out the writes of the undo.
+            // The cluster's shards differ from the archive's, so only a time limit can exclude the undo's own writes.
             rest.request.until_ms = plan.summary.times_ms.map(|(_, last_ms)| last_ms);
         } else {
             rest.revisions = plan.revisions.clone();
@@ -177,7 +177,7 @@ impl Undo<'_> {
         self.command_line("history", [self.keys.names(), vec!["--verbose".to_owned()]].concat())
     }
 
-    /// Returns the command that writes the keys as the archive has them at a time.
+    /// Returns the command that restores the keys to their state in the archive at `time`.
     fn restore_command(&self, place: &Place, time: &str) -> String {
         let keys = Keys::Matching(self.keys.patterns()).words();
         let words = [vec![shell_word(&place.name), option("at", time)], keys].concat();
@@ -191,10 +191,10 @@ impl Undo<'_> {
         archived::advice(self.client, "undo", words, &self.args.cluster).await
     }
 
-    /// Says where else selected changes may be.
+    /// Returns warnings that name other places that may contain selected changes.
     async fn other_sources(&self, selection: &Selection, gaps: &[Gap]) -> Vec<String> {
         match &self.place {
-            // The later lines of a restored cluster have what its history has.
+            // Skip the lines after a restore: the cluster's own history contains their changes.
             Some(place) => place.other_lines(0, self.restored_ms.unwrap_or(u64::MAX)),
             None if gaps.is_empty() => Vec::new(),
             None => vec![format!("the history is too short. {}", self.advice(selection).await)],
@@ -223,7 +223,8 @@ impl Undo<'_> {
         Failure::new(exit::REFUSED, text)
     }
 
-    /// Explains why there is no plan. If only some histories are too short, it names the command for the others.
+    /// Explains why there is no plan. If only some shards' histories are too short, suggests the command for the other
+    /// shards.
     async fn refusal(&self, selection: &Selection, error: UndoError) -> Failure {
         let is_lost = matches!(error, UndoError::TimeLost { .. } | UndoError::RevisionLost { .. });
         let mut failure = self.failure(error);
@@ -264,7 +265,8 @@ impl Undo<'_> {
         Failure::new(exit::REFUSED, text)
     }
 
-    /// Returns the warnings about deleted keys that stay deleted. `whole` also selects the other parts.
+    /// Returns the warnings about deleted keys that stay deleted. `whole` is the command that also selects the parts of
+    /// the deletion in other shards.
     fn doubts(&self, plan: &Plan, whole: &str) -> Vec<String> {
         let mut doubts = Vec::new();
         let others = &plan.other_parts;
@@ -295,7 +297,7 @@ impl Undo<'_> {
         doubts
     }
 
-    /// Says how to go on if the plan is probably not what the user has meant.
+    /// Returns the exit code, with advice if the plan is probably not what the user meant.
     async fn conclude(&self, selection: &Selection, plan: &Plan, written: u64) -> Result<u8, Failure> {
         let Undo { args, keys, .. } = *self;
         let history = self.verbose_history();
@@ -371,7 +373,8 @@ fn heading(plan: &Plan) -> String {
     )
 }
 
-/// Returns the fields that only the result of `undo` has. `whole` also selects the other parts.
+/// Returns the JSON fields that are specific to `undo`. `whole` is the command that also selects the parts of the
+/// deletion in other shards.
 fn json_fields(plan: &Plan, whole: &str) -> Value {
     let summary = &plan.summary;
     let authors = summary.authors();

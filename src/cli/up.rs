@@ -82,7 +82,7 @@ struct Up {
     console: Console,
     program: PathBuf,
     orders: mpsc::Sender<Order>,
-    /// Set while the follower of the archive is supervised.
+    /// Sends orders to the supervisor of the archive's follower, while that runs.
     follower: Option<mpsc::Sender<Order>>,
     started: Instant,
     /// The process ID of each running node.
@@ -157,8 +157,8 @@ impl Args {
         command
     }
 
-    /// Returns the command that starts the follower. It connects as a part of the nodes, whichever cluster and user the
-    /// environment names.
+    /// Returns the command that starts the archive's follower. The follower connects to these nodes with a node's
+    /// rights, whichever cluster and user the environment names.
     fn follower_command(&self, program: &Path, config: &Config, archive: &Path) -> Command {
         let target = Target::of(config);
         let mut command = Command::new(program);
@@ -269,7 +269,7 @@ impl Up {
         let _ = self.follower.as_ref().map(|orders| orders.try_send(order));
     }
 
-    /// The follower ends only when it is told to, or if it cannot begin. The nodes stop after it.
+    /// Handles the end of the follower, which ends only when told to or if it cannot start. The nodes stop after it.
     fn handle_end_of_follower(&mut self, result: Result<(), Unsaved>) {
         self.follower = None;
         self.failure = result.err().map(|unsaved| match unsaved {
@@ -421,7 +421,8 @@ impl Up {
     }
 }
 
-/// Returns the ID of a data directory, or 0. Logins may be on, so the launcher connects as a part of its nodes.
+/// Returns the ID of a node's data directory, or 0. Authentication may be enabled, so the launcher uses this ID to
+/// connect with a node's rights.
 fn store_of_a_node(config: &Config) -> u64 {
     // The nodes report a damaged file themselves.
     let store_of =

@@ -196,7 +196,8 @@ impl Args {
                         let text = format!("no such user: {}; `quorate user list` shows all", shown(&name));
                         return Err(Failure::new(exit::REFUSED, text));
                     };
-                    // The user may remove itself, and the removal must not depend on the data shards.
+                    // List the leases first, because the user may be removing itself. The deadline keeps the removal
+                    // from depending on the data shards.
                     let leases = client.with_deadline(LIST_TIMEOUT).leases().await;
                     // Only the answer to this kind of change can name the shards that have not confirmed it.
                     if user.access.etcd_rules || map.level >= RIGHTS {
@@ -251,7 +252,7 @@ async fn set_password(client: &Client, name: &str, password: &str) -> Result<(),
     Ok(client.change_accounts(AccountChange::SetPassword { user: name.to_owned(), password }).await?)
 }
 
-/// Any node answers. Only an administrator sees the roles and the earlier tokens.
+/// Returns the users, as any one node knows them. Only an administrator sees roles and earlier tokens.
 async fn visible_users(client: &Client) -> Result<Roster, ClerkError> {
     let map = client.await_cluster().await?;
     let has_accounts = |user: &User| user.access.etcd_rules || has_ranges(&user.access);

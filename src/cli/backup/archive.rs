@@ -1,6 +1,7 @@
-//! Opens the archive of a directory of backups, and words its errors.
+//! Opens the archive in a backup directory, and turns archive errors into messages for the user.
 //!
-//! `in_directory` and `in_bucket` store its files. `lines` describes what it has.
+//! The archive itself is implemented in `node::maintenance::archive`. This module provides its `Store`, on a file
+//! system or in a bucket.
 
 #[cfg(feature = "object-store")]
 mod in_bucket;
@@ -20,7 +21,8 @@ use crate::node::exit::{self, Failure};
 use crate::node::machine::sandbox;
 use crate::node::maintenance::archive::{Archive, ArchiveError, DIRECTORY, Damage, Gap, Store};
 
-/// Lists the archive of a directory of backups, or the line whose directory the path is. Fails if there is none.
+/// Opens the archive in a backup directory, or a single line if `path` is a line's directory. Fails if there is no
+/// archive.
 pub(in crate::cli) fn open(path: &Path) -> Result<Archive, Failure> {
     let path = super::as_directory_for(path, "an archive is in")?;
     let archive = find(path)?.map_err(|error| explain(error, path))?;
@@ -43,7 +45,7 @@ pub(super) fn find(path: &Path) -> Result<Result<Archive, ArchiveError>, Failure
         return Ok(Archive::open(&store_at(path.parent().unwrap_or(path), &control)?, Some(line)));
     }
     Ok(match Archive::open(&store(path, &control)?, None) {
-        // The name belongs to a file of the user.
+        // An unrelated file has the name of the archive's directory.
         Err(ArchiveError::Store { error, .. }) if error.kind() == ErrorKind::NotADirectory => {
             Ok(Archive { lines: Vec::new() })
         }
@@ -55,13 +57,13 @@ pub(super) fn find(path: &Path) -> Result<Result<Archive, ArchiveError>, Failure
     })
 }
 
-/// Returns the name of the line whose directory this is.
+/// Returns the name of the line if `path` is the directory of a line.
 pub(super) fn line_of(path: &Path) -> Option<&str> {
     let is_bucket = medium::is_url(path) && path.components().count() <= 2;
     path.file_name()?.to_str().filter(|name| Archive::is_line(name) && !is_bucket)
 }
 
-/// Returns the store for the archive of a directory of backups. `control` ends its waits.
+/// Returns the store for the archive in a backup directory. Cancelling `control` interrupts its operations.
 pub(in crate::cli) fn store(directory: &Path, control: &Arc<Control>) -> Result<Arc<dyn Store>, Failure> {
     store_at(&directory.join(DIRECTORY), control)
 }
@@ -86,7 +88,7 @@ pub(in crate::cli) fn explain(error: ArchiveError, path: &Path) -> Failure {
     explain_with(error, path, &|unix_ms| Some(times::precise(unix_ms)))
 }
 
-/// Like [`explain`]. `advice` formats a time that the user can name instead, unless it would fail too.
+/// Like [`explain`]. `advice` formats a time to suggest instead, or returns `None` if that time cannot be restored.
 pub(super) fn explain_with(
     error: ArchiveError,
     path: &Path,
@@ -104,7 +106,7 @@ pub(super) fn explain_with(
                 _ => exit::UNAVAILABLE,
             };
             let is_of_other_user = error.kind() == ErrorKind::PermissionDenied && !medium::is_url(path);
-            // Advice to take the files over would lock out a follower that is at work.
+            // Do not advise changing the owner of the files: that would lock out a running follower.
             let remedy = if is_of_other_user {
                 "; use the account that runs the follower, which must own all files of the archive"
             } else {
@@ -152,7 +154,7 @@ pub(super) fn explain_with(
             word(path)
         )),
         ArchiveError::Ambiguous(names) => {
-            // The names suffice if the store fails now.
+            // If the store fails to describe the lines, list only their names.
             let described = find(path).ok().and_then(|archive| lines::table(&archive.ok()?.lines).ok());
             refused(format!(
                 "{archive} has the data of several clusters, and the newest is not known to replace the others, as \

@@ -25,15 +25,15 @@ use crate::node::maintenance::backup::{BackupError, falls, trailer};
 /// The number of files that are read at the same time. In a bucket, each takes a round trip.
 const READERS: usize = 8;
 
-/// A file whose name ends like that of a backup.
+/// A file with the `.backup` extension in a backup directory.
 pub(super) struct Found {
     pub name: String,
     size: u64,
-    /// The date in its name. A backup that someone has named by hand has none, and is in no series.
+    /// The date in the file name, in Unix seconds. A manually named backup has no date, and belongs to no series.
     pub date: Option<u64>,
-    /// What it has, or why that is not known.
+    /// The totals and the label of the backup, or the error from reading them.
     pub contents: Result<(Totals, Option<Label>), String>,
-    /// Whether it is not known because the store did not answer.
+    /// Whether `contents` is an error because the store did not answer.
     pub had_outage: bool,
 }
 
@@ -44,7 +44,7 @@ pub(super) fn read(medium: &dyn Medium, directory: &Path) -> Result<Vec<Found>, 
     let mut files = medium.list(directory).map_err(|error| medium.failure("list", directory, &error))?;
     files.retain(|(name, _)| name.ends_with(names::EXTENSION));
     let next = AtomicUsize::new(0);
-    // Each request to a store that does not answer takes long, so the first of them ends the reading.
+    // Requests to an unresponsive store are slow to fail, so stop reading after the first such failure.
     let outage = OnceLock::new();
     let describe = |(name, size): &(String, u64)| {
         let path = directory.join(name);
@@ -75,13 +75,13 @@ pub(super) fn read(medium: &dyn Medium, directory: &Path) -> Result<Vec<Found>, 
     }
 }
 
-/// Returns the files with the names of dated backups whose contents are not known, each with the reason.
+/// Returns the name and the error of each dated backup that could not be read.
 pub(super) fn unreadable(found: &[Found]) -> impl Iterator<Item = (&str, &String)> {
     let dated = found.iter().filter(|found| found.date.is_some());
     dated.filter_map(|found| Some((found.name.as_str(), found.contents.as_ref().err()?)))
 }
 
-/// Returns the backups that the rules of series apply to.
+/// Returns the dated, readable backups, which are the input of the `series` module.
 pub(super) fn entries(found: &[Found]) -> Vec<Entry> {
     let entry = |found: &Found| {
         let (totals, label) = found.contents.clone().ok()?;
@@ -100,7 +100,7 @@ pub(super) fn list(directory: &Path, json: bool) -> Result<u8, Failure> {
         .and_then(|archive| archive.lines.iter().map(lines::describe).collect::<Result<Vec<_>, _>>());
     let mut warnings = Vec::new();
     let (mut texts, lines): (Vec<_>, Vec<_>) = match described {
-        // Credentials from before there were archives may cover only the backups.
+        // Credentials that predate archives may grant access only to the backups.
         Err(ArchiveError::Store { action, file, error }) if error.kind() == ErrorKind::PermissionDenied => {
             warnings.push(format!("an archive would not be shown: cannot {action} {file}: {error}"));
             Default::default()
@@ -128,7 +128,8 @@ pub(super) fn list(directory: &Path, json: bool) -> Result<u8, Failure> {
     output::print(json, texts.join("\n\n"), &value)
 }
 
-/// Returns the failure of an option that needs an archive, with the backups that the user can name instead.
+/// Returns the error for an option that needs an archive where there is none. The message lists the backups that the
+/// user can choose instead.
 pub(super) fn without_archive(directory: &Path, option: &str) -> Failure {
     let backups = match medium::open(directory, &Arc::default()).and_then(|medium| read(&*medium, directory))
     {
@@ -153,7 +154,7 @@ struct Row<'a> {
     found: &'a Found,
     /// The number of its series.
     series: Option<usize>,
-    /// Why it is spared, if it is.
+    /// Why `--keep` spares the backup, if it does.
     spared: Option<String>,
 }
 
@@ -198,16 +199,16 @@ fn table(rows: &[Row<'_>]) -> String {
 /// The latest backup of a directory, or the line of its archive that a command has chosen.
 pub(super) struct Latest {
     pub file: PathBuf,
-    /// The reasons for which the user may want another one.
+    /// Reasons why the user may want a different backup or line.
     pub warnings: Vec<String>,
-    /// The falls from which its number of keys has risen again.
+    /// Remarks on the choice, such as a fall in the number of keys from which the cluster has recovered.
     pub notes: Vec<String>,
-    /// The backups from before its number of keys fell, as a JSON list.
+    /// The backups that were spared because the number of keys fell, as a JSON list.
     pub spared: Value,
 }
 
 impl Latest {
-    /// Describes the choice of one among a number of `lines`.
+    /// Describes the choice of `line` from an archive that has `lines` lines.
     pub(super) fn of_line(directory: &Path, line: &Line, lines: usize) -> Latest {
         let others = (lines > 1).then(|| {
             format!(
@@ -256,7 +257,7 @@ impl Latest {
     }
 }
 
-/// Returns the latest backup of a directory. It fails if that is a matter of choice.
+/// Returns the latest backup of a directory. Fails if that is ambiguous, so that the user must choose.
 pub(super) fn latest(directory: &Path, cluster: Option<&ClusterArgs>) -> Result<Latest, Failure> {
     let found = read(&*medium::open(directory, &Arc::default())?, directory)?;
     let entries = entries(&found);
@@ -269,7 +270,7 @@ pub(super) fn latest(directory: &Path, cluster: Option<&ClusterArgs>) -> Result<
         |found: &Found| found.had_outage && found.date.is_some() && found.date < oldest_of_series;
     let why = match &candidates[..] {
         _ if found.iter().any(is_unreadable) => "the newest file cannot be read",
-        // A file that the store fails to deliver now may be the last of another series.
+        // A file that the store failed to deliver may be the last backup of another series.
         _ if found.iter().any(is_undelivered) => "the store does not deliver all files",
         [only] => return Ok(Latest::new(directory, &found, &entries, only, cluster)),
         [] => "no backup has a name of the form quorate-TIME.backup",
@@ -288,7 +289,7 @@ pub(super) fn latest(directory: &Path, cluster: Option<&ClusterArgs>) -> Result<
             is_candidate || is_unreadable(found) || is_undelivered(found)
         });
     }
-    // A cluster does not show that it has its keys back, so only the user can end the choice.
+    // Nothing shows that a cluster has its keys back, so only the user can resolve the ambiguity.
     let remedy = match candidates[..] {
         [_, .., last] => format!(
             " If {} has all the data that you need, move the backups of the other series to another directory, and \

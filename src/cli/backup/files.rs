@@ -30,10 +30,11 @@ impl Medium for Files {
                     format!("another backup to {} is running; wait until it has ended", directory.display());
                 return Err(Failure::new(exit::REFUSED, text));
             }
-            // Some network file systems have no locks. What is left there may belong to a running command.
+            // Some network file systems have no locks. Skip the cleanup: a temporary file may belong to a running
+            // command.
             Err(TryLockError::Error(_)) => return Ok(None),
         }
-        // A command that was killed has left these. The script of earlier releases wrote to `.unverified`.
+        // Remove the leftovers of killed commands. The backup script of earlier releases wrote to `.unverified`.
         let _ = fs::remove_dir_all(directory.join(".unverified"));
         for (name, _) in self.list(directory).unwrap_or_default() {
             if name.strip_suffix(UNFINISHED).and_then(names::date).is_some() {
@@ -118,7 +119,8 @@ struct Unfinished {
 }
 
 impl Unfinished {
-    /// Returns whether a path leads to this very file. A second command for the same name replaces the temporary file.
+    /// Returns whether `path` still refers to this file. A concurrent backup of the same name replaces the temporary
+    /// file.
     fn is_at(&self, path: &Path) -> bool {
         let identity = |found: io::Result<Metadata>| found.ok().map(|found| (found.dev(), found.ino()));
         identity(fs::metadata(path)).is_some_and(|found| Some(found) == identity(self.file.metadata()))

@@ -1,4 +1,5 @@
-//! `backup --follow`: runs a follower until a signal, and prints what it reports.
+//! `backup --follow`: runs a follower, which saves every change to an archive, and prints its events until a signal
+//! arrives.
 
 use std::io::{self, Write};
 use std::path::Path;
@@ -29,10 +30,10 @@ const MIN_KEEP_FOR: Duration = Duration::from_secs(1);
 /// How long a follower that is told to stop tries to save its last changes.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How long the process then waits for work in the store to be given up, so that no parts of an upload stay behind.
+/// How long the process then waits for store operations to be cancelled, so that no partial upload is left behind.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// That of a main thread.
+/// The stack size of the follower's thread, which matches the usual size for a main thread.
 const STACK_BYTES: usize = 8 << 20;
 
 // The options for writing an archive.
@@ -89,7 +90,8 @@ impl FollowArgs {
                 drop(sender);
             }
         };
-        // A runtime ends only after its blocking work, and a file system may hang. So the process must not wait for it.
+        // Dropping a runtime waits for its blocking tasks, and a file system may hang. So the runtime gets its own
+        // thread, which the process does not join.
         let thread = std::thread::Builder::new().name("follower".to_owned()).stack_size(STACK_BYTES);
         thread.spawn(work).map_err(no_thread)?;
         let result = results.recv().unwrap_or_else(|_| Err(Failure::internal("the follower has panicked")));
@@ -160,7 +162,7 @@ async fn follow(
     Ok(())
 }
 
-/// Prints events. An output that is stalled or closed does not stop the archive.
+/// Prints events. A stalled or closed output does not block the follower.
 #[derive(Clone)]
 struct Printer {
     json: bool,
@@ -221,7 +223,7 @@ impl Printer {
     }
 }
 
-/// Returns an event for people, and as JSON.
+/// Formats an event as text and as JSON.
 pub(in crate::cli) fn describe(event: Event) -> (String, Value) {
     match event {
         Event::Standby => {

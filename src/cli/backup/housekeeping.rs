@@ -1,4 +1,4 @@
-//! After a backup to a directory: checks that it can be found, and deletes the backups that it replaces.
+//! Runs after a backup to a directory: checks that the new backup is listed, and deletes the backups that it replaces.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -26,7 +26,7 @@ pub(super) struct Housekeeping<'a> {
     pub keep: Option<usize>,
 }
 
-/// What has become of the earlier backups.
+/// The earlier backups that were deleted, and the falls in the number of keys for which others were spared.
 #[derive(Default)]
 pub(super) struct Outcome<'a> {
     pub deleted: Vec<PathBuf>,
@@ -34,7 +34,8 @@ pub(super) struct Outcome<'a> {
 }
 
 impl Housekeeping<'_> {
-    /// Deletes what the new backup replaces. `found` is the directory before it, and `entries` ends with it.
+    /// Deletes the backups that the new one replaces. `found` is the listing from before the new backup, and the last
+    /// of `entries` is the new backup.
     pub(super) fn run<'e>(
         &self,
         found: &Result<Vec<Found>, Failure>,
@@ -92,14 +93,14 @@ impl Housekeeping<'_> {
         self.delete(&surplus, warnings).map(|()| Outcome { deleted: surplus, falls: pruning.falls })
     }
 
-    /// Decides what to delete, and reads back the spared backups on which that depends.
+    /// Decides what to delete. Verifies each spared backup on which the decision depends.
     fn plan<'e>(
         &self,
         entries: &'e [Entry],
         new: &Entry,
         warnings: &mut Vec<String>,
     ) -> Result<Pruning<'e>, Failure> {
-        // Each request to a store that does not answer takes long, so the first of them ends the reading.
+        // Requests to an unresponsive store are slow to fail, so stop reading after the first such failure.
         let mut has_outage = false;
         let is_intact = |entry: &Entry| {
             if has_outage || self.control.is_cancelled() {
@@ -145,7 +146,7 @@ impl Housekeeping<'_> {
                 io::Error::new(io::ErrorKind::AlreadyExists, text)
             }
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => error,
-            // That says nothing about the backup.
+            // A failed listing does not mean that the backup is hidden.
             Err(_) => return Ok(false),
         };
         Err(self.after_backup(&self.medium.failure("list", self.directory, &error)))
@@ -166,7 +167,7 @@ impl Housekeeping<'_> {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                 Err(error) => {
                     first_failure.get_or_insert_with(|| self.medium.failure("delete", old, &error));
-                    // One backup that cannot be deleted must not make the later ones pile up.
+                    // Continue unless the store is down: one undeletable backup must not make the later ones pile up.
                     if self.medium.is_outage(&error) {
                         break;
                     }

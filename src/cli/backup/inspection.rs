@@ -16,7 +16,7 @@ use crate::node::exit::{self, Failure};
 use crate::node::maintenance::archive::{ArchiveError, Checked, Line, check};
 use crate::node::maintenance::backup::{self, BackupError};
 
-/// What was found in a backup or a line.
+/// The result of checking one backup or one line of the archive.
 struct Finding {
     text: String,
     value: Value,
@@ -48,7 +48,7 @@ pub(super) fn run(path: &Path, json: bool) -> Result<u8, Failure> {
     let all = || backups.iter().chain(&lines);
     let bad_files: u64 = all().map(|finding| finding.bad_files).sum();
     let mut text = Vec::from_iter(all().map(|finding| printable(&finding.text, Keep::Lines)));
-    // No file names the base of a cluster that has been idle since, so its loss shows only in this way.
+    // If the cluster has been idle since its base, no other file refers to that base. Only this check notices its loss.
     let lacks_base = archive.lines.last().is_some_and(|line| line.index.bases().next().is_none());
     text.push(match bad_files {
         0 if lacks_base => format!(

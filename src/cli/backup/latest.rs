@@ -12,7 +12,7 @@ use crate::node::exit::{self, Failure};
 use crate::node::maintenance::archive::{About, ArchiveError, Line, Target};
 use crate::node::maintenance::backup::series::{self, Entry};
 
-/// The date of a backup is from another clock than the times of an archive, and may be this much ahead of it.
+/// The tolerated clock skew. The date of a backup and the times in an archive come from different clocks.
 const CLOCK_SLACK_MS: u64 = 60_000;
 
 pub(super) enum Choice {
@@ -20,20 +20,21 @@ pub(super) enum Choice {
     Line(Box<Line>, Latest),
 }
 
-/// What the newest backup of a series is to a line.
+/// How the newest backup of a series relates to a line of the archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Relation {
-    /// It is of the same cluster, and the line has its state or a later one.
+    /// The backup is from the same cluster, and the line contains its state or a later one.
     Earlier,
-    /// It is of the same cluster, and was taken after the line's last change.
+    /// The backup is from the same cluster, and was taken after the line's last change.
     Later,
-    /// It is of a cluster that the operator has replaced by restoring that of the line, or it was empty.
+    /// The backup is from an earlier cluster, and is superseded: the line's cluster was created by a restore, or the
+    /// backup has no permanent keys.
     Replaced,
-    /// It is of another cluster, or of one that was set back.
+    /// The backup is from another cluster, or from a cluster that was rolled back.
     Other,
 }
 
-/// Returns the latest state of a directory. It fails if that is a matter of choice.
+/// Returns the latest state of a directory. Fails if that is ambiguous, so that the user must choose.
 pub(super) fn choose(path: &Path, cluster: Option<&ClusterArgs>) -> Result<Choice, Failure> {
     let explain = |error| archive::explain(error, path);
     let is_line = archive::line_of(path).is_some();
@@ -45,7 +46,7 @@ pub(super) fn choose(path: &Path, cluster: Option<&ClusterArgs>) -> Result<Choic
     let archive = match archive::find(path)? {
         Ok(archive) if archive.lines.is_empty() => return only_backups(None),
         Ok(archive) => archive,
-        // Credentials from before there were archives may cover only the backups.
+        // Credentials that predate archives may grant access only to the backups.
         Err(ArchiveError::Store { action, file, error }) if error.kind() == ErrorKind::PermissionDenied => {
             let warning = format!(
                 "if `quorate backup --follow` writes to this directory, it may have saved a later state: cannot \
@@ -95,7 +96,7 @@ pub(super) fn choose(path: &Path, cluster: Option<&ClusterArgs>) -> Result<Choic
         }
         [.., (_, Relation::Later)] => "the cluster has lost its keys between two backups",
         _ => {
-            // A fall stays visible in the backups after the archive has got a new base.
+            // Even after the archive has a new base, the backups still show a fall in the number of keys.
             if let Some(((newest, _), earlier)) = candidates.split_last() {
                 let Latest { warnings, spared, .. } = Latest::new(path, &found, &entries, newest, cluster);
                 choice.warnings.extend(warnings);
@@ -128,7 +129,7 @@ fn relation(backup: &Entry, line: &Line, about: &About) -> Relation {
     let first = runs.first().expect("the line has a base").from;
     let last = runs.iter().rfind(|run| !run.bases.is_empty()).expect("the line has a base").to;
     let date_ms = backup.date * 1000;
-    // Without its description, a line has no name either.
+    // If the line's description is missing (`shards` is 0), its cluster name is unknown, so any name matches.
     let has_name = about.shards == 0 || about.cluster == backup.totals.cluster;
     // A backup without a label has only the revision of its first shard.
     let is_complete = backup.label.is_some() || about.shards == 1;

@@ -15,7 +15,8 @@ use crate::node::maintenance::backup::{BackupError, Target};
 pub(super) type Verify<'a> = &'a dyn Fn(&mut dyn Read) -> Result<(), BackupError>;
 
 pub(super) trait Medium: Sync {
-    /// Prepares a directory for a new backup. Other commands stay out while the returned file is open, if there is one.
+    /// Prepares a directory for a new backup. Returns a lock file if the medium supports locks; it excludes other
+    /// commands while it is open.
     fn claim(&self, directory: &Path) -> Result<Option<File>, Failure>;
 
     /// Returns the names and sizes of the files in a directory.
@@ -24,21 +25,21 @@ pub(super) trait Medium: Sync {
     /// Reads a file from an offset.
     fn read(&self, file: &Path, offset: u64) -> io::Result<Box<dyn Read>>;
 
-    /// Checks a name that the user has chosen for a backup. Returns the size of the object that has it now, if any.
+    /// Checks a name that the user chose for a backup. Returns the size of the existing object of that name, if any.
     fn check_name(&self, _file: &Path) -> Result<Option<u64>, Failure> {
         Ok(None)
     }
 
-    /// Begins a file. It does not appear unless its draft is published.
+    /// Starts writing a file, which appears only when its draft is published.
     fn create(&self, file: &Path) -> Result<(Target, Box<dyn Draft>), Failure>;
 
     /// Deletes a file. Returns whether the medium keeps it as an earlier version.
     fn delete(&self, file: &Path) -> io::Result<bool>;
 
-    /// Returns the failure of an action such as `"list"`.
+    /// Converts the error of an action, such as `"list"`, to a `Failure`.
     fn failure(&self, action: &str, path: &Path, error: &io::Error) -> Failure;
 
-    /// Whether an error says nothing about the file, because the medium itself does not answer.
+    /// Whether an error means that the medium is unreachable, rather than that something is wrong with the file.
     fn is_outage(&self, error: &io::Error) -> bool;
 }
 
@@ -46,8 +47,8 @@ pub(super) trait Medium: Sync {
 pub(super) trait Draft {
     /// Makes the backup durable, reads it back, and gives it its name. A damaged backup is deleted.
     ///
-    /// Fails with `AlreadyExists` if another command has taken the name meanwhile, or it is taken and must not be
-    /// replaced.
+    /// Fails with `AlreadyExists` if another command has taken the name meanwhile, or if the name exists and `replaces`
+    /// is false.
     fn publish(self: Box<Self>, replaces: bool, verify: Verify<'_>) -> Result<(), BackupError>;
 }
 
@@ -74,7 +75,7 @@ pub(super) fn without_file_scheme(path: &Path) -> &Path {
     path.to_str().and_then(|text| text.strip_prefix("file://")).map_or(path, Path::new)
 }
 
-/// Returns the medium of a path. `control` ends its waits.
+/// Returns the medium of a path. Cancelling `control` interrupts requests to a bucket.
 pub(super) fn open(path: &Path, control: &Arc<Control>) -> Result<Box<dyn Medium>, Failure> {
     if is_url(path) { open_bucket(path, control) } else { Ok(Box::new(Files)) }
 }

@@ -4,7 +4,7 @@ use chrono::{DateTime, NaiveDateTime};
 
 const FORMAT: &str = "quorate-%Y%m%dT%H%M%SZ.backup";
 
-/// The end of the names of all files that a list shows.
+/// The extension of the files that `--list` shows.
 pub(super) const EXTENSION: &str = ".backup";
 
 /// Returns the name of a backup of this date, in seconds since 1970.
@@ -13,7 +13,7 @@ pub(super) fn of(date: u64) -> String {
     time.unwrap_or_default().format(FORMAT).to_string()
 }
 
-/// Returns the date in a name, unless someone else has chosen the name.
+/// Returns the date in a generated name, or `None` for any other name.
 pub(super) fn date(name: &str) -> Option<u64> {
     let time = NaiveDateTime::parse_from_str(name, FORMAT).ok()?;
     u64::try_from(time.and_utc().timestamp()).ok().filter(|date| of(*date) == name)

@@ -1,4 +1,5 @@
-//! Backups in a bucket. A bucket has no rename, but an upload appears only when it is complete. It is verified then.
+//! Backups in a bucket. A bucket has no rename, but an upload appears only when it is complete. So a backup is verified
+//! after it has its final name.
 
 use std::cell::RefCell;
 use std::fs::File;
@@ -24,8 +25,8 @@ impl Objects {
         bucket.map(Objects).map_err(|error| Failure::usage(format!("cannot use the object store: {error}")))
     }
 
-    /// Returns the size of an object. Keys for a prefix need not cover the name of the prefix itself, and keys for
-    /// writing need not allow this request, so a refusal counts as no object.
+    /// Returns the size of an object. A refusal counts as "no such object": credentials for a prefix need not cover the
+    /// prefix's own name, and credentials for writing need not allow this request.
     fn size(&self, url: &str) -> io::Result<Option<u64>> {
         match self.0.size(url).map_err(io::Error::from) {
             Err(error) if !self.is_outage(&error) => Ok(None),
@@ -60,7 +61,7 @@ impl Medium for Objects {
     fn check_name(&self, file: &Path) -> Result<Option<u64>, Failure> {
         let url = file.to_string_lossy();
         let size = self.size(&url).map_err(|error| self.failure("write", file, &error))?;
-        // If the keys do not allow a listing, they are not meant for a directory of backups.
+        // Credentials that do not allow listing are not meant for a backup directory, so errors are ignored.
         let first_below = self.0.entries(&url).ok().and_then(|mut entries| entries.next()?.ok());
         if first_below.is_some() {
             let text = format!(
@@ -144,12 +145,12 @@ impl Draft for Unfinished {
             Hashed::new(self.bucket.read(&self.url, 0).map_err(|error| unreadable(error.into()))?);
         let verified = verify(&mut stored);
         if matches!(verified, Err(BackupError::Damaged(_))) {
-            // If it stays, a restore finds the damage before it writes.
+            // If the deletion fails, a restore still detects the damage before it writes anything.
             let _ = self.bucket.delete(&self.url);
         }
         verified?;
         io::copy(&mut stored, &mut io::sink()).map_err(unreadable)?;
-        // Not every store refuses to replace an object, so a good backup may belong to another command.
+        // Not every store refuses to overwrite an object, so the verified backup may be another command's upload.
         if stored.hash.digest128() == written.digest128() { Ok(()) } else { Err(name_is_taken()) }
     }
 }

@@ -33,7 +33,7 @@ impl At {
     }
 
     fn time(&self) -> Result<Wanted, Failure> {
-        // The parser of times would take `1:7` for seven minutes past one.
+        // The time parser would read the revision `1:7` as seven minutes past one.
         let has_minutes = self.0.split_once(':').is_some_and(|(_, minutes)| minutes.len() == 2);
         if Point::parse(&self.0).is_ok() && !has_minutes {
             return Err(Failure::usage(

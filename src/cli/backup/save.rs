@@ -119,7 +119,7 @@ pub(super) fn to_directory(
 /// Returns the date for the name of a new backup.
 fn free_date(found: &[Found], earliest: u64) -> u64 {
     let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
-    // Runs that follow each other within a second take the next names, so that these still sort by time.
+    // Backups within the same second take the following seconds, so that their names still sort by time.
     let recent = found.iter().filter_map(|found| found.date).filter(|date| (now..now + 60).contains(date));
     let after = recent.max().map_or(now, |date| date + 1).max(earliest);
     (after..).find(|date| found.iter().all(|it| it.date != Some(*date))).expect("the list is finite")
@@ -130,10 +130,10 @@ fn to_json(summary: &Summary, file: &Path) -> serde_json::Value {
     json!({"keys": keys, "users": users, "warnings": warnings, "file": file.to_string_lossy()})
 }
 
-/// One backup that is read back.
+/// A backup to a file or object, which is verified by reading it back.
 struct Run<'a> {
     medium: &'a dyn Medium,
-    /// A signal cancels it, and so ends the work that blocks the thread.
+    /// Cancelled by a signal, which interrupts the work that blocks the thread.
     control: Arc<Control>,
     file: &'a Path,
     date: SystemTime,
@@ -141,10 +141,11 @@ struct Run<'a> {
 }
 
 enum Place<'a> {
-    /// The user has named the file. `earlier` is the backup there, if only one of the same cluster may replace it.
+    /// The user chose the file name. `earlier` describes the existing backup of that name, if only a backup of the same
+    /// cluster may replace it.
     Named { earlier: Option<&'a Totals> },
-    /// The file is named after its date. Without the `others` of its directory, it gets no label, and so proves nothing
-    /// about them. The next backup can adopt it.
+    /// The file is named after its date. `others` are the directory's other backups. If they could not be listed, the
+    /// new backup gets no label, and so supersedes none of them. The next backup can adopt it into its series.
     Dated { others: Option<&'a [Entry]>, has_unreadable: bool },
 }
 
@@ -240,7 +241,7 @@ impl Run<'_> {
         Ok(Saved { summary, totals, label: Some(label) })
     }
 
-    /// An upload replaces the object of its name before it can be read back.
+    /// Whether an earlier backup may be gone: an upload overwrites the existing object before it can be verified.
     fn may_have_replaced(&self) -> bool {
         matches!(self.place, Place::Named { .. }) && medium::is_url(self.file)
     }
@@ -258,7 +259,7 @@ impl Run<'_> {
     }
 }
 
-/// Cancels `control` at a signal. That takes another thread, because the work blocks the present one.
+/// Cancels `control` when a signal arrives. This needs its own thread, because the backup blocks the current one.
 fn cancel_at_signal(control: Arc<Control>) -> Result<(), Failure> {
     let failed = |error| Failure::internal(format!("cannot start a thread: {error}"));
     let wait = move || {

@@ -41,12 +41,13 @@ pub(in crate::cli) struct Source {
     /// The arguments with which `restore` reads the same state again.
     pub words: Vec<String>,
     pub(super) state: Option<Rebuilt>,
-    /// What is known about the choice, if the command has made one.
+    /// Warnings and notes on the choice, if the command chose the backup or line rather than the user.
     choice: Option<Latest>,
 }
 
 impl Source {
-    /// Finds what is wanted, and says on standard error what that is. A state has only the keys in the range.
+    /// Finds the wanted backup or state, and names it on standard error. A state that is rebuilt from an archive
+    /// contains only the keys in `range`.
     pub(in crate::cli) fn choose(
         path: &Path,
         wanted: &Wanted,
@@ -72,7 +73,7 @@ impl Source {
         };
         let choice = source.choice.as_ref().expect("the command has chosen");
         if !json {
-            // If it turns out to be damaged, the user must know which one to avoid.
+            // Name the file first: if it turns out to be damaged, the user must know which one to avoid.
             let file = source.file.display();
             match &source.state {
                 Some(state) => note(format_args!("quorate: {file} has {}", describe(state))),
@@ -80,7 +81,7 @@ impl Source {
             }
             choice.notes.iter().for_each(|text| note(format_args!("quorate: note: {text}")));
         }
-        // They come before the work, so that the user can still interrupt it.
+        // Warn before the work starts, so that the user can still interrupt it.
         print_warnings(&choice.warnings);
         Ok(source)
     }
@@ -90,13 +91,14 @@ impl Source {
     }
 
     fn at(path: &Path, text: &str, range: &Range) -> Result<Source, Failure> {
-        // `14:31` must not have a mistake of 14:31:20.
+        // Use the start of the named time: `--at 14:31` must not include a mistake made at 14:31:20.
         let unix_ms = times::parse(text)?.first_ms;
         times::explain_local("--at", text);
         let target = Target::At(unix_ms);
         let (line, choice) = line_for(path, &target, "--at")?;
         let last_ms = line.index.reach_ms().map_or(0, |(_, last_ms)| last_ms);
-        // A time of yesterday without its date would restore the very mistake that it is meant to avoid.
+        // If the user means yesterday but omits the date, the time may be in the future. Restoring the latest state
+        // would then include the very mistake that the user wants to avoid.
         if unix_ms > last_ms.max(times::now_ms() + CLOCK_SLACK_MS) {
             return Err(Failure::usage(format!(
                 "--at means {}, which is in the future; add the date or the zone, or write a duration such as 15m",
@@ -154,19 +156,20 @@ impl Source {
         Ok(Source { file, words, state: Some(state), choice: Some(choice) })
     }
 
-    /// Reads the backup from its beginning. Only the last reader may be used.
+    /// Opens the backup at its start. Readers of a rebuilt state share a file offset, so use only the newest reader.
     pub(super) fn open(&self) -> Result<Box<dyn Read>, Failure> {
         let Some(state) = &self.state else { return open_backup(&self.file) };
         state.open().map_err(|error| archive::explain(ArchiveError::Temporary(error), &self.file))
     }
 
-    /// Returns the arguments with which `range` reads the same state. It has no `--before`.
+    /// Returns the arguments with which `quorate range` reads the same state. `range` has no `--before`, so they use
+    /// `--at`.
     pub(in crate::cli) fn words_of_range(&self) -> String {
         let at = self.state.as_ref().map(|state| format!(" --at {}", times::instant(state.unix_ms)));
         format!("--backup {}{}", word(&self.file), at.unwrap_or_default())
     }
 
-    /// Adds to a result what is known about the choice of its backup.
+    /// Adds the warnings, the spared backups and the archive's state to a JSON result.
     pub(in crate::cli) fn with_choice(&self, mut result: Value) -> Value {
         if let Some(Latest { warnings, spared, .. }) = &self.choice {
             let others = result["warnings"].as_array().into_iter().flatten().cloned();
@@ -176,7 +179,7 @@ impl Source {
         self.with_state(result)
     }
 
-    /// Adds to a result which state of an archive it is about.
+    /// Adds the revisions, the time and the line of an archive's state to a JSON result.
     pub(in crate::cli) fn with_state(&self, mut result: Value) -> Value {
         if let Some(state) = &self.state {
             let revisions = (1u32..).zip(&state.revisions).map(|(shard, it)| (shard.to_string(), json!(it)));
@@ -199,7 +202,7 @@ impl Source {
     }
 }
 
-/// Returns the words for a state, such as `the state of 2027-01-04T14:31:00.000Z (revisions 1:7,2:12)`.
+/// Describes a state, such as `the state of 2027-01-04T14:31:00.000Z (revisions 1:7,2:12)`.
 pub(super) fn describe(state: &Rebuilt) -> String {
     let revisions = match state.revisions[..] {
         [only] => format!("revision {only}"),
@@ -212,7 +215,7 @@ fn revisions_text(revisions: impl Iterator<Item = (u32, u64)>) -> String {
     Vec::from_iter(revisions.map(|(shard, revision)| format!("{shard}:{revision}"))).join(",")
 }
 
-/// Returns the line that has a target, which the user has named with `option`.
+/// Returns the line that contains `target`. `option` names the command-line option for errors.
 fn line_for(path: &Path, target: &Target, option: &str) -> Result<(Line, Latest), Failure> {
     let archive = archive::find(path)?.map_err(|error| archive::explain(error, path))?;
     if archive.lines.is_empty() {

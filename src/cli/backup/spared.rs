@@ -1,4 +1,6 @@
-//! Names the backups that are spared because the number of keys fell after them.
+//! Messages about *spared* backups, which `--keep` does not delete because the number of keys fell after them.
+//!
+//! `node::maintenance::backup::falls` decides which backups are spared.
 
 use std::path::Path;
 
@@ -29,7 +31,7 @@ pub(super) fn files(directory: &Path, falls: &[Fall<'_>]) -> Value {
     spared.map(|entry| directory.join(&entry.name).to_string_lossy().into_owned()).collect()
 }
 
-/// Returns a warning for each fall from which the number of keys has not risen up to the `later` backup.
+/// Returns a warning for each fall from which the number of keys had not recovered by the `later` backup.
 pub(super) fn warnings(
     directory: &Path,
     falls: &[Fall<'_>],
@@ -56,7 +58,7 @@ fn warning(directory: &Path, fall: &Fall<'_>, later: &Entry, cluster: Option<&Cl
             None => format!("`quorate restore {words}`"),
         }
     };
-    // They add only missing keys, so the newer values must come first.
+    // These commands add only missing keys, so the newer backup must be restored first.
     let mut commands = Vec::from_iter(fall.spared().map(restore));
     commands.reverse();
     format!(
@@ -70,8 +72,8 @@ fn warning(directory: &Path, fall: &Fall<'_>, later: &Entry, cluster: Option<&Cl
     )
 }
 
-/// Describes a fall from which the number of keys has risen again. It must not advise a restore: that is probably
-/// done, and the spared backups lack all later writes.
+/// Describes a fall from which the number of keys has recovered. The text must not advise a restore: the user has
+/// probably done one, and the spared backups lack all later writes.
 pub(super) fn risen(directory: &Path, fall: &Fall<'_>) -> String {
     let files = Vec::from_iter(fall.spared().map(|entry| directory.join(&entry.name).display().to_string()));
     format!(

@@ -1,11 +1,8 @@
 //! etcd: runs a node with the flags, variables or file of etcd.
 //!
-//! * `flags.rs`: all flags of etcd, and what becomes of each. `given.rs`: reads their values from the command line and
-//!   the environment; `yaml.rs`: from a file.
-//! * `translate.rs`: turns them into the configuration of a node. `urls.rs`: its addresses and the other members.
-//!   `tls.rs`: its certificates. `access.rs`: its other restrictions. `log.rs`: where its log goes.
-//! * `tasks.rs`: what an operator does before and after a swap. `dry_run.rs`: the first of these. `unit.rs`:
-//!   finds the settings for them under systemd.
+//! Start with `flags.rs`, which lists all flags of etcd and how each is treated. `given.rs` reads their values, and
+//! `translate.rs` turns the values into the configuration of a node. `tasks.rs` has the subcommands that an operator
+//! runs before and after replacing etcd with Quorate.
 //!
 //! Scripts and service managers read the output and the exit code, so the rules for other commands do not apply.
 

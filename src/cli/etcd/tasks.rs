@@ -35,7 +35,7 @@ impl Task {
         Ok((Some(task), &words[length..]))
     }
 
-    /// Returns the words that name this task in any working directory.
+    /// Returns the arguments for this task, with absolute paths so that they work in any directory.
     fn words(&self) -> Vec<OsString> {
         let absolute = |file: &Path| std::path::absolute(file).unwrap_or_else(|_| file.to_owned()).into();
         match self {
@@ -48,7 +48,7 @@ impl Task {
 
     pub(super) fn run(self, given: Given) -> Result<u8, Failure> {
         let unit = match self {
-            // A snapshot need not have anything to do with this machine, and can be checked without the unit.
+            // A snapshot may be unrelated to this machine, and can be checked without the systemd unit.
             Task::DryRun(Some(_)) if given.effective().next().is_none() => None,
             Task::DryRun(Some(_)) => Unit::completing(&given).unwrap_or(None),
             _ => Unit::completing(&given)?,

@@ -265,7 +265,7 @@ impl Settings<'_> {
         if self.given.choice("log-format", &["console", "json"])? == "json" {
             self.set("log.format", "log-format", "json");
         }
-        // There is one threshold, for the whole request, so the flag for that comes last.
+        // Quorate has one threshold, for the whole request. etcd's flag for whole requests comes last, so it wins.
         for flag in ["warning-apply-duration", "warning-unary-request-duration"] {
             if let Some(duration @ 1..) = self.given.milliseconds(flag)? {
                 self.set_within_range("requests.slow_ms", flag, duration);

@@ -1,7 +1,7 @@
-//! Finds the settings of the member that systemd runs on this machine, for the tasks around a swap.
+//! Finds the settings of the etcd member that systemd runs on this machine, for the subcommands in `tasks.rs`.
 //!
-//! They are spread over the unit, its drop-ins and its files of variables. Debian's `/etc/default/etcd`, for example,
-//! has neither the name nor the data directory.
+//! The settings are spread over the unit, its drop-ins and its environment files. Debian's `/etc/default/etcd`, for
+//! example, contains neither the name nor the data directory.
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -15,7 +15,7 @@ use super::translate::places_of;
 use crate::cli::output;
 use crate::node::exit::Failure;
 
-/// The units that may run a member. The first one replaces the second.
+/// The units that may run a member, in order of precedence.
 const UNITS: [&str; 2] = ["quorate-etcd.service", "etcd.service"];
 
 /// The script that deletes [`PACKAGE_DIR`]. It also exists while the package is removed, but not purged.
@@ -40,13 +40,13 @@ pub(super) fn purge_warning(data_dir: &Path) -> Option<String> {
 pub(super) struct Unit {
     name: &'static str,
     flags: Vec<String>,
-    /// Only those of etcd and Quorate. Root must not run a program with whatever else the files contain.
+    /// The `ETCD_*` and `QUORATE_*` variables. Root must not run a program with whatever else the files contain.
     variables: BTreeMap<String, String>,
     working_dir: PathBuf,
 }
 
 impl Unit {
-    /// Returns the unit of the member that `given` describes in part, if `given` itself leads to no data directory.
+    /// Returns the unit whose settings agree with `given`, if `given` alone does not locate a data directory.
     pub(super) fn completing(given: &Given) -> Result<Option<Unit>, Failure> {
         if given.text("data-dir").is_some() || given.file.is_some() || places_of(given)?.data_dir.exists() {
             return Ok(None);
@@ -57,7 +57,7 @@ impl Unit {
                 continue;
             };
             let own = unit.given().map_err(|why| Failure::usage(format!("the settings of {name}: {why}")))?;
-            // This also keeps the new process from looking for a unit again.
+            // Requiring a data directory also keeps the re-executed process from looking for a unit again.
             let name = own.text("name").unwrap_or("default");
             let has_dir =
                 own.text("data-dir").is_some() || unit.working_dir.join(format!("{name}.etcd")).exists();
@@ -173,7 +173,7 @@ fn words(text: &str) -> Vec<String> {
     words
 }
 
-/// Returns the `NAME=VALUE` of a file of variables. A value can continue on the next line.
+/// Returns the `NAME=VALUE` assignments of an environment file. A value can continue on the next line.
 fn assignments_in(text: &str) -> Vec<String> {
     let mut assignments = Vec::new();
     let mut rest = text.trim_start();
@@ -193,7 +193,7 @@ fn assignments_in(text: &str) -> Vec<String> {
     assignments
 }
 
-/// Reads up to the first end outside of quotes, and removes the quotes and the backslashes.
+/// Reads up to the first unquoted character for which `is_end` holds, and removes quotes and backslashes.
 fn unquote(letters: &mut impl Iterator<Item = char>, is_end: impl Fn(char) -> bool) -> String {
     let mut text = String::new();
     let mut quote = None;

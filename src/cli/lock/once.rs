@@ -14,7 +14,7 @@ use crate::logic::clerk_error::ClerkError;
 use crate::node::exit::{self, Failure};
 
 impl Args {
-    /// Waits for the lock until the callers of the next period have come, so that callers do not pile up.
+    /// Waits for the lock for about one period. By then the next caller has arrived, so callers do not pile up.
     pub(super) async fn acquire_for_period(
         &self,
         lock: &Lock,
@@ -70,7 +70,7 @@ impl Args {
         let recorded = tokio::select! {
             biased;
             recorded = &mut recording => recorded.map_err(|error| Failure::from(error).message),
-            // The work is done, so a cluster that answers still gets the record.
+            // The command has succeeded, so still try to record that, up to the timeout.
             _ = relay.interruption() => match tokio::time::timeout(self.cluster.timeout, recording).await {
                 Ok(recorded) => recorded.map_err(|error| Failure::from(error).message),
                 Err(_) => Err("a signal has ended the wait for the cluster".to_owned()),
@@ -81,7 +81,7 @@ impl Args {
                 "the command has succeeded, but recording that has failed, so the next caller may run it again: {cause}"
             ))
         })?;
-        // A run by hand can take the place of the next one from cron.
+        // Tell the user, because a manual run can cause the next run from cron to be skipped.
         tell_terminal(call, &format!("{} has succeeded", self.name_text()));
         Ok(0)
     }
@@ -96,7 +96,8 @@ impl Args {
         let (last, tried_ms) = match client.job_status(&self.name, self.once_per).await {
             Ok(status) => status,
             Err(error) if self.once_per.is_some() => return Err(error.into()),
-            // The key may belong to an application, and the user may read only the keys of the lock.
+            // Not an error: the key may belong to an application, or the user may be allowed to read only the lock's
+            // keys.
             Err(ClerkError::Invalid(_) | ClerkError::PermissionDenied(_)) => return Ok(()),
             Err(error) => {
                 output::warn(format_args!(
@@ -130,7 +131,7 @@ impl Args {
     }
 }
 
-/// Prints nothing under cron, which would mail it.
+/// Prints the outcome and when the job is next due, but only on a terminal: cron would mail the output.
 fn tell_terminal(call: &OnceCall, outcome: &str) {
     if std::io::stderr().is_terminal()
         && let Some(last) = call.last_success()

@@ -1,7 +1,7 @@
-//! The leases that an outage has kept `quorate lock` from revoking.
+//! Revokes the leases that `quorate lock` could not revoke because of an outage.
 //!
-//! No lease expires during an outage, so a lease that is left would hold the lock afterwards, for its whole time to
-//! live. The client keeps trying while this process runs. If the process must exit first, another one takes over.
+//! No lease expires during an outage, so an unrevoked lease would hold the lock afterwards for its whole time to live.
+//! The client retries while this process runs. If the process must exit first, a background process takes over.
 
 use std::io;
 use std::os::unix::process::CommandExt;
@@ -19,13 +19,14 @@ use crate::client::environment::{CERTIFICATES_VARIABLE, ENDPOINTS_VARIABLE};
 use crate::client::{Client, LeaseId};
 use crate::node::exit::Failure;
 
-/// The longest time for which a release delays the exit, and what the other process tries beyond the time to live.
+/// The longest delay of the exit while the lock is released. The background process retries for this long beyond the
+/// time to live.
 const PATIENCE: Duration = Duration::from_secs(60);
 /// Larger exit codes say that a signal has ended the command.
 const SIGNALLED: u8 = 128;
 
-/// Waits for the release of the lock, until a signal arrives. Unless the command has `ended` by itself, it waits only
-/// as long as a cluster that answers needs.
+/// Waits until the lock is released, a signal arrives, or a timeout expires. Unless the command exited by itself, the
+/// timeout is only as long as a responsive cluster needs.
 pub(super) async fn linger(client: &Client, ttl: Duration, ended: &Result<u8, Failure>, relay: &mut Relay) {
     let has_exited = ended.as_ref().is_ok_and(|code| *code <= SIGNALLED);
     let patience = if has_exited { ttl.min(PATIENCE) } else { LEAVE_TIMEOUT };
@@ -41,7 +42,7 @@ pub(super) async fn linger(client: &Client, ttl: Duration, ended: &Result<u8, Fa
     }
 }
 
-/// Starts `quorate lease revoke` for each lease that is left, and says so.
+/// Starts `quorate lease revoke` in the background for each unrevoked lease, and prints a warning.
 pub(super) fn hand_over(client: &Client, target: &Target, ttl: Duration) {
     let patience = ttl.saturating_add(PATIENCE);
     for lease in client.unrevoked_leases() {

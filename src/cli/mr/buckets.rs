@@ -1,4 +1,6 @@
-//! What the client of a job does with an output in a bucket: it completes `--overwrite`, and cleans up.
+//! The client's part in writing a job's output to a bucket: completing `--overwrite`, and cleaning up.
+//!
+//! With `--overwrite`, the job writes to a *staged* output, which the client then puts in place of the earlier output.
 
 use std::path::PathBuf;
 use std::sync::atomic::Ordering;
@@ -18,7 +20,7 @@ use crate::messages::mapreduce::JobSummary;
 use crate::node::exit::{self, Failure};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long `mr status` and `mr list` wait for a store, which they need for one detail only.
+/// How long `mr status` and `mr list` wait for an object store, which they need for only one detail.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub(super) fn failure(failure: TaskFailure) -> Failure {
@@ -30,7 +32,7 @@ pub(super) fn failure(failure: TaskFailure) -> Failure {
     Failure::new(code, failure.message)
 }
 
-/// Returns the output that the user has named, also if the job writes to a staged one in a bucket.
+/// Returns the output location that the user named, even if the job writes to a staged output.
 pub(super) fn place(output: &Output) -> String {
     let replacement = BucketOutput::at(output).and_then(|bucket| bucket.replacement());
     replacement.map_or_else(|| output.directory.clone(), |replacement| replacement.url().to_owned())
@@ -91,7 +93,7 @@ pub(super) fn finish(url: &str) -> Result<Vec<PathBuf>, Failure> {
     replace(&Replacement::find(url).map_err(failure)?, false)
 }
 
-/// Keeps the output of a job that has succeeded from replacing the earlier one.
+/// Prevents the staged output of a successful job from replacing the earlier output.
 pub(super) fn cancel(output: &Output) {
     let replacement = BucketOutput::at(output).and_then(|bucket| bucket.replacement());
     if let Some(Err(failure)) = replacement.map(|replacement| replacement.cancel()) {
@@ -99,7 +101,8 @@ pub(super) fn cancel(output: &Output) {
     }
 }
 
-/// Puts the output of a job that has succeeded in place, unless it is there. Returns `None` if it is gone.
+/// Puts the output of a successful job in place if necessary, and returns its parts. Returns `None` if the output is
+/// gone.
 pub(super) fn collect(bucket: &BucketOutput, status: &JobStatus) -> Result<Option<Vec<PathBuf>>, Failure> {
     if let Some(replacement) = bucket.pending_replacement().map_err(failure)? {
         return replace(&replacement, status.input_bytes > 0).map(Some);

@@ -1,7 +1,7 @@
 //! mr run --check: runs a Python job on a sample, and prints the report of `python/_quorate_job/check.py`.
 //!
-//! The check is two local jobs, which share a directory. The tasks of the first one store samples of the input there,
-//! so that the check reads each format as the job does. The only task of the second one runs the functions.
+//! The check runs two local jobs that share a directory. The first job stores samples of the input there, so that each
+//! format is read exactly as in a real run. The second job has a single task, which runs the user's functions.
 
 mod sample;
 
@@ -23,9 +23,9 @@ use crate::logic::mapreduce::options::JobOptions;
 use crate::mapreduce::local::LocalOptions;
 use crate::node::exit::{self, Failure};
 
-/// Names the directory of the check.
+/// The environment variable with the directory that the two jobs share.
 const DIRECTORY_VARIABLE: &str = "QUORATE_CHECK_DIRECTORY";
-/// Is `sample` or `compare`.
+/// The environment variable with the current step: `sample` or `compare`.
 const STEP_VARIABLE: &str = "QUORATE_CHECK_STEP";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize)]

@@ -23,7 +23,7 @@ use crate::messages::mapreduce::JobSummary;
 use crate::node::exit::{self, Failure};
 use crate::node::mapreduce::collect::{CollectError, Collected, collect, shared_output};
 
-/// Completes the `--overwrite` that was interrupted at an output. It needs no cluster.
+/// Completes an interrupted `--overwrite` of `output`. This needs no cluster.
 pub(super) fn finish_replacement(output: &str, is_json: bool) -> Result<u8, Failure> {
     let output = output.strip_prefix("file://").unwrap_or(output);
     let files = if is_url(output) { buckets::finish(output)? } else { Replacement::finish(output.as_ref())? };
@@ -47,7 +47,7 @@ fn await_shared_output(
         (None, Some(replacement)) if replacement.is_ready() => {
             Some(replacement.complete(status.input_bytes)?)
         }
-        // If the replacement has ended, the directory does not show whether it has kept the earlier output.
+        // The replacement is over, and the directory does not show whether it contains the new or the earlier output.
         (None, Some(_)) => None,
         (None, None) => parts_in(place).ok().filter(|_| OutputDirectory::open_existing(place).is_complete()),
     };
@@ -133,7 +133,8 @@ fn print_collected(job: JobId, directory: &Path, files: &[PathBuf], is_json: boo
 }
 
 /// Creates an output directory and runs `work` to fill it. Removes incomplete output if `work` fails or is interrupted
-/// by SIGINT, SIGTERM or SIGHUP. `job` is for the message then; `work` sets it when it has submitted the job.
+/// by SIGINT, SIGTERM or SIGHUP. `work` sets `job` once it has submitted the job, so that the message about an
+/// interruption can name the job.
 pub(super) fn with_output_directory<T>(
     cluster: &ClusterArgs,
     path: &Path,

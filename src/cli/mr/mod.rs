@@ -1,15 +1,8 @@
 //! mr: runs MapReduce jobs.
 //!
-//! * `run.rs`: describes a job; `options.rs`: options for its tasks; `files.rs`: checks that its commands find their
-//!   files; `local.rs` and `submit.rs`: run it on this machine and on a cluster; `problems.rs`: warns of input files
-//!   that were not read, and of what commands reported; `pipes.rs`: standard input and output.
-//! * `functions.rs`: jobs that are two functions; `python/`: calls those in Python; `program.rs`: the command line of
-//!   a job in Rust; `executable.rs`: its file; `check.rs`: tries a Python job on a sample.
-//! * `jobs.rs`: list, status, logs, cancel; `collect.rs`: collect; `worker.rs`: worker; `workers.rs`: workers;
-//!   `show.rs`: formats jobs.
-//! * `overwrite.rs`: replaces the output in a directory; `buckets.rs`: replaces the output in a bucket.
-//! * `generate.rs`: test input; `cat.rs`: the lines of inputs.
-//! * `hadoop/`: hadoop, which translates the command lines of Hadoop Streaming.
+//! Start with `run.rs`, which builds a job from the command line. `local.rs` runs the job on this machine, and
+//! `submit.rs` on a cluster. `jobs.rs` has the commands that manage submitted jobs. `hadoop/` implements
+//! `quorate hadoop`, which translates the command lines of Hadoop Streaming.
 
 mod buckets;
 mod cat;

@@ -14,8 +14,8 @@ use crate::mapreduce::output::{ATTEMPTS, REPLACEMENT, is_part, parts_in};
 use crate::mapreduce::{csv_output, input};
 use crate::node::exit::{self, Failure};
 
-/// The directory within the new output that takes the earlier files, and its name once it has all of them. They tell a
-/// command that continues after a crash which files are new.
+/// The subdirectory of the new output that receives the earlier files. It is renamed to `MOVED_OUT` once it has all of
+/// them, so that a command that resumes after a crash knows which files are new.
 const MOVING_OUT: &str = "_replacing";
 const MOVED_OUT: &str = "_replaced";
 
@@ -57,7 +57,7 @@ impl Replacement {
             .then(|| Self { old: old.into(), new: directory.to_owned() })
     }
 
-    /// Returns the replacements that have a directory within an output.
+    /// Returns the replacements whose new output is staged within the directory `old`.
     fn all_in(old: &Path) -> Vec<Self> {
         let entries = fs::read_dir(old).into_iter().flatten().flatten();
         entries.filter_map(|entry| Self::resume(entry.path().to_str()?)).collect()
@@ -78,7 +78,7 @@ impl Replacement {
         Path::new(&self.new).join(name)
     }
 
-    /// Returns whether the moving of the files has begun, and not ended.
+    /// Returns whether the replacement has started to move files, and has not finished.
     fn has_begun(&self) -> bool {
         self.is_ready() && [MOVING_OUT, MOVED_OUT].iter().any(|name| self.inside(name).exists())
     }
@@ -127,7 +127,8 @@ impl Replacement {
         self.move_files(&directory).and_then(|()| parts_in(old)).map_err(failed)
     }
 
-    /// Even after a power failure, the directory has `_SUCCESS` only with all files of one job, and this can continue.
+    /// Moves the earlier files out and the new files in. Even after a power failure, the directory contains `_SUCCESS`
+    /// only together with all files of one job, and the move can be resumed.
     fn move_files(&self, directory: &File) -> io::Result<()> {
         let new = File::open(&self.new)?;
         let move_to = |files: Vec<PathBuf>, target: &Path| {

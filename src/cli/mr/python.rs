@@ -36,7 +36,7 @@ const RUNNER: [(&str, &str); 14] = [
     ("QUORATE_RUNNER_text", include_str!("python/_quorate_job/text.py")),
     ("QUORATE_RUNNER_values", include_str!("python/_quorate_job/values.py")),
 ];
-/// The further modules of `--check`.
+/// The additional Python modules that `--check` needs.
 const CHECK: [(&str, &str); 4] = [
     ("QUORATE_RUNNER_check", include_str!("python/_quorate_job/check.py")),
     ("QUORATE_RUNNER_difference", include_str!("python/_quorate_job/difference.py")),
@@ -120,7 +120,7 @@ pub(super) struct PythonArgs {
     pub(super) check: bool,
 }
 
-/// Accepts a character also in the form that Python's `repr` gives it, because errors advise that.
+/// Parses a character, or its escape as Python's `repr` prints it, because error messages suggest that form.
 fn parse_delimiter(text: &str) -> Result<char, Failure> {
     let parsed = match text.as_bytes() {
         b"\\t" => Some('\t'),
@@ -153,7 +153,8 @@ impl PythonArgs {
         self.format == Some(Format::Csv)
     }
 
-    /// Returns the number of records that a job may skip. Other jobs only warn, because all once had the option.
+    /// Returns the number of bad records that a job may skip. Formats other than CSV and JSON Lines only get a warning,
+    /// because earlier releases accepted the option for all jobs.
     fn max_bad_records(&self, format: Format) -> Option<u64> {
         let limit = self.skip_bad_records.filter(|limit| *limit > 0)?;
         if matches!(format, Format::Csv | Format::Jsonl) {
@@ -207,7 +208,7 @@ impl PythonArgs {
             delimiter: self.delimiter,
             header_line: self.header_line.unwrap_or(0).into(),
             ignores_quotes: self.quoting == Some(Quoting::None),
-            // A mapper reads on after a row that it skips, so the search must not give up its dialect there.
+            // A mapper continues after a row that it skips, so the search for split points must also accept such rows.
             is_lenient: self.quoting == Some(Quoting::Lenient) || max_bad_records.is_some(),
             ..CsvSplit::default()
         });

@@ -1,4 +1,4 @@
-//! user rotate: gives a user a new token, prints or saves it, and only then ends the earlier ones.
+//! user rotate: gives a user a new token, prints or saves it, and only then revokes the earlier tokens.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -70,7 +70,8 @@ impl Args {
                 "Helm manages this user; put the token into its Secret, or an upgrade brings the old one back",
             );
         }
-        // If an answer is lost, the repetition needs a token that the change has not ended.
+        // Users who rotate their own token switch to the new one here: if the reply is lost, the retry needs a token
+        // that is still valid.
         if holder_of_token(&before, &target) == Some(&name) {
             target.token = token;
         }
@@ -92,7 +93,7 @@ impl Args {
     }
 }
 
-/// Returns the users as they were before.
+/// Adds the token to the user. Returns the roster from before the change.
 async fn add_token(
     client: &Client,
     name: &str,

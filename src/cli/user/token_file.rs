@@ -21,7 +21,7 @@ const TOKEN_DIGITS: usize = 64;
 /// A longer file is not taken for a token.
 const MAX_FILE_BYTES: u64 = 4096;
 
-/// A token on the disk, beside the file that it will replace. Dropping it leaves that file as it was.
+/// A new token in a temporary file, beside the file that it will replace. Dropping it leaves that file unchanged.
 pub(super) struct TokenFile {
     path: PathBuf,
     staged: NamedTempFile,
@@ -39,7 +39,7 @@ impl TokenFile {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
             earlier => earlier.ok(),
         };
-        // Clients may read the target of a link.
+        // Replace the target of a symbolic link, because clients may read the target directly.
         let path = if earlier.is_some() { path.canonicalize() } else { std::path::absolute(path) }
             .map_err(failed)?;
         let mut staged = NamedTempFile::with_prefix_in(".token-", directory_of(&path)).map_err(failed)?;
@@ -60,7 +60,7 @@ impl TokenFile {
         TokenFile::stage(path, token)
     }
 
-    /// Fails unless the file is new or empty, or has a token of this user or one that has ended.
+    /// Fails unless the file is new or empty, or contains a token of this user or a token that is no longer valid.
     pub(super) fn check_belongs_to(&self, user: &str, roster: &Roster) -> Result<(), Failure> {
         let path = self.path.display();
         let mut bytes = Vec::new();
@@ -86,7 +86,7 @@ impl TokenFile {
         )))
     }
 
-    /// Gives the token the name of the file, durably.
+    /// Durably renames the temporary file to its final name.
     pub(super) fn publish(self) -> Result<(), Failure> {
         let TokenFile { path, staged, was_public } = self;
         staged.persist(&path).map_err(|error| unwritable(&path, &error.error))?;
@@ -136,7 +136,7 @@ fn keep_readers(file: &File, earlier: &Metadata, was_public: bool) -> io::Result
         fchown(file, Some(earlier.uid()), Some(earlier.gid()))
             .map_err(|error| io::Error::other(format!("cannot keep its owner and group: {error}")))?;
     }
-    // The mode of a public file comes from the umask, so its group was not chosen to read the token.
+    // A world-readable file got its mode from the umask, so its group was not deliberately given access.
     if was_public {
         Ok(())
     } else {

@@ -1,4 +1,4 @@
-//! An archive in a bucket, which charges for each request.
+//! Stores an archive in a bucket. Object stores charge for each request, so this uses as few as possible.
 
 use std::io::{self, ErrorKind, Read, Write};
 use std::path::Path;
@@ -32,11 +32,11 @@ impl InBucket {
     }
 }
 
-/// Gives an error a kind that tells a follower whether trying again can help.
+/// Sets the `ErrorKind` by which a follower decides whether to retry.
 fn classified(error: impl Into<io::Error>) -> io::Error {
     let error = error.into();
     match Kind::of(&error) {
-        // `NotFound` would blame a file.
+        // `NotFound` would be reported as a missing file.
         Some(Kind::NoBucket) => io::Error::new(ErrorKind::InvalidInput, error),
         Some(Kind::Misconfigured) => io::Error::new(ErrorKind::PermissionDenied, error),
         _ => error,
@@ -82,7 +82,8 @@ impl Store for InBucket {
     }
 
     fn write_once(&self, file: &str, content: &[u8]) -> io::Result<()> {
-        // This is the first write to an archive, and an object with the name of its directory would hide all of it.
+        // This is the first write to an archive. Check that no object has the name of the backup directory, because
+        // such an object would hide the whole archive from listings.
         if let Some((directory, _)) = self.root.rsplit_once('/')
             && let Err(error) = self.objects.list(Path::new(directory))
             && error.kind() == ErrorKind::AlreadyExists

@@ -14,7 +14,7 @@ use super::super::save::Interruptible;
 use crate::mapreduce::task::Control;
 use crate::node::maintenance::archive::{Archive, Listed, Store};
 
-/// What the name of a temporary file begins with.
+/// The name prefix of temporary files.
 const UNFINISHED: &str = ".unfinished-";
 
 /// A temporary file that was not written for this long belongs to a writer that was killed.
@@ -23,7 +23,7 @@ const ABANDONED: Duration = Duration::from_secs(3600);
 pub(super) struct InDirectory {
     root: PathBuf,
     control: Arc<Control>,
-    /// When the abandoned files were removed last. Only a writer does that.
+    /// When abandoned temporary files were last removed. Only writers remove them.
     swept: Mutex<Option<Instant>>,
 }
 
@@ -44,7 +44,7 @@ impl InDirectory {
         let directory = path.parent().expect("a file is below the root");
         create_directory(directory)?;
         self.sweep();
-        // Only its owner can read it, as for a backup.
+        // Like a backup, the file is readable only by its owner.
         let mut file = tempfile::Builder::new().prefix(UNFINISHED).rand_bytes(12).tempfile_in(directory)?;
         let copied = io::copy(&mut Interruptible(content, &self.control), file.as_file_mut())?;
         if copied != bytes {
@@ -52,13 +52,14 @@ impl InDirectory {
         }
         file.as_file().sync_all()?;
         match publish(file) {
-            // This writer was paused for so long that another has swept its file. It can try again.
+            // This writer was paused for so long that another writer removed its temporary file. It can retry.
             Err(error) if error.kind() == ErrorKind::NotFound => Err(io::Error::other(error)),
             published => published.and_then(|_| sync_directory(directory)),
         }
     }
 
-    /// Removes the abandoned files now and then. One that stays only takes space, so failures are ignored.
+    /// Removes abandoned temporary files, at most once per `ABANDONED`. Errors are ignored, because a leftover file
+    /// only wastes space.
     fn sweep(&self) {
         let mut swept = self.swept.lock();
         if swept.is_some_and(|swept| swept.elapsed() < ABANDONED) {
@@ -140,7 +141,7 @@ fn create_directory(path: &Path) -> io::Result<()> {
     }
 }
 
-/// Some directories cannot be read or synced, which is no reason to fail. An error of the disk is.
+/// Syncs a directory. Ignores directories that cannot be opened or synced, but reports disk errors.
 fn sync_directory(path: &Path) -> io::Result<()> {
     use ErrorKind::{InvalidInput, PermissionDenied, Unsupported};
     match File::open(path).and_then(|directory| directory.sync_all()) {

@@ -34,7 +34,7 @@ fn bytes(line: &Line) -> u64 {
     line.index.names.iter().map(|(_, bytes)| bytes).sum()
 }
 
-/// Describes a line with its periods, gaps and bases: for people, and as JSON.
+/// Describes a line with its periods, gaps and bases, as text and as JSON.
 pub(in crate::cli::backup) fn describe(line: &Line) -> Result<(String, Value), ArchiveError> {
     let about = line.about()?;
     let place = line.place();

@@ -15,9 +15,10 @@ const MAX_RECORDS: u64 = 30_000;
 const MAX_RECORDS_OF_FILE: u64 = 10_000;
 const MAX_BYTES: u64 = 32 << 20;
 const MAX_FILES_OF_INPUT: usize = 1000;
-/// A task reads files until they have this size. So it can stop in a file of this size, which is its last one.
+/// The split size of the sampling job. A file of at least this size is the last file of its task, so the task can stop
+/// partway through it.
 pub(super) const TASK_BYTES: u64 = 1 << 20;
-/// The assumed growth of a compressed file.
+/// The factor by which a compressed file is assumed to expand.
 const COMPRESSION_RATIO: u64 = 4;
 
 /// The sample of one `--input`.
@@ -37,7 +38,8 @@ pub(super) struct FileSample {
     ends_task: bool,
 }
 
-/// Returns the sample of each input, and the files that the job would skip. `reads_files`: a record is a whole file.
+/// Returns the sample of each input, and the files that the job would skip. `reads_files` means that each record is a
+/// whole file.
 pub(super) fn choose(job: &Job, reads_files: bool) -> Result<(Vec<InputSample>, FileProblems), String> {
     let (all, skipped) = find(job.clone())?;
     let shares = job.inputs.len() as u64;
@@ -78,14 +80,15 @@ fn by_input(job: &Job, total: usize) -> Result<Vec<Vec<FileRange>>, String> {
             }
         }
     }
-    // An input whose files are all excluded or skipped is an error only by itself.
+    // An input whose files are all excluded or skipped fails when planned alone, but not as part of the job. So report
+    // an error only if files are missing from the total.
     match first_error {
         Some(error) if of_inputs.iter().map(Vec::len).sum::<usize>() < total => Err(error),
         _ => Ok(of_inputs),
     }
 }
 
-/// Returns as many files as fit into `max_bytes`, at even distances from the first to the last, and at least one.
+/// Returns as many files as fit into `max_bytes`, evenly spaced from the first to the last, and at least one.
 fn spread(files: &[FileRange], max_bytes: u64, reads_files: bool) -> Vec<&FileRange> {
     let cost = |file: &&FileRange| match file.compression {
         _ if !reads_files => file.length.min(TASK_BYTES),
