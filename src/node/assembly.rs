@@ -1,8 +1,7 @@
 //! Assembles a node from its parts, and stops it.
 //!
-//! `shard` builds the actors of a replica, and `server` those that accept connections. `shared` is what all actors of a
-//! node share. `handover` transfers leadership before the node stops. `scrub` looks for damage in its files, and
-//! `old_files` frees the space of damaged ones. `trim` returns freed memory to the system.
+//! Start with `Node::start_in`, which opens the storage, and `assemble`, which builds the supervision tree. The `shard`
+//! module builds the actors of each replica, and `shared` holds the state that all actors of a node share.
 
 mod auditor;
 mod handover;
@@ -237,7 +236,8 @@ impl Node {
 
         let (root, shards, etcd_ports) = assemble(environment, &shared, files, recovered)?;
         let failing = shared.clone();
-        // With a callback, a failed root does not end the process, which may be that of another program.
+        // With this callback, a failed root supervisor does not end the process, which may belong to an embedding
+        // program.
         let root = root.on_give_up(move |exit| {
             failing.fail(INTERNAL, format!("the node's actors failed too often: {exit}"));
         });
@@ -267,7 +267,7 @@ impl Node {
         Ok(node)
     }
 
-    /// The registry of its actors, with their states and injected faults.
+    /// The registry of the node's actors, with their states and injected faults.
     pub fn registry(&self) -> &Arc<compat::supervision::Registry> {
         &self.registry
     }
@@ -325,7 +325,7 @@ impl Node {
         // This fails only if the log is closed already.
         let _ = self.close_log.take().map(|close| close.send(report));
         let _ = closed.await;
-        // A record that was written later could end up in the directory of a heal.
+        // Wait for the pending writes of this thread. A later write could land in the new directory of a healing node.
         let _ = self.shared.disk_watch.ask(|| ()).await;
         join_all(self.etcd_ports.iter().map(OpenPort::finish_writes)).await;
     }
@@ -499,7 +499,8 @@ fn router(
     router.adopt_catalog(catalog);
     match map {
         Some(map) => {
-            // A catalog that is awaited must be written when it arrives, although the map may be the same.
+            // If the catalog has yet to arrive, leave the map marked as unsaved, so that the catalog is written on
+            // arrival even if the map is unchanged.
             if !router.catalog().is_awaited {
                 router.note_saved_map(map.number);
             }
@@ -587,7 +588,7 @@ fn controller(
     shared.router.register(Service::Controller, Incoming::sink(controller.port()));
     let config = &shared.config;
     let has_users = !config.security.certificates.as_os_str().is_empty();
-    // The environment of another program opens no directory.
+    // A custom `Environment` provides no open directory, so open it here.
     let directory = || directory.or_else(|| OpenDir::open(&config.data_dir(shared.node)).ok().map(Arc::new));
     let token = |directory| Arc::new(TokenFile(directory)) as Arc<dyn FirstToken>;
     let spec = ControllerSpec {
@@ -659,7 +660,7 @@ fn worker(shared: &Arc<Shared>) -> Result<Option<Tree>, Failure> {
     mapreduce::worker(options, store, net, router, address, policy).map(Some)
 }
 
-/// Creates the link to another node. `alarms` learn when its process seems to have ended.
+/// Creates the link to another node. The replicas in `alarms` are told when that node's process seems to have exited.
 fn link(shared: &Arc<Shared>, alarms: &Arc<[Port<Suspect>]>, seed: u64, to: NodeId) -> AnyChild {
     let settings = settings::net(&shared.config);
     // The queue survives a restart of the link, so senders are not affected.

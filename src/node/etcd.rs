@@ -174,7 +174,7 @@ impl OpenPort {
         self.gateway.close().await;
     }
 
-    /// Waits until the port, whose actors have ended, changes no file any more.
+    /// Waits for the port's pending file writes. Call it after the port's actors have stopped.
     pub(super) async fn finish_writes(&self) {
         self.gateway.wait_for_marks().await;
     }

@@ -112,7 +112,7 @@ struct AppState {
 }
 
 impl AppState {
-    /// Whether a client may learn the names of other clients.
+    /// Whether the principal is an administrator, and so may see the names of other clients.
     fn is_administrator(&self, principal: &Principal) -> bool {
         self.shared.router.rights().decide(principal, Need::Administer).is_ok()
     }

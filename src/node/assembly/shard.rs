@@ -101,7 +101,7 @@ impl Shard {
         ShardPorts { shard: self.config.shard, peer, applier, transfer, freeze }
     }
 
-    /// Registers the actors with the router. `Incoming` itself answers requests that they do not take.
+    /// Registers the actors with the router. `Incoming` itself answers any request that does not reach its actor.
     fn register(&self) {
         let shard = self.config.shard;
         let incoming = self.server.port();
@@ -290,8 +290,8 @@ impl Factory {
     fn peer(&self, spec: RaftPeerSpec, generation: u64) -> Result<RaftPeer, String> {
         let Shard { shared, config, .. } = &*self.shard;
         let state = self.state.lock().take().ok_or("the applier has not read the log yet")?;
-        // A quarter of the log is for entries before the snapshot, which slow followers need, a quarter for those
-        // until the next snapshot starts, and half for those that arrive while it is written.
+        // Of the log's size limit, a quarter is for entries before the snapshot, which slow followers need, a quarter
+        // for entries until the next snapshot starts, and half for entries that arrive while it is written.
         let at_most = (config.max_log_bytes / 4) as u64;
         let wanted = shared.config.storage.snapshot_after_log_bytes;
         // The applier has set the size when it started.
@@ -366,7 +366,7 @@ fn bootstrap(replica: &Replica, incarnation: Incarnation) -> Membership {
 
 /// Reads the newest snapshot on a thread that may block.
 ///
-/// If it is damaged or missing, the node stops with an error instead of retrying forever.
+/// If the snapshot is damaged or missing, the node stops with an error instead of retrying forever.
 async fn restore_newest(replica: &Replica, state: &RecoveredShard) -> Result<ShardState, String> {
     let shard = replica.shard;
     let store = replica.snapshots.clone();

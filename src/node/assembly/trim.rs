@@ -1,7 +1,8 @@
 //! Returns freed memory to the system.
 //!
-//! An allocator keeps a freed block for the next one of the same size, and often only for the thread that has allocated
-//! it. So after the size of the values has changed, a node would hold the memory of both sizes.
+//! An allocator keeps freed blocks for later allocations of the same size, often only for the thread that allocated
+//! them. So after the size of the values has changed, a node would hold the memory for both sizes. This actor therefore
+//! makes each thread *collect*, that is, return its unused memory.
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
@@ -17,17 +18,17 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The longest time between two collections. It covers memory that was freed while nothing grew.
 const LONGEST_PAUSE: Duration = Duration::from_secs(20);
 
-/// The least growth of the memory outside the stores that is worth a collection, which visits every page of a thread.
+/// The minimum growth of the memory outside the stores that triggers a collection, which visits every page of a thread.
 const LEAST_GROWTH: u64 = 8 << 20;
 
 static COLLECTOR: OnceLock<fn()> = OnceLock::new();
 
-/// Names the function with which the allocator of this program returns the unused memory of the calling thread.
+/// Registers the allocator's function that returns the calling thread's unused memory to the system.
 pub fn set_collector(collect: fn()) {
     COLLECTOR.get_or_init(|| collect);
 }
 
-/// Returns the actor, unless the node is part of a program whose allocator it does not know.
+/// Returns the trimming actor, or `None` if the program has not called `set_collector`.
 pub(super) fn child(shared: &Arc<Shared>) -> Option<AnyChild> {
     let collect = *COLLECTOR.get()?;
     let shared = shared.clone();
@@ -62,7 +63,8 @@ fn collect_everywhere(shared: &Shared, collect: fn()) {
             thread.spawn_fn(collect);
         }
     }
-    // It allocates the records of a snapshot that is restored. Jobs must not pile up while its disk hangs.
+    // The background thread allocates the records of restored snapshots. Skip it while it has a backlog, so that jobs
+    // do not pile up while the disk hangs.
     if shared.background.waiting() == 0 {
         shared.background.run(move || {
             collect();

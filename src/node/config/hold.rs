@@ -1,4 +1,4 @@
-//! The setting that holds the feature level, so that the nodes can go back to an earlier release.
+//! `upgrade.hold_level`: keeps the cluster's feature level from rising, so that the nodes can be downgraded.
 
 use serde::Deserialize;
 
@@ -6,11 +6,11 @@ use crate::logic::features::{HEALING, Level, NEWEST};
 use crate::node::exit::Failure;
 
 /// The environment variable that overrides `upgrade.hold_level`. Earlier releases ignore it, so it can be set before an
-/// upgrade, and stay on the way back.
+/// upgrade, and stay set during a downgrade.
 const VARIABLE: &str = "QUORATE_HOLD_LEVEL";
 
-/// Below this level, the shard controller cannot ask the nodes for their holds. The limit also keeps a 1 that means
-/// "yes" from creating a cluster without features.
+/// The lowest level that can be held. Below it, the shard controller cannot ask the nodes for their holds. The limit
+/// also prevents a 1 that was meant as "yes" from creating a cluster without features.
 const LOWEST: Level = HEALING;
 
 #[derive(Clone, Debug, PartialEq, Deserialize)]
@@ -37,7 +37,7 @@ impl UpgradeConfig {
     }
 }
 
-/// A level above the newest would hold nothing, so a typing error would close the way back.
+/// Checks a hold level. A level above the newest would hold nothing, so a typo would make a downgrade impossible.
 pub(super) fn check(level: Level) -> Result<(), String> {
     if level == 0 || (LOWEST..=NEWEST).contains(&level) { Ok(()) } else { Err(refusal(&level.to_string())) }
 }

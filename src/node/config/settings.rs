@@ -145,14 +145,14 @@ pub(crate) fn limits_of_shard(config: &Config, shard: ShardId) -> Limits {
     limits
 }
 
-/// Returns the number of shards that share the node's part for histories, if the history of this one must keep to that.
-/// A size that the operator has chosen applies in any case.
+/// Returns the number by which the node's memory for histories is divided to get this shard's share. Returns `None` if
+/// no share applies: the node has no etcd port, or the operator has configured the history's size.
 pub(crate) fn history_sharers(config: &Config, shard: ShardId) -> Option<u64> {
     let ports = config.etcd_ports(NodeId(1)).count() as u64;
     if ports == 0 || config.history != Config::default().history {
         return None;
     }
-    // The shards of the ports get half of it, because Kubernetes needs their history.
+    // The shards with an etcd port get half of that memory, because Kubernetes needs their history.
     let others = shards_of_node(config).saturating_sub(ports);
     let has_port = crate::node::etcd::has_port(config, shard);
     Some(if others == 0 { ports } else { 2 * if has_port { ports } else { others } })

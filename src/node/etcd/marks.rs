@@ -1,4 +1,6 @@
-//! Gives each etcd port its place in the file of marks.
+//! Lets the etcd ports of a node share one file of marks.
+//!
+//! A *mark* tells the node's next process that a port has returned nothing beyond a given revision.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -16,9 +18,9 @@ use crate::node::machine::environment::{Environment, NodeFiles};
 pub(in crate::node) struct SharedMarks {
     files: Arc<dyn NodeFiles>,
     found: BTreeMap<ShardId, Mark>,
-    /// What this process has written. Only `thread` takes the lock.
+    /// The marks that this process has written. Only `thread` takes the lock.
     written: Arc<Mutex<Marks>>,
-    /// Responses wait for this thread, so it does nothing else.
+    /// The thread that writes the file. Responses wait for these writes, so the thread does nothing else.
     thread: Background,
 }
 

@@ -1,10 +1,8 @@
 //! The API for keys, below `/v1`. It translates onto a client, and each request carries its principal to the node that
 //! decides on it.
 //!
-//! This file admits requests. `parameters` parses their URLs, `reads`, `writes`, `leases` and `watch` serve them, and
-//! `error` refuses them. `conditions` turns headers into conditions and names, and `progress` confirms watches.
-//! `bodies` finds misplaced parameters, and `pool` limits watches and waiters. `openapi.json` describes all routes
-//! but those of the web page, which `folders`, `find`, `purge` and `deleted` serve.
+//! Start with this file, which admits requests and passes them to the handlers in the submodules. `openapi.json`
+//! describes all routes except the `/page` routes, which only the web page uses.
 
 mod bodies;
 mod conditions;
@@ -98,7 +96,7 @@ impl Api {
         self.watchers.lacks_memory()
     }
 
-    /// Returns a client with the rights of this asker.
+    /// Returns a client that sends requests with the permissions of `asker`.
     pub(super) async fn client_of(&self, shared: &Shared, asker: Asker) -> Result<Client, ClerkError> {
         let router = &shared.router;
         let start = |options| Client::relaying(options, Relay { router: router.clone(), is_direct: true });
@@ -301,7 +299,8 @@ impl Call {
         Err(Error::refused(StatusCode::FORBIDDEN, "the API only reads; set http.api to \"write\""))
     }
 
-    /// Counts and logs a refusal for a limit of this port, which no gate sees.
+    /// Counts and logs a request that a limit of the HTTP port refused. Such a request never reaches the gate, which
+    /// counts the other refusals.
     fn refuse(&self, error: Error) -> Error {
         let (method, route) = &self.operation;
         let key = ["key", "prefix", "name"].into_iter().find_map(|name| self.parameters.bytes(name));

@@ -62,7 +62,8 @@ pub(super) async fn list(
     Ok(([(CACHE_CONTROL, "no-store"), (X_CONTENT_TYPE_OPTIONS, "nosniff")], Json(keys)))
 }
 
-/// Even with `security.insecure`: a web site cannot reach the main port, so it must not get the keys here.
+/// Without TLS, refuses unknown host names, even with `security.insecure`: a web site cannot reach the main port, so it
+/// must not get the keys through this port.
 fn check_host(state: &AppState, security: Security, request: &Request) -> Result<(), Refusal> {
     if security == Security::Plain && !has_local_host(state, request) {
         let text = "Without certificates, keys are shown only at localhost, IP addresses and http.hosts.\n";
@@ -86,7 +87,7 @@ pub(super) async fn sizes(
     else {
         return Err((StatusCode::BAD_REQUEST, "Use /page/sizes?prefix=HEX&separator=HEX.\n".to_owned()));
     };
-    // A measurement may take seconds, so it must leave turns for the listings.
+    // A measurement may take seconds, so it has its own semaphore, and does not hold up listings.
     let _turn = state.measurements.acquire().await;
     let client = state.api.client_of(&state.shared, asker).await.map_err(unavailable)?;
     let tally = Tally::new(prefix.into(), separator.into(), 1, MAX_SIZES, MAX_SIZES);

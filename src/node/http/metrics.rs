@@ -104,7 +104,7 @@ fn shards(metrics: &Metrics, shards: &[ShardStatus]) {
     let gauge = |name: &str, help: &str, value: fn(&ShardStatus) -> u64| {
         metrics.gauge(name, help, &["shard"], shards.iter().map(|shard| (label(shard), value(shard) as f64)));
     };
-    // A store that has not reported in time is not empty.
+    // Omit a store that has not reported in time, rather than show it as empty.
     let of_store = |name: &str, help: &str, value: fn(&ShardStatus) -> u64| {
         let known = shards.iter().filter(|shard| shard.knows_store());
         metrics.gauge(name, help, &["shard"], known.map(|shard| (label(shard), value(shard) as f64)));
@@ -177,7 +177,7 @@ fn shards(metrics: &Metrics, shards: &[ShardStatus]) {
     metrics.gauge("quorate_shard_follower_snapshot_bytes", help, &["shard", "peer"], received);
 }
 
-/// Adds the archives as this node's replica has them, and the clock with which their times must be compared.
+/// Adds the state of the archives according to this node's replica, and the clock to compare their times with.
 fn archives(metrics: &Metrics, shards: &[ShardStatus]) {
     let seconds = |ms: u64| ms as f64 / 1000.0;
     let gauge = |name: &str, help: &str, ms: fn(&ArchiveStatus) -> u64| {

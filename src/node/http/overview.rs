@@ -27,7 +27,7 @@ const CACHE_TIME: Duration = Duration::from_millis(400);
 const MAX_ACTORS: usize = 50;
 /// Maximum number of jobs that are shown, newest first.
 const MAX_JOBS: usize = 20;
-/// The number of locks at which the status of a shard ends its list.
+/// The maximum number of locks that the status of a shard lists.
 const MAX_LOCKS: usize = 1000;
 /// Maximum number of shards or nodes that a sentence names.
 const MAX_NAMES: usize = 8;
@@ -124,7 +124,7 @@ fn overview(
     })
 }
 
-/// Says for each list of the page what it lacks. `jobs` is `None` if the coordinator has not answered.
+/// Describes what is missing from each list on the page. `jobs` is `None` if the coordinator has not answered.
 fn gaps(
     map: &ClusterMap,
     survey: &Survey,
@@ -170,7 +170,8 @@ fn names(all: impl Iterator<Item = impl ToString>) -> Option<String> {
     (!names.is_empty()).then(|| names.join(", "))
 }
 
-/// Returns each holder of a lock. The store sees a lock with a limit as slots, and a gate at which clients wait.
+/// Returns each holder of a lock. The store represents a lock with a limit as several locks: its slots, and a gate at
+/// which clients wait.
 fn locks(status: &ShardStatus) -> Vec<Value> {
     let limited = |name: &str| Limited::parse(format!("{name}//").as_bytes());
     let at_gates = status.locks.iter().filter_map(|(name, lock)| {

@@ -54,7 +54,7 @@ const JOINING_FILE: &str = "joining";
 /// Files that exist only in the data directory of a node, besides the identity file, which is written first.
 const NODE_FILES: [&str; 6] = [LOG_NOTE_FILE, MAP_FILE, MEETINGS_FILE, MARKS_FILE, "log", "snapshots"];
 
-/// How an error names the setting of the data directory. `quorate etcd` has another.
+/// The name of the data directory's setting in error messages. `quorate etcd` uses a different name.
 pub(crate) const DATA_SETTING: &str = "data_dir (or --data)";
 
 fn io_error(action: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Failure {
@@ -161,7 +161,7 @@ impl DataDir {
             return Err(Failure::new(REMOVED, text));
         }
         if let Some(reason) = read_text(&path.join(OUTDATED_FILE))? {
-            // A full disk had no room for the reason.
+            // The file is empty if the disk was too full to store the reason.
             let unknown = format!(
                 "the cluster was recovered without {node}; to join it as a new node, use --join and another data \
                  directory, and keep {} until you know that it has no writes that you need",

@@ -1,4 +1,4 @@
-//! Keeps a node from starting on the bare directory below a volume that is not mounted.
+//! Keeps a node from starting on the empty mount point of a volume that is not mounted.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;
@@ -41,7 +41,8 @@ fn existing_part(dir: &Path) -> Option<PathBuf> {
     std::path::absolute(dir).ok()?.ancestors().find_map(|path| path.canonicalize().ok())
 }
 
-/// The sandbox of a systemd unit binds each writable directory onto itself, which makes it a mount point.
+/// Whether a volume is mounted at `path`. Being a mount point is not enough, because the sandbox of a systemd unit
+/// bind-mounts each writable directory onto itself.
 fn has_volume(path: &Path) -> bool {
     let table = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
     let mounts: Vec<Mount> = table.split(|byte| *byte == b'\n').filter_map(Mount::parse).collect();
@@ -68,7 +69,7 @@ impl Mount {
         Some(Mount { id, parent, device, root: unescape(root), point: unescape(point), is_btrfs })
     }
 
-    /// Whether this mount shows the same directory as `below` has at that path.
+    /// Whether this mount exposes the same directory that the mount `below` already has at that path.
     fn repeats(&self, below: &Mount) -> bool {
         let hidden = self.point.strip_prefix(&below.point).map(|rest| below.root.join(rest));
         self.device == below.device && hidden.is_ok_and(|hidden| hidden == self.root)
@@ -87,9 +88,9 @@ fn unescape(field: &[u8]) -> PathBuf {
     OsString::from_vec(bytes).into()
 }
 
-/// Whether there are mounts at `path`, and each only repeats a directory that is there anyway.
+/// Whether there are mounts at `path`, and each only exposes the directory that would be there anyway.
 fn is_bound_onto_itself(mounts: &[Mount], path: &Path) -> bool {
-    // Not only the parent counts, because `DynamicUser` puts an empty file system between the two.
+    // Check all ancestors, because `DynamicUser` mounts an empty file system between a bind mount and its source.
     let repeats = |mount: &Mount| {
         let find = |id: &[u8]| mounts.iter().find(|other| other.id == id);
         // The first mount can be its own parent.
@@ -100,7 +101,8 @@ fn is_bound_onto_itself(mounts: &[Mount], path: &Path) -> bool {
     here.peek().is_some() && here.all(repeats)
 }
 
-/// A subvolume of Btrfs may be mounted at the path that it has within its parent.
+/// Whether `path` is a mounted Btrfs subvolume. It may be mounted at its own path within its parent, and then looks
+/// like a directory that is bound onto itself.
 fn is_subvolume(mounts: &[Mount], path: &Path) -> bool {
     const ROOT_INODE: u64 = 256;
     mounts.iter().any(|mount| mount.point == path && mount.is_btrfs)
@@ -108,7 +110,7 @@ fn is_subvolume(mounts: &[Mount], path: &Path) -> bool {
 }
 
 fn is_mount_point(path: &Path) -> bool {
-    // Devices do not reveal a bind mount within one file system. Linux reports this attribute from 5.8 on.
+    // Device numbers do not reveal a bind mount within one file system. `MOUNT_ROOT` does, from Linux 5.8 on.
     #[cfg(target_os = "linux")]
     {
         use rustix::fs::{AtFlags, CWD, StatxAttributes, StatxFlags, statx};

@@ -114,7 +114,7 @@ fn shuffle_spec(client: &Client, transport: Arc<dyn Transport>) -> ShuffleClient
     ShuffleClientSpec { cluster: String::new(), net: NetSettings::default(), transport, token }
 }
 
-/// Connects to workers as for collecting output. Returns the errors by address.
+/// Connects to each worker in the way that collecting output does. Returns the errors by address.
 pub(crate) async fn unreachable_workers(
     client: &Client,
     transport: Arc<dyn Transport>,
@@ -132,8 +132,8 @@ pub(crate) async fn unreachable_workers(
     probes.filter_map(std::future::ready).collect().await
 }
 
-/// Reports the parts on all workers that do not respond, after the first of `parts` has failed with `why`. One by one,
-/// each part would cost a timeout, and might be produced again on the next unreachable worker.
+/// Reports the parts on all unreachable workers at once, after the first of `parts` has failed with `why`. If they were
+/// reported one by one, each part would cost a timeout, and might be produced again on another unreachable worker.
 async fn report_unreachable_parts(
     client: &Client,
     transport: Arc<dyn Transport>,

@@ -1,4 +1,6 @@
-//! Decides whether the archives of a cluster are up to date, and puts that into words.
+//! Decides whether the archives of a cluster are up to date, and formats the warnings.
+//!
+//! Here, a *follower* is the `quorate backup --follow` process that writes an archive, not a Raft follower.
 
 use serde::Serialize;
 
@@ -7,19 +9,19 @@ use crate::logic::ids::ShardId;
 use crate::logic::terminal::field;
 use crate::messages::admin::{ARCHIVE_KEYS, ArchiveStatus, NodeStatus};
 
-/// How far an archive may lag beyond its interval. That covers a point, its upload and its note in the cluster, and the
-/// takeover by another follower.
+/// How far an archive may lag beyond its interval. This allows for taking a consistent snapshot, uploading the changes,
+/// recording the progress in the cluster, and a fail-over to another follower.
 const TOLERANCE_MS: u64 = 15_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "snake_case")]
 pub(crate) enum State {
     UpToDate,
-    /// Its follower has died, or cannot save.
+    /// The archive's follower has died, or cannot save.
     Behind,
-    /// Its follower was stopped, and no other has taken over.
+    /// The archive's follower was stopped, and no other has taken over.
     Stopped,
-    /// Nothing of this cluster can be restored from it yet.
+    /// The archive has no complete base of this cluster yet, so nothing can be restored.
     NoBase,
 }
 
@@ -34,11 +36,11 @@ pub(crate) struct Archive {
     pub(crate) interval_ms: u64,
 }
 
-/// Returns the archives as the most advanced replica has them, or `None` if no replica has reported them.
+/// Returns the archives according to the most up-to-date replica, or `None` if no replica has reported them.
 pub(crate) fn assess(asked: &[NodeResponse<NodeStatus>]) -> Option<Vec<Archive>> {
     let reports = shards(asked).into_iter().filter(|(_, replica)| replica.archives.is_some());
     let (_, newest) = reports.max_by_key(|(_, replica)| replica.applied)?;
-    // Followers take their times from that leader. Without it, the clock of another node is the best guess.
+    // An archive's times come from the leader of shard 1. Without that leader, another node's clock is the best guess.
     let of_leader = leaders(asked).get(&ShardId(1)).and_then(|(_, leader)| leader.unix_ms);
     let now_ms = of_leader.or(newest.unix_ms)?;
     Some(newest.archives.iter().flatten().map(|status| Archive::at(status, now_ms)).collect())

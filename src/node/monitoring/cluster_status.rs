@@ -235,8 +235,8 @@ pub(crate) fn transaction_totals(asked: &[NodeResponse<NodeStatus>]) -> Transact
     totals
 }
 
-/// Returns the time from which on the history of every shard is complete, and a shard that reaches back no further.
-/// See [`ShardStatus::history_since_ms`]. Returns `None` unless all shards that have answered know it.
+/// Returns the time from which every shard's history is complete, and the shard with the shortest history. See
+/// [`ShardStatus::history_since_ms`]. Returns `None` if a shard that answered does not know its time.
 pub(crate) fn history_reach(asked: &[NodeResponse<NodeStatus>]) -> Option<(u64, ShardId)> {
     let replicas = newest_replicas(asked).into_values().filter(|status| status.shard != ShardId::SYSTEM);
     let reaches: Option<Vec<_>> =

@@ -1,9 +1,7 @@
 //! What operators see of a running cluster.
 //!
-//! * [`cluster_status`]: the status of all nodes, and the problems that follow from it.
-//! * `survey`: their health and integrity. `next_step`: what to do about it.
-//! * `top`: what the clients of all nodes do and hold. `upgrade`: whether the nodes can go back to an earlier
-//!   release. `archives`: whether they are up to date.
+//! Start with [`cluster_status`], which collects the status of all nodes and derives the cluster's problems from it.
+//! `survey` adds the health and integrity of the nodes, and `next_step` advises the operator what to do.
 
 pub(crate) mod archives;
 pub(crate) mod certificates;

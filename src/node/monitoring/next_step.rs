@@ -9,7 +9,7 @@ use crate::messages::admin::NodeStatus;
 use crate::net::absence::{Absence, is_port_closed, may_be_down};
 use crate::node::config::Config;
 
-/// Returns the advice if no node has answered at these addresses, and one of them for this reason.
+/// Returns the advice for when no node answered at `addresses`. `reason` is the error of one of the nodes.
 pub(crate) fn without_answers(reason: &str, addresses: &[&str]) -> Option<&'static str> {
     let local = Config::local().cluster.nodes;
     let is_local = |address: &&str| local.iter().any(|node| node.address == *address);

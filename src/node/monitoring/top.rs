@@ -14,14 +14,14 @@ pub(crate) struct Busiest {
     pub(crate) silent: Vec<(NodeId, String)>,
 }
 
-/// Converts a number in the last window to a rate.
+/// Converts a count over the last `WINDOW` to a rate.
 pub(crate) fn per_second(count: u64) -> f64 {
     count as f64 / WINDOW.as_secs_f64()
 }
 
 impl Busiest {
     /// # Errors
-    /// If no node answers, or the client is no administrator.
+    /// If no node answers, or the client is not an administrator.
     pub(crate) async fn ask(client: &Client, rows: usize) -> Result<Busiest, ClerkError> {
         let map = client.cluster().await?;
         let client = client.failing_fast();

@@ -1,4 +1,4 @@
-//! Says whether the nodes can go back to an earlier release, and how an upgrade is finished.
+//! Reports whether the nodes can be downgraded to an earlier release, and how to finish an upgrade.
 
 use std::collections::BTreeMap;
 
@@ -7,10 +7,10 @@ use serde::Serialize;
 use crate::logic::features::Level;
 use crate::logic::ids::NodeId;
 
-/// The earlier releases to which there is a tested way back, with the highest feature level of each.
+/// The earlier releases to which a downgrade is tested, with the highest feature level of each.
 const RELEASES: [(Level, &str); 2] = [(11, "0.5.0"), (12, "0.6.0")];
 
-/// What a node that has answered says about feature levels.
+/// The highest feature level that a node supports, and the level at which it holds the cluster, if any.
 #[derive(Clone, Copy)]
 pub(super) struct NodeLevels {
     pub(super) supported: Level,

@@ -7,7 +7,8 @@ use std::os::unix::fs::MetadataExt;
 
 use tracing::Level;
 
-/// Whether a stream goes to the journal. Children inherit the variable even if their output is redirected.
+/// Whether a stream goes to the journal. That `JOURNAL_STREAM` is set is not enough, because child processes inherit it
+/// even if their output is redirected.
 pub(crate) fn receives(stream: &impl AsFd) -> bool {
     let Ok(journal) = std::env::var("JOURNAL_STREAM") else { return false };
     let found = stream.as_fd().try_clone_to_owned().and_then(|copy| File::from(copy).metadata());

@@ -41,12 +41,12 @@ pub fn init(config: &LogConfig) -> Result<(), Failure> {
     init_with(config, Box::new(io::stderr()), Decoration::of_stderr())
 }
 
-/// What the lines have besides their text.
+/// What is added to the text of each log line.
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Decoration {
     None,
     Colours,
-    /// For systemd's journal.
+    /// Priority prefixes for systemd's journal.
     Priorities,
 }
 

@@ -1,8 +1,8 @@
 //! Tells a service manager that the node is ready, and tells systemd what the node does until then.
 //!
-//! A start that waits for other nodes must end, because it holds up the boot and all other jobs of its unit. It must
-//! not succeed, or a rolling restart would go on to the next machine. And the node must be there when the others
-//! return. So:
+//! A systemd start job that waits for other nodes must end, because it holds up the boot and all other jobs of its
+//! unit. It must not succeed, or a rolling restart would go on to the next machine. Yet the node must be running when
+//! the other nodes return. So:
 //!
 //! 1. A node that is [`working`] extends the timeout of its start. A node that is [`waiting`] does not, so the start
 //!    fails, and systemd starts the node again.
@@ -31,7 +31,8 @@ const READY: &str = "READY=1";
 /// Gives the start another minute.
 const EXTEND: &str = "EXTEND_TIMEOUT_USEC=60000000";
 const TICK: Duration = Duration::from_secs(1);
-/// How long a second start waits. If a majority is back, the node is working or ready before that.
+/// How long a node waits after a timed-out start before it reports that it is ready anyway. If a majority is back, the
+/// node is working or ready before then.
 const SECOND_WAIT: Duration = Duration::from_secs(5);
 /// How long a process that ends waits until its last status is sent.
 const END_TIMEOUT: Duration = Duration::from_millis(200);
@@ -40,7 +41,7 @@ enum Event {
     Working(String),
     Waiting(String),
     Ready,
-    /// The last status. The sender is dropped when that is sent.
+    /// The final status. The sender is dropped once the status has been sent.
     End(String, Sender<()>),
 }
 
@@ -52,12 +53,12 @@ pub(crate) fn working(status: impl Into<String>) {
     report(Event::Working(status.into()));
 }
 
-/// Reports a wait that may have no end.
+/// Reports a wait that may never end without an operator's help.
 pub(crate) fn waiting(status: impl Into<String>) {
     report(Event::Waiting(status.into()));
 }
 
-/// Like [`working`], for code that also runs within other programs, whose status is their own.
+/// Like [`working`], but does nothing if the node is embedded in another program, which reports its own status.
 pub(crate) fn working_if_own_process(status: &str) {
     if EVENTS.get().is_some() {
         working(status);
@@ -84,7 +85,7 @@ pub(super) fn has_status() -> bool {
 }
 
 fn report(event: Event) {
-    // Other managers get only the message that all of them know.
+    // Service managers other than systemd get only `READY=1`, which all of them understand.
     if (is_under_systemd() || matches!(event, Event::Ready))
         && let Some(events) = EVENTS.get_or_init(start)
     {
@@ -93,7 +94,8 @@ fn report(event: Event) {
     }
 }
 
-/// Starts a thread, because a start blocks the main thread, and a manager that does not read must not block actors.
+/// Starts the thread that sends the notifications. A starting node blocks the main thread, and a manager that does not
+/// read must not block actors.
 fn start() -> Option<Sender<Event>> {
     let socket = std::env::var_os(SOCKET_VARIABLE).filter(|socket| !socket.is_empty())?;
     let (events, inbox) = channel();
@@ -137,7 +139,7 @@ fn has_timed_out() -> bool {
     std::env::split_paths(&dirs).any(|dir| says_so(&dir))
 }
 
-/// Decides what the manager is told.
+/// The state of a start, which decides what the service manager is told.
 #[derive(Default)]
 struct Start {
     /// Whether the previous start has timed out.

@@ -25,7 +25,7 @@ pub(super) async fn report(ready: impl Future<Output = ()>, router: &Router) -> 
     follow(router, SERVING).await
 }
 
-/// `healthy` is the status while the probe for readiness passes.
+/// Updates the status periodically. `healthy` is the status to report while the readiness probe passes.
 async fn follow(router: &Router, healthy: &str) -> Infallible {
     while notify::has_status() {
         describe(router, healthy).await;

@@ -1,8 +1,9 @@
 //! Finds parameters that a client has put into the body, as `curl -d ttl=10m` does, and as Consul and etcd expect them.
 //!
-//! Only the URL has parameters. Ignoring those in a body would end a lock early, or delete a key without its condition.
-//! But the body of a lock is its value, and clients may send a body where none is needed. So a body is refused only if
-//! it consists of nothing but parameters, and one of them asks for something that the request does not do anyway.
+//! Parameters are read only from the URL. Ignoring parameters in a body would end a lock early, or delete a key without
+//! its condition. But the body of a lock request is the lock's value, and clients may send a body where none is needed.
+//! So a body is refused only if it consists entirely of parameters, and at least one of them would have changed what
+//! the request does.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -36,7 +37,7 @@ const COMPANIONS: [&str; 14] = [
     "timeout",
     "value",
 ];
-/// A request that needs no body waits this long for one that it has announced.
+/// How long a request that needs no body waits for a body that its headers announce.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 impl Call {
@@ -94,9 +95,9 @@ impl Call {
 
 /// A field of a JSON object or a form.
 pub(super) struct Field {
-    /// In lower case, and without the unit `_ms`.
+    /// The name, in lower case and without an `_ms` suffix.
     name: String,
-    /// With that unit, and empty for `null`.
+    /// The value, with `ms` appended if the name had that suffix. Empty for `null`.
     value: String,
 }
 
@@ -110,7 +111,7 @@ impl Field {
         }
     }
 
-    /// Whether the request does what this parameter asks for, although it ignores the parameter.
+    /// Whether ignoring this parameter is harmless, because the request already does what the parameter asks for.
     fn is_met(&self, ttl: Duration) -> bool {
         let value = self.value.as_str();
         // Consul and etcd take a number without a unit for seconds.
@@ -139,7 +140,7 @@ pub(super) async fn unneeded_fields(body: Body) -> Vec<Field> {
 
 /// Returns the fields of a JSON object or a form.
 ///
-/// The `Content-Type` does not tell them apart, because `curl -d` calls everything a form.
+/// The format is detected from the body, because `curl -d` sends everything with the `Content-Type` of a form.
 fn fields_of(body: &[u8]) -> Vec<Field> {
     let text = String::from_utf8_lossy(body);
     let text = text.trim_start_matches('\u{feff}').trim();

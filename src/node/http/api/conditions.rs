@@ -97,11 +97,11 @@ impl Call {
         match etags[..] {
             [] => Ok(None),
             ["*"] => Ok(Some(Etags::Any)),
-            // What another server has issued matches no key (RFC 9110, sections 13.1.1 and 13.1.2).
+            // An ETag that another server issued matches no key (RFC 9110, sections 13.1.1 and 13.1.2).
             _ if revisions.is_empty() && (header == IF_MATCH || etags.iter().any(|etag| is_quoted(etag))) => {
                 Ok(Some(Etags::Revisions(vec![NEVER])))
             }
-            // This is rather a mangled `*`, and taking it for an ETag would overwrite the key.
+            // This is probably a mangled `*`, and treating it as an ETag would overwrite the key.
             _ if revisions.is_empty() => {
                 Err(Error::usage(format!("{header} must be `*` or ETags of the key, such as \"3:17\"")))
             }
@@ -110,7 +110,7 @@ impl Call {
     }
 }
 
-/// Whether a member of a list begins as an ETag does. A comma within the quotes may have cut it short.
+/// Whether a list element starts like an ETag. The closing quote may be missing, because the list is split at commas.
 fn is_quoted(etag: &str) -> bool {
     etag.trim_start_matches("W/").starts_with('"') && etag != "\"*\""
 }

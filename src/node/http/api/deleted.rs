@@ -1,7 +1,7 @@
 //! Lists the deleted keys of a folder for the web page, and restores them.
 //!
-//! A request reads one page of the history from each of a few shards, and says where to go on. So its cost is bounded,
-//! and the work ends when the browser stops asking. What is left out follows the rules of `quorate undo`.
+//! A request reads one page of history from each of a few shards, and returns a cursor for the next request. So its
+//! cost is bounded, and the work ends when the browser stops asking. Keys are left out by the rules of `quorate undo`.
 
 use std::fmt;
 use std::str::FromStr;
@@ -30,10 +30,10 @@ const ROUND_SHARDS: usize = 16;
 const ROUND_CHANGES: u32 = 4096;
 const ROUND_BYTES: u32 = 4 << 20;
 
-/// What the write of a key counts for in a transaction: a nested transaction, its condition, and its put.
+/// The operations that restoring one key adds to a transaction: a nested transaction, its condition, and its put.
 const OPS_PER_KEY: u64 = 3;
 
-/// What is left to read of a shard's history. Its text is `SHARD:MIN:MAX:SKIP`; see [`Audit`].
+/// A cursor for the unread part of a shard's history. Its text is `SHARD:MIN:MAX:SKIP`; see [`Audit`].
 #[derive(Clone, Copy)]
 struct Rest {
     shard: ShardId,
@@ -83,7 +83,8 @@ struct LeftOut {
     managed: u64,
 }
 
-/// Decides on the key of a change. Returns `None` unless the change is a deletion, and the last change of its key.
+/// Decides whether a deleted key can be restored. Returns `None` unless the change is a deletion, and the key's last
+/// change.
 fn action_of(AuditEntry { event, label, last, .. }: &AuditEntry) -> Option<Action> {
     let before = event.previous.as_ref().filter(|_| event.is_deletion() && last.is_none())?;
     Some(match Action::between(&before.key, None, Some(before)) {
@@ -99,7 +100,7 @@ fn author_of(entry: &AuditEntry) -> &str {
 }
 
 impl Round {
-    /// Adds what the answers of both routes have: where to go on, and what is missing.
+    /// Adds the fields that both routes return: the cursor for the next request, and the shards that failed.
     fn finish(self, mut answer: Value) -> String {
         let rest = Vec::from_iter(self.rest.iter().map(Rest::to_string));
         answer["next"] = json!((!rest.is_empty()).then(|| rest.join(",")));
@@ -254,7 +255,7 @@ impl Call {
     }
 }
 
-/// Returns the conditional write that takes a deletion back. A time to live ends when it would have.
+/// Returns the conditional write that undoes a deletion. A key with a time to live keeps its original expiry time.
 fn write_of(entry: &AuditEntry, seen: Revision, elapsed_ms: u64) -> Option<Op> {
     let Action::Restore { value, ttl_ms, .. } = action_of(entry)? else { return None };
     let lifetime = match ttl_ms {
@@ -262,7 +263,7 @@ fn write_of(entry: &AuditEntry, seen: Revision, elapsed_ms: u64) -> Option<Op> {
         Some(ttl_ms) => Lifetime::Ttl(ttl_ms.checked_sub(elapsed_ms).filter(|left_ms| *left_ms > 0)?),
     };
     let key = entry.event.record.key.clone();
-    // Unlike a test for absence, this also fails if the key has come and gone.
+    // Unlike a test for absence, this also fails if the key has since been created and deleted again.
     let is_unchanged =
         Compare { result: Relation::Less, ..Compare::new(key.clone(), Target::Changed(seen + 1)) };
     let then = vec![Op::Put { key, value, lifetime }];

@@ -1,5 +1,5 @@
-//! Finds keys by a part of their names, for the web page. No index helps with that, so a request looks at a limited
-//! number of names, and says where it has stopped.
+//! Finds keys by a substring of their names, for the web page. There is no index for that, so each request scans a
+//! limited number of names, and returns a cursor.
 
 use axum::http::header::CONTENT_TYPE;
 use axum::response::{IntoResponse, Response};
@@ -20,8 +20,8 @@ const MAX_MATCHES: usize = 100;
 const PAGE_KEYS: u32 = 8192;
 
 impl Call {
-    /// Answers `GET /page/find` with the keys whose names contain `text` behind `prefix`, whatever the case of ASCII
-    /// letters. It leaves out those that begin with `except`, which the page lists anyway.
+    /// Answers `GET /page/find` with the keys whose names contain `text` after `prefix`, ignoring ASCII case. Omits
+    /// keys that begin with `except`, which the page lists anyway.
     pub(super) async fn find(self) -> Result<Response, Error> {
         self.parameters.allow(&["prefix", "text", "except", "after"])?;
         let text = self.parameters.bytes("text").filter(|text| !text.is_empty());
@@ -48,7 +48,7 @@ impl Call {
             let records = match pages.next().await {
                 Ok(Some(records)) => records,
                 Ok(None) => break None,
-                // A busy store has lost the revision of the first page. The next request reads a newer one.
+                // The first page's revision has been compacted. The next request continues at a newer revision.
                 Err(RequestError::Compacted { .. }) if last.is_some() => break last,
                 Err(error) => return Err(error.into()),
             };

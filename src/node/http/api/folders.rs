@@ -37,7 +37,7 @@ impl Call {
             after: self.parameters.bytes("after"),
             limit: PAGE_ENTRIES,
             keys_only: !has_values,
-            // One more tells whether the value goes on.
+            // One extra byte shows whether the value was truncated.
             value_bytes: if has_values { SHOWN_BYTES as u32 + 1 } else { 0 },
             joins_queues: true,
         };
@@ -76,8 +76,8 @@ impl Call {
             return Ok((Vec::new(), false));
         }
         let level = Level { prefix: [b"{", &prefix[..]].concat().into(), ..folder.clone() };
-        // The right to a prefix includes the queue of each of its locks, but not the range in which they are. So the
-        // node finds the queues, and the user reads them.
+        // Permission for a prefix covers the queue of each lock under it, but not the `{prefix` range that contains the
+        // queues. So the node lists the queues with its own rights, and then reads each with the user's rights.
         let node = self.state.api.client_of(&self.state.shared, Principal::Node.into()).await?;
         let reader = if self.may_read(&level.prefix) { &self.client } else { &node };
         let (entries, next) = level.read(reader).await?;
@@ -88,13 +88,13 @@ impl Call {
         Ok((locks, may_be_more))
     }
 
-    /// Whether the user may read all keys with a prefix. A read that only tries would be logged as a refusal.
+    /// Whether the user may read all keys with a prefix. Simply trying the read would log a refusal.
     fn may_read(&self, prefix: &Bytes) -> bool {
         let read = Op::Range(Range::prefix(prefix.clone()));
         self.state.shared.router.rights().decide(&self.principal, Need::Op(&read)).is_ok()
     }
 
-    /// Describes the lock that has this queue, and this key in it. Returns `None` if the lock has become free.
+    /// Describes the lock with this queue; `key` is any key in the queue. Returns `None` if the lock has become free.
     async fn lock_of(&self, queue: &Bytes, key: &[u8], level: &Level) -> Result<Option<Value>, ClerkError> {
         let limit = Limited::parse(key).map(|entry| entry.limit);
         let all = Range::prefix(queue.clone());
@@ -117,7 +117,7 @@ impl Call {
         Ok((held + waiting > 0).then_some(lock))
     }
 
-    /// Returns the oldest keys of a part of a queue, and the number of all.
+    /// Returns the oldest keys in a range of a queue, and the total number of keys in the range.
     async fn oldest(
         &self,
         range: Range,
@@ -142,7 +142,7 @@ fn name_of(queue: &[u8], sharding: Sharding) -> &[u8] {
     inner.filter(|inner| queue_of_lock(inner, sharding) == queue).unwrap_or(name)
 }
 
-/// Returns the JSON of a record with the start of its value, which does not end within a character.
+/// Returns the JSON of a record, with its value truncated at a character boundary.
 fn json_of_start(record: &Record) -> Value {
     let mut start = record.value.slice(..record.value.len().min(SHOWN_BYTES));
     let is_cut = start.len() < record.value.len();

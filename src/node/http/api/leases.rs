@@ -1,4 +1,4 @@
-//! Leases and locks. A node keeps nothing between their requests, so each may go to another node.
+//! The routes for leases and locks. A node keeps no state between requests, so each request may go to a different node.
 
 use std::time::Duration;
 
@@ -34,7 +34,7 @@ impl Call {
         let began = Instant::now();
         self.admit_change(&["name", "ttl", "wait"])?;
         let name = self.parameters.text("name").unwrap_or_default();
-        // The fence contains the name, and libraries do not agree on other characters in a header.
+        // The fence contains the name and is sent in a header, where HTTP libraries agree only on printable ASCII.
         if !name.bytes().all(|byte| byte.is_ascii_graphic() || byte == b' ') || name.starts_with(' ') {
             return Err(Error::usage("over HTTP, the name of a lock must be printable ASCII"));
         }
@@ -97,20 +97,22 @@ impl Call {
     pub(super) async fn renew(self, body: Body) -> Result<Response, Error> {
         let fields = unneeded_fields(body).await;
         let id = self.lease_to_change().await?;
-        // The gate gets one request for the renewals of all hosts.
+        // Count the renewal here, because the gate sees only one combined request for the renewals of all hosts.
         self.account.count(Requests { writes: 1, ..Requests::default() });
-        // The lease does not say which keys to look at, and the user may not read all.
+        // Look for a deleted lock with the node's rights: the lease does not name its keys, and the user may not be
+        // allowed to read all keys.
         let node = self.state.api.client_of(&self.state.shared, Principal::Node.into()).await?;
         let node = node.with_deadline(CHECK_TIMEOUT);
-        // It needs no `Idempotency-Key`, and a stored reply would tell a holder that its lease lasts when it does not.
+        // A renewal needs no `Idempotency-Key`, and a stored reply could tell a holder that an expired lease is alive.
         let (renewed, was_deleted) = join(self.client.renew_lease(id), Ticket::was_deleted(&node, id)).await;
         let lease = renewed?;
-        // An overloaded node refuses reads before renewals, and that must not cost a lock. The next renewal asks again.
+        // Ignore a failed check: an overloaded node refuses reads before renewals, and that must not cost the client
+        // its lock. The next renewal checks again.
         if was_deleted == Ok(true) {
             let text = "the lock of this lease was deleted, and another client may hold it; stop its work";
             return Err(Error::refused(StatusCode::CONFLICT, text));
         }
-        // Only the renewal tells the time to live. A client that counts on a longer one would renew too late.
+        // The time to live is known only after the renewal. A client that expects a longer one would renew too late.
         self.check_fields(&fields, lease.ttl)?;
         Ok(Json(json_of(lease)).into_response())
     }

@@ -1,4 +1,4 @@
-//! Limits the requests that keep their connection for long: watches, and waits for locks.
+//! Limits long-lived requests: watches, and waits for locks.
 
 use std::sync::Arc;
 
@@ -14,7 +14,8 @@ use crate::node::http::connection::Room;
 
 const MAX_REQUESTS: usize = 2048;
 
-/// Further requests of clients that hold little. Both pools together leave half of the port's reserved connections.
+/// Extra slots for clients with few watches and open calls. The reserves of both pools together leave half of the
+/// port's reserved connections free.
 const RESERVE: usize = 64;
 
 pub(super) struct Pool {
@@ -23,7 +24,7 @@ pub(super) struct Pool {
     reserve: Arc<Semaphore>,
 }
 
-/// The place of a request in a pool, until it is dropped.
+/// A request's slot in a pool, which is released on drop.
 pub(super) struct Slot {
     _permit: OwnedSemaphorePermit,
     _hold: Hold,

@@ -1,8 +1,8 @@
 //! Deletes a folder for the web page, except for the queues of its locks.
 //!
-//! A deletion of the whole prefix would free locks whose holders are still at work. So the keys are read in pages, and
-//! each page is deleted by a transaction. A range in it must have no key with a lease, which spares a lock that was
-//! taken after the read.
+//! Deleting the whole prefix would release locks whose holders are still working. So the keys are read in pages, and
+//! each page is deleted by a transaction. The transaction requires that its ranges contain no key with a lease, which
+//! protects a lock that was acquired after the read.
 
 use axum::Json;
 use axum::response::{IntoResponse, Response};
@@ -81,7 +81,8 @@ impl Call {
             if !txn.then.is_empty() {
                 let (succeeded, results) = self.client.txn(txn).await?;
                 if !succeeded {
-                    // A single key has no condition, so this ends however busy the locks are.
+                    // Retry with a smaller page. A single key is deleted unconditionally, so this terminates however
+                    // busy the locks are.
                     max_keys = (max_keys / 8).max(1);
                     continue;
                 }
@@ -93,7 +94,8 @@ impl Call {
     }
 }
 
-/// Returns a transaction within these limits that deletes the first of these keys, and the last key that it deals with.
+/// Returns a transaction that deletes as many leading `records` as the limits allow, skipping locks. Also returns the
+/// last record that it covers.
 fn plan(records: &[Record], max_ops: u64, max_bytes: u64) -> (Txn, Option<&Record>) {
     let mut txn = Txn::default();
     let mut covered = None;

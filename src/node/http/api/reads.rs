@@ -19,7 +19,7 @@ const MAX_LIMIT: usize = 1000;
 
 impl Call {
     pub(super) async fn get(self) -> Result<Response, Error> {
-        // A value is always raw, but Consul's users ask for that.
+        // Values are always returned raw, but users of Consul habitually pass `raw`.
         self.parameters.allow(&["key", "raw"])?;
         let key = self.parameters.key()?;
         let record = self.client.get(key.clone()).await?.ok_or(ClerkError::NotFound { key })?;
@@ -43,7 +43,7 @@ impl Call {
         if is_known {
             return Ok((StatusCode::NOT_MODIFIED, headers, ()).into_response());
         }
-        // Without a character set, libraries guess one. A type of text would let a browser show the value as a page.
+        // Without a charset, libraries guess one. A `text/*` type would let a browser render the value as a page.
         let is_text = !record.value.is_ascii() && str::from_utf8(&record.value).is_ok();
         let media_type = is_text.then_some([(CONTENT_TYPE, "application/octet-stream; charset=utf-8")]);
         Ok((headers, media_type, self.counted(record.value)?).into_response())
@@ -81,7 +81,7 @@ impl Call {
         Ok(([(CONTENT_TYPE, JSON)], self.counted(page.to_string().into())?).into_response())
     }
 
-    /// Reads a page of a list. A refusal says what the user may read.
+    /// Reads a page of a listing. A permission error names the keys that the user may read.
     pub(super) async fn read_level(&self, level: &Level) -> Result<(Vec<Entry>, Option<Bytes>), ClerkError> {
         level.read(&self.client).await.map_err(|error| match error {
             ClerkError::PermissionDenied(text) => {

@@ -116,8 +116,8 @@ impl OwnFiles {
         self.0.replace(name, text).map_err(io_error("write", &self.0.path().join(name)))
     }
 
-    /// Writes a file whose existence ends the use of the directory. A full disk may have neither a block nor an inode
-    /// for it. The empty lock file then takes its name, because a directory that no node opens needs no lock.
+    /// Writes a marker file that keeps nodes from using the directory. A full disk may have no block or inode for the
+    /// marker. In that case the empty lock file is renamed to it, because a directory that no node opens needs no lock.
     pub(super) fn mark(&self, name: &str, text: &str) -> Result<(), Failure> {
         self.write(name, text).or_else(|failure| {
             let _ = self.0.remove_if_present(&temporary_name(name));

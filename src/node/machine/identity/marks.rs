@@ -11,7 +11,7 @@ use crate::storage::OpenDir;
 
 pub(super) const MARKS_FILE: &str = "returned";
 
-/// Linux draws this ID at each boot. Without it, only durable marks are valid.
+/// The file with the random ID that Linux generates at each boot. Without this ID, only durable marks are valid.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 
 #[derive(Serialize, Deserialize)]
@@ -43,13 +43,13 @@ pub(in crate::node::machine) fn take_marks(dir: &OpenDir) -> io::Result<BTreeMap
 /// Replaces all marks. With `Durable`, the change is synced.
 ///
 /// # Errors
-/// If the old marks may still be there. Marks that cannot be written, as on a full disk, are only missing.
+/// If the old marks may still exist. A failure to write the new marks, as on a full disk, is not an error.
 pub(in crate::node::machine) fn write_marks(
     dir: &OpenDir,
     marks: &Marks,
     change: Durability,
 ) -> io::Result<()> {
-    // This comes before anything else that could hang.
+    // Remove the old marks first, before any step that could hang.
     dir.remove_if_present(MARKS_FILE)?;
     let entry = |(&shard, &(mark, durability)): (&ShardId, &(Mark, Durability))| {
         let boot = if durability == Durability::Durable { None } else { Some(boot_id()?) };
