@@ -1,8 +1,8 @@
-//! A run in which followers write an archive, while they, its store and the cluster fail.
+//! The `archive` scenario: followers write an archive while faults hit them, the archive's bucket and the cluster.
 //!
-//! `clients` change the cluster, and record their calls. `followers` has the processes with their faults, and `bucket`
-//! their store. `reads` rebuilds states at drawn times and revisions, and `states` compares each with what was
-//! committed. `sequel` replaces the data of the cluster at the end.
+//! A *follower* is a process that runs `quorate backup --follow`. A *line* is the part of an archive that belongs to
+//! one cluster, and a *base* is a full backup in a line. The run rebuilds states at random times and revisions, and
+//! compares each state with what the cluster committed. Begin reading at `Run::execute`.
 
 mod bucket;
 mod clients;
@@ -58,10 +58,10 @@ const WRONG_CLOCKS: &str = "times were not compared, because the clocks of the n
 const SECOND: Duration = Duration::from_secs(1);
 const HOUR_MS: u64 = 3_600_000;
 
-/// The error of a clock that is synchronized.
+/// The maximum error of a synchronized clock.
 const SKEW_MS: i64 = 50;
 
-/// The history of a cluster that forgets nothing by itself.
+/// A history limit, in bytes, so large that the cluster never drops changes by itself.
 const LONG_HISTORY: u64 = 64 << 20;
 
 /// How the wall clocks of the nodes behave.
@@ -79,7 +79,7 @@ struct Run {
     bucket: Bucket,
     settings: Settings,
     clocks: Clocks,
-    /// Whether nothing fails, so that the archive has no excuse for a gap or a delay.
+    /// Whether the run has no faults. The archive must then have no gap and no delay.
     is_calm: bool,
     /// The true time at the start of the run, in milliseconds since 1970.
     date_ms: u64,
@@ -119,7 +119,7 @@ pub(super) async fn run(plan: &RunPlan, mut random: Rng) -> Outcome {
         settings,
         clocks: [Clocks::Exact, Clocks::Skewed, Clocks::Jumping][random.usize(..3 - usize::from(is_calm))],
         is_calm,
-        // Files are merged when their minute or their hour has ended.
+        // Start just before the end of a minute or an hour, because that is when files are merged.
         date_ms: random.u64(500_000..570_000) * HOUR_MS + random.u64(..2) * 60_000 - random.u64(2000..15_000),
         began: Instant::now(),
         calls: RefCell::default(),
@@ -207,7 +207,7 @@ impl Run {
         self.date_ms + (at - self.began).as_millis() as u64
     }
 
-    /// Returns the nodes, and the machines on which others may join.
+    /// Returns the IDs of the nodes and of the spare machines, on which new nodes may join.
     fn machines(&self) -> impl Iterator<Item = NodeId> + use<> {
         (1..=(self.cluster.nodes().len() + self.cluster.spares()) as u64).map(NodeId)
     }

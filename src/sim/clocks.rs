@@ -1,6 +1,7 @@
-//! The wall clocks of the hosts on which clients run. Those of the nodes are part of their machines.
+//! The wall clocks of the hosts on which clients run. A node's wall clock is part of its `Machine`.
 //!
-//! A wall clock dates things, such as the commands of a replicated machine. Timers and leases do not use it.
+//! Wall clocks provide timestamps, such as for the commands of a replicated state machine. Timers and leases do not use
+//! them.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -17,22 +18,23 @@ use crate::client::SimulatedClock;
 /// The Unix times at which a run may begin: the years from 2026 to 2035.
 const DATES_MS: Range<i64> = 1_767_225_600_000..2_082_758_400_000;
 
-/// The error of a clock that is synchronized.
+/// The possible errors of a synchronized clock.
 const SKEW_MS: RangeInclusive<i64> = -50..=50;
 
-/// The size of a step: within the second that a machine's time may lead, about a lease, or far beyond.
+/// The sizes of a clock step: within the second by which a replicated state machine's time may be ahead, about the
+/// length of a lease, or far longer.
 const STEPS_MS: [RangeInclusive<i64>; 3] = [100..=1000, 1000..=15_000, 15_000..=60_000];
 
-/// Keeps these numbers apart from those that a cluster draws from the same seed.
+/// Makes this module's random numbers independent of the cluster's, which come from the same seed.
 const SALT: u64 = 0x636c_6f63_6b73;
 
-/// The clocks begin at 0 and agree, until [`Cluster::set_date`].
+/// The wall clocks of all client hosts. They start at 0 and agree, unless [`Cluster::set_date`] is called.
 pub(super) struct Clocks {
     epoch: Instant,
     /// The true Unix time at the epoch.
     date_ms: Cell<i64>,
     skews: RefCell<Option<fastrand::Rng>>,
-    /// What each clock has shown at the epoch without a fault, and what it would have shown with its present error.
+    /// For each host, its clock's reading at the epoch: first without faults, and then including the current error.
     hosts: RefCell<BTreeMap<String, (i64, Arc<AtomicI64>)>>,
 }
 
@@ -51,7 +53,7 @@ impl Clocks {
         SimulatedClock { epoch: self.epoch, at_epoch_ms: self.host(host).1 }
     }
 
-    /// Makes the clock of a host wrong by this much, in addition to its skew.
+    /// Offsets the clock of a host by `error_ms`, in addition to its skew.
     pub fn set_error(&self, host: &str, error_ms: i64) {
         let (synchronized_ms, at_epoch_ms) = self.host(host);
         at_epoch_ms.store(synchronized_ms.saturating_add(error_ms), Ordering::Relaxed);
@@ -65,7 +67,7 @@ impl Clocks {
         self.hosts.borrow_mut().entry(host.to_owned()).or_insert_with(new).clone()
     }
 
-    /// Returns what another clock shows at the epoch.
+    /// Draws the reading of a new synchronized clock at the epoch.
     fn draw_synchronized(&self) -> i64 {
         self.date_ms.get() + self.skews.borrow_mut().as_mut().map_or(0, |random| random.i64(SKEW_MS))
     }
@@ -86,7 +88,7 @@ impl Cluster {
     }
 }
 
-/// Returns the error of a clock that a fault has stepped.
+/// Draws the size and direction of a clock step, in milliseconds.
 pub(super) fn draw_error(random: &mut fastrand::Rng) -> i64 {
     let sizes = STEPS_MS[random.usize(..STEPS_MS.len())].clone();
     random.i64(sizes) * if random.bool() { 1 } else { -1 }

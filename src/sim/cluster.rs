@@ -92,11 +92,11 @@ struct Server {
     /// Whether its node is or was a member of the cluster.
     is_node: Cell<bool>,
     process: RefCell<Option<Process>>,
-    /// What an operator has installed for all later starts; `None`: what the common configuration says.
+    /// The installation that all later starts use. With `None`, they use the cluster's common configuration.
     installation: Cell<Option<Installation>>,
 }
 
-/// The release of a node, and its hold of the feature level.
+/// What is installed on a node: the highest feature level that its release supports, and its `upgrade.hold_level`.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Installation {
     pub(super) supported: Level,
@@ -323,7 +323,7 @@ impl Cluster {
         self.shared.random.borrow_mut().u64(..)
     }
 
-    /// Takes effect at the next start of the node.
+    /// Changes the installation of a node, with effect from its next start.
     pub(super) fn install(&self, node: NodeId, installation: Installation) {
         self.server(node).installation.set(Some(installation));
     }

@@ -1,20 +1,21 @@
 //! Counts the runs that reach each check of a scenario, and those that each exemption excuses.
 //!
-//! A check that no run reaches, or whose exemption excuses every run, passes without having tried anything.
+//! A check passes vacuously if no run reaches it, or if an exemption excuses every run.
 
 use std::collections::BTreeMap;
 use std::fmt;
 
-/// A check must have been reached after this many runs. Scenarios draw each of their checks in several of 100.
+/// The number of runs after which every check must have been reached. Scenarios reach each check in several percent of
+/// their runs.
 const LONG_RUN: u64 = 200;
 
 /// The number of runs for each check and each exemption, by name.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Coverage {
-    /// The runs that have compared something with the rule.
+    /// For each check, the number of runs that evaluated it.
     pub reached: BTreeMap<&'static str, u64>,
-    /// The runs that have skipped a check, or accepted what it forbids.
+    /// For each exemption, the number of runs that used it to skip a check, or to accept what the check forbids.
     pub excused: BTreeMap<&'static str, u64>,
     runs: u64,
 }

@@ -178,7 +178,7 @@ impl Damage {
         }
         let copied = self.any_node();
         let first_volume = cluster.machine(copied).copy_volume();
-        // The first volume lacks it.
+        // `first_volume` was copied earlier, so it has no record of these backups.
         let backup_ms = self.note_backup().await?;
 
         let nemesis = Nemesis::new(cluster, self.kinds.clone());

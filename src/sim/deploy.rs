@@ -99,7 +99,7 @@ async fn check_recovery(remote: &Remote<Query>) -> Result<(), Broken> {
     remote.ask(Query(0)).await.map_err(|error| ("an actor recovers from overload", error.to_string()))
 }
 
-/// Offers more than any of the providers can answer, which is 5 to 50 asks a second.
+/// Checks load shedding, by sending more asks than any provider can answer (5 to 50 a second).
 async fn check_shedding(remote: &Remote<Query>, has_deadline: bool) -> Result<(), Broken> {
     const RULE: &str = "overload is shed";
     const PER_SECOND: u32 = 60;

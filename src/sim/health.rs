@@ -40,7 +40,8 @@ const FAULTY_TIME: Duration = Duration::from_secs(30);
 /// The time limit of a write and of a probe.
 const PATIENCE: Duration = Duration::from_secs(4);
 
-/// The changes that watches must get in each check, which use up the rest of a full disk, and the time for each.
+/// The number of changes that watches must receive in each check, and the time limit for each change. These changes
+/// also use up the space that a full disk has left.
 const WATCHED_CHANGES: usize = 40;
 const WATCH_DELAY: Duration = Duration::from_secs(4);
 

@@ -1,6 +1,7 @@
 //! The timeline that the author of a test sees: faults, panics and log lines, in order and in virtual time.
 //!
-//! Each topic keeps its last lines. So the memory is bounded, and a flood of log lines does not displace the faults.
+//! Each topic keeps only its most recent lines. This bounds the memory, and a flood of log lines cannot displace the
+//! faults.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -28,7 +29,7 @@ thread_local! {
 /// What a line is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Topic {
-    /// Also the end of a fault, and the exit of a process.
+    /// A fault, the end of a fault, or the exit of a process.
     Fault,
     Panic,
     /// A log line at the level `WARN` or `ERROR`.
@@ -62,12 +63,12 @@ pub(super) struct Journal(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    /// The start of the run, while lines are recorded.
+    /// The start of the run, or `None` while recording is off.
     start: Option<Instant>,
     /// The number of lines so far.
     count: u64,
     topics: BTreeMap<Topic, Lines>,
-    /// What is printed even if the test passes, by a key that is the same for each occurrence.
+    /// The warnings, which are printed even if the test passes. All occurrences of a warning have the same key.
     warnings: BTreeMap<String, String>,
     ends_at_actor_panic: bool,
     /// The panic that has ended the timeline.
@@ -76,12 +77,12 @@ struct State {
 
 #[derive(Default)]
 struct Lines {
-    /// Each with its number in the whole timeline.
+    /// The most recent lines, each with its sequence number in the whole timeline and its time.
     last: VecDeque<(u64, Duration, String)>,
     omitted: u64,
 }
 
-/// Makes a journal that of this thread, until it is dropped.
+/// A guard that keeps a journal installed as this thread's current journal.
 pub(super) struct Entered(());
 
 impl Drop for Entered {
@@ -91,7 +92,8 @@ impl Drop for Entered {
 }
 
 impl Journal {
-    /// `ends_at_actor_panic`: the first panic of an actor is the failure, so later lines must not displace its causes.
+    /// With `ends_at_actor_panic`, the first panic of an actor fails the run. Recording then stops, so that later lines
+    /// do not displace the causes of the panic.
     pub fn new(ends_at_actor_panic: bool) -> Journal {
         Journal(Arc::new(Mutex::new(State { ends_at_actor_panic, ..State::default() })))
     }
@@ -138,7 +140,7 @@ impl Journal {
 }
 
 impl State {
-    /// Returns the time of the line, unless none are recorded.
+    /// Appends a line, and returns its time. Returns `None` while recording is off.
     fn push(&mut self, topic: Topic, text: String) -> Option<Duration> {
         let at = self.start?.elapsed();
         self.count += 1;
@@ -166,7 +168,7 @@ fn current() -> Option<Journal> {
 /// Adds a line to the journal of this thread, if it has one.
 pub(super) fn record(topic: Topic, text: impl fmt::Display) {
     if let Some(journal) = current() {
-        // This runs code of the user, which may log or panic, so the journal is not locked yet.
+        // Formatting runs user code, which may log or panic, so it must happen before the journal is locked.
         let text = one_line(text);
         journal.0.lock().push(topic, text);
     }

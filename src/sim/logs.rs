@@ -1,5 +1,5 @@
-//! Copies the `tracing` events of a simulated test into its journal. The user's own subscriber still gets all that it
-//! asks for.
+//! Copies the `tracing` events of a simulated test into its journal. The user's own subscriber still receives every
+//! event that it enables.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +16,7 @@ use tracing_core::span::Current;
 use super::journal::{self, Topic};
 use super::origin::{self, Origin};
 
-/// The least important events that are copied, from the user's crates and from [`LIBRARIES`].
+/// The most verbose levels that are copied, from the user's crates and from [`LIBRARIES`].
 const USER_LEVEL: Level = Level::DEBUG;
 const LIBRARY_LEVEL: Level = Level::WARN;
 
@@ -25,8 +25,9 @@ const LIBRARIES: [&str; 2] = ["quorate", "actix_supervision"];
 /// The target of the hook that `actix_supervision::install_panic_hook` installs.
 const PANIC_HOOK: &str = "actix_supervision::current";
 
-/// tracing caches for all threads whether a place in the code is enabled. While only one subscriber exists, it asks
-/// just that of the first thread to get there, which may have none. With this second one, it asks all.
+/// A second subscriber, which only has to exist. `tracing` caches for all threads whether a callsite is enabled. While
+/// there is only one subscriber, `tracing` asks just the subscriber of the first thread to reach the callsite, and that
+/// thread may have none. Once there are two, it asks them all.
 static SECOND: LazyLock<Dispatch> = LazyLock::new(|| Dispatch::new(Tee::default()));
 
 /// Copies the events of this thread, until the guard is dropped.
@@ -44,7 +45,7 @@ fn installed() -> Option<Dispatch> {
 #[derive(Default)]
 struct Tee {
     users: OnceLock<Dispatch>,
-    /// Whether a subscriber was created since the last look for a global one.
+    /// Whether a subscriber was created since the last check for a global subscriber.
     may_be_installed: AtomicBool,
 }
 
@@ -61,7 +62,7 @@ impl Tee {
         self.users.get()
     }
 
-    /// Runs a function with the subscriber that has created the spans.
+    /// Calls a function with the user's subscriber, if there is one. That subscriber owns all spans.
     fn with_owner(&self, call: impl FnOnce(&Dispatch)) {
         if let Some(users) = self.users.get() {
             call(users);
@@ -79,19 +80,20 @@ fn is_copied(metadata: &Metadata<'_>) -> bool {
 }
 
 impl Subscriber for Tee {
-    /// tracing combines this with the interest of the user's subscriber, which it asks itself.
+    /// `tracing` asks the user's subscriber separately, and combines the two answers.
     fn register_callsite(&self, metadata: &'static Metadata<'static>) -> Interest {
         if is_of_interest(metadata) { Interest::sometimes() } else { Interest::never() }
     }
 
-    /// tracing asks this whenever a subscriber is created.
+    /// `tracing` calls this whenever a subscriber is created, which may be a new global subscriber.
     fn max_level_hint(&self) -> Option<LevelFilter> {
         self.may_be_installed.store(true, Ordering::Relaxed);
         Some(LevelFilter::from_level(USER_LEVEL))
     }
 
     fn enabled(&self, metadata: &Metadata<'_>) -> bool {
-        // If that hook could log a panic, it would keep it from the hook of the simulation.
+        // Report logging as disabled to that panic hook. Otherwise it would log the panic, and not pass it on to the
+        // simulation's hook.
         if metadata.target() == PANIC_HOOK && !metadata.is_event() {
             return false;
         }
@@ -105,7 +107,8 @@ impl Subscriber for Tee {
             let topic = if *metadata.level() <= Level::WARN { Topic::Problem } else { Topic::Log };
             journal::record(topic, Text(event));
         }
-        // A filter with state must be asked once for each event, and `enabled` has asked for those that are not copied.
+        // A stateful filter must be asked exactly once for each event. `enabled` has already asked it about the events
+        // that are not copied.
         if let Some(users) = self.users().filter(|users| !is_copied || users.enabled(metadata)) {
             users.event(event);
         }
@@ -153,7 +156,7 @@ impl fmt::Display for Text<'_> {
         self.0.record(&mut |field: &Field, value: &dyn fmt::Debug| {
             result = result.and_then(|()| match field.name() {
                 "message" => write!(f, " {value:?}"),
-                // These say where a line of the `log` crate comes from.
+                // These fields only give the source location of a record from the `log` crate.
                 name if name.starts_with("log.") => Ok(()),
                 name => write!(f, " {name}={value:?}"),
             });

@@ -37,7 +37,7 @@ use crate::storage::{Disk, DiskFaults, Fatal, Load, LogOptions, SimDisk, Stepped
 const MAX_JOB_DELAY: Duration = Duration::from_millis(4);
 
 thread_local! {
-    /// Whether the running code would be on a thread that may block.
+    /// Whether the running code would be on a background thread in production, where it may block.
     static IS_BACKGROUND: Cell<bool> = const { Cell::new(false) };
 }
 

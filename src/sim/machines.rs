@@ -57,7 +57,7 @@ struct World {
     second_in_four: u8,
     marked: RefCell<BTreeSet<u64>>,
     processes: [Process; PROCESSES],
-    /// The copy of each process, while it has opened the machine.
+    /// Each process's copy of the replicated state machine, while the process has it open.
     copies: [RefCell<Option<AnyCopy>>; PROCESSES],
     is_stopped: Cell<bool>,
 }

@@ -1,8 +1,9 @@
-//! A run in which `alice` deletes and overwrites keys, `bob` keeps writing and deleting some of them, and `carol`
-//! undoes what `alice` has done. Her command is killed now and then, and the wall clocks of the nodes jump.
+//! The `mistakes` scenario: `alice` deletes and overwrites keys, `bob` keeps writing and deleting some of the same
+//! keys, and `carol` undoes the changes of `alice`. The undo is sometimes killed, and the wall clocks of the nodes
+//! jump.
 //!
-//! The hash of a store covers its labels, so the monitor compares those of all replicas after each entry. At the end,
-//! the whole history is compared with the committed log.
+//! A *label* is the time and author of a change. The hash of a store includes its labels, so the monitor compares the
+//! labels of all replicas after each entry. At the end, the whole history is compared with the committed log.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -100,7 +101,7 @@ impl Run {
             self.set_clocks(random.fork()),
         );
         recover(&self.cluster, nemesis, RECOVERY).await?;
-        // A write that its client has given up may still be on its way.
+        // A write may still be in flight after its client has timed out.
         sleep(Duration::from_secs(5)).await;
         let carol = self.cluster.client_with_deadline("carol", RECOVERY).await;
         undo(&carol).await.map_err(|error| (PROGRESS, format!("an undo fails without faults: {error}")))?;
@@ -117,7 +118,7 @@ impl Run {
         counts.acknowledged += u64::from(has_succeeded);
     }
 
-    /// Each value names its author and its command.
+    /// Writes and deletes random keys. Each value contains the name of its author and the number of its command.
     async fn write(&self, name: &str, longest_pause_ms: u64, mut random: fastrand::Rng) {
         let client = self.client(name).await;
         let mut number = 0;
@@ -222,7 +223,7 @@ impl Run {
 
     /// Checks all changes of a key, the oldest first.
     fn check_key(&self, entries: &[AuditEntry]) -> Result<(), Broken> {
-        // The first of the changes by alice that directly precede the next one.
+        // The first change in the current unbroken sequence of changes by `alice`.
         let mut mistake: Option<&AuditEntry> = None;
         for entry in entries {
             let wanted = mistake.map(|first| value_of(first.event.previous.as_ref()));

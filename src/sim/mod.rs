@@ -10,41 +10,15 @@
 // The simulation runs the production code: state machines, actors, supervision, connections, log and snapshots. Only
 // its `Environment` is simulated: time, randomness, network, disks and background threads.
 //
-// The files, in reading order:
+// Begin reading at `simulate`, which runs a future in virtual time, and at `cluster`, which has everything that a test
+// can do to the nodes. `watch` is the monitor: it hashes every event, and checks the rules in `invariants`.
 //
-// * `simulate`: runs a scenario in virtual time.
-// * `process`: the tasks of a process, which can be frozen or killed. `machine`: what survives a crash. `disk`:
-//   disk latency.
-// * `cluster`: `Cluster`, with everything that a test can do to it.
-// * `watch`: hashes and checks everything that happens. `shard_view`: the observed state of all replicas.
-//   `invariants`: the rules. `trace`: the hash and the lines of the timeline. `coverage`: counts the runs that
-//   reach each check.
-// * `faults`: the kinds of faults. `nemesis`: injects them. `workload`: the clients. `panics`: collects
-//   unexpected panics.
-// * `watchers`, `past`: clients that watch keys and read the past. `etcd`: clients of etcd's API. `oracle`: what they
-//   must see. `transactors`: clients of transactions over several shards. `ledger`: the rules of these.
-//   `watch_delay`: watches that must get each change in time. `port_readers`: reads that must not go back in time.
-// * `run`: a complete run from a `RunPlan`. `liveness`: checks that clients are served in time. `timeline`: the
-//   events of a run as text or HTML.
-// * `rights`: a run in which users, roles and logins change. `members`: one in which an operator changes the
-//   members. `limits`: one in which memory and disk shrink. `machines`: one in which processes call the replicated
-//   machine of `chain`. `scenario`: selects the kind of run.
-// * `shards`: a run in which a link stays cut, or a replica group stays dead. `reshard`: one in which a cluster is
-//   copied to another number of shards. `health`: one in which probes and the status are compared with what works.
-// * `restores`: a run in which a cluster of any size is restored, copied, and reopened.
-// * `returns`: a run in which nodes return from snapshots of their machines, or behind shared and wrong names.
-// * `rollbacks`: a run in which the snapshots are older than the steps of an operator. `mixed`: one in which the
-//   faults of several scenarios meet.
-// * `slowness`: a run in which one node is slow or half connected, or all are slow. `zones`: one in which zones fail.
-// * `mistakes`: a run in which changes are undone while others write. `neighbours`: one in which a client uses up
-//   the limits that it shares with others. `upgrades`: one in which nodes change their release while the feature
-//   level is held. `archive`: one in which followers save every change, and drawn times are restored.
-// * `remote`: a run in which processes with the program of `messaging` call remote actors, also those of
-//   `handlers`. It ends with a `deploy`.
-// * `TestCluster`: a cluster for the tests of a program, also in real time. `Simulation`: runs such a test for
-//   many seeds. `Process`: a program with its faults, there and in `machines` and `remote`. `stop`: its clean stop.
-// * `journal`: the timeline that users see, with the lines of `logs`. `origin`: whose code is running. `clocks`: the
-//   wall clock of each host.
+// Two kinds of tests build on these:
+//
+// * Quorate's own scenarios. `run` is the basic one: `nemesis` injects faults while the clients of `workload` make
+//   calls, and `oracle` models what the clients must see. `scenario` lists all scenarios, and leads to their modules.
+// * The tests of users. `simulation` runs a test for each seed, `program` runs the user's processes, and `journal`
+//   records the timeline that a failure prints.
 //
 // Invariants:
 // 1. The same seed gives the same run, with the same hash, in any process.
@@ -174,8 +148,8 @@ fn paused_builder() -> Builder {
     builder
 }
 
-/// Seeds the generator behind `fastrand`'s functions on this thread, until it is dropped. So no code needs to be handed
-/// a generator to follow the seed.
+/// Seeds this thread's global `fastrand` generator, until the guard is dropped. Code then follows the seed without
+/// being passed a generator.
 struct SeededThread {
     previous: u64,
 }
@@ -183,7 +157,7 @@ struct SeededThread {
 impl SeededThread {
     fn new(seed: u64) -> SeededThread {
         let previous = fastrand::get_seed();
-        // A cluster draws from the seed itself, and must get other numbers.
+        // The cluster uses the seed directly, so derive a different seed here.
         fastrand::seed(fastrand::Rng::with_seed(!seed).u64(..));
         SeededThread { previous }
     }

@@ -1,5 +1,6 @@
-//! A run in which the host `hog` uses up a limit of a shard while nodes fail: its leases, its space, or its remembered
-//! requests. Afterwards, a host that holds little must get what the reserve is for, and the hog must not.
+//! The `neighbours` scenario: while nodes fail, the host `hog` exhausts one of a shard's limits: leases, space, or
+//! remembered requests. Each limit has a reserve for clients that hold little. Afterwards, such a client must be able
+//! to use the reserve, and the hog must not.
 //!
 //! The oracle applies the rules of the reserves to each entry, and compares what each client holds.
 
@@ -135,7 +136,7 @@ impl Run {
         format!("name-{}", self.requests.replace(self.requests.get() + 1))
     }
 
-    /// Takes a little more of the limit.
+    /// Consumes a little more of the limited resource.
     async fn take(&self, client: &Client, bytes: usize) -> Result<(), ClerkError> {
         let outcome = match self.greed {
             Greed::Leases => client.grant_lease(HOUR).await.map(drop),
@@ -166,7 +167,7 @@ impl Run {
         if self.greed == Greed::Names {
             return self.take(client, 0).await;
         }
-        // The name is longer than the room that the smallest key of the hog leaves.
+        // The lock's name is too long to fit into the space that the hog's smallest key leaves free.
         client.lock(format!("{}-{}", "lock".repeat(64), self.next_name())).acquire().await?.release().await
     }
 }

@@ -19,7 +19,8 @@ use crate::logic::verify::store::StoreModel;
 
 const HOLDINGS: &str = "each lease, session and remembered request counts for the client that has opened it";
 
-/// Adding up all leases takes long, and a difference persists.
+/// The number of entries between two checks of `HOLDINGS`. Summing all leases is slow, and a mismatch persists until
+/// the next check.
 const HOLDINGS_INTERVAL: Index = 8;
 
 /// The models of all data shards.
@@ -114,7 +115,7 @@ impl Oracle {
         self.shards.get(&shard).map_or(0, |known| known.model.model.revision)
     }
 
-    /// Returns the last revision for whose time of commit `is_early` holds.
+    /// Returns the last revision whose commit time satisfies `is_early`.
     pub(super) fn revision_when(&self, shard: ShardId, is_early: impl Fn(Instant) -> bool) -> Revision {
         let last =
             self.shards.get(&shard).and_then(|known| known.commits.iter().rfind(|(_, at)| is_early(**at)));
@@ -126,7 +127,7 @@ impl Oracle {
         self.shards.get(&shard)?.commits.range(revision..).next().map(|(_, at)| *at)
     }
 
-    /// Returns the label of a revision, unless a transaction over several shards has made it.
+    /// Returns the label (time and author) of a revision, unless a cross-shard transaction created the revision.
     pub(super) fn label(&self, shard: ShardId, revision: Revision) -> Option<Label> {
         self.shards.get(&shard)?.model.labels.get(&revision).cloned()
     }

@@ -1,4 +1,4 @@
-//! Tells whose code is running, because all processes of a simulation share one thread.
+//! Tracks which process the running code belongs to, because all processes of a simulation share one thread.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -12,7 +12,7 @@ thread_local! {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     Test,
-    /// A process of Quorate's own, usually a node.
+    /// One of Quorate's own processes, usually a node.
     Node,
     /// A [`Process`](super::Process), with its name.
     Process(Rc<str>),

@@ -13,14 +13,14 @@ pub const INJECTED_PANIC: &str = "injected panic";
 
 thread_local! {
     static UNEXPECTED: RefCell<Option<Vec<String>>> = const { RefCell::new(None) };
-    /// The first panic outside of a supervised actor since a collector has started. tokio only ends the task.
+    /// The first panic outside of a supervised actor since the collector started. tokio would only end the task.
     static UNSUPERVISED: RefCell<Option<String>> = const { RefCell::new(None) };
-    /// Whether another such panic has followed it.
+    /// Whether a second unsupervised panic has followed the first.
     static IS_FOLLOWED: Cell<bool> = const { Cell::new(false) };
 }
 
-/// Collects the panics of actors on this thread until it is dropped. They are not printed. In the simulation of a user,
-/// they go into its timeline instead.
+/// Collects the panics of actors on this thread, instead of printing them, until it is dropped. In a user's
+/// `Simulation`, the panics go into the timeline.
 pub struct PanicCollector(());
 
 impl PanicCollector {
@@ -77,8 +77,8 @@ pub(super) fn unsupervised() -> Option<String> {
     UNSUPERVISED.with_borrow(Clone::clone)
 }
 
-/// Puts the first panic before the cause of a failure, if that may be only its consequence, such as the `unwrap` of a
-/// `JoinError`.
+/// Prepends the first unsupervised panic to `cause` if another panic followed it. The later panic may be only a
+/// consequence, such as the `unwrap` of a `JoinError`.
 pub(super) fn after_first_panic(cause: String) -> String {
     match unsupervised() {
         Some(first) if IS_FOLLOWED.get() && first != cause => format!("{first}\n\nAfter that: {cause}"),

@@ -27,13 +27,13 @@ const HOST: &str = "readers";
 /// The longest pause between two reads at a member.
 const PAUSE_MS: u64 = 1500;
 
-/// It is longer than a member waits for a leader before it turns to its replica.
+/// The timeout of a read. It is longer than a member waits for a leader before falling back to its own replica.
 const PATIENCE: Duration = Duration::from_secs(6);
 
 /// The readers, which stop when this is dropped.
 pub(super) struct PortReaders(Vec<JoinHandle<()>>);
 
-/// For each number of a term, the highest revision that the store is known to have had in that term.
+/// For each term, as numbered by the etcd port, the highest revision that the store is known to have had in that term.
 type Terms = Rc<RefCell<BTreeMap<u64, Revision>>>;
 
 impl PortReaders {
@@ -83,7 +83,7 @@ impl Reader {
         let mut connection = None;
         loop {
             sleep(Duration::from_millis(random.u64(1..PAUSE_MS))).await;
-            // A linearizable read takes a member beyond its replica.
+            // Some reads are linearizable, because those can return a revision that the member's replica lacks.
             let range =
                 RangeRequest { key: "~read".into(), serializable: random.u8(..4) > 0, ..Default::default() };
             let earlier = self.terms.borrow().clone();
@@ -117,7 +117,7 @@ impl Reader {
         Ok(header)
     }
 
-    /// `earlier` has what was known of the terms before the read began.
+    /// Checks the revision and term of a response. `earlier` is a copy of `terms` from before the read began.
     fn check(&mut self, header: &ResponseHeader, earlier: &BTreeMap<u64, Revision>) {
         let Reader { node, returned, .. } = *self;
         let watch = self.cluster.watch();

@@ -1,7 +1,8 @@
 //! The tasks of a simulated process, which can be frozen or killed.
 //!
-//! [`ProcessTasks`] is enough for Quorate's own code, which spawns only local tasks. The program of a user runs in a
-//! `container`, whose `local` tasks and `runtime` get their turns from the `driver`. `hang` watches that.
+//! [`ProcessTasks`] is enough for Quorate's own code, which spawns only local tasks. A user's program may also use
+//! `tokio::spawn` and an actix `System`, so it runs in a `Container`. Begin reading at `driver`, which schedules the
+//! containers.
 
 mod container;
 mod driver;
@@ -26,7 +27,7 @@ use super::origin::{self, Origin};
 use super::stop::StopSignal;
 
 thread_local! {
-    /// The signal of the [`Process`](super::Process) whose code is running.
+    /// The stop signal of the [`Process`](super::Process) whose code is running.
     static CURRENT: RefCell<Option<Arc<StopSignal>>> = const { RefCell::new(None) };
 }
 
@@ -39,7 +40,8 @@ pub(super) fn current_stop_signal() -> Option<Arc<StopSignal>> {
     CURRENT.with_borrow(Clone::clone)
 }
 
-/// What the code of one incarnation of a [`Process`](super::Process) finds in the place of a real process.
+/// The simulated process-wide state of one incarnation of a [`Process`](super::Process): its name, its supervision
+/// trees and its stop signal.
 #[derive(Clone)]
 pub(super) struct Identity {
     name: Arc<str>,
@@ -53,7 +55,8 @@ impl Identity {
         Identity { name: name.into(), origin: Origin::Process(name.into()), trees, stop: Arc::default() }
     }
 
-    /// `code` must not panic. tokio catches the panics of tasks, and of their destructors.
+    /// Runs `code` as part of this process. `code` must not panic; tokio catches the panics of tasks and of their
+    /// destructors.
     fn run(&self, code: impl FnOnce()) {
         let outer = CURRENT.replace(Some(self.stop.clone()));
         origin::run_as(&self.origin, || self.trees.run(code));

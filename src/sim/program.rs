@@ -1,4 +1,4 @@
-//! A simulated process that runs a program with a client, and the faults that it can meet.
+//! A simulated process that runs a program with a client, and the faults that can be injected into it.
 
 use std::any::type_name_of_val;
 use std::cell::{Cell, RefCell};
@@ -30,7 +30,7 @@ const RESTART_DELAY: Duration = Duration::from_secs(1);
 /// How long a program has to return after a request to stop: the default of systemd.
 const STOP_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// A process that has failed at once this often in a row cannot start.
+/// After this many immediate failures in a row, a process counts as unable to start.
 const FAILED_STARTS: u32 = 3;
 
 /// The rule that a program breaks with a panic outside of its actors and tasks.
@@ -48,12 +48,12 @@ struct Shared {
     name: String,
     number: usize,
     program: Box<dyn Fn(Client) -> LocalBoxFuture<'static, Result<(), String>>>,
-    /// `None` in Quorate's own scenarios.
+    /// The state shared with the `Driver` of a user's simulation; `None` in Quorate's own scenarios.
     common: Option<Weak<Common>>,
     state: RefCell<State>,
-    /// Tells incarnations apart, so that the end of one does not affect the next.
+    /// The number of starts. It identifies the incarnation, so that the end of one does not affect the next.
     starts: Cell<u64>,
-    /// Why it has failed last, and how many starts in a row have failed at once.
+    /// The reason for the last failure, and the number of consecutive starts that failed immediately.
     failures: RefCell<(String, u32)>,
     has_ended: Notify,
 }
@@ -62,9 +62,9 @@ struct Shared {
 enum State {
     Running(Tasks, Identity),
     Killed,
-    /// It has returned after a request to stop.
+    /// The program has returned after a request to stop.
     Stopped,
-    /// It is about to be started again.
+    /// The process has failed, and is about to be restarted.
     Failed,
     Finished,
 }
@@ -80,10 +80,11 @@ pub(super) fn host(number: usize) -> String {
     format!("p{number}")
 }
 
-/// Returns the value of a `main` as text, if it means a failure.
+/// Converts the return value of a `main` into a result. A failure becomes the value's debug text.
 pub(super) fn outcome_of(value: impl Termination + fmt::Debug) -> Result<(), String> {
     let text = format!("{value:?}");
-    // `report` would print an error at each failed start, without its process or seed. The timeline has it with both.
+    // Avoid `report` for an `Err`: it would print each failed start without the process or seed. The timeline shows
+    // both.
     let is_error = type_name_of_val(&value).starts_with("core::result::Result<") && text.starts_with("Err(");
     if !is_error && value.report() == ExitCode::SUCCESS { Ok(()) } else { Err(text) }
 }
@@ -100,7 +101,7 @@ impl Process {
         Process::new_in(None, cluster, number, name, program)
     }
 
-    /// Like [`new`](Self::new). With `common`, the program may be any.
+    /// Like [`new`](Self::new). With `common`, the program may spawn any kind of task.
     pub(super) fn new_in<T: Termination + fmt::Debug>(
         common: Option<Weak<Common>>,
         cluster: &Cluster,
@@ -126,8 +127,8 @@ impl Process {
         }))
     }
 
-    /// Ends the process at once, like `kill -9`. It releases no lock and closes no session, so these must expire.
-    /// Unlike `kill -9`, it runs the destructors of the program.
+    /// Ends the process at once, like `kill -9`. The process releases no locks and closes no sessions, so they have to
+    /// expire. Unlike `kill -9`, this method runs the program's destructors.
     pub async fn kill(&self) {
         if matches!(self.state(), State::Running(..) | State::Failed) {
             self.fault("is killed");
@@ -135,11 +136,11 @@ impl Process {
         }
     }
 
-    /// Stops the process like `systemctl stop`, and waits for its end. [`stop_requested`](super::stop_requested)
-    /// completes, and the program is killed, with a warning, unless it returns within 90 s. If it has not called that
-    /// function, it is killed at once, like a program without a signal handler.
+    /// Stops the process like `systemctl stop`, and waits for it to exit. [`stop_requested`](super::stop_requested)
+    /// completes, and the program is killed, with a warning, unless it returns within 90 s. A program that has not
+    /// called `stop_requested` is killed at once, like a program without a signal handler.
     ///
-    /// Whatever the program returns, it has not [`finished`](Self::finished), and waits for
+    /// Whatever the program returns, the process does not count as [`finished`](Self::finished), and stays down until
     /// [`restart`](Self::restart).
     pub async fn stop(&self) {
         self.request_stop().await;
@@ -174,14 +175,14 @@ impl Process {
     }
 
     /// Separates the process from all nodes, processes and clients, until [`reconnect`](Self::reconnect). Its
-    /// connections are silent, but stay open, so what they hold may arrive late.
+    /// connections go silent but stay open, so data that was already sent may arrive late.
     pub async fn cut_off(&self) {
         self.fault("is cut off");
         self.0.cluster.network().set_outage(&self.host(), Some(Outage::CutOff));
     }
 
-    /// Loses the replies to the process and from it, until [`reconnect`](Self::reconnect). Requests still arrive over
-    /// the connections that are open, so a call can take effect while its caller learns nothing.
+    /// Drops the replies to and from the process, until [`reconnect`](Self::reconnect). Requests still arrive over open
+    /// connections, so a call can take effect without its caller finding out.
     pub async fn lose_replies(&self) {
         self.fault("loses replies");
         self.0.cluster.network().set_outage(&self.host(), Some(Outage::LosesReplies));
@@ -239,12 +240,12 @@ impl Process {
         }
     }
 
-    /// Whether it still runs after a request to stop.
+    /// Whether the process is still running after a request to stop.
     pub(super) fn is_stopping(&self) -> bool {
         matches!(self.state(), State::Running(_, identity) if identity.stop.is_sent())
     }
 
-    /// Waits while it [is stopping](Self::is_stopping).
+    /// Waits while the process [is stopping](Self::is_stopping).
     pub(super) async fn stopped(&self) {
         wait_until(&self.0.has_ended, || (!self.is_stopping()).then_some(())).await;
     }
@@ -262,12 +263,12 @@ impl Process {
         }
     }
 
-    /// The paths of the running actors, without those of the client.
+    /// Returns the paths of the running actors, excluding the client's own actors.
     pub(super) fn actors(&self) -> Vec<String> {
         self.registries().iter().flat_map(|registry| registry.actors()).collect()
     }
 
-    /// Fails if the process cannot start, so that the test has run without it.
+    /// Returns an error if the process keeps failing at its start, which means that the test has run without it.
     pub(super) fn check_starts(&self) -> Result<(), String> {
         let (reason, in_a_row) = &*self.0.failures.borrow();
         if *in_a_row < FAILED_STARTS || !matches!(self.state(), State::Failed) {
@@ -298,7 +299,7 @@ impl Process {
         matches!(self.state(), State::Running(..))
     }
 
-    /// Whether it runs, and is neither paused nor cut off.
+    /// Whether the process is running, is not paused, and has no network outage.
     pub(super) fn is_healthy(&self) -> bool {
         matches!(self.state(), State::Running(tasks, _) if !tasks.is_frozen())
             && self.0.cluster.network().outage(&self.host()).is_none()
@@ -324,7 +325,7 @@ impl Process {
         }
     }
 
-    /// Resets all connections of the process. The data that is under way is lost.
+    /// Resets all connections of the process. Data in flight is lost.
     pub(super) fn reset_connections(&self) {
         self.fault("loses its connections");
         self.0.cluster.network().break_all_connections(&self.host());
@@ -347,7 +348,7 @@ impl Process {
         let shared = self.0.clone();
         let main = tasks.spawn(async move {
             let cluster = &shared.cluster;
-            // An operator may replace all nodes that a paused process knows, so it also gets those that join later.
+            // An operator may replace every node that a paused process knows, so include the nodes that may join later.
             let machines = (cluster.nodes().len() + cluster.spares()) as u64;
             let adjust = |options: &mut ClientOptions| {
                 options.endpoints = (1..=machines).map(NodeId).map(address).collect()
@@ -420,7 +421,8 @@ impl Process {
     }
 
     fn state(&self) -> State {
-        // A process would become a part of the one that starts it, and cannot drop the task that is running.
+        // Only the test may control processes. A process started by another would become part of it, and a process
+        // cannot drop the task that is running.
         assert!(
             !is_inside_process(),
             "a process cannot start, pause or kill {}; do that in the test",

@@ -1,4 +1,4 @@
-//! Runs the test of a user once for each seed. `faults` draws the faults of a run, and `report` describes its failure.
+//! Runs a user's test once for each seed. Begin reading at `Simulation::run`.
 
 mod faults;
 mod report;
@@ -33,11 +33,12 @@ use crate::client::Client;
 /// The environment variable that selects one seed.
 const SEED_VARIABLE: &str = "QUORATE_SEED";
 
-/// Virtual time passes only while all tasks wait. After this many rounds of tasks at one instant, one of them spins.
+/// Virtual time passes only while all tasks wait. After this many rounds at one instant, a task is assumed to spin.
 const MAX_ROUNDS_PER_INSTANT: u32 = 1_000_000;
 
 thread_local! {
-    /// The run on this thread. A [`TestCluster`] cannot hold it, because it may be sent to other threads.
+    /// The current run on this thread. A [`TestCluster`] cannot hold the run, because a `TestCluster` may be sent to
+    /// other threads.
     static WORLD: RefCell<Option<Rc<World>>> = const { RefCell::new(None) };
 }
 
@@ -112,16 +113,16 @@ impl Simulation {
         Simulation { time_limit, ..self }
     }
 
-    /// Also fails a run in which a supervised actor panics by itself, a program learns that a replicated machine has
-    /// diverged, or the state of a machine cannot be stored. Without it, these are only printed, because a test may
-    /// provoke them. Injected panics do not count.
+    /// Also fails a run in which a supervised actor panics by itself, a program learns that a replicated state machine
+    /// has diverged, or the state of a machine cannot be stored. Without `strict`, these events are only printed,
+    /// because a test may provoke them. Injected panics do not count.
     pub fn strict(self) -> Simulation {
         Simulation { is_strict: true, ..self }
     }
 
     /// Runs the test for each seed, with a new cluster in a new actix `System`. A seed that fails is run a second time,
-    /// to see whether it repeats. A run may also be dropped and started over, above all when a process first calls
-    /// `tokio::spawn`. So create the state of the test inside of it.
+    /// to see whether the failure repeats. A run may also be dropped and started over, mainly when a process first
+    /// calls `tokio::spawn`, so create the test's state inside the closure.
     ///
     /// # Panics
     /// At the first seed with which the test returns an error or does not end within the time limit, a process cannot
@@ -147,7 +148,7 @@ impl Simulation {
         for seed in seeds {
             reporter.check(seed, |recorder| {
                 let pulse = hangs.watch(seed, report::advice(seed), recorder.journal());
-                // Each seed finds its needs itself, so that it runs alone as it does among others.
+                // Each seed starts from the default needs, so that it behaves the same alone as after other seeds.
                 let mut needs = Needs::default();
                 loop {
                     recorder.set_start_over(needs.describe());
@@ -219,8 +220,8 @@ impl Simulation {
     }
 }
 
-/// Runs the test until it ends, a rule is violated, or time stands still. The runtime polls this after each round of
-/// tasks, whichever of them was woken.
+/// Runs the test until it ends, a rule is violated, or time stands still. The runtime polls this future after each
+/// round of tasks, whichever task was woken.
 async fn guarded(
     cluster: &Cluster,
     journal: &Journal,
@@ -238,7 +239,7 @@ async fn guarded(
         if let Some(violation) = cluster.watch().violations().first() {
             return Poll::Ready(Err(format!("{} (the rule: {})", violation.what, violation.rule)));
         }
-        // If it was the program of a process, that has been reported above before time goes on.
+        // Wait until time advances: if the `main` of a process panicked, the check above has reported that by then.
         if let Some(panic) = unsupervised()
             && (*panicked_at.get_or_insert_with(Instant::now) < Instant::now() || outcome.is_ready())
         {

@@ -1,10 +1,9 @@
-//! The scenario `slowness`: nodes with the default timeouts are slow or half connected. Each node sends over one
-//! uplink.
+//! The `slowness` scenario: nodes with the default timeouts are slow or partially connected. Each node sends over a
+//! single uplink of limited bandwidth.
 //!
-//! * `load`: the clients, whose calls must all succeed.
-//! * `equals`: with an even seed, all nodes are equally slow.
-//! * `sickness`: with an odd one, single nodes are sick.
-//! * `one_way`: then a member is cut off in one direction. Only in this part do nodes fail.
+//! With an even seed, all nodes are equally slow, and no leader may change. With an odd seed, single nodes are slow,
+//! and must hand over their shards. Most odd seeds then cut a member off in one direction, and crash nodes. Begin
+//! reading at `run`.
 
 mod equals;
 mod load;
@@ -79,13 +78,13 @@ impl Run {
         self.random.borrow_mut().choice(Vec::from_iter(items)).expect("there is something to choose")
     }
 
-    /// Returns nothing, the limit, or any time below it.
+    /// Returns zero, the limit, or a random duration below the limit.
     fn time_up_to(&self, limit_ms: u32) -> Duration {
         let any = self.random.borrow_mut().u32(..limit_ms);
         MILLISECOND * self.choose([0, any, limit_ms])
     }
 
-    /// Counts that a rule was checked, and fails unless it holds.
+    /// Records that a rule was checked, and fails unless it holds.
     fn check(&self, rule: &'static str, holds: bool, what: impl FnOnce() -> String) -> Result<(), Broken> {
         self.cluster.watch().coverage().reach(rule);
         if holds { Ok(()) } else { Err((rule, what())) }

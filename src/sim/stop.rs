@@ -7,7 +7,7 @@ use tokio::sync::Notify;
 use super::process::current_stop_signal;
 use crate::net::wait::wait_until;
 
-/// The signal of one incarnation.
+/// The stop signal of one incarnation of a process.
 #[derive(Default)]
 pub(super) struct StopSignal {
     has_handler: AtomicBool,

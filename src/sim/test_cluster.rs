@@ -22,7 +22,8 @@ use crate::node::config::Config;
 /// How long [`TestCluster::leader`] waits.
 pub(super) const ELECTION_LIMIT: Duration = Duration::from_secs(60);
 
-/// How long a crash waits for the restart. It passes only if the node is paused or killed meanwhile.
+/// How long a crash of an actor waits for its restart. The limit is reached only if the node is paused or killed
+/// meanwhile.
 const RESTART_LIMIT: Duration = Duration::from_secs(60);
 
 /// How long it waits for the status of a node, and between two attempts.
@@ -69,7 +70,7 @@ pub struct TestCluster {
     nodes: u64,
     is_simulated: bool,
     clients: Arc<AtomicU64>,
-    /// Counts the clients that look for the leader, which meet no faults.
+    /// The number of clients created to find the leader. No faults are injected into these clients.
     probes: Arc<AtomicU64>,
 }
 

@@ -1,7 +1,7 @@
-//! The scenario `upgrades`: some nodes hold the feature level, while an operator upgrades nodes and takes them back,
+//! The `upgrades` scenario: some nodes hold the feature level back, while an operator upgrades and downgrades nodes
 //! under the clients and faults of an ordinary run. The operator then follows the status to finish the upgrade.
 //!
-//! The earlier release is this program with a lower level. tests/releases runs the real one.
+//! The earlier release is simulated by this program with a lower feature level. `tests/releases` runs the real release.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -27,7 +27,7 @@ const FINISHED: &str = "the level rises when the last hold is released";
 const HARMLESS: &str = "a node with a hold below the level of its cluster works";
 const CHECKS: &[&str] = &[HELD, FOUNDED, TOLD, FINISHED, HARMLESS];
 
-/// No node is lost for good, because its hold would end with it.
+/// The faults of this scenario. None destroys a node permanently, because that would also end the node's hold.
 const FAULTS: [Fault; 9] = [
     Fault::Crash,
     Fault::Power,
@@ -120,7 +120,7 @@ impl Operator {
         )
     }
 
-    /// Upgrades all nodes in some order, and takes some or all of them back, again and again.
+    /// Repeatedly upgrades all nodes in random order, and then downgrades some or all of them.
     async fn go_back_and_forth(&mut self, time: Duration) {
         let end = Instant::now() + time;
         let mut goes_back = false;
@@ -147,7 +147,7 @@ impl Operator {
         self.random.choice(self.cluster.nodes()).expect("the cluster has nodes")
     }
 
-    /// A node that a fault keeps down gets the installation when it returns.
+    /// Restarts a node with another installation. A node that is down gets the installation at its next start.
     fn restart(&self, node: NodeId, installation: Installation) {
         self.cluster.watch().fault(Who::Node(node), format!("gets {installation:?}"));
         self.cluster.install(node, installation);

@@ -142,7 +142,7 @@ impl Watch {
         MutexGuard::map(self.state(), |state| &mut state.counts)
     }
 
-    /// Returns which checks this run has reached, to read or mark them. The monitor is locked until it is dropped.
+    /// Returns the coverage of this run, for reading or updating. The monitor stays locked until the guard is dropped.
     pub(super) fn coverage(&self) -> MappedMutexGuard<'_, Coverage> {
         MutexGuard::map(self.state(), |state| &mut state.coverage)
     }
@@ -151,7 +151,7 @@ impl Watch {
     pub fn note(&self, who: Who, kind: Kind, text: String) {
         let is_for_users = match kind {
             Kind::Fault | Kind::Heal => true,
-            // The end of a node follows the fault that has caused it.
+            // A node's exit is omitted, because the timeline already shows the fault that caused it.
             Kind::End => !matches!(who, Who::Node(_)),
             _ => false,
         };

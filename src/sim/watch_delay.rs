@@ -23,10 +23,10 @@ pub(super) const RULE: &str = "a watch that stays open gets each change once and
 
 const KEY: &str = "~watched";
 
-/// A few dozen such values fill the files that a simulated log has reserved.
+/// The size of each value. A few dozen values fill the files that a simulated log has reserved.
 const VALUE_BYTES: usize = 4 << 10;
 
-/// Each client chooses its replica at random, so with this many, each of three replicas nearly always has one.
+/// The number of native watchers. Each chooses a replica at random, so eight nearly always cover all three replicas.
 const NATIVE_CLIENTS: usize = 8;
 
 /// The time limit of a put, and of the start of a watch.

@@ -1,7 +1,7 @@
-//! A store in memory that fails like a bucket.
+//! An in-memory object store with the failure modes of a cloud bucket.
 //!
-//! A piece of work, such as a merge with its deletions, takes no virtual time between its requests. So what interrupts
-//! such work is a fault of its requests: they fail from some point on, or take effect much later.
+//! No virtual time passes between the requests of one operation, such as a merge and its deletions. Only faults of the
+//! requests themselves can therefore interrupt an operation: they fail from some point on, or take effect much later.
 
 use std::collections::BTreeMap;
 use std::io::{self, Cursor, Read};
@@ -15,17 +15,18 @@ use tokio::time::Instant;
 
 use crate::node::maintenance::archive::{Listed, Store};
 
-/// The longest time that a listing takes. It may or may not show what others write and delete meanwhile.
+/// The maximum duration of a listing. A listing may or may not show concurrent writes and deletions.
 const LISTING: Duration = Duration::from_millis(500);
 
-/// What happens to the requests of one client.
+/// A fault that affects the requests of one client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Trouble {
-    /// All fail after this many.
+    /// This many requests succeed, and all later requests fail.
     Outage(u32),
-    /// Some take effect, and then fail.
+    /// Some writes and deletions take effect, but return an error.
     LostReplies,
-    /// After this many, writes and deletions wait for the end of the trouble. The writes time out.
+    /// After this many requests, writes and deletions take effect only when the fault ends. The writes return a
+    /// timeout.
     Held(u32),
     Slow,
 }
@@ -36,7 +37,7 @@ pub(super) struct Bucket(Arc<Mutex<State>>);
 
 struct State {
     files: BTreeMap<String, Bytes>,
-    /// The recent changes: when, of which file, and its size before.
+    /// The recent changes, each with its time, its file, and the file's previous size.
     recent: Vec<(Instant, String, Option<u64>)>,
     clients: Vec<ClientState>,
     /// All files that were ever written, in that order.
@@ -47,7 +48,7 @@ struct State {
 struct ClientState {
     trouble: Option<Trouble>,
     last_request: Instant,
-    /// Each file with its content, or `None` for a deletion.
+    /// The delayed changes: each file with its new content, or `None` for a deletion.
     held: Vec<(String, Option<Bytes>)>,
 }
 
@@ -72,12 +73,12 @@ impl Bucket {
         self.connect_since(Instant::now())
     }
 
-    /// Returns a client whose listings are exact until time passes.
+    /// Returns a client whose listings are up to date until virtual time advances.
     pub(super) fn exact(&self) -> Arc<dyn Store> {
         self.connect()
     }
 
-    /// Returns a client whose first listing may have begun at this time.
+    /// Returns a client whose first listing may miss recent changes that were made after `last_request`.
     pub(super) fn connect_since(&self, last_request: Instant) -> Arc<Connection> {
         let clients = &mut self.0.lock().clients;
         clients.push(ClientState { trouble: None, last_request, held: Vec::new() });
@@ -109,7 +110,7 @@ impl State {
         self.recent.push((Instant::now(), file.to_owned(), before.map(|before| before.len() as u64)));
     }
 
-    /// Counts a request. Returns the time of the one before.
+    /// Counts a request, or fails it during an outage. Returns the time of the client's previous request.
     fn admit(&mut self, client: usize) -> io::Result<Instant> {
         let client = &mut self.clients[client];
         match &mut client.trouble {
@@ -134,7 +135,7 @@ impl State {
 }
 
 impl Connection {
-    /// Begins or ends a trouble. The requests that were held take effect.
+    /// Starts or ends a fault, and applies the delayed changes.
     pub(super) fn set_trouble(&self, trouble: Option<Trouble>) {
         let state = &mut *self.bucket.0.lock();
         state.clients[self.client].trouble = trouble;
@@ -143,7 +144,7 @@ impl Connection {
         }
     }
 
-    /// Whether the trouble has let all requests pass that it lets pass.
+    /// Whether the fault's countdown has reached zero, so that further requests fail or are delayed.
     pub(super) fn is_interrupted(&self) -> bool {
         matches!(
             self.bucket.0.lock().clients[self.client].trouble,

@@ -1,4 +1,4 @@
-//! The clients that change the cluster. Each value is the number of its call, so a change shows who has made it.
+//! The clients that change the cluster. Each value contains the number of its call, so a change identifies that call.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,19 +16,19 @@ use crate::logic::kv::op::{LeaseId, Lifetime, Op, Record};
 pub(super) const ACCOUNTS: &str = "account/";
 const KEYS: &str = "key/";
 
-/// A time to live that outlasts the run. The others end within [`SHORT_TTL_MS`].
+/// A time to live that outlasts the run. All other keys and leases expire within [`SHORT_TTL_MS`].
 pub(super) const LONG_TTL_MS: u64 = 3_000_000;
 pub(super) const SHORT_TTL_MS: u64 = 5000;
 
-/// What the clients have done. Times are true ones, in milliseconds since 1970.
+/// The calls that the clients have made. Times are in true (not skewed) milliseconds since 1970.
 #[derive(Default)]
 pub(super) struct Calls {
     pub writes: Vec<Call>,
-    /// The additions of users, which follow each other.
+    /// The calls that add users. They never overlap.
     pub users: Vec<Call>,
     /// The leases that were granted, each with its time to live.
     pub leases: BTreeMap<LeaseId, u64>,
-    /// Those that have ended, each with the time at which that was noticed.
+    /// The leases that have ended, each with the time at which its end was noticed.
     pub ended_leases: BTreeMap<LeaseId, u64>,
 }
 
@@ -36,9 +36,9 @@ pub(super) struct Calls {
 pub(super) struct Call {
     pub began_ms: u64,
     pub acknowledged_ms: Option<u64>,
-    /// The shards to which it puts its number.
+    /// The shards to which the call writes its number.
     pub shards: BTreeSet<ShardId>,
-    /// The time to live of its keys, or 0.
+    /// The time to live of the call's keys, or 0 if they have none.
     pub ttl_ms: u64,
 }
 
@@ -52,7 +52,7 @@ pub(super) fn user(number: usize) -> String {
 }
 
 fn draw_ttl_ms(random: &mut Rng) -> u64 {
-    // No lease has the time to live of a stand-in.
+    // Both choices differ from the time to live of a stand-in, which replaces an ended lease in a backup.
     if random.u8(..3) == 0 { LONG_TTL_MS } else { random.u64(1000..=SHORT_TTL_MS) }
 }
 
@@ -111,7 +111,7 @@ impl Run {
         }
     }
 
-    /// Puts the number of a new call to these keys, in one transaction with further operations.
+    /// Records a new call, and writes its number to `keys`, in one transaction with `ops`.
     pub(super) async fn put(
         &self,
         client: &Client,
@@ -126,7 +126,7 @@ impl Run {
             shards: keys.iter().map(|key| self.sharding.shard_of(key.as_bytes())).collect(),
             ttl_ms: if let Lifetime::Ttl(ttl_ms) = lifetime { ttl_ms } else { 0 },
         });
-        // Some blocks are long enough to be compressed.
+        // The padding makes some of the archive's blocks long enough to be compressed.
         let value = format!("call-{number} {}", "x".repeat(number % 7 * 20));
         let put = |key: &String| Op::Put { key: key.clone().into(), value: value.clone().into(), lifetime };
         ops.extend(keys.iter().map(put));
@@ -166,7 +166,7 @@ impl Run {
         }
     }
 
-    /// Compacts the history, also right up to the present unless the run is calm.
+    /// Compacts the history at random times. In a run with faults, a compaction may reach the current revision.
     pub(super) async fn compact(&self, mut random: Rng) {
         let client = self.cluster.client_with_deadline("compactor", 3 * SECOND).await;
         let longest_ms = [2000, 10_000][random.usize(..2)];

@@ -1,4 +1,4 @@
-//! The processes that follow the cluster, and their faults.
+//! The follower processes, which write the archive, and the faults injected into them.
 
 use std::sync::Arc;
 
@@ -31,7 +31,7 @@ pub(super) async fn follow(
     let timeline = watch.clone();
     let report = move |event| {
         let text = match event {
-            // After a restore, the revisions in a name depend on the real date.
+            // Omit the file name: after a restore, its revisions depend on the real date.
             Event::Base { keys, unix_ms, .. } => format!("has saved a base of {keys} keys at {unix_ms}"),
             event => format!("{event:?}"),
         };
@@ -82,13 +82,13 @@ impl Followers {
         self.processes().for_each(Process::remove);
     }
 
-    /// Injects faults into each follower, one after the other, until the run has ended.
+    /// Injects a sequence of faults into each follower, until the run has ended.
     pub(super) async fn disturb(&self, run: &Run, mut random: Rng) {
         let longest_ms = [1500, 5000, 15_000][random.usize(..3)];
         let each = self.0.iter().map(|(process, connection)| {
             let mut random = random.fork();
             async move {
-                // A line is most fragile before its first base.
+                // Often inject the first fault early: a line is most fragile before its first base.
                 let mut next_ms = if random.bool() { 200 } else { longest_ms };
                 loop {
                     pause(&mut random, std::mem::replace(&mut next_ms, longest_ms)).await;
@@ -105,7 +105,7 @@ impl Followers {
 
 /// Injects one fault, and heals it.
 async fn inject(run: &Run, process: &Process, connection: &Connection, random: &mut Rng) {
-    // The longest faults outlast a takeover, and the period of some runs.
+    // The longest faults outlast a takeover by another follower, and the retention period of some runs.
     let longest_ms = [300, 4000, 14_000][random.usize(..3)];
     let requests = random.u32(..12);
     let kind = random.u8(..14);

@@ -1,4 +1,4 @@
-//! Reads the archive as the commands do, while the followers work, and after they have caught up.
+//! Reads the archive as the CLI commands do, both while the followers write it and after they have caught up.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ use crate::node::maintenance::archive::{
 use crate::sim::oracle::without_ttls;
 use crate::sim::run::{Broken, PROGRESS, RECOVERY};
 
-/// The number of targets that are drawn after the last fault.
+/// The number of random targets that are rebuilt after the last fault.
 const FINAL_READS: usize = 50;
 
 pub(super) fn read(line: &mut Line, target: &Target) -> Result<Rebuilt, ArchiveError> {
@@ -33,7 +33,7 @@ pub(super) fn open(store: &Arc<dyn Store>) -> Archive {
 }
 
 impl Run {
-    /// Returns the line of the cluster, once it has a file.
+    /// Returns the cluster's line in the archive, or `None` if there is no base yet.
     pub(super) fn line(&self, store: &Arc<dyn Store>) -> Result<Option<Line>, Broken> {
         match open(store).choose(&Target::Latest) {
             Ok(line) => Ok(Some(line)),
@@ -87,7 +87,7 @@ impl Run {
         match random.u8(..10) {
             0 => Target::Latest,
             1 | 2 => {
-                // Mistakes are most likely where a file or a gap ends.
+                // Bugs are most likely where a file or a gap ends.
                 let edge = random.choice(&line.index.names).map_or(unix_ms, |(name, _)| name.end().unix_ms);
                 Target::At(edge + random.u64(..3) - 1)
             }
@@ -147,7 +147,8 @@ impl Run {
             let is_right = found < *revision && (state.revisions.len() > 1 || found + 1 == *revision);
             self.require(TIME, is_right, || format!("{shard} has revision {found}"))?;
         }
-        // Between two points, only the times of the changes order those of several shards, and users have none.
+        // Between two points of the archive, only timestamps order the changes of different shards, and changes to
+        // users have no timestamp.
         if self.clocks == Clocks::Exact {
             self.check_order(division, false)?;
         }
@@ -203,7 +204,7 @@ impl Run {
         self.require(INTACT, damage.is_empty(), || format!("{damage:?} among {:?}", self.bucket.files()))
     }
 
-    /// Compares each point with the committed log.
+    /// Compares the changes at each point of the archive with the committed log.
     fn check_changes(&self, line: &Line) -> Result<(), Broken> {
         let unreadable = |error: ArchiveError| (INTACT, error.to_string());
         let mut times_of_calls = BTreeMap::new();
@@ -234,15 +235,16 @@ impl Run {
         Ok(())
     }
 
-    /// Checks that the last state has the calls that ended before a time which the claim has shown.
+    /// Checks that the latest state contains the calls that ended before `saved_ms`. That time comes from the claim,
+    /// the cluster's record of how far the follower has come.
     fn check_claim(&self, saved_ms: u64) -> Result<(), Broken> {
         let rebuilt = read(&mut self.present_line()?, &Target::Latest);
         let rebuilt = rebuilt.map_err(|error| (CLAIM, format!("it says {saved_ms}, but {error}")))?;
         let division = self.check_state(&State::of(&rebuilt))?;
-        // A point gets its time a little after its cut.
+        // A point is timestamped slightly after its consistent snapshot was taken.
         let checked = self.check_times(&division, u64::MAX, saved_ms.saturating_sub(self.lag_ms() / 3));
         self.require(CLAIM, checked.is_ok(), || format!("it says {saved_ms}, but {checked:?}"))?;
-        // The goal of the archive.
+        // Without faults, the archive must lag by at most its interval plus one second.
         let limit_ms = self.now_ms() - 1000 - self.settings.interval.as_millis() as u64;
         if self.is_calm { self.check_times(&division, u64::MAX, limit_ms) } else { Ok(()) }
     }
@@ -251,9 +253,10 @@ impl Run {
     pub(super) async fn catch_up(&self) -> Result<(), Broken> {
         let client = self.operator().await;
         let deadline = Instant::now() + RECOVERY;
-        // It gets the right time, whatever the clocks have shown before.
+        // This last write gets a correct timestamp, whatever the clocks showed earlier.
         while let Err(error) = self.put(&client, &["last".to_owned()], Lifetime::Forever, Vec::new()).await {
-            // A failure that was set for the next snapshot may strike only now. The disk counts as full for a while.
+            // A fault that was armed for the next snapshot may fire this late. The disk then counts as full for a
+            // while.
             if !matches!(error, ClerkError::Limit { max: 0, .. }) || Instant::now() > deadline {
                 return Err(failed(error));
             }
@@ -294,15 +297,16 @@ impl Run {
         self.require(LEASES, is_right, || format!("the archive ends with {:?}", state.leases))
     }
 
-    /// Returns when a line begins with a state that the cluster reached within the period to keep. It compares
-    /// revisions and true times, so no wrong clock excuses it. `check` shows that the files after that state exist.
+    /// Returns only on a violation: pruning has left a line that begins later than the start of the retention period.
+    /// The check compares revisions and true times, so it also applies with wrong clocks. `check` verifies that the
+    /// later files exist.
     pub(super) async fn watch_pruning(&self) -> Broken {
         let store = self.bucket.exact();
         let mut first_starts = BTreeMap::new();
         loop {
             sleep(SECOND / 5).await;
             self.note_ended_leases();
-            // The first request of a client may have a listing that is not exact.
+            // A dummy request, so that the next listing is up to date.
             let _ = store.read("id");
             for line in open(&store).lines {
                 let Some(start) = line.index.start else { continue };

@@ -1,5 +1,5 @@
-//! What happens after the archive has caught up: a state is restored, and the data of the cluster is replaced while the
-//! followers keep running.
+//! The last phase of a run, after the archive has caught up: a state is restored into another cluster, and then the
+//! data of the original cluster is replaced while the followers keep running.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,12 +25,12 @@ use crate::sim::run::{Broken, RECOVERY};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Disaster {
-    /// All disks are lost, and the new cluster gets a state from the archive, or new data.
+    /// All disks are lost, and the new cluster is restored from the archive. With `Founding`, it gets new data instead.
     Restore,
     Founding,
-    /// All machines go back to snapshots.
+    /// All machines are rolled back to snapshots of their volumes.
     Rollback,
-    /// One node is recovered.
+    /// The cluster is recovered from the data of one node.
     Recovery,
 }
 
@@ -105,7 +105,7 @@ impl Run {
         let is_whole =
             nemesis.lost().is_empty() && nemesis.damaged().is_empty() && !nemesis.injects(Fault::Replace);
         let mut possible = vec![Disaster::Restore, Disaster::Founding];
-        // A follower can tell a rollback from a gap only while the cluster has the history.
+        // A follower can distinguish a rollback from a gap only while the cluster still has the history.
         if is_whole && config.history.max_bytes == LONG_HISTORY {
             possible.extend([Disaster::Rollback; 3]);
         }
@@ -141,7 +141,7 @@ impl Run {
 
         cluster.crash_all();
         cluster.watch().stop_checking_replicas();
-        // A paused follower returns to a cluster whose revisions have passed those that it knows.
+        // A paused follower resumes when the cluster's revisions have already passed the last revisions that it saw.
         let are_paused = random.bool();
         for process in followers.processes().filter(|_| are_paused) {
             process.pause().await;
@@ -175,7 +175,7 @@ impl Run {
         let latest = chosen(Target::Latest);
         let is_right = match disaster {
             Disaster::Restore | Disaster::Recovery => latest.as_ref().is_ok_and(|name| *name == new),
-            // Nobody has chosen this data, and the old line may have more.
+            // No operator has chosen this data, and the old line may contain more, so the latest state is ambiguous.
             Disaster::Founding | Disaster::Rollback => matches!(latest, Err(ArchiveError::Ambiguous(_))),
         };
         let earlier = chosen(Target::At(last.unix_ms));
@@ -188,8 +188,8 @@ impl Run {
     fn empty(&self, node: NodeId) {
         let machine = self.cluster.machine(node);
         machine.wipe();
-        // This hides the node from the monitor. The revisions of a restore depend on the real date, and would change
-        // the hash of the run.
+        // Restoring a volume hides the node from the monitor. The revisions of a restore depend on the real date, and
+        // would change the hash of the run.
         machine.restore_volume(&machine.copy_volume());
     }
 
@@ -210,7 +210,7 @@ impl Run {
         Err((NEW_LINE, format!("no such line has the keys of the cluster: {:?}", self.bucket.files())))
     }
 
-    /// Checks that the old line ends as before, and loses no file while the new one is pruned.
+    /// Checks that the old line still ends at `last`, and loses no file while the new line is pruned.
     async fn check_old_line(&self, name: &str, last: &State, client: &Client) -> Result<(), Broken> {
         let files = || Vec::from_iter(self.bucket.files().into_iter().filter(|file| file.starts_with(name)));
         let before = files();

@@ -14,8 +14,9 @@ use crate::messages::backup::{FORMAT_3, PART_HEADER_BYTES, Part, stand_in};
 use crate::node::maintenance::archive::Rebuilt;
 use crate::sim::run::Broken;
 
-/// How much older than its target a state may be: the time between two points, and what a point takes. With faults,
-/// the follower records a gap only after three seconds, and takes a cut again only after half of that.
+/// How much older than its target a state may be: the interval between two points, plus the time to save a point. With
+/// faults, the follower records a gap only after three seconds, and retakes a consistent snapshot only after half of
+/// that time.
 const CALM_LAG_MS: u64 = 1500;
 const LAG_MS: u64 = 4600;
 
@@ -24,7 +25,7 @@ pub(super) struct State {
     pub unix_ms: u64,
     pub revisions: Vec<Revision>,
     pub records: BTreeMap<Bytes, Record>,
-    /// Each with its time to live.
+    /// The leases, each with its time to live.
     pub leases: BTreeMap<LeaseId, u64>,
     pub users: Vec<String>,
 }
@@ -64,7 +65,7 @@ impl State {
     }
 }
 
-/// Returns a record without what is left of its time to live, which depends on the time of the read.
+/// Returns a record without its remaining time to live, which depends on the time of the read.
 pub(super) fn timeless(record: &Record) -> Record {
     let lifetime = if let Lifetime::Ttl(_) = record.lifetime { Lifetime::Ttl(0) } else { record.lifetime };
     Record { lifetime, ..record.clone() }
@@ -75,7 +76,7 @@ pub(super) fn all_keys() -> Range {
     Range { start: "a".into(), end: "z".into(), ..Range::default() }
 }
 
-/// The calls that a state contains, and those that it lacks.
+/// The calls, split in two: index 0 has the calls that a state contains, and index 1 the calls that it lacks.
 pub(super) struct Division {
     writes: [Vec<Call>; 2],
     users: [Vec<Call>; 2],
@@ -148,7 +149,7 @@ impl Run {
             match record.lifetime {
                 Lifetime::Lease(id) => {
                     let ttl_ms = state.leases.get(&id).copied();
-                    // Leases have no history, so the follower cannot learn of one that ends before it looks.
+                    // Leases have no history, so the follower misses a lease that ends before it is read.
                     let was_soon = |ended_ms: &u64| *ended_ms <= state.unix_ms + 2 * CALM_LAG_MS;
                     let has_ended = !self.cluster.watch().oracle(|oracle| oracle.has_lease(id))
                         && (!self.is_calm || calls.ended_leases.get(&id).is_none_or(was_soon));
@@ -159,7 +160,7 @@ impl Run {
                 Lifetime::Ttl(left_ms) if self.is_calm => {
                     let call = &calls.writes[call_of(record).expect("only puts have a time to live")];
                     let expected_ms = (call.began_ms + call.ttl_ms).saturating_sub(state.unix_ms);
-                    // The time of a replica advances only with its log, so the base of an idle shard has more left.
+                    // A replica's time advances only with its log, so a base of an idle shard overstates the time left.
                     let shard = self.sharding.shard_of(&record.key);
                     let revision = state.revisions[shard.0 as usize - 1];
                     let changed = self.cluster.watch().oracle(|oracle| oracle.commit_of(shard, revision));
@@ -176,7 +177,7 @@ impl Run {
         Ok(())
     }
 
-    /// Checks that the cluster can have had this state at one instant.
+    /// Checks that the cluster could have been in this state at a single instant.
     pub(super) fn check_order(&self, division: &Division, with_users: bool) -> Result<(), Broken> {
         let Division { writes: [written, unwritten], users: [added, unadded] } = division;
         let (began_ms, ended_ms) = (last_beginning(written), first_end(unwritten));
@@ -190,7 +191,7 @@ impl Run {
         })
     }
 
-    /// Checks that a state has no call that began after one time, and each that ended before another.
+    /// Checks that a state contains no call that began after `upto_ms`, and every call that ended before `from_ms`.
     pub(super) fn check_times(&self, division: &Division, upto_ms: u64, from_ms: u64) -> Result<(), Broken> {
         let skew_ms = match self.clocks {
             Clocks::Exact => 1,

@@ -37,8 +37,8 @@ fn revision(event: &Event) -> Revision {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision as Revision)
 }
 
-/// Returns numbers that change when the replica of a node restarts, installs a snapshot, or is left because it is
-/// behind. Returns `None` unless the node is known to be a voter that uses its replica.
+/// Returns counters that change when a node's replica restarts or installs a snapshot, or when the etcd port stops
+/// using the replica because it lags. Returns `None` unless the node is known to be a voter that uses its replica.
 fn replica(shared: &Shared, node: NodeId) -> Option<(u64, u64)> {
     let shard = shared.keys.shard;
     let is_voter = shared.cluster.members(shard).first().is_some_and(|voters| voters.contains(&node));

@@ -187,7 +187,7 @@ pub(super) async fn repair(shared: &Shared) -> Result<(), Broken> {
         for listed in members.iter().filter(|it| it.site.is_in_service() && !it.member.name.is_empty()) {
             let site = listed.site;
             let is_known = |other: &Listed<'_>| other.site.name != site.name && site.can_find(other.site);
-            // So may one whose first start was cut short. The operator then updates its flags.
+            // The same applies to a member whose first start was interrupted. The operator then updates its flags.
             if !site.has_map() && !members.iter().any(is_known) && members.len() > 1 {
                 site.crash();
                 install_members(site, &members);

@@ -21,22 +21,22 @@ use crate::sim::journal;
 const THREADS: &str = "a thread is neither paused nor killed with its process, and does not follow the seed; use a \
                        task in this test";
 
-/// Nothing in it runs during a freeze or after [`Container::kill`].
+/// One incarnation of a user's process. None of its tasks runs while it is frozen, or after [`Container::kill`].
 pub(in crate::sim) struct Container {
     common: Rc<Common>,
     /// The number of the process, which all its incarnations share.
     number: usize,
     identity: Identity,
     system: System,
-    /// Has the arbiter of the `System`, which starts each `SystemService`.
+    /// Owns the arbiter of the `System`. That arbiter starts each `SystemService`.
     runner: Rc<SystemRunner>,
-    /// The runtime of its timers and of `tokio::spawn`: its own, or the shared one.
+    /// The runtime for the process's timers and `tokio::spawn`: either its own runtime or the shared one.
     handle: Handle,
     has_own_runtime: bool,
     threads: Arc<Threads>,
     contents: RefCell<Option<Contents>>,
     is_frozen: Cell<bool>,
-    /// The deeds that it has warned of.
+    /// The actions of the process that have already caused a warning.
     warned: RefCell<BTreeSet<&'static str>>,
 }
 
@@ -83,11 +83,11 @@ impl Container {
     /// Drops all tasks immediately.
     pub fn kill(&self) {
         let contents = self.contents.take();
-        // What a destructor spawns must not survive either.
+        // Drop the tasks inside the process, so that tasks spawned by destructors do not survive either.
         self.within(|| drop(contents));
     }
 
-    /// Tells the threads of its arbiters to end, after a kill.
+    /// Tells the arbiter threads of a killed process to exit.
     pub(super) fn stop_system(&self) {
         self.system.stop();
         let never_run = LocalSet::new();
@@ -98,24 +98,25 @@ impl Container {
         self.contents.borrow().is_some()
     }
 
-    /// Whether it may have a timer that the shared runtime does not know.
+    /// Whether the process may have a timer that the shared runtime does not know about.
     pub(super) fn needs_ticks(&self) -> bool {
         self.has_own_runtime && !self.is_frozen()
     }
 
-    /// Whether it needs a turn, or [`stop_system`](Self::stop_system), before time goes on.
+    /// Whether the process needs a turn, or [`stop_system`](Self::stop_system), before virtual time advances.
     pub(super) fn is_due(&self, now: Instant) -> bool {
         let Some(Contents { tasks, runtime }) = &*self.contents.borrow() else { return true };
         !self.is_frozen() && (tasks.has_ready() || runtime.as_ref().is_some_and(|it| it.is_due(now)))
     }
 
-    /// Runs what is ready. `shared` is the `System` of the test, which has the shared runtime.
+    /// Runs the tasks that are ready. `shared` is the test's `System`, which owns the shared runtime.
     pub(super) fn take_turn(&self, shared: &SystemRunner) {
         let Some(Contents { tasks, runtime }) = &*self.contents.borrow() else { return };
         if let Some(runtime) = runtime {
             self.within(|| runtime.step());
         }
-        // `Arbiter::current()` is always the arbiter of the test. What it has got meanwhile is from this process.
+        // `Arbiter::current()` is always the test's arbiter. Whatever it receives during this turn comes from this
+        // process.
         let run = || {
             self.within(|| tasks.run());
             // A task that has escaped to the shared runtime must not run there.
@@ -137,7 +138,7 @@ impl Container {
         }
     }
 
-    /// Runs code of the process, and notices what escapes from it.
+    /// Runs `code` as part of the process, and detects tasks and threads that escape from the process.
     fn within(&self, code: impl FnOnce()) {
         let common = &self.common;
         let spawned = common.shared.metrics().num_alive_tasks();
@@ -152,7 +153,7 @@ impl Container {
             self.identity.run(code);
             Instant::now()
         };
-        // It may have called `tokio::time::advance`.
+        // The code may have called `tokio::time::advance`.
         catch_up(now);
         common.pulse.leave_process();
         System::set_current(outer);
@@ -178,7 +179,7 @@ impl Container {
     }
 }
 
-/// Runs `code`. If that returns true, the arbiter of `runner` then spawns what it has been sent, in the set that
+/// Runs `code`. If `code` returns true, the arbiter of `runner` then spawns its queued futures into the `LocalSet` that
 /// `enter` enters.
 fn take_over<Guard>(runner: &SystemRunner, enter: impl Fn() -> Guard, code: impl FnOnce() -> bool) {
     let mut code = Some(code);

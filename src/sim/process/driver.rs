@@ -1,11 +1,12 @@
-//! Runs a user's test: a round of the test and the nodes, then a turn of each process that has work, and so on.
+//! The scheduler of a user's test. It alternates between a *round*, which polls the test and the nodes, and a *turn*
+//! for each process that has work.
 //!
-//! Processes take their turns outside of the test's `block_on`, because a runtime or a `System` runs only in a
-//! `block_on` of its own, and these cannot be nested.
+//! Processes take their turns outside of the test's `block_on`, because a runtime or a `System` runs only in its own
+//! `block_on`, and calls of `block_on` cannot be nested.
 //!
-//! A runtime for each process would make a run several times slower, so processes begin on the shared one. A task of
-//! `tokio::spawn` cannot be removed from there. So the first such call makes the run start over, with greater
-//! [`Needs`].
+//! A runtime for each process would make a run several times slower, so processes begin on the shared runtime. But a
+//! task from `tokio::spawn` cannot be removed from that runtime. When a process first calls `tokio::spawn`, the run
+//! therefore starts over, with [`Needs`] that give the process its own runtime.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
@@ -27,19 +28,20 @@ use super::hang::Pulse;
 use super::runtime::{HEAD_START, TICK, Threads, catch_up};
 use crate::sim::paused_builder;
 
-/// How many starts of processes a run is prepared for at first, and by which factor that grows.
+/// The initial number of `System`s, one for each start of a process, and the factor by which it grows if they run out.
 const FIRST_SYSTEMS: usize = 128;
 const SYSTEMS_GROWTH: usize = 16;
 
-/// Keeps the order of tasks apart from the numbers that a cluster draws from the same seed.
+/// Makes the order of tasks independent of the cluster's random numbers, which come from the same seed.
 const SALT: u64 = 0x7461_736b;
 
-/// What has to be known before a run begins.
+/// The resources that must be set up before a run begins. A run that needs more starts over.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(in crate::sim) struct Needs {
     /// The names of the processes that call `tokio::spawn`, by their numbers.
     runtimes: BTreeMap<usize, Arc<str>>,
-    /// Each start takes a `System`. They are created first, because the latest one becomes `Arbiter::current()`.
+    /// The number of `System`s; each start of a process uses one. They are created before the test's `System`, because
+    /// the last one created provides `Arbiter::current()`.
     systems: usize,
 }
 
@@ -51,7 +53,7 @@ pub(in crate::sim) struct Driver {
     runner: SystemRunner,
 }
 
-/// What the processes of a run have in common.
+/// The state that all processes of a run share.
 pub(in crate::sim) struct Common {
     pub(super) shared: Handle,
     /// The arbiter of the test, which is also `Arbiter::current()` in each process.
@@ -182,12 +184,12 @@ impl Driver {
         containers.extract_if(.., |container| !container.is_alive()).for_each(|killed| killed.stop_system());
     }
 
-    /// Runs the test and the nodes until the test ends, or a process is due.
+    /// Runs the test and the nodes until the test ends, or a process needs a turn.
     fn run_rounds<F: Future>(&self, mut rounds: Pin<&mut F>, mut tick: Pin<&mut Sleep>) -> Option<F::Output> {
         let common = &self.common;
         let mut is_process_due = false;
         let poll = |context: &mut Context<'_>| {
-            // `block_on` must not end with a round, or it would forget the tasks that have yielded in it.
+            // `block_on` must not return right after a round, or it would lose the tasks that yielded in that round.
             if is_process_due {
                 return Poll::Ready(None);
             }
@@ -196,7 +198,7 @@ impl Driver {
                 return Poll::Ready(Some(output));
             }
             if common.must_start_over() {
-                // This drops the test, before a task that has escaped can run.
+                // This poll drops the test, before a task that escaped to the shared runtime can run.
                 return rounds.as_mut().poll(context).map(Some);
             }
             let now = Instant::now();
@@ -206,7 +208,7 @@ impl Driver {
             if is_process_due {
                 context.waker().wake_by_ref();
             } else if containers.iter().any(|container| container.needs_ticks()) {
-                // tokio does not tell when the next timer of a runtime is due.
+                // tokio does not expose when a runtime's next timer is due, so wake up at every tick.
                 tick.as_mut().reset(now + TICK);
                 let _ = tick.as_mut().poll(context);
             }
@@ -232,7 +234,7 @@ impl Common {
         container
     }
 
-    /// Returns the name of the process that keeps time from passing, if it is one.
+    /// Returns the name of the process that keeps virtual time from advancing, if there is one.
     pub fn busy_process(&self) -> Option<Arc<str>> {
         self.pulse.busy_process()
     }
@@ -251,7 +253,7 @@ impl Common {
     }
 
     pub(super) fn needs_runtime(&self, number: usize) -> bool {
-        // A run that has just learned of the need has no head start.
+        // A run that is about to start over lacks the `HEAD_START` that a separate runtime requires.
         self.needs.borrow().runtimes.contains_key(&number) && !self.must_start_over()
     }
 
@@ -261,8 +263,8 @@ impl Common {
     }
 }
 
-/// Calls `poll` until it is ready. The arbiter of `runner` runs after each call, and spawns what it has been sent in
-/// the set that `enter` enters, instead of a set of its own that could be neither frozen nor killed.
+/// Calls `poll` until it is ready. After each call, the arbiter of `runner` spawns its queued futures into the
+/// `LocalSet` that `enter` enters. In the arbiter's own set, they could be neither frozen nor killed.
 pub(super) fn block_on_within<T, Guard>(
     runner: &SystemRunner,
     enter: impl Fn() -> Guard,

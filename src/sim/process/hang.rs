@@ -1,5 +1,6 @@
-//! Names the seed and the process of a run that hangs in real time. The thread of the test is stuck then, so another
-//! one watches it. That only prints: it cannot tell a hang from a slow machine or a breakpoint.
+//! Reports the seed and the process of a run that hangs in real time. The test's thread is stuck in that case, so a
+//! second thread watches it. The detector only prints a warning, because it cannot distinguish a hang from a slow
+//! machine or a breakpoint.
 
 use std::io::Write;
 use std::sync::mpsc::{self, RecvTimeoutError};
@@ -10,13 +11,13 @@ use parking_lot::Mutex;
 
 use crate::sim::journal::Journal;
 
-/// A run hangs if this many looks, a second apart, find the same virtual time.
+/// A run counts as hung if this many checks, a second apart, see the same virtual time.
 const LOOKS: u32 = 5;
 
-/// A process that has run this often at one instant is what keeps time from passing.
+/// After this many turns at one instant, the process that ran last is blamed for keeping time from advancing.
 const MANY_TURNS: u64 = 1000;
 
-/// The signs of life of one run.
+/// The progress of one run, as the detector sees it.
 pub(in crate::sim) struct Pulse {
     seed: u64,
     /// How to repeat the run.
@@ -46,7 +47,7 @@ impl HangDetector {
         let (stop, stopped) = mpsc::channel();
         let current = Arc::<Mutex<Weak<Pulse>>>::default();
         let watched = current.clone();
-        // The test can do without it.
+        // Ignore a failure to spawn: the test works without the detector.
         let _ = std::thread::Builder::new().name("simulation-hangs".to_owned()).spawn(move || {
             let mut last = (Weak::new(), Duration::ZERO);
             let mut looks = 0;
@@ -91,7 +92,7 @@ impl Pulse {
         self.activity.lock().is_in_process = false;
     }
 
-    /// Returns the process that keeps time from passing, if it is one.
+    /// Returns the process that keeps virtual time from advancing, if there is one.
     pub(super) fn busy_process(&self) -> Option<Arc<str>> {
         let activity = self.activity.lock();
         activity.process.clone().filter(|_| activity.is_in_process || activity.turns > MANY_TURNS)

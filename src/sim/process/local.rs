@@ -1,10 +1,10 @@
 //! Runs the local tasks of a process, in an order that the seed varies.
 //!
-//! A `LocalSet` polls its tasks in the order of their wake-ups, and nothing can change that. So each task gets a set of
-//! its own: an empty *spare* set is entered while the process runs, and is replaced as soon as a spawn wakes it.
+//! A `LocalSet` always polls its tasks in the order of their wake-ups. To vary the order, each task gets its own set:
+//! an empty *spare* set is entered while the process runs, and is replaced as soon as a spawn wakes it.
 //!
-//! Only what production leaves to chance is shuffled: the tasks that timers, the network or the test have woken. Tasks
-//! that the process itself spawns or wakes keep their order, as they do under actix.
+//! Only the order that is arbitrary in production is shuffled: the order of tasks woken by timers, the network or the
+//! test. Tasks that the process itself spawns or wakes keep their order, as they do under actix.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, VecDeque};
@@ -28,9 +28,9 @@ thread_local! {
     static ENTERED: RefCell<Option<(Rc<LocalTasks>, LocalEnterGuard)>> = const { RefCell::new(None) };
 }
 
-/// The local tasks of one process. They are dropped with it.
+/// The local tasks of one process. Dropping this value drops the tasks.
 pub(super) struct LocalTasks {
-    /// By their numbers, without the one that is being polled.
+    /// The sets by number, except for the set that is being polled.
     sets: RefCell<BTreeMap<u64, Set>>,
     spare: RefCell<Set>,
     /// The numbers of the sets to poll, in order.
@@ -52,16 +52,17 @@ struct SetWaker {
 
 /// The wake-ups of all sets of a process.
 struct Wakes {
-    /// The numbers of the sets that are not in `ready` yet.
+    /// The numbers of the sets that have been woken, but are not in `ready` yet.
     new: Mutex<Vec<u64>>,
-    /// The highest number that has been woken. If it is that of the spare set, this has a task now.
+    /// The highest number of a set that has been woken. If it is the spare set's number, the spare set has received a
+    /// task.
     highest: AtomicU64,
     driver: Arc<AtomicWaker>,
     thread: ThreadId,
     has_other_thread: AtomicBool,
 }
 
-/// Makes `spawn_local` spawn in a process, until it is dropped.
+/// A guard that makes `spawn_local` spawn into a process.
 pub(super) struct Entered(());
 
 impl LocalTasks {
@@ -121,8 +122,8 @@ impl LocalTasks {
         let Some(mut set) = self.sets.borrow_mut().remove(&number) else { return };
         let context = &mut Context::from_waker(&set.waker);
         {
-            // `run_until` enters the set, polls its argument, and then the tasks. So the guard of the spare set has to
-            // outlive it, and this one restores what was entered before both.
+            // `run_until` enters the set, polls its argument, and then polls the tasks. The spare set's guard must
+            // therefore outlive `run_until`, and `_outer` restores the set that was entered before both.
             let _outer = set.tasks.enter();
             let mut entered = None;
             let enter = poll_fn(|_| {
@@ -163,7 +164,7 @@ impl Set {
     fn new(number: u64, wakes: &Arc<Wakes>) -> Set {
         let waker = Waker::from(Arc::new(SetWaker { number, wakes: wakes.clone() }));
         let mut tasks = LocalSet::new();
-        // This hands it the waker.
+        // The first poll registers the waker with the set.
         let _ = Pin::new(&mut tasks).poll(&mut Context::from_waker(&waker));
         Set { number, tasks, waker }
     }

@@ -1,10 +1,11 @@
-//! A tokio runtime of one process. Only dropping its runtime ends a task of `tokio::spawn`, and only not running the
-//! runtime pauses it.
+//! A separate tokio runtime for one process. A task from `tokio::spawn` can be killed only by dropping its runtime, and
+//! paused only by not running that runtime.
 //!
-//! Each runtime has a clock of its own, which is moved by hand to the time of the shared runtime. Its timers fire at
-//! whole milliseconds after the real moment at which it was built. They fire at the same virtual times as the shared
-//! ones only if the two moments are whole milliseconds apart, to the nanosecond. No setting offers that, so runtimes
-//! are built at the right moment until one fits. That takes some dozens of attempts, one in each millisecond.
+//! Each runtime has its own clock, which is advanced manually to the time of the shared runtime. A runtime's timers
+//! fire at whole milliseconds after the real instant at which it was built. The timers of two runtimes therefore fire
+//! at the same virtual times only if the runtimes were built a whole number of milliseconds apart, to the nanosecond.
+//! tokio has no setting for this, so runtimes are built at the right instant until one is aligned. That takes a few
+//! dozen attempts, one per millisecond.
 
 use std::cell::Cell;
 use std::sync::Arc;
@@ -21,8 +22,8 @@ use crate::sim::{journal, paused_builder};
 /// The resolution of tokio's timers.
 pub(super) const TICK: Duration = Duration::from_millis(1);
 
-/// A new runtime begins at the real time, and no clock can go back. So the shared clock must be ahead by more than a
-/// run can take, also in a debugger.
+/// How far the shared clock starts ahead of real time. A new runtime starts at the real time, and no clock can go back,
+/// so the head start must exceed the real duration of any run, even in a debugger.
 pub(super) const HEAD_START: Duration = Duration::from_secs(7 * 24 * 60 * 60);
 
 /// After this many passes over the ready tasks, the local tasks and the other processes get their turn.
@@ -34,13 +35,13 @@ const MAX_ATTEMPTS: u32 = 10_000;
 const TRIAL_BUILDS: u32 = 5;
 const TRIAL_BUILD_TIME: Duration = Duration::from_micros(20);
 
-/// A sleep may end late, so it ends this long before an attempt.
+/// How long before an attempt the thread plans to wake up, because a sleep may end late.
 const WAKING_TIME: Duration = Duration::from_micros(200);
 
 pub(super) struct OwnRuntime {
     runtime: Droppable,
     threads: Arc<Threads>,
-    /// The time at which it has last run out of ready tasks, unless it has been busy since.
+    /// The time at which the runtime last ran out of ready tasks, or `None` if it has been busy since.
     idle_at: Cell<Option<Instant>>,
 }
 
@@ -51,7 +52,7 @@ pub(super) struct Threads {
     ended: AtomicU64,
 }
 
-/// A runtime that can be dropped by a task, and does not wait for its threads then.
+/// A runtime that can be dropped from within a task, because dropping it does not wait for its threads.
 struct Droppable(Option<Runtime>);
 
 impl OwnRuntime {
@@ -59,7 +60,7 @@ impl OwnRuntime {
     pub fn new(origin: Instant, threads: Arc<Threads>) -> OwnRuntime {
         let mut builder = paused_builder();
         threads.count(&mut builder);
-        // A thread must end with its work.
+        // A blocking thread must exit as soon as its work is done.
         builder.thread_keep_alive(Duration::ZERO);
         // For `run_ready_tasks`: one task runs in each yield, and those that were woken from outside come first.
         builder.event_interval(1).global_queue_interval(1);
@@ -79,14 +80,14 @@ impl OwnRuntime {
         self.runtime.get().handle()
     }
 
-    /// Whether it needs a step before time goes on.
+    /// Whether the runtime needs a step before virtual time advances.
     pub fn is_due(&self, now: Instant) -> bool {
         self.idle_at.get() != Some(now)
             || self.threads.are_working()
             || self.handle().metrics().global_queue_depth() > 0
     }
 
-    /// Fires the timers that are due, and runs the ready tasks. Its clock must have been set.
+    /// Fires the timers that are due, and runs the ready tasks. The runtime's clock must have been advanced first.
     pub fn step(&self) {
         // As on the shared runtime, virtual time waits for `spawn_blocking`.
         if self.threads.are_working() {
@@ -110,8 +111,8 @@ impl OwnRuntime {
 
 /// Polls each task that is ready, and returns their number.
 ///
-/// No stable metric has that number, and waiting for `on_thread_park` would never end beside a task that spins. So an
-/// empty task joins the queue, and this counts the tasks that run before it.
+/// No stable tokio metric provides that number, and `on_thread_park` would never fire while a task spins. Instead, this
+/// function queues an empty task, and counts the tasks that run before it.
 async fn run_ready_tasks() -> u64 {
     let last = tokio::spawn(async {});
     let mut polls = 0;
@@ -159,16 +160,17 @@ impl Drop for Droppable {
     }
 }
 
-/// Moves the clock of the current runtime forward to `time`, unless it is there.
+/// Advances the clock of the current runtime to `time`, if the clock is behind.
 pub(super) fn catch_up(time: Instant) {
     let behind = time.saturating_duration_since(Instant::now());
     if !behind.is_zero() {
-        // Its first poll moves the clock. It then only yields.
+        // The first poll of `advance` moves the clock. The rest of that future only yields.
         advance(behind).now_or_never();
     }
 }
 
-/// Aims at the next real moment that is whole ticks after `origin`, and returns the runtime if it has hit it.
+/// Tries to build a runtime at the next real instant that is a whole number of ticks after `origin`. Returns `None` if
+/// it misses that instant.
 fn build_in_phase(builder: &mut Builder, origin: Instant, attempt: u32) -> Option<Droppable> {
     let phase = |time: RealInstant| (time - origin.into_std()).as_nanos() % TICK.as_nanos();
     let earliest = RealInstant::now() + WAKING_TIME;
@@ -180,7 +182,7 @@ fn build_in_phase(builder: &mut Builder, origin: Instant, attempt: u32) -> Optio
     };
     let mut delays: Vec<Duration> = (1..=TRIAL_BUILDS).rev().map(delay_of_trial).collect();
     delays.sort_unstable();
-    // Without some scatter, a regular machine could miss by the same few nanoseconds each time.
+    // Without jitter, a machine with very regular timing could miss by the same few nanoseconds each time.
     let scatter = Duration::from_nanos((attempt % 16).into());
     let (runtime, built) = build_at(builder, target - delays[delays.len() / 2] + scatter);
     (phase(built) == 0).then_some(runtime)

@@ -67,7 +67,7 @@ pub(super) enum Change {
     SetPassword(Credential),
     /// The first step of a rotation: the user gets this token, and keeps the others.
     AddToken(Credential),
-    /// The second step, together with its overlap: the tokens that the user got before this one end.
+    /// The second step of a rotation, including its overlap: the user's tokens that are older than `newer` expire.
     RetireTokens {
         newer: Credential,
         overlap_ms: u64,

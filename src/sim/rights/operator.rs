@@ -73,7 +73,7 @@ pub(super) async fn set_up(shared: &Shared, has_logins: bool) -> Result<(), Brok
         Change::Grant { role: ROLES[0], directory: shared.choose(&DIRECTORIES), access: Access::ReadWrite },
         Change::GrantRole { user: USERS[1], role: ROLES[0] },
     ];
-    // Few runs are long enough for both steps of a rotation.
+    // Often take the first step of a rotation here, because few runs are long enough for both steps.
     let has_token =
         |change: &Change| matches!(change, Change::AddUser(Credential { secret: Secret::Token(2), .. }, _));
     if changes.iter().any(has_token) && shared.chance(0.7) {
@@ -198,7 +198,7 @@ async fn make_at_native_port(shared: &Shared, client: &Client, change: Change) -
         send(shared, client, account_change(shared, change)).await?;
         if let Change::RetireTokens { newer, overlap_ms: overlap_ms @ 1.. } = change {
             await_overlap(shared, client, newer.user, began + Duration::from_millis(overlap_ms)).await;
-            // This changes nothing now, but its answer says that every shard knows of the end.
+            // This request changes nothing, but its reply confirms that every shard knows that the tokens have expired.
             send(shared, client, AccountChange::ExpireTokens { now_ms: 0 }).await?;
         }
         Ok(())
@@ -220,8 +220,8 @@ async fn send(shared: &Shared, client: &Client, change: AccountChange) -> Result
     }
 }
 
-/// Waits until the cluster has ended an overlap by itself, and checks that this was not before `earliest`. If it never
-/// does, the round does not end.
+/// Waits until the cluster ends a token overlap by itself, and checks that it did not do so before `earliest`. If the
+/// overlap never ends, neither does the round.
 async fn await_overlap(shared: &Shared, client: &Client, user: Name, earliest: Instant) {
     loop {
         if let Ok(roster) = client.roster(false).await {

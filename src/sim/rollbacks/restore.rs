@@ -70,7 +70,7 @@ impl Outage {
             let new = &replica.committed.membership;
             without.iter().map(|(_, other)| &other.logged.membership).all(|old| {
                 let is_reborn = new.voters.iter().any(|node| old.birth(*node) != new.birth(*node));
-                // A placement that has only added learners so far does not date the voters.
+                // Use `voters_since`: a placement that has only added learners so far does not make the voters newer.
                 old.placement < replica.committed.voters_since && (old.voters != new.voters || is_reborn)
             })
         };

@@ -15,7 +15,8 @@ use crate::sim::machine::{Machine, Volume};
 pub(super) struct State {
     pub keys: BTreeSet<String>,
     pub membership: Membership,
-    /// The number of the placement under which the voters last changed, or that of the snapshot if it covers this.
+    /// The number of the placement under which the voters last changed. If the snapshot covers that change, this is the
+    /// snapshot's placement.
     pub voters_since: u64,
 }
 

@@ -1,8 +1,8 @@
 //! Draws the faults of [`TestCluster::with_faults`].
 //!
-//! The distance between two faults is counted in writes to the store, so that faults hit a service while it works,
-//! however fast it is. A fault does not wait for the end of earlier ones: a short workload would finish during the
-//! first that it survives. The distance grows from fault to fault, so that every workload ends.
+//! The distance between two faults is measured in writes to the store, so that faults hit a service while it works,
+//! however fast it is. Faults may overlap: otherwise a short workload would finish during the first fault that it
+//! survives. The distance grows from fault to fault, so that every workload ends.
 
 use std::cell::RefCell;
 use std::ops::RangeInclusive;
@@ -20,11 +20,13 @@ use crate::sim::program::Process;
 use crate::sim::test_cluster::{self, TestCluster};
 use crate::sim::trace::{Kind, Who};
 
-/// By how much the longest distance grows with each fault. The time counts if the workload writes nothing.
+/// How much the maximum distance grows with each fault, in writes and in time. The time applies if the workload writes
+/// nothing.
 const DISTANCE_WRITES: u64 = 3;
 const DISTANCE_MS: u64 = 5000;
 
-/// The longest time between two looks at the writes. It spreads faults over the steps that follow a write.
+/// The maximum interval between two polls of the write count. The random delay spreads faults over the steps that
+/// follow a write.
 const MAX_LOOK_MS: u64 = 40;
 
 /// How long a fault lasts: less than a fail-over, a few fail-overs, or beyond the default lease and deadline of 10 s.
@@ -32,19 +34,19 @@ const SHORT_MS: RangeInclusive<u64> = 0..=300;
 const MEDIUM_MS: RangeInclusive<u64> = 300..=3000;
 const LONG_MS: RangeInclusive<u64> = 11_000..=20_000;
 
-/// Outlasts the default lease of a process that was killed last.
+/// The wait after the last fault. It outlasts the default lease of a process that was killed at the very end.
 const SETTLING: Duration = Duration::from_secs(15);
 
 enum Fault {
     KillNode(NodeId),
     PauseNode(NodeId),
     CutOffNode(NodeId),
-    /// With the name of its host.
+    /// Drops the replies of the client on this host.
     LoseRepliesOfClient(String),
     Kill(Process),
-    /// Also loses the data that is under way.
+    /// Like `Kill`, but also loses the data in flight.
     LosePower(Process),
-    /// It ends no earlier than the program.
+    /// A request to stop. This fault lasts at least until the program has exited.
     Stop(Process),
     Pause(Process),
     SkewClock(Process),
@@ -55,7 +57,7 @@ enum Fault {
     CrashActor(Process, String),
 }
 
-/// What a fault hits. Each has one fault at a time.
+/// The target of a fault. A target has at most one fault at a time.
 #[derive(PartialEq)]
 enum Victim {
     Node(NodeId),
@@ -80,7 +82,7 @@ pub(super) async fn inject(world: Rc<World>, handle: TestCluster, stopped: onesh
         () = injector.run() => {}
     }
     let mut active = injector.active.take();
-    // A program may need the rest of the cluster to stop.
+    // Heal pending stops last, because a program may need the rest of the cluster in order to stop.
     active.sort_by_key(|(_, fault)| fault.is_under_way());
     for (_, fault) in active {
         injector.heal(fault).await;
@@ -89,7 +91,8 @@ pub(super) async fn inject(world: Rc<World>, handle: TestCluster, stopped: onesh
 }
 
 impl Injector {
-    /// It can be dropped at any time: only its sleep waits, so no fault is half begun or half healed.
+    /// Injects and heals faults forever. This future is cancel-safe: it suspends only in its sleep, so no fault is left
+    /// half injected or half healed.
     async fn run(&self) {
         let watch = self.world.cluster.watch();
         for number in 1.. {
@@ -145,7 +148,7 @@ impl Injector {
             Fault::Reset(process) => return process.reset_connections(),
             Fault::CrashActor(process, path) => return process.crash_actor(path).await,
         }
-        // A short pause is only a delay.
+        // Pauses are mostly long, because a short pause is only a delay.
         let durations = match fault {
             Fault::Pause(_) => vec![MEDIUM_MS, LONG_MS, LONG_MS, LONG_MS],
             _ => vec![SHORT_MS, MEDIUM_MS, MEDIUM_MS, LONG_MS],
@@ -168,7 +171,7 @@ impl Injector {
                 cluster.watch().note(Who::World, Kind::Heal, format!("client {host} is reconnected"));
                 cluster.network().set_outage(&host, None);
             }
-            // The test may have started it meanwhile.
+            // The test may have restarted the process in the meantime.
             Fault::Kill(process) | Fault::LosePower(process) if !process.is_running() => {
                 process.restart().await
             }
@@ -186,8 +189,8 @@ impl Injector {
         }
     }
 
-    /// A fault that is listed several times is more likely. Pauses are, because only a long one at the right moment
-    /// shows a missing fence.
+    /// Draws a fault. Listing a fault several times makes it more likely. Pauses get extra weight, because only a long
+    /// pause at the right moment exposes a missing fence.
     fn choose_fault(&self) -> Option<Fault> {
         let mut faults = Vec::new();
         if let Some(node) = self.choose_node() {
@@ -213,7 +216,7 @@ impl Injector {
         self.choose(faults)
     }
 
-    /// Prefers one that is in the middle of a call to those that only wait for their turn.
+    /// Draws a process, preferring processes that are in the middle of a call to those that are only waiting.
     fn choose_process(&self) -> Option<Process> {
         let mut processes = self.world.processes.borrow().clone();
         processes.retain(|process| process.is_healthy() && self.is_free(Victim::Host(process.host())));
@@ -222,11 +225,12 @@ impl Injector {
         self.choose(if busy.is_empty() || self.draw(0..=3) == 0 { processes } else { busy })
     }
 
-    /// Prefers leaders, because clients hardly notice the loss of a follower.
+    /// Draws a node, preferring leaders, because clients hardly notice the loss of a follower.
     fn choose_node(&self) -> Option<NodeId> {
         let cluster = &self.world.cluster;
         let mut nodes = cluster.nodes();
-        // A second fault may cost the majority. That must happen, but mostly makes the workload wait.
+        // A second faulty node may cost the majority. That case must be covered, but it mostly just stalls the
+        // workload.
         if !nodes.iter().all(|node| self.is_free(Victim::Node(*node))) && self.draw(0..=3) > 0 {
             return None;
         }
@@ -250,7 +254,7 @@ impl Injector {
 }
 
 impl Fault {
-    /// Whether healing it would have to wait.
+    /// Whether healing this fault would have to wait for a process to stop.
     fn is_under_way(&self) -> bool {
         matches!(self, Fault::Stop(process) if process.is_stopping())
     }

@@ -17,10 +17,11 @@ use crate::sim::logs;
 use crate::sim::panics::{PanicCollector, forget_unsupervised};
 use crate::sim::watch::Watch;
 
-/// The thresholds of snapshots that seeds choose, as powers of two: from each command to about a hundred small ones.
+/// The snapshot thresholds that a seed can choose, as powers of two of bytes. They range from a snapshot after each
+/// command to one after about a hundred small commands.
 const SNAPSHOT_BITS: RangeInclusive<u32> = 5..=13;
 
-/// Keeps that choice apart from the numbers that a cluster draws from the same seed.
+/// Makes the snapshot threshold independent of the cluster's random numbers, which come from the same seed.
 const SALT: u64 = 0x736e_6170;
 
 const NOT_REPEATED: &str = "\
@@ -36,7 +37,7 @@ This seed does NOT repeat: a second run went differently. The usual causes, in t
 const LEFT_BEHIND: &str =
     "If it passes alone, an earlier seed has left state in a static, a thread-local or an `ArbiterService`.";
 
-/// Words from tokio's panics, each with what such a panic means in a simulation.
+/// Fragments of tokio's panic messages, each with a hint on what that panic means in a simulation.
 const HINTS: [(&str, &str); 2] = [
     (
         "`enable_io`",
@@ -50,7 +51,7 @@ const HINTS: [(&str, &str); 2] = [
     ),
 ];
 
-/// What stands before and after the ID of a task in the texts of tokio's `JoinError`.
+/// The text before and after a task ID in the messages of tokio's `JoinError`.
 const AROUND_TASK_IDS: [(&str, &str); 4] =
     [("Panic(Id(", ")"), ("Cancelled(Id(", ")"), ("task ", " panicked"), ("task ", " was cancelled")];
 
@@ -59,7 +60,7 @@ pub(super) struct Reporter {
     is_strict: bool,
     /// The number of seeds that have passed.
     seeds: u64,
-    /// By the key of the journal.
+    /// The warnings of all seeds so far, by the key that the journal gave them.
     warnings: BTreeMap<String, Warning>,
 }
 
@@ -69,13 +70,13 @@ struct Warning {
     seeds: u64,
 }
 
-/// Follows one run.
+/// Records the timeline and the outcome of one run.
 pub(super) struct Recorder {
     seed: u64,
     journal: Journal,
     audit: Audit,
     watch: RefCell<Option<Watch>>,
-    /// The time and the hash of the trace.
+    /// The virtual time and the hash of the trace at the end of the run.
     end: Cell<(Duration, u64)>,
     start_over: Cell<Option<String>>,
 }
@@ -84,13 +85,14 @@ pub(super) struct Recorder {
 struct Run {
     outcome: Outcome,
     journal: Journal,
-    /// The paragraph that says why it has started over.
+    /// The paragraph of the report that says why the run was started over.
     start_over: Option<String>,
 }
 
-/// What must be equal in two runs of a seed. Log lines need not be: they may have addresses or real times.
+/// The results that must be equal in two runs of a seed. Log lines may differ, because they can contain addresses or
+/// real times.
 struct Outcome {
-    /// Why the run has failed, apart from its machines.
+    /// Why the run failed, not counting the findings about replicated state machines.
     cause: Option<String>,
     at: Duration,
     /// The hash of all steps of the replicas, and of the faults.
@@ -147,7 +149,8 @@ impl Reporter {
     pub fn check(&mut self, seed: u64, play: impl Fn(&Recorder) -> Result<(), String>) {
         let snapshot_after_bytes = draw_snapshot_threshold(seed);
         let mut run = self.run(seed, snapshot_after_bytes, &play);
-        // A test that provokes a divergence expects it at the snapshot of production, and not before.
+        // A test that provokes a divergence expects it at the production snapshot threshold, so retry with that
+        // threshold.
         let machines = &run.outcome.machines;
         if !self.is_strict && machines.snapshot_after_bytes.is_some() && !machines.told.is_empty() {
             let plain = self.run(seed, None, &play);
@@ -195,7 +198,8 @@ impl Reporter {
         }
     }
 
-    /// A program that is told of a divergence, as it would be in production, may be testing just that.
+    /// Whether a run passes. Unless the simulation is strict, a divergence is tolerated if the program was told of it
+    /// as it would be in production, because the test may provoke it deliberately.
     fn passes(&self, Outcome { cause, machines, .. }: &Outcome) -> bool {
         let may_provoke = !self.is_strict && machines.snapshot_after_bytes.is_none();
         cause.is_none()
@@ -265,13 +269,13 @@ impl Drop for Reporter {
                  {text}\n",
                 self.seeds
             );
-            // The test harness discards what `eprintln!` writes in a test that passes, but not this.
+            // Write to stderr directly: the test harness discards the output of `eprintln!` if the test passes.
             let _ = std::io::stderr().write_all(line.as_bytes());
         }
     }
 }
 
-/// A third of the seeds keeps the default, with which copies replay long logs.
+/// Draws the snapshot threshold. A third of the seeds keep the default (`None`), so that copies replay long logs.
 fn draw_snapshot_threshold(seed: u64) -> Option<u64> {
     let mut random = fastrand::Rng::with_seed(seed ^ SALT);
     (random.u8(..3) > 0).then(|| 1 << random.u32(SNAPSHOT_BITS))

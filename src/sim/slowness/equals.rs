@@ -15,7 +15,7 @@ const STAYS_BUSY: &str = "a load that fills any uplink moves no leader";
 const STAYS_SENDING: &str = "a snapshot moves no leader";
 pub(super) const CHECKS: &[&str] = &[STAYS, STAYS_BUSY, STAYS_SENDING];
 
-/// An uplink on which a few MB take longer than a slow leader needs to hand over.
+/// An uplink so slow that sending a few MB takes longer than a slow leader needs to hand over.
 const THIN_UPLINK: u64 = 2 * MEGABIT;
 
 impl Run {
@@ -83,7 +83,7 @@ impl Run {
                 }
                 sleep(pause).await;
             }
-            // The round trips show the load for longer than it lasts.
+            // The measured round-trip times stay high for a while after the load ends.
             sleep(10 * SECOND).await;
             Ok(())
         };
@@ -109,7 +109,7 @@ impl Run {
             let status = self.served(client.status(leader).await, "a status")?;
             compacted = status.shards.iter().find(|it| it.shard == shard).map_or(0, |it| it.compacted);
         }
-        // The last values must not count as load.
+        // Wait until these writes have stopped counting as load.
         sleep(20 * SECOND).await;
         self.set_uplinks(THIN_UPLINK);
         cluster.start_node(follower);

@@ -1,4 +1,5 @@
-//! One member is cut off in one direction, and then it or the leader fails. Clients read and watch at every etcd port.
+//! One member is cut off in one direction, and then the leader crashes and a member restarts. Clients read and watch at
+//! every etcd port.
 
 use std::cell::Cell;
 use std::collections::BTreeMap;
@@ -23,22 +24,22 @@ const EVIDENCE: &str =
 const IN_TOUCH: &str = "a member that reaches the leader reports progress, also on streams that need one";
 pub(super) const CHECKS: &[&str] = &[EVIDENCE, IN_TOUCH];
 
-/// Enough for a leader to step down, and for a member to give up on it.
+/// The wait after a cut: enough for a leader to step down, and for a member to give up on its leader.
 const ONSET: Duration = Duration::from_secs(9);
 
-/// Several reports of progress are due in this time.
+/// How long the streams are observed. Several progress notifications are due in this time.
 const OBSERVATION: Duration = Duration::from_secs(3);
 
-/// Enough for a member to turn to its replica, and for its reader to come by.
+/// The wait after a restart: enough for a member to fall back to its own replica, and for its reader to read again.
 const AFTERMATH: Duration = Duration::from_secs(9);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Cut {
     /// Connections to the member are refused.
     Inward,
-    /// Its own connections are refused.
+    /// Connections from the member are refused.
     Outward,
-    /// Its packets to the other nodes are lost.
+    /// The member's packets to the other nodes are lost.
     Mute,
 }
 
@@ -136,7 +137,8 @@ impl Run {
         self.wait_until_balanced().await
     }
 
-    /// Changes a key of the port. In the pauses, members record what they have returned.
+    /// Keeps changing a key in etcd's key space. During the pauses, members persist the revision that they have
+    /// returned.
     async fn write_in_bursts(&self) -> Infallible {
         let client = self.client(CLIENTS, true).await.with_deadline(2 * SECOND);
         let key = keyspace(self.cluster.config()).key(&"~written".into());

@@ -1,4 +1,4 @@
-//! Single nodes are slow, half connected, or avoided by the operator.
+//! One node at a time is *sick*: slow, partially connected, or marked by the operator as a leader to avoid.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -31,10 +31,10 @@ const AFTERMATH: Duration = Duration::from_secs(12);
 /// The longest delay of a watch while a node is sick.
 const WATCH_DELAY: Duration = Duration::from_secs(5);
 
-/// The fewest sicknesses in a run, so that each can meet the back-offs of two others.
+/// The minimum number of sicknesses in a run, so that a sickness can overlap the back-offs from two earlier ones.
 const MIN_SICKNESSES: u32 = 3;
 
-/// An uplink that is wide enough to follow, but not for the writes to one shard.
+/// An uplink with enough bandwidth for a follower, but not for the leader of even one shard under load.
 const NARROW_UPLINK: u64 = MEGABIT / 4;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
@@ -53,7 +53,7 @@ enum Sickness {
     CutLink,
 }
 
-/// Returns the checks that runs with this number of shards, or with any, can reach.
+/// Returns the checks that are reachable with this number of shards. `None` stands for any number.
 pub(super) fn checks(shards: Option<u32>) -> Vec<&'static str> {
     let mut checks = vec![HANDS_OVER, HANDS_OVER_AGAIN, SMALL_SHARE, HOLDS, LAST_RESORT, watch_delay::RULE];
     if shards.is_none_or(|shards| shards == 1) {
@@ -79,7 +79,8 @@ impl Run {
         if self.choose([false, true]) { self.choose_distant_node().await } else { self.avoid_all().await }
     }
 
-    /// Gets and returns the sick node, its sickness, and whether it has led.
+    /// Makes one node sick, checks the cluster's reaction, and cures the node. Returns the node, its sickness, and
+    /// whether it was a leader. `last` is the result of the previous call.
     async fn sicken(
         &self,
         last: Option<(NodeId, Sickness, bool)>,
@@ -125,7 +126,7 @@ impl Run {
             sleep_until(onset_ends).await;
             let led = self.time_led(node, AFTERMATH, sickness).await;
             if sickness == CutLink {
-                // This is the way of the requests to a port of that node.
+                // Requests to a port of that node take this route.
                 self.median_put_from(&healthy.to_string()).await?;
             }
             let median = self.median_put_at(healthy).await?;
@@ -143,7 +144,7 @@ impl Run {
                     )
                 })?;
             }
-            // A node that has lost its link to the leader is as good as that leader.
+            // If only the link between the node and the leader is cut, either of them may lead.
             if let [(_, leader, _)] = before[..]
                 && cluster.shards().count() == 1
                 && leader != node
@@ -160,7 +161,7 @@ impl Run {
             never = self.crawl(node), if sickness == Crawling => match never {},
         }
         self.switch(sickness, node, healthy, false).await?;
-        // The round trips must forget the sickness, or the next one would meet it.
+        // Let the measured round-trip times recover, or they would affect the next sickness.
         sleep(8 * SECOND).await;
         Ok((node, sickness, has_led))
     }
@@ -191,12 +192,12 @@ impl Run {
             broken = self.check_returns(node) => return Err(broken),
             led = self.time_led(node, time, Sickness::Narrow) => led,
         };
-        // In an hour, this is a tenth.
+        // For a run of an hour, this limit is a tenth of the time.
         let limit = 60 * SECOND + time / 12;
         self.check(SMALL_SHARE, led <= limit, || format!("{node} has led for {led:?} of {time:?}"))
     }
 
-    /// Returns only if a node gets a shard back too soon after it has handed it over.
+    /// Returns only on a violation: the node gets a shard back too soon after handing it over.
     async fn check_returns(&self, node: NodeId) -> Broken {
         let mut left: BTreeMap<ShardId, Instant> = BTreeMap::new();
         let led = || self.cluster.shards().filter(|shard| self.cluster.leader_of(*shard) == Some(node));
