@@ -16,7 +16,7 @@ const MAX_SMALL_BYTES: usize = 8 << 10;
 
 pub struct BySize;
 
-/// Returns the pages of the calling thread that have no more blocks to the system.
+/// Releases the calling thread's empty pages to the operating system.
 pub fn collect() {
     recent::release();
     mimalloc::collect(true);

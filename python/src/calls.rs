@@ -95,7 +95,7 @@ impl Calls {
         }
     }
 
-    /// Returns the call of a periodic job that a call has begun.
+    /// Returns the state of the periodic job (`once`) that the call with this ID started.
     pub fn once(&self, id: u64) -> Result<OnceCall, Failure> {
         match self.entries().get(&id).and_then(|entry| entry.resource.as_ref()) {
             Some(Resource::Once(call)) => Ok(OnceCall::clone(call)),

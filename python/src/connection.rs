@@ -385,7 +385,8 @@ impl Connection {
     fn ephemeral(&self, scope: Scope, key: Vec<u8>, value: Vec<u8>, ttl_ms: u64, is_exclusive: bool) -> Call {
         self.submit(true, async move |context, id| {
             let turn = scope.turn(context).await;
-            // In an outage, no call gets its turn, and that must not be an error for a key that can be put later.
+            // During an outage, the wait for a turn times out. That must not fail a non-exclusive key, which can be put
+            // later.
             let _turn = if is_exclusive { Some(turn?) } else { turn.ok() };
             let client = scope.client(context).with_consistency(Consistency::Linearizable);
             let ttl = Duration::from_millis(ttl_ms);
@@ -468,7 +469,7 @@ impl Connection {
     }
 
     fn record(&self, scope: Scope, once: u64) -> Call {
-        // It does not wait for a turn, because the job has run, and `Unavailable` would claim that nothing has changed.
+        // Do not wait for a turn: the job has run, and a timeout (`Unavailable`) would claim that nothing has changed.
         self.submit(true, async move |context, _| {
             let fence = scope.fence().expect("the scope must be that of a held lock");
             let Err(error) = context.calls.once(once)?.record(fence).await else { return Ok(Value::None) };

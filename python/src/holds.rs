@@ -35,7 +35,8 @@ pub async fn lost(context: &Context, hold: u64) {
     }
 }
 
-/// Returns the oldest holder of a lock with a limit. The oldest key in its queue may be that of a waiting client.
+/// Returns the oldest holder of a lock that allows several holders. The oldest key in the lock's queue is not enough,
+/// because it may belong to a client that is still waiting.
 pub async fn oldest_holder(client: &Client, name: Vec<u8>) -> Outcome {
     let Some((_, holder)) = client.lock_queue(name).await?.holders.into_iter().next() else {
         return Ok(Value::None);

@@ -1,8 +1,8 @@
-//! Gives the blocks that a thread has freed last to its next allocations.
+//! A per-thread cache of freed blocks, which reuses the most recently freed block first.
 //!
 //! mimalloc reuses a freed block only after all other free blocks of its page. A store frees old records in all pages,
-//! so the short-lived blocks of a request would wander through memory that has left the processor's caches. Here each
-//! thread keeps a short stack for each size class, whose top is still cached.
+//! so the short-lived blocks of a request would be spread over memory that is not in the CPU caches. Instead, each
+//! thread keeps a short stack of free blocks for each size class, and the top block is still in the CPU caches.
 
 use std::alloc::{GlobalAlloc, Layout};
 use std::cell::Cell;
@@ -19,14 +19,14 @@ const MAX_BYTES: usize = 128 << 10;
 const WORD: usize = size_of::<*mut u8>();
 const CLASSES: usize = Class::of_size(MAX_SMALL_BYTES).index + 1;
 
-/// A size class of mimalloc, so rounding a request up to it wastes nothing.
+/// A size class. The classes are the same as mimalloc's, so rounding an allocation up to its class wastes nothing.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Class {
     index: usize,
     bytes: usize,
 }
 
-/// Free blocks, each of which begins with the address of the next.
+/// An intrusive stack of free blocks: the first word of each block points to the next block.
 struct Stack {
     top: Cell<*mut u8>,
     blocks: Cell<usize>,
@@ -64,7 +64,7 @@ impl Class {
     pub fn allocate(self) -> *mut u8 {
         match STACKS.try_with(|stacks| stacks.0[self.index].pop()) {
             Ok(Some(block)) => block,
-            // SAFETY: no class is empty.
+            // SAFETY: no class has a size of zero.
             _ => unsafe { MiMalloc.alloc(layout(self.bytes)) },
         }
     }
@@ -120,7 +120,7 @@ impl Stacks {
     fn release(&self) {
         for stack in &self.0 {
             while let Some(block) = stack.pop() {
-                // SAFETY: `push` requires this of its blocks.
+                // SAFETY: `push` requires that its blocks are unused, and come from mimalloc with this size.
                 unsafe { MiMalloc.dealloc(block, layout(stack.block_bytes.get())) };
             }
         }
@@ -133,7 +133,7 @@ impl Drop for Stacks {
     }
 }
 
-/// Returns the blocks of the calling thread to mimalloc, where each keeps a whole page in use.
+/// Releases the calling thread's cached blocks to mimalloc. Each cached block keeps a whole page in use.
 pub fn release() {
     STACKS.with(Stacks::release);
 }
@@ -160,7 +160,7 @@ mod tests {
 
     #[test]
     fn the_last_freed_block_is_reused_first_and_a_stack_is_bounded() {
-        // A thread of its own has empty stacks, and this class is not that of the vector.
+        // A new thread starts with empty stacks, and the vector's own buffer is in a different size class.
         let test = || {
             let class = Class::of_size(7000);
             let kept = MAX_BYTES / class.bytes;

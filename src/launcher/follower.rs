@@ -1,5 +1,5 @@
-//! Keeps the follower of an archive running beside the nodes. It has a process of its own, so that neither a store that
-//! hangs nor a lack of memory can take the nodes with it.
+//! Keeps the archive's follower (`quorate backup --follow`) running beside the nodes. The follower is a separate
+//! process, so that the nodes survive if the archive's storage hangs or the follower runs out of memory.
 
 use std::pin::pin;
 use std::process::Command;
@@ -14,13 +14,13 @@ use super::console::{Console, Source};
 use super::{Order, Settings, exit_action};
 use crate::logic::restart::{Decision, RestartState};
 
-/// A follower that is told to stop gives up on its last changes before this time is over.
+/// How long a follower may take to stop before it is killed. Within this time, it gives up saving its last changes.
 const STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Why an archive lacks the last changes.
 #[derive(Debug)]
 pub(crate) enum Unsaved {
-    /// The first start has refused its options.
+    /// The follower rejected its options at its first start.
     Rejected(Ending),
     /// The last process has failed, before or during the stop.
     Failed(Ending),
@@ -87,7 +87,7 @@ async fn run_once(command: Command, console: &Console, orders: &mut mpsc::Receiv
     (ending.await, true)
 }
 
-/// Waits for an order that ends the process.
+/// Waits for a `Stop` or `Kill` order. A closed channel counts as `Kill`.
 async fn next_end(orders: &mut mpsc::Receiver<Order>) -> Order {
     loop {
         match orders.recv().await {
