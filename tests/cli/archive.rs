@@ -112,7 +112,7 @@ impl Follower {
         fs::read_to_string(self.log.path()).expect("it can be read")
     }
 
-    /// Waits for an event of this kind, of which `earlier` have come before.
+    /// Waits for an event of this kind, skipping the first `earlier` such events.
     fn event(&self, kind: &str, earlier: usize) -> Value {
         let find = || {
             let log = self.log();
@@ -153,7 +153,7 @@ fn name(file: &Path) -> &str {
     file.file_name().and_then(|name| name.to_str()).expect("a name")
 }
 
-/// Returns the sum of the revisions at the two ends of a file of changes.
+/// Returns the start and the end of a file of changes, each as the sum of the revisions of all shards.
 fn revisions(file: &Path) -> (u64, u64) {
     let number =
         |at| name(file).split(['-', '_', '.']).nth(at).and_then(|it| it.parse().ok()).expect("a number");
@@ -218,7 +218,7 @@ async fn each_saved_time_is_read_and_restored_to_another_number_of_shards() {
 
     assert_eq!(operator.run(&format!("range --backup b/ --at {first}")), before_mistake);
     assert_eq!(operator.run("range --backup b/ --json"), operator.run("range --json"));
-    // A copy without quotes has the date and the time as two words.
+    // A time that is pasted without quotes arrives as two arguments.
     assert_eq!(operator.run(&format!("get app/1 --backup b/ --at {}", first.replace('T', " "))), "old");
     operator.fails("get app/2 --backup b/", 1, "no such key");
     let (value, warning) = operator.ends("get app/8 --backup b/ --at now", 0);
@@ -358,7 +358,7 @@ async fn report_1043_a_change_of_leader_and_files_that_overlap_repeat_no_change(
     follower.stop();
     let changes = operator.json("check b/")["lines"][0]["changes"].clone();
 
-    // Each file gets the changes of the next one too, as two followers may write them.
+    // Extend each file with the changes of the next file, so that the files overlap as if two followers wrote them.
     let files = operator.files("changes");
     for pair in files.windows(2) {
         let [one, next] = [&pair[0], &pair[1]].map(|file| fs::read(file).expect("it can be read"));
@@ -530,7 +530,7 @@ async fn ordinary_backups_and_the_archive_leave_each_other_alone_and_the_later_i
     );
     fs::remove_file(dir.path().join(&newest)).expect("it can be deleted");
 
-    // Neither its name nor its revisions tell this cluster from the old one.
+    // Neither the name nor the revisions distinguish the new cluster from the old one.
     found_again(&mut cluster).await;
     (0..5).for_each(|_| drop(operator.run("put k default")));
     operator.run("backup b/ --keep 1");

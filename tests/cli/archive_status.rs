@@ -1,4 +1,4 @@
-//! What the status and the metrics say about archives, the record that they say it from, and `up --archive`.
+//! Tests of how the status and the metrics report archives, of the cluster's record behind them, and of `up --archive`.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -234,7 +234,7 @@ async fn the_record_is_no_key_of_a_user_and_does_not_use_a_restored_cluster() {
     let file = dir.path().join("one.backup");
     output(command(&cluster, &["backup"]).arg(&file));
     let copy = Cluster::start(1, "[restore]\nstart_closed = true\n");
-    // It waits for the restore, and does not hinder it.
+    // The follower waits for the restore, and does not block it.
     let follower = Follower::start(&copy, &dir.path().join("of-copy"));
     output(command(&copy, &["restore"]).arg(&file));
     assert!(status(&copy)["archives"].as_array().expect("a list").iter().all(|it| it["id"] != "a1"));
@@ -271,7 +271,7 @@ async fn a_follower_begins_in_a_store_that_is_full_and_read_only() {
     assert_eq!(status(&cluster)["archives"], json!([]));
 }
 
-/// Returns the process of the last follower that the launcher has started.
+/// Returns the process ID of the last follower that the launcher has started.
 fn follower_pid(cluster: &Cluster) -> Option<u32> {
     cluster.log().rsplit_once("the follower started (process ")?.1.split_once(')')?.0.parse().ok()
 }

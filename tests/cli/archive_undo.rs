@@ -18,7 +18,7 @@ struct Follower {
 }
 
 impl Follower {
-    /// Returns when it has reported an event.
+    /// Starts a follower, and waits until it reports `event`.
     fn start(shell: &Shell, event: &str) -> Follower {
         let mut command =
             shell.command(r#"exec "$QUORATE" backup saved/ --follow --interval 100ms --json --timeout 60s"#);
@@ -30,7 +30,7 @@ impl Follower {
         follower
     }
 
-    /// Returns when all changes are saved.
+    /// Stops the follower, and waits until it has saved all changes.
     fn stop(mut self) {
         assert!(signal(self.child.id(), libc::SIGTERM));
         assert_eq!(self.child.wait().expect("it ends").code(), Some(0));
@@ -50,7 +50,7 @@ fn save(shell: &Shell, script: &str) {
     Follower::start(shell, "following").stop();
 }
 
-/// Ends the histories of all shards.
+/// Compacts the history of each shard up to its last change.
 fn compact(shell: &Shell) {
     let mut last = std::collections::BTreeMap::new();
     for change in shell.json("quorate history") {
@@ -212,7 +212,7 @@ fn a_compacted_change_is_undone_and_each_later_change_keeps_its_key() {
     save(&root, "sleep 4");
     let deletion = root.json("quorate history app/e --limit 1").remove(0);
     compact(&root);
-    // Only the history has these.
+    // These changes are only in the cluster's history, not in the archive.
     bob.run("quorate put app/c bob; quorate put app/d bob; quorate del app/d");
     alice.run("quorate del app/last");
 

@@ -1,5 +1,5 @@
-//! Directories of backups: `--keep`, `--list` and `--latest`, and the age of the last one. `tests/buckets` has those in
-//! a bucket.
+//! Directories of backups: `--keep`, `--list` and `--latest`, and the age of the last backup. `tests/buckets` tests
+//! backups in a bucket.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -45,7 +45,7 @@ impl<'a> Operator<'a> {
         serde_json::from_str(&self.run(&format!("{line} --json"))).expect("it is JSON")
     }
 
-    /// Takes a backup, and returns its file and the number of those that it has deleted.
+    /// Takes a backup. Returns its file, and the number of older backups that the command deleted.
     fn back_up(&self, keep: usize) -> (String, usize) {
         let done = self.json(&format!("backup backups/ --keep {keep}"));
         let deleted = done["deleted"].as_array().expect("it is a list").len();
@@ -78,7 +78,8 @@ async fn a_cluster_that_is_founded_again_spares_the_backups_with_the_data() {
     assert_eq!(operator.json("check backups --latest")["file"], *good);
 
     found_again(&mut cluster).await;
-    // An application fills it with its defaults, so that neither keys nor revisions tell the clusters apart.
+    // An application writes its defaults to the new cluster, so that neither keys nor revisions tell the clusters
+    // apart.
     (0..5).for_each(|_| drop(operator.run("put config default")));
     assert_eq!([(); 3].map(|()| operator.back_up(1).1), [0, 1, 1]);
     let (_, _, warning) = operator.attempt("backup backups --keep 1");
@@ -266,7 +267,7 @@ async fn keys_are_read_and_restored_from_a_snapshot_of_etcd() {
     let cluster = Cluster::start_without_launcher(1, "").await;
     let dir = tempfile::tempdir().expect("a directory");
     let operator = Operator::new(&cluster, dir.path());
-    // The file has overwritten and deleted keys, and etcd has listed those that are left.
+    // The snapshot contains overwritten and deleted keys. The JSON file is etcd's listing of the remaining keys.
     let snapshot = project_file("tests/cluster/etcd/snapshot.db");
     fs::copy(&snapshot, operator.path("etcd.db")).expect("it can be copied");
     let listed = fs::read(snapshot.with_extension("json")).expect("it can be read");
@@ -302,7 +303,7 @@ async fn files_that_prove_nothing_are_neither_deleted_nor_chosen() {
     let operator = Operator::new(&cluster, dir.path());
     operator.run("put a 1");
     let (first, _) = operator.back_up(1);
-    // The second has no trailer, as those of earlier releases, and is older than the cluster.
+    // The second file has no trailer, like the backups of earlier releases, and is older than the cluster.
     let kept = ["by-hand.backup", "quorate-20010101T000000Z.backup", "quorate-29990101T000000Z.backup"];
     let kept = kept.map(|name| format!("backups/{name}"));
     operator.run(&format!("backup {}", kept[0]));
@@ -358,7 +359,7 @@ async fn the_age_of_the_last_verified_backup_outlasts_a_restart() {
             page.lines().find_map(|line| line.strip_prefix("quorate_backup_verified_timestamp_seconds "));
         value.map(|value| (value.parse::<f64>().expect("it is a number") * 1000.0).round() as u64)
     };
-    // Neither can be trusted: the first may be old, and the second is not read back.
+    // Neither backup counts as verified: the first may be stale, and the second is not read back.
     operator.run("backup stale.backup --stale");
     assert!(quorate(&cluster.addresses, &["backup", "-"]).output().is_ok_and(|done| done.status.success()));
     assert!(operator.run("status").contains("the cluster has no verified backup yet"));

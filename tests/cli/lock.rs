@@ -113,7 +113,7 @@ fn on_terminal(mut command: Command) -> String {
         (File::from_raw_fd(screen), File::from_raw_fd(terminal))
     };
     assert!(command.stderr(terminal).status().expect("it starts").success());
-    // Other tests' children may have inherited the terminal, so its end may not come.
+    // Child processes of other tests may have inherited the terminal, so end-of-file may never come.
     let lines = BufReader::new(screen).lines().map_while(Result::ok);
     lines.take_while(|line| !line.contains("quorate del")).collect()
 }
@@ -247,7 +247,7 @@ fn a_deletion_by_the_command_spares_its_locks(cluster: &Cluster) {
     let (code, stdout, stderr) = run(cluster, &[&["lock", "catalog", "--"][..], &inner].concat());
     assert_eq!((code, &*stdout), (Some(0), "version 1\ndeleted 1 key\ndeleted 0 keys\n2\n"), "{stderr}");
 
-    // A process that a former holder has left behind is no holder.
+    // A process left behind by a former holder does not count as a holder.
     let (_, fence, _) = locked(cluster, "catalog", &[], r#"printf %s "$QUORATE_FENCE""#);
     let (mut holder, _) = start_locked(cluster, "catalog", &[], "echo begun; exec sleep 600");
     let mut deletion = quorate(cluster, &["del", "--prefix", "catalog/"]);

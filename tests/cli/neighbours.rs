@@ -30,7 +30,7 @@ fn json(cluster: &Cluster, token: &str, line: &str) -> Value {
     serde_json::from_str(&output(cluster, token, &format!("{line} --json"))).expect("JSON")
 }
 
-/// Runs a command line that asks on a terminal, and answers. Returns the exit code, and what was shown.
+/// Runs a command line that prompts on a terminal, and types `answer`. Returns the exit code and the terminal's output.
 fn answering(cluster: &Cluster, line: &str, answer: &str) -> (Option<i32>, String) {
     answering_with(cluster, line, answer, None)
 }
@@ -49,7 +49,7 @@ fn answering_with(cluster: &Cluster, line: &str, answer: &str, log: Option<File>
     let mut command = quorate(&cluster.addresses, &["--timeout", "60s"]);
     let stderr = log.unwrap_or_else(copy);
     let output = command.args(line.split(' ')).env("TERM", "dumb").stdin(copy()).stderr(stderr).output();
-    // Other tests' children may have inherited the terminal, so its end may not come.
+    // Child processes of other tests may have inherited the terminal, so end-of-file may never come.
     writeln!(terminal, "\nFINISHED").expect("the terminal is open");
     let lines = BufReader::new(keyboard).lines().map(|line| line.expect("the terminal is open"));
     let shown = Vec::from_iter(lines.take_while(|line| line != "FINISHED")).join("\n");
@@ -63,7 +63,7 @@ fn put_all(cluster: &Cluster, records: impl Iterator<Item = (String, String)>) {
     assert_eq!(code, Some(0), "{stderr}");
 }
 
-/// Turns logins on, and returns the tokens of an administrator and of `bob`, who may write `bob/`.
+/// Enables authentication, and returns the tokens of an administrator and of `bob`, who may write `bob/`.
 fn add_users(cluster: &Cluster) -> [String; 2] {
     let tokens = ["user add root --admin", "user add bob --write bob/"].map(|line| output(cluster, "", line));
     output(cluster, "", "user logins on");

@@ -9,9 +9,9 @@ use std::ptr::null_mut;
 use common::{Cluster, Reserved, binary, project_file, run};
 use tempfile::TempDir;
 
-/// Zones with their rules, so that the tests need no zone files.
+/// Time zones with explicit rules, so that the tests need no zone files.
 const BERLIN: &str = "CET-1CEST,M3.5.0,M10.5.0/3";
-/// Its clocks skip and repeat the hour after midnight.
+/// A time zone whose clock changes skip and repeat the hour after midnight.
 const HAVANA: &str = "CST5CDT,M3.2.0/0,M11.1.0/1";
 const KATHMANDU: &str = "NPT-5:45";
 
@@ -122,7 +122,7 @@ async fn a_shown_time_selects_its_change() {
 #[tokio::test]
 async fn times_keep_their_meaning_when_the_clocks_change() {
     let shell = Shell::new().await;
-    // This refusal shows the time that was read.
+    // The error message of this command shows how the time was parsed.
     let line =
         |zone: &str, time: &str| format!("TZ={zone} quorate history --since '{time}' --until 2020-01-01Z");
     for (zone, typed, in_utc, local) in [
@@ -238,7 +238,7 @@ async fn a_token_file_always_has_a_valid_token() {
     shell.fails(&as_root(to_settings), 2, "something other than a token");
     assert_eq!(shell.run("cat app.env"), "A=1\n");
     shell.run(&format!("echo {} > bob; QUORATE_TOKEN_FILE=bob quorate put k v", of_bob.trim()));
-    // The first rotation ends the token in the file, which the second may still replace.
+    // The first rotation invalidates the token in the file. The second rotation may still overwrite that file.
     let printed = shell.run(&as_root("quorate user rotate bob --output -; test ! -e ./-"));
     assert!(printed.len() == of_bob.len() && printed != of_bob, "{printed}");
     shell.run(&as_root("quorate user rotate bob --output bob; QUORATE_TOKEN_FILE=bob quorate put k v"));

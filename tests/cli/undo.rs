@@ -33,7 +33,7 @@ impl Shell {
         Shell { dir: self.dir.clone(), ..Shell::new(cluster) }
     }
 
-    /// Adds users with these options, turns logins on, and returns a shell for each.
+    /// Adds users with these options, enables authentication, and returns a shell for each user.
     pub(crate) fn of_users<const N: usize>(cluster: &Cluster, users: [&str; N]) -> [Shell; N] {
         let shell = Shell::new(cluster);
         let tokens = users.map(|user| shell.run(&format!("quorate user add {user}")).trim().to_owned());
@@ -58,7 +58,7 @@ impl Shell {
         stdout
     }
 
-    /// Checks that a script fails with this code, and says this.
+    /// Checks that a script exits with `expected`, and that its standard error contains `remedy`.
     #[track_caller]
     pub(crate) fn fails(&self, script: &str, expected: i32, remedy: &str) {
         let (code, stdout, stderr) = run(&mut self.command(script));
@@ -316,7 +316,7 @@ fn undo_leaves_out_locks_machines_and_expiries() {
     let script = r#"quorate put a/l 1 --lease "$(quorate lease grant 1h)"; quorate del --prefix a/"#;
     shell.run(script);
     let last = &shell.json("quorate history --prefix a/ --limit 1")[0]["revision"];
-    // The selection includes the key of a lock that was released, and that of the lock under which the undo runs.
+    // The selection includes the keys of two locks: one that was released, and the one under which the undo runs.
     let undo = format!(r#""$QUORATE" undo --prefix a/ --revision {last}..$((3 + {last})) --yes --json"#);
     let report =
         shell.run(&format!("quorate lock a/lock -- true; quorate lock a/lock -- sh -c '{undo}' | tail -n 1"));

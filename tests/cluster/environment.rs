@@ -1,11 +1,11 @@
-//! A Rust program that is configured by its environment, as by the Secret of the chart.
+//! A Rust program that is configured by environment variables, such as those from the Helm chart's Secret.
 
 use std::process::Command;
 
 use common::{Cluster, run};
 use quorate::{Client, ClientOptions};
 
-/// Set in the process that plays the program. A test cannot change its own environment beside other threads.
+/// Set in the child process that acts as the program. A test cannot change its own environment while other threads run.
 const IS_PROGRAM: &str = "QUORATE_TEST_IS_PROGRAM";
 
 #[tokio::test]

@@ -37,7 +37,7 @@ impl Drop for Process {
     }
 }
 
-/// Starts a node as the first process of a new terminal, which closes with the returned descriptor.
+/// Starts a node as the session leader of a new terminal. Dropping the returned descriptor closes the terminal.
 fn start_in_terminal(dir: &Path, on_hangup: libc::sighandler_t) -> (Process, OwnedFd) {
     let (mut outer, mut inner) = (0, 0);
     // SAFETY: the call writes two descriptors, which nothing else owns.
@@ -45,7 +45,7 @@ fn start_in_terminal(dir: &Path, on_hangup: libc::sighandler_t) -> (Process, Own
         assert_eq!(libc::openpty(&mut outer, &mut inner, null_mut(), null(), null()), 0);
         (OwnedFd::from_raw_fd(outer), OwnedFd::from_raw_fd(inner))
     };
-    // No process inherits the copies.
+    // The clones are close-on-exec, so no child process inherits them.
     let copies = [outer, inner].map(|original| original.try_clone());
     let [outer, inner] = copies.map(|copy| copy.expect("a descriptor"));
     let mut command = quorate(&[], &["node", "--config", "node.toml", "--data", "data"]);

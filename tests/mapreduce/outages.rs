@@ -59,7 +59,7 @@ fn an_unreachable_worker_is_flagged_and_jobs_run_without_it() {
     let test = JobTest::with_cluster(Cluster::start(1, &config), FileSystems::Shared);
     let files = text::files(test.path(), 8, 2000);
     let _healthy = test.worker("healthy");
-    // It listens on 127.0.0.1 only.
+    // This worker listens only on 127.0.0.1, so its advertised address is unreachable.
     let mut worker = command(&test.cluster, &["mr", "worker", "--slots", "4", "--advertise", "127.0.0.2"]);
     worker.arg("--dir").arg(test.path().join("unreachable")).stdout(Stdio::null()).stderr(Stdio::null());
     let _unreachable = Process(worker.spawn().expect("the binary starts"));

@@ -18,7 +18,7 @@ use tokio::time::timeout;
 
 const SECOND: Duration = Duration::from_secs(1);
 
-/// How long a write hangs. One that has begun to hang does so until the end of this time.
+/// How long a disk write hangs. A write that has begun to hang does so for this whole time.
 const STALL: Duration = Duration::from_secs(30);
 
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -27,7 +27,7 @@ enum Sickness {
     StalledDisk,
     /// The leader's messages do not arrive, although the connections stay.
     DeafToLeader,
-    /// No packet passes between the two, so calls need a relay.
+    /// No packets pass between the node and the leader, so calls need a relay.
     CutFromLeader,
 }
 
@@ -81,7 +81,7 @@ impl Rig {
         }
     }
 
-    /// Refuses the connections of the sick node. Those of the other nodes come back.
+    /// Refuses the sick node's outgoing connections. The other nodes can still reconnect to it.
     fn block_outward(&self) {
         for other in self.cluster.nodes().into_iter().filter(|node| *node != self.sick) {
             self.cluster.network().reject(&self.sick.to_string(), &other.to_string(), true);
@@ -89,7 +89,7 @@ impl Rig {
         }
     }
 
-    /// Returns when the replica of the sick node takes no more entries.
+    /// Injects the sickness, and waits until the sick node's replica accepts no more entries.
     async fn freeze(&self, sickness: Sickness) {
         self.switch(sickness, true);
         for _ in 0..50 {
@@ -457,7 +457,7 @@ fn a_snapshot_and_a_transfer_that_need_the_replica_name_its_problem() {
             for error in
                 [transfer.expect_err("it lacks entries"), snapshot.await.expect_err("it lacks writes")]
             {
-                // etcd's client would repeat an unavailable call.
+                // etcd's client would retry a call that failed with `Unavailable`.
                 assert_eq!(error.code, Code::FailedPrecondition, "{error:?}");
                 assert!(
                     error.message.contains(problem) && error.message.contains("another node"),
@@ -472,7 +472,7 @@ fn a_snapshot_and_a_transfer_that_need_the_replica_name_its_problem() {
     }
 }
 
-/// The commit index follows each entry as late as the entry itself, which a narrow uplink also causes.
+/// The commit index arrives with the same delay as each entry, as it also does over a narrow uplink.
 #[test]
 fn a_replica_that_has_all_committed_entries_keeps_its_watchers() {
     simulate(async || {

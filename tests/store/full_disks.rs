@@ -206,7 +206,7 @@ fn a_transfer_to_a_node_with_a_bad_disk_holds_no_write_and_names_the_disk() {
     }
 }
 
-/// `behind.rs` has the test for etcd's format, which only the node's own replica can provide.
+/// `behind.rs` tests snapshots in etcd's format, which only the node's own replica can provide.
 #[test]
 fn a_node_that_its_disk_has_left_behind_saves_the_copy_of_another_at_once() {
     for disk in [Disk::Full, Disk::Hung] {
@@ -228,7 +228,7 @@ fn a_node_that_its_disk_has_left_behind_saves_the_copy_of_another_at_once() {
     }
 }
 
-/// The maps of the cluster are stored whatever the limit.
+/// Cluster maps are stored even if the store is over its limit.
 #[test]
 fn changes_of_the_cluster_leave_the_reserve_of_a_full_store_to_locks() {
     simulate(async || {

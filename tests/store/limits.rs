@@ -1,4 +1,4 @@
-//! Locks with a limit, in virtual time.
+//! Locks that allow a limited number of holders, in virtual time.
 
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeSet;
@@ -217,7 +217,7 @@ fn a_caller_that_does_not_wait_gets_the_slot_beside_a_new_holder() {
 
 #[test]
 fn short_holds_use_most_slots() {
-    // The second crowd counts only the slots that it has got through the queue.
+    // The second case counts only the slots that callers got by waiting in the queue.
     for (callers, hold_ms, rounds) in [(200, 50, 1), (400, 250, 2)] {
         TestCluster::simulate(0, 3, async move |cluster| {
             let client = cluster.client().await;
@@ -242,7 +242,7 @@ fn short_holds_use_most_slots() {
     }
 }
 
-/// Puts the key of a client that is dead, or of 0.7.0. `part` is a slot, or `gate` for the queue.
+/// Writes the lock key of a dead client, or of a client of release 0.7.0. `part` is a slot, or `gate` for the queue.
 async fn plant(client: &Client, limit: u32, part: &str) -> LeaseId {
     let lease = client.grant_lease(HOUR).await.expect("a lease").id;
     let key = format!("builds//limit={limit}/{part}//{lease}");
@@ -253,7 +253,7 @@ async fn plant(client: &Client, limit: u32, part: &str) -> LeaseId {
 #[test]
 fn each_dead_waiter_costs_one_slot_wherever_it_waits() {
     const SLOTS: u32 = 4;
-    // The last pairs are all that one waiter far back waits for, so it needs its periodic check.
+    // In the last cases, a waiter far back in the queue waits only for dead waiters, so it needs its periodic check.
     let cases = [&[0][..], &[3], &[4], &[9], &[0, 1, 2], &[5, 6, 7], &[0, 3], &[4, 7]];
     for dead in cases {
         TestCluster::simulate(0, 3, async move |cluster| {
@@ -345,7 +345,7 @@ fn waiters_outlast_callers_with_another_limit_and_the_deletion_of_their_keys() {
             assert_eq!(client.delete_prefix("builds//limit=2/gate//").await, Ok(10));
             drop(holders);
             for limit in [1, 1, 1, 3, 1] {
-                // It is refused, unless all waiters have finished.
+                // The acquisition is refused unless all waiters have finished.
                 drop(
                     client.lock("builds").with_limit(limit).acquire_within(Duration::from_millis(100)).await,
                 );

@@ -107,8 +107,8 @@ fn token_of(name: &str) -> Token {
     Token::new([name.as_bytes()[0]; 32])
 }
 
-/// Lets an application misbehave at each port, with and without users. Another one holds a lock and a watch meanwhile,
-/// and gets new ones afterwards, while the careless one still holds what `misbehave` has returned.
+/// Lets an application misbehave at each port, with and without users. Meanwhile, a good application holds a lock and a
+/// watch. Afterwards it must get a new lock and watch, while the careless one still holds what `misbehave` returned.
 fn beside_a_good_neighbour(misbehave: impl AsyncFn(&World, &App, Port) -> Box<dyn Any> + Sync) {
     for port in PORTS {
         for has_users in [false, true] {

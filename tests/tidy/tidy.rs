@@ -142,7 +142,7 @@ const PURE: &[&str] = &[
 const SEEDED: &[&str] =
     &["src/actors/clerk", "src/client/", "src/remote/", "src/rsm/", "crates/supervision/src/"];
 
-/// What no seed determines. `fastrand` is not among it, because a simulation seeds the generator of its thread.
+/// Sources of nondeterminism. `fastrand` is not listed, because a simulation seeds the generator of its thread.
 const UNSEEDED: &[&str] = &[
     "SystemTime::now",
     "UNIX_EPOCH.elapsed",
@@ -174,13 +174,13 @@ const UNSEEDED_EXCEPTIONS: &[(&str, &[&str])] = &[
     ("crates/supervision/src/tree.rs", &["thread::Builder"]),
     ("crates/supervision/src/watchdog.rs", &["thread::Builder", "HashMap", STD_INSTANT]),
     ("crates/supervision/src/worker.rs", &["thread::Builder"]),
-    // It measures only how long the machine was suspended.
+    // This file measures only how long the machine was suspended.
     ("src/client/clock.rs", &["clock_gettime"]),
-    // Their order is never used.
+    // These files never depend on the iteration order.
     ("crates/supervision/src/registry.rs", &["DashMap"]),
     ("crates/supervision/src/runner.rs", &["HashMap"]),
     ("crates/supervision/src/tree.rs", &["HashSet"]),
-    // A message names it.
+    // Only a message mentions `HashMap`.
     ("src/rsm/check.rs", &["HashMap"]),
 ];
 

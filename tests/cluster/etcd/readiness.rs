@@ -122,7 +122,7 @@ async fn a_voter_that_the_leader_cannot_reach_uses_up_the_margin_but_reads_its_o
     three.start(&[&one, &two], "new");
     tolerates(&[&one, &two], 0.0).await;
     let third = three.etcd().await;
-    // Its own connections still reach the leader.
+    // The third member's outgoing connections still reach the leader.
     let led = third.with_header("grpc-metadata-hasleader", "true");
     let mut watch = led.watch(range("key", "")).await;
     let revision = number(&led.call("kv/put", put("key", "new")).await["header"]["revision"]);

@@ -29,7 +29,7 @@ fn command(cluster: &Cluster, token: &str, line: &str) -> String {
     try_command(cluster, token, line).unwrap_or_else(|error| panic!("{line}: {error}"))
 }
 
-/// Turns logins on, and returns the tokens of `root` and of `app`, which may write `app/`.
+/// Enables authentication, and returns the tokens of `root` and of `app`, which may write `app/`.
 fn set_up(cluster: &Cluster) -> (String, String) {
     let root = command(cluster, "", "user add root --admin");
     let app = command(cluster, "", "user add app --write app/");
@@ -37,7 +37,7 @@ fn set_up(cluster: &Cluster) -> (String, String) {
     (root, app)
 }
 
-/// Asks with a read. A write has an unknown outcome if its connection ends together with the token.
+/// Tests a token with a read. A write would have an unknown outcome if its connection closed when the token expired.
 fn is_valid(cluster: &Cluster, token: &str) -> bool {
     let outcome = try_command(cluster, token, "range --prefix app/");
     assert!(outcome.as_ref().err().is_none_or(|error| error.contains("invalid token")), "{outcome:?}");
@@ -83,7 +83,7 @@ async fn a_client_with_a_token_file_keeps_its_lock_its_watch_and_its_writes() {
     for overlap in ["0s", "1s"] {
         let old = token;
         token = command(&cluster, &root, &format!("user rotate app --overlap {overlap}"));
-        // The file is late: all nodes have refused the old token.
+        // Update the token file late, when the old token is already refused.
         wait_until("the old token to end", async || !is_valid(&cluster, &old)).await;
         std::fs::write(&file, &token).expect("written");
         client.put("app/k", "").await.expect("the client has the new token");
@@ -144,7 +144,7 @@ async fn every_port_takes_the_old_token_during_the_overlap_and_not_afterwards() 
     assert_eq!(text(&etcd_watch.events(1).await[0]["kv"]["value"]), "during");
     assert_eq!(watch.next().await.expect("a batch").expect("no error").events.len(), 1);
 
-    // Without an overlap, a rotation also ends that of the one before.
+    // A rotation without an overlap also ends the overlap of the previous rotation.
     let third = command(&cluster, &root, "user rotate app");
     etcd.with_header("authorization", &third).call("kv/put", put("app/w", "afterwards")).await;
     for client in clients {

@@ -1,4 +1,4 @@
-//! A member never takes back what it has returned, and says so when it reaches no leader.
+//! A member never returns older data than before, and reports when it cannot reach a leader.
 
 use quorate::logic::features::{HEALING, NEWEST};
 use quorate_etcd::logic::status::Status;
@@ -18,7 +18,7 @@ enum Restart {
 const RESTARTS: [Restart; 4] = [Restart::None, Restart::Crash, Restart::PowerFailure, Restart::Shutdown];
 
 impl Rig {
-    /// Returns what the metrics of the sick node say.
+    /// Returns the sick node's `etcd_server_has_leader` metric.
     async fn has_leader(&self) -> bool {
         let mut stream =
             self.cluster.network().host("client").dial(&address(self.sick)).await.expect("it is open");
@@ -85,7 +85,8 @@ fn a_member_that_was_ahead_of_its_replica_refuses_reads_until_it_has_a_leader_ag
                 let case = format!("{sickness:?}, {restart:?}");
                 let rig = Rig::start(1).await;
                 put(&rig.at_sick, "key", Vec::new()).await;
-                // The member marks this revision, and must delete the mark.
+                // The member persists this revision as the highest that it has returned, and must later delete that
+                // mark.
                 rig.cluster.run_for(SECOND).await;
                 rig.freeze(sickness).await;
                 let written = put(&rig.at_sick, "key", Vec::new()).await;
@@ -199,7 +200,8 @@ fn a_member_that_hears_the_leader_but_cannot_reach_it_ends_streams_and_reports_n
     });
 }
 
-/// Its replica has all that it has returned, but Patroni would find a leader key that the cluster has replaced.
+/// The member's replica contains all that the member has returned, but Patroni would find a leader key that the cluster
+/// has replaced.
 #[test]
 fn a_member_that_has_long_heard_a_leader_without_reaching_it_needs_one_to_serve_again() {
     for restart in RESTARTS {

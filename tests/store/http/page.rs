@@ -141,7 +141,7 @@ fn deleting_a_folder_spares_its_locks_even_those_taken_meanwhile() {
         simulate(async || {
             let world = World::with_shards(13, shards).await;
             let client = &world.client;
-            // With a tag in its name, a lock has its keys in the folder in any cluster.
+            // With a hash tag in its name, a lock keeps its keys in the folder, whatever the number of shards.
             let held = client.lock("f/{held}").acquire().await.unwrap();
             let lease = client.grant_lease_for(b"f/leased", 3600 * SECOND).await.unwrap().id;
             client.put_for("f/leased", "", Lifetime::Lease(lease)).await.unwrap();

@@ -369,7 +369,7 @@ fn check_output(plan: &JobPlan, report: &Report, outcome: &mut JobOutcome) -> Re
         let task = attempt.task;
         let fits = match record {
             JobEvent::Started { by, .. } => {
-                // Only with a single trouble do all workers report all the time.
+                // Only a run with a `trouble` guarantees that all workers keep reporting.
                 let tried = tried.entry(task).or_default();
                 if plan.trouble.is_some() && !tried.insert(by.worker) && tried.len() < WORKERS {
                     return Err(format!(

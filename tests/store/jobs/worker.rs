@@ -56,7 +56,7 @@ pub struct WorkerPool {
     pub workers: Vec<Rc<Worker>>,
     /// Whether no worker can read the input.
     pub input_down: Cell<bool>,
-    /// The number of attempts that have failed for this reason.
+    /// The number of attempts that have failed because the input was down.
     pub input_failures: Cell<u64>,
     /// Whether attempts fail at random.
     pub flaky: Cell<bool>,
@@ -70,7 +70,7 @@ pub struct Worker {
     pub disk: RefCell<Disk>,
     process: RefCell<Option<ProcessTasks>>,
     pub cut_off: Cell<bool>,
-    /// Whether it reports and fetches, but accepts no connections.
+    /// Whether the worker accepts no connections, although it still reports and fetches.
     pub unreachable: Cell<bool>,
     pub frozen: Cell<bool>,
     /// Whether it is never started or resumed again.

@@ -17,7 +17,8 @@ thread_local! {
     static APPLIED: Cell<u64> = const { Cell::new(0) };
 }
 
-/// Hands out one of its jobs for each command, until all jobs end. So copies differ only for a while.
+/// A state machine that hands out one job for each command, until all jobs end. Copies therefore differ only for a
+/// while.
 #[derive(Default, Serialize, Deserialize)]
 struct Queue<const IS_FIXED: bool, const SNAPSHOT: u64 = DEFAULT> {
     open: HashMap<u64, String>,
@@ -25,7 +26,7 @@ struct Queue<const IS_FIXED: bool, const SNAPSHOT: u64 = DEFAULT> {
 }
 
 impl<const IS_FIXED: bool, const SNAPSHOT: u64> StateMachine for Queue<IS_FIXED, SNAPSHOT> {
-    /// The text of the jobs. Without one, all jobs end.
+    /// The text of the jobs. `None` ends all jobs.
     type Command = Option<String>;
     type Reply = u64;
 
@@ -46,7 +47,7 @@ impl<const IS_FIXED: bool, const SNAPSHOT: u64> StateMachine for Queue<IS_FIXED,
     }
 }
 
-/// Issues numbers. The wrong one counts in a field that its snapshot skips.
+/// Issues numbers. The buggy version counts in a field that its snapshot skips.
 #[derive(Default, Serialize, Deserialize)]
 struct Tickets<const IS_FIXED: bool> {
     #[serde(skip)]
@@ -143,7 +144,7 @@ fn one_seed() -> Simulation {
     Simulation::new().seeds(0..1).nodes(1)
 }
 
-/// Replies with all IDs so far, from a cache. The wrong one does not rebuild the cache after a snapshot.
+/// Replies with all IDs so far, from a cache. The buggy version does not rebuild the cache after a snapshot.
 #[derive(Default, Serialize, Deserialize)]
 struct Ids<const IS_FIXED: bool, const COMPARES: bool = true> {
     count: u64,
@@ -194,7 +195,7 @@ fn a_random_reply_is_not_blamed_on_the_snapshot() {
     assert_has(&report_of(one_seed(), submit_some::<Dice>), &["different states or replies after command 1"]);
 }
 
-/// Its snapshot cannot be decoded while the list is empty, which it is after this many commands.
+/// A state machine whose snapshot cannot be decoded while its list is empty, which happens after `COMMANDS` commands.
 #[derive(Serialize, Deserialize)]
 struct Sparse<const COMMANDS: u64, const IS_RANDOM: bool = false> {
     #[serde(skip_serializing_if = "Vec::is_empty")]
@@ -305,7 +306,7 @@ fn seeds_vary_when_a_snapshot_is_due() {
     assert_eq!(has_snapshot.take(), [false, true].into());
 }
 
-/// Large, so that the second command gets a digest only when the copy ends.
+/// A state machine so large that the second command gets a digest only when the copy ends.
 #[derive(Default, Serialize, Deserialize)]
 struct Seats {
     #[serde(serialize_with = "as_list")]

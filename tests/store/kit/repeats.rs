@@ -19,7 +19,7 @@ use tokio::time::Instant;
 
 use super::{assert_has, pause, report_of};
 
-/// Makes a test play the part of its child process.
+/// The environment variable that tells a test that it runs as the child process.
 const CHILD: &str = "IS_CHILD_OF_TEST";
 
 #[derive(Default, Serialize, Deserialize)]

@@ -13,7 +13,7 @@ use tracing::{Instrument, Level, Span};
 
 use super::{assert_has, pause, report_of};
 
-/// Makes the test program run the part of a test that needs a process of its own.
+/// The environment variable that tells a test to run the part that needs its own process.
 const CHILD: &str = "REPORTS_CHILD";
 
 fn simulation() -> Simulation {
@@ -69,7 +69,7 @@ async fn wait_for_panics(cluster: TestCluster) {
 fn a_passing_test_prints_a_real_panic_once_for_all_seeds() {
     let child = || {
         simulation().run(inject_a_panic);
-        // This hook comes after that of the simulation, and must not hide panics from it.
+        // This hook is installed after the simulation's hook, and must not hide panics from it.
         actix_supervision::install_panic_hook();
         simulation().seeds(4..7).run(wait_for_panics);
     };

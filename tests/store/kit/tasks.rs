@@ -20,7 +20,7 @@ use tokio::time::{Instant, timeout};
 
 use super::{assert_has, pause, report_of};
 
-/// Makes a test play the part of its child process.
+/// The environment variable that tells a test that it runs as the child process.
 const CHILD: &str = "IS_CHILD_OF_TEST";
 
 const MAILS: u8 = 10;
@@ -252,7 +252,7 @@ async fn wake_and_yield() {
     .await
 }
 
-/// So it fails like a local one, by the count of the test's rounds at one instant.
+/// A spinning task of `tokio::spawn` therefore fails a run like a local task: by too many rounds at one instant.
 #[test]
 fn a_spawned_task_that_never_waits_holds_up_time_but_not_the_test() {
     for wakes_itself in [false, true] {
@@ -369,7 +369,7 @@ fn a_test_that_passes_warns_of_what_escapes_from_a_process() {
     assert!(!text.contains("host has") && !text.contains("successor"), "{text}");
 }
 
-/// Acknowledges a mail by deleting it from the outbox, and sends it from a task. The wrong mailer deletes it first.
+/// Acknowledges a mail by deleting it from the outbox, and sends it from a task. The buggy version deletes it first.
 async fn mail(client: Client, server: mpsc::UnboundedSender<u8>, is_fixed: bool) -> Result<(), Error> {
     for id in 0..MAILS {
         let key = format!("outbox/{id}");

@@ -11,7 +11,7 @@ use tokio::time::sleep_until;
 
 use super::*;
 
-/// Has a number, and takes this many milliseconds.
+/// A job with its number, and its duration in milliseconds.
 #[derive(Message, Serialize, Deserialize)]
 #[rtype(result = "()")]
 struct Job(u64, u64);
@@ -84,7 +84,7 @@ enum Way {
     TimeoutWithoutDeadline,
 }
 
-/// What tells the patient asks from the others.
+/// How the asks that do not give up differ from the others.
 #[derive(Clone, Copy, Debug, PartialEq)]
 enum Patient {
     NoDeadline,
@@ -92,7 +92,7 @@ enum Patient {
     OwnProcess,
 }
 
-/// Asks for actors that can finish 100 in a second, from callers that wait for a second.
+/// A load on actors that can finish 100 asks a second, from callers that wait for one second.
 #[derive(Clone, Copy)]
 struct Load {
     callers: u64,
@@ -104,7 +104,7 @@ struct Load {
     /// Whether there is no `max_unfinished`.
     is_serial: bool,
     delay_ms: u64,
-    /// The asks of this time arrive together.
+    /// The asks of each interval of this length arrive together.
     batch_ms: u64,
     /// Whether each caller waits for a random time between 0.5 and 1.5 s.
     has_random_patience: bool,
@@ -317,7 +317,7 @@ fn refusals_end_although_patient_callers_keep_the_actor_from_catching_up() {
     });
 }
 
-/// Blocks the thread for this many milliseconds, and notes a 1 unless that is 0.
+/// Blocks the thread for this many milliseconds, and records a 1 unless the duration is 0.
 #[derive(Message, Serialize, Deserialize)]
 #[rtype(result = "()")]
 struct Block(u64);

@@ -156,7 +156,7 @@ fn a_restart_keeps_the_mailbox_and_revokes_the_fence_for_every_process() {
     });
 }
 
-/// Fails in this way while its database is down.
+/// An actor that fails in the given way while its database is down.
 struct Reporter(Option<Trouble>);
 
 #[derive(Clone, Copy, Debug)]
