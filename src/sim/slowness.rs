@@ -3,7 +3,7 @@
 //!
 //! With an even seed, all nodes are equally slow, and no leader may change. With an odd seed, single nodes are slow,
 //! and must hand over their shards. Most odd seeds then cut a member off in one direction, and crash nodes. Begin
-//! reading at `run`.
+//! reading at `run`. All calls of the clients in `load` must succeed.
 
 mod equals;
 mod load;
