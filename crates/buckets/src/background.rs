@@ -10,7 +10,7 @@ use tokio::task::AbortHandle;
 
 use crate::error::{Error, Kind, Result};
 
-/// The interval at which a waiting thread asks whether it should go on.
+/// The interval at which a waiting thread checks whether its caller has cancelled the request.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// A running request. It is aborted when this value is dropped.

@@ -15,10 +15,10 @@ use crate::retry::{Attempts, Patience, Work};
 use crate::transport::reply_header;
 use crate::url::ObjectUrl;
 
-/// Azure takes no hyphen in the name of metadata.
+/// The metadata key that stores an object's label. It has no hyphen, because Azure allows none in metadata keys.
 const LABEL: Attribute = Attribute::Metadata(Cow::Borrowed("quoratejob"));
 
-/// The client of one bucket. Its methods take whole URLs in that bucket, block, and repeat failed requests.
+/// The client of one bucket. Its methods take full URLs in that bucket, block, and retry failed requests.
 #[derive(Clone)]
 pub struct Bucket<'a> {
     pub(crate) client: Arc<Client>,
@@ -30,7 +30,7 @@ pub struct Bucket<'a> {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Deleted {
-    /// Whether the object remains as an earlier version. Only stores with the API of S3 tell.
+    /// Whether the object remains as an earlier version. Only S3-compatible stores report this.
     pub keeps_version: bool,
 }
 
@@ -38,7 +38,7 @@ impl<'a> Bucket<'a> {
     /// Returns the client for the bucket of a URL. It sends no request, and shares the connections of earlier clients.
     ///
     /// `variables` take precedence over the environment of the process. `proceed` is called regularly while a method
-    /// waits, which fails with [`Kind::Cancelled`] if it returns false.
+    /// waits. If `proceed` returns false, the method fails with [`Kind::Cancelled`].
     pub fn open(
         url: &str,
         variables: &[(String, String)],
@@ -56,7 +56,7 @@ impl<'a> Bucket<'a> {
         Ok(Self { client, patience: Patience::DEFAULT, proceed: Arc::new(proceed) })
     }
 
-    /// Like [`open`](Self::open), for a task that can run again. So it gives up sooner. It also knows
+    /// Like [`open`](Self::open), but gives up sooner, because the caller is a task that can run again. Also supports
     /// [registered](crate::register) stores and `memory://`.
     pub fn for_input(
         url: &ObjectUrl,
@@ -67,7 +67,7 @@ impl<'a> Bucket<'a> {
         Ok(Self { client, patience: Patience::OF_INPUTS, proceed: Arc::new(proceed) })
     }
 
-    /// Changes how long the client tries.
+    /// Sets the timeouts and retry limits of the client.
     #[must_use]
     pub fn with_patience(self, patience: Patience) -> Self {
         Self { patience, ..self }
@@ -103,7 +103,7 @@ impl<'a> Bucket<'a> {
         })
     }
 
-    /// Writes an empty object with a label of ASCII letters and digits, which is in its metadata.
+    /// Writes an empty object, and stores a label of ASCII letters and digits in its metadata.
     pub fn put_label(&self, url: &str, label: &str) -> Result<()> {
         let attributes = Attributes::from_iter([(LABEL, label.to_owned())]);
         self.call(Work::Query, url, move |client, path| {
@@ -112,7 +112,7 @@ impl<'a> Bucket<'a> {
         })
     }
 
-    /// Returns the label of an object, if the object exists. It is empty if the object has none.
+    /// Returns the label of an object, or `None` if the object does not exist. An unlabelled object has an empty label.
     pub fn label(&self, url: &str) -> Result<Option<String>> {
         let head = self.call(Work::Query, url, |client, path| async move {
             let found =
@@ -141,8 +141,8 @@ impl<'a> Bucket<'a> {
         pending.wait(&*self.proceed)
     }
 
-    /// Tells a missing object from a failure. S3 denies access to a missing object unless the credentials may list the
-    /// whole bucket, so a listing of its prefix decides then.
+    /// Distinguishes a missing object from a failure. S3 denies access to a missing object unless the credentials may
+    /// list the whole bucket. So after a denial, a listing of the object's prefix decides whether the object exists.
     fn if_present<T>(&self, url: &str, response: Result<T>) -> Result<Option<T>> {
         match response {
             Err(error) if error.kind() == Kind::NotFound => Ok(None),

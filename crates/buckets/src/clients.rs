@@ -1,4 +1,4 @@
-//! Configures the clients of `object_store` from the environment, and keeps them with their connections.
+//! Configures the clients of `object_store` from the environment, and caches them to reuse their connections.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -24,12 +24,12 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The schemes of the stores that outlast this process.
 pub(crate) const REMOTE_SCHEMES: [&str; 8] = ["s3", "s3a", "gs", "az", "abfs", "abfss", "http", "https"];
-/// How the names of S3's directory buckets end. Other buckets must not have such names.
+/// The name suffixes of S3 Express directory buckets. Other buckets must not have such names.
 const EXPRESS_SUFFIXES: [&str; 2] = ["--x-s3", "--xa-s3"];
 
-/// The number of clients that are kept. Each job may bring its own credentials.
+/// The maximum number of cached clients. Each job may bring its own credentials.
 const MAX_CLIENTS: usize = 64;
-/// If a job has its own key for S3, this token of the process does not belong to it.
+/// The variable with the S3 session token. The process's token is ignored if a job brings its own access key.
 const SESSION_TOKEN: &str = "aws_session_token";
 
 /// The kind of a store.
@@ -52,12 +52,12 @@ pub(crate) struct Client {
     pub(crate) uploads: Option<Arc<dyn MultipartStore>>,
     pub(crate) pages: Option<Arc<dyn PaginatedListStore>>,
     pub(crate) signer: Option<Signer>,
-    /// Whether the content of requests gets a checksum. It ends when the server turns out to refuse that.
+    /// Whether request bodies are sent with a checksum. Cleared if the server turns out to refuse checksums.
     pub(crate) has_checksums: AtomicBool,
-    /// Whether the completion of an upload may get the condition that the name is free.
+    /// Whether the completion of an upload may be made conditional with `If-None-Match`.
     pub(crate) has_conditions: bool,
     pub(crate) is_metadata_disabled: bool,
-    /// What to do about a certificate that is not trusted.
+    /// The advice that is added to an error about an untrusted certificate.
     pub(crate) trust_advice: String,
 }
 
@@ -95,7 +95,7 @@ fn trust_advice(variable: &str) -> String {
 
 type Variables = Vec<(String, String)>;
 
-/// The clients that were created last, each with the variables that it was given.
+/// The most recently created clients, each with the variables that it was given.
 static CLIENTS: Mutex<Vec<(Variables, Arc<Client>)>> = Mutex::new(Vec::new());
 /// Registered stores by the URL of their root.
 static STORES: Mutex<BTreeMap<String, Arc<Client>>> = Mutex::new(BTreeMap::new());
@@ -129,7 +129,7 @@ pub(crate) fn cached(url: &ObjectUrl, given: &[(String, String)]) -> Result<Arc<
     Ok(client)
 }
 
-/// Creates a client of `object_store`, which does not repeat requests, because `retry` does.
+/// Creates a client of `object_store` with its retries disabled, because the `retry` module handles them.
 macro_rules! store {
     ($builder:expr, $root:expr, $options:expr, $variables:expr) => {{
         let builder = $builder
@@ -146,8 +146,8 @@ macro_rules! store {
 }
 
 fn build(url: &ObjectUrl, given: &[(String, String)]) -> object_store::Result<Client> {
-    // The HTTP client takes its cryptography only from the default of the process. This fails if the program has
-    // chosen one, which is then used.
+    // The HTTP client can use only the process's default crypto provider. Installing one fails if the program has
+    // already chosen a provider, which is then used.
     #[allow(deprecated, reason = "rustls prefers AWS-LC, but ring builds faster, and with only a C compiler")]
     let _ = rustls::crypto::ring::default_provider().install_default();
     let root = url.root();
@@ -192,9 +192,9 @@ fn s3(url: &ObjectUrl, variables: &Variables) -> object_store::Result<Client> {
             }
         }
     }
-    // Rights to a prefix do not cover the deletion of several objects at once on all servers.
+    // On some servers, permissions for a prefix do not cover bulk deletion.
     let builder = AmazonS3Builder::new().with_disable_bulk_delete(true);
-    // Without any certificate, no client can be built.
+    // Building the client fails if there is no root certificate at all, so the error mentions an unusable bundle.
     let store = store!(builder, url.root(), options, variables).map_err(|error| match bundle_problem {
         Some(problem) => object_store::Error::Generic {
             store: "S3",
@@ -219,7 +219,7 @@ fn authorities(file: &str) -> std::result::Result<Vec<Certificate>, Box<dyn std:
     if found.is_empty() { Err("the file has no certificate in PEM format".into()) } else { Ok(found) }
 }
 
-/// The client would accept any text, and panic at its first request.
+/// Rejects an endpoint that is not a valid URL. `object_store` would accept any text, and panic at its first request.
 fn check_endpoint(name: &str, value: &str) -> object_store::Result<()> {
     let is_used = name.starts_with("aws_endpoint") && name.parse::<AmazonS3ConfigKey>().is_ok();
     let is_valid = reqwest::Url::parse(value).is_ok_and(|url| matches!(url.scheme(), "http" | "https"));
@@ -230,7 +230,7 @@ fn check_endpoint(name: &str, value: &str) -> object_store::Result<()> {
     Ok(())
 }
 
-/// App Service, Functions and Container Apps announce their identity service in a variable without the prefix.
+/// App Service, Functions and Container Apps announce their identity service in a variable without the `AZURE_` prefix.
 fn azure_builder() -> MicrosoftAzureBuilder {
     match std::env::var("IDENTITY_ENDPOINT") {
         Ok(endpoint) => MicrosoftAzureBuilder::new().with_msi_endpoint(endpoint),
@@ -238,9 +238,9 @@ fn azure_builder() -> MicrosoftAzureBuilder {
     }
 }
 
-/// Returns the variables of the process with this prefix, and then the given ones, which so take precedence. The names
-/// are in lower case, as the builders expect them. These would also accept names without a prefix, but a variable such
-/// as `TOKEN` is probably not meant for the store.
+/// Returns the variables with this prefix: first the process's, and then the given ones, which therefore take
+/// precedence. The names are in lower case, as the builders expect. The builders would also accept names without a
+/// prefix, but a variable such as `TOKEN` is probably not meant for the store.
 fn variables(prefix: &str, given: &[(String, String)]) -> Variables {
     let has_key = given.iter().any(|(name, _)| name == "AWS_ACCESS_KEY_ID");
     let of_process = std::env::vars_os()
@@ -251,7 +251,8 @@ fn variables(prefix: &str, given: &[(String, String)]) -> Variables {
     all.map(|(name, value)| (name.to_ascii_lowercase(), value.trim().to_owned())).collect()
 }
 
-/// The timeout of `object_store` limits the length of a transfer. `transport` measures silence instead.
+/// Disables the timeout of `object_store`, which limits the duration of a whole transfer. `transport` applies an idle
+/// timeout instead.
 fn options() -> ClientOptions {
     ClientOptions::new().with_timeout_disabled().with_connect_timeout(CONNECT_TIMEOUT)
 }

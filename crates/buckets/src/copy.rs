@@ -14,17 +14,17 @@ use crate::upload::MAX_PARTS;
 
 /// The largest object that S3 copies with one request.
 const MAX_S3_COPY_BYTES: u64 = 5 << 30;
-/// The size of the parts of a copy through this process, two of which are in memory. Huge objects have larger ones.
+/// The part size of a copy that passes through this process. Two parts are in memory. Huge objects have larger parts.
 const PART_BYTES: u64 = 8 << 20;
-/// The interval at which Azure is asked about a copy that it has only begun.
+/// The interval at which Azure is polled for the status of a background copy.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 impl Bucket<'_> {
-    /// Replaces an object by a copy of another one, which must have this size. Returns false if that does not exist.
+    /// Replaces `to` with a copy of `from`, which must have this size. Returns false if `from` does not exist.
     ///
-    /// The store makes the copy if it can. Otherwise, or if the result has another size, the content passes through
-    /// this process. The object is replaced at once, except by a server that takes the request for an empty write, and
-    /// while Azure copies in the background. It is empty for a while then.
+    /// The store makes a server-side copy if it can. Otherwise, or if the copy has the wrong size, the content passes
+    /// through this process. The replacement is atomic, with two exceptions in which `to` is empty for a while: a
+    /// server may mistake the copy request for an empty write, and Azure may copy in the background.
     pub fn copy(&self, from: &str, to: &str, size: u64) -> Result<bool> {
         let Some(found) = self.size(from)? else { return Ok(false) };
         if found != size {
@@ -59,7 +59,8 @@ impl Bucket<'_> {
         Ok(self.await_copy(to)?.filter(|_| !is_refused))
     }
 
-    /// Returns the size of an object once no copy to it is in progress, unless the last one has failed.
+    /// Waits until no copy to an object is in progress, and returns the object's size. Returns `None` if the last copy
+    /// failed, or if the store refuses the query.
     fn await_copy(&self, url: &str) -> Result<Option<u64>> {
         let mut last_progress = (String::new(), Instant::now());
         loop {
@@ -88,7 +89,7 @@ impl Bucket<'_> {
 
     fn copy_through(&self, from: &str, to: &str, size: u64) -> Result<()> {
         let mut download = self.read(from, 0)?;
-        // A small object needs no upload, which would stay open if this process is killed.
+        // A small object needs no multipart upload, which would stay open if this process is killed.
         let part_bytes = PART_BYTES.max(size.div_ceil(MAX_PARTS as u64)) as usize;
         let mut upload = (size > PART_BYTES).then(|| self.create_in_parts(to, part_bytes)).transpose()?;
         let mut small = Vec::new();
@@ -108,7 +109,7 @@ impl Bucket<'_> {
                 }
                 None => small.extend_from_slice(&chunk),
             }
-            // Only a wait would ask, and a fast store causes none.
+            // Check for cancellation here: requests check only while they wait, and a fast store causes no wait.
             if !(self.proceed)() {
                 return Err(Error::cancelled());
             }

@@ -18,9 +18,9 @@ use crate::retry::Work;
 /// A range of an object.
 #[non_exhaustive]
 pub struct Chunk {
-    /// The content of the range, as far as the object goes.
+    /// The content of the range, truncated at the end of the object.
     pub bytes: Bytes,
-    /// The version that it is from.
+    /// The version of the object that the bytes were read from.
     pub object: Entry,
 }
 
@@ -34,8 +34,8 @@ impl<'a> Bucket<'a> {
         Ok(download)
     }
 
-    /// Starts to fetch a range of an object, for [`wait`](Self::wait). Not all servers check the tag of the version
-    /// that is expected, so the caller must compare it, too.
+    /// Starts to fetch a range of an object; [`wait`](Self::wait) returns the result. `tag` is the ETag of the expected
+    /// version. Not all servers check it, so the caller must compare it, too.
     pub fn fetch(&self, url: &str, range: Range<u64>, tag: Option<&str>) -> Result<Pending<Chunk>> {
         // A weak tag never matches in a condition.
         let if_match = tag.filter(|tag| !tag.starts_with("W/")).map(str::to_owned);
@@ -62,11 +62,12 @@ impl<'a> Bucket<'a> {
     }
 }
 
-/// Reads an object. It receives the next chunk while the present one is read.
+/// A streaming reader of an object. It prefetches the next chunk while the caller reads the current one.
 pub struct Download<'a> {
     bucket: Bucket<'a>,
     chunk: Bytes,
-    /// `None` at the end of the object. An error stays, so that it is never taken for the end.
+    /// The request for the next chunk, or `None` at the end of the object. An error is kept, so that a later read does
+    /// not mistake it for the end.
     next: Result<Option<Pending<(Source, Bytes)>>>,
 }
 
@@ -102,11 +103,11 @@ impl Read for Download<'_> {
     }
 }
 
-/// The rest of an object. One response delivers as much as it can, because each request costs a round trip.
+/// The unread rest of an object. Each response is read for as long as possible, because a request costs a round trip.
 struct Source {
     path: Path,
     offset: u64,
-    /// The tag and the size in the first response.
+    /// The ETag and the object size in the first response. Later responses must match them.
     found: Option<(Option<String>, u64)>,
     body: Option<BoxStream<'static, object_store::Result<Bytes>>>,
 }
@@ -125,7 +126,8 @@ impl Source {
         })
     }
 
-    /// The outer error is that of the request, and the inner one is about what it has delivered.
+    /// Receives the next chunk. The outer error means that the request failed. The inner error means that the object
+    /// was truncated or replaced.
     async fn receive(&mut self, store: &dyn ObjectStore) -> object_store::Result<Result<Bytes>> {
         let mut is_new = false;
         loop {

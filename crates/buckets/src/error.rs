@@ -14,8 +14,8 @@ const MAX_CHARS: usize = 400;
 /// The metadata service of cloud machines, which clients ask for credentials if the environment has none.
 const METADATA_SERVICE: &str = "://169.254.169.254/";
 
-/// What may contain credentials: the signature in a URL of Azure, and all that follows the message in an error of S3,
-/// which can repeat the key ID and the session token.
+/// Matches text that may contain credentials: the signature in an Azure URL, and everything after the message in an S3
+/// error, which can echo the key ID and the session token.
 static SECRETS: LazyLock<Regex> =
     LazyLock::new(|| Regex::new(r"(?s)([?&]sig=)[^&\s]*|(</Message>).*").expect("a regular expression"));
 
@@ -30,19 +30,20 @@ pub struct Error {
     message: String,
 }
 
-/// What an [`Error`] means. The first four say nothing about the object, and only they become [`ErrorKind::Other`].
+/// The category of an [`Error`]. The first four variants say nothing about the object, and only they convert to
+/// [`ErrorKind::Other`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Kind {
-    /// The store does not answer, fails or throttles, although the request was repeated. A write may have happened.
+    /// The store does not answer, fails or throttles, despite retries. A write may have taken effect.
     Unavailable,
     /// This process cannot talk to the store, for example because it does not trust its certificate.
     Misconfigured,
     /// The caller has given up.
     Cancelled,
-    /// The store no longer has the upload.
+    /// The multipart upload no longer exists in the store.
     Ended,
-    /// The store refuses the credentials, or what they are used for.
+    /// The store rejects the credentials, or they lack the permission for this request.
     Denied,
     /// The store refuses this request for another reason, for example because the object is archived.
     Refused,
@@ -50,11 +51,11 @@ pub enum Kind {
     NoBucket,
     /// The object does not exist.
     NotFound,
-    /// Another object has the name.
+    /// Another object already has this name.
     AlreadyExists,
     /// The object has changed while it was read.
     Replaced,
-    /// The URL or the configuration is invalid, or this kind of store cannot do it.
+    /// The URL or the configuration is invalid, or this kind of store does not support the operation.
     Invalid,
 }
 
@@ -64,7 +65,7 @@ impl Kind {
         error.get_ref()?.downcast_ref().map(Error::kind)
     }
 
-    /// Whether the store has answered, and does not do what was asked of this object.
+    /// Whether the store has answered, and has refused the request for this object.
     pub(crate) fn is_refusal(self) -> bool {
         matches!(self, Self::Denied | Self::Refused | Self::NotFound | Self::Replaced)
     }
@@ -100,8 +101,8 @@ impl Error {
         Self::new(Kind::AlreadyExists, "another object has this name")
     }
 
-    /// Explains a failed request by its last reply, because `object_store` has most of that only in its texts. A
-    /// registered store has no replies.
+    /// Classifies a failed request by its last HTTP reply, because `object_store` exposes most of that information only
+    /// in error messages. A registered store has no HTTP replies.
     pub(crate) fn of(error: &object_store::Error, reply: &Reply, client: &Client, only_new: bool) -> Self {
         use object_store::Error as Raw;
         let text = summary(error);
@@ -161,7 +162,7 @@ impl Error {
 impl From<Error> for io::Error {
     fn from(error: Error) -> Self {
         let kind = match error.kind {
-            // Readers and writers would try again after `Interrupted`.
+            // A cancellation is not `Interrupted`, because readers and writers retry after that kind.
             Kind::Unavailable | Kind::Misconfigured | Kind::Cancelled | Kind::Ended => ErrorKind::Other,
             Kind::Denied => ErrorKind::PermissionDenied,
             Kind::Refused | Kind::Replaced => ErrorKind::InvalidData,

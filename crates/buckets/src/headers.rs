@@ -1,8 +1,8 @@
-//! Adds the headers that `object_store` cannot send: a checksum, and the condition of a completion.
+//! Adds the headers that `object_store` cannot send: a checksum, and `If-None-Match` on the completion of an upload.
 //!
-//! The checksum is `Content-MD5`, which Object Lock accepts, and which concerns only its own request. The checksums of
-//! that crate are announced when an upload begins and are repeated in the tags of its parts, so that the server, and
-//! every process that continues the upload, would have to agree on them.
+//! The checksum is `Content-MD5`, which Object Lock accepts, and which concerns only its own request. The checksums
+//! built into `object_store` are announced when an upload begins, and are repeated in the tags of its parts. So the
+//! server, and every process that continues the upload, would have to agree on them.
 
 use std::sync::atomic::Ordering;
 
@@ -27,7 +27,7 @@ pub(crate) enum Signer {
     Azure(AzureCredentialProvider),
 }
 
-/// Returns the request with the header that it needs, if it needs one.
+/// Returns a copy of the request with an added header, or `None` if the request needs no header.
 pub(crate) async fn amend(request: &HttpRequest, terms: &Terms) -> Result<Option<HttpRequest>, HttpError> {
     let client = &terms.client;
     let is_completion = has_parameter(request, "comp=blocklist")
@@ -35,13 +35,13 @@ pub(crate) async fn amend(request: &HttpRequest, terms: &Terms) -> Result<Option
     let mut amended = request.clone();
     let signer = if is_completion && terms.only_new && client.has_conditions {
         amended.headers_mut().insert(IF_NONE_MATCH, HeaderValue::from_static("*"));
-        // S3 does not ask for a signature of this header, and S3 Express would need that of its session.
+        // S3 does not require this header to be signed, and S3 Express would need its session's signature.
         client.signer.as_ref().filter(|signer| matches!(signer, Signer::Azure(_)))
     } else if client.has_checksums.load(Ordering::Relaxed)
         && !has_checksum(request)
         && let Some(content) = content(request).await
     {
-        // All requests share one thread.
+        // All requests share one thread, which hashing must not block.
         let digest = tokio::task::spawn_blocking(move || Md5::digest(&content)).await.map_err(unsent)?;
         let value = BASE64_STANDARD.encode(digest).try_into().expect("Base64 is valid in a header");
         amended.headers_mut().insert(CONTENT_MD5, value);
@@ -60,7 +60,7 @@ fn unsent(error: impl std::error::Error + Send + Sync + 'static) -> HttpError {
 }
 
 impl Signer {
-    /// Replaces the signature of a request, if it has one. The old signature tells how the store is configured.
+    /// Replaces the signature of a request, if it has one. The region or the account is taken from the old signature.
     async fn sign_again(&self, request: &mut HttpRequest) -> object_store::Result<()> {
         let old = text(request.headers(), AUTHORIZATION.as_str()).to_owned();
         match self {
@@ -87,7 +87,7 @@ fn from_hex(text: &str) -> Option<Vec<u8>> {
     (0..text.len()).step_by(2).map(|at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok()).collect()
 }
 
-/// Returns the content of an object or a part that a request carries. Other requests have none, even with a body.
+/// Returns the object or part data that a request uploads. Returns `None` for other requests, even if they have a body.
 pub(crate) async fn content(request: &HttpRequest) -> Option<Bytes> {
     if request.body().as_bytes().is_some() {
         return None;
@@ -99,7 +99,7 @@ pub(crate) fn has_checksum(request: &HttpRequest) -> bool {
     request.headers().keys().any(|name| name == CONTENT_MD5 || name.as_str().starts_with("x-amz-checksum-"))
 }
 
-/// Returns whether the query of a request has this name, or this pair of a name and a value.
+/// Returns whether the query string of a request contains `wanted`, which is a name or a `name=value` pair.
 pub(crate) fn has_parameter(request: &HttpRequest, wanted: &str) -> bool {
     let mut pairs = request.uri().query().unwrap_or_default().split('&');
     pairs.any(|pair| pair == wanted || pair.split('=').next() == Some(wanted))

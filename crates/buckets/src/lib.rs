@@ -1,24 +1,22 @@
-//! The client of object stores (`s3://`, `gs://`, `az://`, `https://`), below backups and MapReduce. It is built on the
-//! crate `object_store`. This crate is internal to Quorate, and may change in any release.
+//! The client of object stores (`s3://`, `gs://`, `az://`, `https://`) that backups and MapReduce use. It is built on
+//! the `object_store` crate. This crate is internal to Quorate, and may change in any release.
 //!
-//! * `bucket`: the client. `listing`, `download`, `upload` and `copy`: what takes it more than one request.
-//! * `url`: parses URLs. `clients`: configures stores from the environment. `error`: what a failure means.
-//! * `background`: the thread of all requests. `retry`: repeats them. `transport`: sends one, and notes the reply.
-//! * `headers`: adds checksums and conditions. `marks`: marks keys that cannot be read.
+//! Begin reading at `Bucket`, the blocking client. Each of its requests runs on the thread in `background`, is retried
+//! by `retry`, and is sent by `transport`, which records the HTTP reply so that `error` can classify a failure.
 //!
 //! Invariants:
 //!
 //! * Callers wait on a channel, not in a runtime, so all functions may be called from any thread.
-//! * Every wait ends after some silence, and soon after the caller has given up.
+//! * Every wait has an idle timeout, and ends soon after the caller cancels it.
 //! * All data of a [`Download`] is from one version of the object.
 //! * Error messages contain no credentials: URLs with credentials are rejected, and clients omit them.
 //! * Upload IDs and part tags keep the format of `object_store`, so other releases can complete an upload.
 //!
 //! # What backups need
 //!
-//! * [`Kind`] tells a store that does not answer from one that refuses an object.
+//! * [`Kind`] distinguishes a store that does not answer from one that refuses an object.
 //! * [`Upload::complete_new`] creates an object only if its name is free.
-//! * [`Bucket::delete`] tells whether a version remains.
+//! * [`Bucket::delete`] reports whether an earlier version of the object remains.
 //! * [`Bucket::size`] asks about one object, and [`Bucket::entries`] requests only the pages that are read.
 //!
 //! # What this crate assumes of the stores

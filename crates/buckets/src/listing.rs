@@ -14,7 +14,7 @@ use crate::clients::{Client, Service};
 use crate::error::Result;
 use crate::retry::Work;
 
-/// The size of a page for stores that have no pages of their own.
+/// The page size for stores without paginated listings.
 const PAGE_OBJECTS: usize = 1000;
 
 /// An object or a directory.
@@ -23,11 +23,11 @@ const PAGE_OBJECTS: usize = 1000;
 pub struct Entry {
     /// The whole key, without a slash at its end. It may be [unreadable](crate::unreadable).
     pub key: String,
-    /// The size in bytes. That of a directory is 0.
+    /// The size in bytes, or 0 for a directory.
     pub size: u64,
-    /// Changes with the content. Stores spell it differently in a listing and in the reply about one object.
+    /// The ETag, which changes with the content. Stores format it differently in listings and in single-object replies.
     pub tag: Option<String>,
-    /// Whether this stands for the objects below the key.
+    /// Whether this entry is a directory, that is, a common prefix of objects.
     pub is_directory: bool,
 }
 
@@ -57,8 +57,8 @@ impl<'a> Bucket<'a> {
         objects.map(|entry| entry.map(|object| (object.name().to_owned(), object.size))).collect()
     }
 
-    /// Lists the objects at any depth below a prefix whose keys go on with one of the stems, in any order. It may also
-    /// list other objects below the prefix. No stem may begin with another one.
+    /// Lists the objects at any depth below `directory` whose relative keys start with one of `stems`, in any order.
+    /// The listing may also include other objects below `directory`. No stem may be a prefix of another stem.
     pub fn objects(&self, directory: &str, stems: &[&str]) -> Result<Listing<'a>> {
         let directory = self.path(directory)?;
         let takes_stems = matches!(self.client.service, Service::S3 | Service::Google | Service::Azure);
@@ -66,7 +66,7 @@ impl<'a> Bucket<'a> {
         Ok(self.listing(stems.iter().map(|stem| Cursor::new(directory.clone(), stem, true))))
     }
 
-    /// Returns whether a listing succeeds, and does not have this object.
+    /// Returns whether a listing confirms that this object is missing. Always false for stores other than S3.
     pub(crate) fn is_unlisted(&self, url: &str) -> bool {
         let Ok(path) = self.path(url) else { return false };
         let (directory, name) = path.as_ref().rsplit_once('/').unwrap_or(("", path.as_ref()));
@@ -82,7 +82,7 @@ impl<'a> Bucket<'a> {
     }
 }
 
-/// The entries of a listing. It requests a page only when the last one is used up, and ends after an error.
+/// An iterator over a listing. It requests each page only when the previous one is used up, and ends after an error.
 pub struct Listing<'a> {
     bucket: Bucket<'a>,
     cursors: VecDeque<Cursor>,
@@ -133,9 +133,9 @@ struct Cursor {
     directory: Path,
     stem: String,
     is_recursive: bool,
-    /// Names the next page in a cloud store.
+    /// The continuation token for the next page, in a cloud store.
     token: Option<String>,
-    /// The rest of the objects in another store.
+    /// The remaining objects, in a store without paginated listings.
     stream: Option<BoxStream<'static, object_store::Result<ObjectMeta>>>,
 }
 
@@ -159,7 +159,7 @@ impl Cursor {
         let page = pages.list_paginated((!prefix.is_empty()).then_some(prefix.as_str()), options).await?;
         self.token = page.page_token.filter(|token| !token.is_empty());
         let mut entries = entries(page.result);
-        // Consoles create an object that stands for the directory itself. To a job, it is an empty input.
+        // Web consoles create a placeholder object for the directory itself. A job treats it as an empty input.
         entries.retain(|entry| entry.key.starts_with(&start) || self.is_recursive && self.stem.is_empty());
         Ok(entries)
     }

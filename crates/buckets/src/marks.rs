@@ -1,6 +1,6 @@
-//! Lets a listing succeed although it has keys that `object_store` cannot represent: those with an empty part
-//! (`a//b`), a part `.` or `..`, or a control character. The crate fails the whole listing at the first of them, so
-//! they are marked in the response of the server, before it is parsed.
+//! Lets a listing succeed although it contains keys that `object_store` cannot represent: keys with an empty segment
+//! (`a//b`), a `.` or `..` segment, or a control character. `object_store` fails the whole listing at the first such
+//! key, so this module inserts a mark into these keys before the server's response is parsed.
 
 use std::sync::LazyLock;
 
@@ -9,7 +9,7 @@ use regex::{Captures, Regex};
 /// Marks a part of a key that cannot be read. Unicode reserves this code point for such uses within a program.
 const MARK: &str = "\u{fdd0}";
 
-/// The key of an object: S3 and Google Cloud have the first element, Azure has the second. The third is a directory.
+/// Matches a key in a listing: `Key` in S3 and Google Cloud, `Name` in Azure, and `Prefix` for a directory.
 static KEY: LazyLock<Regex> =
     LazyLock::new(|| Regex::new("<(Key|Name|Prefix)>([^<]*)<").expect("a regular expression"));
 /// A control character in XML.
@@ -18,7 +18,7 @@ static CONTROL: LazyLock<Regex> = LazyLock::new(|| {
         .expect("a regular expression")
 });
 
-/// Returns a key or URL without its marks, if it has any.
+/// Returns a marked key or URL with its marks removed, or `None` if it has no marks.
 pub fn unreadable(key: &str) -> Option<String> {
     key.contains(MARK).then(|| key.replace(MARK, ""))
 }

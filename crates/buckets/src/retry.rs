@@ -1,5 +1,5 @@
-//! Repeats failed requests. `object_store` would count the time of a slow transfer as an outage, and send an old
-//! signature again.
+//! Retries failed requests. The retries of `object_store` are not used, because they count the time of a slow transfer
+//! as an outage, and resend an old signature.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,18 +13,18 @@ use crate::transport::{self, Fault, Terms};
 const FIRST_PAUSE: Duration = Duration::from_millis(100);
 const MAX_PAUSE: Duration = Duration::from_secs(1);
 
-/// How long a [`Bucket`](crate::Bucket) tries.
+/// The timeouts and retry limits of a [`Bucket`](crate::Bucket).
 #[derive(Clone, Copy, Debug)]
 pub struct Patience {
-    /// The silence after which a request is given up and repeated.
+    /// The idle timeout: a request is abandoned and retried if the store sends nothing for this long.
     pub silence: Duration,
-    /// The silence after a part that was sent. The system may still be sending the end of it.
+    /// The idle timeout after a part was sent. The operating system may still be sending the end of the part.
     pub silence_after_part: Duration,
-    /// The silence while a store joins or copies parts, and after a part that was already repeated for silence.
+    /// The idle timeout while the store assembles or copies parts, and for a part that has already timed out once.
     pub long_silence: Duration,
-    /// How long a request is repeated after the store has begun to fail. It is repeated at least once.
+    /// How long a request is retried after the store has begun to fail. There is always at least one retry.
     pub outage: Duration,
-    /// The limit for a request with all its repetitions.
+    /// The time limit for a request, including all its retries.
     pub total: Option<Duration>,
 }
 
@@ -44,20 +44,20 @@ impl Patience {
         Self { outage: Duration::from_secs(15), total: Some(Duration::from_secs(45)), ..Self::DEFAULT };
 }
 
-/// What a request asks of the store.
+/// The kind of a request, which determines its idle timeout.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Work {
-    /// Something that is answered at once.
+    /// A request that the store answers immediately.
     Query,
-    /// To store several megabytes.
+    /// An upload of several megabytes.
     Part,
-    /// To complete an upload, or to copy an object.
+    /// The completion of an upload, or a copy of an object.
     Assembly,
     /// Like `Assembly`, but only if the name is free.
     Creation,
 }
 
-/// The attempts at one request.
+/// The retry state of one request.
 pub(crate) struct Attempts {
     terms: Terms,
     work: Work,
@@ -84,7 +84,7 @@ impl Attempts {
         }
     }
 
-    /// Makes one attempt. Returns `None` when it is time for the next one.
+    /// Makes one attempt. Returns `None`, after the backoff delay, if the caller should retry.
     pub(crate) async fn make<T>(
         &mut self,
         request: impl Future<Output = object_store::Result<T>>,
@@ -115,7 +115,7 @@ impl Attempts {
             // The store may only be slow.
             self.terms.silence = self.patience.long_silence;
         }
-        // Many workers are throttled at the same moment.
+        // Add jitter, because many workers are throttled at the same moment.
         sleep(self.pause.mul_f64(0.5 + fastrand::f64() / 2.0)).await;
         self.pause = MAX_PAUSE.min(self.pause * 2);
         Ok(None)

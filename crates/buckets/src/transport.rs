@@ -1,7 +1,7 @@
-//! Sends the HTTP requests of `object_store`, ends them after silence, and notes how they ended.
+//! Sends the HTTP requests of `object_store`, applies an idle timeout, and records how each request ended.
 //!
-//! Most calls of that crate can neither pass anything to the HTTP client nor return a status or a header. But they run
-//! in the task of their caller, so both travel in variables of that task.
+//! Most calls of `object_store` can neither pass settings to the HTTP client nor return a status or a header. But they
+//! run in the task of their caller, so the settings and the reply are passed in task-local variables.
 
 use std::cell::RefCell;
 use std::error::Error;
@@ -32,8 +32,8 @@ use crate::marks::mark_keys;
 
 /// The size of the pieces in which content is handed to the HTTP client, which buffers only a few of them.
 const PIECE_BYTES: usize = 64 << 10;
-/// On Linux, the HTTP client has the system end a connection that takes no data for 30 s. Elsewhere, only this rate
-/// ends a request that stalls while it is sent.
+/// The slowest upload rate that is tolerated. On Linux, the HTTP client makes the kernel close a connection that
+/// accepts no data for 30 s. On other systems, only this rate ends a request that stalls while it is sent.
 const SLOWEST_BYTES_PER_S: usize = 4 << 10;
 /// The header of the first request to the metadata service of EC2.
 const METADATA_HEADER: &str = "x-aws-ec2-metadata-token-ttl-seconds";
@@ -60,7 +60,7 @@ pub(crate) struct Terms {
 #[derive(Default)]
 pub(crate) struct Reply {
     pub(crate) status: Option<StatusCode>,
-    /// The name that the store has given to an error, such as `NoSuchUpload`. Empty if there is none.
+    /// The store's error code, such as `NoSuchUpload`. Empty if there is none.
     pub(crate) code: String,
     pub(crate) fault: Option<Fault>,
     headers: HeaderMap,
@@ -84,7 +84,7 @@ impl Reply {
             || matches!(self.code.as_str(), "RequestTimeout" | "BadDigest" | "OperationAborted")
     }
 
-    /// Returns whether the server may not know a header of the request.
+    /// Returns whether the error may mean that the server does not support a header of the request.
     fn may_object_to_header(&self) -> bool {
         let codes =
             ["NotImplemented", "InvalidArgument", "InvalidDigest", "InvalidRequest", "UnsupportedHeader"];
@@ -128,7 +128,7 @@ impl HttpConnector for Connector {
 #[derive(Debug)]
 struct Transport {
     http: HttpClient,
-    /// Whether the user has set a timeout, which then replaces the limit of silence.
+    /// Whether the user has configured a timeout, which then replaces the idle timeout.
     has_timeout: bool,
 }
 
@@ -160,7 +160,8 @@ impl HttpService for Transport {
             let first_reply = REPLY.with(RefCell::take);
             let second = self.exchange(request, silence).await?;
             if second.status() == StatusCode::BAD_REQUEST {
-                // The header was not the reason, and this reply may only complain that it is missing.
+                // The added header was not the cause, and the second reply may only complain that the header is
+                // missing.
                 REPLY.with(|reply| reply.replace(first_reply));
                 return Ok(first);
             }
@@ -201,7 +202,7 @@ impl Transport {
         Ok(HttpResponse::from_parts(head, body))
     }
 
-    /// Returns the head of the response. The silence begins when the content has been sent.
+    /// Sends a request, and waits for the response headers. The idle timeout starts once the body has been sent.
     async fn send(&self, mut request: HttpRequest, silence: Duration) -> Result<HttpResponse, HttpError> {
         let (in_use, sent) = oneshot::channel();
         let bytes = content(&request).await.unwrap_or_default();
@@ -224,7 +225,7 @@ impl Transport {
     }
 }
 
-/// The content of a request. The HTTP client reports no progress, but drops this when it has sent the last piece.
+/// The body of a request. The HTTP client reports no progress, but drops this value after sending the last piece.
 struct Outgoing {
     bytes: Bytes,
     _in_use: oneshot::Sender<()>,
@@ -252,7 +253,7 @@ fn fault(error: &HttpError, is_plain: bool) -> Fault {
     Fault::Broken
 }
 
-/// The body of a response, which fails after silence. The time in which it is not read does not count.
+/// A response body with an idle timeout. Time during which the caller does not read does not count.
 struct Watched {
     body: HttpResponseBody,
     silence: Duration,

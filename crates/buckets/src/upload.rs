@@ -1,4 +1,4 @@
-//! Multipart uploads: their single steps, which different processes may take, and a writer that takes them all.
+//! Multipart uploads: the individual steps, which different processes may perform, and a writer that performs them all.
 
 use std::io::{self, Write};
 use std::sync::Arc;
@@ -18,11 +18,11 @@ use crate::retry::{Patience, Work};
 /// The size of the parts of an [`Upload`]. Some stores require equal sizes.
 const PART_BYTES: usize = 16 << 20;
 pub(crate) const MAX_PARTS: usize = 10_000;
-/// How long an upload that is given up waits for the store to drop its parts.
+/// How long an abandoned upload waits for the store to abort it.
 const ABORT_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl<'a> Bucket<'a> {
-    /// Begins an object, which appears only when the writer is completed.
+    /// Returns a writer for a new object. The object appears only when the writer is completed.
     pub fn create(&self, url: &str) -> Result<Upload<'a>> {
         self.create_in_parts(url, PART_BYTES)
     }
@@ -59,17 +59,18 @@ impl<'a> Bucket<'a> {
         })
     }
 
-    /// Makes the object of an upload appear.
+    /// Completes a multipart upload, so that its object appears.
     ///
-    /// It fails with [`Kind::Ended`] if the upload has expired, was aborted or was already completed, perhaps by this
-    /// very call, whose first reply was lost.
+    /// Fails with [`Kind::Ended`] if the upload has expired, was aborted or was already completed. This very call may
+    /// have completed it, in an attempt whose reply was lost.
     pub fn complete(&self, url: &str, upload: &str, tags: &[String]) -> Result<()> {
         self.complete_as(Work::Assembly, url, upload, tags)
     }
 
     fn complete_as(&self, work: Work, url: &str, upload: &str, tags: &[String]) -> Result<()> {
         if tags.is_empty() && self.client.service == Service::Google {
-            // It has no empty uploads. `object_store` does the same, but could not repeat only the second request.
+            // Google Cloud has no empty uploads. `object_store` also aborts and puts, but could not retry the put
+            // alone.
             self.abort_open(url, upload)?;
             return self.put(url, Bytes::new());
         }
@@ -81,7 +82,7 @@ impl<'a> Bucket<'a> {
         })
     }
 
-    /// Drops an upload, unless it has already ended.
+    /// Aborts an upload, unless it has already ended.
     pub fn abort(&self, url: &str, upload: &str) -> Result<()> {
         match self.abort_open(url, upload) {
             Err(error) if matches!(error.kind(), Kind::Ended | Kind::NotFound) => Ok(()),
@@ -103,12 +104,12 @@ impl<'a> Bucket<'a> {
     }
 }
 
-/// Writes an object. It keeps two parts in memory: it sends one while the other is filled. If it is dropped before it
-/// is complete, it asks the store to drop the parts.
+/// A writer of one object. It keeps two parts in memory, and sends one while the other is filled. Dropping the writer
+/// before completion aborts the upload.
 pub struct Upload<'a> {
     bucket: Bucket<'a>,
     url: String,
-    /// `None` once the upload has ended.
+    /// The ID of the multipart upload, or `None` once the upload has ended.
     id: Option<String>,
     part_bytes: usize,
     buffer: Vec<u8>,
@@ -120,7 +121,7 @@ pub struct Upload<'a> {
 }
 
 impl Upload<'_> {
-    /// Sends the rest, and makes the object appear in place of any other one.
+    /// Sends the buffered data and completes the upload, replacing any existing object.
     ///
     /// If the store says that the upload has ended, a reply may have been lost. The object is then read back, and the
     /// call succeeds if it has the content that was written. After [`Kind::Unavailable`], the object may appear
@@ -132,8 +133,8 @@ impl Upload<'_> {
     /// Like [`complete`](Self::complete), but fails with [`Kind::AlreadyExists`] if an object with another content has
     /// the name.
     ///
-    /// It looks for the object, and then completes the upload on the condition that there is none. If the store refuses
-    /// or ignores that condition, an object that appears between these two requests is replaced. Google Cloud has the
+    /// This checks that the object does not exist, and then sends a conditional completion. If the store refuses or
+    /// ignores the condition, an object that appears between these two requests is replaced. Google Cloud supports the
     /// condition only for objects of one part.
     pub fn complete_new(&mut self) -> Result<()> {
         self.finish(true)
@@ -180,7 +181,7 @@ impl Upload<'_> {
         Ok(())
     }
 
-    /// Returns whether the object has the content that was written, if it exists.
+    /// Returns whether the stored object has the content that was written, or `None` if the object does not exist.
     fn is_stored(&self) -> Result<Option<bool>> {
         let size = self.bucket.size(&self.url)?;
         if size != Some(self.size) {
@@ -197,7 +198,7 @@ impl Upload<'_> {
         }
     }
 
-    /// Takes some of the bytes, and returns their number.
+    /// Buffers as many bytes as fit in the current part, and returns their number.
     pub(crate) fn take(&mut self, bytes: &[u8]) -> Result<usize> {
         if self.buffer.len() == self.part_bytes {
             self.send()?;
@@ -234,7 +235,7 @@ impl Upload<'_> {
         Ok(())
     }
 
-    /// Parts that stay cost money, but are never taken for an object. So a failure is not reported.
+    /// Aborts the upload, and ignores a failure: leftover parts cost money, but are never mistaken for an object.
     fn abort(&mut self) {
         self.sending = None;
         let Some(id) = self.id.take() else { return };

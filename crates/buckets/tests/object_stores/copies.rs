@@ -41,7 +41,7 @@ fn a_copy_that_the_store_refuses_or_ignores_passes_through_the_client() {
     }
 }
 
-/// The old object has the size of the new one, so only the reply tells.
+/// The old and the new object have the same size, so only the reply reveals the failure.
 #[test]
 fn an_error_after_the_status_200_is_no_copy() {
     let server = Server::start(|store, request| match request.action() {

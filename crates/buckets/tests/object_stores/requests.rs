@@ -11,7 +11,7 @@ use rustls::pki_types::PrivatePkcs8KeyDer;
 use crate::server::{BRIEF, Reply, Server, Store, read_head};
 
 const SHORT: Duration = Duration::from_millis(300);
-/// A busy machine may be silent, too. That only causes further attempts.
+/// Short idle timeouts. If a busy machine exceeds them, that only causes further attempts.
 const HASTY: Patience =
     Patience { silence: SHORT, silence_after_part: SHORT, outage: Duration::from_secs(60), ..BRIEF };
 
@@ -114,7 +114,7 @@ fn a_request_is_repeated_after_silence_or_a_late_break() {
             }
             false => store.answer(request),
         });
-        // The first attempt alone takes longer than an outage may.
+        // The first attempt alone takes longer than the `outage` limit.
         let bucket = server.open("s3://b").with_patience(Patience { silence_after_part: SHORT, ..BRIEF });
         let mut upload = bucket.create("s3://b/k").expect("begun");
         upload.write_all(&[7; 200_000]).expect("it is only buffered");
@@ -160,7 +160,7 @@ fn the_time_of_a_transfer_is_no_silence() {
     const SILENCE: Duration = Duration::from_secs(3);
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let server = Server::at(&format!("http://{}", listener.local_addr().expect("an address")));
-    // It takes only one connection, so that a second attempt fails.
+    // The server accepts only one connection, so that a second attempt fails.
     std::thread::spawn(move || -> io::Result<()> {
         let mut stream = BufReader::new(listener.accept()?.0);
         drop(listener);
@@ -170,7 +170,7 @@ fn the_time_of_a_transfer_is_no_silence() {
         stream.get_mut().write_all(b"HTTP/1.1 200 -\r\nETag: \"1\"\r\nContent-Length: 0\r\n\r\n")
     });
     let bucket = server.open("s3://b").with_patience(Patience { silence_after_part: SILENCE, ..BRIEF });
-    // The part is larger than the buffers of the system.
+    // The part is larger than the socket buffers.
     let part = bucket.add("s3://b/k", "1", 0, vec![0; 48 << 20].into()).expect("a thread");
     bucket.wait(part).expect("added");
 }
@@ -201,7 +201,7 @@ fn a_private_authority_is_trusted_if_aws_ca_bundle_names_it() {
         let file = directory.path().join(name);
         std::fs::write(&file, content).expect("written");
         server.set("AWS_CA_BUNDLE", file.to_str().expect("UTF-8"));
-        // If it were repeated, the error would be about this limit.
+        // If the request were retried, the error would be about the total timeout instead of the certificate.
         let patience = Patience { outage: Duration::MAX, total: Some(Duration::from_secs(60)), ..BRIEF };
         let bucket = quorate_buckets::Bucket::open("s3://b", &server.variables, || true);
         match (bucket.and_then(|bucket| bucket.with_patience(patience).size("s3://b/k")), advice) {

@@ -1,4 +1,5 @@
-//! A small model of S3, Google Cloud and Azure on loopback, with one bucket. Tests put their faults in front of it.
+//! A small model of S3, Google Cloud and Azure on loopback, with one bucket. Tests inject faults by wrapping its
+//! handler.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read, Write};
@@ -16,7 +17,7 @@ pub const AZURE_KEY: &[u8] = b"key";
 const DATE: &str = "Tue, 05 Nov 2024 15:01:15 GMT";
 const PAGE_ENTRIES: usize = 2;
 
-/// Gives up at the second failure of a request, and never for silence.
+/// Gives up at the second failure of a request. The idle timeouts are long enough never to expire.
 pub const BRIEF: Patience = Patience {
     silence: Duration::from_secs(60),
     silence_after_part: Duration::from_secs(60),
@@ -77,7 +78,7 @@ fn decode(text: &str) -> String {
 
 pub enum Reply {
     Whole(u16, Vec<(&'static str, String)>, Vec<u8>),
-    /// The connection is closed instead.
+    /// The connection is closed without a reply.
     Lost,
     /// The connection stays open after half of the body, or without any reply.
     Stalled(Option<Box<Reply>>),
@@ -181,7 +182,7 @@ impl Store {
         Reply::Whole(206, vec![("Content-Range", range)], content[first..].to_vec())
     }
 
-    /// It has no directories.
+    /// Lists a page of objects. The model has no directories.
     fn list(&self, request: &Request) -> Reply {
         let after = request.parameter("continuation-token").max(request.parameter("marker"));
         let is_wanted = |key: &str| key.starts_with(request.parameter("prefix")) && key > after;

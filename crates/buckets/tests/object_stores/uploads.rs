@@ -48,7 +48,7 @@ fn a_bucket_with_object_lock_gets_a_signed_checksum_with_all_content() {
     }
 }
 
-/// Earlier releases complete these uploads, and the other way round.
+/// Earlier releases must be able to complete this release's uploads, and vice versa.
 #[test]
 fn the_checksum_changes_neither_an_upload_nor_its_tags() {
     let server = Server::start(Store::answer);
