@@ -12,8 +12,7 @@
 //! commit completes the uploads of the accepted attempts, and aborts all others. A store may drop an open upload at any
 //! time, so a job writes like this only to an empty prefix, and a task whose upload is gone runs again.
 //!
-//! * `records`: the claim and the records of uploads. `commit`: publishes the uploads.
-//! * `replacement` and `copying`: `--overwrite`. `compat`: the `--overwrite` of clients of 0.7.0.
+//! Begin reading at `BucketOutput`, and then `commit`. The `replacement` module explains `--overwrite`.
 //!
 //! Invariants:
 //!
@@ -83,7 +82,7 @@ impl BucketOutput {
         let control = Control::default();
         let session = self.open(&control)?;
         check_is_free(&session)?;
-        // Of two jobs that start at once, at least one sees the other after its own claim.
+        // If two jobs start at once, at least one sees the other when it checks again after writing its claim.
         session.write_claim().and_then(|()| check_is_free(&session)).inspect_err(|_| {
             // Report the first error.
             let _ = session.clean_up();
@@ -112,10 +111,10 @@ impl BucketOutput {
             Upload { name, lines: counters.get(TASK, OUTPUT_RECORDS), header, ..Upload::default() };
         let record = attempt.to_string();
         let staged = self.open(control)?.upload_file(&record, &output.path, &mut upload);
-        // What is left is removed with the directory above.
+        // If this fails, the file is removed later with its parent directory.
         let _ = fs::remove_file(&output.path);
         if staged.is_err() && !upload.id.is_empty() {
-            // The task's control may be the reason for giving up, so it must not end these requests.
+            // The upload may have failed because the task was cancelled, so the cleanup uses a fresh `Control`.
             let _ = self.open(&Control::default())?.discard(&record, &upload);
         }
         staged
@@ -165,7 +164,7 @@ impl BucketOutput {
     }
 }
 
-/// Returns the attempts that write the output of a job, from the number of the accepted attempt of each task.
+/// Returns the attempts that write the output of a job. `numbers` has the accepted attempt number of each task.
 pub fn accepted_attempts(setup: &Setup, numbers: &[u32]) -> Vec<Attempt> {
     let phase = if setup.is_map_only() { Phase::Map } else { Phase::Reduce };
     let attempt = |(number, index): (&u32, u32)| Attempt { task: TaskId { phase, index }, number: *number };

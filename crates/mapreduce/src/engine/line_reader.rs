@@ -82,7 +82,7 @@ struct Doubts {
     invalid_lines: u64,
     lines_not_utf8: u64,
     lines_with_open_quote: u64,
-    /// `None` until it was looked into.
+    /// Whether this range was read without the header of its file. `None` until that has been checked.
     lacks_header: Option<bool>,
 }
 

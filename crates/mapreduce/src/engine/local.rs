@@ -30,8 +30,8 @@ pub struct LocalOptions {
     pub slots: usize,
     /// The memory of all tasks together, in bytes.
     pub memory_bytes: usize,
-    /// The directory for temporary map output. The default is in the output directory, or that of the system if
-    /// the output is in an object store.
+    /// The directory for temporary map output. The default is in the output directory, or in the system's temporary
+    /// directory if the output is in an object store.
     pub scratch: Option<PathBuf>,
     /// The functions that jobs can use.
     pub functions: Arc<Functions>,
@@ -189,7 +189,7 @@ fn run_to_bucket(
     cancel: &AtomicBool,
     watch: &mut dyn FnMut(&JobStatus),
 ) -> Result<JobStatus, JobFailure> {
-    // Each part is here until it has been uploaded.
+    // Each part is kept in a local directory until it has been uploaded.
     let parent = options.scratch.clone().unwrap_or_else(std::env::temp_dir);
     let scratch = ScratchDirectory::create(&parent, "quorate-output");
     let scratch = scratch.map_err(|error| JobFailure::Refused(error.to_string()))?;

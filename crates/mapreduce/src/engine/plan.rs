@@ -86,8 +86,8 @@ pub fn plan(
         None => slots,
     };
     let range_bytes = if options.whole_files { u64::MAX } else { split_bytes };
-    // The size of a file does not tell how long a function takes for it. Each task starts a process, so there is only
-    // one for each slot.
+    // A file's size does not predict how long a function takes to process it. Each task starts a process, so the files
+    // are divided into only one task per slot.
     let max_files = if options.framed_input && job.limits.split_bytes.is_none() {
         files.len().div_ceil(slots.max(1) as usize)
     } else {

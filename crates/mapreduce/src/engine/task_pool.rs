@@ -41,7 +41,7 @@ const NO_TIMEOUTS: JobTimeouts = JobTimeouts {
     max_uncollected: usize::MAX,
 };
 
-/// The commit task has no output.
+/// An attempt and its result. The output is `None` for the commit task.
 type EndedAttempt = (Attempt, Result<Option<TaskOutput>, TaskFailure>);
 
 /// The running tasks of a job and the output of finished ones.
@@ -56,7 +56,7 @@ pub(super) struct TaskPool<'a> {
     scratch: PathBuf,
     directories: Arc<Directories>,
     output: &'a OutputDirectory,
-    /// Takes the files of `output` if the job writes to an object store.
+    /// The destination to which the files in `output` are uploaded, if the job writes to an object store.
     bucket: Option<BucketOutput>,
     /// Why the last attempt of the commit has failed.
     commit_failure: Option<TaskFailure>,
@@ -115,7 +115,7 @@ impl<'a> TaskPool<'a> {
         self.report(None);
         loop {
             let table = self.coordinator.table(JOB).expect("the coordinator knows the job");
-            // A commit is short, and would leave some of the parts if it were interrupted.
+            // Let a commit finish: it is short, and interrupting it would leave only some of the parts published.
             if cancel.load(Ordering::Relaxed) && table.phase() != Phase::Commit {
                 return Err(JobFailure::Cancelled);
             }
@@ -195,7 +195,7 @@ impl<'a> TaskPool<'a> {
         };
         let ending = match result {
             Ok(result) => Ending::Done(result),
-            // The coordinator would wait for another worker.
+            // Fail permanently, because the coordinator would otherwise wait for another worker.
             Err(TaskFailure { cause: Cause::Unsuitable, message }) => {
                 Ending::Failed(TaskFailure::permanent(message))
             }

@@ -34,10 +34,10 @@ pub const DROPPED_COUNTERS: &str = "dropped counters";
 /// Records that mappers have skipped because they cannot be parsed.
 #[doc(hidden)]
 pub const SKIPPED_BAD_RECORDS: &str = "skipped bad records";
-/// The group whose counters are named after the place and the problem of such a record.
+/// The counter group for skipped records. Each counter's name gives the location of one record and its problem.
 #[doc(hidden)]
 pub const BAD_RECORD: &str = "skipped bad record";
-/// The maximum number of counters in that group. They take no room from the others.
+/// The maximum number of counters in the `BAD_RECORD` group. They do not count against the limit for other counters.
 const MAX_NAMED_RECORDS: usize = 100;
 
 /// The counters of the group [`TASK`] that are never dropped.

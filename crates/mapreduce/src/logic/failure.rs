@@ -26,7 +26,7 @@ pub enum Cause {
     /// The task was told to stop. This does not count as a failure.
     Cancelled,
     /// No attempt on this worker can succeed, because the input or the job is invalid. The job fails immediately,
-    /// unless the task has not failed on another worker yet.
+    /// unless there is another worker on which the task has not failed yet.
     Permanent,
     /// The mapper, combiner or reducer failed or made no progress, or its input was refused. Another attempt may
     /// succeed, but waiting does not help.

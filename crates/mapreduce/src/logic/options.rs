@@ -24,7 +24,7 @@ pub struct JobOptions {
     pub always_separator: bool,
     /// On a cluster, commands run in the working directory of the worker instead of a new one.
     pub worker_directory: bool,
-    /// The output is in an object store, and replaces that of an earlier job.
+    /// Whether the output is in an object store, and replaces the output of an earlier job.
     pub replaces_objects: bool,
     /// See `Job::repeat_header`.
     pub header: bool,

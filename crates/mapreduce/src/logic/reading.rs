@@ -19,8 +19,8 @@ pub const PARTS_WITHOUT_HEADER: &str = "parts of CSV files without the header";
 #[doc(hidden)]
 pub const LINES_WITH_OPEN_QUOTE: &str = "CSV lines with an open quote";
 
-/// Returns whether the first line of a table looks like the names of the columns of a later row: it has text above a
-/// number. In CSV, where a header is the custom, a first line without numbers is enough.
+/// Returns whether the first line of a table looks like a header for a later `row`: some column has text above a
+/// number. In CSV, where headers are customary, a first line without numbers is enough.
 pub(crate) fn is_header(first: &[u8], row: &[u8], is_tsv: bool) -> bool {
     let separators: &[u8] = if is_tsv { b"\t" } else { b",;\t|" };
     // For each field, whether it is a number or a date. `None` if it is blank.

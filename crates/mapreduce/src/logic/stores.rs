@@ -1,4 +1,4 @@
-//! What a job says about object stores.
+//! A job's settings for object stores: its environment variables and its output URL.
 
 use std::fmt;
 
@@ -26,8 +26,9 @@ impl StoreVariables {
         Self(job.environment.iter().filter(|(name, _)| is_store_variable(name)).cloned().collect())
     }
 
-    /// Leaves out the stores for which a process with these variables has credentials of its own. A job may pass others
-    /// only for its commands, and these need not allow reading its input.
+    /// Returns the variables to use for reading input. They omit each store for which the process has its own
+    /// credentials, because a job's credentials may be meant only for its commands, and may not allow reading its
+    /// input.
     pub fn for_input(&self, names_of_process: &[String]) -> Self {
         let is_credential = |name: &&String| CREDENTIAL_WORDS.iter().any(|word| name.contains(word));
         let has_own = |prefix: &&str| {

@@ -16,7 +16,7 @@ use crate::logic::job::SUCCESS;
 impl Session<'_> {
     /// Publishes the uploads that these records name, one for each task.
     pub(super) fn commit(&self, attempts: &[String]) -> Result<(), TaskFailure> {
-        // The prefix was empty, so an earlier attempt of the commit has published all that is there.
+        // The prefix was empty when the job began, so any part in it was published by an earlier commit attempt.
         let present: BTreeSet<String> = self.entries()?.into_iter().map(|(name, _)| name).collect();
         let published = self.uploads(attempts).and_then(|uploads| {
             self.publish_parts(&uploads, &present)?;
@@ -26,7 +26,7 @@ impl Session<'_> {
             Ok(completed.map(|(record, _)| record.clone()).chain([success]).collect())
         });
         let completed = match published {
-            // A faster attempt of the commit has removed the records, or aborted the uploads of this one.
+            // A faster commit attempt has removed the records, or aborted this attempt's uploads.
             Err(failure) if failure.cause != Cause::Machine && self.exists(SUCCESS)? => {
                 self.claim()?;
                 BTreeSet::new()
@@ -97,12 +97,12 @@ impl Session<'_> {
         Ok(record)
     }
 
-    /// Returns false if the upload was already completed or aborted.
+    /// Completes an upload. Returns false if the upload was already completed or aborted.
     fn complete(&self, upload: &Upload) -> Result<bool, TaskFailure> {
         self.folder.complete(&upload.name, &upload.id, &upload.tags, self.control)
     }
 
-    /// Gives a published part this header. An open upload cannot be read.
+    /// Rewrites a part with this CSV header. The part must be published first, because an open upload cannot be read.
     fn align(&self, name: &str, header: &ByteRecord, scratch: &Path) -> Result<(), TaskFailure> {
         let path = scratch.join(name);
         let failed = |error| cannot_write(&path, &error);
@@ -118,13 +118,13 @@ impl Session<'_> {
         if self.complete(&upload)? { Ok(()) } else { Err(self.ended_early(name)) }
     }
 
-    /// The next attempt of the commit begins a new upload.
+    /// Returns a retryable failure, because the next commit attempt begins a new upload.
     fn ended_early(&self, name: &str) -> TaskFailure {
         TaskFailure::machine(format!("the upload of {}/{name} has ended early", self.url))
     }
 }
 
-/// Returns the first header, unless a part begins with data.
+/// Returns the first CSV header of the parts, or `None` if any part has rows but no header.
 fn common_header(uploads: &[Upload]) -> Option<&Vec<Vec<u8>>> {
     let first = uploads.iter().find_map(|upload| upload.header.as_ref());
     first.filter(|_| uploads.iter().all(|upload| upload.header.is_some() || upload.lines == 0))

@@ -1,5 +1,5 @@
-//! The `--overwrite` of a client of 0.7.0. Its job leaves the uploads open, under the names of the earlier parts. The
-//! commit only records the accepted attempts, and the client completes their uploads.
+//! Supports `--overwrite` for jobs that a 0.7.0 client submitted. Such a job leaves its uploads open, under the names
+//! of the earlier parts. The commit only records the accepted attempts, and the client completes their uploads.
 
 use std::collections::BTreeSet;
 
@@ -37,7 +37,7 @@ pub(super) fn is_accepted(session: &Session<'_>) -> Result<bool, TaskFailure> {
     session.exists(&session.record(ACCEPTED))
 }
 
-/// Does the work of a client that was interrupted.
+/// Publishes the accepted uploads on behalf of a 0.7.0 client that was interrupted.
 pub(super) fn replace(session: &Session<'_>, earlier: &[Entry], has_input: bool) -> Result<(), TaskFailure> {
     let claim = session.claim()?;
     let accepted: Accepted = session.read(ACCEPTED)?.ok_or_else(|| session.revoked())?;
@@ -47,7 +47,7 @@ pub(super) fn replace(session: &Session<'_>, earlier: &[Entry], has_input: bool)
         if !has_input && uploads.iter().all(|upload| upload.lines == 0) {
             return Err(TaskFailure::permanent(kept("the job has written nothing")));
         }
-        // This is the oldest upload of the job. While the store still takes parts for it, none has expired.
+        // The `_SUCCESS` upload is the job's oldest. If the store still accepts parts for it, no upload has expired.
         session.folder.add(SUCCESS, &claim.success, 0, Vec::new(), session.control).map_err(|failure| {
             TaskFailure::permanent(kept(&format!("the uploads of the job may have expired ({failure})")))
         })?;

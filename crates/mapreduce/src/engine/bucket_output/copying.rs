@@ -3,9 +3,10 @@
 //! `_SUCCESS` is deleted before the first copy, and written last, with the ID of the job as its label. The label is the
 //! only lasting evidence of whose output is in place.
 //!
-//! Several processes may do this at once for one job, because they write the same bytes. Only a late deletion of
-//! `_SUCCESS` does harm. So a process announces its deletion in a record. A process that finds such a record when all
-//! parts are in place says so in `_attempts/copied`, and the late process then writes `_SUCCESS` again.
+//! Several processes may do this at once for one job, because they write the same bytes. The only harmful race is a
+//! slow process that deletes `_SUCCESS` after a faster one has finished. So each process writes a `deleting-` record
+//! before the deletion. If the faster process finds such a record when all parts are in place, it writes
+//! `_attempts/copied`. That object tells the slow process to write `_SUCCESS` again.
 
 use std::collections::BTreeMap;
 use std::io::{Cursor, Read};
@@ -19,21 +20,21 @@ use crate::logic::failure::TaskFailure;
 use crate::logic::job::SUCCESS;
 use crate::logic::split::Format;
 
-/// Begins the name of the record of a process that is deleting `_SUCCESS`.
+/// The name prefix of the record that a process writes while it deletes `_SUCCESS`.
 const DELETING: &str = "deleting-";
-/// Contains the ID of a job whose parts are all in place.
+/// The object that contains the ID of a job whose parts are all in place.
 pub(super) const COPIED: &str = "_attempts/copied";
-/// No codec makes a larger file of no data.
+/// The maximum size of a compressed file without data, for any codec.
 const MAX_EMPTY_BYTES: u64 = 64;
 
-/// A new output that is in place.
+/// The result of a completed replacement.
 #[derive(Debug)]
 pub struct Replaced {
-    /// The URLs of its parts.
+    /// The URLs of the new parts.
     pub parts: Vec<String>,
-    /// Whether it is empty, and the earlier one was not.
+    /// Whether an empty output has replaced one that was not empty.
     pub has_emptied: bool,
-    /// Why its staged copy remains.
+    /// The error that prevented the removal of the staged copy, if any.
     pub cleanup_failure: Option<TaskFailure>,
 }
 
@@ -47,8 +48,8 @@ enum Copied {
 }
 
 impl Replacement {
-    /// Replaces the earlier output. After a failure or a crash, any process can call it again. `control` counts the
-    /// copied bytes. `has_input`: the caller knows that the job had input, which a job of 0.7.0 has not recorded.
+    /// Replaces the earlier output. After a failure or a crash, any process can call this again. `control` counts the
+    /// copied bytes. `has_input` says whether the job is known to have had input; jobs of 0.7.0 do not record that.
     pub fn complete(&self, has_input: bool, control: &Control) -> Result<Replaced, TaskFailure> {
         let session = self.target.open(control)?;
         let earlier = session.entries()?;
@@ -63,7 +64,7 @@ impl Replacement {
         };
         let is_in_place = matches!(copied, Copied::Whole { .. })
             || match session.success()? {
-                // The process that has deleted it late has crashed.
+                // A slow process deleted the new `_SUCCESS`, and crashed before restoring it.
                 Success::Missing => restore_success(&session)?,
                 success => success == Success::Of(session.job),
             };
@@ -86,8 +87,8 @@ impl Replacement {
         let control = session.control;
         let staged = self.staged().open(control)?;
         let marker: Option<Marker> = session.read(MARKER)?;
-        // The staged `_SUCCESS` is the last object to appear and the first to go, so a listing between two sightings of
-        // it is whole.
+        // The staged `_SUCCESS` is written last and deleted first. So if it exists both before and after the listing,
+        // the listing is complete.
         let was_staged = staged.exists(SUCCESS)?;
         let new = parts(&staged.entries()?);
         let success = session.success()?;
@@ -97,7 +98,7 @@ impl Replacement {
         }
         let marker = match marker {
             Some(marker) => marker,
-            // Readers need the marker to refuse the mixture.
+            // The marker makes readers refuse the prefix while it mixes old and new parts.
             None => session.write(MARKER, &Marker::default()).map(|()| Marker::default())?,
         };
         let has_emptied = are_empty(&staged, &new)? && !are_empty(session, earlier)?;
@@ -143,7 +144,7 @@ fn label(session: &Session<'_>) -> String {
 fn delete_earlier_success(session: &Session<'_>) -> Result<bool, TaskFailure> {
     let record = format!("{DELETING}{:016x}", fastrand::u64(..));
     session.write(&record, &())?;
-    // A process that has missed the record has deleted the earlier `_SUCCESS` before this look.
+    // If another process missed the record, it has already deleted the earlier `_SUCCESS` before this check.
     let success = session.success()?;
     if ![Success::Missing, Success::Of(session.job)].contains(&success) {
         session.delete(SUCCESS)?;
@@ -173,7 +174,7 @@ fn are_empty(session: &Session<'_>, parts: &[Entry]) -> Result<bool, TaskFailure
         return Ok(false);
     }
     for (name, size) in parts.iter().filter(|(_, size)| *size > 0) {
-        // An object that is gone says nothing. The copying then finds out why.
+        // A missing object does not count as empty. The copying step finds out why it is missing.
         let Some(bytes) = session.folder.get(name, session.control)? else { return Ok(false) };
         let content =
             decompress::content(Format::of_name(name), Box::new(Cursor::new(bytes)), *size as usize);

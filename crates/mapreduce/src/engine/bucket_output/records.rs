@@ -15,7 +15,7 @@ use crate::engine::task::Control;
 use crate::logic::failure::{Cause, TaskFailure};
 use crate::logic::job::SUCCESS;
 
-/// The size of the chunks of an upload, one of which is in memory. Only a file with too many chunks has larger ones.
+/// The chunk size of an upload. One chunk is in memory. Chunks are larger only if a file would exceed `MAX_CHUNKS`.
 const CHUNK_BYTES: u64 = 8 << 20;
 const MAX_CHUNKS: u64 = 10_000;
 /// The number of requests that a commit or a cleanup sends at once.
@@ -27,7 +27,7 @@ pub(super) const UNFINISHED: &str = "_attempts/unfinished";
 /// The name and the size of an object. The name of a directory ends with a slash.
 pub(super) type Entry = (String, u64);
 
-/// The `_SUCCESS` of a prefix.
+/// The state of the `_SUCCESS` object of a prefix.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Success {
     Missing,
@@ -37,7 +37,7 @@ pub(super) enum Success {
     Of(u64),
 }
 
-/// Only 0.7.0 needs these fields.
+/// The record whose existence allows a job to write to the prefix. Only 0.7.0 needs its fields.
 #[derive(Serialize, Deserialize)]
 pub(super) struct Claim {
     /// An open upload of `_SUCCESS`, which a worker of 0.7.0 completes.
@@ -53,11 +53,11 @@ pub(super) struct Upload {
     pub(super) tags: Vec<String>,
     pub(super) bytes: u64,
     pub(super) lines: u64,
-    /// The columns of a CSV file that begins with their names.
+    /// The column names, if the file is CSV and has a header.
     pub(super) header: Option<Vec<Vec<u8>>>,
 }
 
-/// The requests of one step of a job.
+/// Access to a job's output prefix, for the requests of one step of the job.
 pub(super) struct Session<'a> {
     pub(super) url: String,
     pub(super) job: u64,
@@ -94,13 +94,13 @@ impl Session<'_> {
         self.folder.delete(name, self.control)
     }
 
-    /// Returns whose `_SUCCESS` the prefix has.
+    /// Returns whether the prefix has a `_SUCCESS`, and which job its label names.
     pub(super) fn success(&self) -> Result<Success, TaskFailure> {
         let Some(label) = self.folder.label(SUCCESS, self.control)? else { return Ok(Success::Missing) };
         Ok(u64::from_str_radix(&label, 16).map_or(Success::Unlabelled, Success::Of))
     }
 
-    /// Fails if the URL names an object. As an input, it would stand for that object.
+    /// Fails if the URL names an object. A job that used the URL as its input would read that object, not the parts.
     pub(super) fn check_is_prefix(&self) -> Result<(), TaskFailure> {
         if self.folder.size("", self.control)?.is_some_and(|size| size > 0) {
             return Err(TaskFailure::permanent(format!(
@@ -129,7 +129,7 @@ impl Session<'_> {
         Ok(self.folder.list(ATTEMPTS, self.control)?.into_iter().filter_map(parse).collect())
     }
 
-    /// A record that cannot be parsed counts as missing.
+    /// Reads a record of this job. A record that cannot be parsed counts as missing.
     pub(super) fn read<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, TaskFailure> {
         let content = self.folder.get(&self.record(name), self.control)?;
         Ok(content.and_then(|content| serde_json::from_slice(&content).ok()))
@@ -145,12 +145,13 @@ impl Session<'_> {
         self.write(CLAIM, &claim)
     }
 
-    /// Fails unless the job may still write.
+    /// Reads the job's claim. Fails if the claim is gone, which means that the job may no longer write.
     pub(super) fn claim(&self) -> Result<Claim, TaskFailure> {
         self.read(CLAIM)?.ok_or_else(|| self.revoked())
     }
 
-    /// A worker with another endpoint does not find the records either, so other workers are tried.
+    /// Returns the failure for missing records. Its cause lets other workers try, because this worker may only be
+    /// configured with the wrong endpoint.
     pub(super) fn revoked(&self) -> TaskFailure {
         let text = format!(
             "the uploads of the job to {} are gone: a job with --overwrite has taken over, they were deleted, or this \
@@ -194,7 +195,7 @@ impl Session<'_> {
         self.delete(&self.record(record))
     }
 
-    /// Deletes the records of the job but its claim, and aborts their uploads unless they are `completed`.
+    /// Deletes the job's records except its claim, and aborts their uploads unless the record is in `completed`.
     pub(super) fn remove_records(&self, completed: &BTreeSet<String>) -> Result<(), TaskFailure> {
         let mut records = self.records()?;
         records.retain(|(job, name)| *job == self.job && name != CLAIM);

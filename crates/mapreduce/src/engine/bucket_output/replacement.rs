@@ -6,7 +6,7 @@
 //! out/_attempts/3f9c21d07b5e8a64/_SUCCESS
 //! ```
 //!
-//! `copying` has the step of the client.
+//! The client's step is in `copying`.
 //!
 //! Completing open uploads over the earlier parts would save the copy. But if the store dropped some of these uploads,
 //! neither output would be whole.
@@ -74,7 +74,7 @@ impl Replacement {
     /// Returns the replacement that was interrupted at a URL.
     ///
     /// # Errors
-    /// Also if there is none. The message then says what the prefix has.
+    /// Fails also if there is no such replacement. The message then describes the state of the prefix.
     pub fn find(url: &str) -> Result<Self, TaskFailure> {
         let control = Control::default();
         let any = Self { target: BucketOutput::new(url, 0) };
@@ -90,9 +90,9 @@ impl Replacement {
                 ready.insert(*job);
             }
         }
-        // This comes last, because a replacement that ends meanwhile writes it before it removes the others.
+        // Read `_SUCCESS` last: a replacement that finishes meanwhile writes it before removing its records.
         let success = session.success()?;
-        // The user means the latest job. An earlier one is taken only if it is the way back to a whole output.
+        // The user means the latest job. An earlier job is chosen only if that is the way to restore a complete output.
         let overtakes = |job: &u64| success != Success::Missing || ready.contains(job);
         let later = markers.iter().filter(|(job, _)| overtakes(job));
         let overtaken: BTreeSet<&u64> = later.flat_map(|(_, marker)| &marker.supersedes).collect();
@@ -110,7 +110,7 @@ impl Replacement {
                     "{url} still has its earlier output, because the new job has not finished; {RUN_AGAIN}"
                 )
             }
-            // Only its cleanup is left.
+            // The output is in place, and only the job's cleanup remains.
             ([], Success::Of(job)) if jobs.contains(&job) => return Ok(any.of_job(job)),
             ([], _) => format!("no replacement is pending in {url}, which has a complete output"),
             _ => format!(
@@ -121,8 +121,8 @@ impl Replacement {
         Err(TaskFailure::permanent(text))
     }
 
-    /// Gives up a replacement, unless it has begun. The next replacement deletes the staged output, which a client may
-    /// be about to copy.
+    /// Cancels a replacement, unless the copying has begun. The staged output is left for the next replacement to
+    /// delete, because a client may be about to copy it.
     pub fn cancel(&self) -> Result<(), TaskFailure> {
         let control = Control::default();
         let session = self.target.open(&control)?;
@@ -186,7 +186,7 @@ impl Replacement {
             if session.exists(COPIED)? {
                 session.delete(COPIED)?;
             }
-            // Of two jobs that start at once, at least one sees the other now.
+            // If two jobs start at once, at least one sees the other here.
             for other in jobs_in(&session)?.into_iter().filter(|job| *job != session.job) {
                 if self.of_job(other).revoke()? {
                     marker.supersedes.push(other);
@@ -200,7 +200,7 @@ impl Replacement {
         })
     }
 
-    /// Ends the writing of the job, and removes its objects. Returns true if it keeps them, because they are complete.
+    /// Stops the job from writing. Keeps its staged output and returns true if that is complete; otherwise removes it.
     pub(super) fn revoke(&self) -> Result<bool, TaskFailure> {
         let control = Control::default();
         // After this, the staged output cannot become complete any more.
@@ -218,8 +218,8 @@ impl Replacement {
             || compat::is_accepted(&self.target.open(&control)?)?)
     }
 
-    /// Removes all that the job has in `_attempts`. The marker goes first, because a marker beside an incomplete staged
-    /// output says that the job must run again.
+    /// Removes all of the job's objects in `_attempts`. The marker is removed first, because a marker beside an
+    /// incomplete staged output would mean that the job must run again.
     pub(super) fn remove(&self) -> Result<(), TaskFailure> {
         self.target.open(&Control::default())?.clean_up()?;
         let control = Control::default();

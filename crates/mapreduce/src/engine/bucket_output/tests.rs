@@ -16,7 +16,7 @@ struct Store {
     objects: BTreeMap<String, Vec<u8>>,
     uploads: BTreeMap<String, Vec<u8>>,
     next_upload: u64,
-    /// The number of requests that still arrive before their process crashes.
+    /// The number of requests that succeed before the calling process crashes.
     requests_left: Option<usize>,
     /// What another process does before the request with this number.
     interruption: Option<(usize, Box<dyn FnOnce() + Send>)>,
@@ -25,7 +25,8 @@ struct Store {
 }
 
 impl Store {
-    /// Returns the job whose whole output is below a prefix, with `_SUCCESS`. Each part has its job and their number.
+    /// Returns the job whose complete output is below a prefix, if the prefix has `_SUCCESS`. Each part contains two
+    /// bytes: its job, and the job's number of parts.
     fn whole_output(&self, prefix: &str) -> Option<u8> {
         self.objects.get(&format!("{prefix}{SUCCESS}"))?;
         Some(self.job_of_parts(prefix))
@@ -42,7 +43,7 @@ impl Store {
     fn check(&self) {
         let prefixes = self.objects.keys().filter_map(|key| key.strip_suffix(SUCCESS));
         let outputs = prefixes.filter_map(|prefix| self.whole_output(prefix)).count();
-        // This record promises what `_SUCCESS` does.
+        // Like `_SUCCESS`, this record promises that all parts are in place.
         let copied = self.objects.get("out/_attempts/copied").map(|_| self.job_of_parts("out/"));
         assert!(
             outputs > 0 || copied.is_some() || !self.checks_loss,
@@ -160,7 +161,7 @@ impl Folder for Prefix {
     }
 }
 
-/// A bucket of its own, and the jobs that write to its prefix `out`.
+/// A test's own bucket, and helpers for the jobs that write to its `out` prefix.
 struct Test {
     url: String,
     store: Arc<Mutex<Store>>,
@@ -258,7 +259,7 @@ fn after_any_crash_the_advice_leads_to_the_new_output() {
                 }
             }
             assert_eq!(test.output(), Some(2));
-            // It is meant for the process that has crashed.
+            // This record is left for the crashed process to delete.
             test.store.lock().objects.remove("out/_attempts/copied");
             test.assert_is_clean();
         }
@@ -296,7 +297,7 @@ fn only_the_tasks_whose_uploads_have_expired_run_again() {
     let failure = output.commit(&[first, second], &Control::default()).expect_err("an upload is gone");
     assert_eq!((failure.cause, test.output()), (Cause::Lost { maps: vec![0] }, None));
     let again = upload(&output, attempt(0, 2), 2).expect("uploaded");
-    // The second time stands for a worker that has crashed before it reported.
+    // The second commit simulates a retry after a worker crashed before reporting.
     (0..2).for_each(|_| output.commit(&[again, second], &Control::default()).expect("all parts are there"));
     output.clean_up().expect("the store answers");
     assert_eq!(test.output(), Some(1));

@@ -1,4 +1,4 @@
-//! What the output of a job needs of an object store. Only a build with the feature `object-store` implements it.
+//! The object store operations that a job's output needs. Only builds with the `object-store` feature implement them.
 
 use std::io::Write;
 
@@ -7,8 +7,8 @@ use crate::logic::failure::TaskFailure;
 
 /// The objects below a prefix. Names are relative to it. All methods block, and outlast a short outage of the store.
 pub(crate) trait Folder: Send + Sync {
-    /// Returns the names and sizes of the entries right below a directory, which is empty for the folder itself. The
-    /// name of a directory ends with a slash. Only directories that contain an object count.
+    /// Returns the names and sizes of the direct children of `directory`. Pass an empty string for the folder itself.
+    /// The name of a subdirectory ends with a slash. Only subdirectories that contain an object are listed.
     fn list(&self, directory: &str, control: &Control) -> Result<Vec<(String, u64)>, TaskFailure>;
 
     /// Returns the size of an object, if it exists. The empty name is the prefix itself, which counts as missing if the
@@ -27,11 +27,12 @@ pub(crate) trait Folder: Send + Sync {
     /// Writes an empty object with a label in its metadata.
     fn put_label(&self, name: &str, label: &str, control: &Control) -> Result<(), TaskFailure>;
 
-    /// Returns the label of an object, if the object exists. It is empty if the object has none.
+    /// Returns the label of an object, or `None` if the object does not exist. An unlabelled object has an empty label.
     fn label(&self, name: &str, control: &Control) -> Result<Option<String>, TaskFailure>;
 
-    /// Replaces `to` atomically by a copy of `from`, which must have this size. Returns false if `from` does not exist.
-    /// The store makes the copy if it can. Otherwise it passes through this process, in bounded memory.
+    /// Replaces `to` with a copy of `from`, which must have this size. Returns false if `from` does not exist. The
+    /// store makes the copy if it can. Otherwise the content passes through this process, in bounded memory. The
+    /// replacement is atomic, with the exceptions that `Bucket::copy` describes.
     fn copy(&self, from: &str, to: &str, size: u64, control: &Control) -> Result<bool, TaskFailure>;
 
     /// Deletes an object, if it exists.
@@ -60,6 +61,6 @@ pub(crate) trait Folder: Send + Sync {
         control: &Control,
     ) -> Result<bool, TaskFailure>;
 
-    /// Drops an upload, unless it was already completed or aborted.
+    /// Aborts an upload, unless it was already completed or aborted.
     fn abort(&self, name: &str, upload: &str, control: &Control) -> Result<(), TaskFailure>;
 }

@@ -107,8 +107,8 @@ pub fn find(inputs: &[String], exclude: &[String]) -> Result<Found, String> {
     find_formats(inputs, exclude, false, "", &Control::default())
 }
 
-/// Like [`find`]. With `any_format`, archives and binary formats are readable, too. `output` is that of the
-/// job itself, which may already have been created.
+/// Like [`find`]. With `any_format`, archives and binary formats are readable, too. `output` is the job's own output
+/// directory, which may already exist.
 pub(super) fn find_formats(
     inputs: &[String],
     exclude: &[String],

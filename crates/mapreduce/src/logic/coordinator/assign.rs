@@ -4,9 +4,9 @@
 //! a small job waits for the end of a task, not for the end of a large job. Attempts are never preempted.
 //! When no task is waiting, idle slots run second attempts of stragglers (the backup tasks of the paper).
 //!
-//! A task runs again only on the workers where it has had the fewest setbacks, whatever these were, and waits while
-//! those workers are busy. So a broken worker cannot use up its attempts. Among those workers, it avoids the ones that
-//! are suspect from other tasks.
+//! A task is retried only on the workers where it has had the fewest setbacks (failed attempts, lost attempts or lost
+//! output), and waits while those workers are busy. So a broken worker cannot use up the task's attempts. Among those
+//! workers, the task avoids the ones that other tasks have shown to be suspect.
 //!
 //! Every job ends as long as one worker can run it. An attempt that waits for other tasks holds no slot, an attempt
 //! that holds a slot must make progress, and a task waits only for workers that report and can run it.
@@ -20,8 +20,8 @@ use crate::logic::record::{JobEvent, JobId, WorkerId, WorkerIncarnation};
 use crate::logic::report::Work;
 use crate::logic::table::Task;
 
-/// A job that has started no attempt for this long gives a new task to a worker on which its tasks keep failing. That
-/// worker may have recovered, while the others are busy for hours.
+/// If a job has started no attempt for this long, it tries a new task on a worker where its tasks keep failing. That
+/// worker may have recovered, while the others may be busy for hours.
 const PROBATION_INTERVAL: Duration = Duration::from_secs(60);
 
 impl Coordinator {
@@ -89,7 +89,7 @@ impl Coordinator {
         table.is_some_and(|table| table.phase() < attempt.task.phase)
     }
 
-    /// Returns a task that waits for a worker, if this one should run it.
+    /// Returns a waiting task of the job that this worker should run, if there is one.
     pub(super) fn waiting_task(&self, job: JobId, worker: WorkerId) -> Option<TaskId> {
         let entry = self.jobs.get(&job)?;
         let is_suitable = self.is_suitable(job, worker);
@@ -138,7 +138,8 @@ impl Coordinator {
         self.workers.keys().copied().filter(move |other| *other != worker && self.can_run(job, *other))
     }
 
-    /// Returns whether a worker should run tasks of a job that other workers have not failed.
+    /// Returns whether a worker should get a job's ordinary tasks, as opposed to only tasks that failed on other
+    /// workers.
     pub(super) fn is_suitable(&self, job: JobId, worker: WorkerId) -> bool {
         let Some(Entry { table, last_start, .. }) = self.jobs.get(&job) else { return false };
         if self.is_too_old(job, worker) || self.is_avoided(job, worker) {
@@ -187,8 +188,8 @@ impl Coordinator {
         stragglers.filter(|(job, task)| self.may_back_up(*job, *task, None)).collect()
     }
 
-    /// Returns whether a task has a single attempt, may get another now, and neither runs nor has had a setback on this
-    /// worker.
+    /// Returns whether a task may get a backup attempt on this worker: exactly one attempt runs, no retry delay
+    /// applies, and the task neither runs nor has had a setback on this worker.
     fn may_back_up(&self, job: JobId, task: TaskId, worker: Option<WorkerId>) -> bool {
         let Some(Entry { table, backoff, .. }) = self.jobs.get(&job) else { return false };
         let is_tried = |worker| table.task(task).is_some_and(|task| task.setbacks_on(worker) > 0);

@@ -1,4 +1,4 @@
-//! Delays the next attempt of a task after a failure that may pass, such as an outage of the input.
+//! Delays the next attempt of a task after a failure that may be transient, such as an outage of the input.
 //!
 //! The delay applies to all workers, because they share the input. A failure of a function has no delay, so a job with
 //! a bug fails quickly.
@@ -13,7 +13,7 @@ use crate::logic::table::Table;
 
 /// The delays after the first failures of a task.
 const FIRST_DELAYS: [Duration; 2] = [Duration::from_secs(1), Duration::from_secs(3)];
-/// The delay after further failures, and before the last attempt. So no shorter outage fails a job that has retries.
+/// The delay after further failures, and before the last attempt. So a job with retries survives any shorter outage.
 const LONG_DELAY: Duration = Duration::from_secs(10);
 
 /// The earliest times for the next attempts of a job's tasks.

@@ -1,4 +1,5 @@
-//! Limits the records that the mappers of a job skip. A task knows only its own, so the coordinator adds them up.
+//! Limits the bad records that a job's mappers skip. A task knows only its own count, so the coordinator sums the
+//! counts.
 
 use super::Entry;
 use crate::logic::counters::{SKIPPED_BAD_RECORDS, TASK};

@@ -1,6 +1,7 @@
 //! Finds the workers that fail tasks which other workers then finish, so that users can repair them.
 //!
-//! Each phase of each job counts by itself. A worker that cannot read the input of one job still finishes other tasks.
+//! Failures are counted separately for each phase of each job, because a worker that cannot read the input of one job
+//! still finishes other tasks.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,16 +13,16 @@ use crate::logic::job::{Phase, TaskId};
 use crate::logic::record::{JobEvent, WorkerId, WorkerIncarnation};
 use crate::logic::table::{MAX_CONSECUTIVE_FAILURES, Stopped};
 
-/// How long a job that no longer runs names its failing workers, from its last attempt on.
+/// How long after its last attempt a finished job still reports its failing workers.
 const SHOWN_TIME: Duration = Duration::from_secs(600);
 
 /// A worker on which tasks of a job have failed that other workers have then finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct FailingWorker {
-    /// The worker.
+    /// The ID of the failing worker.
     pub worker: WorkerId,
-    /// The number of such tasks since the worker last finished one of their phase.
+    /// The number of such tasks since the worker last finished a task of the same phase.
     pub tasks: u32,
 }
 
@@ -33,7 +34,7 @@ pub(super) struct WorkerFailures {
     last_ending: Option<Duration>,
 }
 
-/// The latest failures of one process in one phase.
+/// The consecutive failures of one worker process in one phase.
 #[derive(Clone, Debug, Default)]
 struct Series {
     boot: u64,
@@ -43,7 +44,7 @@ struct Series {
 }
 
 impl WorkerFailures {
-    /// Takes note of an event that has stopped these attempts.
+    /// Records an event. `stopped` lists the attempts that the event has stopped.
     pub(super) fn observe(&mut self, record: &JobEvent, stopped: &Stopped, now: Option<Duration>) {
         let (JobEvent::Done { attempt, .. } | JobEvent::Failed { attempt, .. }) = record else { return };
         let runner = stopped.iter().find(|(other, _)| other == attempt);
@@ -72,7 +73,7 @@ impl Coordinator {
         for ((worker, _), series) in &worker_failures.series {
             let done = series.failed.iter().filter_map(|task| table.task(*task)?.done.as_ref());
             let tasks = u32::try_from(done.count()).unwrap_or(u32::MAX);
-            // Where other tasks have succeeded, a few failures may be chance.
+            // If the worker has finished other tasks, a few failures may be coincidence.
             let enough = if series.has_succeeded { MAX_CONSECUTIVE_FAILURES } else { 1 };
             if tasks >= enough && self.workers.get(worker).is_some_and(|known| known.boot == series.boot) {
                 *failing.entry(*worker).or_default() += tasks;

@@ -192,7 +192,7 @@ struct Entry {
     /// When an attempt was last started, or when this coordinator took over the job.
     last_start: Duration,
     worker_failures: WorkerFailures,
-    /// Whether another coordinator has begun the job.
+    /// Whether the job was started under an earlier coordinator.
     is_taken_over: bool,
     /// The feature level that a worker needs for its tasks.
     level: Level,
@@ -221,7 +221,7 @@ struct Worker {
     /// The feature level of its program.
     level: Level,
     last_report: Duration,
-    /// Since when this process has reported without a suspicious silence.
+    /// The time since which this process has reported without a gap of `SUSPICIOUS_SILENCE`.
     alive_since: Duration,
     running: Vec<Work>,
     /// See [`Report::waiting`].
@@ -433,7 +433,7 @@ impl Coordinator {
             // An invalid record had no effect when it was written, either.
             if let Ok(stopped) = table.apply(record) {
                 worker_failures.observe(record, &stopped, None);
-                // A delay that has not ended begins again.
+                // A pending retry delay starts over.
                 backoff.observe(record, &table, spec.max_failures, self.now);
             }
         }
@@ -577,7 +577,8 @@ impl Coordinator {
             }
             Ending::Failed(mut failure) => {
                 shorten(&mut failure.message);
-                // A worker speaks for itself. Others may have other credentials, files or functions.
+                // A failure proves something only about this worker. Others may have other credentials, files or
+                // functions.
                 failure.cause = match failure.cause {
                     Cause::Unsuitable if self.is_last_resort(job, worker) => Cause::Permanent,
                     Cause::Permanent if self.has_another_chance(job, attempt.task, worker) => Cause::Function,
@@ -633,7 +634,7 @@ impl Entry {
 }
 
 impl Worker {
-    /// Returns whether it has reported just now.
+    /// Returns whether the worker has reported within `SUSPICIOUS_SILENCE`.
     fn is_alive(&self, now: Duration) -> bool {
         now.saturating_sub(self.last_report) < SUSPICIOUS_SILENCE
     }

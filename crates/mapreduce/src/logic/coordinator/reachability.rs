@@ -1,11 +1,12 @@
 //! Decides which worker is to blame for a failed fetch, so that other tasks need not find that out again.
 //!
-//! Other failures have one suspect, and `assign` keeps their task from it. A fetch has two, and success elsewhere does
-//! not tell them apart: a reducer that cannot fetch from an unreachable worker succeeds on that very worker.
+//! Other failures have one suspect, and `assign` keeps the task away from that worker. A failed fetch has two suspects:
+//! the source and the fetcher. Success on another worker does not tell them apart, because a reducer that cannot fetch
+//! from an unreachable worker succeeds when it runs on that very worker.
 //!
-//! The source is blamed if two workers cannot fetch from it, or the only other one. The fetcher is blamed if it fails
-//! at two sources that are not blamed. This holds for all jobs. A client that cannot collect a part counts only for its
-//! own job, because the client may be behind a firewall.
+//! The source is blamed if two workers cannot fetch from it, or if the only other worker cannot. The fetcher is blamed
+//! if it fails to fetch from two sources that are not blamed. This blame applies to all jobs. If a client cannot
+//! collect a part, the source is blamed only for that client's job, because the client may be behind a firewall.
 //!
 //! A blamed worker still gets the tasks that better workers cannot run or have failed, so wrong blame never stops a
 //! job.
@@ -18,20 +19,20 @@ use crate::logic::job::Phase;
 use crate::logic::record::{JobId, WorkerId};
 use crate::logic::report::Work;
 
-/// How long a failed fetch counts, unless one of its workers restarts. Only another fetch shows whether the fault is
-/// repaired, and that may delay a job again.
+/// How long a failed fetch counts, unless its source or fetcher restarts. The time is long because only another fetch
+/// shows whether the fault is repaired, and that fetch may delay a job again.
 const BLAME_TIME: Duration = Duration::from_secs(600);
 
 /// Slightly less than the timeout of a fetch. A failed fetch counts only if both workers have been reporting for this
 /// duration, because otherwise a restart or a pause explains it.
 const STEADY_TIME: Duration = Duration::from_secs(3);
 
-/// Why a worker should not get tasks. Later variants weigh more.
+/// Why a worker should not get tasks. Later variants are more severe.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Blame {
-    /// It cannot fetch the output of others.
+    /// The worker cannot fetch the output of other workers.
     Fetcher,
-    /// Others cannot fetch its output.
+    /// Other workers cannot fetch this worker's output.
     Source,
 }
 
@@ -40,7 +41,7 @@ enum Blame {
 pub(super) struct Reachability {
     /// The time of the last failure, by source and fetcher.
     failures: BTreeMap<(WorkerId, WorkerId), Duration>,
-    /// Derived from `failures`.
+    /// The blamed workers, derived from `failures`.
     blamed: BTreeMap<WorkerId, Blame>,
 }
 
@@ -50,7 +51,7 @@ impl Reachability {
         self.failures.retain(|(source, fetcher), _| *source != worker && *fetcher != worker);
     }
 
-    /// Drops old failures, and blames workers for the others.
+    /// Drops expired failures, and recomputes the blame from the remaining ones.
     pub(super) fn review(&mut self, now: Duration, workers: &BTreeMap<WorkerId, Worker>) {
         self.failures.retain(|(source, fetcher), at| {
             now < *at + BLAME_TIME && workers.contains_key(source) && workers.contains_key(fetcher)
@@ -88,14 +89,15 @@ impl Coordinator {
         blame.is_some() && self.workers().any(|(other, ..)| self.reachability.blame(other) < blame)
     }
 
-    /// Returns whether a worker with less blame can run a job.
+    /// Returns whether this worker is blamed, and a worker with less blame can run the job.
     pub(super) fn is_avoided(&self, job: JobId, worker: WorkerId) -> bool {
         let blame = self.blame(job, worker);
         let is_better = |other: &WorkerId| self.can_run(job, *other) && self.blame(job, *other) < blame;
         blame.is_some() && self.workers.keys().any(is_better)
     }
 
-    /// Returns whether other workers cannot fetch from this one, and can produce its output of a job again.
+    /// Returns whether other workers cannot fetch from this worker, and one of them can recompute its output for the
+    /// job.
     pub(super) fn is_unreachable(&self, job: JobId, worker: WorkerId) -> bool {
         self.reachability.blame(worker) == Some(Blame::Source) && self.is_avoided(job, worker)
     }

@@ -161,8 +161,8 @@ impl JobStatus {
     }
 }
 
-/// The highest share of a running attempt, in thousandths. It counts the input that was read, and a command may read
-/// all of it long before it is done.
+/// The highest progress that is shown for a running attempt, in thousandths. Progress measures the input that was read,
+/// and a command may read all its input long before it is done.
 const MAX_RUNNING_PERMILLE: u16 = 900;
 /// The maximum number of stragglers in a status.
 const MAX_STRAGGLERS_SHOWN: usize = 8;

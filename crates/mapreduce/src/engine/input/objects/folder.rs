@@ -13,7 +13,7 @@ use crate::logic::failure::{Cause, TaskFailure};
 use crate::logic::stores::StoreVariables;
 
 struct Prefix {
-    /// Without a slash at its end.
+    /// The URL of the prefix, without a trailing slash.
     url: String,
     is_whole_bucket: bool,
     variables: StoreVariables,
@@ -45,7 +45,7 @@ impl Prefix {
         request: impl FnOnce(&Bucket<'_>, &str) -> Result<T, Error>,
     ) -> Result<T, TaskFailure> {
         control.check()?;
-        // Each request has its own timeout, and its error says more than that of a task without progress.
+        // Waiting counts as progress: each request has its own timeout, whose error says more than a stalled task's.
         let proceed = || {
             control.step();
             !control.is_cancelled()
@@ -69,7 +69,7 @@ impl Prefix {
 
 fn list_top(bucket: &Bucket<'_>, url: &str) -> Result<Vec<(String, u64)>, Error> {
     let mut entries = BTreeSet::new();
-    // One directory of the user is enough to refuse the prefix, so further ones are not looked into.
+    // One user directory is enough to refuse the prefix, so further directories are not checked for objects.
     let mut has_other_directory = false;
     for entry in bucket.entries(url)? {
         let entry = entry?;
@@ -102,7 +102,7 @@ impl Folder for Prefix {
         self.call("list", directory, control, |bucket, url| {
             let url = url.trim_end_matches('/');
             // With versioning, stores also list the directories of deleted objects, and each job leaves one in
-            // `_attempts`. So that is listed whole. The folder itself may be any part of a huge bucket.
+            // `_attempts`. So subdirectories are listed recursively. The folder itself is not, because it may be huge.
             if directory.is_empty() { list_top(bucket, url) } else { list_whole(bucket, url) }
         })
     }

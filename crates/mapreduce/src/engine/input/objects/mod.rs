@@ -1,7 +1,8 @@
 //! The inputs and outputs of jobs in object stores (`s3://bucket/key`, `gs://`, `az://`, `http://`). The crate
 //! `quorate_buckets` sends the requests; this module decides what they mean for a job.
 //!
-//! * `search`: finds the objects of an input. `reader`: reads an object in chunks. `folder`: writes the output of jobs.
+//! Begin reading at `find`, which lists the objects of an input, and `open`, which reads one. Output goes through
+//! `folder`.
 //!
 //! Invariants:
 //!
@@ -78,7 +79,7 @@ pub(super) fn find(
         Objects::Found(objects) => {
             for object in objects {
                 if let Some(url) = unreadable(&object.path) {
-                    // An empty one has no lines, and usually stands for a directory.
+                    // An empty object has no lines, and is usually a directory placeholder.
                     if object.version.size > 0 {
                         found.skipped.add(format!("{url} {UNREADABLE_KEY}"));
                     }
@@ -103,7 +104,7 @@ pub(super) fn open<'a>(range: &FileRange, control: &'a Control) -> io::Result<Op
     Ok(OpenInput { reader: Box::new(Reader::new(range, control)?), changes: None })
 }
 
-/// Returns the bucket of an input of the task with this control, and the parsed URL, whose key is valid.
+/// Returns the bucket of an input and the parsed URL, whose key is valid. `control` can cancel the bucket's requests.
 fn open_bucket<'a>(input: &str, control: &'a Control) -> Result<(Bucket<'a>, ObjectUrl), TaskFailure> {
     let url =
         ObjectUrl::parse("the input", input).map_err(|error| TaskFailure::permanent(error.to_string()))?;

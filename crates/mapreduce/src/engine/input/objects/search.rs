@@ -62,7 +62,7 @@ pub(super) fn find_objects(
 
 /// What is below a prefix, or matches a pattern.
 enum Listed {
-    /// Those that are not excluded, sorted by key.
+    /// The objects that are not excluded, sorted by key.
     Files(Vec<InputFile>),
     /// The input includes this prefix, where a job has not completed its output.
     Unfinished(String),
@@ -117,7 +117,7 @@ fn file(url: &ObjectUrl, object: &Entry) -> InputFile {
 struct Outputs {
     begun: BTreeSet<String>,
     complete: BTreeSet<String>,
-    /// Those with a part that the job would read.
+    /// The outputs with a part that the job would read.
     read: BTreeSet<String>,
 }
 
@@ -138,7 +138,7 @@ impl Outputs {
         }
     }
 
-    /// Returns an incomplete output that has a part of the input, or may get one.
+    /// Returns an incomplete output in which the input matches an existing part, or would match a future one.
     fn unfinished(&self, is_wanted: impl Fn(&str) -> bool) -> Option<&String> {
         let mut incomplete = self.begun.difference(&self.complete);
         incomplete.find(|output| self.read.contains(*output) || is_wanted(&format!("{output}part-r-00000")))
@@ -167,7 +167,7 @@ impl Filter {
         Ok(Self { prefix: literal.to_owned(), pattern: Some(pattern) })
     }
 
-    /// Lists all objects that can match, and those that tell whether they are unfinished output.
+    /// Lists all objects that can match, and the `_SUCCESS` and `_attempts` objects that reveal unfinished output.
     fn candidates<'a>(&self, bucket: &Bucket<'a>, url: &ObjectUrl) -> Result<Listing<'a>, Error> {
         let literal = self.pattern.as_ref().and_then(|pattern| pattern.as_str().split(WILDCARDS).next());
         let (_, stem) = split_name(literal.unwrap_or_default());

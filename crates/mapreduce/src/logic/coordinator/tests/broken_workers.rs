@@ -1,4 +1,4 @@
-//! A task goes to each worker before it returns to one, and the status names the workers that fail it.
+//! Tests that a task is tried on every worker before any worker repeats it, and that the status names failing workers.
 
 use super::*;
 use crate::logic::job::{Function, Job, Setup};
@@ -8,7 +8,7 @@ const SECOND: Duration = Duration::from_secs(1);
 const CAUSES: [Cause; 4] = [Cause::Function, Cause::Machine, Cause::Permanent, Cause::Unsuitable];
 
 impl History {
-    /// Checks that an attempt goes to a worker that has had its task before only if all workers have.
+    /// Checks that a task returns to a worker only after every suitable worker has tried it.
     pub(super) fn check_untried_first(&self, started: Attempt, worker: WorkerId) {
         let mut runners = BTreeMap::new();
         let mut tried = BTreeSet::new();
@@ -177,7 +177,7 @@ fn a_worker_that_has_finished_tasks_is_named_after_three_failures_in_a_row() {
         assert_eq!(failing(&test), []);
         test.report(1, &[], &[(map(index, 1), failed("by chance"))]);
         test.report(2, &[], &[]);
-        // It has no slot for a further task.
+        // Worker 2 reports no slots, so that it gets no further task.
         let ended = vec![(work(map(index, 2)), done())];
         test.step(Input::Report(Report { ended, ..report(incarnation(2, 1), 0) }));
     }

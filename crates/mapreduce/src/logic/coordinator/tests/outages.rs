@@ -170,7 +170,7 @@ fn a_phase_is_not_complete_while_a_task_runs() {
     assert_eq!(test.core.status(JOB).expect("the job is known").map.permille, 1000);
 }
 
-/// Returns the broken links if no other worker can connect to these.
+/// Returns the broken links of a cluster in which no other worker can connect to the `bad` workers.
 fn unreachable(bad: &[u64], count: u64) -> Vec<(u64, u64)> {
     let links = bad.iter().flat_map(|source| (1..=count).map(|fetcher| (*source, fetcher)));
     links.filter(|(source, fetcher)| source != fetcher).collect()
