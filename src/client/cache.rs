@@ -1,5 +1,5 @@
-//! A live copy of the keys with a prefix. `copy` has the keys and the unread changes, `follower` the task that keeps
-//! them current, and `changes` the ways to follow them.
+//! A live copy of the keys with a prefix. Begin reading at `Cache`. A background task (`follower`) keeps the copy
+//! current, and `changes` lets a program subscribe to its updates.
 
 mod changes;
 mod copy;
@@ -42,7 +42,7 @@ pub struct Cache {
     owner: Arc<Owner>,
 }
 
-/// Exists as long as a clone of a cache does.
+/// The state that all clones of a cache share. It is dropped with the last clone.
 struct Owner {
     shared: Arc<Shared>,
     /// Dropping it stops the follower.
@@ -56,7 +56,7 @@ impl Drop for Owner {
     }
 }
 
-/// The keys that a cache can have.
+/// The prefix of a cache, used to warn about reads outside it.
 #[derive(Debug)]
 struct Scope {
     prefix: Bytes,
@@ -65,7 +65,7 @@ struct Scope {
 }
 
 impl Scope {
-    /// Warns once of a key that would seem to be missing whether it exists or not.
+    /// Warns once if a key lacks the prefix, because the cache would report that key as missing even if it exists.
     fn check(&self, key: &[u8]) {
         if !key.starts_with(&self.prefix) && !self.has_warned.swap(true, Ordering::Relaxed) {
             self.reports.notify(Notice::Warning(format!(

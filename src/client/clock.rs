@@ -8,11 +8,11 @@ use tokio::time::Instant;
 
 /// The longest time after the machine has resumed until a sleeping task notices it.
 const CHECK_INTERVAL: Duration = Duration::from_millis(250);
-/// Smaller changes of the suspended time are errors of measurement, which would make simulations unrepeatable.
+/// Smaller changes of the suspended time are ignored as measurement noise, which would make simulations unrepeatable.
 #[cfg(unix)]
 const MIN_SUSPENSION_MS: u64 = 5;
 
-/// A clock that runs while the machine is suspended, and the one of [`Instant`], which does not.
+/// A clock that runs while the machine is suspended, and the clock behind [`Instant`], which does not.
 #[cfg(target_os = "linux")]
 const CLOCKS: [libc::clockid_t; 2] = [libc::CLOCK_BOOTTIME, libc::CLOCK_MONOTONIC];
 #[cfg(target_vendor = "apple")]
@@ -66,7 +66,7 @@ fn suspended() -> Duration {
         let before = read(awake);
         let total = read(total);
         let after = read(awake);
-        // Otherwise the thread was interrupted between the calls.
+        // A larger gap means that the thread was preempted between the reads, so measure again.
         if after - before < Duration::from_millis(1) {
             break total.saturating_sub(before).as_millis() as u64;
         }

@@ -18,7 +18,7 @@ pub const ENDPOINTS_VARIABLE: &str = "QUORATE_ENDPOINTS";
 pub(crate) const CERTIFICATES_VARIABLE: &str = "QUORATE_CERTIFICATES";
 /// The fence that `quorate lock` gives its command.
 pub(crate) const FENCE_VARIABLE: &str = "QUORATE_FENCE";
-/// The fences of the locks under which that `quorate lock` runs itself, one on each line.
+/// The fences of the enclosing locks when `quorate lock` commands are nested, one fence per line.
 pub(crate) const OUTER_FENCES_VARIABLE: &str = "QUORATE_OUTER_FENCES";
 const TOKEN_FILE_VARIABLE: &str = "QUORATE_TOKEN_FILE";
 /// The variables that say which user a client is.
@@ -85,8 +85,9 @@ pub fn certificates() -> Option<PathBuf> {
     std::env::var_os(CERTIFICATES_VARIABLE).filter(|path| !path.is_empty()).map(PathBuf::from)
 }
 
-/// Returns the token that the environment has, or else that of its token file, or else one for its name and password,
-/// or else an empty one. There are no flags for them, because other users of the machine can read command lines.
+/// Returns the client's token from the first available source: `QUORATE_TOKEN`, the token file, or the user name and
+/// password. Without any, the token is empty. There are no flags for these secrets, because other users of the machine
+/// can read command lines.
 pub fn token() -> std::io::Result<Token> {
     let [token, file, user, password] = LOGIN_VARIABLES.map(std::env::var_os);
     let token = token.map(|token| Token::from(&*token.to_string_lossy())).unwrap_or_default();
@@ -99,8 +100,8 @@ pub fn token() -> std::io::Result<Token> {
     })
 }
 
-/// Returns the transport for the certificate of an authority, or for a directory with the certificates of a node or of
-/// a member of etcd.
+/// Returns a TLS transport. `certificates` is a CA certificate file, or a directory with the certificates of a node or
+/// an etcd member.
 pub fn transport(inner: Arc<dyn Transport>, certificates: &Path) -> Result<Arc<dyn Transport>, TlsError> {
     let of_member = |names: [&str; 2], authority| {
         let [certificate, key] = names.map(|name| certificates.join(name));

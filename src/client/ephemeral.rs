@@ -37,7 +37,7 @@ pub struct Ephemeral {
 enum Start {
     Now,
     Exclusive,
-    /// Now, or else after the outage.
+    /// Put the key now or, during an outage, as soon as the cluster answers.
     Eventually,
 }
 
@@ -117,18 +117,20 @@ impl Client {
 }
 
 impl Ephemeral {
-    /// Waits until another client may have got an [exclusive](Client::exclusive_ephemeral) key: its lease has ended or
-    /// could not be renewed in time, or the key was deleted or replaced. The client checks the key with each renewal.
+    /// Waits until another client may have acquired an [exclusive](Client::exclusive_ephemeral) key: its lease has
+    /// ended or could not be renewed in time, or the key was deleted or replaced. The client checks the key at each
+    /// renewal.
     ///
-    /// The client still puts the key back once it is free, but the key stays lost, because another client may have had
-    /// it in between. The future can outlive this value, and then also ends when the value is deleted or dropped.
+    /// The client still puts the key back once it is free, but the key stays lost, because another client may have held
+    /// it in between. The future can outlive this `Ephemeral`, and also completes when the `Ephemeral` is deleted or
+    /// dropped.
     pub fn lost(&self) -> impl Future<Output = ()> + use<> {
         let own = self.own.clone();
         async move { own.ended().await }
     }
 
     /// Whether the key is [lost](Self::lost), as far as this client knows. The process may be paused right after this
-    /// check. Only a [lock](Client::lock) has a fence against that.
+    /// check, and lose the key meanwhile. Only the fence of a [lock](Client::lock) protects against that.
     pub fn is_lost(&self) -> bool {
         self.own.is_lost()
     }

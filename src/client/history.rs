@@ -18,7 +18,7 @@ pub struct KeyChange {
     /// The user that has made the change, or the host of a client without a user. `None` for an expiry, for a change by
     /// the cluster itself, and if the change is from before feature level 13.
     pub by: Option<String>,
-    /// Whether the time to live of the key or of its lease has ended.
+    /// Whether the key was deleted because it or its lease expired.
     pub is_expiry: bool,
 }
 

@@ -52,7 +52,7 @@ pub(super) struct Simulated {
 #[derive(Debug)]
 pub(crate) struct SimulatedClock {
     pub epoch: Instant,
-    /// The Unix time at `epoch`. A change of it steps the clock.
+    /// The Unix time at `epoch`, in milliseconds. Changing this value makes the clock jump.
     pub at_epoch_ms: Arc<AtomicI64>,
 }
 
@@ -104,8 +104,8 @@ impl Client {
         simulated.clock.at_epoch_ms.store(error_ms, Ordering::Relaxed);
     }
 
-    /// Returns the Unix time in milliseconds: that of the system, or in a simulation that of the simulated host. It
-    /// asks no node.
+    /// Returns the Unix time in milliseconds, from the system clock or, in a simulation, the simulated host's clock.
+    /// This sends no request.
     ///
     /// This clock dates the commands of replicated machines, so compare it with a deadline that a machine has computed
     /// from [`Meta::time_ms`](crate::rsm::Meta::time_ms). Like any wall clock, it may jump, and differs between hosts.

@@ -1,7 +1,7 @@
-//! The keeper of a lease: grants it, renews it, knows how long it certainly lasts, and ends it.
+//! The keep-alive logic of a lease: grants, renews and revokes it, and tracks how long it is guaranteed to last.
 //!
-//! Locks, ephemeral keys, the names of actors and the waiters of the HTTP port all use it. They differ only in what
-//! they do when the lease has ended, and in the thread that polls them.
+//! Locks, ephemeral keys, the names of actors and the waiters of the HTTP port all use a `Keeper`. They differ only in
+//! what they do when the lease has ended, and in the thread that polls them.
 
 use std::time::Duration;
 
@@ -22,10 +22,10 @@ use crate::messages::clerk::{Invoke, InvokeAs};
 const MAX_TTL: Duration = Duration::from_secs(365 * 24 * 60 * 60);
 /// The pause after a request that has failed.
 pub(super) const RETRY_DELAY: Duration = Duration::from_millis(50);
-/// Stands for a lease that is still to be granted. No shard grants this number.
+/// A placeholder for a lease that has not been granted yet. No shard grants this ID.
 const NO_LEASE: LeaseId = LeaseId { shard: ShardId(1), revision: 0 };
 
-/// Keeps one lease at a time. Each call takes a client, so that it has the deadline and the rights of its caller.
+/// Keeps one lease alive at a time. Each method takes a client, so that it uses its caller's deadline and permissions.
 #[derive(Debug)]
 pub(crate) struct Keeper {
     clock: LeaseClock,
@@ -121,7 +121,7 @@ impl Keeper {
         let id = self.lease().id;
         let sent = self.clock.now();
         let renewed = client.renew_lease(id).await;
-        // The pause must not delay the news that the lease has lapsed.
+        // The retry delay must not postpone noticing that the lease has lapsed.
         let pause = self.time_left().map_or(RETRY_DELAY, |left| left.min(RETRY_DELAY));
         let mut state = self.state.lock();
         if renewed.is_err() {
@@ -149,7 +149,8 @@ impl Keeper {
         }
     }
 
-    /// Replaces a lease that has expired, unless another call has done so. An unused lease expires.
+    /// Replaces an expired lease, unless another call has done so. If two calls race, the unused new lease simply
+    /// expires.
     pub async fn replace(&self, client: &Client, key: &Bytes, expired: LeaseId) -> Result<(), ClerkError> {
         let Lease { id, ttl } = self.lease();
         if id != expired {

@@ -283,7 +283,7 @@ impl Client {
         self.grant_lease_as(LeaseId::from_random, ttl).await
     }
 
-    /// Like [`grant_lease`](Self::grant_lease), with a function that makes the ID from a random number.
+    /// Like [`grant_lease`](Self::grant_lease), but `id_of` derives the lease ID from the shard and a random number.
     pub(super) async fn grant_lease_as(
         &self,
         id_of: fn(ShardId, u64) -> LeaseId,

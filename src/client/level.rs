@@ -31,9 +31,9 @@ pub(crate) struct Level {
     pub after: Option<Bytes>,
     pub limit: usize,
     pub keys_only: bool,
-    /// If not 0, longer values are cut off. That needs feature level 13.
+    /// If not 0, values are truncated to this many bytes. Truncation needs feature level 13.
     pub value_bytes: u32,
-    /// Whether the first key of a lock's queue stands for the queue, and is in the folder of the lock's name.
+    /// Whether a lock's queue is listed as one entry (its first key), in the folder that contains the lock's name.
     pub joins_queues: bool,
 }
 
@@ -51,7 +51,7 @@ impl Entry {
 }
 
 impl Level {
-    /// Returns the queue that a key stands for. A name in braces is in no folder, because its first part is none.
+    /// Returns the lock queue that a key represents at this level. A name in braces is never split into folders.
     pub(crate) fn queue_of(&self, key: &Bytes) -> Option<Bytes> {
         let queue = self.joins_queues.then(|| queue_of_entry(key)).flatten()?;
         let name = queue.slice(..queue.len() - SEPARATOR.len());

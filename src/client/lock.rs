@@ -2,10 +2,9 @@
 //!
 //! Each waiting client has an entry in the queue of the lock `NAME`: the key `NAME//LEASE`, under its lease. The
 //! oldest key holds the lock, and the revision that created it is the fencing token. So the store needs no special
-//! support for locks. etcd's clients work the same way. `queue` is that algorithm. `claim` runs it for a caller
-//! in this process, and `ticket` for a client of the HTTP port. `election` uses a lock to elect a leader, and
-//! `limit` and `slots` use several to admit more than one holder. `wait` outlasts outages, and `spare` keeps a holder
-//! from deleting its own lock.
+//! support for locks. etcd's clients work the same way. Begin reading at `queue`, which implements that algorithm.
+//! `claim` runs it for a caller in this process, and `ticket` for a client of the HTTP port. Elections, and locks with
+//! several holders (`limit`), are built on such queues.
 //!
 //! Two slashes keep the queue apart from the keys that the lock protects, such as `NAME/newest`, and from the queue of
 //! the lock `NAME/part`.
@@ -65,7 +64,7 @@ pub struct LockStatus {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct LockQueue {
-    /// The limit of its clients; 1 if it has none.
+    /// The number of clients that may hold the lock at a time; 1 for an ordinary lock.
     pub limit: u32,
     /// The holders with their keys, the oldest first.
     pub holders: Vec<(Bytes, LockHolder)>,
@@ -104,12 +103,12 @@ pub struct LockHolder {
 pub struct Lock {
     client: Client,
     name: Bytes,
-    /// The number of clients that may hold it at a time.
+    /// The number of clients that may hold the lock at a time.
     limit: u32,
     owner: Bytes,
     pub(super) ttl: Duration,
     pub(super) clock: LeaseClock,
-    /// Whether the call that is waiting has an entry behind that of another client. If not, it waits for the cluster.
+    /// Whether the pending call is queued behind another client. If not, the call is waiting for the cluster to answer.
     is_queued: Arc<AtomicBool>,
 }
 
@@ -288,7 +287,7 @@ fn client_closed() -> ClerkError {
 pub struct LockGuard {
     fence: Fence,
     state: Arc<SharedState>,
-    /// Dropping it signals the claim to release the lock.
+    /// Dropping this sender tells the `Claim` task to release the lock.
     release: oneshot::Sender<CheckFirst>,
     clock: LeaseClock,
 }

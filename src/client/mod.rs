@@ -370,7 +370,7 @@ impl Client {
         ClerkRuntime::as_subtree(options).map(|(runtime, tree)| (Client::new(runtime), tree))
     }
 
-    /// The registry of its actors, while they run in a tree of their own.
+    /// Returns the registry of the client's actors, if they run in their own supervision tree.
     #[cfg(feature = "simulation")]
     pub(crate) fn registry(&self) -> Option<Arc<actix_supervision::Registry>> {
         self.runtime.registry.upgrade()

@@ -23,7 +23,7 @@ pub(super) struct RequestName {
     replays: Replays,
 }
 
-/// Notes whether the writes of a request have got the replies of an earlier copy of that request.
+/// Tracks whether the writes of a request were answered with the stored replies of an earlier copy of that request.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Replays(Arc<Mutex<Option<bool>>>);
 
@@ -38,7 +38,7 @@ impl Replays {
     }
 }
 
-/// Whether an outcome is a stored one, given that the shard knew the name of its request at this revision.
+/// Whether an outcome is a stored reply. `known_at` is a revision at which the shard already knew the request's name.
 fn is_stored(outcome: &Result<Answer, ClerkError>, known_at: Revision) -> bool {
     match outcome {
         // The earlier copy may have been deferred, so that only this one has changed the keys.
@@ -68,7 +68,7 @@ fn hash<'a>(parts: impl IntoIterator<Item = &'a [u8]>) -> u64 {
     u64::from_le_bytes(*context.finish().as_ref().first_chunk().expect("a digest has 32 bytes"))
 }
 
-/// The error for a name that another request has.
+/// Returns the error for a name that was already used for a different request.
 pub(crate) fn name_is_taken() -> ClerkError {
     ClerkError::Invalid(
         "this Idempotency-Key was used for another request; give each request a new one".to_owned(),
@@ -76,8 +76,9 @@ pub(crate) fn name_is_taken() -> ClerkError {
 }
 
 impl Client {
-    /// Returns a clone whose first write to each shard is executed once, whichever clients send it for this user. Each
-    /// further write to that shard gets the reply of the first. `request` must have all that makes requests differ.
+    /// Returns a clone whose first write to each shard is executed only once, whichever clients send it for this user.
+    /// Each further write to that shard gets the reply of the first. `request` must contain everything that
+    /// distinguishes one request from another.
     pub(crate) fn named<'a>(
         &self,
         name: &str,
@@ -102,17 +103,17 @@ impl Client {
         }
     }
 
-    /// Returns the revision of a shard if it knows a name. A stored reply looks like a new one, so this must be asked
-    /// before the write. An old answer could only miss a replay, so no majority needs to confirm it.
+    /// Returns the shard's revision if the shard already knows this name. A stored reply looks like a new one, so call
+    /// this before the write. A stale answer could only miss a replay, so the read needs no quorum.
     async fn revision_with_name(&self, stamp: Stamp) -> Result<Option<Revision>, ClerkError> {
         let client = self.with_shard(stamp.session.shard).with_consistency(Consistency::Lease);
         match client.read(Op::Lease { lease: stamp.session, keys: None }).await {
             Ok(Reply { revision, result: OpResult::LeaseStatus { status: Some(_), .. } }) => {
                 Ok(Some(revision))
             }
-            // The write would wait as long again.
+            // Fail now, because the write would only time out as well.
             Err(error @ ClerkError::Timeout { .. }) => Err(error),
-            // If the user may not write, the write says so more precisely.
+            // If the user lacks permission, the write reports a more precise error.
             _ => Ok(None),
         }
     }
@@ -123,7 +124,7 @@ impl Client {
         command: Command,
     ) -> Result<Answer, ClerkError> {
         let sharding = self.sharding().await?;
-        // This shard knows the request of the name, whichever keys that request has.
+        // One shard, chosen by the name alone, records which request owns the name, whichever keys the request has.
         let registry = ShardId(1 + (name.name % sharding.all().count() as u64) as u32);
         let shard = match self.shard {
             Some(shard) => shard,
@@ -140,7 +141,8 @@ impl Client {
             outcome
         };
         match (named.await, revocation) {
-            // A release must work at every limit. Without its name, a repetition only finds that the lease has ended.
+            // A release must work even at the limit of names. Without a name, a retry only finds that the lease has
+            // ended.
             (Err(ClerkError::Limit { limit, .. }), Some(command)) if limit == named::LIMIT => {
                 self.call_with(Action::Write(command), None).await
             }

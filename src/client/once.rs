@@ -1,8 +1,8 @@
 //! Jobs that succeed once in each period, however many callers start them.
 //!
 //! A caller takes the ordinary lock of the job, and reads the key `NAME/once`. If the job is due, the caller runs it,
-//! and writes the key with its fence. Until then, `NAME/once/tried` says when the first attempt was called, so that a
-//! repeat counts for the same period. `periods` has the rule, and `record` the format.
+//! and records the success in that key with a fenced write. Until a run succeeds, `NAME/once/tried` stores the time of
+//! the first attempt, so that a retry counts for the same period. `periods` has the rule, and `record` the format.
 
 mod calendar;
 mod periods;
@@ -27,7 +27,8 @@ use crate::messages::client::Consistency;
 
 /// The key that records the last success of a job is the job's name with this suffix.
 const RECORD_SUFFIX: &[u8] = b"/once";
-/// The key of an attempt is that of the record with this suffix. So the record exists only after a success.
+/// The key of an attempt is the record's key with this suffix. It is separate so that the record exists only after a
+/// success.
 const ATTEMPT_SUFFIX: &[u8] = b"/tried";
 
 /// A job that succeeds once in each period, as returned by [`Client::once`].
@@ -76,9 +77,9 @@ impl Once {
         Once { lock: self.lock.with_owner(owner), ..self }
     }
 
-    /// Waits for the lock, and runs the job with its fence, unless the period of this call has a success already. Then
-    /// the result is `None`. So it is, with a warning in the log, if others keep the lock for a whole period and its
-    /// time to live: the callers of the next period take over.
+    /// Waits for the lock, and runs the job with the lock's fence. Returns `None` without running the job if this
+    /// call's period already has a success. Also returns `None`, and logs a warning, if other callers hold the lock for
+    /// a whole period plus the lock's time to live; the callers of the next period then take over.
     ///
     /// Only a job that returns `Ok` is recorded. After an error, a panic or a crash, the next caller runs the job
     /// again. The job's future is dropped if the lock is lost.
@@ -118,9 +119,10 @@ impl Once {
         outcome
     }
 
-    /// Returns how long a caller waits for the lock. The time to live lets it outlast a holder that has crashed.
+    /// Returns how long a caller waits for the lock: one period, plus the lock's time to live to outlast a crashed
+    /// holder.
     ///
-    /// It fails if the client has never reached a node, because a wrong address must not go unnoticed for that long.
+    /// Fails if the client has never reached a node, because a wrong address must not go unnoticed for that long.
     #[doc(hidden)]
     pub async fn patience(&self) -> Result<Duration, ClerkError> {
         let is_overloaded = |error: &ClerkError| matches!(error, ClerkError::Overloaded { .. });
@@ -156,9 +158,10 @@ pub(crate) struct LastSuccess {
     /// When the run began, as a Unix time.
     pub began_ms: u64,
     pub token: Revision,
-    /// Empty if the holder had no name, or was a caller of 0.7.0.
+    /// The name of the lock's holder. Empty if the holder had no name, or ran 0.7.0.
     pub owner: Bytes,
-    /// When the next call runs the job, if there is none before and at the latest. A record of 0.7.0 lacks the period.
+    /// When the job is next due: first if no call comes before then, and second at the latest, however many calls come.
+    /// `None` if the period is unknown, as in a record of 0.7.0.
     pub due_ms: Option<(u64, u64)>,
 }
 
@@ -196,7 +199,8 @@ pub(crate) enum JobKey {
     Attempt,
 }
 
-/// Returns what a record is to a job. Its value decides too, because an application may have a key of such a name.
+/// Returns which kind of job key a record is, if any. The value is checked too, because an application may have an
+/// unrelated key with such a name.
 #[cfg(feature = "server")]
 pub(crate) fn job_key(Record { key, value, .. }: &Record) -> Option<JobKey> {
     match key.strip_suffix(ATTEMPT_SUFFIX) {
@@ -221,7 +225,8 @@ struct Keys {
 enum Attempt {
     None,
     CalledAt(u64),
-    /// The key has other data, or the user may use only the key that 0.7.0 needed. A repeat then counts for itself.
+    /// The key contains other data, or the user may access only the key that 0.7.0 needed. A retry then counts for its
+    /// own period.
     Unusable,
 }
 
@@ -272,7 +277,8 @@ pub struct OnceCall {
     rule: Rule,
     period: Duration,
     called_ms: u64,
-    /// The success that this call has found, or that its run will be. Clones share it.
+    /// The earlier success that this call has found, or the success to record if its run succeeds. Clones share this
+    /// state.
     success: Arc<Mutex<Option<Planned>>>,
 }
 
@@ -293,7 +299,7 @@ impl OnceCall {
             if !self.rule.is_due(Some(last), self.called_ms) {
                 let updated = self.rule.after_skip(last, self.called_ms);
                 if let Some(updated) = &updated {
-                    // If this is lost, a later call may mistake the time since the last one for a pause.
+                    // If this write is lost, a later call may wrongly conclude that there was a long gap without calls.
                     let _ = fenced.put(record.clone(), updated.to_string()).await;
                 }
                 let success = updated.unwrap_or_else(|| last.clone());
@@ -307,7 +313,7 @@ impl OnceCall {
         let success = self.rule.run(last.as_ref(), attempt.time_ms(), self.called_ms, client.unix_time_ms());
         let schedule = success.schedule.expect("a new record has a schedule");
         if attempt != Attempt::Unusable && attempt != Attempt::CalledAt(schedule.first_ms) {
-            // If this is lost and the run fails, its repeat counts for its own period.
+            // If this write is lost and the run fails, the retry counts for its own period.
             let _ = fenced.put(attempt_key.clone(), format!("tried={}", schedule.first_ms)).await;
         }
         let success = Success { token: fence.token, owner, ..success };
@@ -318,7 +324,7 @@ impl OnceCall {
         Ok(true)
     }
 
-    /// Returns what is wrong with the schedule of a call that is due.
+    /// Returns a warning if this call is due, and its schedule runs the job more than once in each period.
     pub(crate) fn warning(&self) -> Option<String> {
         self.success.lock().as_ref()?.success.schedule.filter(|schedule| schedule.runs_too_often())?;
         Some(format!(
@@ -335,7 +341,7 @@ impl OnceCall {
         let fenced = self.keys.client.fenced(fence.clone());
         self.while_held(&fence, || self.write(&fenced, &success, fence.token)).await?;
         if has_attempt {
-            // If this is lost, the key is ignored, because it is older than the success.
+            // If this deletion is lost, the key is ignored, because it is older than the success.
             let _ = fenced.delete(self.keys.attempt.clone()).await;
         }
         Ok(())
@@ -371,7 +377,8 @@ impl OnceCall {
         client.through_outages(attempt, |_| client.runtime.held.lock().contains(&fence.place)).await
     }
 
-    /// One wrong clock must not keep all other callers from running the job, in silence.
+    /// Fails if the last success is dated in the future. Otherwise one wrong clock would silently keep all other
+    /// callers from running the job.
     fn check_clock(&self, last: &Success) -> Result<(), ClerkError> {
         let now_ms = self.keys.client.unix_time_ms();
         let Some(ahead) = last.ahead_of(now_ms, self.period.as_millis() as u64) else { return Ok(()) };

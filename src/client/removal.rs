@@ -10,7 +10,8 @@ use crate::logic::kv::op::{Command, Op, OpResult, Range, Reply, Revision};
 /// What a deletion of a range has done.
 pub(crate) struct Deletion {
     pub count: u64,
-    /// For each shard in which it may have deleted keys, a revision after which it is the first change of the range.
+    /// For each shard in which keys may have been deleted, a revision after which the deletion is the range's first
+    /// change.
     pub before: Moment,
 }
 
@@ -39,8 +40,9 @@ impl Client {
     /// limits of the range. Returns their number. Each shard deletes its keys atomically, independently of the others,
     /// unless the client is [atomic](Self::atomic) or [fenced](Self::fenced): then the deletion is one transaction.
     ///
-    /// It spares the locks that the caller holds, with their other holders and waiters: those of this client and its
-    /// fence, and of each `quorate lock` under which the process runs. A range that begins within a queue deletes it.
+    /// The deletion spares the queues of the locks that the caller holds, including their other holders and waiters.
+    /// These are the locks of this client, of its fence, and of each `quorate lock` under which the process runs. A
+    /// range that begins within a queue does delete that queue's keys.
     ///
     /// # Errors
     /// See [`ClerkError`]. [`is_maybe`](ClerkError::is_maybe) also holds if only some shards have deleted their keys.
@@ -48,8 +50,8 @@ impl Client {
         Ok(self.delete_keys(range, false).await?.count)
     }
 
-    /// Like [`delete_range`](Self::delete_range). With `is_traced`, a transaction also takes a moment, which needs the
-    /// right to read the keys.
+    /// Like [`delete_range`](Self::delete_range). With `is_traced`, a transactional deletion also takes a consistent
+    /// snapshot, which needs permission to read the keys.
     pub(crate) async fn delete_keys(&self, range: Range, is_traced: bool) -> Result<Deletion, ClerkError> {
         let op = &Op::DeleteRange { start: range.start.clone(), end: range.end.clone() };
         let parts = self.own_queues(&[op]).await?.parts_of(op);

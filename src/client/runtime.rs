@@ -57,7 +57,7 @@ pub(super) struct ClerkRuntime {
     pub(super) locks: watch::Sender<()>,
     /// The keys of the held locks.
     pub(super) held: Mutex<BTreeSet<Bytes>>,
-    /// The leases that were given up, until the cluster has answered their revocation.
+    /// The abandoned leases whose revocation the cluster has not answered yet.
     pub(super) unrevoked: Arc<Mutex<BTreeSet<LeaseId>>>,
     pub(super) has_warned_of_lock: AtomicBool,
     pub(super) reports: Arc<Reports>,
@@ -72,7 +72,7 @@ pub(super) struct ClerkRuntime {
     pub(super) simulated: OnceLock<Simulated>,
     pub(super) has_own_thread: bool,
     relay: Option<Relay>,
-    /// Where its actors are listed, unless they are part of another tree.
+    /// The registry of the client's actors, unless they are part of another supervision tree.
     pub(super) registry: Weak<Registry>,
     /// Starts tasks. Dropping it stops the clerk and its thread.
     tasks: mpsc::UnboundedSender<Task>,
@@ -146,7 +146,7 @@ impl ClerkRuntime {
             let system = actix::System::new();
             let runtime = system.block_on(async { Handle::current() });
             let tasks = LocalSet::new();
-            // tokio refuses to block within `block_on`. Outside of it, these guards still let the callback spawn tasks.
+            // tokio forbids blocking within `block_on`, so the callback runs outside. The guards let it spawn tasks.
             let _runtime = runtime.enter();
             while let Some(item) = system.block_on(tasks.run_until(items.next())) {
                 let _tasks = tasks.enter();
@@ -212,7 +212,8 @@ impl ClerkRuntime {
         Ok((runtime, tree))
     }
 
-    /// Starts another clerk with the same options but this token, on the thread of this one, which must outlive it.
+    /// Starts another clerk with the same options but a different token. The new clerk runs on this clerk's thread, so
+    /// this clerk must outlive it.
     pub(super) async fn start_another(&self, token: Token) -> Result<ClerkRuntime, ClerkError> {
         let mut options = ClientOptions { token, ..self.options.clone() };
         // The nodes that the user has named may be gone by now.

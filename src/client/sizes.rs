@@ -1,6 +1,7 @@
 //! Adds up the space that folders and keys take.
 //!
-//! The keys arrive in order, so a folder is complete when the first key behind it arrives. Only the largest are kept.
+//! The keys arrive in order, so a folder is complete when the first key after it arrives. Only the largest folders and
+//! keys are kept in memory.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -20,7 +21,7 @@ use crate::logic::kv::RECORD_OVERHEAD;
 /// The most keys that a shard returns at a time, so that other reads get their turn.
 const PAGE_KEYS: u32 = 8192;
 
-/// A number of keys, and their size as the limit of a store counts it.
+/// A number of keys, and their size as counted against the store's size limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Size {
     pub bytes: u64,
@@ -51,15 +52,15 @@ pub(crate) struct Tally {
     keys: Largest,
 }
 
-/// An entry's size, its name and its number of keys. Of equal sizes the first name ranks higher, so a folder is never
-/// dropped before those in it.
+/// An entry's size, name and number of keys. Among equal sizes, the name that sorts first ranks higher, so a folder is
+/// never dropped before its subfolders.
 type Ranked = (u64, Reverse<Vec<u8>>, u64);
 
 struct Largest {
     most: usize,
-    /// The number of all entries, also of those that were dropped.
+    /// The number of entries that were added, including dropped ones.
     count: u64,
-    /// The smallest is on top.
+    /// A min-heap of the largest entries.
     entries: BinaryHeap<Reverse<Ranked>>,
 }
 
@@ -94,7 +95,8 @@ impl Largest {
 }
 
 impl Tally {
-    /// Measures the folders down to `depth` levels below the prefix. It keeps this many folders and keys.
+    /// Measures the folders down to `depth` levels below the prefix. `folders` and `keys` limit the lengths of the
+    /// lists.
     pub(crate) fn new(prefix: Bytes, separator: Bytes, depth: usize, folders: usize, keys: usize) -> Tally {
         let depth = if separator.is_empty() { 0 } else { depth };
         let [folders, keys] =
@@ -147,7 +149,8 @@ impl Tally {
             let records = match pages.next().await {
                 Ok(Some(records)) => records,
                 Ok(None) => return Ok(self.finish()),
-                // A busy store loses the revision of the first page. The sums need not be those of one moment.
+                // A busy store may compact the first page's revision. The sums need no consistent snapshot, so
+                // continue.
                 Err(RequestError::Compacted { .. }) if !rest.start.starts_with(RESERVED_KEYS.as_bytes()) => {
                     pages = select(&rest);
                     continue;

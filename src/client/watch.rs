@@ -1,5 +1,5 @@
-//! Watches: the changes of a range of keys as a stream. `cursor` has their position, `listing` a watch that begins with
-//! the current keys, `follower` their polls, and `lanes` the connections on which those wait.
+//! Watches: the changes of a range of keys as a stream. Begin reading at `Watch`. It has one `follower` for each shard,
+//! which long-polls that shard on a connection from `lanes`.
 
 mod cursor;
 mod follower;
@@ -135,7 +135,7 @@ impl Client {
         Ok(Watch::new(options, cursor).start(&seats))
     }
 
-    /// Returns the seats of a watch, and its first position.
+    /// Returns a watch's seats (its places on the polling connections), and its first position.
     async fn prepare_watch(&self, options: &WatchOptions) -> Result<(Vec<Arc<Seat>>, Cursor), RequestError> {
         let shards = self.shards_of_range(&Op::Range(options.range.clone())).await?;
         let now = self.current_cursor(&options.range, &shards).await?;
@@ -185,14 +185,15 @@ pub(super) fn may_pass(error: &RequestError) -> bool {
 /// A request in progress, which does not depend on what has started it.
 type Running<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// The outcome of a poll, and the source of the next one.
+/// The follower to poll next, and the outcome of its last poll.
 type Polled = (Follower, Result<Reply, RequestError>);
 
 /// The changes of a range of keys; see [`Client::watch`].
 ///
-/// It has no queue. While it is not read, it follows each shard until one batch with events waits, so changes of other
-/// keys do not make it fall behind. The stream ends only after an error: [`RequestError::Compacted`] if it has fallen
-/// behind the history, [`RequestError::HistoryReplaced`], or [`PermissionDenied`](ClerkError::PermissionDenied).
+/// A watch has no queue. While the program does not read, the watch polls each shard until one batch of events is
+/// pending, so changes of other keys do not make it fall behind. The stream ends only after an error:
+/// [`RequestError::Compacted`] if the watch has fallen behind the history, [`RequestError::HistoryReplaced`], or
+/// [`PermissionDenied`](ClerkError::PermissionDenied).
 #[must_use = "a watch ends when it is dropped"]
 pub struct Watch {
     options: WatchOptions,

@@ -21,11 +21,11 @@ use crate::logic::kv::op::Event;
 use crate::net::wait::wait_until;
 
 impl Cache {
-    /// Returns the updates of the copy, in order. The first one has all keys.
+    /// Returns the updates of the copy, in order. The first update contains all keys.
     ///
-    /// Dropping the last clone of the cache ends a stream that has been read. A stream that has not been read yet takes
-    /// the copy over instead, so `client.cache(prefix).await?.changes()` works. To give the stream to another task and
-    /// keep nothing, call [`into_changes`](Self::into_changes).
+    /// Dropping the last clone of the cache ends a stream that has already been read. A stream that has not been read
+    /// yet keeps the copy alive instead, so `client.cache(prefix).await?.changes()` works. To move the stream to
+    /// another task without keeping the cache, call [`into_changes`](Self::into_changes).
     pub fn changes(&self) -> CacheChanges {
         self.follow(Hold::UntilRead(self.owner.stop.clone()))
     }
@@ -60,8 +60,9 @@ impl Cache {
         self.call_with(self.weak_changes(), callback)
     }
 
-    /// Like [`on_change`](Self::on_change), until the result is dropped. An actor can keep it in a field, so that the
-    /// calls end with the actor. The result also keeps the copy current.
+    /// Like [`on_change`](Self::on_change), but the calls end when the returned subscription is dropped. An actor can
+    /// keep the subscription in a field, so that the calls end with the actor. The subscription also keeps the copy
+    /// current.
     ///
     /// # Errors
     /// As for [`on_change`](Self::on_change).
@@ -88,8 +89,8 @@ impl Cache {
     }
 }
 
-/// The calls of a function with the updates of a [`Cache`]; see [`Cache::subscribe`]. Dropping it ends the calls and
-/// their thread, without waiting for a call that has begun.
+/// A callback's subscription to the updates of a [`Cache`]; see [`Cache::subscribe`]. Dropping the subscription ends
+/// the calls and their thread, without waiting for a call in progress.
 #[derive(Debug)]
 #[must_use = "dropping a subscription ends its calls"]
 #[non_exhaustive]
@@ -102,7 +103,8 @@ pub struct CacheSubscription {
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct CacheUpdate {
-    /// Whole revisions of one shard, or what a new listing has changed, each with the previous record; or all keys.
+    /// The changes, each with the previous record: either whole revisions of one shard, or the differences that a new
+    /// listing has found. If `is_reset` is true, the events are all existing keys instead.
     pub events: Vec<Event>,
     /// The position after these events.
     pub cursor: Cursor,

@@ -35,7 +35,7 @@ pub(super) struct OwnKey {
 
 #[derive(Debug)]
 struct State {
-    /// The value with which the key returns.
+    /// The value to write when the key is put back.
     value: Bytes,
     /// The lease and the revision of the newest value that was seen. Replies can overtake each other.
     seen: Option<(LeaseId, Revision)>,
@@ -48,7 +48,7 @@ impl State {
     }
 }
 
-/// Whether the key has belonged to this client without a gap.
+/// Whether this client has owned the key without interruption.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Tenure {
     Starting,
@@ -65,8 +65,8 @@ impl Tenure {
     }
 }
 
-/// A value that is being written. If the outcome stays unknown, or the call is cancelled, the key returns with this
-/// value, because the old one may have been replaced.
+/// A guard for a write in progress. If the outcome stays unknown or the call is cancelled, the new value becomes the
+/// one to put back, because it may already have replaced the old value.
 pub(super) struct Intent(Option<(Arc<OwnKey>, Bytes)>);
 
 impl Intent {
@@ -109,7 +109,8 @@ impl OwnKey {
     /// Puts the key for the first time.
     pub async fn start(self: &Arc<Self>, client: &Client) -> Outcome {
         self.put(client, self.value()).await?;
-        // After a slow start, the key would count as lost at once. If this fails, it may well be.
+        // After a slow start, the key would count as lost at once, so renew the lease. If that fails, the key may
+        // really be lost.
         if self.keeper.time_left().is_none() {
             let _ = self.keeper.renew(client).await;
         }
@@ -144,7 +145,7 @@ impl OwnKey {
         }
     }
 
-    /// Does nothing unless the start was postponed before there was a lease.
+    /// Grants the first lease. Does nothing unless the start was postponed before a lease was granted.
     pub async fn grant_first_lease(&self, client: &Client) -> Outcome {
         let lease = self.lease();
         if self.keeper.has_lease() { Ok(()) } else { self.replace_lease(client, lease).await }
@@ -188,13 +189,13 @@ impl OwnKey {
         Op::Put { key: self.key.clone(), value, lifetime: Lifetime::Lease(lease) }
     }
 
-    /// Returns an operation that runs `then` if the key has this property, and otherwise `or_else`.
+    /// Returns an operation that runs `then` if the key matches `target`, and otherwise `or_else`.
     pub fn choose(&self, target: Target, then: Op, or_else: Option<Op>) -> Op {
         let compare = vec![Compare::new(self.key.clone(), target)];
         Op::Txn(Box::new(Txn { compare, then: vec![then], or_else: Vec::from_iter(or_else) }))
     }
 
-    /// Remembers the value of a record, if it has the lease with which its request was made.
+    /// Remembers the value of a record, if the record is attached to `lease`, the lease that the request used.
     pub fn learn(&self, record: &Record, lease: LeaseId) {
         let mut state = self.state.lock();
         if record.lifetime != Lifetime::Lease(lease) {
@@ -308,7 +309,7 @@ impl OwnKey {
         loop {
             self.keeper.due().await;
             match self.renew(client).await {
-                // A failure is repeated after the next renewal.
+                // If putting the key back fails, it is retried after the next renewal.
                 Ok(()) => report(&self.put_back(client).await),
                 failed => report(&failed),
             }
@@ -326,7 +327,8 @@ impl OwnKey {
         }
     }
 
-    /// The key may have expired, or a second instance of the program may have taken it over and ended.
+    /// Puts the key back if it is missing. The key may have expired, or a second instance of the program may have taken
+    /// it over and then exited.
     async fn put_back(&self, client: &Client) -> Outcome {
         let lease = self.lease();
         let is_taken = |record: &Record| match record.lifetime {
@@ -357,7 +359,7 @@ impl OwnKey {
     }
 }
 
-/// Converts the error of a request that precedes a change, so that it does not claim an unknown outcome.
+/// Converts the error of a preparatory request, which changes no key, so that it does not report an unknown outcome.
 pub(super) fn changes_no_key(error: ClerkError) -> ClerkError {
     match error {
         ClerkError::Timeout { cause, .. } => ClerkError::Timeout { maybe: false, cause },

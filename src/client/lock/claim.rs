@@ -34,7 +34,8 @@ pub(super) enum State {
         fence: Fence,
         keeper: Arc<Keeper>,
     },
-    /// The lock is not held and will not be acquired. No error: it was released, or the caller did not want to wait.
+    /// The lock is not held and will not be acquired. `Ok` means that it was released, or that the caller did not want
+    /// to wait.
     Ended(Outcome),
 }
 
@@ -86,7 +87,7 @@ pub(super) struct Claim {
     /// Whether to wait if another client holds the lock.
     pub wait: bool,
     pub state: Arc<SharedState>,
-    /// The lease of the last entry, which may be that of an earlier claim whose holder has stopped.
+    /// The lease of the most recent queue entry, which may belong to an earlier claim whose holder has stopped.
     pub last_lease: Arc<Mutex<Option<LeaseId>>>,
 }
 
@@ -122,8 +123,8 @@ impl Claim {
 
     async fn grant(&self) -> Result<Entry, ClerkError> {
         let Lock { client, ttl, clock, .. } = &self.lock;
-        // A lease does not expire while its shard has no leader. So after an outage, the new entry would wait behind
-        // the one that was given up.
+        // Revoke the previous lease first. A lease does not expire while its shard has no leader, so after an outage
+        // the new entry would wait behind the abandoned one.
         let last_lease = *self.last_lease.lock();
         if let Some(lease) = last_lease
             && let Err(ClerkError::Timeout { cause, .. }) = client.abandon_lease(lease).await
@@ -175,7 +176,7 @@ impl Claim {
         let check = tokio::select! {
             biased;
             check = released => check,
-            // The lease is left to expire, because the holder may need its margin to stop.
+            // Let the lease expire instead of revoking it, because the holder may need the remaining time to stop.
             () = lapsed => return Some(Err(self.lost())),
             () = entry.deleted(&fence) => {
                 client.revoke_in_background(keeper.lease().id);

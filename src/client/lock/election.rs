@@ -58,8 +58,8 @@ impl Election {
         Ok(Leadership { guard: self.lock.clone().with_owner(value).acquire().await? })
     }
 
-    /// Like [`campaign`](Self::campaign), but waits as [`Lock::acquire_within`] does: for this time, and through
-    /// outages. Returns `None` if another candidate still leads then.
+    /// Like [`campaign`](Self::campaign), but waits as [`Lock::acquire_within`] does: for at most `wait`, even through
+    /// outages. Returns `None` if another candidate still leads when the time is up.
     ///
     /// # Errors
     /// As for [`Lock::acquire_within`].

@@ -65,7 +65,8 @@ impl Fence {
         self.place.slice(..self.rewrite().map_or(self.place.len(), |(key_length, _)| key_length))
     }
 
-    /// Splits the place of a restarted singleton into the length of its key and the revision that rewrote the key.
+    /// For a `place` of the form `KEY@REVISION` (a restarted singleton), returns the length of the key and the
+    /// revision.
     fn rewrite(&self) -> Option<(usize, Revision)> {
         let at = self.place.iter().rposition(|byte| *byte == b'@').filter(|_| self.is_of_singleton())?;
         Some((at, str::from_utf8(&self.place[at + 1..]).ok()?.parse().ok()?))

@@ -1,12 +1,14 @@
-//! Locks that several clients may hold at a time.
+//! Locks that several clients may hold at a time: counting semaphores.
 //!
-//! Such a lock consists of ordinary queues: a *slot* for each holder, and one in which clients wait. A slot is taken
-//! only while it is empty. So the slots alone ensure the limit, and the waiting queue only ensures the order; `slots`
-//! has that algorithm. A client of 0.7.0 calls that queue the gate, and takes a slot only once it is the oldest there.
+//! Such a lock consists of ordinary lock queues: a *slot* for each holder, and one waiting queue. A client takes a slot
+//! only while the slot is empty. So the slots alone enforce the limit, and the waiting queue only ensures fairness;
+//! `slots` has that algorithm. A client of 0.7.0 calls the waiting queue the gate, and takes a slot only once it is the
+//! oldest waiter.
 //!
-//! Their queues are `NAME//limit=3/1//` to `NAME//limit=3/3//`, and `NAME//limit=3/gate//`. They lie within the queue
-//! of the plain lock `NAME`, so they need the same permissions and are in one shard. And a client with another limit,
-//! or without one, finds them there. It gets an error, or if it is too old for that, waits until they are gone.
+//! With a limit of 3, the queues are `NAME//limit=3/1//` to `NAME//limit=3/3//`, and `NAME//limit=3/gate//`. They lie
+//! within the queue of the plain lock `NAME`, so they need the same permissions and are in one shard. A client with
+//! another limit, or without one, also finds their keys there. That client gets an error or, if its release predates
+//! this check, waits until the keys are gone.
 
 use bytes::Bytes;
 use futures_util::future::try_join;
@@ -19,17 +21,17 @@ use crate::logic::kv::quoted;
 
 /// The highest limit. Each acquisition lists the holders.
 const MAX_LIMIT: u32 = 1000;
-/// Follows the queue of the plain lock, and precedes the limit.
+/// The text in a key between the plain lock's queue prefix and the limit.
 const MARK: &str = "limit=";
 const GATE: &str = "gate";
 
-/// What a key in the queue of a lock says, if its client has a limit.
+/// The parsed key of a queue entry whose client has a limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Limited {
     /// The length of the key up to the separator after the lock's name.
     pub name_length: usize,
     pub limit: u32,
-    /// `None` for a waiting client.
+    /// The slot that the client holds, or `None` for a waiting client.
     pub slot: Option<u32>,
 }
 
@@ -44,7 +46,7 @@ impl Limited {
     }
 }
 
-/// Returns the range that contains one entry of a queue whose client has a limit, if there is any.
+/// Returns a range that reads at most one of the queue's entries whose clients have a limit.
 pub(super) fn any_with_limit(queue: &[u8]) -> Range {
     Range { max_keys: 1, keys_only: true, ..Range::prefix([queue, MARK.as_bytes()].concat()) }
 }
@@ -82,7 +84,7 @@ impl Ranges {
         [&self.slots.end, SEPARATOR].concat().into()
     }
 
-    /// Whether a key of [`own`](Self::own) is that of a holder.
+    /// Whether a key in [`own`](Self::own) belongs to a holder, as opposed to a waiting client.
     pub fn is_slot(&self, key: &Bytes) -> bool {
         *key < self.slots.end
     }
@@ -105,11 +107,11 @@ impl Ranges {
 }
 
 impl Lock {
-    /// Lets up to this many clients hold the lock at a time: from 1, the default, to 1000. Each holder has a fence of
-    /// its own, so the fences do not order the holders' changes.
+    /// Lets up to `limit` clients hold the lock at a time: from 1, the default, to 1000. Each holder has its own fence,
+    /// so the fences do not order the holders' changes.
     ///
-    /// All clients must use the same limit. While there are holders or waiting clients with another one, acquiring
-    /// the lock fails with [`Invalid`](ClerkError::Invalid).
+    /// All clients must use the same limit. While any holder or waiting client uses a different limit, acquiring the
+    /// lock fails with [`Invalid`](ClerkError::Invalid).
     pub fn with_limit(self, limit: u32) -> Lock {
         Lock { limit, ..self }
     }

@@ -24,19 +24,19 @@ use crate::messages::client::{Answer, Consistency};
 
 /// How long the server waits for an entry to be deleted before the request is repeated.
 const SERVER_WAIT_MS: u32 = 10_000;
-/// The longest time for which a holder does not watch its entry. So a short hold costs no further request.
+/// The longest delay before a holder starts to watch its entry. The delay saves a request if the lock is held briefly.
 const WATCH_DELAY: Duration = Duration::from_secs(1);
 
 /// An entry in the queue of a lock, with its lease. The key need not exist.
 #[derive(Clone)]
 pub(super) struct Entry {
-    /// Its client has no name of a request, which would allow only one write.
+    /// The lock. Its client has no request name (idempotency key), because a name would allow only one write.
     pub lock: Lock,
     /// The common prefix of all keys in the queue.
     pub queue: Bytes,
     pub key: Bytes,
     pub keeper: Arc<Keeper>,
-    /// Whether other processes work on the same entry: the nodes that have got copies of one request.
+    /// Whether other processes use the same entry. That happens when several nodes receive copies of one named request.
     pub is_shared: bool,
 }
 
@@ -69,9 +69,9 @@ impl Entry {
         Op::Put { key: self.key_in(queue), value: self.lock.owner.clone(), lifetime }
     }
 
-    /// Joins the queue, and waits until this entry is the oldest. Returns `None` if another one still is at `until`.
-    /// An entry that is deleted joins again, at the end. The caller must renew the lease meanwhile, and end it unless
-    /// it gets a fence.
+    /// Joins the queue, and waits until this entry is the oldest. Returns `None` if another entry is still ahead at
+    /// `until`. If the entry is deleted, it rejoins at the end of the queue. The caller must renew the lease meanwhile,
+    /// and must end the lease unless this returns a fence.
     pub async fn acquire(&self, until: Option<Instant>) -> Result<Option<Fence>, ClerkError> {
         'join: loop {
             let may_wait = until.is_none_or(|until| Instant::now() < until);
@@ -88,7 +88,7 @@ impl Entry {
             }
             self.lock.is_queued.store(true, Ordering::Relaxed);
             loop {
-                // This is read even if the entry was next, because its lease may have been revoked in the meantime.
+                // Read the queue even if this entry was next, because its lease may have been revoked meanwhile.
                 let mut entries = self.newest_entries(token, 2).await?.0.into_iter();
                 if entries.next().is_none_or(|own| own.key != self.key) {
                     continue 'join;
@@ -109,7 +109,7 @@ impl Entry {
     async fn join(&self, may_wait: bool) -> Result<Option<(bool, Revision)>, ClerkError> {
         let mut or_else = vec![Op::Range(any_with_limit(&self.queue))];
         if may_wait && self.is_shared {
-            // The version of a shared entry has a meaning.
+            // Do not overwrite a shared entry: its version records the state of the request (see `ticket`).
             let compare = vec![Compare::version(self.key.clone(), 0)];
             or_else.push(Op::Txn(Box::new(Txn { compare, then: vec![self.put()], or_else: Vec::new() })));
         } else if may_wait {
@@ -153,7 +153,7 @@ impl Entry {
         let revision = selected.as_ref().map_or(max, |page| page.revision);
         let mut entries = match selected {
             Ok(page) if page.records.len() == count as usize || page.rest.is_none() => page.records,
-            // The feature level is too low to sort, or the page is too small. With another cause, this fails, too.
+            // The feature level is too low to sort, or the page is too small. Any other cause fails this read, too.
             Ok(_) | Err(ClerkError::Invalid(_)) => self.client().pages(range).all().await?,
             Err(error) => return Err(error),
         };
@@ -174,7 +174,7 @@ impl Entry {
         }
     }
 
-    /// Waits until the key of a holder is deleted. Its lease can still be renewed then, so no renewal shows that.
+    /// Waits until the holder's key is deleted. Renewals do not reveal a deletion, because the lease outlives the key.
     pub async fn deleted(&self, fence: &Fence) {
         let lease = self.keeper.lease();
         loop {
@@ -187,7 +187,8 @@ impl Entry {
     }
 }
 
-/// Waits until the key that a revision has created is deleted, at most for [`SERVER_WAIT_MS`]. Returns whether it is.
+/// Waits at most [`SERVER_WAIT_MS`] for the deletion of the key that was created at revision `created`. Returns whether
+/// that key is gone.
 pub(super) async fn wait_until_deleted(
     client: &Client,
     key: &Bytes,

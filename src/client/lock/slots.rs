@@ -1,7 +1,7 @@
 //! How a client of a lock with a limit gets a slot.
 //!
-//! One free slot is due to each waiting client, the oldest first. So a client may take a slot when more are free than
-//! clients wait ahead of it. It does not wait until those have taken theirs, because they may be dead.
+//! One free slot is reserved for each waiting client, the oldest first. So a client may take a slot when the free slots
+//! outnumber the clients ahead of it. It does not wait for those clients to take their slots, because they may be dead.
 
 use std::collections::BTreeSet;
 use std::sync::atomic::Ordering;
@@ -20,14 +20,15 @@ use crate::logic::kv::op::{Command, Compare, Event, Op, OpResult, Range, Record,
 
 /// The number of slots that one request tries, so that clients that arrive together seldom need a second request.
 const CHOICES: usize = 8;
-/// A client that has lost the listed slots to others this often joins the queue, so that it cannot starve.
+/// After losing the race for the listed slots this many times, a client joins the queue, so that it cannot starve.
 const LISTINGS_BEFORE_JOINING: usize = 2;
-/// How long a client with another limit may take to notice that and to leave, before this client gives up instead.
+/// How long this client waits for a client with another limit to notice the conflict and leave, before failing itself.
 const PATIENCE: Duration = Duration::from_secs(1);
 /// How often a client that is far back in the queue checks that it has not missed its turn.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The keys that keep a client from a slot. Both sets may be out of date, so the request that takes a slot checks it.
+/// The keys of the holders, and of the waiting clients ahead of this one. Both sets may be stale, so the request that
+/// takes a slot checks that the slot is free.
 #[derive(Default)]
 struct View {
     holders: BTreeSet<Bytes>,
@@ -39,9 +40,9 @@ impl View {
         self.holders.len() + self.ahead.len() >= limit as usize
     }
 
-    /// Returns the free slots that are not due to the clients ahead.
+    /// Returns the free slots that are not reserved for the clients ahead.
     fn spare_slots(&self, limit: u32) -> Vec<u32> {
-        // Each client in front asks after each change, and for most of them this is the answer.
+        // Fast path: every client near the front calls this after each change, and most of them find no slot.
         if self.is_full(limit) {
             return Vec::new();
         }
@@ -53,11 +54,11 @@ impl View {
 /// Why a client may take a slot.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Right {
-    /// It has read nothing, and hopes that no client waits.
+    /// The client has read nothing, and assumes that no client is waiting. The transaction checks that.
     NoWaiters,
-    /// It has seen that the slot is not due to a waiting client.
+    /// The client has seen that the slot is not reserved for a waiting client.
     Spare,
-    /// The same, and it has an entry in the queue, which this revision has created.
+    /// Like `Spare`, for a client whose entry in the waiting queue was created at this revision.
     Queued(Revision),
 }
 
@@ -69,7 +70,8 @@ enum Attempt {
     Refused,
 }
 
-/// A client on its way to a slot. The key of its entry is that in the queue, and exists only while it waits.
+/// A client that is trying to get a slot. Its entry's key is in the waiting queue, and exists only while the client
+/// waits.
 pub(super) struct Contender<'a> {
     entry: &'a Entry,
     ranges: Ranges,
@@ -99,7 +101,7 @@ impl<'a> Contender<'a> {
     /// Takes a slot without joining the queue.
     async fn take_spare_slot(&self, may_wait: bool) -> Result<Option<Fence>, ClerkError> {
         let client = self.entry.client();
-        // While most slots are free, this spares the listing of the holders.
+        // Try random slots first. While most slots are free, this avoids listing the holders.
         if let Attempt::Held(fence) =
             self.take(&self.draw(Vec::from_iter(1..=self.limit)), Right::NoWaiters).await?
         {
@@ -166,11 +168,12 @@ impl<'a> Contender<'a> {
         }
     }
 
-    /// Waits while at least as many clients are ahead as there are slots. Those are in `ahead`, the nearest first.
+    /// Waits while at least as many clients are ahead as there are slots. `ahead` lists those clients, the nearest
+    /// first.
     ///
-    /// Such a client watches nothing, so a release costs the same in a queue of any length. The client that is as many
-    /// places ahead as there are slots normally leaves when this one gets to the front. In case that one is dead, the
-    /// nearest one ends the wait, too.
+    /// A client this far back does not watch the slots, so a release costs the same in a queue of any length. Instead,
+    /// it waits for the client `limit` places ahead, which normally leaves just when this client gets near the front.
+    /// Because that client may be dead, the departure of the nearest client ends the wait, too.
     async fn wait_far_back(&self, ahead: &[Record]) {
         let entry = self.entry;
         entry.lock.is_queued.store(true, Ordering::Relaxed);
@@ -191,8 +194,8 @@ impl<'a> Contender<'a> {
         }
     }
 
-    /// Follows the holders and the clients ahead, which were read at `revision`, until it gets a slot. Returns `None`
-    /// if the queue must be read again.
+    /// Watches the holders and the clients ahead, which were read at `revision`, until this client gets a slot. Returns
+    /// `None` if the queue must be read again.
     async fn wait_in_front(
         &self,
         ahead: &[Record],
@@ -243,7 +246,7 @@ impl<'a> Contender<'a> {
             return Ok(Attempt::TooLate);
         }
         let attempt = match self.take_one_of(&slots[..slots.len().min(CHOICES)], right).await {
-            // The feature level or a limit is too low for such a request. With another cause, this fails, too.
+            // The feature level or a limit is too low for several slots. Any other cause fails the retry, too.
             Err(ClerkError::Invalid(_) | ClerkError::Limit { .. }) => {
                 self.take_one_of(&slots[..1], right).await
             }
@@ -255,7 +258,8 @@ impl<'a> Contender<'a> {
         Ok(attempt)
     }
 
-    /// Leaves the queue in the same transaction, so that no client is ever counted twice, or not at all.
+    /// Takes the first free one of `slots`. The client leaves the waiting queue in the same transaction, so that it is
+    /// always counted exactly once.
     async fn take_one_of(&self, slots: &[u32], right: Right) -> Result<Attempt, ClerkError> {
         let entry = self.entry;
         let is_empty = |queue: Bytes| Compare::new(queue, Target::Version(0)).every();

@@ -1,4 +1,4 @@
-//! Keeps a holder's deletion of a range from deleting the queue of its own lock.
+//! Keeps a lock holder's range deletions from deleting the queue of its own lock.
 
 use bytes::Bytes;
 
@@ -12,7 +12,8 @@ use crate::messages::client::Consistency;
 /// The queues of the locks that a client holds, in the order of their keys.
 pub(in crate::client) struct OwnQueues(Vec<Range>);
 
-/// Whether an operation deletes a queue together with other keys. One that names the queue is meant to delete it.
+/// Whether an operation deletes a queue together with other keys. A range that starts at the queue is taken as a
+/// deliberate deletion of the queue, and does not count.
 fn sweeps(op: &Op, queue: &Range) -> bool {
     matches!(op, Op::DeleteRange { start, end } if *start < queue.start && (end.is_empty() || queue.end <= end))
 }
@@ -29,7 +30,7 @@ impl Client {
         let of_place = |place: &Bytes| queue_of(&Fence { place: place.clone(), token: 0 });
         let mut queues = Vec::from_iter(self.runtime.held.lock().iter().map(of_place).filter(is_swept));
         queues.extend(self.fence.as_deref().map(queue_of).filter(is_swept));
-        // A node deletes for its own clients.
+        // A relaying node deletes on behalf of its clients, so the fences in its own environment do not apply.
         let inherited = if self.runtime.is_relay() { Vec::new() } else { inherited_fences() };
         for fence in inherited {
             let queue = queue_of(&fence);
@@ -42,7 +43,8 @@ impl Client {
         Ok(OwnQueues(queues))
     }
 
-    /// A process keeps its environment after the lock has ended.
+    /// Returns whether an inherited fence may still be valid. The environment variable remains after the lock has
+    /// ended.
     async fn may_hold(&self, fence: &Fence) -> Result<bool, ClerkError> {
         let reader = Client { shard: None, ..self.with_consistency(Consistency::Linearizable) };
         match reader.get(fence.key()).await {
@@ -84,7 +86,8 @@ impl OwnQueues {
         Txn { compare: txn.compare.clone(), then, or_else }
     }
 
-    /// Turns the results of what [`spare`](Self::spare) has returned into those of the original transaction.
+    /// Converts the results of a transaction that [`spare`](Self::spare) rewrote into results of the original
+    /// transaction.
     pub fn merge_results(txn: &Txn, succeeded: bool, results: &mut [OpResult]) -> Result<(), ClerkError> {
         for (op, result) in (if succeeded { &txn.then } else { &txn.or_else }).iter().zip(results) {
             match (op, &mut *result) {

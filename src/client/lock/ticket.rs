@@ -1,7 +1,8 @@
 //! Acquires a lock for a caller that renews and releases it by itself, possibly through other nodes.
 //!
-//! The copies of a [named](Client::named) request get the same lease, and so share one entry in the queue. One may give
-//! up while another tells the caller that it holds the lock. So the version of the entry records which came first.
+//! Retries of a [named](Client::named) request, called copies here, get the same lease, and so share one entry in the
+//! queue. One copy may give up while another tells the caller that it holds the lock. So the version of the entry
+//! records which of the two happened first.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -17,14 +18,14 @@ use crate::client::{Client, Lease, without_position};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Compare, LeaseId, Op, Range, Relation, Txn, Version};
 
-/// The versions of a shared entry. Any higher one is given up, too.
+/// The states of a shared entry, stored as the version of its key. Any version above `GIVEN_UP` also means given up.
 const WAITING: Version = 1;
 const HELD: Version = 2;
 const GIVEN_UP: Version = 3;
-/// A waiter uses the name of its request this often, so that the name lasts for a minute after the reply.
+/// A waiter refreshes the name of its request at least this often, so that the name lasts for a minute after the reply.
 const LONGEST_PAUSE: Duration = Duration::from_secs(10);
-/// The numbers of the leases of tickets, just below those of [`LeaseId::from_random`]. A renewal names only its lease,
-/// and nothing else distinguishes a lock that was deleted from a lease that has no keys yet.
+/// The range of lease numbers for tickets, just below the range of [`LeaseId::from_random`]. A renewal names only its
+/// lease, so only the number distinguishes a lock that was deleted from an ordinary lease that has no keys yet.
 const LEASE_NUMBERS: std::ops::Range<u64> = 900_000_000_000..1_000_000_000_000;
 
 /// An entry in the queue of a lock. Dropping it leaves the queue in the background, unless the lock was handed out.
@@ -38,7 +39,7 @@ pub(crate) struct Ticket {
 /// How a ticket leaves the queue when it is dropped.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Exit {
-    /// The request is over, and a copy of it is refused.
+    /// The request is over, and any later copy of it is refused.
     GiveUp,
     /// The caller is told to repeat the request, but may never do so. A copy joins the queue again.
     Withdraw,
@@ -50,8 +51,9 @@ type Granted = (Lease, Fence, Duration);
 impl Ticket {
     /// Waits for a lock. Returns `None` if another client still has it at `until`.
     ///
-    /// A node cannot tell an outage of the cluster from being cut off itself. So a named request ends with the first
-    /// error: its caller repeats it, and keeps its place if another node can serve it. Any other request waits on.
+    /// A node cannot distinguish a cluster outage from being partitioned itself. So a named request ends at the first
+    /// error: the caller retries it, and keeps its place if another node can serve it. An unnamed request keeps
+    /// waiting.
     pub async fn wait_for(lock: Lock, until: Instant) -> Result<Option<Granted>, ClerkError> {
         let goes_on = || lock.client.request_name.is_none() && Instant::now() < until;
         let attempt = || async {
@@ -95,7 +97,7 @@ impl Ticket {
             Err(error) if is_outage(error) || error.is_maybe() => Some(Exit::Withdraw),
             Err(_) => Some(Exit::GiveUp),
         };
-        // Another copy may have given up, and then this one should have the same answer.
+        // Another copy may have given up and revoked the lease. This copy should then return the same answer.
         if acquired == Err(ClerkError::LeaseExpired) && Instant::now() >= until {
             let first = Range { max_keys: 1, keys_only: true, ..Range::prefix(self.entry.queue.clone()) };
             if !self.entry.client().range(first).await?.records.is_empty() {
@@ -110,7 +112,7 @@ impl Ticket {
         loop {
             match entry.acquire(Some(until)).await? {
                 Some(fence) => {
-                    // The mark comes last, because no failure after it could take the lock back.
+                    // Mark the entry as held last, because a failure after the mark could not take the lock back.
                     entry.keeper.renew(entry.client()).await?;
                     if !entry.is_shared || mark_as_held(entry, &fence).await? {
                         return Ok(Some(fence));
@@ -122,10 +124,10 @@ impl Ticket {
         }
     }
 
-    /// Ends with the first error, so that the caller can turn to another node while its entry lasts.
+    /// Renews the lease. Returns at the first error, so that the caller can try another node before its entry expires.
     async fn keep_alive(&self) -> Result<Infallible, ClerkError> {
         let Entry { keeper, queue, lock, is_shared, .. } = &self.entry;
-        // A repeated request finds a lease that no node has renewed for a while.
+        // The first renewal comes early, because a retried request finds a lease that has not been renewed for a while.
         let mut pause = LONGEST_PAUSE.min(keeper.lease().ttl / 20);
         loop {
             let _ = timeout(pause, keeper.due()).await;
@@ -137,7 +139,7 @@ impl Ticket {
         }
     }
 
-    /// Whether a lease is that of a ticket whose entry was deleted. The client must be allowed to read all keys.
+    /// Whether a lease belongs to a ticket whose entry was deleted. The client must be allowed to read all keys.
     pub async fn was_deleted(client: &Client, lease: LeaseId) -> Result<bool, ClerkError> {
         if !LEASE_NUMBERS.contains(&lease.revision) {
             return Ok(false);
@@ -159,7 +161,8 @@ impl Drop for Ticket {
         // If the thread has ended, the lease expires.
         let _ = client.runtime.run(async move {
             let is_unsettled = |error: &ClerkError| is_outage(error) || error.is_maybe();
-            // After an outage, the caller may long have turned to another node, which must not be refused.
+            // After an outage, only withdraw: the caller may have moved to another node, whose copy must not be
+            // refused.
             let mut remains =
                 exit == Exit::Withdraw || give_up(&entry).await.is_err_and(|it| is_unsettled(&it));
             while remains {
@@ -186,7 +189,8 @@ async fn change_if(entry: &Entry, compare: Vec<Compare>, op: Op) -> Result<Optio
     }
 }
 
-/// Keeps the other copies from leaving the queue. Returns false if one has withdrawn the entry.
+/// Marks the entry as held, so that other copies cannot leave the queue. Returns false if a copy has withdrawn the
+/// entry.
 async fn mark_as_held(entry: &Entry, fence: &Fence) -> Result<bool, ClerkError> {
     let compare = vec![version_is(entry, Relation::Equal, WAITING)];
     let mark = Op::Txn(Box::new(Txn { compare, then: vec![entry.put()], or_else: Vec::new() }));
@@ -201,7 +205,7 @@ async fn mark_as_held(entry: &Entry, fence: &Fence) -> Result<bool, ClerkError> 
 async fn give_up(entry: &Entry) -> Result<bool, ClerkError> {
     let left = async {
         let compare = vec![version_is(entry, Relation::NotEqual, HELD)];
-        // These puts reach the version even if the entry does not exist yet.
+        // These puts raise the version to at least `GIVEN_UP`, even if the entry does not exist yet.
         let mark = Txn { compare, then: vec![entry.put(); GIVEN_UP as usize], or_else: Vec::new() };
         if entry.is_shared && !entry.client().txn(mark).await?.0 {
             return Ok(false);

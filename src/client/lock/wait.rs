@@ -1,4 +1,4 @@
-//! Waits that last as long as their caller has asked, also through outages. All interfaces use this loop.
+//! Waits for as long as the caller has asked, even through outages. All interfaces use this retry loop.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -15,7 +15,8 @@ use crate::logic::kv::quoted;
 const PAUSE: Duration = Duration::from_millis(250);
 
 impl Client {
-    /// Repeats an attempt while it fails in an outage and `goes_on` agrees. Returns the result of the last attempt.
+    /// Retries an attempt while it fails with an outage and `goes_on` returns true. Returns the result of the last
+    /// attempt.
     pub(crate) async fn through_outages<T, F: Future<Output = Result<T, ClerkError>>>(
         &self,
         mut attempt: impl FnMut() -> F,
@@ -29,17 +30,19 @@ impl Client {
         }
     }
 
-    /// Needs no timer in the caller's runtime. Returns `None` if the thread of the client has ended.
+    /// Sleeps without needing a timer in the caller's runtime. Returns `None` if the client's thread has ended.
     async fn sleep(&self, duration: Duration) -> Option<()> {
         self.runtime.with_timer(async move { tokio::time::sleep(duration).await }).await
     }
 }
 
 impl Lock {
-    /// Waits for the lock for this time, also while the cluster does not answer, whatever the client's deadline is.
-    /// Returns `None` if another client still holds the lock then. Zero means [`try_acquire`](Self::try_acquire).
+    /// Waits at most `wait` for the lock, even while the cluster does not answer, and regardless of the client's
+    /// deadline. Returns `None` if another client still holds the lock when the time is up. A wait of zero is the same
+    /// as [`try_acquire`](Self::try_acquire).
     ///
-    /// With `None`, it waits forever, provided that the client has once reached a node. So a wrong address is an error.
+    /// If `wait` is `None`, this waits forever, provided that the client has reached a node at least once. So a wrong
+    /// address is still an error.
     ///
     /// # Errors
     /// See [`ClerkError`]; [`Timeout`](ClerkError::Timeout) if the time is over, and the cluster has not said whether
@@ -50,7 +53,7 @@ impl Lock {
     ) -> Result<Option<LockGuard>, ClerkError> {
         match wait.into() {
             Some(Duration::ZERO) => self.try_acquire().await,
-            // Other calls may share this lock, and must not change what this one knows of its entry.
+            // Use a separate `is_queued` flag, so that concurrent calls on this lock cannot change it.
             wait => Lock { is_queued: Arc::default(), ..self.clone() }.wait_for(wait).await,
         }
     }

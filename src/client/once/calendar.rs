@@ -20,13 +20,13 @@ pub(super) fn end_of_period(time_ms: u64, period_ms: u64, zone: Zone) -> u64 {
         local_ms + length_ms - (local_ms - FIRST_MONDAY_MS).rem_euclid(length_ms)
     };
     let steady_end_ms = (local_end_ms - offset_ms) as u64;
-    // The clock may be set forward or back until then. That stretches only periods which are longer than the step.
+    // A daylight saving change may come before the end. It moves the end only if the period is longer than the change.
     let step_ms = zone(steady_end_ms) - offset_ms;
     let end_ms = steady_end_ms.saturating_add_signed(-step_ms);
     if step_ms.abs() < length_ms && zone(end_ms) == offset_ms + step_ms { end_ms } else { steady_end_ms }
 }
 
-/// Both days are counted from 1970.
+/// Returns the first day of the month after `day`. Both are counted in days since 1970.
 pub(super) fn first_of_next_month(day: i64) -> i64 {
     let mut first = day - day.rem_euclid(CYCLE_DAYS);
     for year in 1970..1970 + 400 {

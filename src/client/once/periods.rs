@@ -4,21 +4,23 @@
 //! period of that run. Whatever the clock says, a call is skipped for 35% of a period after a successful run began, and
 //! runs after 65% of a period without any call.
 //!
-//! The second sentence alone serves a schedule with one call in each period, wherever the boundaries are. Nothing
-//! that is older than the last successful run has any effect, so no accident shifts a schedule for good.
+//! The 35% and 65% rule alone handles a schedule with one call in each period, wherever the period boundaries are.
+//! Nothing older than the last successful run has any effect, so a one-off event cannot shift a schedule permanently.
 
 use super::calendar::{Zone, end_of_period};
 use super::record::{Schedule, Success};
 
-/// The longest period. No sum of a few of these and a time of a record overflows.
+/// The longest period. Adding a few such periods to a time from a record cannot overflow.
 pub(super) const LONGEST_MS: u64 = 100 * 366 * super::calendar::DAY_MS;
-/// For this part of a period after a successful run began, all calls are skipped. After the rest of a period without
-/// any call, the next call runs. Since both add up to a period, two lines of a crontab yield one run. For a day,
-/// neither is a whole or half hour, at which jitter would decide. And two hours are such a pause for a period of three.
+/// All calls are skipped for this percentage of a period after a successful run began (the *rest*). After the remaining
+/// percentage without any call (the *pause*), the next call runs the job.
+///
+/// Because rest and pause add up to one period, two crontab lines yield one run. For a period of a day, neither is a
+/// whole or half hour, at which jitter would decide. For a period of three hours, a gap of two hours counts as a pause.
 const REST_PERCENT: u64 = 35;
-/// A run is early after less than this part of a period. February is longer than 90% of 31 days.
+/// A run is early if less than this percentage of a period has passed. February is longer than 90% of 31 days.
 const EARLY_PERCENT: u64 = 90;
-/// This many early runs in a row are no effect of summer time or of a call by hand.
+/// The number of consecutive early runs that cannot be explained by daylight saving time or a manual call.
 const EARLY_RUNS: u64 = 3;
 
 /// The period of a caller, and its time zone.
@@ -31,9 +33,9 @@ pub(super) struct Rule {
 /// When the next call runs the job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Due {
-    /// If there is no call until then.
+    /// The time from which a call runs the job, if no other call comes before then.
     pub at_ms: u64,
-    /// However many calls there are.
+    /// The time from which a call runs the job, however many calls come before then.
     pub latest_ms: u64,
 }
 
@@ -52,15 +54,15 @@ impl Rule {
         Due { at_ms: (schedule.seen_ms + self.pause_ms()).clamp(rested_ms, latest_ms), latest_ms }
     }
 
-    /// Whether a call runs the job. However long it has waited, it does not if a success began after the call.
+    /// Whether a call runs the job. A call never runs it if a successful run began while the call waited for the lock.
     pub fn is_due(self, last: Option<&Success>, called_ms: u64) -> bool {
         last.is_none_or(|last| called_ms >= self.due(last).at_ms)
     }
 
-    /// Returns the record that a skipped call leaves, if that differs.
+    /// Returns the updated record after a skipped call, or `None` if the update would not change when the job is due.
     pub fn after_skip(self, last: &Success, called_ms: u64) -> Option<Success> {
         let schedule = last.schedule?;
-        // Callers in several time zones agree on the latest of their ends. Otherwise each zone would have its own run.
+        // Callers in different time zones use the latest end of the period. Otherwise each zone would run the job once.
         let end_ms = self.end_ms(schedule).max(end_of_period(schedule.first_ms, self.period_ms, self.zone));
         let seen_ms = schedule.seen_ms.max(called_ms);
         let schedule = Some(Schedule { period_ms: self.period_ms, end_ms, seen_ms, ..schedule });
@@ -109,7 +111,7 @@ impl Rule {
         }
     }
 
-    /// Makes the job due for callers of 0.7.0 when it is due for this release.
+    /// Sets `start_ms` so that callers of 0.7.0 find the job due at the same time as this release does.
     fn with_start(self, success: Success) -> Success {
         let due_ms = self.due(&success).at_ms;
         success.with_due_in_0_7(due_ms, self.period_ms)

@@ -13,13 +13,13 @@ use crate::logic::kv::op::Revision;
 
 /// A bound for the numbers of a record, so that their sums do not overflow.
 const LARGEST: u64 = 1 << 60;
-/// Clocks may always differ by this much, also if the period is shorter.
+/// The clock skew that is always tolerated, even if the period is shorter.
 const CLOCK_TOLERANCE_MS: u64 = 60_000;
 
 /// The last success.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct Success {
-    /// When its period begins for callers of 0.7.0.
+    /// The start of the success's period, as callers of 0.7.0 read it.
     pub start_ms: u64,
     /// When the run began.
     pub began_ms: u64,
@@ -35,11 +35,11 @@ pub(super) struct Success {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Schedule {
     pub period_ms: u64,
-    /// The call for which the run counts: its own, or that of the failed run which it has repeated.
+    /// The time of the call for which the run counts: the run's own call or, for a retry, the call of the failed run.
     pub first_ms: u64,
     /// When the period of that call ends by the clock.
     pub end_ms: u64,
-    /// The last call. Calls that make no difference are not recorded.
+    /// The time of the last call. Calls that do not change when the job is due are not recorded.
     pub seen_ms: u64,
     /// The number of runs in a row that came well before a period had passed.
     pub early_runs: u64,
@@ -56,7 +56,7 @@ pub(super) fn number(value: &[u8], name: &str) -> Option<u64> {
 }
 
 impl Success {
-    /// Ignores the words of later releases.
+    /// Parses a record. Unknown words, which later releases may add, are ignored.
     pub fn parse(value: &[u8]) -> Option<Success> {
         let number = |name| number(value, name);
         let schedule = || {

@@ -1,7 +1,7 @@
 //! Polls one shard for a watch, on the thread of the clerk.
 //!
-//! It goes on while the program does not read, until a reply with events waits. Otherwise the changes of other keys
-//! would push the cursor of a busy program out of the history.
+//! Polling continues while the program does not read, until a reply with events is pending. Otherwise the changes of
+//! other keys would push the cursor of a busy program out of the history.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,20 +24,20 @@ const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct Follower {
     pub(super) shard: ShardId,
     mailbox: Arc<Mailbox>,
-    /// Closes when the task has ended, and tells the task when it is dropped.
+    /// Closes when the polling task has ended. Dropping this receiver stops the task.
     task: oneshot::Receiver<()>,
 }
 
 #[derive(Default)]
 struct Mailbox {
-    /// The newest outcome that the watch has not taken. It replaces only a reply without events.
+    /// The newest outcome that the watch has not taken yet. Only a reply without events is ever overwritten.
     outcome: Mutex<Option<Result<Reply, RequestError>>>,
     filled: Notify,
     emptied: Notify,
 }
 
 impl Follower {
-    /// `future` is the position of a cursor that the shard may not have reached yet.
+    /// Starts polling. `future` is the position of a cursor that the shard may not have reached yet.
     pub(super) fn start(
         seat: Arc<Seat>,
         changes: Changes,
@@ -99,15 +99,15 @@ async fn follow(
     }
 }
 
-/// Repeats a poll until it has an answer, or an error that will not pass. `was_reached`: the shard has once had the
-/// revision of the poll.
+/// Retries a poll until it gets an answer or a permanent error. `was_reached` says whether the shard is known to have
+/// reached the poll's revision before.
 async fn poll(
     seat: &Seat,
     changes: &Changes,
     wait: Duration,
     was_reached: bool,
 ) -> Result<Reply, RequestError> {
-    // A poll within a revision does not wait, not even at a replica that has not reached that revision.
+    // A poll that resumes in the middle of a revision returns at once, even from a replica that lacks that revision.
     let is_ahead = |reply: &Reply| changes.skip > 0 && reply.revision <= changes.after;
     loop {
         let op = Op::Changes(Box::new(changes.clone()));

@@ -114,7 +114,7 @@ pub(in crate::client) struct Seat {
     pub client: Client,
     /// The gaps in the contact of its clerk when the position of the watch was read.
     gaps: AtomicU64,
-    /// The last gap whose doubt it has waited for.
+    /// The last gap in contact for which this seat has already waited in `await_certainty`.
     doubted_in: AtomicU64,
     lane: Arc<Lane>,
     /// Keeps the thread of the lane running.
@@ -166,8 +166,9 @@ impl Seat {
         self.client.runtime.reports.continuity.lock().replaced_in > self.gaps.load(Ordering::Relaxed)
     }
 
-    /// Waits while it is open whether another cluster has answered. The first node may answer before the clerk has
-    /// reached a second one. If no other can be reached, this node may only have healed, so the wait has a limit.
+    /// Waits while it is uncertain whether an answer came from a different cluster. The first node may answer before
+    /// the clerk has reached a second one. If no other node is reachable, the first may merely have been healed, so the
+    /// wait has a limit.
     pub(super) async fn await_certainty(&self) {
         let doubted_in = || self.client.runtime.reports.continuity.lock().doubted_in;
         let gap = doubted_in();

@@ -40,7 +40,7 @@ fn moments(zone: Zone, day: u64, time: u64) -> Vec<u64> {
     found
 }
 
-/// As cron does for a fixed hour: a skipped time is made up for, and a repeated one counts once.
+/// Returns when cron fires a line with a fixed hour: a skipped time is made up for, and a repeated time fires once.
 fn at(zone: Zone, day: u64, time: u64) -> u64 {
     moments(zone, day, time).first().copied().unwrap_or_else(|| moments(zone, day, 3 * HOUR)[0])
 }
@@ -220,7 +220,7 @@ impl Job {
     }
 }
 
-/// Returns the zones in which a crontab is played. One zone has enough calls of a short period.
+/// Returns the zones in which a crontab is simulated. For a short period, one zone yields enough calls.
 fn zones_of(crontab: Crontab) -> impl Iterator<Item = (usize, Zone)> {
     ZONES.into_iter().enumerate().take(if crontab.period < HOUR { 1 } else { ZONES.len() })
 }
@@ -230,13 +230,13 @@ fn each_crontab_runs_when_its_author_expects() {
     for crontab in CRONTABS {
         for (number, zone) in zones_of(crontab) {
             let expected = crontab.line.times(zone);
-            // The retry of an evening's line comes first on the first day.
+            // On the first day, the retry line of an evening job fires before the main line.
             Job::of(crontab, zone).succeed().expect(&expected, expected[0], (crontab, number));
         }
     }
 }
 
-/// As in a container that has UTC, while its scheduler has summer time.
+/// Models callers in a UTC container whose scheduler follows daylight saving time.
 #[test]
 fn a_single_line_does_not_depend_on_the_zone_of_its_callers() {
     for crontab in CRONTABS.into_iter().filter(|crontab| crontab.retry.is_none() && crontab.period >= HOUR) {
