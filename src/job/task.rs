@@ -26,7 +26,7 @@ const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// An error shows this many characters of a line or key, because only the end of standard error is kept.
 const SHOWN_CHARACTERS: usize = 300;
 
-/// Whether the next line or pair is reported as progress. Reading the clock for each would cost more.
+/// Whether to report progress at the next line or pair. Checking this flag is cheaper than reading the clock each time.
 static IS_REPORT_DUE: AtomicBool = AtomicBool::new(false);
 
 /// Runs a task. A failure ends the process, so that it counts even if `main` ignores the exit code.
@@ -72,7 +72,7 @@ fn start_progress_timer() -> io::Result<()> {
     std::thread::Builder::new().name("progress".into()).spawn::<_, ()>(timer).map(drop)
 }
 
-/// Tells the worker that the task advances. If a closure takes long for each line or pair, the buffers hide that.
+/// Tells the worker that the task is making progress. With a slow closure, buffered I/O would hide that progress.
 fn report_progress() -> io::Result<()> {
     if IS_REPORT_DUE.load(Ordering::Relaxed) {
         IS_REPORT_DUE.store(false, Ordering::Relaxed);

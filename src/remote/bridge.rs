@@ -176,10 +176,10 @@ impl Bridge {
     /// Returns the child `singleton-NAME`. Of all processes that offer this name, one runs an actor from the factory,
     /// and provides it under the name. When that process dies, hangs or loses the cluster, another takes over.
     ///
-    /// A holder that was paused may run for a moment beside its successor, and the futures of a failed actor run on
-    /// beside the restarted one. So make the actor's writes with [`Client::fenced`]: the store rejects the fence of an
-    /// actor before the factory builds the next one. Pass the token of the fence to other systems that the actor
-    /// changes. The token grows when the singleton moves, and stays when its actor restarts.
+    /// A holder that was paused may briefly run alongside its successor, and the futures of a failed actor keep running
+    /// alongside the restarted actor. So make the actor's writes with [`Client::fenced`]: the store starts rejecting an
+    /// actor's fence before the factory builds the next actor. Pass the fencing token to other systems that the actor
+    /// changes. The token increases when the singleton moves, and stays the same when its actor restarts.
     pub fn singleton<A, F>(&self, name: &str, factory: F) -> Singleton<A>
     where
         A: Actor<Context = Context<A>>,

@@ -1,4 +1,4 @@
-//! The fences of the successive actors of a singleton within one tenure.
+//! Issues a new fence to each incarnation of a singleton's actor while this process holds the lock.
 //!
 //! The futures of a failed actor outlive it, and so do its requests. One of them could overwrite what the next actor
 //! has already loaded. So the store revokes the old fence before the next actor is built.
@@ -17,13 +17,14 @@ pub(super) struct Fences {
     lease: LeaseId,
     /// The value of the holder's key.
     owner: Bytes,
-    /// Locked during requests, so that the holder does not take its own revocation for a loss of the lock.
+    /// The newest fence. The mutex is held during requests, so that the holder does not mistake its own revocation for
+    /// a loss of the lock.
     latest: Mutex<Latest>,
 }
 
 struct Latest {
     fence: Fence,
-    /// Whether an actor has got it.
+    /// Whether the fence has been given to an actor.
     is_used: bool,
 }
 
@@ -33,8 +34,8 @@ impl Fences {
         Fences { client, lease, owner, latest: Mutex::new(Latest { fence, is_used: false }) }
     }
 
-    /// Revokes the fence of the last actor, and returns one for the next. Waits while the store does not answer: the
-    /// loss of the lock ends that.
+    /// Revokes the fence of the last actor, and returns a fence for the next. Retries while the store does not answer,
+    /// until the lock is lost.
     pub async fn next(&self) -> Result<Fence, Reason> {
         use ClerkError::{Maybe, Overloaded, Timeout, Unavailable};
         let mut latest = self.latest.lock().await;
@@ -51,7 +52,8 @@ impl Fences {
     /// Returns a fence that no actor has had, or `None` if the lock is lost.
     async fn replace(&self, Latest { fence, is_used }: &Latest) -> Result<Option<Fence>, ClerkError> {
         if *is_used {
-            // The write is under the fence that it revokes. So only one attempt lands, however late the others arrive.
+            // The write is guarded by the fence that it revokes. So only one attempt applies, however late others
+            // arrive.
             let fenced = self.client.fenced(fence.clone());
             match fenced.put_for(fence.key(), &self.owner, Lifetime::Lease(self.lease)).await {
                 Ok(_) | Err(ClerkError::LockLost { .. }) => {}

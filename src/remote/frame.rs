@@ -115,7 +115,7 @@ pub enum Mode {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum Failure {
-    /// For a message: it is an ask that could not start in time.
+    /// A rejection, with its reason. In reply to a message, it means that the ask could not start in time.
     Rejected(String),
     UnknownMessage(String),
     BadMessage(String),

@@ -31,13 +31,14 @@ use crate::net::listener::NewConnection;
 /// The time limit for the steps before the first message.
 pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
-/// How long a connection that must end tries to tell its caller which messages have not started.
+/// How long a closing connection tries to tell its caller which messages have not started.
 pub(super) const FAREWELL_TIMEOUT: Duration = Duration::from_millis(250);
-/// The timer for due asks is set to this while there are none.
+/// The duration of the timer while no ask has a due time.
 const IDLE_TIMER: Duration = Duration::from_secs(3600);
-/// A caller that respects its window stays below this. Any other is no longer read, so that TCP slows it down.
+/// The backlog size at which reading stops, so that TCP slows the caller down. A caller that respects its flow-control
+/// window stays below this size.
 const MAX_BACKLOG_BYTES: usize = WINDOW_BYTES + MAX_FRAME_BYTES + OVERHEAD_BYTES;
-/// How many answered asks are remembered, for the cancellations that cross their replies.
+/// The number of answered asks that are remembered, because a cancellation may cross its reply in transit.
 const MAX_ANSWERED: usize = 128;
 
 /// The other side of a connection.
@@ -45,7 +46,7 @@ pub(super) struct Peer {
     pub address: String,
     pub public_key: Bytes,
     pub version: Version,
-    /// An estimate: the duration of the TLS handshake.
+    /// The round-trip time, estimated as the duration of the TLS handshake.
     pub round_trip: Duration,
 }
 
@@ -138,38 +139,38 @@ impl Future for OpenAsk {
 }
 
 struct Inbound<'a> {
-    /// Tells this connection from the others of its bridge.
+    /// Distinguishes this connection from the other connections of its bridge.
     number: u64,
     admission: &'a Admission,
     peer: &'a Peer,
     counters: &'a Arc<Counters>,
     share: Arc<Share>,
     writer: Writer,
-    /// The messages behind `blocked`. Reading them lets the cancellations behind them arrive.
+    /// The messages queued behind `blocked`. They are read ahead so that later cancellations still arrive.
     backlog: VecDeque<(Envelope, Arc<Ticket>)>,
     backlog_bytes: usize,
     /// The number of tells and sends that are not in the mailbox yet.
     unasked: usize,
-    /// The cost that has left the backlog, and that the caller has not been told of.
+    /// The flow-control credit for messages that have left the backlog, not yet sent to the caller.
     credit: usize,
     /// How long the caller waits for the reply to its next message.
     deadline_ms: Option<u64>,
-    /// The message that waits for a place, or for room in the mailbox.
+    /// The message that waits for a handler permit (see `places`), or for room in the mailbox.
     blocked: Option<(u64, Mode, Delivery)>,
     asks: FuturesUnordered<OpenAsk>,
     /// The asks that are neither answered nor cancelled.
     open: BTreeMap<u64, Ask>,
-    /// The latest answered asks. A reply is also late if it is still on its way when the caller gives up.
+    /// The most recently answered asks. A reply also counts as late if it is still in transit when the caller gives up.
     answered: VecDeque<(u64, Arc<Ticket>)>,
     /// The open asks by their due times, until these have passed.
     dues: BTreeSet<(Instant, u64)>,
-    /// Ends no later than the first of these times.
+    /// Fires no later than the first time in `dues`.
     timer: Pin<Box<Sleep>>,
 }
 
 struct Ask {
     ticket: Arc<Ticket>,
-    /// Present once it has reached the mailbox.
+    /// Aborts the wait for the answer. Present once the ask has reached the mailbox.
     cancel: Option<AbortHandle>,
 }
 
@@ -302,7 +303,7 @@ impl Inbound<'_> {
         Some(ask.ticket.clone())
     }
 
-    /// Refuses the due asks that have not started, while their callers can still learn of that.
+    /// Refuses the due asks that have not started, while the refusals can still reach their callers in time.
     fn refuse_due(&mut self) {
         let now = Instant::now();
         while let Some(&(due, id)) = self.dues.first()
@@ -331,7 +332,7 @@ impl Inbound<'_> {
         writer
     }
 
-    /// Moves messages to the mailbox until it is full. A caller that does not read its replies must wait, too.
+    /// Moves messages to the mailbox until it is full. Delivery also pauses while the caller does not read its replies.
     fn deliver_backlog(&mut self) {
         while self.blocked.is_none()
             && self.writer.has_room()

@@ -491,7 +491,7 @@ impl Lane<'_> {
             Err(Error::NotDelivered(Reason::UnknownMessage(name))) if lane.unknown.len() < MAX_UNKNOWN => {
                 lane.unknown.insert(name.clone().into());
             }
-            // These asks have expired, which was no quick failure.
+            // The ask has expired. That is not a quick failure, so the lane is doubted instead of penalized.
             Err(Error::NotDelivered(Reason::Timeout)) => lane.doubt_ticks = DOUBT_TICKS,
             Err(Error::Maybe(_)) if !lane.written.contains_key(&id) => {}
             Err(_) => lane.penalize(),
@@ -501,7 +501,7 @@ impl Lane<'_> {
         match (reply, outcome) {
             // The caller may give up at any time.
             (Some(reply), outcome) => drop(reply.send(outcome.map(|bytes| (bytes, self.number)))),
-            // Only asks are refused for lack of time, and the caller of this one has counted its failure.
+            // Only asks are refused for lack of time, and this ask's caller has already counted the failure.
             (None, Err(Error::NotDelivered(Reason::Timeout))) => {}
             (None, Err(Error::NotDelivered(reason))) => self.outbox.report_loss(1, &reason),
             (None, _) => {}

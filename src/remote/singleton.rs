@@ -39,10 +39,10 @@ const TENURE: &str = "tenure";
 /// A holder resigns if its actor needs more restarts than this within `RESTART_WINDOW`, or in a row.
 const MAX_RESTARTS: u32 = 5;
 const RESTART_WINDOW: Duration = Duration::from_secs(30);
-/// The longest pause after a first resignation. It doubles with each further one in a row, up to `MAX_PAUSE`.
+/// The longest pause after a first resignation. It doubles with each consecutive resignation, up to `MAX_PAUSE`.
 const FIRST_PAUSE: Duration = Duration::from_millis(250);
 const MAX_PAUSE: Duration = Duration::from_secs(5);
-/// A resignation this long after the last one begins a new row.
+/// A resignation this long after the previous one resets the backoff.
 const CALM_AFTER: Duration = Duration::from_secs(60);
 
 type Configure<A> = Box<dyn Fn(Child<A>) -> Child<A> + Send + Sync>;
@@ -159,8 +159,8 @@ impl Candidate {
                     self.shared.report_delay(&self.name, &reason);
                     let _ = timeout(RETRY_DELAY, stop.now.raised()).await;
                 }
-                // This is no failure of the campaign. Counted as one, an actor that cannot start would end each process
-                // that offers it, with all else that the process serves.
+                // A resignation does not count as a failure of the campaign. Otherwise an actor that cannot start would
+                // end every process that offers it, along with everything else that the process serves.
                 End::Resigned(reason) => {
                     resignations = if last_resignation.elapsed() < CALM_AFTER { resignations + 1 } else { 1 };
                     last_resignation = Instant::now();

@@ -1,4 +1,4 @@
-//! Knows for certain whether a received message has started, or never will.
+//! Tracks whether the handler of a received message has started, or is guaranteed never to start.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,9 +10,9 @@ use super::frame::Failure;
 use super::status::{Counters, count};
 use super::triage::{Entry, Start, Triage};
 
-/// The most time that is set aside for the delays of timers and threads on the way of a refusal.
+/// The maximum margin for timer and scheduling delays while a refusal travels to the caller.
 const MAX_SLACK: Duration = Duration::from_millis(250);
-/// A longer handshake says more about a busy thread than about the network.
+/// The cap on the round-trip estimate. A longer handshake indicates a busy thread rather than a slow network.
 const MAX_ROUND_TRIP: Duration = Duration::from_millis(500);
 
 /// Returns the time by which the provider must answer an ask, so that the answer arrives before the caller gives up.
@@ -26,9 +26,9 @@ pub(super) fn too_busy() -> Failure {
     Failure::Rejected("the actor is too busy to answer in time".to_owned())
 }
 
-/// The right of a received message to start. Either the actor uses it or the connection takes it back, never both.
+/// A received message's permission to start. Either the actor uses it or the connection revokes it, never both.
 pub(super) struct Ticket {
-    /// Present for an ask.
+    /// The message's triage entry, if the message is an ask.
     entry: Option<Entry>,
     stage: Mutex<Stage>,
     triage: Arc<Mutex<Triage>>,
@@ -50,7 +50,8 @@ impl Ticket {
         self.entry?.due
     }
 
-    /// Lets the handler start, unless the message was refused or is skipped. Keep the result until it has finished.
+    /// Lets the handler start, unless the message was refused or is skipped. Keep the guard until the handler has
+    /// finished.
     pub fn start(&self) -> Option<Handling> {
         let mut stage = self.stage.lock();
         let Stage::Waiting = *stage else { return None };
@@ -66,7 +67,8 @@ impl Ticket {
         Some(Handling(Some(self.triage.clone())))
     }
 
-    /// Makes sure that the handler never starts, and returns the first reason for that. `None`: it has started.
+    /// Ensures that the handler never starts, and returns the earliest refusal. Returns `None` if it has already
+    /// started.
     pub fn refuse(&self, failure: Failure) -> Option<Failure> {
         let mut stage = self.stage.lock();
         match &*stage {
@@ -97,7 +99,7 @@ impl Drop for Ticket {
     }
 }
 
-/// Reports the end of the handler of an ask when it is dropped.
+/// A guard that, when dropped, tells the triage that an ask's handler has finished.
 pub(super) struct Handling(Option<Arc<Mutex<Triage>>>);
 
 impl Drop for Handling {

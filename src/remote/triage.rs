@@ -1,10 +1,12 @@
-//! Decides which waiting asks of a name are skipped.
+//! Load shedding: decides which of the asks that wait for an actor are skipped.
 //!
-//! Under overload, the caller of the oldest ask is about to give up. Starting that ask wastes the actor on a reply that
-//! comes too late, and makes the next ask as old. So when that keeps happening, the queue is cut to half of the time
-//! that the late ask had waited, until the actor has caught up. The cut hits only asks like those that were given up.
+//! Under overload, the caller of the oldest ask is about to give up. Starting that ask wastes the actor's time on a
+//! reply that comes too late, and meanwhile the next ask grows just as old. An ask is *late* if its caller gives up
+//! after its handler has started. When late asks keep occurring, the queue is *cut* until the actor has caught up: an
+//! ask is skipped if it is older than the newest ask by more than half of the late ask's queueing time. The cut applies
+//! only to asks of the same `Class` as asks whose callers gave up.
 //!
-//! A caller cancels its ask however it gives up, so this needs no deadline, and no estimate of a handler's duration.
+//! A caller cancels its ask whenever it gives up, so this needs no deadline, and no estimate of a handler's duration.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -14,13 +16,14 @@ use tokio::time::Instant;
 /// The number of late asks after which the queue is cut. An ask counts only if it started after the previous late ask
 /// was given up, so a caller that drops many asks at once counts once.
 const STRIKES: u32 = 3;
-/// The count begins again when this many asks have started for each late one, up to `MAX_CALM_STARTS`.
+/// The number of starts that each late ask adds to `starts_until_calm`, up to `MAX_CALM_STARTS`. Once that many asks
+/// have started, the count of late asks is reset.
 const CALM_STARTS: u32 = 8;
 const MAX_CALM_STARTS: u32 = 128;
-/// The queue is not to blame for an ask that has spent less than 1/N of its caller's time there.
+/// A late ask counts only if it spent more than `1/PARTS` of its caller's wait in the queue.
 const PARTS: u32 = 16;
-/// A cut lasts at most this many times as long as the late ask's caller had waited. Patient callers may keep the actor
-/// from ever catching up, and others may have become more patient.
+/// A cut lasts at most this many times as long as the late ask's caller had waited. The limit is needed because patient
+/// callers may keep the actor from ever catching up, and the other callers may have become more patient.
 const CUT_FACTOR: u32 = 30;
 /// The most classes that are remembered, because callers may come and go during an overload that never ends.
 const MAX_CLASSES: usize = 16_384;
@@ -28,7 +31,7 @@ const MAX_CLASSES: usize = 16_384;
 /// Asks whose callers are assumed to be equally patient.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Class {
-    /// `None` stands for all connections.
+    /// The number of the connection, or `None` for all connections.
     pub connection: Option<u64>,
     /// The name of the message.
     pub kind: &'static [u8],
@@ -42,11 +45,11 @@ pub(super) struct Entry {
     number: u64,
     arrived: Instant,
     class: Class,
-    /// When it must be answered, if it has a deadline.
+    /// When the ask must be answered, if it has a deadline.
     pub due: Option<Instant>,
 }
 
-/// How an ask has started.
+/// The queueing time of an ask, and the count of late asks when it started.
 #[derive(Clone, Copy)]
 pub(super) struct Start {
     wait: Duration,
@@ -55,7 +58,7 @@ pub(super) struct Start {
 
 #[derive(Clone, Copy)]
 struct Cut {
-    /// The most by which an impatient ask may be older than the newest one.
+    /// An ask of an impatient class is skipped if it is older than the newest ask by more than this.
     max_lag: Duration,
     until: Instant,
 }
@@ -63,7 +66,7 @@ struct Cut {
 #[derive(Default)]
 pub(super) struct Triage {
     last_number: u64,
-    /// When the asks that have not started arrived, by their numbers.
+    /// The arrival times of the asks that have not started, by ask number.
     waiting: BTreeMap<u64, Instant>,
     cut: Option<Cut>,
     /// The classes of the asks that were given up since the actor last caught up, or a cut ended.
@@ -106,7 +109,7 @@ impl Triage {
         is_due
     }
 
-    /// Notes that a caller has stopped waiting. If its ask had started, the handler was in vain.
+    /// Records that a caller has stopped waiting. If its ask had started, the handler's work was wasted.
     pub fn note_given_up(&mut self, ask: &Entry, start: Option<Start>, now: Instant) {
         // A deadline that is too short for one caller is too short for all.
         let connection = ask.class.connection.filter(|_| ask.due.is_none_or(|due| now < due));
@@ -124,7 +127,7 @@ impl Triage {
         }
     }
 
-    /// Notes the end of a handler. The actor has caught up if no ask waits for its place.
+    /// Records the end of a handler. The actor has caught up if no ask is waiting.
     pub fn note_finished(&mut self, now: Instant) {
         if self.waiting.is_empty() || self.cut.is_some_and(|cut| cut.until <= now) {
             self.cut = None;

@@ -1,9 +1,9 @@
-//! Finds machines that diverge in the simulation of a user, also if no snapshot is due or there is only one copy.
+//! Finds state machines that diverge in a user's simulation, even if no snapshot is due or there is only one copy.
 //!
 //! Each copy records the entries that it applies, and digests of its state. After the run, a second copy applies the
-//! same entries, and is restored from its own snapshot at each digest. Its replies are compared with those of a third
-//! copy, which is never restored. They run only then, so that the test sees no further calls of `apply`. Outside of a
-//! simulation, nothing here has any effect.
+//! same entries, and is restored from its own snapshot at each digest. Its replies are compared with the replies of a
+//! third copy, which is never restored. Both extra copies run only after the run, so that the test sees no additional
+//! calls of `apply`. Outside a simulation, this module has no effect.
 
 use std::any::type_name;
 use std::cell::RefCell;
@@ -19,14 +19,14 @@ use super::state::{ORDER_TRIALS, State, catch_panic, decode, encode};
 use super::{DEFAULT_SNAPSHOT_AFTER_BYTES, StateMachine};
 use crate::encoding::Digest;
 
-/// The states and entries that all copies of a run may record.
+/// The maximum total size of the states and entries that the copies of a run record.
 pub(crate) const MAX_RECORDED_BYTES: usize = 64 << 20;
 
-/// A state of this size gets a digest after each entry, and a larger one less often. So an entry has a bounded cost.
+/// A state up to this size is digested after each entry, and a larger state less often. This bounds the cost per entry.
 const DIGESTED_BYTES_PER_ENTRY: usize = 4 << 10;
 
-/// How often the entries are applied without snapshots, before the snapshots get the blame. A random choice between two
-/// passes each trial with a chance of one half.
+/// The number of replays without snapshots before a divergence is blamed on snapshots. A machine that chooses randomly
+/// between two outcomes passes each replay with a probability of one half.
 const PLAIN_TRIALS: usize = 16;
 
 thread_local! {
@@ -44,11 +44,11 @@ struct Run {
 /// What the audit of a run has found.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Findings {
-    /// By the name of the machine.
+    /// The divergences, by machine name.
     pub divergences: BTreeMap<String, Divergence>,
     /// The machines whose divergence a call has reported to the program.
     pub told: BTreeSet<String>,
-    /// The threshold that has replaced the default, if any machine has used it.
+    /// The snapshot threshold that has replaced the default, if any machine has used it.
     pub snapshot_after_bytes: Option<u64>,
     /// Whether the copies have applied more than they could record.
     pub is_partial: bool,
@@ -98,7 +98,7 @@ impl Audit {
         Audit(())
     }
 
-    /// Forgets the copies so far.
+    /// Discards everything that has been recorded so far.
     pub fn start_over(&self) {
         with_run(|run| *run = Run { snapshot_after_bytes: run.snapshot_after_bytes, ..Run::default() });
     }
@@ -132,7 +132,7 @@ fn with_run<T>(change: impl FnOnce(&mut Run) -> T) -> Option<T> {
     RUN.try_with(|run| run.borrow_mut().as_mut().map(change)).ok().flatten()
 }
 
-/// Returns the size of the log at which a snapshot is due. A machine that has chosen one keeps it.
+/// Returns the log size at which a snapshot is due. A simulation overrides only the default, not a machine's own value.
 pub(super) fn snapshot_after_bytes<M: StateMachine>() -> u64 {
     let varied = |run: &mut Run| {
         run.findings.snapshot_after_bytes = run.snapshot_after_bytes;
@@ -175,12 +175,12 @@ pub(super) struct Recording {
     machine: String,
     writer: u64,
     progress: Progress,
-    /// `None` if the state cannot be stored.
+    /// The state at the start of the recording, or `None` if the state cannot be stored.
     snapshot: Option<Vec<u8>>,
     digest: Digest,
-    /// Some have the digest of the state after them.
+    /// The applied entries, some with the digest of the resulting state.
     entries: Vec<(Bytes, Option<Digest>)>,
-    /// Knows the type of the machine.
+    /// Replays the recording. A function pointer, because only the function knows the type of the machine.
     check: fn(&Recording) -> Option<Divergence>,
 }
 
@@ -189,7 +189,8 @@ pub(super) struct Recording {
 pub(super) enum Recorder {
     #[default]
     Ready,
-    /// `unpaid_bytes` is the part of the last digest that later entries have not made up for yet.
+    /// `unpaid_bytes` is the remaining cost of the last digest. Each entry reduces it, and the next digest is due at
+    /// zero.
     Recording {
         recording: Rc<RefCell<Recording>>,
         unpaid_bytes: usize,
@@ -295,7 +296,8 @@ fn start_of<M: StateMachine>(recording: &Recording, restores: bool) -> Option<St
     restored.inspect_err(|reason| note_unstorable(machine, reason)).ok()
 }
 
-/// Applies at most `limit` entries to a new copy. If it differs, returns the number of entries and the position there.
+/// Applies at most `limit` entries to a new copy. At the first divergence, returns the number of applied entries and
+/// the position.
 fn replay<M: StateMachine>(recording: &Recording, limit: usize, restores: bool) -> Option<(usize, u64)> {
     let Recording { machine, writer, entries, .. } = recording;
     let mut state = start_of::<M>(recording, restores)?;

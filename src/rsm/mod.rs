@@ -94,7 +94,7 @@ pub trait StateMachine: Default + Serialize + DeserializeOwned + 'static {
     const KIND: &'static str = "";
 
     /// A snapshot is taken when the log has this size, and is at least as large as the last snapshot. The default is
-    /// 256 KiB, which a simulation lowers for most seeds. It keeps any other value.
+    /// 256 KiB. A simulation lowers the default for most seeds, but leaves any other value unchanged.
     const SNAPSHOT_AFTER_BYTES: u64 = DEFAULT_SNAPSHOT_AFTER_BYTES;
 
     /// Executes a command. Every copy must get the same state and reply, so this may depend only on its arguments: not

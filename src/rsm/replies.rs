@@ -1,5 +1,5 @@
-//! Compares replies of the standard types. The bounds of a reply allow no more: it need not implement `PartialEq` or
-//! `Serialize`.
+//! Compares replies of the standard types by downcasting. Other types cannot be compared, because a reply need not
+//! implement `PartialEq` or `Serialize`.
 
 use std::any::Any;
 

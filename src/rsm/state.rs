@@ -17,8 +17,8 @@ use crate::logic::clerk_error::ClerkError;
 /// The largest first state that is recorded with the first entry. A larger one gets a snapshot at once.
 const MAX_FIRST_STATE_BYTES: usize = 256 << 10;
 
-/// How often a snapshot is decoded to see whether the order of its lists is random. Two elements pass each trial with
-/// a chance of one half.
+/// The number of times a snapshot is decoded to detect lists in random order. A list of two elements in random order
+/// passes each trial with a probability of one half.
 pub(super) const ORDER_TRIALS: usize = 32;
 
 /// The message of a panic in the user's code.

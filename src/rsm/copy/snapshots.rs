@@ -107,8 +107,8 @@ impl<M: StateMachine> Copy<M> {
             || self.marks.has(Flag::MayDrop);
         let is_unfinished = segment > manifest.segment;
         if let Some(position) = self.state().ignored_at() {
-            // During a rolling upgrade, a newer copy writes the snapshot long before this. A simulation that takes
-            // early snapshots must not shorten that time.
+            // During a rolling upgrade, a newer copy writes the snapshot long before it is overdue. A simulation that
+            // takes early snapshots must not shorten that grace period.
             let is_overdue = room.log / 2 >= due_bytes.max(M::SNAPSHOT_AFTER_BYTES) || room.is_tight();
             if is_overdue && !self.marks.has(Flag::Blocked) && !self.snapshots.is_flagging {
                 self.flag_blocked(ctx);
