@@ -43,7 +43,7 @@ use crate::net::{NetSettings, Outbound, SendError, token_file};
 
 /// The resolution of the timer.
 const TIMER_RESOLUTION: Duration = Duration::from_millis(5);
-/// How often the clerk looks for reads whose callers have gone, while there are reads.
+/// How often the clerk looks for reads that their callers have abandoned, while any read is in progress.
 const SWEEP_INTERVAL: Duration = Duration::from_millis(50);
 /// Messages to handle before the thread's other tasks run.
 const MESSAGES_PER_TURN: NonZeroU32 = NonZeroU32::new(256).expect("256 is not zero");
@@ -64,9 +64,9 @@ pub struct ClerkSettings {
 /// The client actor.
 pub struct ClerkActor {
     settings: ClerkSettings,
-    /// The node at the first endpoint, if it is in this process.
+    /// The router of the node at the first endpoint, if that node runs in this process.
     node: Option<Arc<Router>>,
-    /// The node that passes the answers on to its own clients; see [`Packet::Within`].
+    /// The router of the node on behalf of whose clients this clerk makes requests; see [`Packet::Within`].
     relay: Option<Arc<Router>>,
     reports: Option<Arc<Reports>>,
     clerk: Clerk,
@@ -86,9 +86,9 @@ struct Link {
     outbound: Option<Outbound>,
     /// The feature level that the other side supports.
     level: Level,
-    /// The map and the principal of the last [`Packet::Within`].
+    /// The cluster map number and the principal that were last sent in a [`Packet::Within`].
     told: Option<(u64, Principal)>,
-    /// The host of the last [`Packet::From`].
+    /// The client host that was last sent in a [`Packet::From`].
     told_host: String,
     task: JoinHandle<()>,
 }
@@ -118,7 +118,7 @@ enum LinkUpdate {
 /// Why a request was not sent.
 enum Unsent {
     Queue(SendError),
-    /// The other side cannot be told the principal, and would serve the request with the rights of a node.
+    /// The principal cannot be passed to the remote node, which would otherwise serve the request with a node's rights.
     Refused(ServerError),
 }
 
@@ -128,14 +128,14 @@ impl From<SendError> for Unsent {
     }
 }
 
-/// Describes a principal to a node that supports this feature level.
+/// Converts a principal to its wire form, for a node that supports the feature level `level`.
 fn visitor(principal: &Principal, level: Level) -> Result<Option<Visitor>, ServerError> {
     match principal {
         Principal::Node => Ok(None),
         Principal::Anonymous if mutant!(LendsNodeRights) => Ok(None),
         Principal::Anonymous => Ok(Some(Visitor::Anonymous)),
         Principal::Certified => Ok(Some(Visitor::Certified)),
-        // The cluster has raised its level, so it no longer accepts that node.
+        // The remote node is too old: the cluster has raised its feature level, and does not accept that node.
         Principal::User(_) if level < VISITORS => Err(ServerError::NotLeader { leader: None }),
         Principal::User(login) => Ok(Some(Visitor::User {
             name: login.name.to_string(),
@@ -148,11 +148,11 @@ fn visitor(principal: &Principal, level: Level) -> Result<Option<Visitor>, Serve
     }
 }
 
-/// The callers that wait for a result. The slot of a caller is the id of its call.
+/// The callers that wait for a result. The index of a caller's slot is the ID of its call.
 #[derive(Default)]
 struct Callers {
     slots: Vec<Option<oneshot::Sender<Outcome>>>,
-    /// For each slot, the client of the node for which the call is made.
+    /// For each slot, the name of the client on whose behalf the node makes the call.
     names: Vec<Option<Arc<ClientName>>>,
     free: Vec<usize>,
     /// Where to note the receipts of the callers that want one.
@@ -219,20 +219,22 @@ impl ClerkActor {
         ClerkActor { node: Some(router), ..self }
     }
 
-    /// Makes the clerk ask for the clients of this node, so that it gets no answer before the node has the rights that
-    /// apply to that answer.
+    /// Makes the clerk send requests on behalf of this node's clients. The clerk then gets an answer only after this
+    /// node has learned the access rights that apply to the answer.
     pub(crate) fn relaying(self, router: Arc<Router>) -> Self {
         ClerkActor { relay: Some(router), ..self }
     }
 
-    /// Makes the clerk report on its cluster. A restart is a gap, because the clerk has forgotten the nodes.
+    /// Makes the clerk publish its notices and its `Continuity` in `reports`. A restart counts as a gap in the
+    /// continuity, because the new clerk does not remember the nodes' data directories.
     pub(crate) fn reporting(mut self, reports: Arc<Reports>) -> Self {
         reports.continuity.lock().gaps += 1;
         self.clerk.contact.continuity = *reports.continuity.lock();
         ClerkActor { reports: Some(reports), ..self }
     }
 
-    /// Reads the token file again.
+    /// Rereads the token file. If the token has changed, closes all connections, so that they reopen with the new
+    /// token.
     fn refresh_token(&mut self) {
         let token = token_file::current(&self.settings.token);
         if token == self.settings.token {
@@ -351,8 +353,8 @@ impl ClerkActor {
         Ok(outbound.try_send(request)?)
     }
 
-    /// Starts the task of a link, which connects and runs the connection until it ends. With `beyond`, the node at
-    /// `address` relays it to that address.
+    /// Starts the task of a link, which connects and runs the connection until it ends. If `beyond` is set, the node at
+    /// `address` relays the connection to the address `beyond`.
     fn open(
         &mut self,
         endpoint: EndpointId,

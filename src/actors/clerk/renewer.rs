@@ -1,8 +1,9 @@
 //! Renews leases for many callers with few calls of a clerk. Every client has a renewer, and so has every etcd port.
 //!
-//! A renewal is sent at once if no other one of its user and shard is in flight. Otherwise it waits for that round, and
-//! shares the next one with all that have arrived in the meantime. So a sync of the disk renews any number of leases.
-//! A slow round delays the next one only briefly, so that rounds overlap if the replicas are far apart.
+//! Renewals of the same user and shard are sent in batches, called *rounds*. A renewal is sent at once if no round is
+//! in flight. Otherwise it waits for that round, and shares the next round with all renewals that arrive in the
+//! meantime. So one disk sync renews any number of leases. A slow round delays the next one only briefly, so rounds
+//! overlap if the replicas are far apart.
 //!
 //! All state belongs to callers that wait. When the renewer crashes, their reply channels close.
 
@@ -25,9 +26,10 @@ use crate::messages::clerk::{Invoke, InvokeAs, Renew};
 
 /// The longest time for which a round delays the next one. A caller learns of its timeout at most this much too late.
 const PATIENCE: Duration = Duration::from_millis(100);
-/// That delay for each round in flight, which keeps their number small while the shard has no leader.
+/// How long a round delays the next one, per round in flight. The growing delay keeps the number of rounds small while
+/// the shard has no leader.
 const DELAY_PER_ROUND: Duration = Duration::from_millis(2);
-/// How long renewals are sent singly after the cluster has refused a joint one.
+/// How long the renewer sends one command per lease after the cluster has refused a `RenewMany`.
 const SINGLY_FOR: Duration = Duration::from_secs(1);
 /// The number of commands of a round that are in flight together.
 const WINDOW: usize = 512;
@@ -50,13 +52,13 @@ type QueueId = (Principal, ShardId);
 #[derive(Default)]
 struct Queue {
     waiting: VecDeque<Waiter>,
-    /// The number of the round that they wait for; `None`: they can be sent.
+    /// The number of the round that this queue waits for; `None` if the next round can start.
     behind: Option<u64>,
 }
 
-/// The actor that joins renewals.
+/// The actor that batches lease renewals.
 pub(crate) struct Renewer {
-    /// A queue exists while a round delays it.
+    /// The waiting renewals, by user and shard. A queue exists only while it waits for a round.
     queues: BTreeMap<QueueId, Queue>,
     rounds: u64,
     in_flight: u32,
@@ -75,7 +77,8 @@ impl Renewer {
         }
     }
 
-    /// Starts the next round of a queue, unless it waits for another round than the one that has ended or is `overdue`.
+    /// Starts the next round of a queue, unless the queue still waits for a round. `overdue` is the number of a round
+    /// that has just ended or has taken too long; the queue stops waiting for that round.
     fn start_round(&mut self, id: QueueId, overdue: Option<u64>, ctx: &mut Context<Self>) {
         let Some(queue) = self.queues.get_mut(&id) else { return };
         if queue.behind.is_some() && queue.behind != overdue {
@@ -126,7 +129,8 @@ impl Renewer {
     }
 }
 
-/// Sends a round and answers its callers. Returns them if it fails. It is cancelled when none of them waits.
+/// Sends a round and answers its callers. If the round fails, returns the callers and the error instead. The round is
+/// cancelled once all its callers have gone.
 async fn run(mut round: Round, mut waiters: Vec<Waiter>) -> Option<(Vec<Waiter>, ClerkError)> {
     let Renew { clerk, principal, shard, .. } = &waiters.last().expect("a round has a caller").request;
     let deadline = waiters.iter().filter_map(|waiter| waiter.deadline).min();

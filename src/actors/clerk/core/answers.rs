@@ -1,4 +1,4 @@
-//! From a response to the result of the call, or to a retry.
+//! Handles responses: each one either finishes its call or leads to a retry.
 
 use super::ClerkError;
 use super::call::Destination;
@@ -14,8 +14,9 @@ use crate::messages::call::{Action, Outcome};
 use crate::messages::client::{Answer, Response, ServerError};
 
 impl Clerk {
-    /// A final answer counts for any attempt. Any other response concerns only its own attempt, so it counts only for
-    /// the newest one. So does a limit that refuses a write, because another attempt may still pass it.
+    /// Handles a response. A final answer finishes the call, whichever attempt it belongs to. Any other response
+    /// describes only its own attempt, and is ignored unless that attempt is the newest. The same holds for a write
+    /// that a limit has refused, because another attempt may still succeed.
     pub(super) fn on_response(&mut self, from: EndpointId, response: Response, out: &mut Output) {
         self.endpoints.heard(from, self.now);
         let (serial, attempt) = parse_request_id(response.id);
@@ -38,7 +39,8 @@ impl Clerk {
             Err(ServerError::Refused(error)) if is_limit(&error) && has_effect && !current => {}
             Err(ServerError::Refused(error)) => self.on_refused(serial, from, current, error, out),
             Err(ServerError::Invalid(text)) => self.on_final_error(serial, ClerkError::Invalid(text), out),
-            // The session may belong to another user. If the command itself is denied, a new session shows that.
+            // The session was opened with an earlier token, so it may belong to another user. Retry in a new session,
+            // which shows whether the command itself is denied.
             Err(ServerError::PermissionDenied(_)) if is_inherited => {
                 self.on_refused(serial, from, current, KvError::SessionExpired, out);
             }
@@ -91,9 +93,9 @@ impl Clerk {
         }
     }
 
-    /// Handles the result of a request to open a session. If there is no session, the commands that wait for it fail.
-    /// If the shard has too many sessions, those that delete or renew are sent without one. So are those that only
-    /// read, if the user may not open a session.
+    /// Handles the result of a request to open a session. If that request failed, the commands that wait for the
+    /// session fail too, with two exceptions that are sent without a session: deletes and renewals if the shard has too
+    /// many sessions, and read-only commands if the user may not open a session.
     pub(super) fn on_opened(&mut self, open: &Pending, outcome: Outcome, out: &mut Output) {
         let error = match outcome {
             Ok(Answer::Kv(Reply {
@@ -155,8 +157,9 @@ impl Clerk {
         self.finish(serial, outcome, out);
     }
 
-    /// Retries a command for whose reply the session has no space, although its window is not full: the stored replies
-    /// are large. The store drops them once all commands up to them are complete, so this one gets a later number.
+    /// Retries a command that was refused because the session's stored replies take too much space, although its window
+    /// is not full. The store drops a reply only when all lower sequence numbers are complete, so the command releases
+    /// its number and gets a higher one.
     fn renumber(&mut self, serial: u64) {
         let Some(pending) = self.pending.get_mut(&serial) else { return };
         pending.last_error = "the session has too many large replies".to_owned();
@@ -246,8 +249,8 @@ impl Clerk {
         self.on_final_error(serial, error, out);
     }
 
-    /// Retries a call for which the last node was the wrong one. That is normal for a stale read in a cluster with
-    /// several replica groups, so such a call pauses only after it has been to all nodes.
+    /// Retries a call that went to the wrong node. That is normal for a stale read in a cluster with several replica
+    /// groups, so a call that any node may answer backs off only after it has tried all nodes.
     fn retry_elsewhere(&mut self, serial: u64, out: &mut Output) {
         let Some(pending) = self.pending.get_mut(&serial) else { return };
         let has_tried_all = pending.attempts as usize >= self.endpoints.up().count();

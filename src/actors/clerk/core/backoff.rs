@@ -1,4 +1,4 @@
-//! The pauses of a client between its attempts.
+//! The backoff between a client's attempts.
 
 use std::time::Duration;
 

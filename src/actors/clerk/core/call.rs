@@ -41,7 +41,7 @@ pub struct Call {
 pub(super) enum Stamping {
     /// By the session of the clerk.
     Session,
-    /// The same, and the caller wants to know the stamp if the outcome stays unknown.
+    /// By the session of the clerk. If the outcome stays unknown, the caller gets the stamp as a receipt.
     WithReceipt,
     /// By a stamp of a session that the caller has opened.
     Own(Stamp),
@@ -56,7 +56,7 @@ pub(super) enum Destination {
     Node(NodeId),
     /// Any node.
     Any,
-    /// This replica or any, and the leader if that fails.
+    /// The replica on the given node, or any replica if `None`. Falls back to the leader.
     Replica(Option<NodeId>),
 }
 
@@ -147,7 +147,8 @@ impl Action {
         matches!(self, Action::Read { op, .. } if scans::is_long(op))
     }
 
-    /// Whether the call only takes a moment. It then needs no session, which a user that may only read cannot open.
+    /// Whether the call only requests a consistent snapshot (`Op::Moment`). Such a call needs no session, which matters
+    /// because a read-only user cannot open one.
     pub(super) fn is_moment(&self) -> bool {
         matches!(self, Action::Write(Command::Txn(txn))
             if matches!((&txn.then[..], &txn.or_else[..]), ([Op::Moment { .. }], [])))
@@ -203,12 +204,13 @@ impl Action {
         }
     }
 
-    /// Whether the call passes others that wait.
+    /// Whether the call is sent ahead of queued calls.
     pub(super) fn is_urgent(&self) -> bool {
         matches!(self, Action::Write(Command::RenewMany { .. }))
     }
 
-    /// Whether the call must work although the shard has no space for another session: it deletes or renews.
+    /// Whether the call only reads, deletes, renews or revokes. Such a call must work even if the shard has reached its
+    /// limit of sessions.
     pub(super) fn is_essential(&self) -> bool {
         let adds_nothing = |op: &Op| op.is_read() || matches!(op, Op::Delete { .. } | Op::DeleteRange { .. });
         match self {

@@ -1,4 +1,4 @@
-//! What a clerk knows about its cluster as a whole: whether it serves, and whether it still has the same data.
+//! Tracks the state of the cluster as a whole: whether it is available, and whether it still has the same data.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,7 +7,7 @@ use crate::logic::ids::{NodeId, ShardId};
 use crate::messages::call::{Continuity, Notice};
 use crate::messages::wire::Welcome;
 
-/// A shard counts as lost if all attempts fail for this long. An election takes less.
+/// A shard counts as unavailable once all attempts have failed for this duration, which is longer than an election.
 const OUTAGE: Duration = Duration::from_secs(4);
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -22,20 +22,21 @@ enum Reported {
 #[derive(Debug, Default)]
 pub(crate) struct Contact {
     pub continuity: Continuity,
-    /// The user of the clerk empties this list.
+    /// Notices for the application. The code that drives the clerk drains this list.
     pub notices: Vec<Notice>,
     reported: Reported,
     /// The times of the first and the last failure of each shard since its last answer.
     failing: BTreeMap<ShardId, (Duration, Duration)>,
-    /// The data directory with which each node has last answered.
+    /// The ID of the data directory that each node reported in its last handshake.
     stores: BTreeMap<NodeId, u64>,
-    /// After all connections were lost, and until a node returns with its data: the number of that gap, and the nodes
-    /// that have returned with other data.
+    /// Tracks whether the cluster was replaced during an outage: the number of the gap in `continuity`, and the nodes
+    /// that have returned with a different data directory. Set at the first connection after all were lost, and cleared
+    /// when a node returns with its old data, or a majority returns with different data.
     emptied: Option<(u64, BTreeSet<NodeId>)>,
 }
 
 impl Contact {
-    /// Handles a new connection, which may be the only one.
+    /// Handles a new connection. `is_only`: no other node is connected.
     pub(super) fn connected(&mut self, welcome: &Welcome, is_only: bool) {
         let follows_outage = is_only && !self.stores.is_empty();
         let known = self.stores.insert(welcome.node, welcome.store);
@@ -54,7 +55,7 @@ impl Contact {
         if has_other_data {
             emptied.insert(welcome.node);
         }
-        // A heal empties only a minority.
+        // Healing replaces the data of a minority at most, so a majority with different data is another cluster.
         if 2 * emptied.len() > welcome.nodes.len() {
             self.continuity.replaced_in = *gap;
             self.emptied = None;
@@ -68,14 +69,14 @@ impl Contact {
         self.continuity.doubted_in = doubt.map_or(0, |(gap, _)| *gap);
     }
 
-    /// No node can be reached.
+    /// Records that no node can be reached.
     pub(super) fn unreachable(&mut self, cause: &str) {
         if !self.stores.is_empty() && self.reported != Reported::Refused {
             self.lose(Reported::Unreachable, cause);
         }
     }
 
-    /// All nodes reject the credentials.
+    /// Records that all nodes reject the credentials.
     pub(super) fn refused(&mut self, cause: &str) {
         if std::mem::replace(&mut self.reported, Reported::Refused) != Reported::Refused {
             self.notify(Notice::Warning(format!(
@@ -84,7 +85,7 @@ impl Contact {
         }
     }
 
-    /// An attempt has not found the leader of a shard.
+    /// Records that an attempt has not found the leader of a shard.
     pub(super) fn failed(&mut self, shard: ShardId, now: Duration, cause: &str) {
         let (first, last) = self.failing.entry(shard).or_insert((now, now));
         if now - *last >= OUTAGE {
@@ -96,7 +97,7 @@ impl Contact {
         }
     }
 
-    /// A shard has given an answer that needs its leader.
+    /// Records an answer that shows that the shard has a leader.
     pub(super) fn served(&mut self, shard: ShardId) {
         self.failing.remove(&shard);
         if self.reported == Reported::Leaderless(shard) {
@@ -117,7 +118,7 @@ impl Contact {
     }
 
     fn notify(&mut self, notice: Notice) {
-        // A program that drives the clerk itself never empties the list.
+        // Bound the list, because a program that drives the core directly never drains it.
         self.notices.truncate(3);
         self.notices.push(notice);
     }

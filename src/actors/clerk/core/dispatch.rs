@@ -1,4 +1,4 @@
-//! From a call to a request: assigning sequence numbers, choosing the node, sending.
+//! Turns calls into requests: assigns sequence numbers, chooses the node, and sends.
 
 use std::time::Duration;
 
@@ -55,7 +55,7 @@ impl Clerk {
         }
     }
 
-    /// Handles the number of shards, which never changes, and continues the calls that waited for it.
+    /// Records the number of shards, which never changes, and resumes the calls that waited for it.
     pub(super) fn learn_sharding(&mut self, shards: u32, out: &mut Output) {
         if self.sharding.is_some() || shards == 0 {
             return;
@@ -114,7 +114,7 @@ impl Clerk {
         } else if let Some(leader) = shard.route.leader(&self.endpoints)
             && pending.action.is_urgent()
         {
-            // The node has a reserve for it beyond the limit of requests in flight.
+            // The node accepts some urgent requests beyond its limit of requests in flight.
             self.transmit(serial, leader, out);
         } else {
             shard.ready.insert(serial);
@@ -135,11 +135,12 @@ impl Clerk {
 
     /// Sends the queued calls of a shard, as far as possible.
     pub(super) fn flush(&mut self, id: ShardId, out: &mut Output) {
-        // A call that has failed leaves its sequence number, or the role of the probe, to the next one.
+        // A failed call frees its place in the session window, or its role as the leader probe, so try again with the
+        // next call.
         while !self.try_flush(id, out) {}
     }
 
-    /// Like [`flush`](Self::flush), but returns `false` after a call that has failed instead of being sent.
+    /// Like [`flush`](Self::flush), but stops and returns `false` when a call fails instead of being sent.
     fn try_flush(&mut self, id: ShardId, out: &mut Output) -> bool {
         self.stamp_waiting(id);
         self.give_turns(id, out);
@@ -232,7 +233,7 @@ impl Clerk {
             return self.wake_by(at);
         }
         if self.lets_sessions_expire && session.is_idle(self.now) {
-            // The next write opens another.
+            // The next write opens a new session.
             shard.session = None;
             return;
         }
@@ -274,7 +275,7 @@ impl Clerk {
             }
         };
         if let Some(target) = target {
-            // The node would refuse it, and meanwhile it would keep queued writes from being sent.
+            // The node would refuse the read, which would meanwhile keep queued writes from being sent.
             if is_prompt_read && !self.endpoints.has_capacity(target) {
                 return self.pause(serial);
             }
@@ -288,8 +289,8 @@ impl Clerk {
         }
     }
 
-    /// Sends a request. Returns `false` if the call has failed instead: a node closes the connection at a request that
-    /// it does not know.
+    /// Sends a request. If the node is too old for the request, fails the call and returns `false`, because a node
+    /// closes the connection when it receives a request that it cannot decode.
     fn transmit(&mut self, serial: u64, to: EndpointId, out: &mut Output) -> bool {
         let Some(pending) = self.pending.get_mut(&serial) else { return true };
         let needed = pending.action.level();
@@ -370,8 +371,8 @@ impl Clerk {
         }
     }
 
-    /// Stops acknowledging the replies of a session, so that the store keeps them until the session expires. The calls
-    /// that have a number finish in that session, and later ones open another.
+    /// Stops acknowledging the replies of a session, so that the store keeps them until the session expires. Calls that
+    /// already have a sequence number finish in that session; later calls open a new one.
     fn leave_session(&mut self, id: LeaseId) {
         let Some(shard) = self.shards.get_mut(&id.shard) else { return };
         let Some(session) = shard.session.take_if(|session| session.id() == id) else { return };

@@ -1,8 +1,8 @@
 //! The known addresses, and the state of the connection to each.
 //!
-//! The table has the address of each node, and the configured addresses as seeds. An address is only a hint, because
-//! names are shared, stale and used again. So the clerk keeps one connection to each node, wherever the node has
-//! answered, and dials all addresses at which a missing node may be.
+//! The table contains the address of each node, and the configured addresses as seeds. An address is only a hint,
+//! because host names can be shared, stale or reused. So the clerk keeps one connection to each node, at whichever
+//! address the node has answered, and dials every address that may lead to a node that is not connected.
 
 pub(super) mod relays;
 
@@ -20,13 +20,13 @@ use crate::net::absence::may_be_down;
 const MAX_ENDPOINTS: usize = 64;
 /// Maximum length of an address.
 const MAX_ADDRESS: usize = 300;
-/// How long a client whose credentials were rejected tries to find a node that accepts them. The others may not know a
-/// new user yet.
+/// How long a client whose credentials were rejected keeps looking for a node that accepts them. Some nodes may not
+/// know a new user yet.
 const REJECTION_TIME: Duration = Duration::from_millis(300);
 
-/// The first pause before an address at which a connected node has answered is dialled again. It doubles each time.
+/// The initial pause before redialling an address that led to an already connected node. The pause doubles each time.
 const DUPLICATE_PAUSE: Duration = Duration::from_millis(250);
-/// The longest such pauses, for the address of a node and for a seed. Each attempt costs a whole handshake.
+/// The upper limits of that pause, for a node's listed address and for a seed. Each attempt costs a full handshake.
 const MAX_NODE_PAUSE: Duration = Duration::from_secs(1);
 const MAX_SEED_PAUSE: Duration = Duration::from_secs(8);
 
@@ -36,26 +36,27 @@ pub struct EndpointId(pub u32);
 
 #[derive(Debug, Default)]
 struct Endpoint {
-    /// Empty for a relayed connection.
+    /// The address to dial; empty for a relayed connection.
     address: String,
-    /// Also set for a stalled connection that has left its address to another endpoint.
+    /// Whether the connection goes through a relay. Also set for a stalled connection whose address was moved to a new
+    /// endpoint.
     is_relayed: bool,
     /// The start of the last attempt to connect.
     dialled_at: Duration,
-    /// Whether it was configured by the user; such an address is never dropped.
+    /// Whether the user configured the address; such an address is never dropped.
     configured: bool,
     /// The node that the cluster lists with this address.
     owner: Option<NodeId>,
     /// The node that has last answered at this address, or else its owner.
     node: Option<NodeId>,
-    /// How often a node that was already connected has answered, since any connection was last lost.
+    /// How many times this address has led to an already connected node. Reset when any connection is lost.
     duplicates: u32,
-    /// The ID of its data directory when it was last connected.
+    /// The ID of the node's data directory, as of the last handshake.
     store: Option<u64>,
-    /// The feature level of its program when it was last connected; 0 if it has not named one.
+    /// The feature level that the node supports, as of the last handshake; 0 if the node has not reported one.
     level: Level,
     link: Link,
-    /// The number of failures since it was last connected.
+    /// The number of failures since the last successful connection.
     failures: u32,
     /// The reason of the last of these failures.
     failure: Option<String>,
@@ -67,9 +68,9 @@ struct Endpoint {
     heard_at: Option<Duration>,
     /// When a long request or response was last seen to make progress.
     transferred_at: Option<Duration>,
-    /// When the first request was sent whose caller has given up, if there has been no response since.
+    /// When the first abandoned request was sent; cleared by any response.
     silent_since: Option<Duration>,
-    /// When it was asked for a sign of life, if nothing has arrived since.
+    /// When the liveness test of the connection was sent; cleared when anything arrives.
     tested_at: Option<Duration>,
 }
 
@@ -152,7 +153,7 @@ impl Endpoints {
         self.table.get(&id).map(|e| e.level).filter(|level| (1..needed).contains(level))
     }
 
-    /// Whether the program of the node at this address has said that it supports this feature level.
+    /// Whether the node at this address has reported that it supports `level`.
     pub(super) fn supports(&self, id: EndpointId, level: Level) -> bool {
         self.table.get(&id).is_some_and(|e| e.level >= level)
     }
@@ -178,13 +179,14 @@ impl Endpoints {
         self.table.get(&id).is_some_and(|e| e.transferred_at > Some(since))
     }
 
-    /// Records that a request from the time `sent` is given up. Returns since when the endpoint owes a response.
+    /// Records that the request sent at `sent` was abandoned. Returns the start of the endpoint's silence, or `None` if
+    /// the endpoint has responded since `sent`.
     pub(super) fn unanswered(&mut self, id: EndpointId, sent: Duration) -> Option<Duration> {
         let endpoint = self.table.get_mut(&id).filter(|e| e.heard_at <= Some(sent))?;
         Some(*endpoint.silent_since.get_or_insert(sent))
     }
 
-    /// Returns since when the endpoint is silent, if it owes a response from the time `due` on.
+    /// Returns the start of the endpoint's silence, given that a response has been expected since `due`.
     pub(super) fn silent_since(&self, id: EndpointId, due: Duration) -> Duration {
         let Some(endpoint) = self.table.get(&id) else { return due };
         endpoint.silent_since.unwrap_or(due.max(endpoint.heard_at.unwrap_or_default()))
@@ -245,9 +247,9 @@ impl Endpoints {
         self.table.get(&id)?.node
     }
 
-    /// Whether the node that has sent this welcome belongs to another cluster than before, with the same name and
-    /// addresses: it is the first one to be connected, and has another data directory. If others are connected, it has
-    /// only lost its data, and they do not accept it.
+    /// Whether this welcome shows that a new cluster has taken over the name and the addresses: the node has a
+    /// different data directory than before, and no other node is connected. If other nodes are connected, this node
+    /// has merely lost its data, and they do not accept it.
     pub(super) fn is_of_new_cluster(&self, welcome: &Welcome) -> bool {
         let had_other_data = |e: &Endpoint| {
             e.node == Some(welcome.node) && e.store.is_some_and(|store| store != welcome.store)
@@ -285,7 +287,7 @@ impl Endpoints {
         self.learn(&welcome.nodes, now)
     }
 
-    /// Drops the other endpoints that wait to dial the same address.
+    /// Drops the other disconnected endpoints with the same address (the *twins* of `id`).
     fn drop_twins(&mut self, id: EndpointId) {
         let address = self.table[&id].address.clone();
         self.table
@@ -313,7 +315,8 @@ impl Endpoints {
         };
         let dropped = self.table.extract_if(.., is_obsolete).map(|(id, _)| id).collect();
         for (node, address) in nodes {
-            // Every seed leads to the only node. Behind a tunnel, its own address may be that of another cluster.
+            // In a single-node cluster, every seed leads to that node. If the client uses a tunnel, the node's own
+            // address may lead to a different cluster.
             if nodes.len() == 1 && connected.contains(node) {
                 break;
             }
@@ -331,8 +334,8 @@ impl Endpoints {
         dropped
     }
 
-    /// Adds a second endpoint for each address that is connected to another node than its owner. The next connection to
-    /// that address may reach a missing node.
+    /// Adds a second endpoint (a *twin*) for each address whose connection has reached a node other than the address's
+    /// owner. The next connection to that address may reach a missing node.
     fn add_twins(&mut self, now: Duration) {
         for id in Vec::from_iter(self.up()) {
             let Endpoint { ref address, configured, owner, node, store, .. } = self.table[&id];
@@ -392,7 +395,7 @@ impl Endpoints {
         })
     }
 
-    /// Adds the addresses to connect to now.
+    /// Appends the addresses that are due to be dialled to `dial`.
     pub(super) fn dials(&mut self, now: Duration, dial: &mut Vec<(EndpointId, String)>) {
         for (id, _) in Vec::from_iter(self.planned_dials().filter(|(_, at)| *at <= now)) {
             let endpoint = self.table.get_mut(&id).expect("it is in the table");
@@ -429,7 +432,7 @@ impl Endpoints {
                 return None;
             }
             let failure = endpoint.failure.as_deref()?;
-            // What a running node has said is more useful than that nothing runs at another address.
+            // Prefer an error from a running node to one that only says that an address is down.
             reason = reason.filter(|earlier: &&str| !may_be_down(earlier)).or(Some(failure));
         }
         if self.rejected.is_none() { reason } else { None }
@@ -443,7 +446,7 @@ impl Endpoints {
         is_final.then(|| reason.clone())
     }
 
-    /// Whether the credentials of this client were rejected this long ago, and have not been accepted since.
+    /// Whether the credentials of this client were rejected at least `time` ago, and have not been accepted since.
     pub(super) fn is_rejected_for(&self, time: Duration, now: Duration) -> bool {
         self.rejected.as_ref().is_some_and(|(since, _)| now >= *since + time)
     }

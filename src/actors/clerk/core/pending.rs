@@ -9,7 +9,7 @@ use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, LeaseId, Stamp};
 use crate::messages::call::Action;
 
-/// How often the time until the next attempt is doubled at most.
+/// The maximum number of times that the attempt timeout is doubled.
 const MAX_DOUBLINGS: u32 = 3;
 
 /// The origin of a request.
@@ -49,37 +49,37 @@ pub(super) struct Pending {
     /// The shard of the call; meaningless while the state is `Unrouted`.
     pub(super) shard: ShardId,
     pub(super) action: Action,
-    /// The time at which it fails.
+    /// The time at which the call times out.
     pub(super) deadline: Option<Duration>,
     /// See [`Call::fail_fast`](super::call::Call::fail_fast).
     pub(super) fail_fast: bool,
     pub(super) state: State,
     /// For how long the server may delay the response (long polling).
     pub(super) server_wait: Duration,
-    /// The number of attempts. At its maximum it no longer increases, and old attempts look like the newest one.
+    /// The number of attempts. The count saturates; after that, old attempts cannot be told from the newest one.
     pub(super) attempts: u16,
     /// The number of attempts that a server has answered without executing them.
     declined: u16,
     /// The number of attempts in a row that a responsive leader did not answer in time. Each doubles the time until
     /// the next one, because copies of a command delay an overloaded leader even more.
     pub(super) overdue: u32,
-    /// The time by which the present attempt was extended, because its node is slow, but not silent.
+    /// The extra time granted to the current attempt, because its node is slow but still alive.
     pub(super) grace: Duration,
-    /// Whether it is a long read that has its turn.
+    /// Whether the call is a long read that has left the queue, and counts towards its shard's limit of such reads.
     pub(super) has_turn: bool,
-    /// Whether it is a scan whose node was silent at the last check.
+    /// Whether the call is a scan whose node was silent at the last check.
     pub(super) was_silent: bool,
     /// Whether an earlier attempt may have been executed.
     pub(super) unknown: bool,
-    /// Whether it is sent in a session, if the clerk uses them.
+    /// Whether the call is sent in a session, unless the clerk is stateless.
     pub(super) needs_session: bool,
-    /// Its session and sequence number, once assigned.
+    /// The session and the sequence number of the call, once assigned.
     pub(super) stamp: Option<(LeaseId, u64)>,
-    /// Set when the clerk has left that session: the acknowledgement that all further attempts carry.
+    /// The fixed acknowledgement that all further attempts carry. Set when the clerk stops using the call's session.
     pub(super) last_ack: Option<u64>,
     /// See [`Clerk::call_with_receipt`](super::Clerk::call_with_receipt).
     pub(super) wants_receipt: bool,
-    /// The stamp that the caller has chosen instead, in a session of its own.
+    /// The stamp that the caller has supplied from its own session. It takes the place of `stamp`.
     pub(super) own_stamp: Option<Stamp>,
     /// The number of pauses of this call.
     pub(super) pauses: u32,
@@ -87,14 +87,14 @@ pub(super) struct Pending {
     pub(super) not_hosting: usize,
     /// The last failure, which explains a timeout. Empty if there was none.
     pub(super) last_error: String,
-    /// Whether that failure is a limit of the server, which probably delays the present attempt, too.
+    /// Whether the last failure was a `Busy` response. The same limit probably delays the current attempt, too.
     pub(super) was_busy: bool,
 }
 
 impl Pending {
     pub(super) fn new(owner: Owner, shard: ShardId, action: Action, deadline: Option<Duration>) -> Self {
-        // A closed store opens no session, and the steps of a load recognize their duplicates themselves. Joint
-        // renewals can be repeated, and must not wait for the window.
+        // A closed store cannot open a session, and the steps of a load detect their own duplicates. Batched renewals
+        // are safe to repeat, and must not wait for room in the session window.
         let needs_session = match &action {
             Action::Write(Command::Load { .. } | Command::Succession(_) | Command::RenewMany { .. }) => false,
             action => matches!(action, Action::Write(_)) && owner != Owner::Open && !action.is_moment(),
@@ -127,8 +127,9 @@ impl Pending {
         }
     }
 
-    /// Notes that an attempt was not executed. A late answer can so settle an attempt that has timed out, which is
-    /// common at a nearly full store, whose leader slows down writes.
+    /// Records that an attempt was not executed. If that is true of all attempts, the outcome is known again, even
+    /// after a timeout. Such late refusals are common when the store is nearly full, because its leader then throttles
+    /// writes.
     pub(super) fn note_declined(&mut self) {
         self.declined = self.declined.saturating_add(1);
         if self.declined == self.attempts && self.attempts < u16::MAX {
@@ -149,7 +150,7 @@ impl Pending {
     /// Returns the time of the next timeout or retry.
     pub(super) fn due(&self, attempt_timeout: Duration) -> Option<Duration> {
         let own = match self.state {
-            // Two checks find out whether the node is silent.
+            // A scan is checked after each half of the timeout: it takes two checks to find that its node is silent.
             State::Sent { at, .. } if self.action.is_scan() => {
                 Some(at.saturating_add(attempt_timeout / 2 + self.grace))
             }

@@ -1,4 +1,4 @@
-//! Reads that any replica may answer, and reads that take long.
+//! Replica selection for reads, and the queueing and cancellation of long reads (reads that may cover many keys).
 
 use std::time::Duration;
 
@@ -14,10 +14,11 @@ use crate::messages::admin::AdminRequest;
 use crate::messages::call::Action;
 use crate::messages::client::{Consistency, Request, RequestBody, URGENT_REQUESTS};
 
-/// The long reads of a shard may be one in this many requests of a connection. The rest is for the other calls.
+/// The long reads of a shard may use `1 / LONG_READ_SHARE` of a connection's requests in flight. The rest is left for
+/// other calls.
 const LONG_READ_SHARE: usize = 16;
 
-/// For this many attempt timeouts, a node that did not serve a read of a shard is not chosen for another.
+/// How long a node that failed to serve a read is avoided for other reads of that shard, in attempt timeouts.
 const AVOID_TIMEOUTS: u32 = 3;
 
 /// The choice of a replica.
@@ -26,7 +27,8 @@ impl Clerk {
     pub(super) fn choose_replica(&mut self, serial: u64, preferred: Option<NodeId>) -> Option<EndpointId> {
         let pending = self.pending.get(&serial)?;
         let endpoints = &self.endpoints;
-        // The queue of the leader is in order with the writes, so that neither can starve the other.
+        // If no replica has capacity, the read joins the queue for the leader. That queue keeps reads and writes in
+        // order, so neither can starve the other.
         let is_able = |to: &EndpointId| endpoints.supports(*to, REPLICA_READS) && endpoints.has_capacity(*to);
         if let Some(node) = preferred {
             return endpoints.of_node(node).filter(is_able);
@@ -34,7 +36,8 @@ impl Clerk {
         let shard = self.shards.entry(pending.shard).or_default();
         shard.avoided.retain(|_, until| *until > self.now);
         let candidates = || endpoints.up().filter(is_able).filter(|to| !shard.avoided.contains_key(to));
-        // The polls of a watch go to one replica, which keeps what a compaction removes between two of them.
+        // Send all polls of a watch to the same replica, because that replica keeps the changes that a compaction
+        // removes between two polls.
         if let Action::Read { op: Op::Changes(changes), .. } = &pending.action {
             let mix = |seed: u64, number: u64| fastrand::Rng::with_seed(seed ^ number).u64(..);
             let range = changes.start.iter().chain(&changes.end);
@@ -45,7 +48,7 @@ impl Clerk {
         candidates().nth(self.rng.usize(0..count.max(1)))
     }
 
-    /// Chooses other replicas than that on `node` for a while.
+    /// Avoids the replica on `node` for a while.
     pub(super) fn avoid(&mut self, shard: ShardId, node: EndpointId) {
         let until = self.now + self.options.attempt_timeout * AVOID_TIMEOUTS;
         self.shards.entry(shard).or_default().avoided.insert(node, until);
@@ -69,7 +72,8 @@ impl Clerk {
     }
 }
 
-/// Long reads take turns, so that they use neither all requests of a connection nor all calls of the clerk.
+/// Only a few long reads of a shard run at a time (each *has a turn*); the others queue. So long reads use up neither a
+/// connection's requests in flight nor the clerk's limit of calls.
 impl Clerk {
     /// Checks that there is room for another call.
     pub(super) fn check_room(&self, call: &Call) -> Result<(), ClerkError> {
@@ -107,9 +111,9 @@ impl Clerk {
         }
     }
 
-    /// Returns whether an overdue scan keeps waiting, because its node may be working on it. A node answers every
-    /// request while the connection lasts, so it only matters whether the node still runs. If it has been silent, a
-    /// cheap request finds that out.
+    /// Returns whether an overdue scan keeps waiting, because its node may still be working on it. A node answers every
+    /// request while the connection lasts, so the only question is whether the node is alive. If the node has been
+    /// silent, a cheap request tests that.
     pub(super) fn keeps_waiting(&mut self, serial: u64, out: &mut Output) -> bool {
         let Some(pending) = self.pending.get_mut(&serial).filter(|it| it.action.is_scan()) else {
             return false;
@@ -122,7 +126,7 @@ impl Clerk {
         pending.was_silent = is_silent;
         pending.grace = Duration::ZERO;
         pending.state = State::Sent { to, at: self.now };
-        // The other calls must not wait for it to find the leader.
+        // If the scan is the leader probe, end the probe, so that other calls do not wait for the scan.
         self.shards.entry(pending.shard).or_default().route.ended(serial);
         // No call has the serial number 0.
         let id = request_id(0, 0);
@@ -136,7 +140,7 @@ impl Clerk {
         true
     }
 
-    /// Tells the node that works on a scan that its caller has gone. Other reads cost less than this.
+    /// Cancels a scan at its node, because the caller has gone. Other reads are cheaper to finish than to cancel.
     pub(super) fn cancel(&self, serial: u64, out: &mut Output) {
         if let Some(pending) = self.pending.get(&serial).filter(|pending| pending.action.is_scan())
             && let State::Sent { to, .. } = pending.state
@@ -146,7 +150,7 @@ impl Clerk {
         }
     }
 
-    /// Returns whether reads are in progress that are not long polls.
+    /// Returns whether any read other than a long poll is in progress.
     pub(crate) fn has_reads(&self) -> bool {
         self.reads > 0
     }

@@ -1,4 +1,4 @@
-//! Joins the renewals that wait into few commands, and finds the result of each request in their replies.
+//! Batches waiting lease renewals into a few commands, and extracts the result of each request from the replies.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -8,7 +8,8 @@ use crate::logic::kv::op::{Command, LeaseId, OpResult, Renewal, Reply};
 use crate::messages::call::Renewed;
 use crate::messages::client::Answer;
 
-/// The number of leases after which a round takes no further request, with joint and with single renewals.
+/// A round takes no further request once it has this many leases. The first limit applies to joint renewals
+/// (`RenewMany`), the second to renewals with one command per lease.
 const JOINT_LEASES: usize = 16 * caps::RENEWALS;
 const SINGLE_LEASES: usize = 1024;
 
@@ -16,7 +17,8 @@ const SINGLE_LEASES: usize = 1024;
 pub(crate) struct Round {
     /// In ascending order, without duplicates.
     leases: Vec<LeaseId>,
-    /// Whether a command renews many leases. A cluster below that feature level needs a command for each.
+    /// Whether the round uses `RenewMany`. A cluster whose feature level lacks that command needs one command per
+    /// lease.
     is_joint: bool,
     renewed: Renewed,
 }

@@ -62,7 +62,7 @@ impl Route {
             .or_else(|| endpoints.up().next())
     }
 
-    /// Returns the node that another one has named as the leader.
+    /// Returns the node that the last hint named as the leader.
     pub(super) fn hinted(&self) -> Option<NodeId> {
         self.hinted
     }
@@ -106,7 +106,7 @@ impl Route {
         self.confirm_leader(successor, now);
     }
 
-    /// Records that a node is reached over another connection from now on.
+    /// Records that the connection `new` replaces the connection `old` to the same node.
     pub(super) fn change_connection(&mut self, old: EndpointId, new: EndpointId) {
         if self.leader == Some(old) {
             self.leader = Some(new);

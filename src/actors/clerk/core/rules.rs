@@ -56,7 +56,7 @@ fn guards(compare: &Compare, txn: &Txn) -> bool {
     else {
         return false;
     };
-    // These may or may not change the key.
+    // A nested transaction or a range delete may or may not change the key.
     if txn.then.iter().any(|op| matches!(op, Op::Txn(_) | Op::DeleteRange { .. })) {
         return false;
     }

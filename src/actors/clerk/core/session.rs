@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use crate::logic::kv::op::{LeaseId, Stamp};
 
-/// An unused session is renewed for this many times its TTL. Each renewal is a log entry in its shard, so idle clients
-/// would otherwise cost in proportion to clients times shards.
+/// How long an unused session is kept alive, in multiples of its TTL. Each renewal is a log entry, so without this
+/// limit, idle clients would cause a load proportional to clients times shards.
 const IDLE_TTLS: u32 = 2;
 
 /// An open session.
@@ -25,7 +25,7 @@ pub(super) struct Session {
     incomplete: BTreeSet<u64>,
     /// The time at which the newest command that has reached the store was sent.
     touched: Duration,
-    /// The time at which a command of a caller has last got a number.
+    /// When a caller's command was last assigned a sequence number.
     used: Duration,
 }
 

@@ -1,12 +1,12 @@
 //! Finds the successor of a silent leader, without waiting until the attempts time out.
 //!
-//! While a node owes answers and sends none, the clerk asks other nodes for the usage of the shard. That request is
-//! cheap, every user may send it, and only a leader answers it. A follower names its leader instead, and during an
-//! election it waits for the result.
+//! While a node has outstanding requests and answers none, the clerk sends *inquiries* to the other nodes: it asks for
+//! the usage of the shard. That request is cheap, every user may send it, and only a leader answers it. A follower
+//! names its leader instead, and during an election waits for the result first.
 //!
-//! If the node that owes the answers still leads, it is only slow. Its calls then keep waiting: copies of them would
-//! delay it even more, and a write without a session would lose its result. Or the connection to it loses all packets,
-//! which a test of that connection shows; see `relays`.
+//! If the silent node still leads, it is probably just slow, and its calls keep waiting: retries would delay the node
+//! even more, and a write without a session would lose its result. The other possibility is that the connection loses
+//! all packets, which a test of the connection detects; see `relays`.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,14 +21,16 @@ use crate::messages::admin::AdminRequest;
 use crate::messages::call::Action;
 use crate::messages::client::{Answer, Request, RequestBody, ServerError};
 
-/// The silence after which the other nodes are asked. A busy node answers sooner, and an election takes longer.
+/// How long a node may be silent before the other nodes are asked. A busy node answers sooner than this, and an
+/// election takes longer.
 pub(super) const SILENCE: Duration = Duration::from_millis(200);
 
-/// The time between two inquiries about a shard. It grows if more than this many shards wait.
+/// The time between two inquiries about a shard. The interval grows if more than `SHARDS_PER_INTERVAL` shards wait.
 const INTERVAL: Duration = Duration::from_millis(40);
 const SHARDS_PER_INTERVAL: usize = 8;
 
-/// A call waits this many further attempt timeouts for a slow leader. Then it is sent again, in case it was lost.
+/// The extra time that a call waits for a slow leader, in attempt timeouts. After that the request is sent again, in
+/// case it was lost.
 const GRACE_TIMEOUTS: u32 = 15;
 
 /// The last inquiry about the leader of a shard.
@@ -40,7 +42,8 @@ pub(super) struct Inquiry {
     has_followed_hint: bool,
 }
 
-/// Asks a node whether it leads. No call has the serial number 0, so the number of the attempt can name the shard.
+/// Asks a node whether it leads `shard`. The request ID uses the serial number 0, which no call has, and encodes the
+/// shard in place of the attempt number.
 fn ask(shard: ShardId, to: EndpointId, out: &mut Output) {
     if let Ok(number) = u16::try_from(shard.0 + 1) {
         let body = RequestBody::Admin(AdminRequest::Usage);
@@ -54,7 +57,7 @@ impl Clerk {
         self.endpoints.note_transfer(endpoint, now);
     }
 
-    /// Gives an overdue attempt more time if its node is slow, but not silent. Returns whether it has.
+    /// Extends an overdue attempt if its node is slow but still alive. Returns whether the attempt was extended.
     pub(super) fn extends_attempt(&mut self, serial: u64) -> bool {
         let Some(pending) = self.pending.get_mut(&serial) else { return false };
         let State::Sent { to, .. } = pending.state else { return false };
@@ -107,7 +110,7 @@ impl Clerk {
         }
     }
 
-    /// Repeats the calls that wait for a stalled connection, as far as that cannot cost them their results.
+    /// Retries the calls that wait on a stalled connection, except for calls whose result a retry could lose.
     pub(super) fn leave_stalled(&mut self, stalled: EndpointId, out: &mut Output) {
         let is_stuck = |pending: &Pending| {
             matches!(pending.state, State::Sent { to, .. } if to == stalled)
@@ -173,12 +176,14 @@ impl Clerk {
     }
 }
 
-/// Other requests to a leader, such as the polls of workers, take long even if it is well.
+/// Whether the action reads or writes the store at the leader. Other requests to a leader, such as the polls of
+/// MapReduce workers, take long even if the leader is healthy.
 fn is_for_store_of_leader(action: &Action) -> bool {
     matches!(action, Action::Read { .. } | Action::Write(_)) && action.destination() == Destination::Leader
 }
 
-/// Whether another leader can give a call a definite result. A write without a session waits for its own answer.
+/// Whether a retry at another leader gives the call a definite result. A write without a session must instead wait for
+/// the answer to its original request.
 fn can_move(pending: &Pending) -> bool {
     let action = &pending.action;
     is_for_store_of_leader(action)

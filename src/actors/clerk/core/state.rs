@@ -35,7 +35,8 @@ pub struct ClerkOptions {
     pub stateless: bool,
     /// A request without a response after this time is retried.
     pub attempt_timeout: Duration,
-    /// Maximum number of calls in progress, including waiting ones. As many long reads may wait for their turn.
+    /// Maximum number of calls in progress, including waiting ones. The same number of long reads may be queued in
+    /// addition.
     pub max_pending: usize,
     /// Maximum number of requests in flight per node; further calls wait in the clerk.
     pub max_in_flight: usize,
@@ -148,7 +149,7 @@ impl Shard {
     }
 }
 
-/// The state machine of the client. The module documentation lists its guarantees.
+/// The state machine of the client.
 ///
 /// # Guarantees
 ///
@@ -178,20 +179,21 @@ pub struct Clerk {
     pub(super) sharding: Option<Sharding>,
     /// Whether the last node that has answered belongs to a cluster with another number of shards.
     is_cluster_replaced: bool,
-    /// Whether the token comes from a file, and has been accepted. If it is rejected now, the file may be about to get
-    /// its successor.
+    /// Whether the token comes from a file, and has been accepted before. If such a token is rejected, it is probably
+    /// being rotated, and the file may soon contain the new one.
     pub(crate) expects_new_token: bool,
-    /// The sessions that were opened with an earlier token, which may be that of another user.
+    /// The sessions that were opened with an earlier token, which may have belonged to another user.
     pub(super) inherited_sessions: Vec<LeaseId>,
-    /// Whether idle sessions may end. A caller that knows their IDs may have attached keys to them.
+    /// Whether idle sessions may expire. Cleared once a caller has asked for the session IDs, because it may attach
+    /// keys to the sessions.
     pub(crate) lets_sessions_expire: bool,
     pub(super) shards: BTreeMap<ShardId, Shard>,
     /// The calls in progress, by serial number, that is, in the order in which they were made.
     pub(super) pending: BTreeMap<u64, Box<Pending>>,
     pub(super) next_serial: u64,
-    /// The number of these calls that are reads, without long polls.
+    /// The number of reads in `pending`, excluding long polls.
     pub(super) reads: usize,
-    /// The number of reads that wait for their turn.
+    /// The number of long reads that wait for their turn.
     pub(super) queued: usize,
     /// No timeout is due before this time. It may be too early, but never too late.
     pub(super) wake: Option<Duration>,
@@ -223,8 +225,8 @@ impl Clerk {
         }
     }
 
-    /// Returns the connections to open through other nodes, which are reported like those of [`Output::dial`]. The
-    /// clerk plans none before the first call of this function.
+    /// Returns the connections to open through other nodes. Report their results as for [`Output::dial`]. The clerk
+    /// plans no relayed connections until this function is first called.
     pub(crate) fn take_relayed_dials(&mut self) -> Vec<RelayedDial> {
         self.relayed_dials.replace(Vec::new()).unwrap_or_default()
     }
@@ -280,8 +282,8 @@ impl Clerk {
         self.on_call(call, Principal::Node, Stamping::WithReceipt, out);
     }
 
-    /// Starts a call for a client of the clerk's node. All other requests are those of [`Principal::Node`], which
-    /// stands for all rights of the clerk's connections.
+    /// Starts a call on behalf of a client of the clerk's node. All other requests are made as [`Principal::Node`],
+    /// that is, with the full rights of the clerk's connections.
     pub(crate) fn call_as(&mut self, now: Duration, call: Call, principal: Principal, out: &mut Output) {
         self.now = self.now.max(now);
         self.on_call(call, principal, Stamping::Session, out);
@@ -290,7 +292,7 @@ impl Clerk {
     /// Returns the principal of a request in [`Output::send`]; `None` if its call has ended since.
     pub(crate) fn principal_of(&self, request: &Request) -> Option<&Principal> {
         match parse_request_id(request.id) {
-            // It only asks for a sign of life, or for the leader.
+            // The clerk's own liveness test, or its inquiry about the leader.
             (0, _) => Some(&Principal::Node),
             (serial, _) => self.pending.get(&serial).map(|pending| &pending.principal),
         }
@@ -343,8 +345,8 @@ impl Clerk {
         self.flush_all(out);
     }
 
-    /// Ends the attempt of a call that no longer waits. If all calls end before their attempts time out, a node that
-    /// hangs would never be noticed, so its silence adds up over them.
+    /// Ends the attempt of a call that was abandoned or has timed out. The node's silence is accumulated across such
+    /// calls. Otherwise a hung node would never be noticed if every call ended before its attempt timed out.
     fn give_up(&mut self, serial: u64, out: &mut Output) {
         self.cancel(serial, out);
         let Some(pending) = self.pending.get(&serial).filter(|it| it.server_wait.is_zero()) else { return };
@@ -382,7 +384,7 @@ impl Clerk {
         self.is_cluster_replaced = false;
         self.contact.connected(welcome, self.endpoints.up().next().is_none());
         if self.endpoints.is_of_new_cluster(welcome) {
-            // It may have given the IDs of these sessions to other clients.
+            // The new cluster may have given the same session IDs to other clients.
             self.forget_sessions(out);
         }
         let stalled = self.endpoints.retire_stalled(welcome.node, endpoint, self.now);
@@ -404,8 +406,8 @@ impl Clerk {
         self.flush_all(out);
     }
 
-    /// Notes that the client has another token. After a rotation the sessions go on, so that no write in flight ends
-    /// with an unknown outcome. Only the store knows whether the user is the same.
+    /// Records that the token has changed. The sessions continue, so that a token rotation leaves no write in flight
+    /// with an unknown outcome. Only the store knows whether the new token belongs to the same user.
     pub(crate) fn note_new_token(&mut self) {
         self.inherited_sessions = self.sessions();
     }
@@ -421,8 +423,8 @@ impl Clerk {
         }
     }
 
-    /// Handles a node of a cluster with another number of shards. The callers of this clerk have split their ranges and
-    /// named their locks by the old number, so they would take a part of the keys for all.
+    /// Rejects a node whose cluster has a different number of shards. The callers of this clerk have split their ranges
+    /// and named their locks by the old number, so they would mistake a subset of the keys for all of them.
     fn refuse_other_sharding(&mut self, endpoint: EndpointId, reason: String, out: &mut Output) {
         out.close.push(endpoint);
         self.on_link_down(endpoint, reason.clone(), false, out);
@@ -529,8 +531,8 @@ impl Clerk {
         }
     }
 
-    /// Retries the requests that would wait longer than others for a node that does not respond: long polls, and those
-    /// that are overdue. Scans have their own check.
+    /// Retries the requests to an unresponsive node that have longer timeouts than usual: long polls, and retries whose
+    /// timeout was doubled. Scans have their own check.
     fn stop_waiting_for(&mut self, node: EndpointId, out: &mut Output) {
         let waits_longer = |p: &Pending| {
             matches!(p.state, State::Sent { to, .. } if to == node)

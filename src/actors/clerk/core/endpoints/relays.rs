@@ -4,9 +4,10 @@
 //! of the node is still dialled meanwhile. Once that works, the relayed connection takes no further requests, and is
 //! closed after its last response.
 //!
-//! A direct connection that loses all packets stays open until its idle timeout. It has *stalled* if it leaves even a
-//! cheap request unanswered. That alone changes nothing, because its node may only be slow. But if a whole handshake
-//! through a relay then overtakes the answer, the relayed connection takes over in the same way.
+//! A direct connection that loses all packets stays open until its idle timeout. The connection has *stalled* if even a
+//! cheap test request gets no answer. A stall alone changes nothing, because the node may only be slow. But if a full
+//! handshake through a relay completes before the answer arrives, the relayed connection takes over, and the stalled
+//! one is closed after its last response.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -22,8 +23,8 @@ const DIRECT_HEAD_START: Duration = Duration::from_millis(250);
 const RELAYS_PER_ROUND: usize = 3;
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A connection that is silent for one step is tested, and one that is silent for two has stalled. Two steps are
-/// shorter than the default timeout of an attempt.
+/// A connection is tested after this much silence, and has stalled if the test gets no answer for the same time. Both
+/// steps together are shorter than the default attempt timeout.
 const STALL_STEP: Duration = Duration::from_millis(400);
 
 /// The last attempts to reach a node through others.
@@ -93,7 +94,8 @@ impl Endpoints {
         Search::Dial(dial)
     }
 
-    /// Returns whether to test a connection now. `since` is the start of its silence while responses are due.
+    /// Returns whether a liveness test of the connection is due, and if so records its start. `since` is the time since
+    /// which a response has been expected, but none has arrived.
     pub(in crate::actors::clerk::core) fn begin_test(
         &mut self,
         id: EndpointId,
@@ -115,8 +117,8 @@ impl Endpoints {
         self.table[&id].tested_at.is_some_and(|at| now >= at + STALL_STEP)
     }
 
-    /// Stops using a stalled connection to a node, because `relayed` has reached that node. Returns it. Its address is
-    /// dialled again.
+    /// Retires the stalled connection to `node`, because `relayed` has reached that node. Returns the retired endpoint.
+    /// A new endpoint takes over its address, and dials it again.
     pub(in crate::actors::clerk::core) fn retire_stalled(
         &mut self,
         node: NodeId,
