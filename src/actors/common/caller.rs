@@ -64,7 +64,7 @@ pub(crate) struct Caller {
     pub(crate) deletes_range: bool,
 }
 
-/// Where the requests of one kind are counted.
+/// The latency histogram and the failure counter for one kind of request.
 pub(crate) struct Meter {
     durations: Histogram,
     failures: IntCounter,
@@ -146,7 +146,7 @@ impl Caller {
         }
     }
 
-    /// Returns a number that the callers of a connection share, and no other caller has; 0 without a connection.
+    /// Returns an ID of the caller's connection; 0 if the caller has no connection.
     pub(crate) fn connection(&self) -> usize {
         match &self.reply {
             Some(Responder::Remote { open, .. }) => Arc::as_ptr(open).addr(),
@@ -154,7 +154,7 @@ impl Caller {
         }
     }
 
-    /// Returns the grounds on which the request was allowed; `None` if an actor of this node has made it.
+    /// Returns the authorization context of the request; `None` if an actor of this node made the request.
     pub(crate) fn grounds(&self) -> Option<&Grounds> {
         let Some(Responder::Remote { outbound, .. }) = &self.reply else { return None };
         outbound.grounds()
@@ -166,7 +166,8 @@ impl Caller {
         outbound.account()
     }
 
-    /// Whether the caller may wait while `waiting` others do. Beyond the limit, those who hold little have a reserve.
+    /// Whether the caller may join `waiting` other waiters. Beyond `limit`, a reserve of one sixteenth is open to
+    /// clients that have few watches and open calls.
     pub(crate) fn may_wait(&self, waiting: usize, limit: usize) -> bool {
         let has_reserve = waiting < limit.saturating_add(limit / 16);
         waiting < limit || (has_reserve && self.account().is_some_and(|account| account.holds_little(limit)))
@@ -199,7 +200,8 @@ impl Caller {
     }
 
     fn respond(&mut self, mut result: Result<Answer, ServerError>) {
-        // A replica raises the required map before it answers from a later entry. Writes are checked in the log.
+        // Reject a read that was authorized under outdated rights. The check is reliable because a replica raises the
+        // required cluster map number before it answers from any later entry. Writes are checked when they are applied.
         let is_read = matches!(self.kind, Kind::Read | Kind::Wait(_));
         if is_read && result.as_ref().is_ok_and(shows_data) && self.is_outdated() {
             result = Err(ServerError::rights_have_changed());
@@ -214,7 +216,8 @@ impl Caller {
     }
 }
 
-/// Times only what the store has answered. Refusals are quick and repeated, so an outage would look like fast service.
+/// Records the latency of a request, or counts a failure. Only answers of the store are timed: refusals are quick and
+/// are retried, so timing them would make an outage look like fast service.
 fn record(result: &Result<Answer, ServerError>, arrival: Instant, Meter { durations, failures }: &Meter) {
     match result {
         Err(ServerError::Refused(KvError::Limit { limit, .. })) if Exceeded::of(limit).is_store_size() => {
@@ -229,7 +232,7 @@ fn record(result: &Result<Answer, ServerError>, arrival: Instant, Meter { durati
     }
 }
 
-/// Whether an answer has keys or users.
+/// Whether an answer reveals keys or users.
 fn shows_data(answer: &Answer) -> bool {
     match answer {
         Answer::Kv(_) => true,

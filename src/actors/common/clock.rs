@@ -6,8 +6,8 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Returns the Unix time in milliseconds. It is shown to people, and ends the overlap of tokens. It never decides which
-/// data survives.
+/// Returns the Unix time in milliseconds. This time is displayed, and ends the period in which both an old and a new
+/// token are valid. It never decides which data survives.
 pub type WallClock = Arc<dyn Fn() -> u64 + Send + Sync>;
 
 /// Monotonic time since the node started. It uses tokio's clock, so tests can pause it.

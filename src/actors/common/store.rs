@@ -37,10 +37,10 @@ pub(crate) fn is_essential(command: &Command) -> bool {
     (name == b"coordinator" || is_record) && value.len() <= MAX_ESSENTIAL_BYTES
 }
 
-/// Returns whether a command writes only the record of an archive. A full store accepts that, because the operator is
-/// about to delete keys, and the archive must have them.
+/// Returns whether a command writes only the status record of an archive. A full store accepts such a write, because
+/// the operator is about to delete keys, and the archive must contain those keys.
 pub(crate) fn is_archive_record(command: &Command) -> bool {
-    /// Has room for the longest path.
+    /// Large enough for a record with the longest path.
     const MAX_BYTES: usize = 8 << 10;
     let mut writes = command.ops().filter(|op| !op.is_read());
     let (Some(Op::Put { key, value, .. }), None) = (writes.next(), writes.next()) else { return false };

@@ -1,6 +1,6 @@
-//! Timers for busy actors. Actix polls all timers of an actor whenever it has a message, which costs these only one
-//! atomic load. And unlike actix's `run_interval`, [`every`] does not make up for the ticks that a paused process has
-//! missed.
+//! Cheap timers for busy actors. Actix polls all timers of an actor whenever the actor gets a message; for these
+//! timers, such a poll costs only one atomic load. Also, unlike actix's `run_interval`, [`every`] skips the ticks that
+//! a paused process has missed.
 
 use std::pin::{Pin, pin};
 use std::task::{self, Poll, ready};
@@ -54,7 +54,7 @@ impl Future for Timer {
         if std::mem::replace(&mut self.is_registered, true) && !self.sleep.is_elapsed() {
             return Poll::Pending;
         }
-        // A task that has used up its budget would not register the timer.
+        // Without `unconstrained`, a task that has used up its tokio coop budget would not register the timer.
         pin!(unconstrained(self.sleep.as_mut())).poll(task)
     }
 }
@@ -76,11 +76,11 @@ impl<A: Actor<Context = Context<A>>, F: FnMut(&mut A, &mut Context<A>) + Unpin> 
     ) -> Poll<()> {
         let Ticks { timer, interval, tick } = self.get_mut();
         ready!(Pin::new(&mut *timer).poll(task));
-        // The timer keeps its phase, so that those of all shards go on firing together.
+        // Keep the phase, so that the timers of all shards continue to fire together.
         let now = Instant::now();
         let next = now + until_multiple(now - timer.sleep.deadline(), *interval);
         timer.reset(next);
-        // Actix drops a cancelled future only after this call, so there must be no second tick in it.
+        // Tick at most once per poll: `tick` may cancel this future, and actix drops it only after the poll returns.
         if Pin::new(timer).poll(task).is_ready() {
             task.waker().wake_by_ref();
         }

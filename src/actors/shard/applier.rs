@@ -1,7 +1,8 @@
-//! The applier of a shard: applies committed entries to the replicated store, and answers reads. `scans` has the
-//! reads of ranges, `slow` the entries that run on another thread, `feed` the work for watches, `ahead` the decoding of
-//! commands, `reports` the reports on transactions over several shards, `configuration` the cluster map, `digests`
-//! the hashes that replicas compare.
+//! The applier of a shard: applies committed entries to the replicated store, and answers reads.
+//!
+//! The applier shares its thread with other actors, so it works in bounded *slices* and yields between them. Work that
+//! may take long runs on another thread. Begin reading at `Applier::apply_slice` for entries, and at
+//! `Applier::answer_slice` for reads.
 
 mod ahead;
 mod configuration;
@@ -49,13 +50,14 @@ const APPLY_EFFORT: u64 = 1 << 20;
 /// answered in memory at once or block the thread, and connections must be able to drain their queues in between.
 const ANSWER_SLICE: usize = 1 << 20;
 
-/// How long a status waits for the hash of the store. It must be complete before the admin actor gives up.
+/// How long a status request waits for the hash of the store. The status must be ready before the admin actor times
+/// out.
 const HASH_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Approximate overhead of an answer, and of each record in it, in bytes.
 const ANSWER_OVERHEAD: usize = 128;
 
-/// What a read that searches the history or a range counts for in a slice of answers, in bytes.
+/// The cost of a read that searches the history or a range, in bytes charged against `ANSWER_SLICE`.
 const SEARCH_OVERHEAD: usize = ANSWER_SLICE / 16;
 
 /// The applier of a shard.
@@ -77,9 +79,10 @@ pub struct Applier {
     /// Whether another slice of answers is scheduled.
     answering: bool,
     applying: bool,
-    /// Whether an entry could not be decoded. Nothing more is applied then.
+    /// Whether an entry could not be decoded or applied. No further entries are applied.
     is_stuck: bool,
-    /// Whether the store lacks a committed part of a transaction. Nothing may show that state, or save it.
+    /// Whether this shard's part of a committed cross-shard transaction could not be applied. The resulting state must
+    /// not be served or saved.
     lacks_part: bool,
     /// A requested snapshot that waits until its index is applied.
     snapshot_wanted: Option<TakeSnapshot>,
@@ -88,7 +91,7 @@ pub struct Applier {
     status: SharedJob<ApplierStatus>,
     feed: Feed,
     reporter: Reporter,
-    /// `None` unless this is the system shard.
+    /// Tracks the cluster map in the store; `None` unless this is the system shard.
     map: Option<MapFollower>,
 }
 
@@ -99,7 +102,7 @@ struct Report {
     deleted: Vec<Bytes>,
 }
 
-/// Returns what a reply counts for in a slice of answers.
+/// Returns the cost of a reply, in bytes charged against `ANSWER_SLICE`.
 fn answer_bytes(reply: &Reply) -> usize {
     ANSWER_OVERHEAD * reply.result.parts() + reply.result.payload()
 }
@@ -294,7 +297,7 @@ impl Applier {
                     Some(blocker) if !is_stale => Err(reports::error_of_read(op.clone(), blocker)),
                     _ => self.state.machine.read(&op),
                 };
-                // These may have looked at far more than they return.
+                // These reads may examine far more data than they return.
                 if matches!(
                     op,
                     Op::Select(_) | Op::Changes(_) | Op::Audit(_) | Op::Lease { keys: Some(_), .. }
@@ -344,7 +347,8 @@ impl Applier {
                 let mut bytes = 0;
                 for chunk in frozen.chunks(chunk_bytes) {
                     bytes += chunk.len() as u64;
-                    // The logs of the shards that wait for this thread keep growing.
+                    // Write faster if other snapshots wait for this thread, because the logs of their shards keep
+                    // growing.
                     let due_snapshots = 1 + snapshot_writer.waiting();
                     writer.set_urgency(log_space.urgency().max(due_snapshots as f64));
                     writer.push(&chunk)?;
@@ -544,7 +548,7 @@ mod tests {
         }
     }
 
-    /// Its transaction has committed, so a replica that went on would serve half of it.
+    /// The transaction has committed, so a replica that continued would serve only half of it.
     #[test]
     fn a_committed_part_that_cannot_be_applied_ends_the_node() {
         System::new().block_on(async {

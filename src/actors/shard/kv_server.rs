@@ -1,9 +1,10 @@
-//! The KV server of a shard: receives client requests and answers them. `writing` handles writes, `reading` reads,
-//! `following` those at a follower, `waiting` those that wait for a key to be deleted, `redirect` requests that arrive
-//! at the wrong node, `quota` the size limit of the store, and `history` that of its history. `coordinating` and
-//! `participating` handle transactions over several shards. `stopped` refuses requests to a store that is read-only or
-//! replaced. `batches` decides when writes are proposed. `checking` finds out whether the replica is behind.
-//! `numbering` writes the term for the etcd port. `sharing` keeps one client from using up a limit for all.
+//! The KV server of a shard: receives client requests and answers them.
+//!
+//! The server checks each request, batches it with others, and holds its `Caller` until the Raft peer and the applier
+//! have done their part. On the leader, it also expires leases, enforces size limits, and coordinates cross-shard
+//! transactions.
+//!
+//! Begin reading at `KvServer::handle_request`, then follow a write in `writing` or a read in `reading`.
 
 mod batches;
 mod checking;
@@ -74,7 +75,7 @@ const LOG: &str = "quorate::actors::kv_server";
 /// How often the leader checks for expired data in the store.
 const EXPIRY_TICK: Duration = Duration::from_millis(50);
 
-/// The limit with which the Raft core and the pacer refuse commands while the log is full.
+/// The name of the limit that the Raft core and the pacer report when they refuse commands because the log is full.
 const LOG_LIMIT: &str = "raft.max_log_bytes";
 
 /// The settings of a KV server, and its ports to the rest of its node.
@@ -97,26 +98,29 @@ pub(crate) struct KvSpec {
     pub(crate) watch_counts: Arc<WatchCounts>,
     /// The applier, which answers scans itself. Without this port, scans are executed like other reads.
     pub(crate) scans: Option<Port<Scans<Caller>>>,
-    /// The Raft peer. Without this port, reads at a follower may wait for a heartbeat.
+    /// Tells the Raft peer the leader's commit position. Without this port, reads at a follower may wait for a
+    /// heartbeat.
     pub(crate) commits: Option<Port<LeaderCommitted>>,
-    /// The Raft peer. Without this port, the leader starts a round of heartbeats for the reads of followers.
+    /// Asks the Raft peer for a read barrier that a follower's `Witness` confirms. Without this port, the leader starts
+    /// a round of heartbeats for the reads of followers.
     pub(crate) witnessed: Option<Port<WitnessedBarrier>>,
     pub(crate) witness: CurrentWitness,
     /// Where the node finds the status of transactions over several shards; `None` if the applier does not report them.
     pub(crate) txn_status: Option<Arc<Mutex<TxnStatus>>>,
-    /// Limits the results of these transactions, which are part of a log entry.
+    /// Maximum size of the results of a cross-shard transaction, which are stored in a log entry.
     pub(crate) max_reply_bytes: u64,
     /// Whether a new store waits for a restore or an import, instead of serving clients.
     pub(crate) starts_closed: bool,
-    /// The servers with which this one proposes its batches.
+    /// The KV servers that share a batcher with this one, and so propose at the same time.
     pub(crate) neighbors: Neighbors,
     /// The clock that the leader reports with the usage of its store.
     pub(crate) wall_clock: Option<WallClock>,
-    /// Whether the leader numbers its term by that clock, because an etcd port serves the shard.
+    /// Whether the leader derives a term number from `wall_clock`, which is needed if an etcd port serves the shard.
     pub(crate) numbers_terms: bool,
     /// The limit of all stores of the node together.
     pub(crate) total_limit: Option<TotalLimit>,
-    /// If the history is sized by that limit: its configured size, and the number of shards that share the node's part.
+    /// Set if the size of the history depends on `total_limit`: the configured size of the history, and the number of
+    /// shards that share the node's budget for histories.
     pub(crate) history_share: Option<(u64, u64)>,
     /// The size of all stores of the node with their histories.
     pub(crate) resident: Arc<AtomicU64>,
@@ -156,8 +160,8 @@ pub struct KvServer {
     parked: Queue<(Caller, Parked)>,
     redirects: Redirects,
     rejections: LogLimiter,
-    /// Whether the store has met a user's session with keys. Those are rare, so only from then on does each command
-    /// carry the keys that its user may write.
+    /// Whether the store has seen a user's session with attached keys. Such sessions are rare, so commands carry their
+    /// user's writable keys only after the first one is seen.
     checks_sessions: bool,
     flushing: bool,
     /// The term that this server has last proposed to number, and when.
@@ -171,12 +175,13 @@ pub struct KvServer {
 struct Writes {
     /// Commands that wait to be proposed.
     proposals: Vec<Proposal>,
-    /// Their total size in bytes.
+    /// The total size of `proposals` in bytes.
     waiting_bytes: usize,
-    /// Commands that are proposed before those and without pacing: renewals, because a late one loses its lease; the
-    /// steps that end transactions, because other commands wait for them; and changes of rights.
+    /// Commands that are proposed ahead of `proposals`, and without pacing: renewals, because a late renewal loses its
+    /// lease; the steps that end transactions, because other commands wait for them; and changes of rights.
     urgent: Vec<Proposal>,
-    /// Whether one of them may not wait for the next batch. Only the steps do.
+    /// Whether an urgent command must be proposed without waiting for the next batch. Only the steps that end
+    /// transactions may wait.
     is_due_at_once: bool,
     pacer: Pacer,
 }
@@ -311,7 +316,8 @@ impl KvServer {
     /// Proposes `Advance` if something in the store has expired, or if the store has long been idle.
     fn advance(&mut self) {
         let now = self.replica.clock.now();
-        // If the commands that have stopped the clock were refused, only another one can show that the outage is over.
+        // The log clock stops while commands fail to commit. If those commands were refused, it takes a new commit to
+        // show that the outage is over.
         let needs_commit = self.log_clock.has_stopped(now) && self.pending.is_empty();
         let time_ms = if needs_commit { u64::MAX } else { self.log_clock.read(now) };
         if self.leadership.leads && self.expiry.start_advance(time_ms) {
@@ -319,7 +325,7 @@ impl KvServer {
         }
     }
 
-    /// Writes the log time at once.
+    /// Immediately proposes an entry that only advances the log time.
     fn write_time(&mut self) {
         self.propose(Caller::none(), None, None, Command::Advance);
         self.propose_all();
@@ -329,8 +335,8 @@ impl KvServer {
         let commands_of_thread = self.report_load();
         if !self.flushing {
             self.flushing = true;
-            // Let the other connections deliver requests that have already arrived, so that they join this batch.
-            // That costs a system call, which a request on an idle server is spared.
+            // Yield, so that requests that have already arrived on other connections join this batch. Yielding costs a
+            // system call, so skip it for a single request on an idle server.
             let is_alone = self.pending.len().max(commands_of_thread) + self.reads.unanswered <= 1;
             let turn = async move {
                 if !is_alone {
@@ -423,7 +429,8 @@ impl KvServer {
             _ => 0,
         };
         self.log_clock.start_leading(self.stats.time_ms.saturating_add(idle_ms), self.replica.clock.now());
-        // The other replicas measure from the first entry of this leader on, so they need the time before it.
+        // The other replicas measure idle time from this leader's first entry, so the log must record the idle time
+        // before that entry.
         if Duration::from_millis(idle_ms) >= EXPIRY_TICK {
             self.write_time();
         }
@@ -528,7 +535,8 @@ impl Actor for KvServer {
         self.listen_to_leader(ctx);
         self.await_confirmation(ctx);
         self.listen_to_participants(ctx);
-        // The applier has started first, so its report was lost. Without a leader, it would send no other.
+        // The applier started before this server, so its first report was lost. Ask for another, because without a
+        // leader the applier would send none.
         let _ = self.replica.applier.tell(ApplierMessage::Committed { entries: Vec::new(), report: false });
     }
 }
@@ -537,7 +545,7 @@ impl Handler<Incoming> for KvServer {
     type Result = ();
 
     fn handle(&mut self, mut incoming: Incoming, ctx: &mut Self::Context) {
-        // The history starts before the first write that it can have.
+        // Start the history before proposing the first write that it should record.
         self.limit_history(ctx);
         while let Some(ask) = incoming.take() {
             self.handle_request(ask);

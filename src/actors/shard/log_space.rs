@@ -37,7 +37,7 @@ impl LogSpace {
         self.limit.load(Ordering::Relaxed) as f64 / self.free().max(1) as f64
     }
 
-    /// Notes that writes wait for space at `now`. Returns whether this has just begun.
+    /// Records that writes wait for space at `now`. Returns whether this is the start of a slowdown.
     pub fn slow_writers(&self, now: Duration) -> bool {
         let is_news = !self.slows_writers(now);
         // Zero means never.

@@ -1,10 +1,10 @@
 //! The actors of one replica of a shard, and what they share.
 //!
-//! * [`kv_server`], [`raft_peer`], [`applier`]: the three actors that restart together. [`replica`]: what they share.
-//! * `watch_server`: the polls that wait at a replica. `watching`: its messages.
-//! * [`log_space`], [`store_size`]: free space in the log, which slows writers down, and the size of the store.
-//! * [`snapshots`], [`restore`]: reading, writing and loading snapshots. `snapshot_schedule`: when to take one.
-//! * [`observer`]: hooks that let a simulation observe the actors.
+//! Three actors restart together: [`kv_server`] answers clients, [`raft_peer`] replicates the log, and [`applier`]
+//! applies committed entries to the store. A fourth, the watch server, holds the polls that wait for changes.
+//!
+//! Begin reading at [`replica`], which connects the first three to each other and to the node, and then follow a
+//! request from the KV server.
 
 pub mod applier;
 pub mod kv_server;

@@ -1,13 +1,7 @@
 //! The Raft actor of a shard. It passes inputs to the Raft core and carries out the resulting actions in order.
 //!
-//! * `snapshotting`: taking, sending and receiving snapshots.
-//! * `membership`: the placement of the replicas.
-//! * `limits`: the size limits of the log and the store.
-//! * `observing`: the status.
-//! * `timing`: timers.
-//! * `comparing`: the start of a comparison of the replicas.
-//! * `handing_over`: transfers of the leadership.
-//! * `rollbacks`: the guards against restored disks.
+//! Inputs are handled in batches: the actor feeds the core all messages in its mailbox, and then takes a single
+//! `Output` from the core. Begin reading at `RaftPeer::flush` and `RaftPeer::perform`.
 
 mod comparing;
 mod handing_over;
@@ -52,24 +46,25 @@ use crate::storage::{Batch, StorageError};
 /// The log target, which users filter by.
 const LOG: &str = "quorate::actors::raft_peer";
 
-/// How long followers wait at most for a new commit index. Their watchers wait as long for an event. Under load, the
-/// next append carries it earlier.
+/// The longest time for which the leader delays announcing a new commit index, and so the events of watchers at
+/// followers. Under load, the next append carries the index earlier.
 const ANNOUNCE_DELAY: Duration = Duration::from_millis(1);
 
-/// The same for a shard that has several writers, on a node with other shards. Its next append comes after some
-/// milliseconds, because it waits for the batches of those shards.
+/// Replaces `ANNOUNCE_DELAY` for a shard with several writers, on a node with other shards. The next append of such a
+/// shard takes a few milliseconds, because it waits for the batches of the other shards.
 const BUSY_ANNOUNCE_DELAY: Duration = Duration::from_millis(10);
 
-/// How long a shard counts as having several writers. Some of its batches have a single command by chance.
+/// How long a shard counts as having several writers after a batch of several commands. Even with several writers, some
+/// batches contain a single command by chance.
 const BUSY_TIME: Duration = Duration::from_millis(50);
 
-/// The number of entries that are freed at once. More would delay the thread, so another one frees them.
+/// The maximum number of entries that the actor frees on its own thread. Larger amounts are freed in the background.
 const QUICK_GARBAGE: usize = 4096;
 
 /// The ID of requests that the actor makes itself and whose result it ignores.
 const INTERNAL_REQUEST: u64 = u64::MAX;
 
-/// What only the Raft actor of a replica needs.
+/// The dependencies of the Raft actor that the other actors of the replica do not share.
 #[derive(Clone)]
 pub struct RaftPeerSpec {
     /// Asks the host to delete this replica when the shard has removed it.
@@ -101,17 +96,18 @@ pub struct RaftPeer {
     /// Until when [`BUSY_ANNOUNCE_DELAY`] applies.
     busy_until: Duration,
     schedule: Schedule,
-    /// A clone exists from the end of a snapshot until the log names it, and the one before it is deleted.
+    /// Counts snapshot replacements in progress. A clone exists from the completion of a snapshot until the log records
+    /// that snapshot and the previous one is deleted.
     replacing: Arc<()>,
     /// Whether old log segments cannot be deleted until the log of this shard is compacted.
     pins_segments: bool,
-    /// Whether a damaged segment is among them.
+    /// Whether this shard keeps a damaged log segment from being deleted.
     is_stranded: bool,
     /// Whether the scrub has found the newest snapshot damaged.
     has_damaged_snapshot: bool,
-    /// When to check that again.
+    /// When to update `pins_segments`, `is_stranded` and `has_damaged_snapshot` next.
     check_segments_at: Duration,
-    /// The snapshot index up to which the stored log was last compacted for that reason.
+    /// The snapshot index up to which the stored log was last compacted in order to release old segments.
     trimmed: Index,
     newest_snapshot: Option<SnapshotMark>,
     /// An older snapshot that a follower is still receiving.
@@ -125,27 +121,29 @@ pub struct RaftPeer {
     removed: Option<LogPosition>,
     /// The node that this replica asked to take over when it left its shard, until it hears from a leader.
     successor: Option<NodeId>,
-    /// The number of the last map whose placement the core has.
+    /// The number of the last cluster map whose placement was checked.
     checked_map: u64,
     /// How large the store may grow on other members, and when they reported it.
     store_limits: BTreeMap<NodeId, (StoreLimit, Duration)>,
-    /// Since when the disk is full.
+    /// When the disk became full; `None` if it has space.
     full_since: Option<Duration>,
-    /// Whether to start a comparison as soon as this replica leads.
+    /// Whether to start a comparison of the replicas' hashes as soon as this replica leads.
     is_comparison_due: bool,
     /// When this replica last knew a leader that had committed an entry; `None` after a start on stored data.
     led_at: Option<Duration>,
-    /// The version of the summary of the log that the other nodes have been told.
+    /// The version of the log summary that was last published to the other nodes.
     published: [u64; 3],
-    /// Whether this replica has given way to another history of its shard.
+    /// Whether this replica has withdrawn from its shard, because its history has lost against another (it is
+    /// *outdated*).
     has_withdrawn: bool,
     witness: CurrentWitness,
     policy: Policy,
     /// The last transfer that was requested of this leader.
     requested: Option<RequestedTransfer>,
-    /// The KV server, which proposes the entry for the trial of a transfer.
+    /// The KV server, which proposes the trial entry that the target of a leadership transfer must store first.
     time_writer: Option<Port<WriteTime>>,
-    /// The connections with the other members, and how much of their backlog the core knows.
+    /// For each other member: the traffic of its connection, and the backlog already reported to the core. The backlog
+    /// is the total time spent receiving long messages, which must not count as silence.
     backlogs: BTreeMap<NodeId, (Arc<Traffic>, Duration)>,
 }
 
@@ -217,7 +215,7 @@ impl RaftPeer {
         peer
     }
 
-    /// Connects this replica to its KV server, and shares its statement with that server.
+    /// Connects this actor to its KV server. The actor publishes its current `Witness` to that server in `witness`.
     pub(crate) fn with_server(mut self, time_writer: Port<WriteTime>, witness: CurrentWitness) -> Self {
         self.time_writer = Some(time_writer);
         self.witness = witness;
@@ -412,7 +410,8 @@ impl RaftPeer {
         if self.replica.router.me().shards == 1 {
             return self.replica.wal.submit(batch, Box::new(done));
         }
-        // A new task runs after the replicas that were woken together with this one. Their batches then share a sync.
+        // Wake the log writer from a new task, which runs after the other replicas that were woken together with this
+        // one. Their batches then share one sync.
         let wake = self.replica.wal.submit_deferred(batch, Box::new(done));
         tokio::task::spawn_local(async move { drop(wake) });
     }

@@ -14,7 +14,7 @@ use crate::messages::shard::{ApplierMessage, PeerMessage, ServerMessage};
 use crate::net::router::Router;
 use crate::storage::{SnapshotStore, WalHandle};
 
-/// The surroundings of a replica: ports to its actors, and the parts of the node that they use.
+/// The shared context of a replica: ports to its actors, and the parts of the node that they use.
 #[derive(Clone)]
 pub struct Replica {
     /// The shard.
@@ -51,7 +51,7 @@ pub struct Replica {
 
 #[cfg(test)]
 impl Replica {
-    /// Creates the surroundings of a replica whose actors do not run.
+    /// Creates the context of a replica whose actors do not run.
     pub(crate) fn of_test(shard: ShardId) -> Self {
         use crate::logic::ids::NodeId;
         use crate::net::handshake::Identity;

@@ -1,8 +1,9 @@
 //! Decides when a shard takes a snapshot.
 //!
-//! All shards of a node share its log, whose oldest segment is released only when none of them needs it. So a shard
-//! takes a snapshot not only when its own log has grown, but also once in each *round*, which is an amount of log of
-//! the whole node. The rounds of the shards overlap, so that snapshots are written, and segments released, evenly.
+//! All shards of a node share one log, whose oldest segment is released only when no shard needs it. So a shard takes a
+//! snapshot not only when its own log has grown, but also once in each *round*, that is, whenever the node's log has
+//! grown by a certain amount. The shards' rounds are staggered, so that snapshots are written, and segments released,
+//! at an even rate.
 
 use std::time::Duration;
 
@@ -11,12 +12,12 @@ use crate::logic::ids::ShardId;
 /// Pause after a failed snapshot, and between demanded ones: a disk that damages one snapshot may damage them all.
 const RETRY: Duration = Duration::from_secs(5);
 
-/// The length of a round, in multiples of the least log that justifies a snapshot. Each snapshot costs a few syncs,
-/// however small it is, and a round has one for every shard.
+/// The minimum length of a round, in multiples of the smallest log size that justifies a snapshot. Each snapshot costs
+/// a few syncs, however small it is, and a round has one snapshot for every shard.
 const ROUND: u64 = 8;
 
-/// A shard skips its turn if its state is this many times as large as its log. It is cheaper to copy that log to a new
-/// segment.
+/// A shard skips its snapshot of a round if its state is more than this many times as large as its log. Copying that
+/// log to a new segment is cheaper.
 const MAX_STATE_PER_LOG: u64 = 16;
 
 /// A snapshot is replaced when the state has shrunk to half its size, and by at least this many bytes.
@@ -41,9 +42,10 @@ pub(crate) struct Schedule {
     most: u64,
     /// The size of the state in bytes.
     state: u64,
-    /// The part of the latest snapshot that was not records, in bytes.
+    /// The size of everything other than records in the latest snapshot (mainly the history), in bytes.
     history: u64,
-    /// The size of the store with its history: now, and in the latest snapshot. `state` also has leases and replies.
+    /// The current size of the store with its history; `store_of_snapshot` is that size as of the latest snapshot.
+    /// Unlike `state`, both exclude leases and stored replies.
     store: u64,
     store_of_snapshot: u64,
     /// When the snapshot in progress was started.
@@ -55,9 +57,9 @@ pub(crate) struct Schedule {
     not_before: Duration,
     /// [`NodeLog::written`] at the start of the last snapshot, or of the replica.
     written: u64,
-    /// The part of its first round that the shard skips, so that the shards take turns.
+    /// The fraction of its first round that the shard skips, which staggers the shards.
     head_start: f64,
-    /// The part of the node's log that this shard wrote in the round before its last snapshot.
+    /// The fraction of the node's log that this shard wrote in the round before its last snapshot.
     share: f64,
 }
 
@@ -83,7 +85,7 @@ impl Schedule {
 
     /// Returns the size of the shard's log in bytes that justifies a snapshot.
     pub(crate) fn worth(&self) -> u64 {
-        // Every snapshot writes the history again, and a busy store has a full one however few its records are.
+        // Every snapshot rewrites the history, and a busy store has a full history even if it has few records.
         let for_history = self.history.saturating_mul(3).min(self.least.saturating_mul(ROUND));
         (self.state / 2).max(for_history).max(self.least).min(self.most)
     }
@@ -93,27 +95,30 @@ impl Schedule {
         self.history = bytes;
     }
 
-    /// Returns how much log to keep after a snapshot: a follower that lacks more is better served by the snapshot. All
-    /// shards together keep as much as a single one with all the data would.
+    /// Returns how much log to keep after a snapshot; a follower that is further behind is better served by the
+    /// snapshot. Together, all shards keep as much log as a single shard with all the data would.
     pub(crate) fn keep(&self, node: NodeLog) -> u64 {
         let all = (node.state / 2).max(self.least).min(node.space / 4);
         self.worth().min((all as f64 * self.share) as u64)
     }
 
-    /// Returns whether the node's log has grown by a round since the last snapshot. With the entries that are kept, the
-    /// log then has five eighths of its space, and the rest is for those that arrive while snapshots are written.
+    /// Returns whether the node's log has grown by a round since the last snapshot. A round and the retained entries
+    /// together fill at most five eighths of the log's space. The rest is for entries that arrive while snapshots are
+    /// written.
     fn has_turn(&self, log: u64, node: NodeLog) -> bool {
         let round = (node.state / 2).max(self.least.saturating_mul(ROUND)).min(node.space / 8 * 3);
         let is_over = node.written - self.written >= (round as f64 * (1.0 - self.head_start)) as u64;
         is_over && log >= self.state / MAX_STATE_PER_LOG
     }
 
-    /// Returns the size on disk from which the node's log is too long for the stores. Its files have `file_bytes`.
+    /// Returns the size on disk above which the node's log is too long for the size of the stores. `file_bytes` is the
+    /// size of one log file.
     pub(crate) fn ample_log(&self, node: NodeLog, file_bytes: u64) -> u64 {
         10 * file_bytes + 4 * self.state.max(node.state)
     }
 
-    /// Notes the size of the store with its history. After deletes, a new snapshot gives back the space of the last.
+    /// Records the size of the store with its history. If the store has shrunk enough, demands a snapshot, which frees
+    /// the disk space of the larger previous one.
     pub(crate) fn observe(&mut self, store: u64) {
         self.store = store;
         if self.store_of_snapshot.saturating_sub(store) >= store.max(LEAST_SAVING) {

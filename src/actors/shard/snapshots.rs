@@ -29,7 +29,7 @@ pub struct SnapshotIo {
 /// The open snapshots. Only the thread accesses them.
 struct Open {
     outgoing: Option<(SnapshotMark, SnapshotReader)>,
-    /// The newest snapshot that is durably named in the log. Older ones are deleted, except `in_use`.
+    /// The newest snapshot that the log has durably recorded. Older ones are deleted, except `in_use`.
     newest: Option<SnapshotMark>,
     /// A snapshot that a follower is still receiving.
     in_use: Option<LogPosition>,

@@ -32,7 +32,7 @@ impl StoreSize {
         self.node.fetch_add(bytes.wrapping_sub(before), Ordering::Relaxed);
     }
 
-    /// Sets the size of its history in bytes, which the node's total does not include, and the deletions in it.
+    /// Sets the size of the history in bytes, and the recent deletions in it. The node's total excludes the history.
     pub(crate) fn set_history(&self, bytes: u64, deletions: &Deletions) {
         self.history.store(bytes, Ordering::Relaxed);
         self.deletions.lock().clone_from(deletions);

@@ -1,8 +1,9 @@
-//! The watch server of a replica: keeps polls until the store has a change for them. [`Watchers`] makes the decisions.
-//! `subscribers` has the watchers within the process, and `answers` sends the results of reads.
+//! The watch server of a replica: holds long polls until the store has a change for them. It also serves *subscribers*,
+//! which are watchers within this process, such as the etcd port's. [`Watchers`] makes the decisions. Begin reading at
+//! `WatchServer::take_turn`.
 //!
-//! It has no state that a client could not send again. When it ends, its polls are answered with an error that makes
-//! their clients repeat them, and its subscribers subscribe again.
+//! The server has no state that a client could not send again. When the server stops, its polls get an error that makes
+//! their clients retry, and its subscribers subscribe again.
 
 mod answers;
 mod subscribers;
@@ -30,21 +31,21 @@ use crate::messages::client::ServerError;
 use crate::messages::shard::FeedMessage;
 use crate::net::budget::Memory;
 
-/// How often polls are checked for their deadlines. Without watchers there is no timer. A few subscriptions need it
-/// only while the store changes, and the changes then stand in for the timer.
+/// How often the deadlines of polls are checked. Without watchers there is no timer. With only a few subscriptions, the
+/// check is needed only while the store changes, so the changes trigger it instead of a fast timer.
 const TICK: Duration = Duration::from_millis(50);
 
 /// How often polls are checked for clients that are gone, or have lost their permission.
 const SWEEP: Duration = Duration::from_secs(1);
 
-/// The polls that one tick ends at their deadline.
+/// The maximum number of polls that one tick ends because their deadline has passed.
 const DUE_PER_TICK: usize = 2048;
 
-/// The polls that one tick ends early, to renew their cursors. Each comes back at once, so this limits what idle
-/// watchers cost when the history is short.
+/// The maximum number of polls that one tick ends early, to refresh their cursors. Each client polls again at once, so
+/// this limits the cost of idle watchers when the history is short.
 const AGING_PER_TICK: usize = 100;
 
-/// The reads that are sent to the applier at a time.
+/// The maximum number of reads that are sent to the applier at a time.
 const READS: usize = 64;
 
 /// A turn for at most this many watchers is too short to be worth a yield.
@@ -64,9 +65,9 @@ pub(crate) struct WatchServerSpec {
     pub(crate) max_polls: usize,
 }
 
-/// What gets the result of a read.
+/// The recipient of a read's result.
 enum Reader {
-    /// A client, with the first [copy](Copies) that it may use.
+    /// A client's poll, with the number of the oldest [copy](Copies) of the store that it may read.
     Client(Box<Watcher>, u64),
     Subscription(WatchId),
     /// A subscriber that reads a large revision.
@@ -79,8 +80,8 @@ impl From<WatchId> for Reader {
     }
 }
 
-/// The polls that are expected to follow recent answers, each with the first copy that it may use. So a client that
-/// keeps up is not overtaken between two polls.
+/// The polls that are expected to follow recent answers, each with the oldest copy of the store that it may read. So a
+/// compaction between two polls does not fail a client that keeps up.
 type Expected = BTreeMap<(Position, Bytes, Bytes), u64>;
 
 /// The watch server of a replica.
@@ -91,9 +92,9 @@ pub(crate) struct WatchServer {
     copies: Copies,
     subscriptions: Subscriptions,
     inboxes: BTreeMap<u64, Inbox>,
-    /// Those since the last sweep, and those before it.
+    /// The expected polls: first those recorded since the last sweep, then those of the interval before it.
     expected: [Expected; 2],
-    /// Reads that are due. The first ones are at the applier if `is_reading`.
+    /// Reads that are due. If `is_reading` is set, the applier is executing the first ones.
     reads: VecDeque<(Excerpt, Vec<Reader>)>,
     is_reading: bool,
     /// Results that some readers have not received yet. Nothing more is read while there are any, which limits their
@@ -139,7 +140,8 @@ impl WatchServer {
         self.open += 1;
         let poll = ((changes.after, changes.skip), changes.start.clone(), changes.end.clone());
         let known = self.expected.iter().filter_map(|expected| expected.get(&poll)).min();
-        // A node polls for itself only on behalf of watchers that were running before any of the copies.
+        // A node polls with its own identity only for watchers that started before any copy was taken, so it may read
+        // all copies.
         let is_of_node = watcher.caller.grounds().is_some_and(|grounds| grounds.principal == Principal::Node);
         let first_copy = if is_of_node { 0 } else { known.copied().unwrap_or(self.copies.next()) };
         let reader = Reader::Client(Box::new(watcher), first_copy);
@@ -256,7 +258,8 @@ impl WatchServer {
         self.schedule_turn(true, ctx);
     }
 
-    /// Without a yield, which costs a system call, the turn follows the messages that are in the mailbox.
+    /// Schedules a turn. If `yields` is false, the turn runs right after the messages in the mailbox, which saves a
+    /// system call.
     fn schedule_turn(&mut self, yields: bool, ctx: &mut Context<Self>) {
         if !std::mem::replace(&mut self.has_turn, true) {
             let turn = async move {
@@ -320,7 +323,8 @@ impl Handler<WatchMessage> for WatchServer {
         match message {
             WatchMessage::Poll(changes, wait, watcher) => self.add(changes, wait, watcher, ctx),
             WatchMessage::Deposed => {
-                // Their clients learn the newest cursor from this answer, and the next leader from the one after it.
+                // The clients get their newest cursor from this answer, and are redirected to the leader at their next
+                // poll.
                 let ended = self.end_clients_if(|watcher| watcher.needs_leader);
                 self.end(ended);
             }

@@ -38,16 +38,19 @@ pub(crate) enum WatchMessage {
     Subscriber(u64, Subscribe),
     /// From the applier: its journal has changed. `written` counts the bytes that it has added to the store.
     Journal { journal: Journal, written: u64 },
-    /// From the applier: the store whose history the next entry shortens. With `is_for_ports`, it is sent although
-    /// nobody watches here, because the watchers of an etcd port on another node may come.
+    /// From the applier: a copy of the store, taken before the next entry shortens its history. If `is_for_ports` is
+    /// set, the copy is sent even if this replica has no watchers, because watchers of another node's etcd port may
+    /// move here.
     Compacting { store: Box<Frozen>, written: u64, is_for_ports: bool },
     /// From the applier: the outcomes of the first reads of a `FeedMessage::Read`, at least one.
     Read { generation: u64, outcomes: Vec<Outcome> },
 }
 
-/// What a subscriber asks for. It numbers its watchers; see [`Subscriptions`](crate::logic::watch::Subscriptions).
+/// A request of a subscriber, which numbers its own watchers; see
+/// [`Subscriptions`](crate::logic::watch::Subscriptions).
 pub(crate) enum Subscribe {
-    /// If watchers move here from another watch server, the revision is the one that they have reached.
+    /// Registers the subscriber. If its watchers move here from another watch server, the revision is the one that they
+    /// have reached.
     Open(Inbox, Option<Revision>),
     Start {
         number: u64,
@@ -80,16 +83,16 @@ pub(crate) enum Subscribe {
 /// Where the cursor of a new watcher comes from.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// It was the current revision a moment ago, or a running watcher has reached it.
+    /// The cursor is a recent current revision, or a revision that a running watcher has reached.
     Present,
-    /// A client has chosen it, so the watcher must fail if it is compacted.
+    /// A client chose the cursor, so the watcher must fail if that revision is compacted.
     Client,
 }
 
-/// The way to a subscriber. It closes when the watch server ends.
+/// The channel to a subscriber. It closes when the watch server stops.
 pub(crate) struct Inbox {
     pub(crate) deliveries: UnboundedSender<Delivery>,
-    /// The sum of its [`Unread`].
+    /// The total size of the subscriber's [`Unread`] events, in bytes.
     pub(crate) unread: Arc<AtomicUsize>,
 }
 
@@ -102,7 +105,7 @@ pub(crate) enum Delivery {
         upto: Revision,
         unread: Unread,
     },
-    /// What the subscriber keeps of events whose memory was wanted. They still take up its room.
+    /// A placeholder for events that the subscriber has dropped to free memory. The events still count as unread.
     Dropped {
         number: u64,
         span: Span,
@@ -125,9 +128,9 @@ pub(crate) enum Delivery {
 
 /// The events of whole revisions, which all watchers of the same range share.
 pub(crate) struct Page {
-    /// The read that has found them.
+    /// The outcome of the read that found the events.
     pub(super) read: Arc<Outcome>,
-    /// The first subscriber that sends the events encodes them.
+    /// The encoded events, set by the first subscriber that sends them.
     pub(crate) encoded: OnceLock<EncodedEvents>,
     pub(crate) memory: Share,
 }
@@ -140,7 +143,7 @@ pub(crate) struct Span {
 }
 
 impl Page {
-    /// Returns the revisions from its first event up to this one.
+    /// Returns the span from the page's first event to `upto`.
     pub(crate) fn span(&self, upto: Revision) -> Span {
         Span { after: self.events().first().map_or(upto, |first| upto.min(first.revision() - 1)), upto }
     }
@@ -153,7 +156,7 @@ impl Page {
     }
 }
 
-/// Bytes that take up the room of a subscriber until it drops them.
+/// A guard for the bytes of a delivery. They count against the subscriber's limit of unread events until it is dropped.
 pub(crate) struct Unread(Arc<AtomicUsize>, usize);
 
 impl Delivery {
@@ -181,7 +184,7 @@ impl Unread {
         self.1
     }
 
-    /// Takes over other bytes of the same subscriber.
+    /// Merges another guard of the same subscriber into this one.
     pub(crate) fn join(&mut self, mut other: Unread) {
         self.1 += std::mem::take(&mut other.1);
     }
@@ -196,7 +199,7 @@ impl Drop for Unread {
 /// The client of a poll.
 pub(crate) struct Watcher {
     pub(crate) caller: Caller,
-    /// Whether it has asked for the leader. Otherwise any replica may serve it.
+    /// Whether the poll needs an up-to-date replica. Otherwise it is a stale read, which any replica may serve.
     pub(crate) needs_leader: bool,
 }
 

@@ -1,4 +1,4 @@
-//! Decodes commands a few entries ahead, so that the store can load their records together.
+//! Decodes commands a few entries ahead, so that the store can prefetch their records together.
 
 use super::Applier;
 use crate::logic::ids::LogPosition;
@@ -6,7 +6,8 @@ use crate::logic::kv::PREFETCH_KEYS;
 use crate::logic::kv::op::LogCommand;
 use crate::logic::raft::entry::Payload;
 
-/// A longer command gains nothing, and would push the records out of the cache again.
+/// The largest command that is decoded ahead. A larger one gains nothing, and would evict the prefetched records from
+/// the CPU cache.
 const MAX_BYTES: usize = 4 << 10;
 
 impl Applier {
@@ -25,7 +26,7 @@ impl Applier {
     fn read_ahead(&mut self) {
         for entry in self.queue.iter().take(PREFETCH_KEYS - 1) {
             let Payload::Command(encoded) = &entry.payload else { break };
-            // An error is reported when all entries before it are applied.
+            // A decoding error is reported later, once all earlier entries are applied.
             let Some(Ok(command)) = (encoded.len() <= MAX_BYTES).then(|| self.read(encoded)) else { break };
             self.ahead.push_back((entry.index, command));
         }

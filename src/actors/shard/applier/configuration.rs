@@ -1,5 +1,5 @@
-//! Passes the cluster map in the store of the system shard on to the node, in the order of the log. The file of the
-//! map is only a cache: it may lack what the log has.
+//! Publishes the cluster map from the store of the system shard to the node, in log order. The node's map file is only
+//! a cache, and may be older than the log.
 
 use std::time::Duration;
 
@@ -12,10 +12,11 @@ use crate::logic::ids::Index;
 use crate::logic::kv::op::{Op, OpResult, Record, Version};
 use crate::logic::messagepack;
 
-/// A replay that has applied nothing for this time waits for a leader. The node then serves what it has.
+/// If the replay of the log applies nothing for this duration, it must be waiting for a leader. The node then starts
+/// serving with the map that it has.
 const REPLAY_PATIENCE: Duration = Duration::from_secs(1);
 
-/// What the applier of the system shard remembers.
+/// The state with which the applier of the system shard tracks the cluster map.
 pub(super) struct MapFollower {
     /// The version of the map's key that was last passed on.
     version: Version,
@@ -24,13 +25,14 @@ pub(super) struct MapFollower {
 }
 
 impl Applier {
-    /// Makes this the applier of the system shard, whose log ends with this entry.
+    /// Makes this the applier of the system shard. `replay_upto` is the last index in the log at startup.
     pub(crate) fn following_map(mut self, replay_upto: Index) -> Self {
         self.map = Some(MapFollower { version: 0, replay_upto });
         self
     }
 
-    /// Tells the node what the applied entries say about rights. This must precede every answer from them.
+    /// Publishes the access rights of the applied entries to the node. Must be called before any answer that is based
+    /// on those entries.
     pub(super) fn publish_rights(&mut self, required_map: u64) {
         if mutant!(ServesBeforeReplay) {
             return;

@@ -10,10 +10,10 @@ use crate::logic::kv::Excerpt;
 use crate::logic::kv::op::{Command, Outcome, Revision};
 use crate::messages::shard::FeedMessage;
 
-/// What each change that a read may look at counts for in a slice of answers, in bytes.
+/// The cost of each change that a read may examine, in bytes charged against `ANSWER_SLICE`.
 const CHANGE_OVERHEAD: usize = 16;
 
-/// The approximate memory that an entry adds beside its bytes, and that a copy of the store adds.
+/// The approximate memory overhead of an entry beyond its encoded size, and of a copy of the store.
 const ENTRY_BYTES: u64 = 256;
 const COPY_BYTES: u64 = 8 << 10;
 
@@ -22,7 +22,7 @@ const COPY_BYTES: u64 = 8 << 10;
 pub(super) struct Feed {
     server: Option<Port<WatchMessage>>,
     is_wanted: bool,
-    /// Whether the shard has the keys of an etcd port.
+    /// Whether an etcd port serves the keys of this shard.
     has_port: bool,
     /// The floor and the revision of the last journal that was sent.
     sent: Option<(Revision, Revision)>,
@@ -80,7 +80,7 @@ impl Applier {
         }
     }
 
-    /// Executes the first reads, up to a slice of answers.
+    /// Executes reads in order, until their cost reaches `ANSWER_SLICE`.
     fn read_changes(&self, reads: Vec<Excerpt>) -> Vec<Outcome> {
         let machine = &self.state.machine;
         let mut outcomes = Vec::new();

@@ -1,5 +1,5 @@
-//! Reports transactions over several shards to the KV server, which coordinates them and keeps the requests that wait
-//! for them.
+//! Reports the state of cross-shard transactions to the KV server, which coordinates the transactions and queues the
+//! requests that they block.
 
 use actix_supervision::Port;
 use bytes::Bytes;
@@ -19,18 +19,19 @@ pub(super) struct Reporter {
     server: Option<Port<TxnMessage<Caller>>>,
     events: Vec<(LogPosition, Bytes, TxnEvent)>,
     serial: u64,
-    /// Whether the KV server has a state that is idle, and can keep it until there is an event.
+    /// Whether the KV server has received a report with an idle state. It then needs no further report until there is
+    /// an event.
     is_settled: bool,
 }
 
 impl Reporter {
-    /// Notes that the state comes from a snapshot.
+    /// Skips a serial number, which tells the KV server that the state was loaded from a snapshot.
     pub(super) fn start_over(&mut self) {
         self.serial += 1;
         self.is_settled = false;
     }
 
-    /// Returns a scan, or passes it to the KV server if it must wait.
+    /// Returns the scan if it can run now. If a reservation blocks the scan, passes it to the KV server instead.
     pub(super) fn unless_blocked(&self, scan: Scan<Caller>, machine: &Machine) -> Option<Scan<Caller>> {
         let blocker = match machine.blocker_of_read(&scan.op) {
             Some(blocker) if !scan.is_stale => blocker,
@@ -45,7 +46,8 @@ impl Reporter {
     }
 }
 
-/// Returns the outcome of a read that must wait. The KV server repeats a get by its key, and clients repeat the rest.
+/// Returns the error for a read that a reservation blocks. The KV server retries a `Get` itself, using the key in the
+/// error; clients retry all other reads.
 pub(super) fn error_of_read(op: Op, blocker: Blocker) -> KvError {
     match op {
         Op::Get { key } => KvError::Reserved { key, home: blocker.attempt.id.home },

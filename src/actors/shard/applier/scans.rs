@@ -1,5 +1,5 @@
-//! Reads of ranges, and transactions that only read. Connections take turns with each other and with the rest of the
-//! work of the thread. A read is dropped when its client has gone. It runs on another thread if it is slow.
+//! Executes scans: range reads and read-only transactions. Connections are served round-robin, in slices that alternate
+//! with the thread's other work. A scan is dropped when its client has gone, and a slow scan runs on another thread.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -19,27 +19,27 @@ use crate::messages::reads::{Scan, Scans};
 /// The maximum number of scans in each queue: 16 connections with 1024 unanswered requests each.
 const MAX_QUEUED: usize = 16 * 1024;
 
-/// What a scan, and each key or change that it looks at, count for in a slice of answers, in bytes.
+/// The cost of a scan, and of each key or change that it examines, in bytes charged against `ANSWER_SLICE`.
 const SCAN_OVERHEAD: usize = ANSWER_SLICE / 64;
 const STEP_OVERHEAD: usize = 64;
 
 /// The scans of a replica.
 #[derive(Default)]
 pub(super) struct ScanQueues {
-    /// Those that wait until their index is applied.
+    /// Scans that wait until their read index is applied.
     waiting: BTreeMap<Index, Vec<Scan<Caller>>>,
-    /// Those that look for one key.
+    /// Scans that look for a single key, as locks and elections do.
     short: Queue,
     long: Queue,
-    /// Those that wait for the other thread.
+    /// Slow scans that wait for the background thread.
     slow: Queue,
-    /// What those keep for their next pages.
+    /// The sort orders that slow scans cache for their next pages.
     sortings: Arc<Mutex<Sortings>>,
     has_turn: bool,
     is_thread_busy: bool,
 }
 
-/// A queue in which connections take turns.
+/// A queue that serves connections round-robin.
 #[derive(Default)]
 struct Queue {
     /// The connections that have scans, in the order of their next turns.
@@ -82,7 +82,7 @@ impl Queue {
     }
 }
 
-/// Answers a scan with what a store of this log time has returned.
+/// Answers a scan. `store_time_ms` is the log time of the store that was read; TTLs are adjusted to the scan's time.
 fn answer(scan: Scan<Caller>, mut outcome: Outcome, store_time_ms: u64) {
     if let Ok(reply) = &mut outcome {
         reply.result.age_by(scan.time_ms.saturating_sub(store_time_ms));
@@ -132,12 +132,12 @@ impl Applier {
             }
         }
         self.scan_slowly(ctx);
-        // Also if the queues are empty, or each new scan would be executed at once.
+        // Schedule a slice even if the queues are empty. Otherwise each new scan would run at once, without yielding.
         self.continue_later(Self::scan_slice, ctx);
     }
 
-    /// Executes the first slow scan on a copy of the store. Only one runs at a time, because each keeps a copy, and
-    /// entries may need the thread.
+    /// Executes the next slow scan on a copy of the store. Only one runs at a time, because each holds a copy, and slow
+    /// entries need the same background thread.
     fn scan_slowly(&mut self, ctx: &mut Context<Self>) {
         if self.scans.is_thread_busy {
             return;

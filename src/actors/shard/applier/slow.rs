@@ -1,4 +1,4 @@
-//! Entries that take long. They run on another thread, so that the heartbeats of the node go on.
+//! Applies slow entries on another thread, so that they do not delay the node's heartbeats.
 
 use actix::prelude::*;
 use bytes::Bytes;
@@ -9,7 +9,7 @@ use crate::logic::kv::Machine;
 use crate::logic::kv::op::LogCommand;
 
 impl Applier {
-    /// Lends the store to another thread to apply an entry. Until it is back, the applier handles no message.
+    /// Moves the store to another thread to apply an entry. The applier handles no messages until the store is back.
     pub(super) fn apply_slowly(
         &mut self,
         position: LogPosition,

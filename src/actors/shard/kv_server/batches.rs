@@ -14,7 +14,7 @@ use crate::logic::ids::ShardId;
 use crate::logic::requests::batcher::{Batcher, Decision, Load};
 use crate::messages::shard::ProposeBatch;
 
-/// The KV servers that share a batcher. The default is for a server that decides alone.
+/// The KV servers that share a batcher. The default value is for a server that batches on its own.
 #[derive(Clone, Default)]
 pub(crate) struct Neighbors(Arc<Mutex<State>>);
 
@@ -22,7 +22,8 @@ pub(crate) struct Neighbors(Arc<Mutex<State>>);
 struct State {
     batch: Batcher,
     servers: BTreeMap<ShardId, Port<ProposeBatch>>,
-    /// When one of the servers decides again. If that server ends first, the others propose at their periodic check.
+    /// When the timer of one of the servers fires for the next decision. If that server stops first, the others propose
+    /// at their periodic check.
     timer: Option<Duration>,
 }
 
@@ -38,7 +39,7 @@ impl Neighbors {
 }
 
 impl KvServer {
-    /// Lets the next decision count the commands of this shard. Returns the number of commands of all shards.
+    /// Reports this shard's load to the batcher. Returns the number of commands of all shards that share the batcher.
     pub(super) fn report_load(&self) -> usize {
         let batch = &mut self.spec.neighbors.0.lock().batch;
         batch.report(self.replica.shard, self.load());
@@ -50,12 +51,12 @@ impl KvServer {
         Load { waiting, bytes: self.writes.waiting_bytes, in_flight: self.pending.len() - waiting }
     }
 
-    /// Lets all shards propose their batches, unless these should wait.
+    /// Tells the shards to propose their batches, unless the batcher decides to wait.
     pub(super) fn flush_writes(&mut self, ctx: &mut Context<Self>) {
         if self.writes.is_due_at_once {
             self.propose_urgent();
         }
-        // A follower has no batches, and what it has proposed as the leader soon stops counting.
+        // A follower does not batch. The batcher soon stops counting the commands that it proposed as the leader.
         if !self.leadership.leads {
             return self.propose_some();
         }

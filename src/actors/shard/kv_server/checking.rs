@@ -1,4 +1,5 @@
-//! Checks whether this replica is behind, and tells those that depend on it. [`Lag`] makes the decisions.
+//! Checks whether this replica lags behind the leader, and notifies the actors that depend on the replica. In a
+//! *check*, a follower requests a read index and measures how long it takes to apply it. [`Lag`] makes the decisions.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -24,7 +25,7 @@ pub(super) struct Checking {
     answers: u64,
     /// The ID of the unanswered request for a read index.
     pub(super) request: Option<u64>,
-    /// The actors of this node that follow the view, and what they were last told.
+    /// The actors of this node that subscribe to the replica's view. `view` is the last value that they were sent.
     subscribers: Vec<UnboundedSender<ReplicaView>>,
     view: ReplicaView,
 }
@@ -70,12 +71,13 @@ impl KvServer {
         self.check_lag();
     }
 
-    /// Takes the read index of a check.
+    /// Handles the read index that the leader has returned for a lag check.
     pub(super) fn continue_check(&mut self, commit: LogPosition) {
         self.checking.request = None;
         self.checking.answers += 1;
-        // On a narrow uplink, the commit index in appends waits behind later entries. A replica that has the entry
-        // would fail its check for that, and its watchers would move to the leader, whose uplink is the problem.
+        // If the leader's uplink is slow, the append that carries the commit index queues behind later entries. A
+        // replica that already has the entry would then fail its check, and its watchers would move to the leader,
+        // adding load to that uplink. So pass the commit position to the Raft peer directly.
         if commit.index > self.following.applied
             && !self.replica.router.trust.is_unconfirmed(self.replica.shard)
         {
@@ -90,7 +92,7 @@ impl KvServer {
         self.publish_view();
     }
 
-    /// Takes the last applied entry.
+    /// Records the position of the last applied entry.
     pub(super) fn note_position(&mut self, applied: LogPosition) {
         self.checking.applied = applied;
         self.end_check_if_applied();

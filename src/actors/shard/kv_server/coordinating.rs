@@ -1,5 +1,5 @@
-//! Transactions over several shards at their home: begins them, sends the steps that the coordinator chooses, and
-//! answers their clients.
+//! The coordinating shard's side of cross-shard transactions: begins them, sends the steps that the coordinator
+//! chooses, and answers the clients. The code calls the coordinating shard the *home*.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,21 +23,22 @@ use crate::net::admission::Refusal;
 /// The time after which the answer to a step is no longer expected.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The number of a client's attempts that wait for one transaction. It listens to the newest.
+/// The maximum number of a client's attempts that wait for one transaction. The newest are kept, because the client
+/// waits for its newest attempt.
 const MAX_CALLERS: usize = 4;
 
 /// The part of the KV server that coordinates.
 #[derive(Default)]
 pub(super) struct Coordinating {
-    /// The number of the last report.
+    /// The serial number of the applier's last report.
     serial: u64,
-    /// Only a leader has one.
+    /// The coordinator; `None` unless this replica leads.
     coordinator: Option<Coordinator>,
-    /// The callers of each transaction, by its age.
+    /// The callers of each transaction, by the transaction's age (the number of its first attempt).
     callers: BTreeMap<u64, Vec<Caller>>,
     /// The steps without an answer, by the ID of their request.
     sent: BTreeMap<u64, Ticket>,
-    /// Receives the answers, once the actor has started.
+    /// The channel for the answers to steps; `None` until the actor has started.
     answers: Option<UnboundedSender<Response>>,
     /// The proposals that begin a transaction and reserve keys, each with its index once it has one.
     begins: BTreeMap<u64, Option<Index>>,
@@ -54,21 +55,21 @@ impl Coordinating {
 struct FirstStep {
     step: Step,
     restrictions: Restrictions,
-    /// The home's part with its claims, if the entry reserves it.
+    /// The coordinating shard's part of the transaction and its claims, if the entry also reserves them.
     reserved: Option<(Txn, Vec<Claim>)>,
 }
 
 /// The answers to steps that have arrived together.
 struct StepAnswers(Vec<Response>);
 
-/// The nodes, as the leader of a home sees them.
+/// The network, as the leader of the coordinating shard sees it.
 impl Network for Replica {
     fn candidates(&self, shard: ShardId) -> Vec<NodeId> {
         let map = match self.router.map() {
             Some(map) if shard != self.shard => map,
             _ => return vec![self.router.me().node],
         };
-        // While moves follow each other, the map may name none of the nodes that have the shard.
+        // After several moves in a row, the placement may list none of the nodes that host the shard, so try all nodes.
         map.replicas(shard).chain(map.members().map(|(node, _)| node)).collect()
     }
 
@@ -108,8 +109,8 @@ impl KvServer {
         }));
     }
 
-    /// Begins a transaction over several shards. Any other command gets the error that says why it does not belong
-    /// to this shard.
+    /// Begins a cross-shard transaction. Any other command is answered with `error`, which says why the command does
+    /// not belong to this shard.
     pub(super) fn handle_spanning(
         &mut self,
         caller: Caller,
@@ -139,8 +140,8 @@ impl KvServer {
         }
     }
 
-    /// Returns what stands for an attempt in the queue, until its first entry is applied and gives it a number. No
-    /// attempt gets such a high one.
+    /// Returns a placeholder ID that identifies an attempt in the queue until its first entry is applied and assigns
+    /// the real number. Real numbers never get this high.
     fn id_of_begin(&self, proposal: u64) -> TxnId {
         TxnId { home: self.replica.shard, number: u64::MAX - proposal }
     }
@@ -151,7 +152,7 @@ impl KvServer {
         }
     }
 
-    /// Notes that the state shows the reservations of all entries up to this one.
+    /// Records that `transactions` includes the reservations of all entries up to `upto`.
     pub(super) fn note_begins_applied(&mut self, upto: Index) {
         while let Some((&proposal, &Some(index))) = self.coordinating.begins.first_key_value()
             && index <= upto
@@ -161,7 +162,7 @@ impl KvServer {
         }
     }
 
-    /// Notes that a proposal has failed, which may be that of any part.
+    /// Forgets all proposed parts after a proposal has failed, because the failed proposal may be any of them.
     pub(super) fn forget_proposed_parts(&mut self) {
         self.coordinating.begins.clear();
         self.parked.note_refusal();
@@ -192,7 +193,8 @@ impl KvServer {
         if !participants.contains(&here) {
             return Err(Refusal::WrongShard { home, here }.into());
         }
-        // Each attempt would keep the keys of the other participants from their users.
+        // Defer a transaction that cannot succeed now: each attempt would block other clients from the keys at the
+        // remaining participants.
         let coordinator = self.coordinating.coordinator.as_ref();
         if let Some(reason) = coordinator.and_then(|it| it.obstacle(&participants, self.replica.clock.now()))
         {
@@ -213,7 +215,7 @@ impl KvServer {
 
     /// Starts or stops coordinating, after the role or the term has changed.
     pub(super) fn restart_transactions(&mut self) {
-        // They are told that the outcome is unknown.
+        // Dropping the callers tells them that the outcome is unknown.
         self.coordinating.callers.clear();
         self.coordinating.begins.clear();
         for (caller, _) in self.parked.take_all() {
@@ -339,7 +341,7 @@ impl KvServer {
         self.publish_status();
     }
 
-    /// Returns the shards without a leader that this one has steps for.
+    /// Returns the shards for which the coordinator has steps, but whose leaders it cannot reach.
     pub(super) fn unreachable_shards(&self) -> Vec<ShardId> {
         match &self.coordinating.coordinator {
             Some(it) if !self.transactions.is_idle() => it.unreachable(self.replica.clock.now()),

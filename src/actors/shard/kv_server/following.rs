@@ -1,6 +1,6 @@
-//! Linearizable reads at a follower or learner (dissertation, section 6.4). It asks the leader for a read index, once
-//! for all reads that wait, and executes them when it has applied that entry. If either takes long, it redirects them
-//! to the leader.
+//! Linearizable reads at a follower or learner (Raft dissertation, section 6.4). The replica asks the leader for one
+//! read index for all waiting reads, and executes them once it has applied that index. If either step takes too long,
+//! the replica redirects the reads to the leader.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -17,10 +17,10 @@ use crate::messages::client::{Answer, RequestBody, Response};
 use crate::messages::reads::LeaderCommitted;
 use crate::messages::shard::ProposalError;
 
-/// How long reads wait for the read index. With [`MAX_LAG`], it is less than clients wait for an answer.
+/// How long reads wait for the read index. This timeout plus [`MAX_LAG`] is shorter than a client's attempt timeout.
 const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long they then wait for the replica to apply it.
+/// How long reads then wait for the replica to apply the read index.
 const MAX_LAG: Duration = Duration::from_millis(200);
 
 /// How long a follower accepts polls without a new read index, after it has applied one.
@@ -29,14 +29,14 @@ const CURRENT_FOR: Duration = Duration::from_secs(1);
 /// The reads that wait at a follower.
 #[derive(Default)]
 pub(super) struct Following {
-    /// Receives the answers of the leader, once the actor has started.
+    /// The channel for the leader's answers; `None` until the actor has started.
     answers: Option<UnboundedSender<Response>>,
     /// Batches that wait for their read index, by the ID of the request, with the time of their timeout.
     asking: BTreeMap<u64, (Duration, ReadBatch)>,
     /// Batches that wait until their read index is applied, in the order of their timeouts.
     behind: VecDeque<(Duration, Index, ReadBatch)>,
     pub(super) applied: Index,
-    /// A read index that was not applied in time. Until it is, reads are redirected at once.
+    /// A read index that was not applied in time. Until the replica applies it, reads are redirected at once.
     missed: Index,
     pub(super) current_until: Duration,
     /// The latest log time that the present leader has reported.

@@ -36,9 +36,9 @@ impl KvServer {
         self.flush_later(ctx);
     }
 
-    /// Returns the size to which the history should be limited now, if it should.
+    /// Returns the size to which the history should be limited now, or `None` if no such command is due.
     fn history_limit(&mut self, now: Duration) -> Option<u64> {
-        // The log of an earlier leader may have a large deletion that is not applied yet, above all after a restart.
+        // Entries of an earlier term may contain a large deletion that is not applied yet, especially after a restart.
         if self.stats.oldest_revision > 0 && self.applied_term != self.leadership.term {
             return None;
         }
@@ -47,8 +47,8 @@ impl KvServer {
         self.retention.due_beside(&self.spec.limits, now, may_delete)
     }
 
-    /// Lets the history grow for its large deletions, and publishes them. A follower does this too, because it may
-    /// become the leader.
+    /// Lets the history grow to retain large deletions, so that they can be undone, and publishes them. A follower does
+    /// this too, because it may become the leader.
     pub(super) fn keep_deletions(&mut self) {
         let Some(wall_clock) = &self.spec.wall_clock else { return };
         let deletions = self.replica.size.deletions();

@@ -1,5 +1,5 @@
-//! Transactions over several shards at a participant: accepts their steps, and keeps the requests that wait for the
-//! keys that they have reserved.
+//! The participant's side of cross-shard transactions: accepts their steps, and *parks* (queues) the requests that wait
+//! for reserved keys.
 
 use std::time::Duration;
 
@@ -42,7 +42,8 @@ impl KvServer {
         {
             Ok(restrictions) => restrictions,
             Err(error) if quota::is_full(&error) => return self.reject(caller, error),
-            // The position of the operation is that in the part.
+            // Report only the cause: the operation's position in the error refers to this part, not to the whole
+            // transaction.
             Err(error) => return answer_vote(caller, Vote::Refused(error.cause().clone())),
         };
         let claims = Claim::of_command(&part);
@@ -65,14 +66,14 @@ impl KvServer {
         }
     }
 
-    /// Keeps the history for the reads that follow a moment, if the part takes one.
+    /// If the part takes a consistent snapshot (`Op::Moment`), retains the history for the reads that will follow.
     pub(super) fn keep_moment(&mut self, part: &Txn) {
         if part.ops().any(|op| matches!(op, Op::Moment { .. })) {
             self.retention.keep_moment(self.replica.clock.now());
         }
     }
 
-    /// Returns how a new write of a session waits in the queue, if it must.
+    /// Returns what a new write of a session must wait for in the queue, or `None` if the write can be proposed now.
     pub(super) fn wait_of_write(
         &self,
         stamp: Option<Stamp>,
@@ -87,7 +88,7 @@ impl KvServer {
         Some((Want::Use { behind, session: Some(session) }, claims))
     }
 
-    /// Adds to a vote of the store what only the server knows.
+    /// Completes the store's vote with what only the server knows: the logical clock of the queue, and the size limit.
     pub(super) fn complete_vote(&mut self, vote: &mut Vote) {
         let Vote::Prepared { clock, trial } = vote else { return };
         *clock = self.parked.clock().max(*clock);
@@ -102,7 +103,7 @@ impl KvServer {
         }
     }
 
-    /// Keeps a command whose entry has met a reservation.
+    /// Parks a command that the store did not execute because of a reservation.
     pub(super) fn park_write(&mut self, caller: Caller, encoded: Bytes, by: Attempt, claims: Vec<Claim>) {
         let LogCommand { command, time_ms, stamp, .. } =
             LogCommand::decode(&encoded).expect("the entry was applied");
@@ -110,7 +111,7 @@ impl KvServer {
             let want = Want::of_part(*attempt, *is_first, part);
             return self.park(caller, Parked::Part(encoded), want, claims);
         }
-        // It may have waited before, and its client has sent it again by now.
+        // The command is so old (it may have been parked before) that its client has already retried it.
         if Duration::from_millis(self.time_of_reads().saturating_sub(time_ms)) > 4 * MAX_WAIT {
             let limit = format!("requests for keys that transactions of shard {} reserve", by.id.home.0);
             return caller.answer(Err(ServerError::Busy { limit }));
@@ -119,7 +120,8 @@ impl KvServer {
         self.park(caller, Parked::Write(encoded), want, claims);
     }
 
-    /// Keeps a read that has met a reservation. Only the leader can hold back the next one.
+    /// Parks a read that a reservation blocks. Only the leader parks reads, because only it can hold back the next
+    /// reservation.
     pub(super) fn park_read(&mut self, caller: Caller, op: Op) {
         let claims = Claim::of_read(&op);
         match self.transactions.blocker(&claims) {
@@ -184,7 +186,7 @@ impl KvServer {
         self.send_to_applier(reads, self.following.applied);
     }
 
-    /// Returns the limit that a request has reached, if it has waited for this reservation.
+    /// Describes the reservation that blocked a request, for the error message.
     fn describe(&self, blocker: Blocker) -> String {
         let home = blocker.attempt.id.home;
         let text = KvError::from(blocker).to_string();

@@ -18,7 +18,8 @@ use crate::messages::shard::StoreLimits;
 /// The log target, which users filter by.
 const LOG: &str = "quorate::actors::kv_server::quota";
 
-/// If followers with full disks commit nothing for this time, they have used up the files of their logs.
+/// If followers have full disks and nothing is committed for this duration, they have used up the space in their log
+/// files.
 const STALL: Duration = Duration::from_millis(300);
 
 const LEAST_HISTORY_BYTES: u64 = 1 << 20;
@@ -26,15 +27,16 @@ const LEAST_HISTORY_BYTES: u64 = 1 << 20;
 /// The limit in effect, and the warnings already logged.
 #[derive(Default)]
 pub(super) struct Quota {
-    /// The node that imposes the limit; `None` until the Raft peer reports it: then the configured limit applies.
+    /// The limit of the store, and the node that imposes it. `None` until the Raft peer reports a limit; the configured
+    /// limit applies until then.
     limit: Option<(NodeId, StoreLimit)>,
-    /// The limit of all stores of this node, unless the shard can do without the node.
+    /// The combined limit of all stores of this node; `None` if the shard can do without this node.
     total: Option<StoreLimit>,
     /// The node whose disk is full, if the shard cannot do without it.
     pub(super) full_disk: Option<NodeId>,
-    /// When an entry was last applied, or none was in flight.
+    /// The last time at which an entry was applied, or no entry was in flight.
     progress_at: Duration,
-    /// Whether other programs have left too little disk for the records alone.
+    /// Whether other programs have taken so much of the disk that even the records, without the history, do not fit.
     is_disk_taken: bool,
     was_near: bool,
     was_full: bool,
@@ -52,7 +54,8 @@ impl KvServer {
         Stats { bytes: grown(self.stats.bytes), lock_bytes: grown(self.stats.lock_bytes), ..self.stats }
     }
 
-    /// Only the leader answers, because it knows the limits of all members.
+    /// Reports the size and the limit of the store. Only the leader answers, because it knows the limits of all
+    /// members.
     pub(super) fn report_usage(&mut self, caller: Caller) {
         if !self.leadership.leads {
             return self.redirect(caller);
@@ -71,7 +74,8 @@ impl KvServer {
         let own = members.iter().copied().find(|(node, _)| *node == me);
         let Some((node, limit)) = common_limit(self.stats.bytes, voters, members) else { return };
         self.quota.limit = Some((node, limit));
-        // Unless the others have space, none of them will lead instead of this node.
+        // This node's own disk also matters if the other members lack space, because none of them will then take over
+        // as leader.
         let needed = [self.quota.limit, if limit.is_far_below(self.stats.bytes) { own } else { None }];
         let full = needed.into_iter().flatten().find(|(_, limit)| limit.is_of_full_disk());
         self.quota.full_disk = full.map(|(node, _)| node);
@@ -99,7 +103,7 @@ impl KvServer {
         self.quota.was_full &= is_near;
     }
 
-    /// Keeps the history within the share that leaves the memory for calls and watchers alone.
+    /// Limits the history to its share of the node's memory, so that enough remains for calls and watchers.
     fn size_history(&mut self) {
         let Some((total, (configured, shards))) = self.quota.total.zip(self.spec.history_share) else {
             return;
@@ -125,8 +129,8 @@ impl KvServer {
         }
     }
 
-    /// Whether a refused command may free as much space as it takes, which only the store can tell. On a full disk, the
-    /// rest of the log is kept for deletes.
+    /// Whether a command that exceeds the size limit may still fit, because it may free as much space as it takes. Only
+    /// the store can tell. Never true on a full disk, where the remaining log space is reserved for deletes.
     pub(super) fn may_still_fit(&self, command: &Command, error: &KvError) -> bool {
         is_full(error)
             && matches!(command, Command::Do(_) | Command::Txn(_))
@@ -135,8 +139,9 @@ impl KvServer {
 
     /// Whether a command is a step of a load that may exceed the limit of the store.
     ///
-    /// The size of the step does not count: the limit has only a share of the free space, which a large record may
-    /// never fit into. The reserve exceeds that of the load's plan, because the keys of the cluster itself grow, too.
+    /// The size of the step itself is ignored: the limit includes only a share of the free space, and a large record
+    /// may never fit into that share. The reserve is larger than the one that the load has planned with, because the
+    /// cluster's own keys grow, too.
     pub(super) fn may_load(&self, command: &Command) -> bool {
         if !matches!(command, Command::Load { .. }) {
             return false;

@@ -18,7 +18,7 @@ use crate::messages::shard::{ApplierMessage, PeerMessage, ProposalError, Queries
 #[derive(Default)]
 pub(super) struct ReadBatch {
     callers: Vec<Caller>,
-    /// The operation of each caller.
+    /// The operation of each caller, in the same order.
     ops: Vec<Op>,
     /// Followers that have asked for the index of the barrier.
     pub(super) followers: Vec<Caller>,
@@ -89,7 +89,8 @@ impl KvServer {
             return self.redirect(follower);
         }
         let Some(follower) = self.count_read(follower) else { return };
-        // A statement holds only for the reads that were there before it, so it gets a barrier of its own.
+        // A witness is valid only for the reads that were waiting when the follower sent it, so the request gets its
+        // own barrier.
         let id = self.next_batch();
         if let (Some(witness), Some(peer)) = (witness, &self.spec.witnessed)
             && !self.replica.router.trust.is_unconfirmed(self.replica.shard)
@@ -153,7 +154,7 @@ impl KvServer {
         }
     }
 
-    /// Continues a batch whose barrier has confirmed that this is the last committed entry.
+    /// Continues a batch whose barrier has confirmed `commit` as its read index.
     pub(super) fn pass_barrier(&mut self, mut batch: ReadBatch, commit: LogPosition) {
         self.reads.confirming -= batch.len();
         self.reads.unanswered -= batch.followers.len();
@@ -163,8 +164,8 @@ impl KvServer {
         self.send_to_applier(batch, commit.index);
     }
 
-    /// Returns the log time from which reads count times to live. The store knows only the time of its last entry,
-    /// which may be long ago.
+    /// Returns the current log time, from which reads compute remaining TTLs. The store knows only the time of its last
+    /// entry, which may be long ago.
     pub(super) fn time_of_reads(&self) -> u64 {
         let now = self.replica.clock.now();
         if self.leadership.leads {
@@ -191,7 +192,8 @@ impl KvServer {
         }
     }
 
-    /// Takes the reads that may take long out of a batch, because a batch is answered in order. Returns the rest.
+    /// Removes scans and polls from a batch, and passes them on separately. A batch is answered in order, so they would
+    /// delay the other reads. Returns the rest of the batch.
     fn pass_on_scans_and_polls(&mut self, batch: ReadBatch, index: Index) -> ReadBatch {
         let time_ms = self.time_of_reads();
         let mut scans = Vec::new();

@@ -1,4 +1,5 @@
-//! The limits of a shard that its clients share: reports their use, and lets those who hold little use the reserves.
+//! The limits that all clients of a shard share. Reports their usage, and opens a reserve beyond each limit to clients
+//! that use little, so that one client cannot lock out all others.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -33,7 +34,7 @@ impl Gauges {
     }
 }
 
-/// Whether an error says that the shard has all the leases that it may have.
+/// Whether an error says that the shard has reached its limit of leases.
 pub(super) fn lacks_leases(error: &KvError) -> bool {
     matches!(error, KvError::Limit { limit, .. } if Exceeded::of(limit) == Exceeded::Limit(Limit::Leases))
 }
@@ -51,7 +52,8 @@ impl KvServer {
         waiters.set(self.waits.len() as u64, if_leading(max_waiting));
     }
 
-    /// Returns the rules for a grant that exceeds the limit of leases, unless it does not fit into the reserve either.
+    /// Handles a command that exceeds the limit of leases. For a grant that fits into the reserve, returns the
+    /// restrictions that the store must check; otherwise returns an error.
     pub(super) fn check_lease_reserve(
         &self,
         command: &mut Command,
@@ -66,7 +68,7 @@ impl KvServer {
         Ok(self.with_reserve(Restrictions::default()))
     }
 
-    /// Lets the entry of a lock into a full store, if it fits into the reserve.
+    /// Admits a write of a lock's key to a full store, if the write fits into the reserve for locks.
     pub(super) fn allow_lock(&self, command: &Command, restrictions: Restrictions) -> Restrictions {
         let fits = || self.spec.limits.has_lock_reserve(command, &self.expected_stats(), lease_id);
         if restrictions.no_growth && self.stats.level >= CLIENTS && fits() {
@@ -80,7 +82,7 @@ impl KvServer {
         Restrictions { client: Some(Box::new(rules)), ..restrictions }
     }
 
-    /// Adds the name of the caller to a command for which the store needs it.
+    /// Adds the client's name to a command, if the store needs the name.
     pub(super) fn name_client(&self, caller: &Caller, stamp: Option<Stamp>, command: Command) -> Command {
         let is_named = stamp.is_some_and(|stamp| named::is_name(stamp.session));
         let is_plain = matches!(command, Command::Do(_) | Command::Txn(_));

@@ -1,5 +1,5 @@
-//! Requests to a store that is read-only or replaced. The store would refuse them, too, but clients repeat a refused
-//! write, and each attempt would take space in the log.
+//! Refuses requests to a store that is read-only or was replaced by another cluster. The store would refuse them too,
+//! but clients retry a refused write, and each attempt would take space in the log.
 
 use super::KvServer;
 use crate::logic::kv::op::{Command, Op};
@@ -7,18 +7,19 @@ use crate::messages::client::ServerError;
 use crate::messages::shard::Applied;
 
 impl KvServer {
-    /// Checks that the store will execute a command, as far as that is known without it.
+    /// Checks that the store's mode allows a command, as far as the server can tell without asking the store.
     pub(super) fn check_writable(&self, command: &Command) -> Result<(), ServerError> {
         // A new leader may not have applied the entry that ends the mode.
         if !self.stats.is_read_only || self.applied_term != self.leadership.term {
             return Ok(());
         }
-        // Only the store knows which leases are sessions. The commands that depend on it are tiny.
+        // Only the store knows which leases are sessions, so let those commands through. They are tiny.
         let mode = self.replica.router.modes.store_mode(self.replica.shard);
         mode.check(command, |_| true).map_err(ServerError::of_store)
     }
 
-    /// Checks that a poll can still get changes. It would wait without asking the store.
+    /// Checks that a poll can still get changes. Without this check, a poll would wait at a replaced store, because
+    /// waiting polls do not consult the store.
     pub(super) fn check_watchable(&self, op: &Op) -> Result<(), ServerError> {
         if self.stats.is_read_only
             && matches!(op, Op::Changes(_))
@@ -30,7 +31,8 @@ impl KvServer {
         Ok(())
     }
 
-    /// Ends the waiting polls if the store is replaced, so that their clients ask again and learn it.
+    /// Records the applied term. If the store was replaced, ends the waiting polls, so that their clients poll again
+    /// and get the error.
     pub(super) fn note_mode(&mut self, applied: &Applied) {
         self.applied_term = applied.upto.term;
         if applied.stats.is_read_only && self.replica.router.modes.successor(self.replica.shard).is_some() {

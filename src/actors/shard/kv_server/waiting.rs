@@ -73,7 +73,7 @@ impl KvServer {
         self.waits.add(key, self.replica.clock.now() + wait, caller);
     }
 
-    /// Reads again for callers whose time is over.
+    /// Repeats the read, without waiting, for each caller whose wait has timed out.
     pub(super) fn expire_waits(&mut self) {
         for (key, caller) in self.waits.take_due(self.replica.clock.now()) {
             self.handle_read(caller.of_kind(Kind::Read), Op::Get { key }, Consistency::Linearizable);

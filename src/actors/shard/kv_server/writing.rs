@@ -17,7 +17,8 @@ use crate::messages::client::ServerError;
 use crate::messages::shard::{PeerMessage, Proposal, ProposalError};
 use crate::net::admission::Refusal;
 
-/// A decision with larger results takes its turn with the other commands.
+/// The maximum payload of a transaction's ending step that is proposed as urgent. A larger step is paced like other
+/// commands.
 const URGENT_STEP_BYTES: usize = 4 << 10;
 
 /// When a command is proposed.
@@ -63,7 +64,7 @@ impl KvServer {
         // The actors of this node have no leases, and no change of rights concerns them.
         let has_user = used >= OWNERS && (caller.grounds().is_some() || self.stats.level < RIGHTS);
         let user = has_user.then(|| caller.user().unwrap_or_default().to_owned());
-        // An entry of that level would start a history in the system shard.
+        // The system shard gets no restrictions, because an entry of that feature level would start a history there.
         let can_restrict = used >= RESTRICTIONS && self.replica.shard != ShardId::SYSTEM;
         match self.check_limits(&mut command, caller.user(), can_restrict) {
             Ok(restrictions) => {
@@ -78,7 +79,7 @@ impl KvServer {
 
     /// Proposes a change of rights ahead of the commands that wait, so that no load delays it.
     fn require_rights(&mut self, caller: Caller, command: Command) {
-        // The entry that sets the level may also close the store, so it must be the first.
+        // The entry that sets the feature level may also close the store, so that entry must come first.
         if self.stats.level < RIGHTS {
             return self
                 .refuse_caller(caller, ProposalError::Busy("requests before the shard has their level"));
@@ -142,7 +143,8 @@ impl KvServer {
         self.propose_or_park(caller, user, stamp, command);
     }
 
-    /// Returns the ID of the proposal, unless the command waits for reserved keys or is refused.
+    /// Queues a command to be proposed. Returns the ID of the proposal, or `None` if the command is parked behind
+    /// reserved keys or is refused.
     pub(super) fn propose_or_park(
         &mut self,
         caller: Caller,
@@ -151,13 +153,14 @@ impl KvServer {
         command: Command,
     ) -> Option<u64> {
         let is_ending = command.step().is_some_and(Step::is_ending) && command.payload() <= URGENT_STEP_BYTES;
-        // Nothing may pass the entry that starts the history, because that entry may also close the store.
+        // No command may overtake the entry that starts the history, because that entry may also close the store.
         let priority = match self.stats.oldest_revision {
             1.. if command.is_renewal() => Priority::AtOnce,
             1.. if is_ending => Priority::NextBatch,
             _ => Priority::Paced,
         };
-        // If the log has a change of rights that this server has not seen yet, the store sends the command back.
+        // Record which cluster map authorized the command. The store rejects the command if the log contains a later
+        // change of rights that this server has not seen yet.
         let command = match caller.grounds() {
             Some(grounds) if user.is_some() && self.stats.rights > 0 => command.judged_by(grounds.map),
             _ => command,
@@ -192,7 +195,7 @@ impl KvServer {
         LogCommand { time_ms, stamp, max_value_bytes, command, user }.encode()
     }
 
-    /// Returns the ID of the proposal, unless it is refused.
+    /// Queues an encoded command to be proposed. Returns the ID of the proposal, or `None` if the command is refused.
     pub(super) fn propose_encoded(
         &mut self,
         caller: Caller,
@@ -272,8 +275,8 @@ impl KvServer {
         }
     }
 
-    /// Returns the caller of an applied entry, so that nothing else answers it. A caller whose entry was overwritten is
-    /// redirected instead.
+    /// Removes and returns the caller of an applied entry, so that nothing else answers it. A caller whose entry was
+    /// overwritten is redirected instead.
     pub(super) fn take_caller(&mut self, position: LogPosition) -> Option<Caller> {
         match self.pending.apply(position)? {
             Fate::Applied(caller) => return Some(caller),
@@ -286,7 +289,7 @@ impl KvServer {
         if let Ok(Reply { result: OpResult::Vote(vote), .. }) = &mut outcome {
             self.complete_vote(vote);
         }
-        // The store refuses a grant from the reserve without knowing the limit.
+        // The store does not know the limit of leases when it refuses a grant from the reserve, so fill it in.
         if outcome.as_ref().is_err_and(sharing::lacks_leases)
             && let Err(KvError::Limit { max: max @ 0, asked, .. }) = &mut outcome
         {
@@ -301,7 +304,7 @@ impl KvServer {
                 return caller.answer(Err(ServerError::PermissionDenied(error.to_string())));
             }
             Err(error @ KvError::Limit { max, asked, .. }) if quota::is_full(error) => {
-                // The store refuses to grow without knowing the limit.
+                // The store does not know the size limit when it refuses to grow, so build the error here.
                 let error = self.error_of_growth(asked.saturating_sub(*max));
                 return caller.answer(Err(ServerError::Refused(error)));
             }

@@ -7,8 +7,9 @@ use crate::logic::raft::Role;
 use crate::messages::integrity::{IntegrityMessage, StartComparison};
 
 impl RaftPeer {
-    /// Chooses the commit index. No replica has applied more, and the request precedes every later commit index on the
-    /// same connection. So a comparison needs no entry in the log, and no replica has to keep earlier states.
+    /// Starts a comparison at the commit index, if one is due. No replica has applied a later entry, and the request
+    /// arrives before any later commit index on the same connection. So a comparison needs no log entry, and no replica
+    /// has to keep earlier states.
     pub(super) fn compare_if_due(&mut self) {
         if !self.is_comparison_due || self.core.role() != Role::Leader {
             return;

@@ -11,7 +11,7 @@ use crate::messages::lagging::WriteTime;
 #[derive(Clone, Copy)]
 pub(super) struct RequestedTransfer {
     to: NodeId,
-    /// The entry that the target needs, if the log gets that far.
+    /// The index that the target must have stored, if the log grows that far.
     last: Index,
     has_failed: bool,
 }
@@ -54,9 +54,10 @@ impl RaftPeer {
         }
     }
 
-    /// Runs once a second.
+    /// Checks whether this node is slow compared with the other voters. Runs once a second.
     pub(super) fn compare_voters(&mut self) {
-        // The time of an idle follower may be old, and the deadline of a transfer counts from now.
+        // Tick first: the core's clock may be behind on an idle follower, and the deadline of a transfer counts from
+        // now.
         self.tick();
         let facts = self.facts();
         let probes = &self.replica.router.probes;
@@ -92,7 +93,7 @@ impl RaftPeer {
         let chosen = router.probes.with(|nodes, now| self.policy.request_transfer(nodes, &facts, to, now));
         let Some(to) = chosen.or(to) else { return };
         if router.level() >= FITNESS {
-            // The target must know why it leads before it does.
+            // The target must learn why it is chosen before it becomes the leader.
             router.send_integrity(to, router.probes.extra_probe());
         }
         // A shutdown ends the writes at this node anyway, and any successor is better than none.
@@ -100,7 +101,8 @@ impl RaftPeer {
             self.requested = Some(RequestedTransfer { to, last: facts.last, has_failed: false });
             return self.core.step(Input::TransferLeader { id: INTERNAL_REQUEST, to: Some(to) });
         }
-        // The rest of its files may let such a node pass the trial, but it would refuse writes, and hand back at once.
+        // A target with a full disk may pass the trial with the space left in its log files. But it would refuse
+        // writes, and hand the leadership back at once.
         let is_full = self.store_limits.get(&to).is_some_and(|(limit, _)| limit.is_of_full_disk());
         let has_failed = is_full && self.full_since.is_none();
         self.requested = Some(RequestedTransfer { to, last: facts.last + 1, has_failed });
@@ -113,7 +115,8 @@ impl RaftPeer {
         }
     }
 
-    /// A target that has all entries may have been told to campaign, and can still win after the timeout.
+    /// Marks a timed-out transfer as failed if its target lacks entries. A target that has all entries may have been
+    /// told to campaign, and can still win after the timeout.
     pub(super) fn note_transfer_timeout(&mut self) {
         if let Some(RequestedTransfer { to, last, has_failed }) = &mut self.requested {
             let status = self.core.status();

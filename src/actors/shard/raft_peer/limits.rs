@@ -17,7 +17,8 @@ const LIMIT_TTL: Duration = Duration::from_secs(5);
 impl RaftPeer {
     pub(super) fn allowance(&self) -> Allowance {
         let allowance = (self.spec.allowance)(self.replica.size.stored());
-        // The log cannot be shortened before deletes have made the snapshot smaller, so it must take them.
+        // After a failed snapshot, the log cannot be compacted until deletes have made the snapshot smaller. So treat
+        // the disk as full, which keeps the log open for deletes.
         if self.schedule.has_failed() { allowance.on_full_disk() } else { allowance }
     }
 
@@ -29,11 +30,12 @@ impl RaftPeer {
         let left = (log_disk_bytes / 8 * 7).saturating_sub(self.replica.wal.disk_bytes());
         let mut limit = (used as u64).saturating_add(left).min(log_bytes);
         if is_disk_full {
-            // Deletes must still be possible, but must not use up the files: without elections there are no reads.
+            // Deletes must still be possible, but must not use up the log files: elections need space too, and without
+            // a leader there are no reads.
             limit = self.core.committed_log_bytes() as u64 + self.replica.wal.room_in_files();
         }
         self.core.limit_log(usize::try_from(limit).unwrap_or(usize::MAX));
-        // The rest of the files would not last until the next regular report.
+        // Report a change at once: the space left in the log files would not last until the next regular report.
         if self.full_since.is_some() != is_disk_full {
             self.full_since = is_disk_full.then_some(self.last_tick);
             self.report_limits();
@@ -43,7 +45,8 @@ impl RaftPeer {
     /// Records how large the store may grow on another member.
     pub(super) fn note_limit(&mut self, from: NodeId, limit: StoreLimit) {
         let before = self.store_limits.insert(from, (limit, self.replica.clock.now()));
-        // One full member counts only if the others cannot do without it, which needs their reports, too.
+        // A full member limits the shard only if the others cannot do without it. Deciding that takes the reports of
+        // all voters.
         let have_all_reported = self.store_limits.len() + 1 >= self.core.membership().voters.len();
         if have_all_reported && before.is_none_or(|(before, _)| (before.bytes == 0) != (limit.bytes == 0)) {
             self.report_limits();

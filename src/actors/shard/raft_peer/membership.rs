@@ -14,7 +14,7 @@ use crate::messages::shard::ReplicaRemoved;
 const LEADERLESS: Duration = Duration::from_secs(2);
 
 impl RaftPeer {
-    /// Follows a new map at once: operators wait for changes of the members.
+    /// Acts on a new cluster map at once, because operators wait for membership changes.
     pub(super) fn check_map(&mut self) {
         if self.replica.router.map().is_some_and(|map| map.number > self.checked_map) {
             self.hand_over_if_due();
@@ -22,7 +22,8 @@ impl RaftPeer {
         }
     }
 
-    /// Runs about once a second.
+    /// Passes the shard's placement to the core, and detects whether this replica was removed. Runs about once a
+    /// second.
     pub(super) fn check_membership(&mut self) {
         let Some(map) = self.replica.router.map() else { return self.report_removal() };
         self.checked_map = map.number;
@@ -34,7 +35,8 @@ impl RaftPeer {
         if self.core.leaderless_for() >= LEADERLESS {
             self.ask_whether_removed(placement.nodes.clone());
         }
-        // Without the catalog, a leader would keep the replicas that nodes have lost.
+        // Wait for the catalog, which records healed nodes. Without it, a leader would keep replicas whose data is
+        // lost.
         if !catalog.is_awaited {
             for node in catalog.heals.keys() {
                 self.core.note_loss(*node, catalog.healed_since(*node));
@@ -43,8 +45,8 @@ impl RaftPeer {
         }
     }
 
-    /// Asks all nodes that may know: the members known here may all have left, and the current members may not be
-    /// known here.
+    /// Asks both `nodes` and the known members whether this replica was removed. The members known here may all have
+    /// left, and the current members may not be known here.
     fn ask_whether_removed(&self, mut nodes: BTreeSet<NodeId>) {
         nodes.extend(self.core.membership().members());
         nodes.remove(&self.replica.router.me().node);

@@ -14,7 +14,7 @@ use crate::storage::Batch;
 const LOG: &str = "quorate::actors::raft_peer::observing";
 
 impl RaftPeer {
-    /// Samples the progress, so that writes pay nothing for it. Returns the state of the disk.
+    /// Samples the progress of the log, and returns the state of the disk. Sampling keeps this work off the write path.
     pub(super) fn follow_progress(&self, status: &raft::Status) -> Disk {
         let now = self.replica.clock.now();
         let (used, limit) = self.core.log_bytes();
@@ -33,8 +33,8 @@ impl RaftPeer {
         if is_late { Disk::Stalled } else { evidence.state(now) }
     }
 
-    /// Tests the disk if that is due. The test writes the term and the vote again: that takes the path of every entry,
-    /// and changes nothing.
+    /// Tests the disk if a test is due. The test rewrites the current term and vote, which takes the same path as a log
+    /// entry, but changes nothing.
     fn test_disk(&mut self, ctx: &mut Context<Self>) {
         // On a full disk, the rest of the log is kept for deletes.
         let may_write = self.full_since.is_none() && self.removed.is_none() && self.core.term() > 0;

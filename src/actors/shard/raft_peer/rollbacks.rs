@@ -1,4 +1,5 @@
-//! Guards a replica against the histories that restored disks can start. `logic::divergence` has the rules.
+//! Guards a replica against the divergent histories that can arise when disks are restored to an earlier state (a
+//! *rollback*). The rules are in `logic::divergence`.
 
 use std::time::Duration;
 
@@ -6,11 +7,11 @@ use super::RaftPeer;
 use crate::logic::divergence::is_destructive;
 use crate::logic::raft::message::Envelope;
 
-/// While a shard has no leader for this long, the machines of its other replicas may be restored.
+/// If a shard has had no leader for this duration, the machines of its other replicas may have been restored meanwhile.
 const LONG_OUTAGE: Duration = Duration::from_secs(10);
 
 impl RaftPeer {
-    /// Whether the core may get this message.
+    /// Whether this message may be passed to the core.
     pub(super) fn admits(&mut self, envelope: &Envelope) -> bool {
         if self.has_withdrawn {
             return false;
@@ -22,13 +23,14 @@ impl RaftPeer {
         self.replica.router.trust.admits(&self.core.summarize(), envelope)
     }
 
-    /// Tells the other nodes about the log, if it has changed.
+    /// Publishes the summary of the log, which is sent to the other nodes if it has changed.
     pub(super) fn publish_log(&mut self) {
         self.published = self.core.summary_version();
         self.replica.router.trust.publish_log(self.replica.shard, Some(self.core.summarize()));
     }
 
-    /// Runs after each batch, before its messages are sent.
+    /// Publishes the log summary, and withdraws the replica if it is outdated. Runs after each batch, before the
+    /// batch's messages are sent.
     pub(super) fn guard_history(&mut self) {
         if self.published != self.core.summary_version() {
             self.publish_log();
@@ -41,7 +43,8 @@ impl RaftPeer {
         if self.core.leader().is_some() && self.core.commit_term() == self.core.term() {
             self.led_at = Some(self.last_tick);
         }
-        // The next terms may have been used before the rollback. Raft takes entries with equal positions for equal.
+        // The next terms may already have been used before a rollback. Skip them, because Raft assumes that entries
+        // with the same index and term are identical.
         self.core.skip_terms(self.may_follow_rollback());
     }
 

@@ -64,8 +64,9 @@ impl RaftPeer {
         }
     }
 
-    /// Whether no further snapshot may be taken or received. The disk has space for two, and the older one is needed
-    /// until the log names the newer one. The replica goes on even while the log stalls.
+    /// Whether a snapshot is still replacing its predecessor, so that no further snapshot may be taken or received. The
+    /// disk has space for two, and the older one is needed until the log records the newer one. This check is necessary
+    /// because the replica keeps running while the log stalls.
     pub(super) fn has_two_snapshots(&self) -> bool {
         Arc::strong_count(&self.replacing) > 1
     }
@@ -174,7 +175,7 @@ impl RaftPeer {
         self.feed(Input::SnapshotTaken { position, keep_bytes }, ctx);
     }
 
-    /// Until a snapshot succeeds, the disk counts as full.
+    /// Handles a failed snapshot. Until a snapshot succeeds, the disk counts as full.
     pub(super) fn snapshot_failed(&mut self, error: &str, ctx: &mut Context<Self>) {
         self.schedule.failed(self.last_tick);
         tracing::warn!(target: LOG, shard = %self.replica.shard, error, "failed to take a snapshot");

@@ -18,12 +18,12 @@ const MIN_WAIT: Duration = Duration::from_millis(1);
 /// The interval of housekeeping: membership and size limits.
 const HOUSEKEEPING_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The first pause before the pre-vote of a start is repeated. Each further one is a quarter longer.
+/// The pause before the startup pre-vote is first repeated. Each further pause is a quarter longer.
 pub(super) const FIRST_PRE_VOTE_PAUSE: Duration = Duration::from_millis(10);
 
 impl RaftPeer {
-    /// Repeats the pre-vote with which this actor has started. Its requests are lost until there is a link, and the
-    /// other replica has loaded its data, so a restarted cluster would otherwise idle for an election timeout.
+    /// Repeats the pre-vote that this actor began at startup. Pre-vote requests are lost until the link is up and the
+    /// other replica has loaded its data, so a restarted cluster would otherwise sit idle for an election timeout.
     pub(super) fn repeat_pre_vote(&self, pause: Duration, ctx: &mut Context<Self>) {
         if self.core.role() == Role::PreCandidate && pause < HOUSEKEEPING_INTERVAL {
             ctx.run_later(pause, move |peer, ctx| {
@@ -66,7 +66,8 @@ impl RaftPeer {
         self.last_tick = now;
     }
 
-    /// Chooses the nodes whose silence matters. A new replica knows its leader before it knows the members.
+    /// Updates the set of nodes whose backlog is tracked: the members and the leader. The leader is added separately,
+    /// because a new replica knows its leader before it knows the members.
     pub(super) fn watch_backlogs(&mut self) {
         let mut nodes = self.core.membership().members();
         nodes.extend(self.core.leader());

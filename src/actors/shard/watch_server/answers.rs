@@ -13,20 +13,22 @@ use crate::logic::kv::{Excerpt, Journal};
 use crate::logic::watch::{Step, WatchId};
 use crate::messages::client::{Answer, ServerError};
 
-/// The bytes of answers to send before the thread's other actors run, and what each part of an answer counts for.
+/// The bytes of answers to send before the thread's other actors run, and the overhead charged for each part of an
+/// answer.
 const ANSWER_SLICE: usize = 1 << 20;
 const ANSWER_OVERHEAD: usize = 512;
 
-/// The bytes of events that a subscriber may have unread before its watchers are held.
+/// The bytes of unread events at which a subscriber's watchers are paused.
 const ROOM: usize = 4 * PAGE_BYTES as usize;
 
 /// The result of a read, and the readers that have not received it yet.
 pub(super) struct Pending {
     pub(super) read: Excerpt,
     outcome: Arc<Outcome>,
-    /// The copy of the store that is yet to be read, for a better outcome.
+    /// The number of a copy of the store from before a compaction. The read is still to be repeated on that copy, which
+    /// may give a more complete outcome.
     copy: Option<u64>,
-    /// The events, once a subscriber has got them.
+    /// The shared page of events, created when the first subscriber gets them.
     page: Option<Arc<Page>>,
     readers: Vec<Reader>,
 }
@@ -47,7 +49,8 @@ impl WatchServer {
         let floor = self.watchers.journal().map_or(0, Journal::floor);
         for outcome in outcomes {
             let (read, readers) = self.reads.pop_front().expect("each outcome has its read");
-            // From the floor itself, the changes are there, but their previous records may not be.
+            // A read that starts exactly at the floor also needs a copy: the journal has its changes, but may lack
+            // their previous records.
             if read.changes.after > floor {
                 self.answers.push_back(Pending::new(read, outcome, readers));
                 continue;
@@ -98,7 +101,7 @@ impl WatchServer {
         }
     }
 
-    /// Returns what the answer counts for in a slice.
+    /// Delivers the result. Returns its cost, in bytes charged against `ANSWER_SLICE`.
     fn answer_client(&mut self, caller: Caller, first_copy: u64, pending: &Pending) -> usize {
         let changes = &pending.read.changes;
         // The permission was checked when the poll arrived, which may be seconds ago.
@@ -117,7 +120,7 @@ impl WatchServer {
         size(&pending.outcome)
     }
 
-    /// Returns what the answer counts for in a slice.
+    /// Delivers the result. Returns its cost, in bytes charged against `ANSWER_SLICE`.
     fn answer_subscription(&mut self, id: WatchId, pending: &mut Pending) -> usize {
         let (subscriber, number) = id;
         let Some(inbox) = self.inboxes.get(&subscriber) else { return ANSWER_OVERHEAD };
@@ -139,7 +142,7 @@ impl WatchServer {
             Step::Large(revision) => self.deliver(subscriber, Delivery::Large { number, revision }),
             Step::Send(upto) => {
                 let page = pending.page.get_or_insert_with(|| {
-                    // The records, which may outlive the history, and their encoded form.
+                    // Charge twice: for the records, which may outlive the history, and for their encoded form.
                     let memory = budget.overdraw(2 * size(&pending.outcome));
                     Arc::new(Page { read: pending.outcome.clone(), encoded: OnceLock::new(), memory })
                 });

@@ -21,12 +21,14 @@ impl WatchServer {
                 self.inboxes.insert(id, inbox);
                 self.follow(after, ctx);
             }
-            // It has subscribed to an earlier incarnation, and is about to notice.
+            // The subscriber is registered with an earlier incarnation of this actor, and is about to notice the
+            // restart.
             _ if !self.inboxes.contains_key(&id) => {}
             Subscribe::Start { number, changes, origin } => {
                 let max_bytes = if changes.max_bytes == 0 { PAGE_BYTES } else { changes.max_bytes };
                 let changes = Changes { max_bytes, ..changes };
-                // A scan would get past a compaction with the help of a copy, and a mirror knows of no compaction.
+                // A client's start revision must fail if it is compacted, so force a read. Scanning for changes would
+                // bypass the compaction by using a copy, and a mirror does not know about compactions.
                 let is_compacted = polls.journal().is_some_and(|journal| changes.after < journal.floor());
                 let must_read = origin == Origin::Client && (is_compacted || self.spec.is_mirror);
                 let first_copy = if origin == Origin::Client { self.copies.next() } else { 0 };
@@ -61,7 +63,8 @@ impl WatchServer {
         }
     }
 
-    /// Tells the subscribers where to continue. The revision of the last event of an idle watcher may be compacted.
+    /// Sends each subscriber the revisions at which its watchers should resume. The revision of an idle watcher's last
+    /// event would not do, because it may be compacted.
     pub(super) fn send_cursors(&self) {
         for subscriber in self.inboxes.keys() {
             self.deliver(
