@@ -17,7 +17,8 @@ use crate::logic::kv::op::{LeaseId, Range, Reply, Revision};
 use crate::logic::kv::{HeldLock, Stats, TxnStatus};
 use crate::logic::requests::keeping::KeptDeletions;
 
-/// The reserved keys that the followers of archives write. The tag keeps them in one shard.
+/// The prefix of the reserved keys in which `quorate backup --follow` records its archives. The hash tag keeps these
+/// keys in one shard.
 pub(crate) const ARCHIVE_KEYS: &str = "_quorate/{archive}/";
 
 /// A query or command for a node.
@@ -351,8 +352,8 @@ pub struct ShardStatus {
     /// The memory for the history in bytes.
     #[serde(default)]
     pub history_bytes: u64,
-    /// The time from which on the history has all changes, in milliseconds since 1970. It is 0 if the history has lost
-    /// none, and `None` below feature level 13.
+    /// The time since which the history is complete, in milliseconds since 1970. It is 0 if the history has dropped no
+    /// changes, and `None` below feature level 13.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history_since_ms: Option<u64>,
     /// On the leader: the large deletions of the last hour, and how long the history keeps them.
@@ -389,7 +390,8 @@ pub struct ShardStatus {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub late: Vec<NodeId>,
-    /// On the leader: the target of the last requested transfer, if that has ended because the target lacked entries.
+    /// On the leader: the target of the last requested leadership transfer, if that transfer failed because the target
+    /// lacked entries or disk space.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failed_successor: Option<NodeId>,
@@ -405,17 +407,18 @@ pub struct ShardStatus {
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub replaced_by: Option<Vec<String>>,
-    /// The archives of the cluster. Only the replicas of the shard with their records report them.
+    /// The archives of the cluster. Reported only by replicas of the shard that stores the archives' records.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub archives: Option<Vec<ArchiveStatus>>,
-    /// The clock of the node, on those replicas and on the leader of shard 1, whose clock dates the archives.
+    /// The node's wall clock. Reported by the replicas that report `archives`, and by the leader of shard 1, whose
+    /// clock dates the archives.
     #[doc(hidden)]
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unix_ms: Option<u64>,
 }
 
-/// What the follower of an archive has noted in the cluster.
+/// The status that the writer of an archive (`quorate backup --follow`) has recorded in the cluster.
 #[doc(hidden)]
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -425,7 +428,7 @@ pub struct ArchiveStatus {
     pub id: String,
     /// The path or the URL of the archive.
     pub place: String,
-    /// Whether the last follower has stopped gracefully.
+    /// Whether the last process that wrote the archive has stopped gracefully.
     pub is_released: bool,
     /// The time up to which all changes can be restored; `None` before the first base.
     pub saved_unix_ms: Option<u64>,
@@ -481,7 +484,7 @@ impl ShardStatus {
         ReplicaRole::NAMES.iter().find(|(_, name)| *name == self.role).map(|(role, _)| *role)
     }
 
-    /// Adds the numbers that describe the store to the status of its Raft peer.
+    /// Adds the store's statistics to the status that the Raft peer has reported.
     pub(crate) fn add_store(&mut self, applied: Index, stats: &Stats) {
         self.applied = applied;
         self.keys = stats.keys;
@@ -496,7 +499,7 @@ impl ShardStatus {
         self.is_read_only = stats.is_read_only;
     }
 
-    /// Whether the store has reported. If not, the numbers that describe it are 0.
+    /// Whether the status includes the store's statistics. If not, those fields are 0.
     pub(crate) fn knows_store(&self) -> bool {
         self.applied > 0 || !self.hash.is_empty()
     }

@@ -28,17 +28,17 @@ pub(crate) const ANY_FORMAT: &[u8] = b"quorate backup ";
 /// Bytes of keys and values per part.
 pub(crate) const PART_BYTES: u32 = 1 << 20;
 
-/// The length and the hash that precede the body of a part.
+/// The size of the header that precedes the body of a part: a length and a hash.
 pub(crate) const PART_HEADER_BYTES: usize = 12;
 
 /// The time to live of a lease that has ended between the moment of a backup and the copy of its shard.
 const ENDED_LEASE_TTL_MS: u64 = 500;
 
-/// The first 16 bits of an ID that has a date.
+/// The top 16 bits of a backup ID that contains a date.
 const DATED: u64 = 0xda7e;
 
-/// Returns the ID of a new backup: [`DATED`], 32 bits of seconds since 1970, and 16 random bits. Earlier releases would
-/// refuse another field. Without a date, all bits are random.
+/// Returns the ID of a new backup: [`DATED`], 32 bits of seconds since 1970, and 16 random bits. The date is part of
+/// the ID because earlier releases would reject an additional field. Without a date, all bits are random.
 pub(crate) fn new_id(date: Option<SystemTime>) -> u64 {
     let random = fastrand::u64(1..);
     date.map_or(random, |date| id_of(date, random))
@@ -50,8 +50,8 @@ pub(crate) fn id_of(date: SystemTime, bits: u64) -> u64 {
     seconds.map_or(bits, |seconds| DATED << 48 | u64::from(seconds) << 16 | bits & 0xffff)
 }
 
-/// Returns the stand-in for a lease that has ended since the revision of its key. After a restore, it ends almost at
-/// once, too.
+/// Returns a placeholder for a lease that has ended since the revision at which its key was saved. After a restore, the
+/// placeholder expires almost at once.
 pub(crate) fn stand_in(lease: LeaseId) -> LoadedLease {
     LoadedLease::new(lease, ENDED_LEASE_TTL_MS, Some(String::new()))
 }
@@ -119,7 +119,7 @@ impl Part {
     }
 }
 
-/// Returns the length of the body (u32) and its XXH3 hash (u64), both little-endian, and the body.
+/// Frames `body`: prefixes it with its length (u32) and its XXH3 hash (u64), both little-endian.
 pub(crate) fn frame(body: &[u8]) -> Vec<u8> {
     let length = u32::try_from(body.len()).expect("a part is short");
     [&length.to_le_bytes()[..], &xxh3_64(body).to_le_bytes(), body].concat()
@@ -146,9 +146,9 @@ pub(crate) struct ShardSaver {
     leases: BTreeSet<LeaseId>,
     /// The number of keys in the parts so far.
     pub(crate) keys: u64,
-    /// The number of those without a lease or a time to live.
+    /// The number of saved keys that have neither a lease nor a time to live.
     pub(crate) permanent_keys: u64,
-    /// The revision that created the oldest of those.
+    /// The creation revision of the oldest permanent key.
     pub(crate) oldest_permanent_key: Option<Revision>,
     /// The revision of the copy, once a reply has named it.
     pub(crate) saved_revision: Revision,

@@ -54,8 +54,8 @@ pub(crate) struct Continuity {
     pub gaps: u64,
     /// The number of the last gap after which another cluster has answered.
     pub replaced_in: u64,
-    /// The gap after which a node has returned with other data, until the other nodes show whether the whole cluster
-    /// has; otherwise 0.
+    /// The number of the gap after which a node returned with different data, while it is still unknown whether the
+    /// whole cluster was replaced; otherwise 0.
     pub doubted_in: u64,
 }
 

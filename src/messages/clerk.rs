@@ -34,12 +34,12 @@ pub struct Invoke {
     pub reply: oneshot::Sender<Outcome>,
 }
 
-/// A client of the clerk's node.
+/// The client on whose behalf a node's clerk makes a call.
 #[derive(Clone, Debug)]
 pub(crate) struct Asker {
-    /// Its rights apply to the call.
+    /// The principal whose rights apply to the call.
     pub(crate) principal: Principal,
-    /// `None` for the node itself, and for a request of several clients.
+    /// The client's name; `None` for the node itself, and for a request that is made for several clients.
     pub(crate) name: Option<Arc<ClientName>>,
 }
 

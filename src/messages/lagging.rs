@@ -1,4 +1,5 @@
-//! Finds out whether a replica stores entries, and says why not, for the errors of the calls that need that replica.
+//! Supports the check of whether a replica still stores entries, and explains why it does not. The explanations appear
+//! in the errors of calls that need that replica.
 
 use actix::Message;
 
@@ -6,8 +7,8 @@ use super::admin::ShardStatus;
 use crate::logic::health::Disk;
 use crate::logic::ids::{NodeId, ShardId};
 
-/// To the KV server of a leader: propose an entry that changes only the log time. An entry without that time would
-/// extend all leases, because the next leader counts from the last entry on.
+/// To the KV server of a leader: propose an entry that only advances the log time. An entry without a log time would
+/// extend all leases, because the next leader measures idle time from the last entry.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct WriteTime;
@@ -18,7 +19,7 @@ impl ShardStatus {
         self.limit.is_some_and(|limit| limit.is_of_full_disk())
     }
 
-    /// Returns what is known to keep this replica, which is on `node`, from storing entries, and the remedy.
+    /// Returns the known reason why this replica, which is on `node`, does not store entries, and the remedy.
     pub(crate) fn remedy_for_lag(&self, node: NodeId) -> String {
         if self.has_full_disk() {
             format!("the disk of {node} is full; free space there")

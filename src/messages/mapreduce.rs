@@ -206,8 +206,8 @@ pub struct WorkerSummary {
     pub worker: WorkerId,
     /// The address that serves its output.
     pub address: String,
-    /// The number of attempts that it runs at once. 0 while it is avoided, because it cannot exchange output with other
-    /// workers.
+    /// The number of attempts that the worker runs at once; 0 while the worker gets no tasks because it cannot exchange
+    /// output with other workers.
     pub slots: u32,
 }
 

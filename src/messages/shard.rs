@@ -277,7 +277,7 @@ pub struct ApplierStatus {
     pub applied: Index,
     /// The size of the store, and its log time.
     pub stats: Stats,
-    /// Hash of the state, in hexadecimal; empty if it has taken too long.
+    /// Hash of the state, in hexadecimal; empty if hashing took too long.
     pub hash: String,
     /// Held locks by name.
     pub locks: BTreeMap<String, HeldLock>,
@@ -298,16 +298,16 @@ pub(crate) struct ProposeBatch;
 pub(crate) struct ReplicaView {
     pub(crate) leadership: Leadership,
     pub(crate) standing: Standing,
-    /// Rises whenever a check of the replica is answered: by the leader, or on the leader by a majority.
+    /// The number of answered lag checks. The leader answers a follower's check, and a majority answers the leader's.
     pub(crate) answers: u64,
 }
 
-/// To the KV server: send its view, now and whenever that changes.
+/// To the KV server: send the current `ReplicaView`, and send it again whenever it changes.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) struct FollowLeader(pub(crate) UnboundedSender<ReplicaView>);
 
-/// To the KV server: return the last applied entry, and the revision of the store there.
+/// To the KV server: return the position of the last applied entry, and the store's revision at that entry.
 #[derive(Message)]
 #[rtype(result = "(LogPosition, Revision)")]
 pub(crate) struct AskApplied;
@@ -316,7 +316,8 @@ pub(crate) struct AskApplied;
 #[derive(Message)]
 #[rtype(result = "()")]
 pub(crate) enum FeedMessage {
-    /// Send the journal, now and whenever it changes. A mirror begins after this revision, or else at the present.
+    /// Send the journal, now and whenever it changes. On a node without a replica, the actor that polls the leader
+    /// starts after the revision `after`, or at the current revision if `None`.
     Follow {
         after: Option<Revision>,
     },

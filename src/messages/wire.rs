@@ -87,8 +87,8 @@ pub enum Packet {
     /// Between nodes that support feature level 11: a check of their data, or a step of a heal.
     #[doc(hidden)]
     Integrity(Box<IntegrityMessage>),
-    /// From a client within a node, or from a relay, to a node that supports feature level 13. It holds for the
-    /// requests that follow.
+    /// Names the client host for the requests that follow. Sent by a client within a node, or by a relay, to a node
+    /// that supports feature level 13.
     #[doc(hidden)]
     From {
         /// The host of the client for which the requests are made; empty for the node itself.
