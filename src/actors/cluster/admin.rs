@@ -42,7 +42,7 @@ use crate::storage::DiskFaults;
 /// The log target, which users filter by.
 const LOG: &str = "quorate::actors::admin";
 
-/// How long to wait for an actor's status. Without it, the report contains only what is known from elsewhere.
+/// How long to wait for an actor's status. After a timeout, the report omits what that actor would have supplied.
 const TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The ports of a shard's actors.
@@ -77,7 +77,7 @@ pub struct ChaosTools {
 pub struct AdminSpec {
     /// The node.
     pub node: NodeId,
-    /// The highest feature level that its program supports.
+    /// The highest feature level that the node's binary supports.
     pub level: Level,
     /// Time since the node started.
     pub clock: NodeClock,
@@ -99,7 +99,7 @@ pub struct AdminSpec {
     pub chaos: Option<ChaosTools>,
 }
 
-/// What the node can take into its stores.
+/// The limits on the data that the stores of this node accept.
 #[derive(Clone)]
 pub(crate) struct Capacities {
     pub(crate) total: TotalLimit,
@@ -115,7 +115,7 @@ impl Capacities {
     }
 }
 
-/// The admin actor of a node. Its only state is copies of stores, which are lost when it restarts.
+/// The admin actor of a node. Its only state is the store copies that backups read, which are lost on a restart.
 pub struct Admin {
     spec: AdminSpec,
     copies: Copies,
@@ -143,7 +143,7 @@ impl Admin {
         }
     }
 
-    /// Sets the latencies, the names of the etcd ports, the capacities and the clients that it reports.
+    /// Sets further sources of the actor's reports: latencies, names of the etcd ports, capacities and client usage.
     pub(crate) fn reporting(
         self,
         timings: Timings,
@@ -162,7 +162,8 @@ impl Admin {
 
     fn handle_request(&self, ask: Ask, ctx: &mut Context<Self>) {
         let ports = self.spec.shards.iter().find(|ports| ports.shard == ask.request.shard).cloned();
-        // Dropped after a command, a caller must hear that it may have been carried out. A query can be repeated.
+        // If a command's `Caller` is dropped, the client must learn that the command may have taken effect. A query can
+        // simply be retried.
         let kind = match &ask.request.body {
             RequestBody::Admin(AdminRequest::TransferLeader { .. } | AdminRequest::Chaos(_)) => {
                 Kind::Stateless
@@ -309,7 +310,7 @@ fn link(tools: &ChaosTools, peer: NodeId) -> Result<Arc<LinkFaults>, ServerError
         .ok_or_else(|| ServerError::Invalid(format!("there is no link to node {}", peer.0)))
 }
 
-/// `archives` is the shard with their records, and the clock of the node.
+/// Builds the status of the node. `archives` is the shard that stores the archive records, and the node's wall clock.
 async fn status(
     spec: AdminSpec,
     mut etcd_ports: BTreeMap<ShardId, String>,
@@ -329,7 +330,7 @@ async fn status(
         status.etcd_port = etcd_ports.remove(&ports.shard);
         status.capacity = capacities.as_ref().and_then(|it| it.of(ports.shard));
         if let Some((shard, wall_clock)) = &archives {
-            // A store that has just kept this actor waiting is not asked again.
+            // Skip an applier whose status request has just timed out, so as not to wait for it twice.
             if *shard == ports.shard && status.knows_store() {
                 status.archives = archives::read(ports).await;
             }
@@ -352,9 +353,10 @@ async fn status(
     Ok(AdminReply::Status(if is_for_user { status.without_keys() } else { status }))
 }
 
-/// Says why the cluster is below the level of this node, or that the hold of this node has come too late.
+/// Explains why the cluster uses a lower feature level than this node supports, or that the cluster has already passed
+/// the level that this node is configured to hold.
 ///
-/// Programs before 0.7.0 print the cluster's level only in such a note, so the Helm chart reads its first words.
+/// Releases before 0.7.0 print the cluster's level only in this note, so the Helm chart parses its first words.
 fn level_note(router: &Router) -> Option<String> {
     const SETTING: &str = "QUORATE_HOLD_LEVEL or upgrade.hold_level";
     let level = router.map()?.level;

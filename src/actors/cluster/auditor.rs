@@ -1,5 +1,5 @@
-//! The auditor of a node: starts comparisons of the replicas and acts on their results, sends the watermarks of the
-//! node and its probes, reports diverged logs, and notices the end of a heal.
+//! The auditor of a node: starts hash comparisons between replicas and acts on their results, sends the node's
+//! watermarks and latency probes to its peers, reports diverged logs, and detects when a heal is complete.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -25,9 +25,10 @@ use crate::net::router::Router;
 const LOG: &str = "quorate::actors::auditor";
 
 const TICK: Duration = Duration::from_secs(1);
-/// A throttled container runs at the start of every 100 ms. Probes must meet it at all points of that period.
+/// The interval between latency probes. A CPU-throttled container runs at the start of every 100 ms period, so the
+/// interval is not a multiple of 100 ms: the probes must sample all phases of that period.
 const PROBE_INTERVAL: Duration = Duration::from_millis(938);
-/// How often a healing node checks whether its replicas vote.
+/// How often a healing node checks whether its replicas have become voters again.
 const HEALING_POLL: Duration = Duration::from_millis(100);
 
 /// The ports to the Raft peer of a shard.
@@ -59,7 +60,8 @@ impl Auditor {
     fn probe(&self, started: Instant) {
         let router = &self.spec.router;
         if router.level() >= FITNESS {
-            // The pauses of this process count, too. Two nodes that are throttled in step would otherwise seem fast.
+            // Count this timer's lateness as part of the round trip. Otherwise two nodes that are throttled in step
+            // would seem fast to each other.
             let lateness_us = started.elapsed().as_micros() % PROBE_INTERVAL.as_micros();
             let lateness = Duration::from_micros(lateness_us as u64);
             for (node, probe) in router.probes.next_probes(&router.connected(), lateness) {
@@ -145,7 +147,8 @@ impl AuditorSpec {
             return false;
         };
         let me = self.router.me().node;
-        // The log also has the memberships in which the lost replica voted.
+        // While the replica catches up, it replays old memberships in which the lost replica was a voter. Only a
+        // membership from after the heal counts.
         membership.placement >= self.router.catalog().healed_since(me)
             && (membership.voters.contains(&me) || !self.router.should_vote(peer.shard, me))
     }
@@ -189,7 +192,8 @@ impl Handler<DigestTaken> for Auditor {
                          then run `quorate alarm clear`"
                     );
                     router.trust.raise_alarm(Alarm::Corrupt, text);
-                    // An idle shard compares the same index again, and the alarm may have been cleared by then.
+                    // An idle shard compares the same index again. Forget this comparison, so that the next one can
+                    // raise the alarm again if it was cleared.
                     self.comparisons.remove(&shard);
                 }
             }

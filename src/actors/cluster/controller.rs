@@ -1,13 +1,14 @@
 //! The shard controller: changes the cluster map, which assigns shards to replica groups.
 //!
-//! Every node has a controller, but only the one next to the leader of the system shard serves requests. It reads the
-//! newest map from the store, computes the next one ([`ClusterMap::change`]), and writes it with a compare-and-swap. It
-//! has no state of its own: if two controllers write at once, one succeeds and the other tries again, and a crash
-//! leaves either the old map or the new one. The leaders of the shards then carry out the change.
+//! Every node has a controller, but only the controller on the leader of the system shard serves requests. It reads the
+//! newest map from the store, computes the next map ([`ClusterMap::change`]), and writes it with a compare-and-swap.
+//! The controller has no state of its own: if two controllers write at once, one succeeds and the other retries, and a
+//! crash leaves either the old map or the new one. The leaders of the shards then carry out the change. Start reading
+//! at `Task::commit`.
 //!
-//! It removes a node only when the replicas of all shards report that the node has left them. `spreading` brings a
-//! change of rights into force before it is acknowledged. `raising` raises the feature level. The controller also ends
-//! the tokens whose overlap is over.
+//! The controller removes a node only when all shards report that the node has left them. It acknowledges a change of
+//! rights only once the change is in force (`spreading`). It also raises the feature level (`raising`), and expires
+//! rotated tokens at the end of their overlap period.
 
 mod raising;
 mod spreading;
@@ -51,12 +52,12 @@ const LOG: &str = "quorate::actors::controller";
 pub(crate) const FIRST_USER: &str = "admin";
 /// The number of earlier maps to keep.
 const KEPT_MAPS: u64 = 1000;
-/// How often to try a change while other changes of the map interfere.
+/// The maximum number of attempts at a change that conflicts with concurrent changes of the map.
 const MAX_ATTEMPTS: usize = 16;
 /// How often to check whether all nodes support a higher feature level, whether this node has a new address, and
 /// whether replaced nodes have left.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// How long to wait for the Raft peer's status. Without it, the peer is assumed not to lead.
+/// How long to wait for the Raft peer's status. After a timeout, this node is assumed not to be the leader.
 const TIMEOUT: Duration = Duration::from_millis(500);
 /// How long to wait for the status of other nodes.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
@@ -91,11 +92,11 @@ pub struct ControllerSpec {
 
 /// The shard controller of a node; see the module documentation.
 pub struct Controller {
-    /// Each piece of work gets a copy of this task.
+    /// The template that is cloned for each request and each periodic job.
     task: Task,
     /// What the catalog should say about this node.
     description: Option<Description>,
-    /// The groups of this node for which it has logged that they need its zone.
+    /// The replica groups of this node for which a zone warning has already been logged.
     warned: BTreeSet<GroupId>,
 }
 
@@ -145,9 +146,9 @@ impl Change {
     }
 }
 
-/// Returns the configuration after a drain that has no other spare than nodes which were drained themselves, as when an
-/// operator rotates through one spare. The operator may instead be about to switch those nodes off, so each changed
-/// group must have a majority without them.
+/// Returns the configuration after a drain in which the only spares are nodes that were drained earlier, as when an
+/// operator rotates nodes through a single spare. The operator may instead be about to switch those nodes off, so this
+/// returns `None` unless each changed group has a majority without them.
 fn drain_to_drained(
     newest: &Configuration,
     change: &ClusterChange,
@@ -189,13 +190,13 @@ impl Controller {
         Controller { task, description: None, warned: BTreeSet::new() }
     }
 
-    /// Sets the description of its node that the controller keeps in the catalog. Also sets its random bytes and its
-    /// clock, so that a simulation can be reproduced.
+    /// Sets the description of this node, which the controller keeps up to date in the catalog. Also injects the random
+    /// secret and the clock, so that simulations are reproducible.
     pub(crate) fn of_node(self, description: Description, secret: [u8; 32], wall_clock: WallClock) -> Self {
         Controller { task: Task { secret, wall_clock, ..self.task }, description: Some(description), ..self }
     }
 
-    /// Logs that this node shares its zone with too much of its group. A node that joins has no other way to warn.
+    /// Warns if too many nodes of one of this node's groups are in its zone. A joining node can only warn in its log.
     fn warn_of_zone(&mut self, map: &ClusterMap) {
         let me = self.task.router.me().node;
         let zones = &self.task.router.catalog().zones;
@@ -211,20 +212,21 @@ impl Controller {
     }
 }
 
-/// One piece of work of a controller.
+/// The context in which the controller serves one request, or runs one periodic job.
 #[derive(Clone)]
 struct Task {
     peer: Port<ObservePeer>,
     store: LocalStore,
     router: Arc<Router>,
     first_token: Option<Arc<dyn FirstToken>>,
-    /// The number of a map with which no replaced node was left to remove. It saves reads from an idle shard.
+    /// The number of the last map for which no replaced node was left to remove. Avoids needless reads of an idle
+    /// shard.
     none_replaced_at: Arc<AtomicU64>,
-    /// It becomes the secret of the cluster's tokens, if this controller finds that one is due.
+    /// Random bytes that become the secret for the cluster's tokens, if the cluster has no secret yet.
     secret: [u8; 32],
-    /// It measures the overlaps of tokens, which must also pass while the cluster is down.
+    /// The clock for the overlap periods of rotated tokens, which must also elapse while the cluster is down.
     wall_clock: WallClock,
-    /// Who has asked for it.
+    /// The principal that made the request.
     by: Principal,
 }
 
@@ -299,7 +301,7 @@ impl Task {
         }
     }
 
-    /// Ends the tokens whose overlap is over.
+    /// Expires the rotated tokens whose overlap period has ended.
     async fn expire_tokens(self) {
         let now_ms = (self.wall_clock)();
         if !self.router.catalog().accounts.has_expired_tokens(now_ms) || self.check_leads().await.is_err() {
@@ -313,8 +315,8 @@ impl Task {
         }
     }
 
-    /// Updates the cluster map if this node has another address than before. Only the node itself does this, so that
-    /// outdated knowledge of others cannot undo the change.
+    /// Updates the cluster map if this node's address has changed. Only the node itself does this, so that another node
+    /// with outdated information cannot undo the change.
     async fn update_address(self) {
         let Some(map) = self.router.map() else { return };
         let me = self.router.me();
@@ -326,7 +328,7 @@ impl Task {
         self.propose(AdminRequest::ChangeCluster(change), map.system_shard()).await;
     }
 
-    /// Updates the catalog if this node has another name, zone or URLs than before.
+    /// Updates the catalog if this node's name, zone or URLs have changed.
     async fn describe(self, description: Description) {
         let map = self.router.map();
         let node = self.router.me().node;
@@ -338,7 +340,7 @@ impl Task {
         }
     }
 
-    /// Asks the leader for a change that concerns this node, without waiting for another node.
+    /// Sends the leader a change that concerns this node. Does not wait for the response of a remote leader.
     async fn propose(self, request: AdminRequest, shard: ShardId) {
         if self.check_leads().await.is_ok() {
             if let Err(error) = self.serve(request).await {
@@ -348,7 +350,7 @@ impl Task {
         }
         let request = Request { id: 0, shard, body: RequestBody::Admin(request) };
         for link in self.router.connected().into_iter().filter_map(|node| self.router.outbound(node)) {
-            // Only the leader accepts it. Until the map changes, the request is repeated.
+            // Only the leader accepts the request. The periodic check resends it until the map has changed.
             let _ = link.try_send(request.clone());
         }
     }
@@ -396,7 +398,8 @@ impl Task {
         }
     }
 
-    /// Creates the first administrator now, if it is due. A cluster with any other user would never get one.
+    /// Creates the first administrator if the cluster has no users. This must precede adding any other user, because
+    /// the administrator is created only while there are no users.
     async fn ensure_first_user(&self) -> Result<(), ServerError> {
         let Some(first) = self.first_token.clone() else { return Ok(()) };
         if self.router.level() < USERS {
@@ -412,7 +415,8 @@ impl Task {
         Ok(())
     }
 
-    /// Returns the newest map and the version of its key. Even the leader may not have received that map yet.
+    /// Reads the newest map and the version of its key from the store. Even on the leader, the router may not have that
+    /// map yet.
     async fn newest(&self) -> Result<(ClusterMap, Version), ServerError> {
         let known = self.known()?;
         let stored = self.store.get(MAP_KEY.into()).await;
@@ -460,15 +464,15 @@ impl Task {
         }
     }
 
-    /// Whether each shard that is placed on `node`, or was, has a leader on another node. Otherwise the files of the
-    /// node may be the best that is left.
+    /// Whether each shard that is or was placed on `node` has a leader on another node. If not, the files of `node` may
+    /// be the best remaining copy.
     async fn works_without(&self, map: &ClusterMap, node: NodeId) -> bool {
         let is_affected = |shard: &ShardId| {
             map.is_unassigned(node)
                 || map.replicas(*shard).chain(map.replicas_before(*shard)).any(|at| at == node)
         };
         let mut leaderless: BTreeSet<ShardId> = map.all_shards().filter(is_affected).collect();
-        // The change itself shows that this shard works.
+        // The system shard has a leader: it is processing this change.
         leaderless.remove(&map.system_shard());
         let mut responses = self.router.ask_connected(AdminRequest::Status);
         let deadline = Instant::now() + STATUS_TIMEOUT;
@@ -506,7 +510,7 @@ impl Task {
     /// Makes a change and returns the new map.
     async fn change(&self, change: ClusterChange) -> Result<ClusterMap, ServerError> {
         self.commit(Change::Map(change)).await?.map_err(|error| match error {
-            // Released clients repeat the change, and report that it may have taken effect.
+            // After `Unknown`, clients of earlier releases retry the change, and report that it may have taken effect.
             CatalogError::Unconfirmed(_) => ServerError::Unknown,
             error => ServerError::Invalid(error.to_string()),
         })
@@ -520,11 +524,12 @@ impl Task {
             let newest =
                 Configuration { map, catalog: self.catalog().await?, replaced: self.replaced().await? };
             if newest.catalog.number > newest.map.number {
-                // Another change has come in between.
+                // Another change was committed between the reads of the map and of the catalog.
                 continue;
             }
-            // The applier has passed this configuration on to the router, and the write below succeeds only right after
-            // it. So the request is judged in the order of the log.
+            // The applier has already passed this configuration to the router, and the write below succeeds only if no
+            // other change intervenes. So the request is authorized against the rights in force at its position in the
+            // log.
             let rights = self.router.rights();
             require(&rights, &self.by, change.need(&rights))?;
             let down = self.down(&newest.map);
@@ -572,8 +577,9 @@ impl Task {
             let changes_users = next.map.users != newest.map.users;
             self.router.adopt_catalog(next.catalog);
             self.router.adopt(next.map.clone());
-            // Also if the users are unchanged: the first attempt of a repeated request may not have got this far, and a
-            // member whose peer URL has changed needs the catalog to reach the others after its restart.
+            // Tell the nodes even if the users are unchanged: the first attempt of a retried request may not have got
+            // this far, and a member whose peer URL has changed needs the catalog to reach the others after its
+            // restart.
             if changes_users || change.concerns_rights() || change.concerns_all_nodes() {
                 self.tell_nodes(&next.map).await;
             }
@@ -592,7 +598,7 @@ impl Task {
 fn record(before: &Configuration, next: &Configuration) -> Vec<Op> {
     let encode = |map: &ClusterMap| rmp_serde::to_vec_named(map).expect("a map is plain data");
     let number = before.map.number;
-    // Many maps are kept, and there may be thousands of users with passwords.
+    // Leave out users without tokens: many old maps are kept, and there may be thousands of users with passwords.
     let kept = ClusterMap {
         users: before.catalog.accounts.users_with_tokens(&before.map.users),
         ..before.map.clone()
@@ -619,7 +625,8 @@ fn key_of(number: u64) -> Bytes {
     format!("{MAP_KEY}/{number}").into()
 }
 
-/// Takes the other users out of a map, unless the reader was added with a token. etcd shows them only to `root`.
+/// Removes all users except `reader` from a map, unless `reader` is a native user (added with a token). etcd shows
+/// other users only to `root`.
 fn hide_users(router: &Router, reader: &str, map: &mut ClusterMap) {
     if router.users().borrow().get(reader).is_none_or(|user| user.access.etcd_rules) {
         map.users.retain(|name, _| name == reader);
@@ -665,12 +672,12 @@ impl Handler<Incoming> for Controller {
                 ask.refuse(ServerError::Invalid("not for the shard controller".to_owned()));
                 continue;
             };
-            // Dropped after a change, the caller must hear that it may have taken effect.
+            // If the `Caller` of a change is dropped, the client must learn that the change may have taken effect.
             let is_change =
                 matches!(request, AdminRequest::ChangeCluster(_) | AdminRequest::ChangeCatalog { .. });
             let kind = if is_change { Kind::Stateless } else { Kind::Read };
             let caller = Caller::new(ask.reply, ask.request.id, kind);
-            // A new node stores the map that it gets.
+            // A joining node stores the map that it receives, so that map must keep all users.
             let is_join =
                 matches!(request, AdminRequest::ChangeCatalog { change: CatalogChange::Member(_), .. });
             let task = Task { by: caller.principal(), ..self.task.clone() };

@@ -82,9 +82,9 @@ pub struct Host {
     is_joining: bool,
     /// The number of the newest map that is on disk or being written.
     saved: u64,
-    /// The number of periodic checks in a row at which a majority of the founders has agreed.
+    /// The number of consecutive periodic checks at which a majority of the founders agreed.
     majority_checks: u32,
-    /// What the log has last said about the creation of the cluster.
+    /// The last note about the creation of the cluster, which is logged only when it changes.
     founding_note: Option<String>,
 }
 
@@ -103,11 +103,11 @@ impl Host {
             return;
         }
         if !self.spec.host_state.may_found(&founding) && !mutant!(FoundsBesideCluster) {
-            // Without the digest of this node, the others do not count it for their majority.
+            // Announce no digest, so that the other founders do not count this node towards their majority.
             return self.spec.router.announce_founders(0);
         }
         self.spec.router.announce_founders(founding.digest());
-        // The wait gives the other founders the time to object: they may belong to a cluster that exists already.
+        // Wait two checks, so that the remaining founders can object: they may belong to an existing cluster.
         let majority = if self.majority_checks > 1 { founding.agreed_by_majority() } else { None };
         if let Some(stores) = founding.agreed().or(majority) {
             self.spec.router.adopt_catalog(founding.catalog().cloned().unwrap_or_default());
@@ -172,7 +172,7 @@ impl Host {
 
     fn launch(&self, shard: ShardId, state: RecoveredShard) {
         self.spec.host_state.set(shard, Presence::Here, state.incarnation);
-        // If it does not start, its supervisor restarts it or ends the node.
+        // If the replica fails to start, its supervisor restarts it or stops the node.
         self.spec.replicas.inner().start_child((self.spec.assemble)(shard, state));
     }
 
@@ -214,7 +214,8 @@ impl Host {
         }
     }
 
-    /// Reconciles whenever the node has a newer map than this one. A change of rights waits until it is on disk.
+    /// Reconciles whenever the router has a map newer than number `seen`. This must be prompt, because a change of
+    /// rights waits until its map is on disk.
     fn follow_map(&mut self, seen: u64, ctx: &mut Context<Self>) {
         let router = self.spec.router.clone();
         let newer = async move { router.wait_until(|| router.map().filter(|map| map.number > seen)).await };
@@ -266,7 +267,7 @@ impl Host {
         let incarnation = Incarnation { birth, removed: true };
         self.spec.host_state.set(shard, Presence::Deleting, incarnation);
         if shard == system_shard(self.spec.router.me().shards) {
-            // Its log will not be applied any further.
+            // The log of the system shard will not be applied any further, so stop waiting for its replay.
             self.spec.router.set_replaying(false);
         }
         let spec = self.spec.clone();
@@ -286,7 +287,8 @@ impl Host {
                 host.spec.host_state.set(shard, Presence::Absent, incarnation);
                 host.reconcile(ctx);
             }
-            // The operator may have deleted the directory, and the node deletes all of it when it ends.
+            // This node was removed. The operator may have deleted the directory already, and the node deletes all of
+            // it on exit anyway.
             Err(_) if host.is_removed() => {
                 host.spec.host_state.set(shard, Presence::Absent, incarnation);
                 host.reconcile(ctx);
@@ -312,7 +314,7 @@ pub fn replica_name(shard: ShardId) -> String {
 async fn replace(wal: WalHandle, shard: ShardId, incarnation: Incarnation) -> Result<(), String> {
     const STOPPED: &str = "the log has stopped";
     let (reply, found) = oneshot::channel();
-    // The reload follows all writes of the previous replica.
+    // The log executes the reload after all pending writes of the previous replica.
     wal.reload(shard, Box::new(move |found| drop(reply.send(found))));
     let found = found.await.map_err(|_| STOPPED)?.map_err(|error| error.to_string())?;
     if found.incarnation != incarnation {
@@ -365,7 +367,8 @@ impl Handler<UnknownReplicas> for Host {
             let shard = envelope.shard;
             let birth = envelope.births.to;
             let (presence, last) = self.spec.host_state.get(shard);
-            // A reply is for a replica that has existed, perhaps in a directory that this node has lost.
+            // A reply creates no replica: it is addressed to a replica that once existed, perhaps in a data directory
+            // that this node has lost.
             if presence == Presence::Absent && birth.is_later_than(last.birth) && !envelope.body.is_reply() {
                 self.create(shard, birth, ctx);
             }

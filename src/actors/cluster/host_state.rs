@@ -18,24 +18,24 @@ use crate::net::link::LinkEvent;
 /// Whether this node has a replica of a shard.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Presence {
-    /// It will have one when the cluster is created.
+    /// The node will have a replica once the cluster is created.
     Awaited,
-    /// It has one.
+    /// The node has a replica.
     Here,
     /// The replica is being created.
     Creating,
     /// The replica is being deleted.
     Deleting,
-    /// It has none.
+    /// The node has no replica.
     Absent,
 }
 
-/// What a founder has found at the address of another one.
+/// What this founder has found at the address of another founder.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Finding {
-    /// That founder, or nothing.
+    /// The expected founder, or no process at all.
     Harmless,
-    /// A program that refuses this node. It may have the data of the cluster that this node has lost.
+    /// A process that refuses this node. It may belong to an existing cluster, whose data this node has lost.
     Stranger,
 }
 
@@ -44,7 +44,7 @@ enum Finding {
 #[derive(Debug, Default)]
 pub struct HostState {
     replicas: Mutex<BTreeMap<ShardId, (Presence, Incarnation)>>,
-    /// `None`: the cluster exists.
+    /// What is known about the other founders; `None` once the cluster exists.
     founding: Mutex<Option<Founding>>,
     /// What was found at the addresses of the other founders.
     findings: Mutex<BTreeMap<NodeId, Finding>>,
@@ -56,7 +56,8 @@ pub struct HostState {
 }
 
 impl HostState {
-    /// Creates the state with these replicas. The incarnation of an absent one is that of the last replica.
+    /// Creates the state with these replicas. For an absent replica, pass the incarnation of the shard's last replica
+    /// on this node.
     pub fn new(
         replicas: impl IntoIterator<Item = (ShardId, (Presence, Incarnation))>,
         founding: Option<Founding>,
@@ -116,14 +117,14 @@ impl HostState {
         let finding = match event {
             LinkEvent::Up { .. } => Finding::Harmless,
             LinkEvent::Failed { reason } if reason.is_answer() => Finding::Stranger,
-            // A cluster that has stopped still exists.
+            // Keep an earlier `Stranger` finding: a cluster that has stopped still exists.
             LinkEvent::Failed { .. } => findings.get(&node).copied().unwrap_or(Finding::Harmless),
             LinkEvent::Down { .. } | LinkEvent::Packets(_) => return,
         };
         findings.insert(node, finding);
     }
 
-    /// Whether the absent founders have all been looked for, and no other cluster was found in their place.
+    /// Whether every missing founder has been dialled, and no other cluster has answered at any of their addresses.
     pub(super) fn may_found(&self, founding: &Founding) -> bool {
         let findings = self.findings.lock();
         founding.missing().iter().all(|node| findings.get(node) == Some(&Finding::Harmless))
@@ -158,7 +159,7 @@ impl HostState {
         *self.founding.lock() = None;
     }
 
-    /// Returns a note for the operator, without the subject: why the cluster does not exist yet.
+    /// Returns why the cluster does not exist yet, for the operator. The text omits its subject, the node.
     pub fn note(&self) -> Option<String> {
         if let Some(note) = self.stranger_note() {
             return Some(note);

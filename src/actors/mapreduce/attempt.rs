@@ -32,7 +32,7 @@ const STOP_INTERVAL: Duration = Duration::from_millis(100);
 /// The locations of all map outputs of a job.
 pub type Sources = Arc<Vec<WorkerOutputs>>;
 
-/// This partition of the map outputs that an attempt has, each with the attempt that produced it.
+/// The map outputs that a reduce attempt has collected for its partition, each with the map attempt that produced it.
 type Collected = BTreeMap<TaskId, (job::Attempt, Source)>;
 
 /// What all attempts of a worker share.
@@ -105,14 +105,15 @@ impl Attempt {
         let reserves = Reserves::of(&scratch);
         let result = match reserves.check(0) {
             Err(error) => Err(cannot_write(&scratch, &error).into()),
-            // Commands write files of their own, and their archives are unpacked.
+            // Monitor the free space, because commands write their own files, and their archives are unpacked.
             Ok(()) if self.setup.job.runs_commands() => {
                 reserves.watch(&self.control, || self.run_task(input, shared, scratch))
             }
             Ok(()) => self.run_task(input, shared, scratch),
         };
         match result {
-            // The job keeps its space until it ends. If it tried all its other tasks here, that would take long.
+            // The disk is full, mostly with this job's data, which stays until the job ends. Report the worker as
+            // unsuitable, so that the job does not waste time trying all its other tasks here.
             Err(Ending::Failed(TaskFailure { cause: Cause::Machine, message }))
                 if reserves.check(MAX_CHUNK.into()).is_err() && store.has_most_data(self.work.job) =>
             {
@@ -153,7 +154,7 @@ impl Attempt {
         } else if let Some(shared) = &shared {
             shared.note_header(attempt, &output.result.counters)?;
         } else {
-            // Keeps it until it is fetched. The commit task moves a file in a shared directory.
+            // Keep the output until it is fetched. Output in a shared directory is instead moved by the commit task.
             store.commit(self.work, &output.path).map_err(|error| disk_failure(&error))?;
         }
         Ok(output.result)

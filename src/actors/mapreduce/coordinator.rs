@@ -1,13 +1,11 @@
 //! The MapReduce coordinator. Every node has this actor; it is active on the leader of the system shard.
 //!
-//! It processes all waiting requests with the state machine, persists the resulting records, and only then responds.
-//! If the store refuses the records, as when it is full, the coordinator reads its state again and pauses. It then only
-//! answers queries and ends jobs.
+//! The actor passes all waiting requests to the state machine, persists the resulting records, and only then responds.
+//! If the store refuses the records, for example because it is full, the coordinator reloads its state and pauses.
+//! While paused, it only answers queries and ends jobs.
 //!
-//! * `active`: the state of the active coordinator. Everything in it is in the store or reported again by the workers.
-//! * `answers`: responses to queries.
-//! * `budget`: the size limit for a response to a worker.
-//! * `chunks`: stores and returns the files that are shipped with jobs.
+//! This file handles leadership. The state of the active coordinator is in `active`; all of that state can be rebuilt
+//! from the store and from the workers' reports.
 
 mod active;
 mod answers;
@@ -35,7 +33,7 @@ use crate::messages::shard::{ObservePeer, ReplicaStatus};
 /// The interval at which the coordinator checks the leadership and the timeouts.
 const TICK: Duration = Duration::from_millis(50);
 
-/// That interval until the first request. Most clusters never run a job.
+/// The tick interval until the first request arrives. It is longer, because most clusters never run a job.
 const UNUSED_TICK: Duration = Duration::from_secs(1);
 
 /// The time after which an unanswered request for the leadership status is repeated.
@@ -156,7 +154,8 @@ impl CoordinatorActor {
         let token = active.token();
         let written = writes.perform(active.journal.clone());
         ctx.spawn(written.into_actor(self).map(move |written, coordinator, ctx| {
-            // Ignores writes from before the coordinator stopped and started again: it has read their results.
+            // Ignore a write from before the coordinator was last activated: activation has read its result from the
+            // store.
             let Some(active) = coordinator.active.as_mut().filter(|active| active.token() == token) else {
                 return;
             };
@@ -167,7 +166,8 @@ impl CoordinatorActor {
                 }
                 Err(StoreError::Refused(error)) => {
                     tracing::debug!(%error, "jobs pause, because the store refuses their records");
-                    // The state machine is ahead of the store. A new token would cost a write on each retry.
+                    // The state machine is ahead of the store, so reload it. Keep the fencing token, because a new one
+                    // would cost a write on each retry.
                     let journal = active.journal.clone();
                     coordinator.active = None;
                     coordinator.become_active(Some((journal, error)), ctx);

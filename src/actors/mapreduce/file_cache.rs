@@ -41,9 +41,10 @@ pub struct FileCache {
 /// The files of a job.
 #[derive(Default)]
 struct FetchedFiles {
-    /// `None` until they are in the directory of the worker. Locked while an attempt fetches them.
+    /// The fetched files; `None` until they are in the worker's directory. Locked while an attempt fetches them.
     files: Mutex<Option<Arc<JobFiles>>>,
-    /// The number of chunks that were fetched or unpacked. This is also the progress of the attempts that wait.
+    /// The number of chunks fetched or unpacked so far. Attempts that wait for the files count it as their own
+    /// progress.
     chunks: AtomicU64,
     /// The working directories of an isolated job.
     workspaces: Mutex<Option<Arc<Workspaces>>>,
@@ -70,7 +71,7 @@ impl FileCache {
         self.get_unpacked(job, shipped, &[], directory, control)
     }
 
-    /// Returns where the commands of a job run, after it has fetched their files like [`get`](Self::get).
+    /// Fetches the files of a job like [`get`](Self::get), and returns the directories in which its commands run.
     pub(super) fn directories(
         &self,
         job: JobId,
@@ -117,7 +118,7 @@ impl FileCache {
             control.check()?;
             std::thread::sleep(POLL_INTERVAL);
         };
-        // Fetches them also if they were deleted, for example by a program that cleans up old files.
+        // Fetch the files again if they were deleted, for example by a program that cleans up old files.
         let existing = files.take().filter(|files| files.files.iter().all(|(_, source)| source.exists()));
         let found = match existing {
             Some(found) => found,
@@ -138,7 +139,7 @@ impl FileCache {
     pub fn forget(&self, job: JobId) {
         let Some(fetched) = self.jobs.lock().remove(&job) else { return };
         if fetched.workspaces.lock().is_some() {
-            // Dropping them removes their directories, which must not block the caller.
+            // Dropping the workspaces removes their directories, which must not block the caller.
             let _ = std::thread::Builder::new().name("workspaces".into()).spawn(move || drop(fetched));
         }
     }
@@ -177,7 +178,7 @@ struct Chunks<'a> {
     call: &'a CallCoordinator,
     upload: u64,
     control: &'a Control,
-    /// Counts the chunks.
+    /// The job's counter of fetched chunks.
     fetched: &'a AtomicU64,
     runtime: Runtime,
     next: u32,

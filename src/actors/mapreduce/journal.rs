@@ -68,7 +68,7 @@ pub struct Unreadable {
 /// They are kept as they are in the store, which takes a fraction of the memory of decoded records.
 #[derive(Clone, Debug, Default)]
 pub struct History {
-    /// The values in the store, each with the number of its records. 0: the value is unreadable.
+    /// The values in the store, each with the number of records that it contains; 0 if the value is unreadable.
     values: Vec<(usize, Bytes)>,
     bytes: usize,
 }
@@ -231,7 +231,7 @@ impl Journal {
     /// # Errors
     /// As for [`create`](Self::create).
     pub async fn remove(&self, job: JobId) -> Result<(), StoreError> {
-        // Of the names of its keys, `head` is the first in alphabetical order.
+        // Keys are deleted in order, and `head` sorts before the other keys of the job.
         self.delete_prefix(job_key(job, "").into()).await
     }
 

@@ -1,6 +1,6 @@
 //! Fetches task output from other workers, for threads that may block. Keeps one connection to each worker.
 //!
-//! * `fetch`: [`Fetcher`], which such a thread uses.
+//! Such a thread sends its requests through a [`Fetcher`].
 
 mod fetch;
 
@@ -35,7 +35,7 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 /// The maximum number of unanswered requests of a connection. More wait here, because a worker closes a connection if
 /// the responses do not fit into its send queue.
 const MAX_OPEN: usize = 16;
-/// How long a worker's own address may stay silent before the relays are tried, too.
+/// How long to wait for a direct connection to a worker before also trying the relays.
 const RELAY_DELAY: Duration = Duration::from_millis(250);
 
 /// The dependencies of a shuffle client.
@@ -109,7 +109,7 @@ impl ShuffleClient {
         ShuffleClient { spec, relays: Vec::new(), links: BTreeMap::new(), next: 0 }
     }
 
-    /// Lets the client reach the workers of nodes through these nodes, as from outside a network of containers.
+    /// Sets nodes that relay connections to the workers on other nodes, for example from outside a container network.
     pub(crate) fn with_relays(self, relays: Vec<String>) -> Self {
         ShuffleClient { relays, ..self }
     }
@@ -136,7 +136,8 @@ impl ShuffleClient {
     }
 }
 
-/// Connects to a worker, directly if possible. The error is that of its own address.
+/// Connects to a worker, directly if possible, or else through a relay. On failure, returns the error of the direct
+/// attempt.
 pub(crate) async fn open(
     spec: &ShuffleClientSpec,
     address: &str,
@@ -146,7 +147,8 @@ pub(crate) async fn open(
     let relayed = Hello { address: address.to_owned(), ..hello.clone() };
     let through = async |relay: &String| {
         let (connection, welcome) = dial(&*spec.transport, relay, &relayed, None, &spec.net).await.ok()?;
-        // A node answers itself if it is of an earlier release, or if the worker is not a node.
+        // Check who has answered: a node of an earlier release does not relay, and no node relays to a worker outside a
+        // node.
         welcome.nodes.contains(&(welcome.node, address.to_owned())).then_some(connection)
     };
     let attempts: FuturesUnordered<_> = relays.iter().map(through).collect();

@@ -21,11 +21,11 @@ pub const MAX_WAITING: usize = 64;
 pub struct ShuffleServerSpec {
     /// The task output.
     pub store: TaskStore,
-    /// A thread that may block.
+    /// The thread for blocking reads of task output.
     pub reader: Background,
-    /// Limits the number of requests to this thread.
+    /// Limits the number of requests that wait for `reader`.
     pub waiting: Arc<Semaphore>,
-    /// The number of requests that this thread has served.
+    /// The number of requests that `reader` has served.
     pub served: Arc<AtomicU64>,
 }
 

@@ -30,8 +30,8 @@ use crate::storage::free_bytes;
 
 /// The maximum number of map output indices to keep in memory.
 const MAX_INDICES: usize = 256;
-/// A worker that knows of no store leaves a quarter of the free space to a node that may share its disk, up to this
-/// many bytes.
+/// The cap on the disk space that a standalone worker leaves free. The worker reserves a quarter of the free space, in
+/// case a node shares its disk.
 const MAX_DEFAULT_RESERVE: u64 = 1 << 30;
 
 /// The directory of a worker.

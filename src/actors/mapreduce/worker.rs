@@ -35,7 +35,7 @@ pub type CallFuture = Pin<Box<dyn Future<Output = Result<MapReduceReply, String>
 /// Sends a request to the coordinator, on whichever node it is active.
 pub type CallCoordinator = Arc<dyn Fn(MapReduceRequest) -> CallFuture + Send + Sync>;
 
-/// Runs the attempts of a worker and stores their output. In simulations, another one does this in virtual time.
+/// Runs the attempts of a worker and stores their output. Simulations use an implementation that runs in virtual time.
 pub trait Executor: Unpin + 'static {
     /// Starts an attempt; see [`attempt::start`].
     ///
@@ -59,7 +59,7 @@ pub trait Executor: Unpin + 'static {
                 tracing::warn!(%job, error = error.message, "cannot remove unfinished output");
             }
         };
-        // A store that does not answer must not delay the freeing of disk space, so this has its own thread.
+        // Use a separate thread, so that an unresponsive object store does not delay freeing disk space.
         if let Err(error) = std::thread::Builder::new().name("abort-uploads".into()).spawn(abort) {
             tracing::warn!(%job, %error, "cannot remove unfinished output");
         }
@@ -117,7 +117,7 @@ pub struct WorkerActor<E> {
     ended: BTreeMap<Work, Ending>,
     /// The report in progress, or the delay before the next one.
     next: Option<SpawnHandle>,
-    /// The highest fencing token it has seen.
+    /// The highest fencing token that the worker has seen.
     token: u64,
     /// The last error, which is logged only when it changes.
     last_error: Option<String>,
@@ -306,7 +306,7 @@ impl<E: Executor> Handler<Ended> for WorkerActor<E> {
         let stopped = matches!(&ending, Ending::Failed(failure) if failure.cause == Cause::Cancelled);
         if !stopped {
             if let Ending::Failed(failure) = &ending {
-                // The log escapes strings, but not what is displayed.
+                // Log the message as a string: tracing escapes strings, but not `Display` values.
                 let failure = failure.message.as_str();
                 tracing::info!(job = %work.job, attempt = %work.attempt, failure, "attempt failed");
             }

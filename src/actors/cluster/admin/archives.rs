@@ -1,5 +1,7 @@
-//! Reads what the followers of archives have noted, from this node's own replica. So the status needs no leader for it,
-//! and its user no right to those keys.
+//! Reads the progress that archive followers (`quorate backup --follow`) record in the store.
+//!
+//! The records come from this node's own replica, so a status request needs neither a leader nor permission to read
+//! these keys.
 
 use serde::Deserialize;
 
@@ -8,13 +10,13 @@ use crate::logic::kv::op::{OpResult, Range, Record};
 use crate::messages::admin::{ARCHIVE_KEYS, ArchiveStatus};
 use crate::messages::shard::Freeze;
 
-/// Administrators can write anything to these keys. The limits keep the status and the labels of metrics small.
+/// Administrators can write anything to the archive keys, so these limits keep the status and the metric labels small.
 const MAX_ARCHIVES: u32 = 64;
 const MAX_READ_BYTES: u32 = 256 << 10;
 const MAX_ID_BYTES: usize = 32;
 const MAX_PLACE_CHARS: usize = 256;
 
-/// The part of a follower's claim that operators see.
+/// The fields of an archive follower's record that the status shows.
 #[derive(Default, Deserialize)]
 #[serde(default)]
 struct Noted {
@@ -34,7 +36,8 @@ pub(super) async fn read(ports: &ShardPorts) -> Option<Vec<ArchiveStatus>> {
     Some(records.iter().filter_map(parse).collect())
 }
 
-/// Returns `None` for a key that no follower has written. So an ID needs no quoting, in a command or in a label.
+/// Returns `None` for a key that is not a valid archive record. IDs are alphanumeric, so they need no quoting in a
+/// command or a metric label.
 fn parse(record: &Record) -> Option<ArchiveStatus> {
     let id = str::from_utf8(record.key.strip_prefix(ARCHIVE_KEYS.as_bytes())?).ok()?;
     if !(1..=MAX_ID_BYTES).contains(&id.len()) || !id.bytes().all(|byte| byte.is_ascii_alphanumeric()) {

@@ -26,7 +26,7 @@ const REMINDER: Duration = Duration::from_secs(300);
 #[derive(Clone)]
 pub(crate) struct ClientReports {
     pub(super) router: Arc<Router>,
-    /// Adds up the clients, of which there may be 100,000.
+    /// The thread that sums up the usage of the clients, of which there may be 100,000.
     background: Background,
     shards: Arc<[ShardPorts]>,
 }
@@ -36,7 +36,7 @@ impl ClientReports {
         ClientReports { router, background, shards: shards.into() }
     }
 
-    /// Returns a copy of each of these stores that answers in time.
+    /// Returns a copy of the store of each of `shards`. Omits the shards whose applier does not answer in time.
     async fn stores(&self, shards: BTreeSet<ShardId>) -> BTreeMap<ShardId, Frozen> {
         let wanted = self.shards.iter().filter(|ports| shards.contains(&ports.shard));
         let copies =
@@ -46,7 +46,7 @@ impl ClientReports {
 
     pub(super) async fn top(self) -> AdminResult {
         let clients = self.router.clients.clone();
-        // Only the leader of a shard has its limit of leases, so each shard counts at one node.
+        // A shard's lease limit applies only on its leader, so each shard is counted on one node only.
         let led = replicated_in(&clients.limits.measure());
         let stores = self.stores(led.clone()).await;
         let busy = || ServerError::busy("reports while a replica is busy");
@@ -60,7 +60,7 @@ impl ClientReports {
         Ok(AdminReply::Clients(Box::new(top.await.map_err(|_| busy())?)))
     }
 
-    /// Writes the reports that nobody has to ask for. Never returns.
+    /// Periodically logs the limits that are nearly reached, and the number of omitted log lines. Never returns.
     pub(super) async fn run(self) {
         join(self.warn_of_limits(), self.router.clients.log.report_omissions()).await;
     }

@@ -1,7 +1,8 @@
 //! Raises the feature level when every node supports a higher one, and none holds it.
 //!
-//! A hold does not lower the level that its node announces in handshakes. Otherwise a cluster that has risen already
-//! would refuse the node. So the controller asks each node for its hold, and waits if one does not answer.
+//! A *hold* is a node's configured cap on the level. It does not lower the level that the node announces in handshakes,
+//! because a cluster that already uses a higher level would then refuse the node. So the controller asks each node for
+//! its hold, and does not raise the level until all have answered.
 
 use tokio::sync::mpsc::unbounded_channel;
 use tokio::time::timeout;
@@ -29,7 +30,7 @@ impl Task {
             Some(self.router.common_level()?.min(self.router.wanted_level())).filter(is_higher)?;
         self.check_leads().await.ok()?;
         let map = self.router.map()?;
-        // No hold is lower, and nodes below this level would close the connection at the request.
+        // No hold is below `HEALING`, and nodes below that level would close the connection on this request.
         if level > HEALING {
             level = timeout(STATUS_TIMEOUT, self.allowed_by_holds(&map, level)).await.ok()??;
         }
