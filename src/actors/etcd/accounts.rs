@@ -1,4 +1,4 @@
-//! The service `Auth`: lists and changes users and roles.
+//! etcd's `Auth` service: lists and changes users and roles.
 
 use bytes::Bytes;
 
@@ -22,7 +22,7 @@ const FIXED_LOGINS: Status = Status::fixed(
 );
 
 impl CallContext<'_> {
-    /// Checks a call that this node answers from its own copy of the users.
+    /// Catches up with the leader, and then authorizes a call that this node answers from its own copy of the users.
     async fn require_newest(self, need: Need<'_>) -> Result<(), Status> {
         self.gateway.catch_up().await;
         self.require(need)
@@ -55,7 +55,7 @@ impl CallContext<'_> {
         self.change_accounts(AccountChange::Disable).await
     }
 
-    /// Returns the hash for a request. A password overrides a hash.
+    /// Returns the password hash to store. If the request contains both a password and a hash, the password wins.
     async fn new_hash(
         self,
         password: String,
@@ -87,13 +87,14 @@ impl CallContext<'_> {
     }
 
     pub(super) async fn change_password(self, request: PasswordRequest) -> Result<Done, Status> {
-        // As in etcd, no password fits afterwards, although a user can be added with the empty one.
+        // As in etcd, no password matches after this change, although a user can be added with an empty password.
         let password = if request.password.is_empty() && request.hashed_password.is_empty() {
             PasswordHash::default()
         } else {
             let router = &self.gateway.spec.router;
             let old = router.catalog().accounts.password_of(&request.name).cloned();
-            // At the first levels, only another hash ends the tokens.
+            // Below the `VISITORS` level, only a different hash invalidates the user's tokens, so do not reuse the old
+            // one.
             let old = old.filter(|_| router.level() >= VISITORS);
             self.new_hash(request.password, &request.hashed_password, old).await?
         };
@@ -108,7 +109,7 @@ impl CallContext<'_> {
     pub(super) async fn revoke_permission(self, request: RevokePermissionRequest) -> Result<Done, Status> {
         let RevokePermissionRequest { role, key, range_end } = request;
         let granted = permission(self.keys, &Permission { kind: 0, key, range_end });
-        // The change must not keep the memory of the request.
+        // Copy the bounds, so that the stored change does not keep the request's buffer alive.
         let [key, range_end] = [granted.key, granted.range_end].map(|bound| Bytes::copy_from_slice(&bound));
         self.change_accounts(AccountChange::Revoke { role, key, range_end }).await
     }

@@ -1,5 +1,5 @@
-//! etcd's alarms. NOSPACE is not stored: it lasts for as long as a member has no space. CORRUPT is the alarm about
-//! replicas with different data, which stays until an operator clears it.
+//! etcd's alarms. NOSPACE is computed, not stored: it is active while a member is out of space. CORRUPT means that
+//! replicas have diverged, and stays active until an operator clears it.
 
 use std::time::Duration;
 
@@ -19,11 +19,11 @@ use crate::messages::admin::ShardStatus;
 use crate::messages::shard::{Freeze, ObservePeer, ReplicaStatus};
 use crate::net::health::measure_health;
 
-/// How long a replica may take to report. Checks of health list the alarms, and must not wait for a member that hangs.
+/// How long to wait for a replica's status. Health checks list the alarms, and must not block on a hung member.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 impl Gateway {
-    /// Returns what the Raft peer of this node knows; `None` if there is none, or it does not answer.
+    /// Returns the status of the local Raft peer; `None` if this node has no replica, or the peer does not answer.
     pub(super) async fn local_replica(&self) -> Option<ReplicaStatus> {
         if !self.spec.peer.is_up() {
             return None;
@@ -39,8 +39,8 @@ impl Gateway {
         self.spec.freeze.ask(Freeze, TIMEOUT).await.ok()
     }
 
-    /// Like [`local_status`](Self::local_status), with the numbers of the store. The status of a node also has a hash,
-    /// which takes time for each lease.
+    /// Like [`local_status`](Self::local_status), with the statistics of the store. Cheaper than the full node status,
+    /// whose hash takes time for each lease.
     pub(super) async fn local_status_with_store(&self) -> Option<ShardStatus> {
         let mut status = self.local_status().await?;
         if let Some(store) = self.local_store().await {
@@ -49,7 +49,8 @@ impl Gateway {
         Some(status)
     }
 
-    /// Returns the CORRUPT alarms: of the members that have set diverged files aside, or else of this member.
+    /// Returns a CORRUPT alarm for each member that has set diverged files aside. If there is no such member, returns
+    /// this member's own alarm, if any.
     pub(super) fn corrupt_members(&self) -> Vec<AlarmMember> {
         let router = &self.spec.router;
         let catalog = router.catalog();
@@ -63,13 +64,13 @@ impl Gateway {
             .collect()
     }
 
-    /// Whether this member has the alarm.
+    /// Whether this member has the NOSPACE alarm.
     pub(super) async fn has_no_space(&self) -> bool {
         self.local_status().await.is_some_and(|shard| self.is_full(&shard))
     }
 
-    /// A store never quite reaches its limit. It counts as full when the largest request no longer fits, unless that
-    /// request is a large part of it.
+    /// Whether a store counts as full. A store never quite reaches its limit, so it is full once the free space is at
+    /// most the largest request, or an eighth of the limit if that is less.
     fn is_full(&self, shard: &ShardStatus) -> bool {
         shard.limit.is_some_and(|limit| {
             limit.bytes.saturating_sub(shard.bytes)
@@ -107,8 +108,8 @@ impl CallContext<'_> {
         Ok(AlarmResponse { header: self.gateway.last_header(), alarms })
     }
 
-    /// Returns the alarms of the members that answer. Tools take any alarm in the list for a failure of the member that
-    /// they ask, so it leaves out other members without which the shard goes on.
+    /// Returns the NOSPACE alarms of the members that answer. Tools treat any listed alarm as a failure of the member
+    /// that they asked, so this omits other full members if the shard commits without them.
     async fn alarms(self) -> Vec<AlarmMember> {
         let router = &self.gateway.spec.router;
         let Some(map) = router.map() else { return Vec::new() };

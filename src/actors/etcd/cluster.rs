@@ -1,4 +1,4 @@
-//! The state of this node, and the leader of its shard.
+//! etcd's maintenance calls for a member's status, its hashes, and leadership transfer.
 
 use std::time::Duration;
 
@@ -22,10 +22,11 @@ use crate::messages::lagging::failed_transfer;
 use crate::messages::shard::FollowLeader;
 use crate::messages::shard::ObservePeer;
 
-/// How often a node without a replica, which hears of no election, asks whether the new leader has taken over.
+/// How often to ask the target of a transfer whether it leads. Only a node without a replica polls, because it sees no
+/// elections.
 const TRANSFER_INTERVAL: Duration = Duration::from_millis(20);
 
-/// How often it asks whether the transfer has failed. Most have succeeded before the first time.
+/// How often to ask the leader whether the transfer has failed. Most transfers succeed before the first poll.
 const FAILURE_INTERVAL: Duration = Duration::from_millis(500);
 
 const NO_COPY: Status = Status::fixed(
@@ -34,8 +35,8 @@ const NO_COPY: Status = Status::fixed(
 );
 
 impl CallContext<'_> {
-    /// Returns whether this node answers, and its replica if it has one. That needs neither a leader nor data: a node
-    /// that fails a probe of liveness is restarted, which would not help it to catch up.
+    /// Returns whether this node and its replica, if it has one, are responsive. This requires neither a leader nor
+    /// data: a node that fails a liveness probe is restarted, which would not help it to catch up.
     pub(super) async fn is_alive(self) -> bool {
         let asked = self.gateway.spec.peer.ask(ObservePeer, REQUEST_TIMEOUT).await;
         !matches!(asked, Err(AskError::Timeout))
@@ -43,7 +44,7 @@ impl CallContext<'_> {
 
     pub(super) async fn status(self) -> Result<StatusResponse, Status> {
         let mut shard = self.gateway.own().nearest_status().await?;
-        // The replica may hear from a leader that it cannot reach.
+        // The replica may receive heartbeats from a leader that this node cannot reach.
         shard.leader.take_if(|_| self.gateway.monitored.is_leaderless());
         if shard.oldest_revision > 0 {
             self.gateway.returned.note(shard.revision).await;
@@ -60,9 +61,9 @@ impl CallContext<'_> {
             errors.push(format!("memberID:{} alarm:CORRUPT ", alarm.member_id));
         }
         if self.gateway.has_no_space().await {
-            // As etcd prints the alarm, with the space at the end.
+            // Same format as in etcd, including the trailing space.
             errors.push(format!("memberID:{} alarm:NOSPACE ", catalog.member_id(me)));
-            // Clients recognize the error of a put by its exact text, so only this names the limit.
+            // Clients match the error of a put by its exact text, so the limit can be named only here.
             let limit = shard.limit.filter(|limit| limit.by != Bound::Configuration);
             errors.extend(limit.map(|limit| {
                 let most = size_text(limit.bytes);
@@ -71,7 +72,7 @@ impl CallContext<'_> {
                 format!("database space exceeded: the limit is {most}, {name}; {remedy}")
             }));
         }
-        // Kubernetes takes 0 for an error.
+        // Kubernetes treats a size of 0 as an error.
         let db_size = (shard.bytes + shard.history_bytes).max(1) as i64;
         Ok(StatusResponse {
             header: self.header(shard.revision),
@@ -90,7 +91,7 @@ impl CallContext<'_> {
         })
     }
 
-    /// Returns the status of the replica on this node. Only a node that is meant to have none asks another.
+    /// Returns the status of the local replica. Asks other nodes only if this node is not meant to have a replica.
     async fn nearest_status(self) -> Result<ShardStatus, Status> {
         let mut shard = self.gateway.local_status_with_store().await;
         if self.gateway.should_have_replica() {
@@ -112,9 +113,10 @@ impl CallContext<'_> {
         Ok(status.shards.into_iter().find(|status| status.shard == self.keys.shard))
     }
 
-    /// Returns when the node leads the shard of the port. Unlike in etcd, any node accepts this call.
+    /// Transfers the leadership of the port's shard, and returns once the target leads. Unlike in etcd, any node
+    /// accepts this call.
     pub(super) async fn move_leader(self, request: MoveLeaderRequest) -> Result<Done, Status> {
-        // No log orders this call.
+        // This call does not go through the log, so first catch up with all acknowledged changes.
         self.gateway.catch_up().await;
         let target = self.node_of(request.target_id).ok_or(Status::BAD_TRANSFEREE)?;
         if !self.gateway.spec.router.should_vote(self.keys.shard, target) {
@@ -129,7 +131,7 @@ impl CallContext<'_> {
         }
     }
 
-    /// Returns why the leader has given up its transfer to a node, as soon as it has.
+    /// Waits until the leader has abandoned its transfer to `target`, and returns the reason.
     async fn wait_for_failed_transfer(self, target: NodeId) -> Status {
         loop {
             sleep(FAILURE_INTERVAL).await;

@@ -1,6 +1,7 @@
-//! Locks and elections. Both are a queue of keys `NAME/LEASE` in the order of their creation, whose first one holds the
-//! lock or leads. The keys are those of etcd's Go package `concurrency`, so that its users can share a queue with these
-//! calls. `waiting` enters a queue, and leaves it if the call is given up.
+//! etcd's locks and elections. Both are a queue of keys `NAME/LEASE`, ordered by creation revision; the owner of the
+//! first key holds the lock, or is the leader. The keys have the same layout as in etcd's Go package `concurrency`, so
+//! users of that package can share a queue with these calls. `waiting` enters a queue, and leaves it if the call is
+//! cancelled.
 
 mod waiting;
 
@@ -32,10 +33,10 @@ impl CallContext<'_> {
         self.keys.range(&[name, b"/"].concat().into(), &[name, b"0"].concat().into())
     }
 
-    /// Returns the first key of a queue, or the last one that was created `upto` a revision, and the current revision.
+    /// Returns the first key of a queue or, with `upto`, the last two keys created up to that revision, newest first.
+    /// Also returns the current revision.
     async fn end_of(self, name: &[u8], upto: Option<Revision>) -> Result<(Vec<Record>, Revision), Status> {
         let reverse = upto.is_some();
-        // The last key comes with the one before it.
         let range = Range { max_keys: if reverse { 2 } else { 1 }, keys_only: reverse, ..self.queue(name) };
         let created = Revisions { min: 0, max: upto.unwrap_or(0) };
         let select = Select { order: Order::Created, reverse, created, ..range.into() };
@@ -47,7 +48,8 @@ impl CallContext<'_> {
         self.wait_for_turn(request.name, request.lease, Some(request.value)).await
     }
 
-    /// Enters a queue, and waits until the key is the first. Without a value, an existing key keeps its own.
+    /// Enters a queue, and waits until the caller's key is first. If `value` is `None`, an existing key keeps its
+    /// value.
     async fn wait_for_turn(
         self,
         name: Bytes,
@@ -88,12 +90,12 @@ impl CallContext<'_> {
         Ok(Done { header: self.delete(DeleteRangeRequest { key, ..Default::default() }).await?.header })
     }
 
-    /// Executes an operation on the key of a candidate, if it still has its place. Otherwise the transaction fails.
+    /// Executes an operation on a candidate's key, in a transaction that fails if the key was deleted or recreated.
     async fn if_queued(self, leader: &LeaderKey, op: impl FnOnce(Bytes) -> Op) -> Result<Reply, Status> {
         if leader.key.is_empty() {
             return Err(Status::EMPTY_KEY);
         }
-        // The revision 0 would stand for an absent key, and no key has the highest one.
+        // Revision 0 would match an absent key, so replace an invalid revision with one that no key has.
         let created = Revision::try_from(leader.rev).ok().filter(|rev| *rev > 0).unwrap_or(Revision::MAX);
         let key = self.keys.key(&leader.key);
         let compare = vec![Compare::new(key.clone(), Target::Created(created))];
@@ -128,7 +130,7 @@ impl CallContext<'_> {
         LeaderResponse { header: self.header(revision), kv: Some(self.keys.key_value(record)) }
     }
 
-    /// Sends the current leader, each value that it proclaims, and the same for its successors.
+    /// Streams the current leader and each value that it proclaims, and then does the same for each later leader.
     pub(super) async fn observe(self, mut channel: Channel) -> Result<(), Status> {
         let LeaderRequest { name } = channel.requests.only().await?;
         'leaders: loop {
@@ -144,7 +146,7 @@ impl CallContext<'_> {
             loop {
                 self.wait_for_change(&key, cursor.after).await;
                 let result = match self.read(Op::Changes(Box::new(cursor.clone()))).await {
-                    // The history was compacted: no revision is too high for a read of changes.
+                    // For a read of changes, `OutOfRange` can only mean that the history was compacted. Start again.
                     Err(error) if error.code == Code::OutOfRange => continue 'leaders,
                     reply => reply?.result,
                 };

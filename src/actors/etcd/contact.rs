@@ -1,21 +1,24 @@
-//! Whether this node is in touch with a leader.
+//! Tracks whether this node can reach a leader, by counting the ticks since a leader last answered.
 //!
-//! Only an answer counts, because it has needed both directions: a node that can connect to no other still gets
-//! heartbeats. The answers come from the calls of clients, from the checks of the replica, and from probes.
+//! Only an answer counts, because it proves that the network works in both directions. Heartbeats do not: a node that
+//! cannot connect to any other node still receives them. Answers come from client calls, from the replica's periodic
+//! self-check, and from probes.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// Silence is counted in ticks, so a process that was paused does not take the pause for silence.
+/// The unit in which silence is measured. Counting ticks keeps a paused process from mistaking its pause for silence.
 pub(super) const TICK: Duration = Duration::from_millis(500);
 
-/// The replica checks itself once a second, so an answer is overdue after three ticks.
+/// The ticks of silence after which the leader is probed. The replica checks itself once a second, so an answer is
+/// overdue by then.
 const OVERDUE: u64 = 3;
 
-/// By now a probe would have been answered.
+/// The ticks of silence after which this node is out of touch: a probe should have been answered by then.
 const SILENT: u64 = 5;
 
-/// Three seconds after an answer was due. An ordinary election takes less, so clients do not notice it.
+/// The ticks of silence after which the leader counts as lost, three seconds after `OVERDUE`. An ordinary election
+/// takes less, so clients do not notice it.
 const LOST: u64 = 9;
 
 /// The number of ticks since the last answer of a leader.
@@ -27,14 +30,15 @@ impl Contact {
         self.0.load(Ordering::SeqCst)
     }
 
-    /// Each call does this, so that the read after a put knows of the leader.
+    /// Records an answer of the leader. Every call does this, so that a read right after a put does not find the leader
+    /// lost.
     pub(super) fn note_answer(&self) {
         if self.silence() > 0 {
             self.0.store(0, Ordering::SeqCst);
         }
     }
 
-    /// Returns whether the leader is lost with this tick.
+    /// Counts a tick. Returns `true` only at the tick at which the leader becomes lost.
     pub(super) fn tick(&self) -> bool {
         self.0.fetch_add(1, Ordering::SeqCst) + 1 == LOST
     }

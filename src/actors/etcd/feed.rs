@@ -1,5 +1,5 @@
-//! The feed: on a node whose replica of the shard is missing or stuck, it stands in for the applier of a watch server.
-//! It polls the leader for all changes, once for all watchers, and keeps the newest in a [`Mirror`].
+//! The feed supplies changes to a watch server in place of the applier, on a node whose replica is missing or stuck. It
+//! polls the leader once on behalf of all watchers, and caches the newest changes in a [`Mirror`].
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,29 +16,29 @@ use crate::messages::call::Action;
 use crate::messages::client::{Answer, Consistency};
 use crate::messages::shard::FeedMessage;
 
-/// How long a poll waits. A revision that changes only reserved keys is noticed after this time, and Kubernetes waits
-/// three seconds for progress.
+/// The timeout of a long poll. A revision that changes only reserved keys is noticed only after this time, so it must
+/// stay below the three seconds that Kubernetes waits for a progress notification.
 const WAIT_MS: u32 = 1000;
 
 /// The pause after a request has failed.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The number of reads for watchers behind the mirror that are sent together.
+/// The maximum number of concurrent reads for watchers, which go to the leader if the mirror lacks the changes.
 const READS: usize = 8;
 
 /// The feed of a port.
 pub(crate) struct Feed {
     gateway: Arc<Gateway>,
-    /// `None` while no watcher needs it.
+    /// The cache of recent changes; `None` while no watcher needs it.
     mirror: Option<Mirror>,
     poll: Option<SpawnHandle>,
 }
 
 /// The result of polling.
 enum Polled {
-    /// The events of whole revisions.
+    /// The events of whole revisions, and the revision up to which they are complete.
     Events(Vec<Event>, Revision),
-    /// The mirror cannot have the changes up to this revision.
+    /// The changes up to this revision are unavailable or too large, so the mirror restarts after it.
     Gap(Revision),
 }
 
@@ -48,16 +48,16 @@ impl Feed {
     }
 
     fn tell_server(&self, message: WatchMessage) {
-        // If it has ended, this actor is about to be stopped, too.
+        // If the watch server has ended, this actor is about to be stopped, too.
         let _ = self.gateway.spec.mirror.tell(message);
     }
 
-    /// Returns the size of the mirror. The watchers of a replica would have as much.
+    /// Returns the size limit of the mirror, which matches the memory that the watchers of a replica would get.
     fn most_bytes(&self) -> usize {
         (self.gateway.spec.memory.for_copies() as usize / 2).min(64 << 20)
     }
 
-    /// Passes the journal on, and waits for the next changes.
+    /// Sends the mirror's journal to the watch server, and polls for the next changes.
     fn poll(&mut self, ctx: &mut Context<Self>) {
         if let Some(mirror) = &self.mirror {
             self.tell_server(WatchMessage::Journal { journal: mirror.journal().clone(), written: 0 });
@@ -105,13 +105,14 @@ impl Gateway {
         // A position in the mirror means nothing to a replica.
         let changes = Changes { skip: if found.is_some() { 0 } else { changes.skip }, ..changes };
         match self.read_changes(changes.clone(), 0).await {
-            // The watcher is running, so it may use the leader's copy from before the compaction. Only polls do that.
+            // A running watcher may read from the copy that the leader keeps from before the compaction. Only polls use
+            // that copy, so retry as a poll.
             Err(KvError::Compacted { .. }) if found.is_some() => self.read_changes(changes, 1).await,
             outcome => outcome,
         }
     }
 
-    /// Reads changes from a replica. It tries until one answers.
+    /// Reads changes from the leader, and retries until it answers.
     async fn read_changes(&self, changes: Changes, wait_ms: u32) -> Outcome {
         loop {
             let op = Op::Changes(Box::new(changes.clone()));
@@ -124,7 +125,7 @@ impl Gateway {
         }
     }
 
-    /// Waits for the revisions after this one. Without one, returns the current revision.
+    /// Waits for the revisions that follow `after`. If `after` is `None`, returns a gap up to the current revision.
     async fn poll(self: Arc<Self>, after: Option<Revision>, most_bytes: usize) -> Polled {
         let Some(after) = after else {
             loop {
@@ -134,7 +135,7 @@ impl Gateway {
                 }
             }
         };
-        // Keys of other ports end the wait, too, so that the revision stays current.
+        // Poll all keys, including those of other ports, so that the mirror's revision stays current.
         let mut cursor = Changes { after, previous: true, ..Changes::default() };
         let mut all = Vec::new();
         let mut bytes = 0;

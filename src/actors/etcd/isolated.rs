@@ -1,5 +1,5 @@
-//! Reads that a node also serves without a majority, from what its replica has. They fail if the replica lacks
-//! something that the port has returned.
+//! Reads that a node serves from its own replica when it cannot reach a majority. They fail if the replica is behind a
+//! revision that the port has already returned.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -22,8 +22,8 @@ const TOO_OLD: Status = Status::fixed(
 );
 
 impl Gateway {
-    /// Whether data of this revision takes nothing back, and may have the present term in its header. `least` is what
-    /// the port had returned when the read began.
+    /// Whether the port may return data at `revision`: it must not be older than `least`, the highest revision returned
+    /// before the read began, nor precede the term that the header reports.
     pub(super) fn may_return(&self, revision: Revision, least: Option<Revision>) -> bool {
         least.is_some_and(|least| revision >= least.max(self.term.since()))
     }
@@ -40,7 +40,8 @@ impl CallContext<'_> {
 
     async fn read_without_leader(self, op: Op) -> Result<Reply, Status> {
         let least = self.gateway.returned.least();
-        // An error also comes from the replica, and might call a returned revision a future one.
+        // Check the revision for errors, too: a lagging replica might reject an already returned revision as a future
+        // one.
         let outcome = self.read_stale(op).await;
         let revision = match &outcome {
             Ok(reply) => reply.revision,
@@ -67,7 +68,7 @@ impl CallContext<'_> {
         }
     }
 
-    /// Reads what the replica of this node has, however old that is.
+    /// Reads from the local replica, however stale it is.
     pub(super) async fn read_stale(self, op: Op) -> Result<Reply, Status> {
         let node = Some(self.gateway.spec.router.me().node);
         self.execute(Action::Read { op, consistency: Consistency::Stale, wait_ms: 0, node }).await

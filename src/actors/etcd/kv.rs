@@ -1,5 +1,6 @@
-//! Reads and changes of keys. `lists` sends the ranges that may have many records. `transactions` executes
-//! transactions, and `estimate` finds the memory for their ranges. `reading_txn` serves those that only read.
+//! etcd's `KV` service: ranges, puts, deletions, transactions and compaction.
+//!
+//! Start at `Pages`, which reads a range at one revision and chooses the replica for each page.
 
 mod estimate;
 mod lists;
@@ -22,24 +23,27 @@ use crate::logic::kv::op::{Command, Op, OpResult, Range, Reply, Revision, Select
 pub(super) struct Pages<'a> {
     client: CallContext<'a>,
     next: Option<Op>,
-    /// The revision that the replica of this node must have to answer; `None`: the leader answers.
+    /// The revision that the local replica must have reached to serve the next page; `None` if the read must be
+    /// confirmed by the leader.
     local_from: Option<Revision>,
-    /// Whether the replica of this node has failed to answer.
+    /// Whether the local replica has failed to serve a page, so that later pages skip it.
     is_remote: bool,
-    /// Whether the read is also served without a leader.
+    /// Whether the read is serializable, and so may be served without a leader.
     is_local: bool,
-    /// Whether no other replica may answer.
+    /// Whether only the local replica may answer.
     is_own: bool,
 }
 
 impl<'a> Pages<'a> {
-    /// A local read sees at least the changes that the gateway has already shown to a client.
+    /// Starts a paged read. A serializable read (`is_local`) still sees every change that the gateway has shown to a
+    /// client.
     pub(super) fn new(client: CallContext<'a>, first: Op, is_local: bool) -> Self {
         let local_from = client.gateway.returned.least().filter(|_| is_local);
         Pages { client, next: Some(first), local_from, is_remote: false, is_local, is_own: false }
     }
 
-    /// Reads the request for a range. Also returns the memory for one page, unless that has at most one record.
+    /// Receives a range request. Also returns the memory needed for one page, or `None` if the range has at most one
+    /// record.
     async fn requested(
         client: CallContext<'a>,
         channel: &mut Channel,
@@ -50,7 +54,7 @@ impl<'a> Pages<'a> {
         Ok((memory, Pages::new(client, op, request.serializable)))
     }
 
-    /// Reads what the replica of this node has, however old that is.
+    /// Starts a paged read from the local replica, however stale it is.
     pub(super) fn of_own_replica(client: CallContext<'a>, first: Op) -> Self {
         Pages { is_own: true, ..Pages::new(client, first, false) }
     }
@@ -85,7 +89,8 @@ impl<'a> Pages<'a> {
         };
         let page = Page::try_from(result)?;
         self.next = range::next_page(&op, &page.records, page.more, revision);
-        // Any replica with the revision of the first page has the others, and needs no round of heartbeats for them.
+        // Any replica that has reached the first page's revision can serve the other pages, without a round of
+        // heartbeats.
         self.local_from = match &self.next {
             Some(Op::Select(next)) if !self.is_remote => Some(next.at),
             _ => None,
@@ -143,8 +148,8 @@ impl CallContext<'_> {
         let below = request.revision.max(0) as Revision;
         match self.write(Command::Compact { below }).await? {
             Reply { revision, result: OpResult::Compacted(true) } => {
-                // As in etcd, the next watcher at this member must find the history compacted. The read waits until its
-                // replica has caught up, and the compaction stands even if it fails.
+                // As in etcd, the next watcher on this member must find the history compacted, so wait with a read
+                // until the local replica has caught up. The compaction has succeeded even if that read fails.
                 let _ = self.gateway.own().read_while_led(self.nothing()).await;
                 Ok(Done { header: self.header(revision) })
             }

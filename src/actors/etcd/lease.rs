@@ -1,4 +1,4 @@
-//! Leases. `keep_alive` has their renewals.
+//! etcd's `Lease` service. Renewals are in `keep_alive`.
 
 mod keep_alive;
 
@@ -56,7 +56,7 @@ impl CallContext<'_> {
         Ok(LeaseTimeToLiveResponse { header: self.header(revision), id: request.id, ttl, granted_ttl, keys })
     }
 
-    /// A user may not read all keys, but may list those of a lease if it may read each of them.
+    /// Lists the keys of a lease. A user needs permission to read each of these keys, but not the whole key space.
     async fn keys_of(self, lease: LeaseId) -> Result<Vec<Bytes>, Status> {
         let mut keys = Vec::new();
         let mut rest = Some(self.keys.all());
@@ -76,7 +76,7 @@ impl CallContext<'_> {
     }
 
     pub(super) async fn leases(self) -> Result<LeaseLeasesResponse, Status> {
-        // etcd lists them for every user that may read all their keys.
+        // etcd lists the leases for any user that may read all keys attached to them.
         let is_plain = self.is_plain_etcd_user();
         let reader = if is_plain { self.gateway.own() } else { self };
         let mut all = Vec::new();
@@ -85,7 +85,7 @@ impl CallContext<'_> {
         loop {
             let Reply { revision, result } = reader.read_newest(Op::Leases { after }).await?;
             let OpResult::Leases { leases, more } = result else { return Err(Status::UNEXPECTED) };
-            // Each page counts the time that is left from when it was read.
+            // The remaining times in a page are relative to when it was read. Add this offset to make pages comparable.
             let read_ms = began.elapsed().as_millis() as u64;
             self.verify()?;
             if is_plain && self.check(&Op::Range(self.keys.all())).is_err() {

@@ -1,8 +1,8 @@
-//! Finds out who a client is, and whether it still has the rights with which its call began.
+//! Authenticates clients, and checks that a client still has the rights with which its call began.
 //!
-//! What this node decides is only a first answer. Each request to the store travels with its principal, and is decided
-//! again by the node that serves it. What the gateway reads for a client with the rights of the node, it checks after
-//! the read: by then this node has all changes of rights that precede the answer.
+//! This node's decision is only preliminary: each request to the store carries its principal, and the node that serves
+//! the request authorizes it again. When the gateway reads for a client with the node's own rights, it authorizes the
+//! client after the read. By then, this node has all changes of rights that precede the answer.
 
 use std::time::Duration;
 
@@ -19,10 +19,11 @@ use crate::logic::kv::op::Op;
 use crate::messages::call::Action;
 use crate::net::passwords::LoginError;
 
-/// How long a node waits for the newest users before it goes by those that it has.
+/// How long a node waits to catch up with changes of users before it uses the users that it knows.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Clients repeat a call after this code, and continue their watches.
+/// The error for a client whose rights changed during a call. After `Unavailable`, clients retry the call and resume
+/// their watches.
 const REPEAT: Status =
     Status::fixed(Code::Unavailable, "the rights of this client have changed; repeat the call");
 
@@ -35,8 +36,8 @@ impl Gateway {
         self.spec.policy.needs_login(&self.spec.router.rights())
     }
 
-    /// Waits until this node has all changes of users that were acknowledged before, if there is a leader. A
-    /// linearizable read does that.
+    /// Waits, by means of a linearizable read, until this node has all acknowledged changes of users. Returns at once
+    /// if there is no leader.
     pub(super) async fn catch_up(&self) {
         if !self.monitored.is_leaderless() {
             // A store answers this even during a restore.
@@ -48,7 +49,7 @@ impl Gateway {
         self.spec.policy.identify(credentials, rights, self.spec.router.oldest_login_ms())
     }
 
-    /// Returns who a client is, if it has what a call needs.
+    /// Authenticates a client, and checks that it has the permission `need`.
     pub(super) async fn admit(&self, credentials: &Credentials, need: Need<'_>) -> Result<Principal, Status> {
         let admit = || {
             let rights = self.spec.router.rights();
@@ -94,7 +95,8 @@ impl Gateway {
         })?;
         let mut token = Token::from(password.as_str());
         if !router.rights().is_own_token(&login, &token) {
-            // The members that take over from etcd must agree on their first catalog, so it has no secret.
+            // After a takeover from etcd, the catalog has no token secret, because all members had to derive the same
+            // first catalog. Any change of the catalog adds the secret.
             if router.token_for(&login).is_none() {
                 self.own().change_catalog(CatalogChange::Barrier).await?;
             }
@@ -105,7 +107,8 @@ impl Gateway {
 }
 
 impl CallContext<'_> {
-    /// Checks that the client may go on as what it was at the start of its call. Its token may have expired since.
+    /// Checks that the principal with which the call began is still valid. The expiry of its token does not end the
+    /// call.
     pub(super) fn verify(self) -> Result<(), Status> {
         self.verify_with(&self.gateway.spec.router.rights())
     }
@@ -119,7 +122,7 @@ impl CallContext<'_> {
         }
     }
 
-    /// Checks that the client has what it needs, by the rights that this node has now.
+    /// Checks that the client has the permission `need`, according to this node's current rights.
     pub(super) fn require(self, need: Need<'_>) -> Result<(), Status> {
         let rights = self.gateway.spec.router.rights();
         self.verify_with(&rights)?;
@@ -129,13 +132,14 @@ impl CallContext<'_> {
         }
     }
 
-    /// Checks a read whose result does not come from a request of this client.
+    /// Authorizes a read whose result the gateway obtains on the client's behalf, rather than with the client's
+    /// principal.
     pub(super) fn check(self, op: &Op) -> Result<(), Status> {
         self.require(Need::Op(op))
     }
 
-    /// Checks a request of a user at a port with a name. The node that serves it may not have this port, and would take
-    /// some of its keys for the queue of a lock.
+    /// Authorizes a user's request at a named port. The node that serves the request may not have this port, and would
+    /// mistake some of the port's keys for the queue of a lock.
     pub(super) fn check_at_named_port(self, action: &Action) -> Result<(), Status> {
         match action {
             _ if !self.keys.has_name() || self.principal.login().is_none() => Ok(()),
@@ -150,8 +154,8 @@ impl CallContext<'_> {
         self.require(Need::Maintenance).is_err()
     }
 
-    /// Finds out who the client is now, after a node has denied a request. That node may have known more than this one
-    /// did at the start of the call. Returns `None` if the client is what it was.
+    /// Authenticates the client again after a node has denied a request, because that node may have had newer rights
+    /// than this one at the start of the call. Returns `None` if the principal is unchanged.
     pub(super) fn identify_again(self) -> Result<Option<Principal>, Status> {
         let Some(credentials) = self.credentials else { return Ok(None) };
         let now = self.gateway.principal(credentials, &self.gateway.spec.router.rights())?;
@@ -162,15 +166,15 @@ impl CallContext<'_> {
         Ok((!is_same).then_some(now))
     }
 
-    /// Returns the error with which a stream of watches ends. After an invalid token, Go's client gives up its
-    /// watchers, although its certificate or its password may still be right.
+    /// Returns the error with which a watch stream ends. Avoids `INVALID_TOKEN` for an existing user: Go's client would
+    /// drop its watchers, although its certificate or password may still be valid.
     pub(super) fn end_of_watches(self, error: Status) -> Status {
         let rights = self.gateway.spec.router.rights();
         let is_user = self.principal.login().is_some_and(|login| rights.user(&login.name).is_some());
         if error == Status::INVALID_TOKEN && is_user { REPEAT } else { error }
     }
 
-    /// Whether the client would be a user if this node knew that logins are on.
+    /// Whether the client is anonymous but has sent a token. This node may not know yet that authentication is enabled.
     pub(super) fn may_be_user(self) -> bool {
         *self.principal == Principal::Anonymous && self.credentials.is_some_and(|it| !it.token.is_empty())
     }

@@ -16,7 +16,7 @@ use crate::net::tls::random_secret;
 
 /// How long a promotion waits for the member to catch up, and then to vote. kubeadm gives the whole call two seconds.
 const PROMOTION_TIMEOUT: Duration = Duration::from_millis(900);
-/// How often it asks the member.
+/// How often a promotion polls the member's status.
 const PROMOTION_INTERVAL: Duration = Duration::from_millis(20);
 
 fn random_id() -> u64 {
@@ -24,7 +24,7 @@ fn random_id() -> u64 {
 }
 
 impl CallContext<'_> {
-    /// Makes a change, and returns when this node has the result.
+    /// Changes the catalog, and waits until this node has received the resulting map.
     pub(super) async fn change_catalog(self, change: CatalogChange) -> Result<(), Status> {
         self.configure(AdminRequest::ChangeCatalog { request: random_id(), change }).await
     }
@@ -70,18 +70,19 @@ impl CallContext<'_> {
             if let Some(node) = node {
                 let address = spec.router.address(node);
                 let own = &spec.description;
-                // The catalog has this only a moment after the start.
+                // Use this node's own URLs, because they reach the catalog only shortly after its start.
                 if node == spec.router.me().node && !own.client_urls.is_empty() {
                     client_urls.clone_from(&own.client_urls);
                 }
-                // Without client URLs, a member with peer URLs has not started yet.
+                // A member with peer URLs but no client URLs has not started yet, so it gets no default URL.
                 if spec.is_further_port || (client_urls.is_empty() && peer_urls.is_empty()) {
                     client_urls = vec![(spec.client_url)(node, &address)];
                 }
                 if node == spec.router.me().node && name.is_empty() {
                     name.clone_from(&own.name);
                 }
-                // Clients take a member with a name for started. After a takeover, every member has a node.
+                // Clients treat a member with a name as started. After a takeover, even unstarted members have a node,
+                // so check for a data directory.
                 if name.is_empty() && (peer_urls.is_empty() || has_directory(node)) {
                     name = node.to_string();
                 }
@@ -97,7 +98,8 @@ impl CallContext<'_> {
     }
 
     pub(super) async fn members(self, request: MemberListRequest) -> Result<MemberListResponse, Status> {
-        // Without a leader, the list is what operators need most. Earlier releases have answered then, too.
+        // Without a leader, answer from the local map: operators need the list most then, and earlier releases did the
+        // same.
         if request.linearizable && !self.gateway.monitored.is_leaderless() {
             self.gateway.own().await_newest_map().await?;
             self.verify()?;
@@ -112,7 +114,8 @@ impl CallContext<'_> {
         Ok(list)
     }
 
-    /// Lists the members for a client that has not logged in. Patroni chooses the node for its login from their URLs.
+    /// Lists only the client URLs of the members, for an unauthenticated client. Patroni uses them to choose a node to
+    /// log in at.
     pub(super) fn client_urls(self) -> MemberListResponse {
         let urls = |Member { client_urls, .. }| Member { client_urls, ..Member::default() };
         MemberListResponse {
@@ -135,7 +138,7 @@ impl CallContext<'_> {
         Ok(self.member_list())
     }
 
-    /// Returns when the member can be switched off. If the client gives up, the cluster completes the removal.
+    /// Removes a member, and returns once it can be switched off. The removal completes even if the client cancels.
     pub(super) async fn remove_member(self, request: MemberRequest) -> Result<MemberListResponse, Status> {
         self.change_member(MemberChange::Remove { id: request.id }).await?;
         if let Some(node) = self.node_of(request.id) {
@@ -161,7 +164,8 @@ impl CallContext<'_> {
         Ok(self.member_list())
     }
 
-    /// A learner that has just reported its start may not be known to the links of this node yet.
+    /// Polls until a learner has caught up. One check is not enough: this node may not be connected yet to a learner
+    /// that has just started.
     async fn wait_for_log(self, node: NodeId) {
         while !self.has_caught_up(node).await {
             sleep(PROMOTION_INTERVAL).await;

@@ -1,18 +1,13 @@
-//! The gateway for clients of etcd. It executes their calls as native requests through a clerk, so every node serves
-//! every call, and a change of the leader is a retry that takes effect once.
+//! The gateway for etcd clients. It executes their calls as native requests through a clerk. So every node can serve
+//! every call, and a leader change causes only a retry, which takes effect once.
 //!
-//! Calls run within the actors of their connections. They share the [`Gateway`], which has the ports of the actors that
-//! they send to: the clerks, the watch server of the replica, and the actors of this module. `monitor` follows the
-//! leader and the users, and `contact` says whether the leader answers. `feed` polls the changes, if the replica is
-//! missing or stuck, and `source` moves the watchers between the two.
+//! Each call runs inside the actor of its connection. All calls share the [`Gateway`], which holds the ports to the
+//! clerks, to the watch server of the replica, and to the actors of this module. Start reading at `Gateway::serve`,
+//! which authenticates a call, and at `CallContext::serve`, which dispatches it to the submodule for its service.
 //!
-//! The calls: `kv`, `lease`, `watch`, `concurrency` (locks and elections), `cluster` (status), `members`,
-//! `alarms`, `snapshot`. `subscriber` gives them the changes of the store. `restores` notices when the shard is
-//! restored. `isolated` has the reads that need no majority. `compaction` compacts the history automatically.
-//! `accounts` has the calls for users and roles, and `logins` finds out who a client is. `readiness` checks whether
-//! the replica on this node has caught up and votes. `stopped` refuses calls to a read-only or replaced store.
-//! `term` has the term in the headers, and `returned` the revision below which the port serves nothing.
-//! `short_reads` asks the replica on this node without a clerk.
+//! Reads and watches normally use the local replica. If that replica is missing or stuck, `monitor` moves them to the
+//! leader, which `feed` then polls for changes. Whatever the source, clients must not see the store go back in time:
+//! `returned` tracks the revision below which the port serves nothing, and `term` the term in the headers.
 
 mod accounts;
 mod alarms;
@@ -92,30 +87,32 @@ use crate::net::wait::Unfinished;
 /// The time that a request to the store may take, as in etcd. A change of the leader takes much less.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
-/// How long a call waits for a clerk before it has it started again. Its supervisor may have restarted meanwhile.
+/// How long a call waits for its clerk to start before it requests the clerk again. The clerk's supervisor may have
+/// restarted meanwhile.
 const CLERK_TIMEOUT: Duration = Duration::from_millis(250);
 
-/// What a clerk sends. Renewals have clerks with connections of their own, on which they wait behind no other call.
+/// What a clerk is used for. Lease renewals have their own clerks and connections, so that they never queue behind
+/// other calls.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Purpose {
     Calls,
     Renewals,
 }
 
-/// The clerks of a gateway. Each request names its principal, so the node that serves the request decides on it.
+/// The clerks of a gateway. Each request carries its principal, so the node that serves the request authorizes it.
 pub(crate) trait Clerks: Send + Sync {
     /// Returns the clerk for a principal. It may not be running.
     fn get(&self, principal: &Principal, purpose: Purpose) -> Port<InvokeAs>;
 
-    /// Stops the clerks that have been outdated for this time. Until then their calls can get their answers, such as
-    /// that to the very change. Returns whether an outdated clerk is left.
+    /// Stops the clerks that have been outdated for the duration `after`. The delay lets pending calls get their
+    /// answers, including the call whose change outdated the clerk. Returns whether an outdated clerk is left.
     fn retire(&self, after: Duration) -> bool;
 }
 
 /// The settings and dependencies of a gateway.
 pub(crate) struct GatewaySpec {
     pub(crate) keys: Keyspace,
-    /// Whom the port admits while logins are off.
+    /// Which clients the port admits while authentication is disabled.
     pub(crate) policy: Policy,
     pub(crate) password_cost: u32,
     pub(crate) max_operations: usize,
@@ -135,7 +132,7 @@ pub(crate) struct GatewaySpec {
     pub(crate) replica: Port<FollowLeader>,
     pub(crate) applied: Port<AskApplied>,
     pub(crate) watches: Port<WatchMessage>,
-    /// Its applier, for snapshots in etcd's format, and whether `Snapshot` writes those.
+    /// The applier of that replica, for snapshots in etcd's format, and whether the `Snapshot` call uses that format.
     pub(crate) freeze: Port<Freeze>,
     pub(crate) saves_etcd_format: bool,
     /// The watch server that the feed supplies.
@@ -148,7 +145,7 @@ pub(crate) struct GatewaySpec {
     pub(crate) is_further_port: bool,
     /// The version of etcd that the port reports.
     pub(crate) version: String,
-    /// What the page `/metrics` shows.
+    /// The metrics of the `/metrics` page.
     pub(crate) metrics: Arc<PortMetrics>,
     pub(crate) log_writes: Histogram,
     pub(crate) memory_used: fn() -> u64,
@@ -156,7 +153,7 @@ pub(crate) struct GatewaySpec {
 
 type UrlOf = dyn Fn(NodeId, &str) -> String + Send + Sync;
 
-/// What the calls of a port share.
+/// The state that all calls of an etcd port share.
 pub(crate) struct Gateway {
     spec: GatewaySpec,
     monitored: MonitorState,
@@ -166,7 +163,7 @@ pub(crate) struct Gateway {
     term: ReportedTerm,
     clean_ups: Unfinished,
     returned: Arc<Returned>,
-    /// Draws the IDs of leases.
+    /// The random generator for lease IDs.
     random: parking_lot::Mutex<fastrand::Rng>,
 }
 
@@ -176,7 +173,7 @@ struct CallContext<'a> {
     gateway: &'a Gateway,
     keys: &'a Keyspace,
     principal: &'a Principal,
-    /// `None` for the gateway's own requests.
+    /// The client's credentials; `None` for the gateway's own requests.
     credentials: Option<&'a Credentials>,
     account: Option<&'a Arc<Account>>,
 }
@@ -195,7 +192,7 @@ impl Gateway {
         })
     }
 
-    /// Returns the client for the gateway's own requests.
+    /// Returns the context for the gateway's own requests, which have the rights of a node.
     fn own(&self) -> CallContext<'_> {
         CallContext {
             gateway: self,
@@ -206,7 +203,7 @@ impl Gateway {
         }
     }
 
-    /// Returns the IDs of the cluster and of this member. That of the cluster changes when it is recovered.
+    /// Returns the IDs of the cluster and of this member. The cluster ID changes when the cluster is recovered.
     fn ids(&self) -> (u64, u64) {
         if let Some(ids) = self.ids.get() {
             return *ids;
@@ -271,7 +268,7 @@ impl Gateway {
 
     async fn serve(&self, call: Call) -> Result<(), Status> {
         let Call { method, credentials, remote, visit, needs_leader, mut requests, responses } = call;
-        // Rare steps are boxed here and below, because the future of every call is allocated and copied.
+        // Rare steps are boxed, here and below, to keep the future small: it is allocated and copied for every call.
         if !self.has_cluster() {
             Box::pin(self.wait_for_cluster()).await?;
         }
@@ -312,7 +309,7 @@ impl Gateway {
         }
         if method.has_time_limit() {
             let served = client.serve(method, Channel { requests, responses }).await;
-            // The port refuses these before it asks the store.
+            // The port refuses these requests itself, so no gate has counted or logged them.
             if let Err(status) = &served
                 && [Status::TOO_LARGE, Status::TOO_MANY_OPS].contains(status)
             {
@@ -321,7 +318,7 @@ impl Gateway {
             return served;
         }
         let _open = account.hold(Holding::OpenCalls, 1);
-        // A call without a time limit is checked again before each of its steps.
+        // A call without a time limit can outlive its rights, its store or the leader, so check before each poll.
         let mut work = pin!(client.serve(method, Channel { requests, responses }));
         let mut alarm = pin!(self.monitored.changed.notified());
         poll_fn(|cx| {
@@ -414,7 +411,8 @@ fn unary<'a, Q: Message + Default + 'a, A: Message + 'a>(
 }
 
 impl<'a> CallContext<'a> {
-    /// Each call has a future of its own size.
+    /// Dispatches a call. Each method's future is boxed separately, so that a call allocates only the size that it
+    /// needs.
     fn serve(self, method: Method, channel: Channel) -> LocalBoxFuture<'a, Result<(), Status>> {
         match method {
             Method::Range => Box::pin(self.range(channel)),
@@ -487,7 +485,7 @@ impl<'a> CallContext<'a> {
     /// Sends a request of this client. Dropping the future cancels it.
     async fn send(self, action: Action) -> Result<Outcome, Status> {
         self.check_at_named_port(&action)?;
-        // The main port admits these from an administrator, but a client of etcd could not read what it has written.
+        // The main port lets administrators write archive records, but an etcd client could not read them back.
         if matches!(&action, Action::Write(command) if command.ops().any(is_of_archive)) {
             return Err(ClerkError::Invalid(Refusal::ReservedKeys.to_string()).into());
         }
@@ -511,7 +509,7 @@ impl<'a> CallContext<'a> {
         );
         let shard = if is_for_controller { None } else { Some(self.keys.shard) };
         let deadline = Some(time_limit);
-        // The controller answers `Busy` until a member has left.
+        // The controller answers `Busy` until a removed member has left, so its requests must be retried.
         let fail_fast = !is_for_controller;
         // If the clerk is gone, the channel closes.
         let _ = clerk.tell(InvokeAs(Invoke { shard, action, deadline, fail_fast, reply }, self.asker()));
@@ -612,7 +610,8 @@ impl<'a> CallContext<'a> {
         self.execute(self.gateway.linearizable(op)).await
     }
 
-    /// Returns a read that has only a revision as its result. Unlike a get, it waits until the history has started.
+    /// Returns a read of an empty range, which yields only the revision. Unlike a get, it waits until the store's
+    /// history has started.
     fn nothing(self) -> Op {
         let start = self.keys.all().start;
         Op::Select(Box::new(Range { end: start.clone(), start, ..Range::default() }.into()))

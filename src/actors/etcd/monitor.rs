@@ -1,6 +1,6 @@
-//! The monitor: follows the leader and the users, for the headers of responses and for calls that must end when they
-//! change. It chooses between the replica of this node and the leader. It also reads the revision for new watchers, and
-//! runs what calls leave behind when they end.
+//! The monitor of an etcd port tracks the leader and the users, for response headers and for calls that must end when
+//! either changes. It chooses whether the local replica or the leader serves reads and watches. It also reads the
+//! current revision for new watchers, and runs the clean-up work of calls that have ended.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,11 +26,13 @@ use crate::messages::monitor::{AskRevision, Current, Detach};
 use crate::messages::reads::LeaderCommitted;
 use crate::messages::shard::{FollowLeader, Leadership, ReplicaView};
 
-/// A probe begins at every second tick at most. It may outlast later ones, because a late answer is still an answer.
+/// The minimum number of ticks between probes. Probes may overlap, because a late answer still proves that the leader
+/// is reachable.
 const TICKS_PER_PROBE: u64 = 2;
 const PROBE_TIMEOUT: Duration = Duration::from_secs(4);
 
-/// The pause before a move to the leader. After an election, a probe may find the leader just before the replica does.
+/// The delay before reads and watches switch to the leader. After an election, a probe may find the leader just before
+/// the replica does.
 const MOVE_DELAY: Duration = Duration::from_millis(250);
 
 /// Without a majority, a leader steps down within two election timeouts, and its followers forget it within three more.
@@ -44,7 +46,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 pub(super) struct MonitorState {
     pub(super) contact: Contact,
     bypasses_replica: AtomicBool,
-    /// The last term in which the replica has known a leader, and the number of such terms.
+    /// The last term in which the replica knew a leader. `leader_changes` counts such terms.
     led_term: AtomicU64,
     leader_changes: AtomicU64,
     /// Notified when the leader is lost, or the users or the mode of the store change.
@@ -77,7 +79,8 @@ impl Gateway {
     /// Learns the revision, the term and the mode of the store from the leader. Returns whether the leader answers.
     async fn probe_leader(&self) -> bool {
         let Ok(Ok(mode)) = timeout(PROBE_TIMEOUT, self.current_mode()).await else { return false };
-        // The status of an empty store without numbered terms has settled neither.
+        // The status of an empty store without numbered terms confirms neither the revision nor the term, so read the
+        // revision, too.
         if self.has_cluster()
             && (!self.returned.is_confirmed() || self.reported_term() < self.monitored.led_term())
         {
@@ -90,7 +93,8 @@ impl Gateway {
         true
     }
 
-    /// Without a leader, a node still serves what it has, unless it does not know what it has returned.
+    /// Returns the current revision for new watchers. Without a leader, returns the local revision as unconfirmed, or
+    /// `None` if there is none or the port does not know what it has returned before.
     async fn current(self: Arc<Self>) -> Option<Current> {
         if !self.monitored.is_leaderless()
             && let Ok(Ok(revision)) = timeout(LEADER_TIMEOUT, self.own().revision()).await
@@ -98,7 +102,7 @@ impl Gateway {
             return Some(Current { revision, is_confirmed: true });
         }
         let Some((revision, least)) = self.own().local_revision().await.zip(self.returned.least()) else {
-            // The streams ask again at once.
+            // Pause, because the watch streams ask again at once.
             sleep(LEADER_TIMEOUT).await;
             return None;
         };
@@ -111,20 +115,20 @@ pub(crate) struct Monitor {
     gateway: Arc<Gateway>,
     view: ReplicaView,
     ticks: u64,
-    /// The timer of the move to the leader.
+    /// The timer that switches reads and watches to the leader.
     moving: Option<SpawnHandle>,
-    /// The read of the number of the newest term.
+    /// The running read of the newest term's number; see `term`.
     numbering: Option<SpawnHandle>,
     detached: FuturesUnordered<BoxFuture<'static, ()>>,
-    /// Those that wait for the next read of the revision. A running one may have begun too early for them.
+    /// The callers that wait for the next read of the revision. A read in progress may have begun too early for them.
     asking: Vec<oneshot::Sender<Current>>,
-    /// The number of those that wait for a running read.
+    /// The number of callers whose read is in progress.
     reading: usize,
     /// Whether a timer will stop the outdated clerks.
     is_retiring: bool,
 }
 
-/// Runs the detached work. As futures of the actor, all of them would be polled whenever one wakes.
+/// Drives the `detached` futures. If they were spawned on the actor, actix would poll all of them whenever one wakes.
 struct RunDetached;
 
 impl ActorFuture<Monitor> for RunDetached {
@@ -179,11 +183,12 @@ impl Monitor {
         if monitored.contact.tick() {
             monitored.changed.notify_waiters();
         }
-        // The replica has more to offer than a leader that does not answer.
+        // Even a lagging replica is more useful than a leader that does not answer.
         if monitored.is_leaderless() && spec.peer.is_up() {
             self.gateway.use_source(Source::Replica);
         }
-        // A leader that is heard but not reached still has a majority, so the replica may be far out of date.
+        // A leader that sends heartbeats but cannot be reached still has a majority, so the replica may be far out of
+        // date.
         let Leadership { leads, leader, .. } = self.view.leadership;
         let hears_leader = !leads && leader.is_some();
         if hears_leader && monitored.contact.is_lost_for(TIMEOUTS_TO_FORGET * spec.election_timeout) {
@@ -199,11 +204,11 @@ impl Monitor {
 
     fn probe(&mut self, ctx: &mut Context<Self>) {
         let gateway = self.gateway.clone();
-        // A newer revision would delete the last mark.
+        // The port is stopping, and learning a newer revision would delete its final mark; see `returned`.
         if gateway.returned.is_closed() {
             return;
         }
-        // After an outage, the replica gets the time until the next probe to find the leader, too.
+        // After an outage, do not switch yet: give the replica until the next probe to find the leader, too.
         let may_move = !gateway.monitored.is_leaderless();
         let probe = async move { gateway.probe_leader().await }.into_actor(self);
         ctx.spawn(probe.map(move |has_answered, monitor, ctx| {
@@ -287,7 +292,8 @@ impl Monitor {
         }
     }
 
-    /// Acts on the present users, and again when they, the feature level or the mode of the store change.
+    /// Wakes the open calls and retires outdated clerks. Repeats this whenever the users, the feature level or the mode
+    /// of the store change.
     fn follow_users(&mut self, ctx: &mut Context<Self>) {
         let gateway = self.gateway.clone();
         let seen = gateway.spec.router.rights();

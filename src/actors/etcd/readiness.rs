@@ -1,5 +1,5 @@
-//! Maps etcd's checks to the health of the port's shard. They also read from the replica on this node, as in etcd. A
-//! successful call would not do, because the node forwards calls to the leader.
+//! Implements etcd's health checks for the port's shard. As in etcd, they also read from the local replica. An ordinary
+//! call would not show that the replica works, because the node can forward calls to the leader.
 
 use std::time::Duration;
 
@@ -15,7 +15,7 @@ use crate::net::health::probe_health;
 
 /// How long the replica may take to apply what the leader has committed.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often it is asked meanwhile.
+/// How often the replica's revision is polled during that time.
 const CATCH_UP_INTERVAL: Duration = Duration::from_millis(10);
 
 impl Gateway {
@@ -37,7 +37,8 @@ impl Gateway {
         let me = self.spec.router.me().node;
         match membership {
             Some(membership) if membership.voters.contains(&me) => !membership.voters.contains(&node),
-            // A replica that catches up has outdated members, so it knows only about itself.
+            // A replica that is catching up has an outdated membership, so it can tell only that it is a learner
+            // itself.
             _ => node == me,
         }
     }
@@ -51,12 +52,13 @@ impl Gateway {
     }
 
     /// Whether the removal of this node has begun. The map does not distinguish such a node from one that only forwards
-    /// calls, but operators would count it as a voter, and take its outdated replica for a recovery.
+    /// calls. If it passed the checks, operators would count it as a voter, and might recover from its outdated
+    /// replica.
     fn is_leaving(&self) -> bool {
         self.spec.router.catalog().leaving.contains(&self.spec.router.me().node)
     }
 
-    /// Waits a limited time until the replica on this node has a revision. Returns whether it has.
+    /// Waits until the local replica has reached `revision`. Returns `false` after a timeout.
     pub(super) async fn reaches(&self, revision: Revision) -> bool {
         let wait = async {
             while !self.spec.peer.is_up() || self.own().local_revision().await < Some(revision) {
@@ -88,7 +90,8 @@ impl Gateway {
         }
     }
 
-    /// Returns why the replica is behind. The advice about the network is only for a node whose disk is not to blame.
+    /// Returns why the replica is behind. `Behind` advises checking the network, so it is used only if the disk is
+    /// fine.
     async fn cause_of_lag(&self) -> Unhealthy {
         match self.local_status().await {
             Some(own) if own.has_full_disk() => Unhealthy::Unready(Unready::NoSpace),
@@ -104,7 +107,7 @@ impl Gateway {
             return Err(Unhealthy::Full);
         }
         match health.ready(router.me().node) {
-            // etcd has a separate check for the vote.
+            // A joining replica passes: `Check::Voter` is the separate check for voting, as in etcd.
             Ok(()) | Err(Unready::Joining) => Ok(()),
             Err(reason) => Err(Unhealthy::Unready(reason)),
         }

@@ -10,17 +10,19 @@ use crate::logic::kv::op::{Op, OpResult, Reply, Revision};
 use crate::messages::call::Action;
 use crate::messages::client::{Answer, Consistency};
 
-/// A restore raises the revision to the time in microseconds, and so by more than this.
+/// The growth of the revision that triggers a check. A restore raises the revision to the current time in microseconds,
+/// which is a larger jump.
 const CHECK_EVERY: Revision = 1 << 16;
 
-/// A call is answered with the old ID if the check takes longer, as it does without a leader.
+/// The time limit of a check, which is reached if there is no leader. The call is then answered with the old cluster
+/// ID.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Restores {
-    /// The attempt of the last restore; 0 if there was none.
+    /// The attempt ID of the last restore; 0 if there was none.
     last: AtomicU64,
-    /// The revision as of which that is known; 0 before the first check.
+    /// The revision at which `last` was read; 0 before the first check.
     checked: AtomicU64,
 }
 
@@ -37,7 +39,7 @@ impl Restores {
 }
 
 impl Gateway {
-    /// Looks up the last restore as of this revision or a later one, and notes the revision for headers.
+    /// Looks up the last restore as of revision `least` or later, and records that revision for headers.
     pub(super) async fn check_restores(&self, least: Revision) {
         let check = async {
             let local = (Consistency::Stale, Some(self.spec.router.me().node));

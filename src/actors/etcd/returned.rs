@@ -1,9 +1,11 @@
-//! What the port has returned to its clients, so that it never takes that back.
+//! Tracks the highest revision that the port has returned to a client, so that it never serves older data, even after a
+//! restart.
 //!
-//! While the process runs, this is one number: the highest revision in a response. Writing it down before each response
-//! would cost a write to disk, and a member whose disk hangs must still serve. So the port writes a [`Mark`] only when
-//! the revision rests, and deletes it before it returns a later one. A process that finds no mark does not know what
-//! its predecessor has returned, and serves nothing from its replica until a leader has answered.
+//! While the process runs, the revision is kept in memory. Persisting it before each response would cost a disk write,
+//! and a member whose disk hangs must still serve. So the port writes a [`Mark`], a file with that revision, only after
+//! the revision has been stable for a while, and deletes the mark before it returns a higher revision. A process that
+//! finds no mark does not know what its predecessor returned, and serves nothing from its replica until a leader has
+//! answered.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
@@ -22,13 +24,13 @@ use crate::logic::requests::mark::{Durability, Mark};
 use crate::messages::shard::AskApplied;
 use crate::net::wait::wait_until;
 
-/// How long the revision must rest before it is marked.
+/// How long the revision must be unchanged before a mark is written.
 const REST: Duration = Duration::from_millis(250);
 
 /// How long a response waits for the deletion of the mark. On a disk that hangs, the deletion goes on in the kernel.
 const DELETION_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// How long a stop waits for the last mark.
+/// How long a shutdown waits for the final mark to be written.
 const STOP_TIMEOUT: Duration = Duration::from_secs(1);
 
 const UNBOUNDED: Revision = Revision::MAX;
@@ -38,7 +40,7 @@ pub(crate) type WriteMark = dyn Fn(Option<Mark>, Durability) + Send + Sync;
 
 /// Where a port keeps its mark.
 pub(crate) struct MarkFile {
-    /// The mark of the previous process. It is no longer in the file.
+    /// The mark that the previous process left. It has already been removed from the file.
     pub(crate) found: Option<Mark>,
     pub(crate) write: Box<WriteMark>,
     pub(crate) thread: Background,
@@ -48,19 +50,19 @@ pub(super) struct Returned {
     file: MarkFile,
     /// The highest revision that this process has returned, or has got from the leader.
     revision: AtomicU64,
-    /// No earlier process has returned more. It is 0 once a leader has answered, because `revision` then covers them.
-    /// The bound is `UNBOUNDED` while only a leader can tell what the replica must have.
+    /// An upper bound on the revisions that earlier processes returned. It is 0 once a leader has answered, because
+    /// `revision` then covers them, and `UNBOUNDED` while only a leader can tell which revision the replica must have.
     inherited: AtomicU64,
     /// The revision of the mark in the file; unbounded if there is none.
     marked: AtomicU64,
-    /// Held while a job is queued, so that the file changes in the same order as `marked`.
+    /// Locked while a file operation is queued, so that the file changes in the same order as `marked`.
     writing: Mutex<Writing>,
     unmarked: Notify,
 }
 
 #[derive(Default)]
 struct Writing {
-    /// The position in the last mark.
+    /// The applied log position in the last mark.
     applied: Option<LogPosition>,
     is_deleting: bool,
     /// Whether the node is stopping. Its machine may stop next, so changes must be durable.
@@ -88,7 +90,7 @@ impl Returned {
 
     /// Returns the revision that a replica must have to serve a read; `None` if that is unknown.
     pub(super) fn least(&self) -> Option<Revision> {
-        // A confirmation changes the two numbers in the opposite order.
+        // Load `inherited` first: `confirm` raises `revision` before it clears `inherited`.
         let inherited = self.inherited.load(SeqCst);
         (inherited != UNBOUNDED).then(|| inherited.max(self.revision.load(SeqCst)))
     }
@@ -112,7 +114,7 @@ impl Returned {
         self.writing.lock().applied
     }
 
-    /// Must end before a client gets this revision.
+    /// Records a revision, and deletes a mark that is below it. Must complete before a client sees the revision.
     pub(super) async fn note(self: &Arc<Self>, revision: Revision) {
         if revision > self.revision.load(SeqCst) {
             self.revision.fetch_max(revision, SeqCst);
@@ -167,13 +169,14 @@ impl Returned {
         wait_until(&self.unmarked, || (self.marked.load(SeqCst) == UNBOUNDED).then_some(())).await;
     }
 
-    /// Writes a mark, unless the port has gone beyond it.
+    /// Writes a mark, unless the port has meanwhile returned a higher revision.
     fn mark(self: &Arc<Self>, mark: Mark) {
         let mut writing = self.writing.lock();
         if writing.is_deleting {
             return;
         }
-        // `note` stores and loads in the opposite order, so at least one of the two sees the other.
+        // `note` stores `revision` and then loads `marked`; this does the reverse. So at least one side sees the
+        // other's store.
         let before = self.marked.swap(mark.revision, SeqCst);
         if self.least() != Some(mark.revision) {
             return self.marked.store(before, SeqCst);
@@ -186,7 +189,7 @@ impl Returned {
 }
 
 impl Gateway {
-    /// Marks what the port has returned, whenever that rests.
+    /// Writes a mark whenever the returned revision has been unchanged for `REST`. Never returns.
     pub(super) async fn keep_marking(self: Arc<Self>) {
         loop {
             self.returned.wait_until_unmarked().await;
@@ -199,7 +202,8 @@ impl Gateway {
         }
     }
 
-    /// A replica that lacks what the port has returned gets no mark, because it must not serve after a restart either.
+    /// Writes a mark if the replica has reached the returned revision. A replica that is behind gets no mark, because
+    /// it must not serve after a restart either.
     async fn mark(&self) {
         let Some(revision) = self.returned.least() else { return };
         if let Ok((applied, reached)) = self.spec.applied.ask(AskApplied, STOP_TIMEOUT).await
@@ -219,7 +223,7 @@ impl Gateway {
         let _ = timeout(STOP_TIMEOUT, marked).await;
     }
 
-    /// Waits until the file has all changes so far.
+    /// Waits until all queued writes and deletions of the mark are done.
     pub(crate) async fn wait_for_marks(&self) {
         // The job cannot panic.
         let _ = self.returned.file.thread.ask(|| ()).await;

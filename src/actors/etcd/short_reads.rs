@@ -1,5 +1,5 @@
-//! Reads of one key at the replica of this node. They take the [shortcut](crate::net::shortcut), and need a clerk only
-//! if the replica cannot answer, or is slow to.
+//! Reads of one key from the local replica. They take the [shortcut](crate::net::shortcut), and fall back to a clerk
+//! only if the replica cannot answer or is slow.
 
 use std::pin::pin;
 use std::time::Duration;
@@ -15,15 +15,15 @@ use crate::messages::call::{Action, Outcome};
 use crate::messages::client::{Answer, Consistency, ServerError};
 use crate::net::shortcut::Pending;
 
-/// How long a read waits before it also asks the leader. A clerk waits as long for an attempt.
+/// How long a read waits for the replica before it also asks the leader. This equals a clerk's timeout for one attempt.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 impl CallContext<'_> {
-    /// Starts an action, if it is such a read.
+    /// Sends `action` through the shortcut if it is a short read from the local replica. Otherwise returns `None`.
     pub(super) fn begin_short_read(self, action: &Action) -> Option<Pending> {
         let spec = &self.gateway.spec;
         let Action::Read { op, consistency, wait_ms: 0, node: Some(node) } = action else { return None };
-        // Long reads take turns in the clerk.
+        // Long reads must go through the clerk, where they take turns.
         let is_short = matches!(op, Op::Get { .. } | Op::Select(_)) && !is_long(op);
         if !is_short || *node != spec.router.me().node {
             return None;
@@ -50,7 +50,7 @@ impl CallContext<'_> {
         }
     }
 
-    /// Returns the first answer: that of the leader, or the late one of the replica.
+    /// Also asks the leader, and returns whichever answer comes first: the leader's or the replica's.
     async fn race_with_leader(self, pending: Pending, mut action: Action) -> Result<Outcome, Status> {
         if let Action::Read { consistency: consistency @ Consistency::Replica, node, .. } = &mut action {
             *consistency = Consistency::Linearizable;
@@ -65,7 +65,7 @@ impl CallContext<'_> {
     }
 }
 
-/// Returns what a clerk makes of a result; `None` if a clerk would try again.
+/// Converts a result as a clerk would. Returns `None` if a clerk would retry.
 fn final_outcome(result: Result<Answer, ServerError>) -> Option<Outcome> {
     match result {
         Ok(answer) => Some(Ok(answer)),

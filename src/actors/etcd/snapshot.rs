@@ -26,13 +26,13 @@ const BLOB_BYTES: usize = 32 << 10;
 /// The memory for the records of a page and their encoded form.
 const PAGE_BYTES: usize = 4 << 20;
 
-/// etcdctl finds the hash by the length of the file modulo this.
+/// The padding unit of a snapshot. etcdctl detects the trailing hash from the file length modulo this size.
 const BLOCK: usize = 512;
 
 /// How long a snapshot waits for the replica of this node before it prefers the others.
 const OWN_REPLICA_PATIENCE: Duration = Duration::from_secs(1);
 
-/// A copy of the shard, with its first parts and the size of all.
+/// A copy of the shard on `node`, with its first encoded parts and its total size.
 struct Measured {
     node: NodeId,
     saver: ShardSaver,
@@ -114,7 +114,7 @@ impl CallContext<'_> {
         let Measured { node, mut saver, mut parts, bytes, keys } = started?;
         self.check(&Op::Range(self.keys.all()))?;
         let map = router.map().ok_or(Status::NO_LEADER)?;
-        // All keys of a port give no right to the hashes of tokens and passwords.
+        // Permission to read all keys of a port does not extend to the hashes of tokens and passwords.
         let accounts = router.catalog().accounts.for_client(true);
         let is_admin = self.require(Need::Administer).is_ok();
         let roster = if is_admin && (self.principal.login().is_some() || !accounts.is_empty()) {
@@ -138,8 +138,8 @@ impl CallContext<'_> {
         sender.finish().await
     }
 
-    /// Waits for the memory of a snapshot. Each also has a copy of the store, so at most four get theirs at a time:
-    /// reservations end at three quarters of a budget.
+    /// Waits for the memory for a snapshot. Each snapshot also holds a copy of the store, so at most four run at a
+    /// time: each reserves at least a sixth of the budget, and reservations stop at three quarters.
     async fn reserve_for_snapshot(self, bytes: usize) -> Share {
         let budget = &self.gateway.spec.memory.snapshots;
         budget.reserve(bytes.max(budget.limit() / 6)).await
@@ -147,7 +147,8 @@ impl CallContext<'_> {
 
     /// Returns the revision that a snapshot must have at least.
     async fn revision_to_save(self) -> Result<Revision, Status> {
-        // A read waits only for the transactions across shards that have keys in its range.
+        // Read the port's whole range, because a read waits only for the cross-shard transactions with keys in its
+        // range.
         let any = Op::Range(Range { max_keys: 1, keys_only: true, ..self.keys.all() });
         let Some(reply) = self.gateway.own().read_while_led(any).await else {
             tracing::warn!("saving a snapshot without a leader; it may lack the latest writes");
@@ -156,7 +157,8 @@ impl CallContext<'_> {
         Ok(reply?.revision)
     }
 
-    /// Has a node take a copy of the shard, and reads it once, because each response says how much follows.
+    /// Asks `node` for a copy of the shard, and reads it once to measure its size, because each response must state the
+    /// number of remaining bytes.
     async fn measure(self, node: NodeId, mut saver: ShardSaver) -> Result<Measured, Status> {
         let mut bytes = 0;
         while let Some(parts) = self.next_parts(node, &mut saver).await? {

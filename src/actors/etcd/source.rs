@@ -1,11 +1,12 @@
-//! Moves the reads and watches of a port between the replica of its node and the leader. The monitor says when.
+//! Switches the reads and watches of a port between the local replica and the leader. The monitor decides when.
 //!
-//! No compaction overtakes a watcher that moves, because the replicas keep the changes before it for some seconds.
+//! A watcher does not lose events to a compaction while it switches, because replicas keep compacted changes for a few
+//! seconds.
 
 use super::Gateway;
 use crate::actors::shard::watching::WatchMessage;
 
-/// Who serves the reads and watches of a node.
+/// What serves the reads and watches of a port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Source {
     /// The replica on this node.
@@ -25,7 +26,7 @@ impl Gateway {
         self.spec.peer.is_up() && !self.bypasses_replica()
     }
 
-    /// Sends all later reads to a source, and has the watchers continue there.
+    /// Sends all later reads to `source`, and moves the watchers there.
     pub(super) fn use_source(&self, source: Source) {
         if self.monitored.source() == source {
             return;

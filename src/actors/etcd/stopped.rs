@@ -1,4 +1,5 @@
-//! Calls to a store that is read-only or replaced. Clients of etcd would see only their own timeout, or silence.
+//! Refuses calls to a store that is read-only or replaced. Without an explicit error, etcd clients would only time out
+//! or hang.
 
 use super::{CallContext, Gateway};
 use crate::logic::etcd::status::{Code, Status};
@@ -9,7 +10,8 @@ const READ_ONLY: Status =
     Status::fixed(Code::Unavailable, "the cluster is read-only; `quorate read-only off` ends that");
 
 impl Gateway {
-    /// Checks that a stream can go on. Clients would silently reconnect after the code `Unavailable`.
+    /// Fails if another cluster has replaced the store. The code is not `Unavailable`, after which clients would
+    /// silently reconnect.
     pub(super) fn check_not_replaced(&self) -> Result<(), Status> {
         match self.spec.router.modes.successor(self.spec.keys.shard) {
             Some(successor) => Err(Status::new(Code::FailedPrecondition, successor.refusal().to_string())),
@@ -32,7 +34,7 @@ impl CallContext<'_> {
     pub(super) async fn check_writable(self, command: &Command) -> Result<(), Status> {
         let is_held_back =
             |mode: StoreMode| mode == StoreMode::ReadOnly && mode.check(command, |_| false).is_err();
-        // This node may not have seen the end of the mode yet.
+        // Confirm with the leader, because this node may not know yet that read-only mode has ended.
         if is_held_back(self.gateway.spec.router.modes.store_mode(self.keys.shard))
             && is_held_back(Box::pin(self.gateway.current_mode()).await?)
         {

@@ -16,10 +16,10 @@ use crate::net::etcd::Responses;
 /// How long a call waits for the replica of this node to start or restart before it uses another node.
 const START_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The most dropped events of a watcher that are read again together.
+/// The maximum size of a watcher's dropped events that are merged, and later read again in one request.
 const JOINED_BYTES: usize = 512 << 10;
 
-/// A watch server outlives the gateway, so IDs are unique in the process.
+/// The next subscriber ID. It is global, because a watch server outlives the gateway.
 static NEXT_ID: AtomicU64 = AtomicU64::new(0);
 
 /// The connection to a watch server. Its watchers end when it is dropped.
@@ -28,7 +28,7 @@ pub(super) struct Subscriber {
     server: Port<WatchMessage>,
     /// Closes when the watch server ends.
     deliveries: UnboundedReceiver<Delivery>,
-    /// The deliveries before those, without their events.
+    /// Deliveries that `drop_events` took from the channel and stripped of their events. They precede `deliveries`.
     earlier: VecDeque<Delivery>,
 }
 
@@ -43,11 +43,13 @@ impl Gateway {
         }
         loop {
             let bypasses = self.bypasses_replica();
-            // A replica that the map no longer has follows the log until it is deleted, which ends its subscriptions.
+            // A replica that was removed from the map is still usable: it follows the log until it is deleted, which
+            // ends its subscriptions.
             let server = if spec.watches.is_up() && !bypasses { &spec.watches } else { &spec.mirror };
             server.up().await;
             let subscriber = Subscriber::open(server, reached);
-            // Otherwise the server may have dismissed its subscribers just before this one.
+            // If the source has changed meanwhile, retry: the server may have dismissed its subscribers just before
+            // this one arrived.
             if self.bypasses_replica() == bypasses {
                 return subscriber;
             }
@@ -77,7 +79,8 @@ impl Subscriber {
         self.earlier.pop_front().or_else(|| self.deliveries.try_recv().ok())
     }
 
-    /// Runs a step that waits for the client. Meanwhile the waiting events are dropped whenever their memory is wanted.
+    /// Awaits `step`, which waits for the client. Meanwhile, drops queued events whenever other work needs their
+    /// memory.
     pub(super) async fn await_client<T>(
         &mut self,
         responses: &Responses,
@@ -93,7 +96,7 @@ impl Subscriber {
         }
     }
 
-    /// Keeps only the revisions of the events that wait.
+    /// Frees the queued events, and keeps only their revisions, so that they can be read again later.
     pub(super) fn drop_events(&mut self) {
         while let Ok(delivery) = self.deliveries.try_recv() {
             let Delivery::Events { number, page, upto, unread } = delivery else {
@@ -112,7 +115,7 @@ impl Subscriber {
         }
     }
 
-    /// Starts a watcher at a revision that was current a moment ago, or that it has reached before.
+    /// Starts a watcher at a revision that was current a moment ago, or that the watcher has already reached.
     pub(super) fn follow(&self, number: u64, changes: Changes) {
         self.tell(Subscribe::Start { number, changes, origin: Origin::Present });
     }

@@ -1,6 +1,8 @@
-//! The term in the headers of responses, which is the number that the store has for Raft's term.
+//! The term in response headers. It is not Raft's term itself, but the *number* that the leader records in the store
+//! for that term.
 //!
-//! Clients take a newer term for newer data. So the port reports a term only together with a revision of that term.
+//! Clients assume that a newer term means newer data. So the port reports a term only together with a revision of that
+//! term.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,19 +19,19 @@ use crate::logic::kv::op::{Op, OpResult, Reply, Revision};
 use crate::messages::client::Answer;
 use crate::net::wait::wait_until;
 
-/// A call is answered with the last number if the next takes longer.
+/// How long a call waits for the number of a new term before it is answered with the previous number.
 const TIMEOUT: Duration = Duration::from_secs(1);
 
-/// The first and the longest pause between two reads. A leader without an etcd port never numbers its term.
+/// The bounds of the backoff between reads of the number. A leader without an etcd port never numbers its term.
 const FIRST_PAUSE: Duration = Duration::from_millis(2);
 const LONGEST_PAUSE: Duration = Duration::from_secs(5);
 
 #[derive(Default)]
 pub(super) struct ReportedTerm {
     number: AtomicU64,
-    /// Data below this revision may be from an earlier term.
+    /// The lowest revision known to belong to the reported term. Older data may be from an earlier term.
     since: AtomicU64,
-    /// Calls do not wait for the number of this term, or of an earlier one.
+    /// The latest Raft term whose number calls no longer wait for, because it was read or the wait timed out.
     settled: AtomicU64,
     changed: Notify,
 }
@@ -50,8 +52,8 @@ impl ReportedTerm {
     }
 }
 
-/// Whether the revision in a reply with this status will never fall. That of an unused store falls when its history
-/// starts, and only its status can be read before.
+/// Whether the revision in a reply with this status can never decrease. The revision of an unused store decreases when
+/// its history starts; until then, only its status can be read.
 pub(super) fn has_lasting_revision(status: &LoadStatus) -> bool {
     status.has_keys || status.numbered_term.number > 0
 }
@@ -61,18 +63,18 @@ impl Gateway {
         self.term.number.load(Ordering::SeqCst)
     }
 
-    /// Takes a term that had begun when the store had this revision. Below their feature level there are no numbers, so
-    /// members of all versions report Raft's term.
+    /// Records a term that had begun when the store was at `revision`. Below the `TERM_NUMBERS` feature level, terms
+    /// have no numbers, and members of all versions report Raft's term.
     pub(super) async fn note_term(&self, term: u64, revision: Revision) {
         if term > self.reported_term() {
             self.term.since.fetch_max(revision, Ordering::SeqCst);
             self.term.number.fetch_max(term, Ordering::SeqCst);
-            // The mark has the term, too.
+            // The mark contains the term, so it is outdated.
             Box::pin(self.returned.unmark()).await;
         }
     }
 
-    /// Takes the status of a replica that may be behind.
+    /// Records the revision and the term number from the status of a replica, which may be behind.
     pub(super) async fn note_status(&self, revision: Revision, status: &LoadStatus) {
         if has_lasting_revision(status) {
             self.returned.note(revision).await;
@@ -80,7 +82,8 @@ impl Gateway {
         }
     }
 
-    /// Returns the term whose number the headers should have. Without a replica, any that the leader confirms will do.
+    /// Returns the Raft term whose number the headers should report. Without a replica, any term that the leader
+    /// confirms will do.
     fn wanted_term(&self) -> Term {
         self.monitored.led_term().max(1)
     }
@@ -99,7 +102,7 @@ impl Gateway {
         }
     }
 
-    /// Reads the number until the leader has numbered its term.
+    /// Polls the store until the leader has numbered its term.
     pub(super) async fn read_term_number(self: Arc<Self>) {
         let wanted = self.wanted_term();
         let mut pause = FIRST_PAUSE;

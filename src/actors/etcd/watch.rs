@@ -1,4 +1,4 @@
-//! A stream of watches. `events` sends the events.
+//! Serves one stream of etcd's `Watch` service. Start at `CallContext::watch`; `events` sends the events.
 
 mod events;
 
@@ -29,17 +29,19 @@ use crate::net::budget::Share;
 use crate::net::clients::{Hold, Holding};
 use crate::net::etcd::{Requests, Responses, Taken};
 
-/// The number of requests that share a read of the current revision, and their size in the call's own memory.
+/// The maximum number and total size of the requests that share one read of the current revision. They are kept in the
+/// call's own memory.
 const REQUESTS_PER_TURN: usize = 256;
 const REQUEST_BYTES_PER_TURN: usize = 32 << 10;
 
-/// The number of deliveries that a stream takes before it looks for anything else.
+/// The number of deliveries that a stream handles before it checks for requests and timers again.
 const DELIVERIES_PER_TURN: usize = 32;
 
-/// The size of a page of events for a client that keeps a whole message in memory while it does not read.
+/// The page size for a stream that buffers each message whole (as JSON) until the client reads it.
 const JOINED_PAGE_BYTES: u32 = 128 << 10;
 
-/// A client that has sent no request after this time may be waiting for the headers. It leaves room for a lost packet.
+/// How long to wait for the first request before sending the response headers, for which the client may be waiting.
+/// Allows for one lost packet.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// How long a resumed watcher waits for the revision of the replica. A store that is being restored does not answer.
@@ -50,7 +52,7 @@ struct Stream<'a> {
     subscriber: Subscriber,
     watchers: Watchers,
     memory: Share,
-    /// Counts the watchers for their client.
+    /// Counts the watchers in the client's account.
     held: Hold,
     responses: Responses,
     heads: Heads,
@@ -58,7 +60,7 @@ struct Stream<'a> {
     asked: Option<(Revision, u64)>,
 }
 
-/// What ends the wait of a stream.
+/// The event that wakes the loop of a stream.
 enum Turn {
     Delivery(Option<Delivery>),
     Request(Option<WatchRequest>),
@@ -69,7 +71,7 @@ enum Turn {
 }
 
 impl CallContext<'_> {
-    /// Runs until the client cancels. Its watchers go on after its last request.
+    /// Serves a watch stream until the client cancels it. The watchers continue after the client's last request.
     pub(super) async fn watch(self, mut channel: Channel) -> Result<(), Status> {
         let spec = &self.gateway.spec;
         let subscriber = self.gateway.subscribe(None).await;
@@ -119,7 +121,8 @@ impl CallContext<'_> {
                     delivery = stream.subscriber.next() => Turn::Delivery(delivery),
                 }
             };
-            // The replica requires a map before it delivers the changes that follow it.
+            // A replica raises `required_map` before it delivers the changes that follow a change of rights, so this
+            // check precedes their events.
             if spec.router.required_map() > checked.number() {
                 checked = Box::pin(stream.check_again(&checked)).await?;
             }
@@ -140,7 +143,7 @@ impl CallContext<'_> {
                 }
                 Turn::Report => {
                     report.as_mut().reset(Instant::now() + spec.progress_interval);
-                    // A report tells the client that its watch is current, which only a leader can vouch for.
+                    // A progress report tells the client that its watch is up to date, which only a leader can confirm.
                     if self.gateway.monitored.contact.is_in_touch() && self.gateway.returned.is_confirmed() {
                         stream.watchers.request_report(self.gateway.returned.newest());
                     }
@@ -175,7 +178,7 @@ impl CallContext<'_> {
     /// Returns the newest revision that this node knows without asking another.
     async fn known_revision(self) -> Revision {
         if self.gateway.uses_replica() {
-            // The gateway notes the revision of each reply.
+            // The result is not needed: the gateway records the revision of each reply in `returned`.
             let _ = timeout(REPLICA_TIMEOUT, self.local_revision()).await;
         }
         self.gateway.returned.newest()
@@ -195,8 +198,9 @@ impl CallContext<'_> {
     }
 }
 
-/// A watcher with a start revision needs the current one only for a header. Go's client resumes its watchers one at a
-/// time, so their round trips to the leader would add up.
+/// Whether a request needs a revision that the leader has confirmed. A watcher with a start revision does not, because
+/// it uses the current revision only in a header. That matters because Go's client resumes its watchers one at a time,
+/// so their round trips to the leader would add up.
 fn needs_confirmed_revision(action: &WatchAction) -> bool {
     match action {
         WatchAction::Create(create) => create.start_revision == 0,
@@ -205,7 +209,7 @@ fn needs_confirmed_revision(action: &WatchAction) -> bool {
     }
 }
 
-/// Returns a request, and those that have arrived with it.
+/// Returns `first`, together with the further requests that have already arrived.
 fn arrived(
     first: WatchRequest,
     requests: &mut Requests,
@@ -274,7 +278,8 @@ impl Stream<'_> {
                 }
             }
             Some(WatchAction::Progress(_)) if current.is_confirmed => {
-                // Kubernetes takes the answer for at least as new as its last read, and asks again if none comes.
+                // Send progress only for a confirmed revision: Kubernetes assumes that the answer is at least as new as
+                // its last read, and asks again if there is no answer.
                 self.watchers.request_progress(current.revision);
             }
             Some(WatchAction::Progress(_)) | None => {}
@@ -310,14 +315,15 @@ impl Stream<'_> {
         Ok(id)
     }
 
-    /// The watch server checks no rights of a subscriber. The error is the reason for cancelling the watcher.
+    /// Authorizes a watcher, which the watch server does not do for subscribers. The error is the watcher's cancel
+    /// reason.
     fn check(&self, changes: &Changes) -> Result<(), String> {
         let denied =
             |_| format!("rpc error: code = PermissionDenied desc = {}", Status::PERMISSION_DENIED.message);
         self.client.check(&Op::Changes(Box::new(changes.clone()))).map_err(denied)
     }
 
-    /// Checks the stream against the newest rights, and returns those.
+    /// Authorizes the stream and its watchers against the newest rights, and returns those rights.
     async fn check_again(&mut self, before: &Rights) -> Result<Arc<Rights>, Status> {
         let rights = self.client.gateway.spec.router.required_rights().await;
         self.client.verify()?;
@@ -406,11 +412,11 @@ impl Stream<'_> {
         }
     }
 
-    /// Continues the watchers at another watch server: theirs has ended, or is no longer the one to use.
+    /// Moves the watchers to another watch server, because their server has ended or the source has changed.
     async fn subscribe_again(&mut self) {
         let gateway = self.client.gateway;
         let latest = self.watchers.cursors().map(|(_, cursor)| cursor.after).max();
-        // A watcher can start in the future.
+        // Cap the revision, because a watcher can start at a future one.
         let reached = latest.map(|after| after.min(gateway.returned.newest()));
         self.subscriber = gateway.subscribe(reached).await;
         self.asked = None;

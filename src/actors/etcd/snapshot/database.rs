@@ -29,18 +29,18 @@ const LEAST_SORT_BYTES: usize = 4 << 20;
 /// How long a client may take for a batch. The copy keeps all data in memory that was replaced since it was taken.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// How long a replica with a full disk may apply nothing before a snapshot gives up on it. Any other one has the whole
-/// time of a request.
+/// How long a snapshot waits for a replica that has a full disk and applies nothing. Any other replica gets the whole
+/// request timeout.
 const FULL_DISK_PATIENCE: Duration = Duration::from_secs(1);
 
-/// The pause between two looks at a replica that lags.
+/// The interval at which a lagging replica is polled.
 const LAG_INTERVAL: Duration = Duration::from_millis(20);
 
 const NO_REPLICA: Status = Status::fixed(
     Code::FailedPrecondition,
     "a snapshot in etcd's format needs a node with a replica of the port's shard; `quorate status` lists those",
 );
-/// etcd's client repeats an unavailable snapshot without end, so this is only for a replica that is on its way.
+/// etcd's client retries an `Unavailable` snapshot forever, so use this error only if the replica can catch up.
 const LAGGING: Status =
     Status::fixed(Code::Unavailable, "the replica of this node lags behind; try again, or ask another node");
 const STALLED: Status = Status::fixed(Code::Unavailable, "the client has stopped reading the snapshot");
@@ -90,7 +90,7 @@ impl CallContext<'_> {
         let revision = self.revision_to_save().await?;
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         timeout(REQUEST_TIMEOUT, spec.freeze.up()).await.map_err(|_| LAGGING)?;
-        // The revision of the replica, and since when it has had it.
+        // The revision of the replica, and when it reached that revision.
         let mut reached = (0, Instant::now());
         let mut has_advanced = false;
         loop {
@@ -114,7 +114,7 @@ impl CallContext<'_> {
                     return Err(Status::new(Code::FailedPrecondition, text));
                 }
             }
-            // Without a leader, the next call takes the replica as it is.
+            // Without a leader, stop waiting: the client's retry saves the replica as it is.
             if is_over || self.gateway.own().read_while_led(self.nothing()).await.transpose()?.is_none() {
                 return Err(LAGGING);
             }
