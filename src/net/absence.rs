@@ -22,8 +22,8 @@ impl Absence {
     }
 }
 
-/// Whether the text of an error leaves it open that nothing runs at the address. Other errors, such as those about
-/// certificates, name their own remedy.
+/// Whether an error text is consistent with no process running at the address. Other errors, such as certificate
+/// errors, name their own remedy.
 pub(crate) fn may_be_down(reason: &str) -> bool {
     let silence =
         ["timed out after", "Connection timed out", "is unreachable", "No route", "been reached yet"];

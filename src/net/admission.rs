@@ -1,10 +1,11 @@
 //! The rules that a request must pass before it is executed, whichever protocol it came in.
 //!
-//! [`admit`] has the request decided, where it enters the node. The KV server then checks that the request belongs to
-//! its shard, and that the cluster can execute it.
+//! [`admit`] authorizes a request where it enters the node. The KV server then checks that the request belongs to its
+//! shard, and that the cluster can execute it.
 //!
-//! The store has the catalog, with the hashes of the passwords. To clients, its value is empty ([`conceal`]), and no
-//! condition tells anything about it. Watches and reads of the history leave out all reserved keys anyway.
+//! The store contains the catalog, which includes password hashes. Clients see an empty value for its key
+//! ([`conceal`]), and cannot compare that value in a transaction. Watches and history reads omit all reserved keys
+//! anyway.
 
 use crate::logic::access::{Denial, Need, Principal, Rights};
 use crate::logic::cluster::{CATALOG_KEY, CatalogChange, MemberChange, RESERVED_KEYS};
@@ -37,7 +38,7 @@ pub(crate) enum Refusal {
     NoHistory,
 }
 
-/// The client protocol has only a sentence for these errors, so the remedy is added here.
+/// The client protocol carries these errors only as text, so the remedy is appended here.
 impl From<Refusal> for ServerError {
     fn from(refusal: Refusal) -> ServerError {
         match refusal {
@@ -72,7 +73,7 @@ pub(crate) fn require(rights: &Rights, principal: &Principal, need: Need<'_>) ->
     rights.decide(principal, need).map_err(|denial| Refusal::Denied { principal: principal.clone(), denial })
 }
 
-/// Returns what a request needs.
+/// Returns the permission that a request needs.
 pub(crate) fn need_of<'a>(body: &'a RequestBody, rights: &Rights) -> Need<'a> {
     match body {
         RequestBody::Write { command, .. } => Need::Command(command),
@@ -100,18 +101,19 @@ pub(crate) fn need_of<'a>(body: &'a RequestBody, rights: &Rights) -> Need<'a> {
     }
 }
 
-/// Returns what a change of the catalog needs.
+/// Returns the permission that a change of the catalog needs.
 pub(crate) fn need_of_change(request: u64, change: &CatalogChange, rights: &Rights) -> Need<'static> {
     match change {
         CatalogChange::Member(MemberChange::Start { .. }) => Need::Join,
         CatalogChange::NoteBackup { .. } => Need::Operate,
-        // The change may have ended the rights of its own client. A repetition has no effect, and its ID is random.
+        // Allow the retry of an applied change, which may have revoked its own client's rights. This is safe: a retry
+        // has no effect, and request IDs are random.
         CatalogChange::Account(_) if rights.catalog().requests.contains(&request) => Need::Nothing,
         _ => Need::Administer,
     }
 }
 
-/// Checks that a request may be executed, and keeps the catalog from its conditions.
+/// Checks that a request may be executed, and excludes the catalog from the comparisons of a transaction.
 pub(crate) fn admit(request: &mut Request, principal: &Principal, rights: &Rights) -> Result<(), Refusal> {
     if changes_reserved(request) {
         return Err(Refusal::ReservedKeys);
@@ -148,8 +150,8 @@ fn spare_catalog(txn: &mut Txn) -> Result<(), Refusal> {
     })
 }
 
-/// Empties the value of the catalog in an answer for a client, and leaves the records of archives out of a listing:
-/// clients of earlier releases expect no reserved key in one of several shards, and would take it for one of theirs.
+/// Blanks the value of the catalog in an answer for a client. Also removes archive records from a listing: clients of
+/// earlier releases expect no reserved key in a cluster with several shards, and would mistake it for their own.
 pub(crate) fn conceal(answer: &mut Answer) {
     fn conceal_in(result: &mut OpResult) {
         let records: &mut [Record] = match result {

@@ -1,9 +1,10 @@
-//! Limits the memory that the calls and watchers of a node hold together. The limits follow the
-//! [plan](crate::logic::capacity) of its memory.
+//! Limits the total memory that the calls and watchers of a node hold. The limits derive from the node's memory
+//! [plan](crate::logic::capacity).
 //!
-//! Work takes a [`Share`] of a [`Budget`] before it allocates. It is refused if the budget is used up, or waits its
-//! turn. Memory that exists already is charged in any case, and then holds up further work. Work that holds a
-//! share while it waits for a client must also wait [until the memory is wanted](Budget::wait_until_wanted).
+//! Work takes a [`Share`] of a [`Budget`] before it allocates. If the budget is used up, the work is refused, or waits
+//! its turn. Memory that is already allocated is always charged, even if that overdraws the budget and delays further
+//! work. Work that holds a share while it waits for a client must also wait [until the memory is
+//! wanted](Budget::wait_until_wanted) by other work.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,13 +14,14 @@ use tokio::sync::{Notify, oneshot};
 
 use super::wait::wait_until;
 
-/// The most that lists keep only so that they need not read it twice.
+/// The maximum memory in which lists cache data only to avoid reading it twice.
 const SPARE_BYTES: usize = 64 << 20;
 
 /// A share above this size gets at most three quarters of its budget, so that small requests still get in.
 const SMALL_BYTES: usize = 64 << 10;
 
-/// The memory for work above which watchers get a larger part. Unlike requests, they leave no copies on their way.
+/// The amount of working memory above which watchers get a larger fraction. Unlike requests, watchers cause no further
+/// copies.
 const AMPLE_BYTES: usize = 64 << 20;
 
 /// The budget that is used up.
@@ -30,7 +32,7 @@ pub(crate) enum Exhausted {
     Watchers,
 }
 
-/// Returns the memory for all work, which changes with the size of the stores.
+/// Returns the working memory, from which all budgets are derived. It changes with the size of the stores.
 type Work = Arc<dyn Fn() -> usize + Send + Sync>;
 
 /// The budgets of a node. They are separate so that no kind of work can stop another one.
@@ -41,13 +43,13 @@ pub(crate) struct Memory {
     pub(crate) responses: Arc<Budget>,
     /// For the pages of lists and of large revisions.
     pub(crate) pages: Arc<Budget>,
-    /// For the snapshots that clients download. Those can take minutes, and cannot give their memory back.
+    /// For the snapshots that clients download. A download can take minutes, and cannot release its memory early.
     pub(crate) snapshots: Arc<Budget>,
     /// For watchers, and for the calls that stay open, such as streams.
     pub(crate) watchers: Arc<Budget>,
 }
 
-/// A number of bytes, and the error when they are used up.
+/// A memory limit for one kind of work, with its current usage and the work that waits for memory.
 pub(crate) struct Budget {
     work: Work,
     least: usize,
@@ -60,9 +62,9 @@ pub(crate) struct Budget {
 #[derive(Default)]
 struct State {
     used: usize,
-    /// As of the last look, because the limit changes without notice.
+    /// Whether usage exceeded the limit at the last check. The limit changes without a notification.
     is_overdrawn: bool,
-    /// The number of refusals of work that tries again instead of waiting.
+    /// The number of refusals of work that retries instead of joining `waiting`.
     refusals: u64,
     waiting: VecDeque<(usize, oneshot::Sender<Share>)>,
 }
@@ -75,7 +77,8 @@ pub(crate) struct Share {
 }
 
 impl Memory {
-    /// Each budget has at least a quarter of the memory for work, and room for a few of the largest requests.
+    /// Creates the budgets. Each gets at least a quarter of the working memory, and room for four of the largest
+    /// requests.
     pub(crate) fn new(work: Work, max_request_bytes: usize) -> Arc<Memory> {
         let least = max_request_bytes.saturating_mul(4);
         let budget = |refusal| {
@@ -96,8 +99,8 @@ impl Memory {
         })
     }
 
-    /// Returns how far behind a compaction watchers may be, in bytes of changes. Snapshots keep the same old records,
-    /// and the plan has memory for those.
+    /// Returns how far watchers may lag behind a compaction, in bytes of changes. Snapshots retain the same old
+    /// records, and the memory plan allows for them.
     pub(crate) fn for_copies(&self) -> u64 {
         (self.watchers.work)() as u64 / 2
     }
@@ -125,7 +128,7 @@ impl Budget {
         let is_overdrawn = state.used > limit;
         let has_changed = std::mem::replace(&mut state.is_overdrawn, is_overdrawn) != is_overdrawn;
         drop(state);
-        // The limit has moved. If all holders wait for their clients, no change of a share will report that.
+        // The limit has changed. Notify here, because no share will change while all holders wait for their clients.
         if has_changed {
             self.changed.notify_waiters();
         }
@@ -141,7 +144,7 @@ impl Budget {
         self.state.lock().used > limit.saturating_add(limit / 2)
     }
 
-    /// Returns when other work waits for memory, or is told to try again.
+    /// Waits until other work needs memory: the budget is overdrawn, or work is queued or has been refused.
     pub(crate) async fn wait_until_wanted(&self) {
         let refusals = || self.state.lock().refusals;
         let before = refusals();
@@ -169,14 +172,15 @@ impl Budget {
         share
     }
 
-    /// Waits for a share, behind those that have asked earlier. A very large one waits until others hold little.
+    /// Waits for a share, first come, first served. A very large request waits until others hold at most an eighth of
+    /// the limit.
     pub(crate) async fn reserve(self: &Arc<Self>, bytes: usize) -> Share {
         let (sender, granted) = oneshot::channel();
         self.update(|state| state.waiting.push_back((bytes, sender)));
         granted.await.expect("the budget keeps the sender until it grants the share")
     }
 
-    /// Makes a change, and serves those that wait.
+    /// Applies `change`, and then grants the queued reservations that fit.
     fn update(self: &Arc<Self>, change: impl FnOnce(&mut State)) {
         let limit = self.limit();
         let mut granted = Vec::new();
@@ -196,7 +200,7 @@ impl Budget {
         let has_changed = before != condition(&state);
         drop(state);
         for (sender, bytes) in granted {
-            // If the receiver has just gone, the share returns.
+            // If the receiver has just gone, the share is dropped, which returns it to the budget.
             let _ = sender.send(Share { budget: self.clone(), bytes, is_urgent: false });
         }
         if has_changed {
@@ -235,13 +239,14 @@ impl Share {
         if self.change(bytes, most) { Ok(()) } else { Err(self.budget.refusal) }
     }
 
-    /// Grows only if the budget has memory to spare. Returns whether it has.
+    /// Grows only if the budget has memory to spare. Returns whether the share was resized.
     pub(crate) fn resize_if_spare(&mut self, bytes: usize) -> bool {
         self.change(bytes, SPARE_BYTES.min(self.budget.limit() / 2))
     }
 
-    /// Grows the share of a queue of responses, and returns whether it has. Queues that are long already get only half
-    /// of the budget, so slow clients leave memory for the others. A short one may get any size if others hold little.
+    /// Grows the share of a response queue, and returns whether it has grown. A queue that is already long may fill
+    /// only half of the budget, so that slow clients leave memory for the others. A short queue may grow to any size if
+    /// others hold little.
     pub(crate) fn resize_modestly(&mut self, bytes: usize) -> bool {
         let limit = self.budget.limit();
         let is_long = self.bytes > SMALL_BYTES;

@@ -1,11 +1,9 @@
 //! Counts what each client of a node uses.
 //!
-//! The requests of all interfaces pass a [`Gate`](super::gate::Gate), which gives each a [`Ticket`] of its client's
-//! [`Account`]. The ports add what stays open at them, as a [`Hold`].
-//!
-//! * `ticket`: counts a request, and decides whether it is logged. `operation`: its name in the log.
-//! * `request_log`: writes these lines.
-//! * `limits`: the limits that clients share.
+//! A client is one user at one host, and has an [`Account`]. The requests of all interfaces pass a
+//! [`Gate`](super::gate::Gate), which gives each request a [`Ticket`]. The ticket counts the request in the account,
+//! and decides whether it is logged. The ports count long-lived resources, such as connections and watches, with a
+//! [`Hold`].
 
 mod limits;
 mod operation;
@@ -29,13 +27,13 @@ pub(crate) use self::ticket::Ticket;
 use crate::logic::access::Principal;
 use crate::logic::clients::{ClientLoad, ClientName, Counter, Load, Requests, few, host_of};
 
-/// The accounts that are kept although their clients have nothing open: the busiest of them.
+/// The number of accounts that are kept although their clients have nothing open. The busiest are kept.
 const IDLE_ACCOUNTS: usize = 512;
 
 /// The most users that have metrics of their own.
 const USERS_IN_METRICS: usize = 256;
 
-/// The clients of a node. Its size follows the open connections, however many clients have come and gone.
+/// The accounts of a node's clients. Memory grows with the open connections, not with the number of past clients.
 pub(crate) struct Clients {
     table: Mutex<Table>,
     started: Instant,
@@ -50,12 +48,13 @@ struct Table {
     kept: usize,
     /// The recent requests of the removed accounts.
     removed: Counter,
-    /// All their requests: by user for the first users, and for all others.
+    /// The total requests of the removed accounts: by user for the first `USERS_IN_METRICS` users, and in
+    /// `of_other_users` for the rest.
     of_users: BTreeMap<String, Requests>,
     of_other_users: Requests,
 }
 
-/// What one user at one host has done and holds at this node.
+/// The requests and open resources of one user at one host, on this node.
 pub(crate) struct Account {
     pub(crate) name: Arc<ClientName>,
     counter: Mutex<Counter>,
@@ -76,14 +75,14 @@ pub(crate) enum Holding {
     Sockets,
 }
 
-/// A number of things that count for an account until this is dropped.
+/// Counts open resources of one kind in an account, until it is dropped.
 pub(crate) struct Hold {
     account: Arc<Account>,
     holding: Holding,
     count: u64,
 }
 
-/// An accepted connection. It counts for the user of its latest request.
+/// The accounting of one accepted connection, which is attributed to the user of its latest request.
 pub(crate) struct Visit {
     clients: Arc<Clients>,
     socket: Hold,
@@ -132,7 +131,7 @@ impl Clients {
         Visit { clients: self.clone(), socket: account.hold(Holding::Sockets, 1), connection }
     }
 
-    /// Returns the load of each client that has an account, and that of all others.
+    /// Returns the load of each client that has an account, and the combined load of the removed accounts.
     pub(crate) fn loads(&self) -> (Vec<ClientLoad>, Load) {
         let now = self.started.elapsed();
         let mut table = self.table.lock();
@@ -142,7 +141,8 @@ impl Clients {
         (accounts.iter().map(|account| (account.name.clone(), account.load(now))).collect(), others)
     }
 
-    /// Returns all requests since the start: those of each of the first users, and those of all others.
+    /// Returns the request totals since the start: by user for the first `USERS_IN_METRICS` users, and the sum for the
+    /// rest.
     pub(crate) fn totals(&self) -> (BTreeMap<String, Requests>, Requests) {
         let table = self.table.lock();
         let mut users = table.of_users.clone();
@@ -208,8 +208,8 @@ impl Account {
         }
     }
 
-    /// Whether the user at all its hosts, or else the host, has so few watches and open calls that it may use the
-    /// reserve of a limit of this many.
+    /// Whether this client has so few watches and open calls that it may use the reserve beyond `limit`. Usage is
+    /// summed by user, or by host if the client has no user.
     pub(crate) fn holds_little(&self, limit: usize) -> bool {
         let Some(clients) = self.clients.upgrade() else { return false };
         let table = clients.table.lock();
@@ -251,7 +251,7 @@ impl Visit {
     pub(crate) fn account(&self, principal: &Principal) -> Arc<Account> {
         let mut connection = self.connection.lock();
         let (before, now) = (connection.account.name.user.as_str(), user_of(principal));
-        // glibc's `memcmp` takes a hundred nanoseconds for empty strings, whose pointers lead nowhere.
+        // Avoid comparing empty strings: glibc's `memcmp` takes about 100 ns on their dangling pointers.
         if !(before.is_empty() && now.is_empty()) && before != now {
             *connection =
                 self.clients.account(principal, self.host()).hold(Holding::Connections, connection.count);
@@ -264,7 +264,7 @@ impl Visit {
         self.connection.lock().account.clone()
     }
 
-    /// Notes that this is the connection of a node, and not that of a client.
+    /// Stops counting this connection as a client's, because it comes from a node.
     pub(crate) fn discount(&self) {
         self.connection.lock().set(0);
     }

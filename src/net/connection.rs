@@ -68,7 +68,7 @@ pub struct Connection {
     pub(super) load: Option<Arc<AtomicU64>>,
     /// Whether several shards send over it, so that a write should wait for the others that are ready to run.
     pub(super) is_shared: bool,
-    /// Whether the other side has the rights of a node, and has restricted itself to those of a user.
+    /// Whether the other side has the rights of a node, but acts on behalf of a user, with only that user's rights.
     pub(super) is_on_behalf: bool,
     /// The connection to the node that this client has asked to be relayed to.
     pub(super) relayed_to: Option<Box<Connection>>,

@@ -23,7 +23,7 @@ use crate::messages::client::{Request, RequestBody, Response, ServerError, URGEN
 use crate::messages::wire::{Packet, Visitor};
 use crate::net::admission::{Refusal, admit, need_of};
 
-/// Longer than the path of any Unix socket.
+/// The maximum length of the host in `Packet::From`. It exceeds the longest path of a Unix socket.
 const MAX_HOST_BYTES: usize = 255;
 
 /// Checks the packets of one accepted connection and passes them to the router.
@@ -31,33 +31,34 @@ const MAX_HOST_BYTES: usize = 255;
 pub struct Gate<'a> {
     router: Arc<Router>,
     peer: Peer,
-    /// What the handshake has established.
+    /// The user that the handshake has authenticated, if any.
     login: Option<Login>,
     authentication: Authentication,
-    /// What a client within a node has said: the map of its node, and for whom it asks.
+    /// From the last `Packet::Within`, which a client inside a node (such as the etcd gateway) sends: the number of
+    /// that node's map, and the visitor on whose behalf the client asks.
     within: Option<(u64, Option<Visitor>)>,
     changes: watch::Receiver<Arc<Rights>>,
     /// The name for [`Responder::user`].
     limited_to: Option<Arc<str>>,
     /// Whether the client has asked for a change of the catalog.
     pub(super) has_asked_for_change: Arc<AtomicBool>,
-    /// The connection, if it has come over the network.
+    /// The accounting of the connection, if it is a client's connection over the network.
     visit: Option<Arc<Visit>>,
     /// The host for which a node asks; see [`Packet::From`].
     host: Option<String>,
     /// Whether a node has opened the connection for a user, and has not named the host of that user yet.
     is_relayed: bool,
-    /// The account of the client that makes the present requests, once there was one. `None` for a node itself.
+    /// The account for the current requests, looked up at the first request. Contains `None` if a node asks for itself.
     account: OnceLock<Option<Arc<Account>>>,
     log: PhantomData<&'a LogLimiter>,
-    /// It has the grounds on which requests are allowed at present.
+    /// The queue for responses. It also carries the current authorization context (`Grounds`).
     outbound: Outbound,
     max_in_flight: usize,
-    /// Shared with every request that has no response yet.
+    /// Counts the unanswered requests, each of which holds a clone.
     in_flight: Arc<()>,
     /// The highest ID that the client has cancelled.
     last_cancelled: Option<u64>,
-    /// When the present packets have arrived. They share one reading of the clock.
+    /// When the current batch of packets arrived. The clock is read once for each batch.
     received_at: Instant,
 }
 
@@ -99,7 +100,7 @@ impl<'a> Gate<'a> {
         gate.identified(login, Authentication::Known)
     }
 
-    /// Sets what the handshake has established.
+    /// Sets the user and the kind of authentication that the handshake has established.
     pub(super) fn identified(mut self, login: Option<Login>, authentication: Authentication) -> Self {
         self.login = login;
         self.authentication = authentication;
@@ -108,12 +109,13 @@ impl<'a> Gate<'a> {
         self
     }
 
-    /// Counts the requests for this connection.
+    /// Attributes the requests of this gate to the connection `visit`.
     pub(super) fn visited(self, visit: Arc<Visit>, is_relayed: bool) -> Self {
         Gate { visit: Some(visit), is_relayed, ..self }
     }
 
-    /// Notes for which host a node asks. Nothing that a user sends can hide its own host.
+    /// Records the host on whose behalf a node asks. A user cannot override its own host: on a user's connection, only
+    /// the first host that a relay names is accepted.
     fn set_host(&mut self, host: String) {
         if self.login.is_none() || std::mem::take(&mut self.is_relayed) {
             self.visit.take().inspect(|visit| visit.discount());
@@ -137,7 +139,7 @@ impl<'a> Gate<'a> {
         Some(Ticket::of_request(account.clone()?, request, is_from_port, self.received_at))
     }
 
-    /// Returns the newest rights, after making them the grounds for the following requests.
+    /// Returns the newest rights, and updates the authorization context if they have changed.
     fn newest_rights(&mut self) -> Arc<Rights> {
         let newest = self.changes.borrow_and_update();
         let has_changed = newest.has_changed();
@@ -162,7 +164,8 @@ impl<'a> Gate<'a> {
         self.within.as_ref().map(|(map, _)| *map)
     }
 
-    /// Whether the client asks for a user, but this node lacks the map with the client's node or the feature level.
+    /// Whether the client asks on behalf of a user, but this node's map is too old to list the client's node, or its
+    /// feature level is below `VISITORS`.
     fn is_behind_visitor(&self, principal: &Principal) -> bool {
         matches!(self.within, Some((_, Some(Visitor::User { .. }))))
             && (principal.login().is_none() || self.router.level() < VISITORS)
@@ -299,7 +302,7 @@ impl<'a> Gate<'a> {
         let step = command.and_then(Command::step);
         let reserve = match command {
             Some(Command::RenewMany { .. }) => URGENT_REQUESTS,
-            // Parts that wait for keys must not keep out the steps that release them.
+            // Transaction steps that wait for reserved keys must not crowd out the steps that release those keys.
             _ if step.is_some_and(|step| step.is_ending()) => self.max_in_flight,
             _ => 0,
         };
@@ -327,7 +330,8 @@ impl<'a> Gate<'a> {
         let Refusal::Denied { principal, denial } = &refusal else {
             return Err(Rejection::Answer(refusal.into()));
         };
-        // A client within a node has no other credentials to connect with, and its other calls need their answers.
+        // Keep the connection of a client inside a node open: it has no other credentials to reconnect with, and its
+        // other calls still need their answers.
         let is_gateway = self.within.is_some()
             && !self.authentication.has_lapsed(&self.router)
             && *principal != Principal::Newcomer;
@@ -338,8 +342,8 @@ impl<'a> Gate<'a> {
             Denial::LoginEnded if !is_gateway => return Err(Rejection::Close(refusal.to_string())),
             Denial::NoLogin | Denial::LoginEnded | Denial::Lacks(_) => {}
         }
-        // This node may lack a grant that the client's node has. And that node can explain a denial only if it has the
-        // change that causes it.
+        // Make the client retry if the two nodes' maps differ in a way that matters: this node may lack a grant that
+        // the client's node has, and the client's node can explain a denial only if it has the change that caused it.
         let here = rights.number();
         let there = self.map_within().unwrap_or(here);
         if there > here || there < self.router.required_map() {

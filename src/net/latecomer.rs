@@ -1,7 +1,7 @@
-//! Lets in a member of etcd that starts after the others have taken over.
+//! Admits a former etcd member that starts as Quorate after the other members have completed the takeover.
 //!
-//! Its node is in the cluster map, but it knows neither the number of that node nor the name of the cluster. Any node
-//! can tell it, because the cluster may need its vote to have a leader.
+//! The member's node is in the cluster map, but the member knows neither its node ID nor the name of the cluster. Any
+//! node answers it, not only the leader, because the cluster may need the member's vote to elect a leader.
 
 use super::exchange::send;
 use super::opening::OpenError;
@@ -28,7 +28,7 @@ pub(super) async fn answer(
 
 fn packets(router: &Router, cluster_id: u64, member_id: u64) -> Vec<Packet> {
     let goodbye = |reason: String, fatal| vec![Packet::Goodbye { reason, fatal }];
-    // A catalog precedes its map.
+    // Read the map first: a catalog is adopted before its map, so the catalog is then at least as new.
     let map = router.map();
     let catalog = router.catalog();
     let is_same = catalog.cluster_id == cluster_id && catalog.last_of_etcd != LogPosition::default();
@@ -39,7 +39,7 @@ fn packets(router: &Router, cluster_id: u64, member_id: u64) -> Vec<Packet> {
     let node =
         catalog.profiles.iter().find(|profile| profile.id == member_id).and_then(|profile| profile.node);
     match node.and_then(|node| map.nodes.get(&node)) {
-        // The answer has the hashes of passwords, so only a member that the cluster waits for gets it.
+        // The catalog contains password hashes, so only a member that has never started as Quorate gets it.
         Some(member) if member.store == 0 => vec![
             Packet::Catalog(Box::new(Catalog::clone(&catalog))),
             Packet::Map(Box::new(ClusterMap::clone(&map))),

@@ -18,7 +18,7 @@ use crate::logic::clients::{Resource, Scope};
 /// The number of connections accepted beyond the limit, only to refuse them with a reason.
 const REFUSAL_SLOTS: usize = 64;
 
-/// The part of those that hosts with few connections may use instead.
+/// How many of the `REFUSAL_SLOTS` may instead serve hosts that have few connections.
 const RESERVE_SLOTS: usize = 32;
 
 /// The pause after an error of `accept`, for example because too many files are open.
@@ -86,14 +86,15 @@ pub(crate) struct NewConnection {
     pub(crate) arrival: Arrival,
     /// The connection limit if it is exceeded, so that this connection must be refused.
     pub(crate) over_limit: Option<usize>,
-    /// Whether it is one of the first connections beyond that limit.
+    /// Whether this is one of the first `RESERVE_SLOTS` connections beyond the limit.
     pub(crate) is_in_reserve: bool,
     /// Counts the connection as open until it is dropped.
     pub(crate) permit: Permit,
 }
 
 impl NewConnection {
-    /// Returns the limit for which the connection must be refused, unless its host may use the reserve.
+    /// Returns the exceeded limit if the connection must be refused; `None` if it is within the limit, or may use the
+    /// reserve.
     pub(crate) fn limit_for(&self, visit: &Visit) -> Option<usize> {
         self.over_limit.filter(|limit| !(self.is_in_reserve && visit.has_few_connections(*limit)))
     }
@@ -136,7 +137,8 @@ impl Listener {
         Listener { shared, ..self }
     }
 
-    /// Reports the limit of its connections, which is its own or the shared one, whichever is nearer.
+    /// Registers the connection limit in `limits`: the listener's own or the shared one, whichever has fewer free
+    /// slots.
     #[cfg(feature = "server")]
     pub(crate) fn reporting(self, limits: &SharedLimits, port: &str) -> Listener {
         let all = [self.own.clone(), self.shared.clone()];

@@ -57,7 +57,8 @@ impl LogLimiter {
         self.admit_hashed(hash_of(kind), None, line)
     }
 
-    /// Like [`admit_as`](Self::admit_as). One source gets only a quarter of the lines, so that it hides no other.
+    /// Like [`admit_as`](Self::admit_as), but one source gets at most a quarter of the lines, so that it cannot crowd
+    /// out the others.
     pub(crate) fn admit_from(&self, kind: impl Hash, source: impl Hash, line: &str) -> Option<u64> {
         let source = hash_of(source);
         self.admit_hashed(hash_of(kind), Some(source), &format!("{source} {line}"))

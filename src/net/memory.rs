@@ -27,8 +27,8 @@ const CAPACITY: usize = 256 << 10;
 /// With a limited bandwidth, data arrives in pieces of this size, like the records of TLS.
 const PIECE: usize = 16 << 10;
 
-/// A connection may fill the queue of an uplink for this time, in pieces that take the shorter time each. So the
-/// connections of a host delay each other, but none is silent for long.
+/// A connection may queue data on an uplink for up to `UPLINK_QUEUE`, in pieces that each take `UPLINK_PIECE` to send.
+/// So the connections of a host delay each other, but none is silent for long.
 const UPLINK_QUEUE: Duration = Duration::from_millis(60);
 const UPLINK_PIECE: Duration = Duration::from_millis(20);
 
@@ -46,7 +46,7 @@ struct State {
     names: BTreeMap<String, Vec<String>>,
     /// The rules by direction: (sending host, receiving host).
     rules: BTreeMap<(String, String), Rule>,
-    /// The rule of all other directions.
+    /// The rule for directions that have no entry in `rules`.
     default_rule: Rule,
     /// The outages by host. They apply in addition to the rules.
     outages: BTreeMap<String, Outage>,
@@ -92,7 +92,7 @@ struct Uplink {
 /// One direction of a connection.
 struct Pipe {
     uplink: Arc<Mutex<Uplink>>,
-    /// Whether it leads to the side that has dialled.
+    /// Whether the pipe leads to the side that dialled.
     carries_replies: bool,
     rule: Rule,
     random: fastrand::Rng,
@@ -214,7 +214,7 @@ impl MemoryNetwork {
         self.changed.notify_waiters();
     }
 
-    /// Whether data is on its way to a host or from it.
+    /// Whether any data is in flight to or from a host.
     pub(crate) fn is_busy(&self, host: &str) -> bool {
         let peers = self.state.lock().peers(host);
         let mut bytes = 0;

@@ -45,7 +45,8 @@ impl Modes {
         *self.source_changes.write().entry(shard).or_default() += 1;
     }
 
-    /// Returns an odd number while the etcd port of a shard uses no replica on this node.
+    /// Returns how often the etcd port of a shard has switched its source. The count is odd while the port bypasses the
+    /// local replica.
     pub(crate) fn source_changes(&self, shard: ShardId) -> u64 {
         self.source_changes.read().get(&shard).copied().unwrap_or(0)
     }

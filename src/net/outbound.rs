@@ -20,7 +20,7 @@ use crate::messages::wire::Packet;
 /// The cost of a [`ServerError::Busy`] response, in bytes.
 const BUSY_COST: usize = 128;
 
-/// The bytes of a queue that count for no budget, so that a full budget does not stop small reads.
+/// The bytes of each queue that are not charged to a budget, so that a full budget does not stop small reads.
 const FREE_BYTES: usize = 16 << 10;
 
 /// Why a message was not queued. It will not be sent.
@@ -57,11 +57,11 @@ pub struct OutboundStats {
 #[derive(Clone)]
 pub struct Outbound {
     shared: Arc<Shared>,
-    /// If this clone is for the responses to requests, the grounds on which they were allowed.
+    /// The authorization context of the requests that this clone answers, if any.
     grounds: Option<Arc<Grounds>>,
-    /// If it is for the response to one request of a client, the ticket of that request.
+    /// The ticket of the client request that this clone answers, if any.
     ticket: Option<Arc<Ticket>>,
-    /// If a task of this process waits for that response, the channel that takes the place of the queue.
+    /// The channel that receives the response instead of the queue, if a task in this process waits for it.
     waiter: Option<Arc<Waiter>>,
 }
 
@@ -98,7 +98,8 @@ struct State {
     stats: OutboundStats,
     /// The memory of the responses to a client of a node.
     share: Option<Share>,
-    /// The memory of the long writes that have no response yet, by their IDs. They outlast a closed connection.
+    /// The memory of large write requests that have no response yet, by request ID. It stays held after the connection
+    /// closes.
     held: BTreeMap<u64, Share>,
 }
 
@@ -111,7 +112,7 @@ impl Outbound {
         Outbound { shared: Arc::new(shared), grounds: None, ticket: None, waiter: None }
     }
 
-    /// Makes the queued responses count for a budget.
+    /// Charges the queued responses to the budget of `share`.
     pub(super) fn charge_to(&self, share: Share) {
         self.shared.state.lock().share = Some(share);
     }
@@ -121,7 +122,7 @@ impl Outbound {
         self.shared.state.lock().held.insert(id, share);
     }
 
-    /// Returns whether the queue counts for a budget.
+    /// Returns whether the queue is charged to a budget.
     pub(super) fn is_charged(&self) -> bool {
         self.shared.state.lock().share.is_some()
     }
@@ -148,12 +149,12 @@ impl Outbound {
         Outbound { shared: self.shared.clone(), grounds: Some(grounds), ticket, waiter }
     }
 
-    /// Returns when the request of this ticket has arrived.
+    /// Returns when the request that this clone answers arrived, if it has a ticket.
     pub(crate) fn arrival(&self) -> Option<tokio::time::Instant> {
         self.ticket.as_deref().map(Ticket::began)
     }
 
-    /// Returns the account that this ticket counts for.
+    /// Returns the account of the request that this clone answers, if it has a ticket.
     pub(crate) fn account(&self) -> Option<&Arc<Account>> {
         self.ticket.as_deref().map(Ticket::account)
     }
@@ -163,7 +164,7 @@ impl Outbound {
         self.grounds.as_deref()
     }
 
-    /// Makes a link that waits before its next attempt dial immediately, because the peer was heard from.
+    /// Makes the link skip its reconnect delay and dial immediately, because the peer was heard from.
     pub fn dial_now(&self) {
         self.shared.reachable.notify_one();
     }
@@ -235,7 +236,7 @@ impl Outbound {
         }
     }
 
-    /// Notes that a new request has this ID.
+    /// Clears an earlier cancellation of this ID, because a new request uses it.
     pub(super) fn reuse(&self, id: u64) {
         self.shared.state.lock().cancelled.remove(&id);
     }
@@ -402,7 +403,7 @@ impl State {
                 packet = busy;
                 cost = BUSY_COST;
             }
-            // This space is also for the results of changes, which are short.
+            // Allow extra space for `Busy` responses, and for the results of writes, which are short.
             max_bytes = max_bytes.saturating_add(max_packets.saturating_mul(BUSY_COST));
         }
         if self.stats.waiting >= max_packets || self.stats.waiting_bytes + cost > max_bytes {
@@ -422,9 +423,9 @@ fn charge(waiting_bytes: usize) -> usize {
     2 * waiting_bytes.saturating_sub(FREE_BYTES)
 }
 
-/// Returns the response that replaces a read result when the queue has no space for it; `None` for other packets, whose
-/// client is disconnected instead. A client that reads as fast as its network allows must not be disconnected, because
-/// it would repeat all its reads. A change must not be repeated.
+/// Returns the `Busy` response that replaces a read result for which the queue has no space. A client that reads as
+/// fast as its network allows must not be disconnected, because it would repeat all its reads. Returns `None` for other
+/// packets: `Busy` would make the client repeat a write that has taken effect.
 fn busy_response(packet: &Packet, limit: &str) -> Option<Packet> {
     match packet {
         Packet::Response(Response { id, result: Ok(Answer::Kv(reply)) }) if reply.result.is_of_reads() => {

@@ -12,7 +12,7 @@ use crate::logic::ids::NodeId;
 use crate::logic::leadership::{Measurements, Slowness};
 use crate::messages::integrity::IntegrityMessage;
 
-/// The status shows a slowness for this time after a replica has last reported it.
+/// How long the status shows this node as slow after a replica last reported that.
 const SHOWN_FOR: Duration = Duration::from_secs(10);
 
 pub(crate) struct Probes {
@@ -38,7 +38,8 @@ impl Probes {
         work(&mut self.measurements.lock(), self.started.elapsed())
     }
 
-    /// Returns the probes of this second. Their round trips count from the time at which they were due.
+    /// Returns the periodic probes for the connected nodes. Each is backdated by `lateness`, so that its round trip
+    /// counts from when it was due.
     pub(crate) fn next_probes(
         &self,
         connected: &[NodeId],
@@ -55,7 +56,7 @@ impl Probes {
         })
     }
 
-    /// Returns a probe for news that cannot wait until the next second.
+    /// Returns an additional probe, for a report that cannot wait for the next periodic one.
     pub(crate) fn extra_probe(&self) -> IntegrityMessage {
         self.with(|nodes, now| IntegrityMessage::Probe {
             sent_us: now.as_micros() as u64,

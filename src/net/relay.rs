@@ -1,8 +1,8 @@
 //! Relays the connection of a client to a node that the client cannot reach.
 //!
-//! The relay authenticates the client, and connects to the other node on behalf of its user, as an etcd port does. From
-//! then on it only copies bytes. So that node decides the rights of each request and recognizes its repetitions, and a
-//! slow reader holds up only its own connection.
+//! The relay authenticates the client, and connects to the target node on behalf of the client's user, as an etcd port
+//! does. From then on it only copies bytes. So the target node authorizes each request and detects retries, and a slow
+//! reader delays only its own connection.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -82,7 +82,7 @@ pub(super) async fn run(
     let (client, received) = client.into_stream();
     from_client.extend_from_slice(&received);
     let (node, from_node) = node.into_stream();
-    // Both ends send pings, and give up first.
+    // Both ends send pings and time out earlier, so this timeout is only a fallback.
     let patience = 2 * settings.idle_timeout;
     tokio::select! {
         biased;

@@ -1,7 +1,7 @@
 //! Routes messages to actors, on this node and on other nodes.
 //!
-//! This file delivers them. `ask` has the requests, `relay` those that this node passes on, `peers` the other
-//! nodes, `cluster` the cluster map, and `rights` its users.
+//! The `Router` also holds what all connections of a node share: the peers, the newest cluster map, and the users'
+//! rights. Each has its own submodule. This file delivers messages; start at `deliver_raft` and `deliver_asks`.
 
 mod ask;
 mod cluster;
@@ -51,7 +51,7 @@ pub struct Router {
     services: RwLock<BTreeMap<Service, Sink<Ask>>>,
     asked: Mutex<Asked>,
     undelivered: AtomicU64,
-    // Released signatures give connections and replicas only the router, so it carries these parts of the node.
+    // These parts of the node are here because the released API passes only the router to connections and replicas.
     pub(crate) trust: Trust,
     pub(crate) probes: Probes,
     pub(crate) clients: Arc<Clients>,
@@ -59,7 +59,7 @@ pub struct Router {
     pub(crate) health: super::health::Evidence,
     #[cfg(feature = "server")]
     pub(crate) modes: super::modes::Modes,
-    /// Whether clients may have certificates that pass for those of nodes, as with etcd's.
+    /// Whether clients may have certificates that would be accepted as node certificates, as in etcd's setups.
     pub(crate) shares_authority: AtomicBool,
     /// Whether clients of etcd need a certificate, so that those without one must not get in at another port.
     pub(crate) needs_certificates: AtomicBool,
@@ -76,7 +76,8 @@ pub struct Router {
 struct Asked {
     /// The recipients of their responses, by request ID.
     recipients: BTreeMap<u64, UnboundedSender<Response>>,
-    /// Those that it relays, by request ID: the connection of the sender, and the ID that the sender has chosen.
+    /// The requests that this node relays, by request ID: the sender's connection, and the sender's own ID for the
+    /// request.
     relayed: BTreeMap<u64, (Outbound, u64)>,
     last_id: u64,
 }

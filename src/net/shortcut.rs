@@ -1,8 +1,8 @@
 //! Passes the short reads of a port to the replica on its own node, without a clerk or a connection.
 //!
-//! A read is admitted by the rules of the [`Gate`](super::gate::Gate), travels with the same grounds, and counts for the
-//! same account. But the shortcut refuses nothing, and repeats nothing: what it does not pass goes to a clerk, whose
-//! gate explains, counts and logs the refusal.
+//! A read is admitted by the rules of the [`Gate`](super::gate::Gate), carries the same authorization context, and is
+//! counted in the same account. But the shortcut never refuses or retries. A read that it cannot pass on goes through a
+//! clerk instead, and the clerk's gate explains, counts and logs any refusal.
 
 use std::sync::Arc;
 
@@ -29,14 +29,14 @@ pub(crate) struct Shortcut {
     router: Arc<Router>,
     /// Supplies the limits of a response. Nothing is queued in it.
     outbound: Outbound,
-    /// Shared with every request that has no response yet.
+    /// Counts the unanswered requests, each of which holds a clone.
     in_flight: Arc<()>,
     max_in_flight: usize,
-    /// The reads of the present turn, which reach the KV server in one message.
+    /// The reads of the current turn of the event loop, which reach the KV server in one message.
     batch: Mutex<Vec<Ask>>,
 }
 
-/// Delivers the batch when it is dropped, so also if its task never runs.
+/// Delivers the batch on drop, so that the batch is delivered even if the spawned task never runs.
 struct Delivery(Arc<Shortcut>);
 
 impl Drop for Delivery {
@@ -99,7 +99,7 @@ impl Shortcut {
         let is_first = batch.len() == 1;
         drop(batch);
         if is_first {
-            // A new task runs after the connections that were woken together with this one.
+            // The new task runs after the other connections that are already awake, so their reads join the batch.
             let delivery = Delivery(self.clone());
             tokio::task::spawn_local(async move { drop(delivery) });
         }
@@ -175,7 +175,7 @@ mod tests {
     async fn what_a_gate_would_refuse_is_neither_sent_nor_counted() {
         let test = async {
             let rig = Rig::new(10);
-            // Without a map, the node cannot tell whether logins are on.
+            // Without a map, the node cannot tell whether authentication is enabled.
             assert!(rig.get(&Principal::Anonymous).is_none());
             assert!(rig.get(&Principal::Unlisted).is_none());
             rig.shortcut.router.require_map(5);

@@ -284,7 +284,7 @@ struct Loaded {
     /// The contents of the files.
     files: Vec<String>,
     client: Arc<ClientConfig>,
-    /// The check of `client`; `None` if it accepts every server.
+    /// The verifier of server certificates that `client` uses; `None` if `client` accepts every server.
     of_servers: Option<Arc<WebPkiServerVerifier>>,
     /// `None` for a client.
     server: Option<Arc<ServerConfig>>,

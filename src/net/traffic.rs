@@ -10,12 +10,12 @@ use tokio::time::Instant;
 pub(super) const FIRST_BUCKET: Duration = Duration::from_micros(100);
 pub(super) const BUCKETS: usize = 16;
 
-/// How much of the wait for the next piece of a frame counts before that piece has been read. After a pause of this
-/// process, the timers of its replicas may fire before its connections read what has arrived meanwhile. The limit is
-/// also the most by which a node that fails in the middle of a frame is noticed later.
+/// The maximum that an unfinished wait for the next piece of a frame adds to the backlog. Unfinished waits must count,
+/// because after a pause of this process, the replicas' timers may fire before the connections read what has arrived.
+/// The limit also bounds the extra delay in detecting a node that fails in the middle of a frame.
 const MAX_OPEN_WAIT: Duration = Duration::from_millis(200);
 
-/// What has passed over both connections with a node since this one started.
+/// The traffic statistics of both connections with a peer, since this node started.
 #[derive(Debug, Default)]
 pub(crate) struct Traffic {
     pub(super) sent_bytes: AtomicU64,
@@ -23,16 +23,16 @@ pub(crate) struct Traffic {
     backlog: Mutex<Backlog>,
     /// The number of answered pings in each bucket, and above the last.
     pub(super) round_trips: [AtomicU64; BUCKETS + 1],
-    /// The sum of their times.
+    /// The sum of all round-trip times.
     pub(super) round_trip_nanos: AtomicU64,
 }
 
-/// The time for which connections have been in the middle of frames.
+/// The total time that the connections have spent waiting for the rest of a partly received frame.
 #[derive(Debug, Default)]
 struct Backlog {
     /// The sum of the waits that have ended.
     ended: Duration,
-    /// When the latest wait has begun, unless it has ended.
+    /// When the current wait began; `None` if no wait is in progress.
     open_since: Option<Instant>,
 }
 
@@ -43,7 +43,7 @@ impl Backlog {
 }
 
 impl Traffic {
-    /// Returns for how long in all the messages of the node have waited behind long ones.
+    /// Returns the total time for which the peer's messages have been delayed behind long frames.
     #[cfg(feature = "server")]
     pub(crate) fn backlog(&self) -> Duration {
         self.backlog.lock().total()
@@ -52,7 +52,7 @@ impl Traffic {
     /// Notes that a connection has waited for the next piece of a frame `since` this time.
     pub(super) fn await_piece(&self, since: Instant) {
         let mut backlog = self.backlog.lock();
-        // A connection that has failed leaves its wait open, and the total must not fall.
+        // A failed connection never ends its wait. Keep what that wait has added, because the total must not decrease.
         *backlog = Backlog { ended: backlog.total(), open_since: Some(since) };
     }
 

@@ -1,5 +1,5 @@
-//! Whether this node and its peers can trust their data: watermarks, digests, and the heals in the catalog.
-//! `logs` compares the logs of the nodes.
+//! Tracks whether this node and its peers can trust their data, based on watermarks, replica hashes, and the heals that
+//! the catalog records. `logs` compares the logs of the nodes.
 #![cfg_attr(not(feature = "server"), allow(dead_code, reason = "only nodes have data"))]
 
 mod logs;
@@ -34,11 +34,13 @@ pub(crate) struct TrustSpec {
     pub first_frame: u64,
     /// Returns the number of the next frame of the log.
     pub next_frame: Box<dyn Fn() -> u64 + Send + Sync>,
-    /// Stores a distrust for later starts. Stops the node, unless only some replicas are distrusted.
+    /// Persists why the node distrusts its data, for later starts. Also stops the node, unless only some replicas are
+    /// affected.
     pub record: Box<dyn Fn(Distrust) + Send + Sync>,
-    /// What earlier processes have stored.
+    /// The distrust that earlier processes have persisted.
     pub recorded: Distrust,
-    /// Has the meetings stored for later starts, without waiting for the disk.
+    /// Persists the meetings asynchronously, for later starts. A *meeting* records, for one shard, a peer whose
+    /// membership is newer than the local replica's, with a summary of that peer's log.
     pub record_meetings: Box<dyn Fn(Meetings) + Send + Sync>,
     /// The meetings that earlier processes have stored.
     pub meetings: Meetings,
@@ -52,9 +54,9 @@ pub(crate) struct Trust {
     spec: Option<TrustSpec>,
     integrity: Mutex<Integrity>,
     logs: Mutex<Logs>,
-    /// The replicas that have given way to another history, and why.
+    /// The replicas that were withdrawn because another history has won, and the reason.
     withdrawal: RwLock<Distrust>,
-    /// The number of the next frame when a peer first accepted this process.
+    /// The number of the next log frame at the time when a peer first accepted this process.
     accepted_at: OnceLock<u64>,
     has_new_link: AtomicBool,
     peers: Mutex<BTreeMap<NodeId, PeerMemory>>,
@@ -120,12 +122,13 @@ impl Trust {
     /// Stops this node because its directory lacks what the node has written. See [`Distrust::placement`].
     pub(crate) fn went_back(&self, placement: u64, cause: String) {
         let Some(spec) = self.spec.as_ref() else { return };
-        // Together with a peer that knew no better, it may have elected a leader that lacks acknowledged writes.
+        // If the node has written since a peer accepted it, the two may have elected a leader that lacks acknowledged
+        // writes.
         let has_diverged = self.accepted_at.get().is_some_and(|frame| (spec.next_frame)() > *frame);
         self.distrust(Distrust { cause, has_diverged, placement, ..Distrust::default() });
     }
 
-    /// Stops this node if the map has another directory for it, and returns whether it has.
+    /// Stops this node if the map lists a different data directory for it. Returns whether that is the case.
     pub(crate) fn stop_if_replaced(&self, map: &ClusterMap) -> bool {
         let node = self.me.node;
         let is_replaced = map.nodes.get(&node).is_some_and(|own| ![0, self.me.store].contains(&own.store));
@@ -142,7 +145,7 @@ impl Trust {
         self.spec.as_ref().is_some_and(|spec| spec.heals_under_any_name)
     }
 
-    /// Returns the watermark for a peer whose program has this level, if both sides know watermarks.
+    /// Returns the watermark to send to a peer at feature level `level`; `None` unless both sides support watermarks.
     pub(crate) fn watermark(&self, level: Level) -> Option<IntegrityMessage> {
         let spec = self.spec.as_ref()?;
         let mark = Watermark { process: spec.process, at_start: spec.first_frame, now: (spec.next_frame)() };
@@ -154,7 +157,7 @@ impl Trust {
         self.has_new_link.swap(false, Ordering::Relaxed)
     }
 
-    /// Shows the heals and alarms of a new catalog.
+    /// Copies the heals, alarms and related facts of a new catalog into the node's integrity status.
     pub(super) fn follow_alarms(&self, before: &Catalog, catalog: &Catalog) {
         let mut integrity = self.integrity();
         let heals = catalog.heals.get(&self.me.node);
@@ -181,10 +184,10 @@ impl Trust {
         }
     }
 
-    /// Whether a replica has started with data from disk, and no majority has had its hash since.
+    /// Whether a replica has started with data from disk, and a majority has not yet confirmed its hash.
     ///
-    /// After a rollback of several machines, two logs can have different entries with equal indexes and terms. Raft
-    /// takes such logs for equal, so the replica must not serve linearizable reads yet.
+    /// After a rollback of several machines, two logs can have different entries with the same index and term. Raft
+    /// treats such logs as equal, so the replica must not serve linearizable reads until it is confirmed.
     pub(crate) fn is_unconfirmed(&self, shard: ShardId) -> bool {
         self.unconfirmed.read().contains(&shard)
     }
@@ -241,7 +244,7 @@ impl Trust {
         }
     }
 
-    /// Whether the last process of a node that was accepted is still connected.
+    /// Whether the most recently accepted process of `node` is still connected.
     pub(super) fn has_process_of(&self, node: NodeId) -> bool {
         self.peers.lock().get(&node).is_some_and(|known| known.connection.strong_count() > 0)
     }

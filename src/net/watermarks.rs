@@ -1,4 +1,5 @@
-//! Keeps the packets of a node from the actors if that node runs on an older or a second copy of its directory.
+//! Blocks the packets of a peer that runs on an older copy of its data directory, or on a clone of it. Such a peer is
+//! detected by its watermark, which says how far it has durably written its log.
 
 use std::sync::Arc;
 
@@ -23,7 +24,7 @@ enum State {
     /// No watermark has arrived. Nodes of older releases send none.
     Unchecked,
     Accepted,
-    /// The connection stays open only so that the node learns this.
+    /// The peer's data directory was rolled back. The connection stays open only to tell the peer so.
     WentBack,
 }
 
@@ -33,14 +34,14 @@ pub(super) struct WatermarkCheck<'a> {
     outbound: &'a Outbound,
     node: NodeId,
     store: u64,
-    /// The feature level of its program.
+    /// The feature level that the peer's binary supports.
     level: Level,
     /// The address that the node has announced.
     address: String,
     state: State,
-    /// Its number among the accepted connections of the node; 0 until it is accepted.
+    /// The number of this connection among those accepted from the peer; 0 until it is accepted.
     number: u64,
-    /// Shows the router that the connection is open.
+    /// A token to which `Trust` keeps a weak reference, to tell whether this connection is still open.
     connection: Arc<()>,
 }
 
@@ -74,7 +75,7 @@ impl<'a> WatermarkCheck<'a> {
         }
     }
 
-    /// Handles the messages about integrity, and leaves the packets that the actors may get.
+    /// Handles and removes the integrity messages in `packets`. Removes all packets if the peer's data was rolled back.
     pub(super) fn filter(&mut self, packets: &mut Vec<Packet>) -> Result<(), AlreadyConnected> {
         for packet in packets.extract_if(.., |packet| matches!(packet, Packet::Integrity(_))) {
             let Packet::Integrity(message) = packet else { unreachable!("only these are extracted") };
@@ -115,7 +116,7 @@ impl<'a> WatermarkCheck<'a> {
                     }
                     _ => IntegrityMessage::WentBack,
                 };
-                // If this is lost, the next watermark is answered.
+                // If this answer is lost, the peer's next watermark is answered again.
                 let _ = self.outbound.try_send(answer);
             }
             Standing::HasTwin(address) => {

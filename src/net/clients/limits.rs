@@ -1,5 +1,5 @@
-//! The limits that the clients of a node share. Whatever enforces such a limit registers it here, and the admin actor
-//! warns of those that are nearly used up.
+//! The limits that the clients of a node share. The component that enforces such a limit registers it here, and the
+//! admin actor warns when a limit is nearly reached.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ type Measure = Box<dyn Fn() -> Option<(u64, u64)> + Send>;
 #[derive(Default)]
 pub(crate) struct SharedLimits(Mutex<BTreeMap<(Resource, Scope), Measure>>);
 
-/// A limit whose owner reports its use. It no longer applies when its owner has dropped it.
+/// A limit whose owner reports the current usage. The limit stops applying when the owner drops the gauge.
 #[derive(Default)]
 pub(crate) struct Gauge {
     used: AtomicU64,
@@ -23,7 +23,7 @@ pub(crate) struct Gauge {
 }
 
 impl SharedLimits {
-    /// Registers a limit. It replaces that of an earlier incarnation.
+    /// Registers a limit. Replaces the limit that an earlier incarnation of its owner registered.
     pub(crate) fn add(
         &self,
         resource: Resource,
@@ -55,7 +55,7 @@ impl SharedLimits {
 }
 
 impl Gauge {
-    /// A limit of 0 does not apply.
+    /// Reports the usage and the limit. A `max` of 0 means that no limit applies.
     pub(crate) fn set(&self, used: u64, max: u64) {
         self.used.store(used, Ordering::Relaxed);
         self.max.store(max, Ordering::Relaxed);

@@ -1,4 +1,4 @@
-//! Names requests for the log. A name has no value, password or token, so it never comes from `Debug`.
+//! Names requests for the log. A name must not contain a value, password or token, so it never comes from `Debug`.
 
 use std::borrow::Cow;
 
@@ -41,7 +41,7 @@ pub(super) fn of_command(command: &Command) -> &'static str {
     }
 }
 
-/// Describes a command of an administrator. Of a restore, only the first step counts.
+/// Describes an administrative command; `None` for other commands, and for all steps of a restore but the first.
 pub(super) fn of_change_of_store(command: &Command) -> Option<Cow<'static, str>> {
     Some(match command {
         Command::Compact { below } => format!("compact below revision {below}").into(),

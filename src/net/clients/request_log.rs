@@ -1,4 +1,5 @@
-//! Writes one line for each request that an operator may have to know of.
+//! Logs the requests that matter to an operator: refusals, administrative changes, range deletions, and slow or large
+//! requests.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -11,7 +12,7 @@ use crate::net::LogLimiter;
 /// The log target, which users filter by.
 const LOG: &str = "quorate::net::gate";
 
-/// Each kind has at most this many lines in an interval.
+/// The maximum number of lines for each kind of event in one `INTERVAL`.
 const LINES: usize = 64;
 const INTERVAL: Duration = Duration::from_secs(10);
 
@@ -42,7 +43,7 @@ pub(super) enum Event<'a> {
 pub(super) struct Line<'a> {
     pub(super) client: &'a ClientName,
     pub(super) operation: &'a str,
-    /// In quotes, or empty.
+    /// The quoted key, or an empty string.
     pub(super) key: &'a str,
     pub(super) shard: Option<u32>,
     pub(super) bytes: u64,
@@ -50,7 +51,7 @@ pub(super) struct Line<'a> {
 }
 
 pub(crate) struct RequestLog {
-    /// Only a node sets them. Without them, no request is logged as slow or large.
+    /// The thresholds, which only a node sets. Without them, no request is logged as slow or large.
     pub(crate) thresholds: OnceLock<Thresholds>,
     limiter: LogLimiter,
     omitted: AtomicU64,
@@ -69,7 +70,8 @@ impl RequestLog {
         self.omitted.load(Ordering::Relaxed)
     }
 
-    /// Logs now and then how many lines were left out, because no further line of their kind may come. Never returns.
+    /// Logs once a minute how many lines were suppressed, because no later line may come to report that count. Never
+    /// returns.
     pub(crate) async fn report_omissions(&self) {
         let mut reported = self.omitted();
         loop {
@@ -84,7 +86,8 @@ impl RequestLog {
 
     pub(super) fn write(&self, event: Event<'_>, line: &Line<'_>) {
         let Line { client: ClientName { user, host }, operation, key, shard, bytes, duration } = *line;
-        // A client that floods the log must leave room for the others, but each deletion and change is of interest.
+        // Limit the lines of each client, so that a flood hides no other client. Changes and deletions with different
+        // keys or shards count as distinct lines, because each is of interest.
         let (kind, is_single) = match event {
             Event::Refused { is_lasting: true, .. } => ("refused", false),
             Event::Refused { is_lasting: false, .. } => ("deferred", false),
@@ -94,7 +97,7 @@ impl RequestLog {
             Event::Large => ("large", false),
         };
         let subject = is_single.then_some((key, shard));
-        // Routine deletions of a few keys must not hide that of many.
+        // Limit deletions separately by order of magnitude, so that routine small deletions do not hide a large one.
         let magnitude = if let Event::Deletion { keys } = event { keys.checked_ilog10() } else { None };
         let text = format!("{:?}", (operation, subject));
         let Some(repeats) = self.limiter.admit_from((kind, magnitude), (user, host), &text) else {

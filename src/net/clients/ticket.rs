@@ -14,7 +14,8 @@ use crate::logic::kv::quoted;
 use crate::messages::admin::AdminReply;
 use crate::messages::client::{Answer, Request, RequestBody, ServerError};
 
-/// One more than [`quoted`] shows, so that it marks a longer key.
+/// The length of the stored key prefix: one byte more than [`quoted`] shows, so that a longer key is marked as
+/// truncated.
 const KEY_BYTES: usize = 65;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -25,7 +26,8 @@ enum Kind {
     Write,
     /// A change by an administrator.
     Change,
-    /// A query of the status, a part of a job, or a request that its port has counted. Only its denial is of interest.
+    /// A status query, a MapReduce request, or a request that its port has already counted. It is counted and logged
+    /// only if it is denied.
     Other,
 }
 
@@ -35,7 +37,7 @@ pub(crate) struct Ticket {
     kind: Kind,
     operation: Cow<'static, str>,
     shard: ShardId,
-    /// The beginning of its first key, and the length of that. A copy in place saves each request an allocation.
+    /// A prefix of the request's first key, and the length of the prefix. Stored inline to avoid an allocation.
     key: ([u8; KEY_BYTES], usize),
     deletes_range: bool,
     bytes: u64,
@@ -72,15 +74,15 @@ impl Ticket {
         ticket
     }
 
-    /// `is_from_port` says that the HTTP or the etcd port of a node has sent the request. Such a port counts the
-    /// watches and waiters that it holds. It also counts renewals, which it joins for several hosts.
+    /// Creates the ticket of a request. `is_from_port` says that the HTTP or etcd port of a node sent the request. Such
+    /// a port itself counts its watches and waiting calls, and the lease renewals that it batches for several hosts.
     pub(crate) fn of_request(
         account: Arc<Account>,
         request: &Request,
         is_from_port: bool,
         began: Instant,
     ) -> Arc<Ticket> {
-        // Every request has a ticket, so it is filled in at its final place.
+        // Every request gets a ticket, so fill it in on the heap to avoid a copy.
         let mut shared = Arc::new(Ticket::new(account, began));
         let ticket = Arc::get_mut(&mut shared).expect("it is new");
         match &request.body {
@@ -129,7 +131,7 @@ impl Ticket {
         match result {
             Err(error @ ServerError::PermissionDenied(_)) => self.refuse(&error.to_string(), true, now),
             _ if self.kind == Kind::Other => {}
-            // The client repeats it at once, or at another node.
+            // Not counted: the client retries at once, or at another node.
             Err(ServerError::NotLeader { .. } | ServerError::NoSuchShard) => {}
             Err(error @ (ServerError::Busy { .. } | ServerError::Invalid(_))) => {
                 self.refuse(&error.to_string(), false, now);
@@ -150,7 +152,8 @@ impl Ticket {
         self.log(Event::Refused { reason, is_lasting }, self.bytes, now);
     }
 
-    /// Without an answer, the request has failed for a reason of its own, such as a lease that has expired.
+    /// Counts a request that was executed, and logs it if it is notable. `answer` is `None` if the request failed for
+    /// its own reasons, such as an expired lease.
     fn serve(&self, answer: Option<&Answer>, now: Instant) {
         let result = if let Some(Answer::Kv(reply)) = answer { Some(&reply.result) } else { None };
         let read_bytes = result.map_or(0, OpResult::payload) as u64;
@@ -189,7 +192,7 @@ impl Ticket {
     }
 }
 
-/// Clients of etcd also delete a single key as a range.
+/// Whether `op` deletes a range of more than one key. etcd clients also delete a single key as a range.
 fn deletes_range(op: &Op) -> bool {
     matches!(op, Op::DeleteRange { start, end } if end.strip_suffix(b"\0") != Some(&start[..]))
 }

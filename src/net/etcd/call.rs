@@ -80,7 +80,7 @@ pub(crate) struct Requests {
     /// The memory of the messages, and that of the call itself.
     share: Share,
     call: Share,
-    /// Whether the call has its memory from the reserve for clients that hold little.
+    /// Whether the call's memory comes from the reserve, which is only for clients with few watches and open calls.
     is_from_reserve: bool,
     metrics: Arc<PortMetrics>,
 }
@@ -127,7 +127,8 @@ impl Requests {
         })
     }
 
-    /// Refuses a call from the reserve, unless its client holds little. That is known only after the login.
+    /// Refuses a call that uses the reserve, unless its client has few watches and open calls. This check is separate,
+    /// because the client is known only after authentication.
     pub(crate) fn check_reserve(&self, account: &Arc<Account>) -> Result<(), Status> {
         if !self.is_from_reserve || account.holds_little(usize::MAX) {
             return Ok(());

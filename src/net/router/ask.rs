@@ -19,7 +19,7 @@ pub enum Responder {
     Remote {
         /// The send queue of the connection.
         outbound: Outbound,
-        /// The counter of its open requests.
+        /// Counts the connection's open requests, each of which holds a clone.
         open: Arc<()>,
         /// The name of the user; `None` for a client that may do everything.
         user: Option<Arc<str>>,
@@ -53,7 +53,7 @@ pub struct Ask {
     /// The request.
     pub request: Request,
     /// The recipient of the response. Answer each request exactly once, with its ID, and then drop the `Ask`: a
-    /// connection counts those that exist.
+    /// connection counts every existing `Ask` as an open request.
     pub reply: Responder,
 }
 

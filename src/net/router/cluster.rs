@@ -66,15 +66,16 @@ impl Router {
 
     /// Whether to adopt a map, and its catalog, from another node.
     ///
-    /// The shard controller continues the newest map that its node knows. So a node with the system shard takes none
-    /// from another history. Other nodes follow the numbers, because they have no log that would correct them.
+    /// The shard controller builds on the newest map that its node knows. So a node with a valid replica of the system
+    /// shard rejects maps from a different history. Other nodes go by the map numbers alone, because they have no log
+    /// that would correct them.
     pub(crate) fn takes_map(&self, map: &ClusterMap) -> bool {
         let Some(known) = self.map().filter(|_| !self.catalog().is_awaited) else { return true };
         let system = known.system_shard();
         !self.trust.has_replica(system) || self.trust.is_outdated(system) || map.succeeds(&known)
     }
 
-    /// Adopts a newer catalog. It must precede its map.
+    /// Adopts a newer catalog. Call this before adopting the map that it belongs to.
     pub(crate) fn adopt_catalog(&self, catalog: Catalog) {
         let mut peers = self.peers.write();
         let belongs_to = catalog.number;
@@ -121,7 +122,7 @@ impl Router {
         wait_until(&self.cluster.announced, check).await
     }
 
-    /// Makes those that [wait](Self::wait_until) check again.
+    /// Wakes the tasks that [wait](Self::wait_until) for a condition, so that they check it again.
     pub(super) fn wake(&self) {
         self.cluster.announced.notify_waiters();
     }
@@ -188,7 +189,7 @@ impl Router {
         }
     }
 
-    /// Whether the node that has sent a welcome belongs to the cluster of this one. Its name does not show that: a
+    /// Whether the node that sent a welcome belongs to this node's cluster. The cluster name does not prove that: a
     /// recovery keeps the name, and so does a cluster that is created again with the same settings.
     pub(crate) fn is_of_own_cluster(&self, welcome: &Welcome) -> bool {
         let Some(map) = self.map() else { return true };
@@ -213,7 +214,7 @@ impl Router {
         self.should_vote(shard, self.me.node) || self.catalog().learners().contains(&self.me.node)
     }
 
-    /// Whether a peer with this data directory and this last recovery has continued the cluster without this node.
+    /// Whether a peer with this data directory and recovery number has recovered the cluster without this node.
     pub(in crate::net) fn was_recovered_by(&self, peer: NodeId, store: u64, recovery: u64) -> bool {
         let Some(map) = self.map() else { return false };
         // A founder enters its directory into the map only after its start, and the recovery may come before that.

@@ -29,14 +29,15 @@ pub(super) struct PeerEntry {
     /// Where the node may also be, according to the cluster map and to other nodes. Cleared when the node itself
     /// announces its address.
     other_addresses: Vec<String>,
-    /// The number of attempts to connect to it.
+    /// The number of attempts to connect to the node.
     attempts: usize,
     /// The ID of its data directory, if known.
     store: Option<u64>,
-    /// The number of the map with its last heal, or 0. It changes under the same lock as `store`, and a link drops the
-    /// Raft messages from before its handshake. So no message for the old directory reaches the new one.
+    /// The number of the map that recorded the node's last heal, or 0. It changes under the same lock as `store`, and a
+    /// link drops the Raft messages from before its handshake. So no message for the old data directory reaches the new
+    /// one.
     pub(super) healed_since: u64,
-    /// The feature level of its program when it last connected.
+    /// The feature level that the node's binary supported when it last connected.
     level: Option<Level>,
     /// The send queue of this node's connection to it.
     pub(super) link: Option<Outbound>,
@@ -111,8 +112,8 @@ impl Router {
         self.peers.read().get(&node).map(|entry| entry.address.clone()).unwrap_or_default()
     }
 
-    /// Returns the address of the first peer URL of this member on whose port it listens, or else its address in the
-    /// map. A peer that has missed a change of the URLs learns only this address.
+    /// Returns the address that this node announces: the first of its peer URLs on whose port it listens, or else its
+    /// address in the map. A peer that has missed a change of the URLs learns only this address.
     pub(in crate::net) fn announced_address(&self) -> String {
         let listens_at = |address: &String| {
             let port = address.rsplit(':').next();
@@ -156,7 +157,8 @@ impl Router {
             return;
         }
         if self.catalog().fixes_address(node) {
-            // This node may have missed the change of the map, and gets the new one only from a node that it reaches.
+            // The catalog fixes this address, but may be outdated. Try the announced address, too, because this node
+            // gets a newer map only from a node that it can reach.
             return entry.suggest_address(address);
         }
         entry.address = address.to_owned();
@@ -207,8 +209,8 @@ impl Router {
         peers.iter().filter(|(_, entry)| is_up(entry)).map(|(node, _)| *node).collect()
     }
 
-    /// Checks whether this node has lost its data: it waits to create a cluster, but the connecting node has a map of
-    /// that cluster, with the data directory `known` for this node. 0 means that it has no map.
+    /// Checks whether this node has lost its data: it is waiting to create a cluster, but the connecting node already
+    /// has a map of that cluster. `known` is this node's data directory ID in that map, or 0 if the peer has no map.
     ///
     /// # Errors
     /// When this node has another data directory.

@@ -9,7 +9,7 @@ use crate::net::outbound::Outbound;
 const MAX_RELAYED: usize = 16_384;
 
 impl Router {
-    /// Sends the request of another node on. Its response goes to `sender`.
+    /// Forwards the request of another node to `to`. The response goes to `sender`.
     pub(in crate::net) fn relay(&self, to: NodeId, request: Request, sender: &Outbound) {
         let senders_id = request.id;
         if let Some(link) = self.outbound(to).filter(Outbound::is_connected) {

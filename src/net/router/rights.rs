@@ -1,4 +1,4 @@
-//! The users and roles that a node goes by, and how far they can be trusted.
+//! The users and roles by which a node authorizes requests, and whether they are up to date.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -17,37 +17,39 @@ pub(super) struct RightsState {
     number: AtomicU64,
     /// See [`Router::required_map`].
     required: Arc<AtomicU64>,
-    /// Whether the log of the node may have a newer map than its file.
+    /// Whether the node is still replaying its log, which may contain a newer map than the map file.
     is_replaying: AtomicBool,
     /// How long the token of a login is valid; 0: without a limit.
     token_ttl_ms: AtomicU64,
 }
 
-/// The grounds on which the requests of a connection were allowed. They travel with each of its requests.
+/// The authorization context of a connection: the principal, and the cluster map by which its requests were allowed.
+/// Each request carries this context, so that it can be rejected if the rights have changed since.
 #[derive(Debug)]
 pub(crate) struct Grounds {
     pub(crate) principal: Principal,
-    /// Whether the principal is a user for which a node asks, on the connection and in the session of that node.
+    /// Whether the principal is a user on whose behalf a node asks, using that node's connection and session.
     pub(crate) is_visiting_user: bool,
-    /// The number of the cluster map that has allowed them.
+    /// The number of the cluster map by which the requests were allowed.
     pub(crate) map: u64,
-    /// What that map gives the principal, if it is a user. An idle connection must not keep all users of an old map.
+    /// The user's permissions in that map, if the principal is a user. Only these are stored, so that an idle
+    /// connection does not keep all users of an old map in memory.
     permissions: Option<Arc<Permissions>>,
     required: Arc<AtomicU64>,
     newest: watch::Receiver<Arc<Rights>>,
 }
 
 impl Grounds {
-    /// Whether the requests must be judged again, because the rights of their principal may have changed since.
+    /// Whether the requests must be authorized again, because the rights of their principal may have changed.
     pub(crate) fn are_outdated(&self) -> bool {
         let required = self.required.load(Ordering::Acquire);
         if self.map >= required || mutant!(IgnoresRightsNumber) {
             return false;
         }
-        // A series of changes to other users must not keep sending a long read back.
+        // Ignore changes that affect only other users: a series of them could keep a long read retrying.
         let newest = self.newest.borrow();
         let is_unchanged = match &self.principal {
-            // The node of this client decides what it passes on, so it must have the change itself.
+            // The client's node authorizes the requests that it forwards, so that node must receive the change first.
             Principal::Node => false,
             Principal::User(login) => newest.permissions(login) == self.permissions.as_ref(),
             other => newest.decide(other, Need::Keys).is_ok(),
@@ -102,7 +104,7 @@ impl Router {
         self.access.rights.borrow().clone()
     }
 
-    /// Returns [`Rights::number`] of these rights, without a lock.
+    /// Returns [`Rights::number`] of the newest rights, without taking a lock.
     pub(crate) fn rights_number(&self) -> u64 {
         self.access.number.load(Ordering::Acquire)
     }
@@ -131,8 +133,8 @@ impl Router {
         self.wait_until(|| Some(self.rights()).filter(|rights| rights.number() >= required)).await
     }
 
-    /// Returns the grounds for requests that these rights allow. `relay_map` is the map of the client's own node, if it
-    /// is within one.
+    /// Returns the authorization context for requests that `rights` allow. If the client runs inside a node,
+    /// `relay_map` is the number of that node's map.
     pub(in crate::net) fn grounds(
         &self,
         principal: Principal,
@@ -154,12 +156,13 @@ impl Router {
         })
     }
 
-    /// Returns whether logins are on; `None` while this node cannot tell, because it has just joined or started.
+    /// Returns whether authentication is enabled; `None` while this node cannot tell, because it has just joined or
+    /// started.
     pub(crate) fn has_logins(&self) -> Option<bool> {
         if self.is_replaying() { None } else { self.access.rights.borrow().has_logins() }
     }
 
-    /// Whether the node has started, and not yet applied the log that has the cluster map. It serves no client then.
+    /// Whether the node is still replaying the log that contains the cluster map. It serves no clients meanwhile.
     pub(crate) fn is_replaying(&self) -> bool {
         self.access.is_replaying.load(Ordering::Acquire)
     }

@@ -1,8 +1,8 @@
 //! Ends the open connections whose certificates are no longer trusted.
 //!
-//! TLS checks a certificate only in the handshake. So the certificates of open connections are kept, and checked again
-//! when an authority or a revocation list changes. Each is checked for the time of its handshake: an expiry alone must
-//! not tear a running cluster apart.
+//! TLS verifies a certificate only in the handshake. So the certificates of open connections are kept, and verified
+//! again when an authority or a revocation list changes. Each certificate is verified as of the time of its handshake,
+//! so that an expiry alone does not disconnect a running cluster.
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
@@ -40,8 +40,8 @@ pub(super) trait Trust: Send + Sync + 'static {
     /// Reloads the files, if that is due.
     fn refresh(self: &Arc<Self>) -> impl Future<Output = ()> + Send;
 
-    /// Registers a connection after its handshake. `is_current` says whether the files of the handshake are still those
-    /// in use. A connection without a certificate has nothing to lose.
+    /// Registers a connection after its handshake. `is_current` says whether the files used in the handshake are still
+    /// loaded. Returns `None` if the other side has no certificate that could be revoked.
     fn register(self: &Arc<Self>, presented: Presented, is_current: impl FnOnce() -> bool) -> Option<Pass> {
         if presented.chain.is_empty() {
             return None;
@@ -53,7 +53,7 @@ pub(super) trait Trust: Send + Sync + 'static {
         state.last_number += 1;
         let number = state.last_number;
         state.entries.insert(number, entry.clone());
-        // The task also ends with its runtime.
+        // The task may also have ended because its runtime was shut down.
         if state.refresher.as_ref().is_none_or(JoinHandle::is_finished) {
             state.refresher = Some(tokio::spawn(refresh_while_in_use(Arc::downgrade(self))));
         }
@@ -68,7 +68,7 @@ pub(super) trait Trust: Send + Sync + 'static {
     /// Ends the connections that the files no longer admit. Call it after they have changed.
     fn end_untrusted(&self) {
         let mut entries = Vec::from_iter(self.connections().0.lock().entries.values().cloned());
-        // Thousands of clients may share a certificate, and each check verifies signatures.
+        // Cache the results: thousands of clients may share a certificate, and each check verifies signatures.
         let mut results = BTreeMap::new();
         let mut is_trusted = |presented: &Presented| {
             let chain = Vec::from_iter(presented.chain.iter().map(|der| der.to_vec()));
@@ -84,7 +84,7 @@ pub(super) trait Trust: Send + Sync + 'static {
     }
 }
 
-/// Notices new files although no connection is opened.
+/// Reloads the files periodically while connections are open, so that changes are noticed without a new handshake.
 async fn refresh_while_in_use<T: Trust + ?Sized>(trust: Weak<T>) {
     loop {
         sleep(IDLE_RELOAD).await;
@@ -125,7 +125,7 @@ impl Entry {
     }
 }
 
-/// Keeps a connection registered.
+/// The registration of an open connection, which is removed on drop.
 pub(super) struct Pass {
     entry: Arc<Entry>,
     number: u64,
@@ -144,7 +144,7 @@ enum Direction {
     Write,
 }
 
-/// A stream that fails as soon as its pass has ended.
+/// A stream that fails as soon as the certificate of its `Pass` is no longer trusted.
 pub(super) struct Revocable<T>(pub(super) T, pub(super) Option<Pass>);
 
 impl<T: Unpin> Revocable<T> {

@@ -98,8 +98,8 @@ impl PortTls {
         Ok((stream(Revocable(tls, pass), remote, Security::Client), name.map(Option::unwrap_or_default)))
     }
 
-    /// Applies the rules of this port to a chain that a client has presented at another port, with its key. The pass
-    /// ends when they no longer accept it.
+    /// Applies the rules of this port to a chain whose key a client has proved at another port. The `Pass` ends when
+    /// the rules no longer accept the chain.
     pub(super) async fn admission(self: &Arc<Self>, presented: Presented) -> (Admission, Option<Pass>) {
         if self.files.client_authority.is_none() {
             return (Admission::Accepted, None);
