@@ -1,4 +1,4 @@
-//! Reads who has changed which keys, from the newest change to the oldest.
+//! Audit reads: list changes of keys with their times and authors, newest first.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -13,13 +13,13 @@ use super::limits::caps;
 use super::op::{Event, KvError, Record, Revision, Revisions};
 use super::select::Source;
 
-/// What a change that is returned counts for among those that a read looks at: it needs several searches.
+/// The cost of a returned change, counted in examined changes. Building its entry needs several lookups.
 const STEPS_OF_ENTRY: usize = 4;
 
-/// The changes of a range that have certain labels.
+/// A request for the changes of a key range, filtered by their labels (time and author).
 ///
 /// A change without a label is selected only if the request names neither a time nor an author. The changes of the
-/// oldest readable revision are left out, because what they have replaced may be gone.
+/// oldest readable revision are left out, because the values that they replaced may be gone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct Audit {
@@ -31,7 +31,7 @@ pub struct Audit {
     pub end: Bytes,
     /// The revisions of the changes.
     pub revisions: Revisions,
-    /// The number of changes at the end of the highest of these revisions that earlier replies have passed.
+    /// The number of changes in the highest of these revisions that earlier pages have covered, counted from its end.
     pub skip: u64,
     /// The earliest time of a change, in milliseconds since 1970.
     pub since_ms: Option<u64>,
@@ -39,7 +39,7 @@ pub struct Audit {
     pub until_ms: Option<u64>,
     /// The user or host that has made the changes.
     pub by: Option<String>,
-    /// The number of changes at which the reply ends; 0: no limit besides the size.
+    /// The maximum number of changes in the reply; 0: only the size is limited.
     pub max_changes: u32,
     /// The size of the changes at which the reply ends, in bytes; 0: the limit of the server.
     pub max_bytes: u32,
@@ -53,7 +53,7 @@ pub struct AuditPage {
     pub entries: Vec<AuditEntry>,
     /// The highest revision and the `skip` of the next request, unless the reply is the last.
     pub next: Option<(Revision, u64)>,
-    /// The revision after which the history has all changes.
+    /// The oldest readable revision. The history contains all changes after it.
     pub oldest: Revision,
     /// See [`Stats::history_since_ms`](super::Stats::history_since_ms).
     pub since_ms: Option<u64>,
@@ -63,13 +63,13 @@ pub struct AuditPage {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct AuditEntry {
-    /// The records before and after it.
+    /// The records before and after the change.
     pub event: Event,
-    /// `None` if the change is from before labels.
+    /// The time and author; `None` if the change was made before the cluster supported labels.
     pub label: Option<Label>,
-    /// The revision of the key's change before this one; 0 if the history has none.
+    /// The revision of the key's previous change; 0 if the history has none.
     pub follows: Revision,
-    /// The revision and the label of the key's last change, unless it is this one.
+    /// The revision and the label of the key's latest change; `None` if this change is the latest.
     pub last: Option<(Revision, Option<Label>)>,
 }
 
@@ -92,7 +92,7 @@ impl Audit {
         *key >= *self.start && (self.end.is_empty() || *key < *self.end) && !is_reserved(key)
     }
 
-    /// Returns the key of the range, if it can have only one.
+    /// Returns the key, if the range covers a single key.
     pub(super) fn only_key(&self) -> Option<&[u8]> {
         self.end.strip_suffix(b"\0").filter(|key| **key == *self.start)
     }
@@ -132,7 +132,7 @@ impl<'a> Source<'a> {
             return Err(KvError::FutureRevision { asked: max, current });
         }
         let newest = if max == 0 { current } else { max };
-        // The reader has a part of this revision, and must not take that for all of it.
+        // The client has read only part of this revision, and must not mistake that part for the whole.
         if request.skip > 0 && newest <= oldest {
             return Err(KvError::Compacted { asked: newest, oldest: oldest + 1 });
         }
@@ -172,7 +172,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// Follows the changes of one key, so that those of other keys cost nothing.
+    /// Walks back through the changes of one key, without examining the changes of other keys.
     fn audit_key(self, key: &[u8], after: Revision, mut upto: Revision, filling: &mut Filling<'_>) {
         let mut steps = 0;
         let read = |at, steps: &mut u64| self.history.read(key, self.rows.get(key), at, steps);
@@ -209,13 +209,14 @@ impl<'a> Source<'a> {
         AuditEntry { event, label: mark.label(), follows, last }
     }
 
-    /// Returns the revision of a key's last change up to a revision, or 0. `modified` is from its record as of then.
+    /// Returns the revision of a key's last change at or before `upto`, or 0. `modified` comes from the key's record at
+    /// `upto`, if the key existed then.
     fn change_of(self, key: &[u8], modified: Option<Revision>, upto: Revision) -> Revision {
         // The last change of an absent key is a deletion, which always leaves a checkpoint.
         modified.or_else(|| self.history.last_checkpoint(key, upto)).unwrap_or(0)
     }
 
-    /// Returns the value of a key for [`Target::Changed`](super::op::Target::Changed).
+    /// Returns the revision that [`Target::Changed`](super::op::Target::Changed) compares for a key.
     pub(super) fn last_change(self, key: &[u8]) -> Revision {
         match self.rows.get(key) {
             Some(row) => row.modified(),
@@ -223,7 +224,7 @@ impl<'a> Source<'a> {
         }
     }
 
-    /// All changes of a revision have the same label.
+    /// Returns the first change of a revision. Its label is the label of the whole revision.
     fn first_change_of(self, revision: Revision) -> Option<&'a Change> {
         let journal = self.history.journal();
         let first = journal.changes.get(journal.position_after(revision.checked_sub(1)?));

@@ -26,8 +26,8 @@ pub type Position = (Revision, u64);
 pub struct Excerpt {
     /// The range, and where to begin.
     pub changes: Changes,
-    /// Set if a search of the journal has led to this read: it has found a change of the range at the start of the
-    /// read, or the journal lacks the changes there.
+    /// The result of the journal search that led to this read, if any. The search either found a change of the range at
+    /// the start of the read, or found that the journal lacks the changes there.
     pub found: Option<Found>,
 }
 

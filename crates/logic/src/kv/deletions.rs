@@ -1,8 +1,10 @@
-//! Finds the deletions in the history, so that the leader can keep the large ones.
+//! Detects deletions in the history, so that the leader can keep large deletions available for an undo.
 //!
-//! A deletion is a stretch of changes over which the store shrinks, whether by one request or by many. What is written
-//! meanwhile is subtracted, so a queue in balance has none. All of this is derived from the changes and their labels,
-//! so a new leader and a restarted node know it, too. No replicated state depends on it.
+//! A *deletion* is a run of changes over which the store shrinks, whether by one request or by many. Bytes written
+//! meanwhile are subtracted. Counting deleted bytes alone would make every queue look like a large deletion.
+//!
+//! Deletions are derived from the changes and their labels, so a new leader and a restarted node know them too. No
+//! replicated state depends on them.
 
 use imbl::Vector;
 
@@ -11,13 +13,13 @@ use super::key::is_managed;
 use super::op::Revision;
 use super::row::Expiry;
 
-/// A deletion ends when the store has not reached a new low for this time.
+/// A deletion ends when the size of the store has not reached a new minimum for this long.
 const PAUSE_MS: u64 = 60_000;
 
 /// How long a large deletion is kept after it has ended.
 const KEEP_MS: u64 = 3_600_000;
 
-/// No smaller deletion is large: this is a quarter of the smallest history that a node accepts.
+/// The minimum size of a large deletion: a quarter of the smallest history budget that a node accepts.
 pub(crate) const LEAST_BYTES: u64 = 256 << 10;
 
 /// A stretch of the history over which the store has shrunk.
@@ -28,7 +30,7 @@ pub(crate) struct Deletion {
     pub(crate) first_ms: u64,
     /// The time at which the store was smallest.
     last_ms: u64,
-    /// How far the store had shrunk then.
+    /// The number of bytes by which the store had shrunk at `last_ms`.
     depth: i64,
     /// The values of [`Deletions::added`] before its first change, and when the store was smallest.
     start: u64,
@@ -46,7 +48,8 @@ impl Deletion {
         self.last_ms.saturating_add(PAUSE_MS + KEEP_MS)
     }
 
-    /// A time far in the future counts as past. Otherwise, one wrong clock would keep the history for years.
+    /// Whether the deletion should still be kept. A deletion dated far in the future is not recent, or one wrong clock
+    /// would keep the history for years.
     fn is_recent(&self, unix_ms: u64) -> bool {
         unix_ms.abs_diff(self.last_ms) < PAUSE_MS + KEEP_MS
     }
@@ -55,11 +58,11 @@ impl Deletion {
 /// The recent deletions of a history. A clone is cheap.
 #[derive(Clone, Debug, Default)]
 pub struct Deletions {
-    /// Those that may be large, the oldest first.
+    /// The finished deletions that may be large, oldest first.
     ended: Vector<Deletion>,
-    /// The one that may still grow, and how far the store is below its size before that one.
+    /// The deletion in progress, and the number of bytes by which the store is smaller than at its start.
     current: Option<(Deletion, i64)>,
-    /// The memory of all changes that the history has ever got, and of those that it has forgotten.
+    /// The total size of all changes ever added to the history, and of the changes dropped from it.
     added: u64,
     forgotten: u64,
     /// How much all changes together have shrunk the store.
@@ -114,7 +117,7 @@ impl Deletions {
         }
     }
 
-    /// Notes that the oldest change can no longer be taken back.
+    /// Notes that the oldest change can no longer be undone.
     pub(super) fn forget(&mut self, change: &Change) {
         self.forgotten += u64::from(change.bytes);
         let forgotten = self.forgotten;
@@ -142,13 +145,13 @@ impl Deletions {
         }
     }
 
-    /// Returns those of at least this size whose time has not passed, the oldest first.
+    /// Returns the recent deletions of at least `least_bytes`, oldest first.
     pub(crate) fn recent(&self, least_bytes: u64, unix_ms: u64) -> impl Iterator<Item = &Deletion> {
         let all = self.ended.iter().chain(self.current.iter().map(|(deletion, _)| deletion));
         all.filter(move |deletion| deletion.bytes() >= least_bytes && deletion.is_recent(unix_ms))
     }
 
-    /// Returns the memory of the history from a deletion on.
+    /// Returns the size of the history from the start of a deletion to the newest change.
     pub(crate) fn history_from(&self, deletion: &Deletion) -> u64 {
         self.added - deletion.start
     }
@@ -169,7 +172,7 @@ fn freed_by(change: &Change) -> i64 {
     size(&change.old) - size(&change.new)
 }
 
-/// Returns the time of a change, unless an undo would leave it out.
+/// Returns the time of a change; `None` if it has no label, or if an undo would skip it.
 fn undoable_at(change: &Change) -> Option<u64> {
     let is_leased = |state: &State| state.head().is_some_and(|row| matches!(row.expiry(), Expiry::Lease(_)));
     let is_expiry = change.mark.by().is_none();

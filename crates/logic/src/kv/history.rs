@@ -35,13 +35,14 @@ pub(super) struct History {
     journal: Journal,
     /// The oldest revision that can be read.
     oldest: Revision,
-    /// The time from which on all changes are there, with their labels. 0 if that is not known, or none is missing.
+    /// The time since which the history contains all changes with their labels; 0 if that time is unknown, or if no
+    /// change is missing.
     pub(super) since_ms: u64,
     checkpoints: OrdMap<(Key, Revision), Row>,
     /// The sum of the digests of the changes.
     digest: u128,
     bytes: u64,
-    /// Follows the changes after `oldest`.
+    /// The deletions among the changes after `oldest`.
     deletions: Deletions,
 }
 
@@ -109,7 +110,7 @@ impl History {
         (self.since_ms > 0 || is_whole()).then_some(self.since_ms)
     }
 
-    /// Notes the time of an entry. The labels begin with the first one after an upgrade or a restore.
+    /// Notes the time of an entry. After an upgrade or a restore, the first such time becomes `since_ms`.
     pub(super) fn note_time(&mut self, unix_ms: u64) {
         if self.since_ms().is_none() {
             self.since_ms = unix_ms.max(1);
@@ -352,7 +353,7 @@ impl History {
     }
 }
 
-/// Returns the first time that a history without this change can cover, if the change has a label.
+/// Returns the earliest time that the history covers once this change is dropped, if the change has a label.
 fn time_after(change: &Change) -> Option<u64> {
     change.mark.unix_ms().map(|unix_ms| unix_ms.saturating_add(1))
 }

@@ -1,4 +1,4 @@
-//! What each client holds in a store. It is derived from the leases.
+//! The leases, sessions and remembered requests of each client of a store. This index is derived from the leases.
 
 use std::sync::Arc;
 
@@ -11,12 +11,12 @@ use crate::clients::{ClientLoad, ClientName, Held, Load};
 pub(super) struct Holdings(OrdMap<Arc<ClientName>, Held>);
 
 impl Holdings {
-    /// Returns the name that the leases of this client share.
+    /// Interns a client name, so that all leases of the client share one allocation.
     pub(super) fn shared(&self, name: Arc<ClientName>) -> Arc<ClientName> {
         self.0.get_key_value(&name).map_or(name, |(known, _)| known.clone())
     }
 
-    /// Replaces a part of what a client holds.
+    /// Subtracts `old` from what a client holds, and adds `new`.
     pub(super) fn replace(&mut self, name: &Arc<ClientName>, old: Held, new: Held) {
         let held = self.0.entry(name.clone()).or_default();
         *held += new;
@@ -28,7 +28,7 @@ impl Holdings {
         }
     }
 
-    /// Whether the holder of this name has less than `few` of something, at all its hosts.
+    /// Whether `amount` is below `few` for this client, summed by user, or by host if there is no user.
     pub(super) fn has_less(&self, name: &ClientName, few: u64, amount: fn(&Held) -> u64) -> bool {
         let first = name.holder();
         let own = self.0.range::<_, ClientName>(first..).take_while(|(other, _)| other.has_same_holder(name));

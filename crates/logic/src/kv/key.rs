@@ -42,8 +42,8 @@ pub(super) fn is_reserved(key: &[u8]) -> bool {
     key.starts_with(RESERVED_KEYS.as_bytes())
 }
 
-/// Whether a key has the form `NAME/{NAME}/...`. The keys of a machine or an actor are valid only all together, and in
-/// the order of their revisions.
+/// Whether a key has the form `NAME/{NAME}/...`, which replicated state machines and actors use. Such keys are
+/// consistent only as a complete set, and in the order of their revisions.
 pub fn is_managed(key: &[u8]) -> bool {
     let mut parts = key.splitn(3, |byte| b"{}".contains(byte));
     let (Some(before), Some(name), Some(rest)) = (parts.next(), parts.next(), parts.next()) else {

@@ -1,7 +1,7 @@
-//! When a revision was made, and by whom.
+//! Labels: the time and the author of each revision.
 //!
-//! The leader writes a [`Label`] into each entry, and the history keeps it beside the changes of that entry. A label is
-//! for people. It decides only how long the leader keeps a large deletion, so the clocks of the nodes may be wrong.
+//! The leader writes a [`Label`] into each entry, and the history stores it with the changes of that entry. Labels are
+//! informational. They affect only how long the leader keeps a large deletion, so wrong clocks are tolerated.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64_with_seed;
 use super::op::Command;
 use crate::is_default;
 
-/// The number of authors after which a store forgets which ones it has seen. Their changes keep them.
+/// The number of interned authors at which the table is cleared. Existing changes keep their authors.
 const KNOWN_AUTHORS: usize = 1024;
 
 /// The time and the author of a change.
@@ -20,14 +20,14 @@ const KNOWN_AUTHORS: usize = 1024;
 pub struct Label {
     /// The wall clock of the leader, in milliseconds since 1970.
     pub unix_ms: u64,
-    /// The user, or the host of a client without one. It is empty if the cluster itself has made the change.
+    /// The user, or the client's host if there is no user. Empty if the cluster itself made the change.
     pub by: String,
-    /// Whether the time to live of the key or of its lease has ended.
+    /// Whether the change is the expiry of the key or of its lease.
     #[serde(default, skip_serializing_if = "is_default")]
     pub is_expiry: bool,
 }
 
-/// A [`Label`] as the history keeps it, in 16 bytes. The default stands for a change from before labels.
+/// The compact form (16 bytes) in which the history stores a [`Label`]. The default means that there is no label.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Mark {
     unix_ms: u64,
@@ -56,7 +56,7 @@ impl Mark {
         Some(Label { unix_ms: self.unix_ms, by: by.clone(), is_expiry: *is_expiry })
     }
 
-    /// Returns 0 if the label is not known, so that older states keep their hashes.
+    /// Returns the label's contribution to the state hash. It is 0 without a label, so older states keep their hashes.
     pub(super) fn digest(&self) -> u128 {
         self.author.as_ref().map_or(0, |author| u128::from(author.digest) << 64 | u128::from(self.unix_ms))
     }
@@ -68,7 +68,7 @@ impl PartialEq for Mark {
     }
 }
 
-/// Lets the changes of an author share its name.
+/// Interns authors, so that the changes of one author share one copy of the name.
 #[derive(Default)]
 pub(super) struct Authors {
     known: BTreeMap<String, Arc<Author>>,

@@ -21,7 +21,7 @@ use crate::clients::{ClientName, Held};
 pub(super) struct Lease {
     /// The [user](super::op::LogCommand::user) of the grant. `None`: every user that may write its keys can use it.
     pub(super) owner: Option<String>,
-    /// The client that has asked for it, if that is known. It gives no rights.
+    /// The client that requested the lease, if known. Unlike `owner`, this field grants no rights.
     pub(super) client: Option<Arc<ClientName>>,
     pub(super) ttl_ms: u64,
     /// The log time of the grant, the last renewal, or the last command of the session.
@@ -62,7 +62,7 @@ impl Lease {
         self.client.clone().unwrap_or_else(of_owner)
     }
 
-    /// Returns what the lease with this ID adds to these holdings.
+    /// Returns what this lease, whose ID is `id`, adds to the holdings of its client.
     fn held(&self, id: LeaseId) -> Held {
         match self.window {
             0 => Held { leases: 1, ..Held::default() },

@@ -7,10 +7,10 @@ use super::machine::{HeldLock, Machine};
 use super::op::{LeaseId, Revision};
 use super::row::{Expiry, Row};
 
-/// The most locks of a shard that its status shows.
+/// The maximum number of locks in the status of a shard.
 const MAX_LOCKS: usize = 1000;
 
-/// The most bytes of a name or an owner that it shows.
+/// The maximum length of a lock's name or owner in the status, in bytes.
 const MAX_TEXT_BYTES: usize = 200;
 
 /// The place of a record in the queue of a lock: the fencing token, and the lease.
@@ -22,12 +22,12 @@ pub(super) struct Queues(BTreeMap<Key, BTreeSet<Place>>);
 
 /// Returns the name of the lock, if the key is `NAME//LEASE`; see `Client::lock`.
 pub(super) fn lock_of(key: &[u8], lease: LeaseId) -> Option<&[u8]> {
-    // This spares most keys the formatting.
+    // Checking the last digit first avoids formatting the ID for most keys.
     key.last().filter(|last| **last == b'0' + (lease.revision % 10) as u8)?;
     key.strip_suffix(format!("//{lease}").as_bytes())
 }
 
-/// Whether a key ends with the ID of a lease, as either port writes it. That holds for the entries of all locks.
+/// Whether a key ends with a lease ID, in the native format or in etcd's. Every entry in the queue of a lock does.
 pub(super) fn ends_with_lease(key: &[u8]) -> bool {
     let id_bytes = key.iter().rev().take_while(|byte| byte.is_ascii_hexdigit() || **byte == b':').count();
     id_bytes > 0 && key[..key.len() - id_bytes].ends_with(b"/")

@@ -27,7 +27,8 @@ use crate::raft::lineage::Lineage;
 /// The number of keys or changes that an entry can remove without blocking its thread for more than a few milliseconds.
 const QUICK_REMOVALS: usize = 16_384;
 
-/// The pause in milliseconds after an `Advance` that had to keep reserved keys, and the number of them that adds 1 ms.
+/// How long expiry pauses after an `Advance` had to keep expired keys that a transaction has reserved, in milliseconds.
+/// Every `KEPT_PER_MS` kept keys or leases add 1 ms.
 const EXPIRY_PAUSE_MS: u64 = 100;
 const KEPT_PER_MS: u64 = 100;
 
@@ -39,11 +40,12 @@ pub struct Machine {
     pub(super) leases: Leases,
     pub(super) history: History,
     pub(super) transactions: Transactions,
-    /// The cluster that has replaced this one. A store that has one is read-only.
+    /// The cluster that has replaced this one. A store with a successor is read-only.
     pub(super) successor: Option<Successor>,
-    /// What the last entry has done to these transactions.
+    /// The effects of the last entry on cross-shard transactions.
     pub(super) txn_events: Vec<TxnEvent>,
-    /// The log time before which another `Advance` would find only what is reserved. It is advice for the leader.
+    /// The log time before which another `Advance` would find only reserved keys and leases. It is a hint for the
+    /// leader.
     pub(super) expiry_paused_until: u64,
     /// The changes of the revision that is being made. They are also the undo log of a transaction.
     pub(super) changes: Vec<Change>,
@@ -60,11 +62,11 @@ pub struct Machine {
     pub(super) deleted: Vec<Key>,
     /// The cost of the last entry; see [`effort`](Self::effort).
     pub(super) effort: u64,
-    /// The part of that cost which does not count for [`caps::TXN_EFFORT`].
+    /// The part of the last entry's cost that does not count towards [`caps::TXN_EFFORT`].
     pub(super) unlimited_effort: u64,
-    /// The puts that this value has executed, for a metric. It is not replicated.
+    /// The number of puts that this instance has executed, for a metric. It is not replicated.
     pub(super) puts: u64,
-    /// The lineage in the snapshot that this value was restored from. It is not replicated.
+    /// The lineage in the snapshot that this instance was restored from. It is not replicated.
     pub(super) lineage: Option<Lineage>,
 }
 
@@ -75,12 +77,12 @@ pub(super) struct Scalars {
     pub(super) applied: Index,
     pub(super) revision: Revision,
     pub(super) time_ms: u64,
-    /// Whether an entry of feature level [`HISTORY`](features::HISTORY) was applied. Earlier entries have no history,
-    /// each has its own revision, and that is also the number of the lease that it grants.
+    /// Whether an entry of feature level [`HISTORY`](features::HISTORY) was applied. Before that, the store keeps no
+    /// history, every entry takes a revision, and a lease is numbered by the revision of its grant.
     pub(super) has_history: bool,
     /// The feature level whose rules apply; 0 before the first [`Command::UseLevel`].
     pub(super) level: features::Level,
-    /// The map of the last [`Command::RequireRights`]; 0 if there was none.
+    /// The cluster map number in the last [`Command::RequireRights`]; 0 if there was none.
     pub(super) rights: u64,
     /// The highest number that the shard has chosen for a lease, once it has a history.
     pub(super) last_lease: u64,
@@ -119,15 +121,15 @@ pub struct Stats {
     /// The number of leases that are sessions.
     #[serde(default)]
     pub sessions: u64,
-    /// The number of the oldest cluster map by which a request may be judged.
+    /// The number of the oldest cluster map whose authorization the store still accepts for a request.
     #[doc(hidden)]
     #[serde(default)]
     pub rights: u64,
     /// Whether the store is read-only.
     #[serde(default)]
     pub is_read_only: bool,
-    /// The time from which on the history has all changes, with their times and authors, in milliseconds since 1970.
-    /// It is 0 if the history has all changes that the shard ever had, and `None` below feature level 13.
+    /// The time since which the history contains all changes with their times and authors, in milliseconds since 1970.
+    /// It is 0 if the history contains every change that the shard ever had, and `None` below feature level 13.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub history_since_ms: Option<u64>,
     /// The term of the last [`Command::NumberTerm`].
@@ -138,7 +140,7 @@ pub struct Stats {
     #[doc(hidden)]
     #[serde(skip)]
     pub remembered_bytes: u64,
-    /// The part of `bytes` that the entries of locks take, at most.
+    /// An upper bound on the part of `bytes` that the entries in lock queues take.
     #[doc(hidden)]
     #[serde(skip)]
     pub lock_bytes: u64,
@@ -188,7 +190,7 @@ impl Machine {
     /// # Panics
     /// If `index` does not follow [`applied`](Self::applied). No content of `command` causes a panic.
     pub fn apply(&mut self, index: Index, mut entry: LogCommand) -> Outcome {
-        // The label goes first, so that it cannot change what the command does.
+        // The label is removed first, so that it cannot affect what the command does.
         (entry.command, self.label) = entry.command.without_label();
         let unix_ms = self.label.as_ref().map(|label| label.unix_ms);
         let outcome = self.apply_unlabeled(index, entry);
@@ -208,7 +210,7 @@ impl Machine {
         // a new leader may be behind.
         self.state.time_ms = self.state.time_ms.max(command.time_ms);
         self.max_value_bytes = command.max_value_bytes.unwrap_or(u64::MAX).min(caps::VALUE_BYTES);
-        // Before the session, which must not store this refusal: the client tries again.
+        // This check precedes the session lookup: the client will retry, so the session must not store the error.
         if self.state.last_load.is_closed() && !command.command.passes_load() {
             return Err(KvError::Loading);
         }
@@ -226,7 +228,7 @@ impl Machine {
         outcome
     }
 
-    /// Asserts, in debug builds, what holds between two entries. `before` is the revision before the last command.
+    /// Asserts, in debug builds, the invariants between two entries. `before` is the revision before the last command.
     fn check_invariants(&self, before: Revision) {
         let revision = self.state.revision;
         debug_assert!(revision >= before, "the revision must not fall from {before} to {revision}");
@@ -273,7 +275,7 @@ impl Machine {
         self.history = History::new(floor, self.state.revision, self.state.revision);
     }
 
-    /// Lets the history begin at the current revision.
+    /// Discards the history, which then starts at the current revision.
     pub(super) fn forget_history(&mut self) {
         self.history = History::new(self.state.revision, self.state.revision, self.state.revision);
     }
@@ -315,7 +317,7 @@ impl Machine {
         }
     }
 
-    /// Whether the history loses the keys of the cluster itself when the store moves to this level.
+    /// Whether moving to this level removes the cluster's internal keys from the history.
     fn ends_reserved_history(&self, level: features::Level) -> bool {
         self.state.level < features::RIGHTS && level >= features::RIGHTS
     }
@@ -389,7 +391,7 @@ impl Machine {
     }
 
     /// Removes expired leases with all their keys, and expired keys, in a fixed order, until [`caps::EXPIRIES`] is
-    /// reached. Those that are reserved stay.
+    /// reached. Keys and leases that a transaction has reserved stay.
     fn remove_expired(&mut self) {
         let mut removed = 0;
         let mut kept = 0;
@@ -414,7 +416,8 @@ impl Machine {
             self.commit();
             removed += 1;
         }
-        // All that is still due is reserved. Without a pause, the leader would propose one `Advance` after another.
+        // If everything that is still due is reserved, pause. Otherwise the leader would propose one `Advance` after
+        // another.
         let pauses = kept > 0 && removed < caps::EXPIRIES;
         self.expiry_paused_until =
             if pauses { now_ms.saturating_add(EXPIRY_PAUSE_MS + kept / KEPT_PER_MS) } else { 0 };
@@ -446,7 +449,8 @@ impl Machine {
             _ if mutant!(IgnoresOwners) => Ok(()),
             Some(Some(owner)) if owner != user => Err(KvError::NotOwner { user: user.clone(), lease }),
             Some(Some(_)) if self.state.level < features::VISITORS || mutant!(OwnersKeepKeys) => Ok(()),
-            // A revocation deletes the keys, a renewal keeps them, and a foreign key would keep their writer from both.
+            // The user must be allowed to write all keys of the lease. A revocation deletes them, a renewal keeps them
+            // alive, and attaching another key could stop their writer from doing either.
             Some(owner) if !self.may_write_keys_of(lease, owner.is_some()) => {
                 Err(KvError::NotWriter { user: user.clone(), lease })
             }
@@ -601,7 +605,7 @@ impl Machine {
                 self.state.rights = self.state.rights.max(map);
                 OpResult::Done
             }
-            // Snapshots keep the number beside the level.
+            // Snapshots store the term number in their `LEVEL` item.
             Command::NumberTerm { .. } if self.state.level < features::TERM_NUMBERS => {
                 return Err(KvError::Deferred("requests before the shard has their level".to_owned()));
             }

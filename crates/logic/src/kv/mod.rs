@@ -9,15 +9,15 @@
 //! * [`op`], [`reply`]: commands, operations and results. The log, the wire protocol and files use these types. `blob`:
 //!   the format of keys and values in them.
 //! * [`machine`]: applies commands; exactly-once semantics, expiry. `execute`: conditions, operations, transactions.
-//! * `lease`: leases, and sessions, which are leases that store replies. `holdings`: those of each client.
-//!   `reserve`: what a client that holds little may have beyond the limits.
+//! * `lease`: leases, and sessions, which are leases that store replies. `holdings`: the leases of each client.
+//!   `reserve`: the headroom beyond the limits for clients that hold little.
 //! * `restrictions`: the rules of a server that an entry carries, because they depend on the contents of the store.
-//! * `key`, `row`, `tree`, `rows`: the records, in one persistent map, and their indices. `locks`: the queues.
+//! * `key`, `row`, `tree`, `rows`: the records, in one persistent map, and their indices. `locks`: the lock queues.
 //! * `read`: reads, with a size limit and a cursor. `read_txn`: several at once. `scans`: which of them may take long.
 //! * `journal`, `history`: the changes of keys, and the past records that they lead to. `select` and `changes` read
 //!   them, with the arguments in `query`. `walk` finds and counts the records of a selection, and `sorting` sorts them.
-//! * `label`: the time and the author of each change. `audit` reads the changes with them. `deletions` finds the large
-//!   deletions among them.
+//! * `label`: the time and the author of each change. `audit` reads changes with their labels. `deletions` detects
+//!   large deletions in the history.
 //! * [`snapshot`]: takes a copy of the state without blocking, and encodes and restores it in chunks.
 //!   `by_revision` reads such a copy in the order of its changes.
 //! * `seed`: builds a store from data that comes from elsewhere. `load`: fills a running one, through its log.

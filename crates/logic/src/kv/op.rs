@@ -489,8 +489,8 @@ pub enum Target {
     Lease(Option<LeaseId>),
     /// Whether the range is empty. Reserved keys do not count.
     Empty(bool),
-    /// The revision of the last change, which may be a deletion. If the history has no deletion of an absent key, it is
-    /// the oldest revision that can be read.
+    /// The revision of the key's last change, which may be a deletion. For an absent key whose deletion is not in the
+    /// history, this is the oldest readable revision.
     #[doc(hidden)]
     Changed(Revision),
 }
@@ -703,11 +703,11 @@ pub enum Command {
     /// Executes a step that hands the role of a cluster over to its copy, or back.
     #[doc(hidden)]
     Succession(Box<Succession>),
-    /// Gives the term of a leader the number that the etcd port reports, from the wall clock of that leader.
+    /// Assigns a Raft term the number that the etcd port reports for it, based on the leader's wall clock.
     #[doc(hidden)]
     NumberTerm { term: u64, unix_ms: u64 },
-    /// Executes a command, and gives its changes this time and author. Only the leader proposes this. Nearly every
-    /// entry has it, so its name in the log is short.
+    /// Executes a command, and labels its changes with this time and author. Only the leader proposes this variant.
+    /// Nearly every entry uses it, so its serialized name is short.
     #[doc(hidden)]
     #[serde(rename = "at")]
     Labeled(u64, String, Box<Command>),

@@ -30,11 +30,11 @@ pub struct Select {
     pub created: Revisions,
     /// Selects only keys that were last changed within these revisions.
     pub modified: Revisions,
-    /// Whether to return the length of each value in its place, as a decimal number.
+    /// Whether to return the length of each value, as a decimal number, instead of the value.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "crate::is_default")]
     pub sizes: bool,
-    /// If not 0, returns only the first this many bytes of each value.
+    /// If not 0, each value is truncated to this many bytes.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "crate::is_default")]
     pub value_bytes: u32,

@@ -146,7 +146,8 @@ fn lease_status(id: LeaseId, lease: &Lease, time_ms: u64) -> LeaseStatus {
     }
 }
 
-/// Like [`lease_status`], with the client. Every writer may read a single lease, but only administrators may list them.
+/// Like [`lease_status`], but includes the client's user and host. Only lists reveal these, because only administrators
+/// may list leases, whereas every writer may read a single lease.
 fn listed_status(id: LeaseId, lease: &Lease, time_ms: u64) -> LeaseStatus {
     let ClientName { user, host } = lease.client.as_deref().cloned().unwrap_or_default();
     LeaseStatus { user, host, ..lease_status(id, lease, time_ms) }
@@ -169,7 +170,7 @@ pub(super) struct Page {
     budget: u64,
     keys_only: bool,
     sizes: bool,
-    /// Longer values are cut off.
+    /// The length to which values are truncated.
     value_bytes: usize,
     time_ms: u64,
 }

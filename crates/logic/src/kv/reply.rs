@@ -77,10 +77,11 @@ pub struct LeaseStatus {
     /// Whether it has no owner, as after an import. Every user that may write all its keys can then use it.
     #[serde(default, skip_serializing_if = "is_default")]
     pub unowned: bool,
-    /// In a list of leases: the user that has asked for the lease, also if it is not the owner. Empty if not known.
+    /// The user that requested the lease, even if that user is not the owner. Empty if unknown, and outside a list of
+    /// leases.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub user: String,
-    /// In a list of leases: the host that has asked for the lease. Empty if not known.
+    /// The host that requested the lease. Empty if unknown, and outside a list of leases.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub host: String,
 }

@@ -1,8 +1,9 @@
-//! Keeps a client that has used up a limit of a store from stopping the others.
+//! Prevents a client that has exhausted a limit of a store from blocking all other clients.
 //!
-//! Beyond the limits of leases, of remembered requests and of the store's size, there is a small reserve. The server
-//! decides whether the reserve has room. Only the store knows whether a client holds little, so the entry has a rule
-//! for that.
+//! Three limits have a small reserve beyond them: the number of leases, the size of remembered requests (requests with
+//! an idempotency key), and the size of the store. Only clients that hold little may use a reserve. The server checks
+//! that the reserve has room. Only the store knows how much a client holds, so the log entry carries the threshold in
+//! its `ClientRules`.
 
 use std::sync::Arc;
 
@@ -15,10 +16,11 @@ use super::named;
 use super::op::{Command, KvError, LeaseId, Op};
 use crate::clients::{ClientName, Held, few};
 
-/// The number of leases and sessions that those who hold little can add.
+/// The number of leases and sessions beyond the limit that are reserved for clients that hold little.
 const LEASE_RESERVE: u64 = 4096;
 
-/// The most that the entries of locks add to a full store, and the largest request that may add one.
+/// The maximum number of bytes that lock entries may add to a full store, and the maximum size of a request that adds
+/// such an entry.
 const LOCK_RESERVE_BYTES: u64 = 1 << 20;
 const LOCK_REQUEST_BYTES: usize = 2 << 10;
 
@@ -28,12 +30,12 @@ const FEW_REMEMBERED_BYTES: u64 = 16 << 10;
 /// The client of a command, and the rules that depend on what it holds.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClientRules {
-    /// A lease or session that the command opens keeps this name.
+    /// The name of the client. A lease or session that the command opens records this name.
     pub name: ClientName,
-    /// If not 0, the command uses a reserve, and its client must hold fewer leases than this, or sessions if it opens
-    /// one.
+    /// The threshold for using a reserve; 0 if the command uses none. The client must hold fewer leases than this, or
+    /// fewer sessions if the command opens a session.
     pub few: u64,
-    /// The size of all remembered requests at which no more are accepted, except from the reserve; 0: the cap.
+    /// The limit on the total size of remembered requests, not counting the reserve; 0: `named::MAX_BYTES`.
     pub max_remembered_bytes: u64,
 }
 
@@ -52,12 +54,12 @@ impl Limits {
         let enters_queue = |op: &Op| {
             let Some(lease) = op.lease() else { return false };
             let as_in_etcd = || op.key().ends_with(format!("/{:x}", etcd_id(lease)).as_bytes());
-            // What the store does not count as a lock could grow without a bound.
+            // A key that the store does not count as a lock entry could grow the store without bound.
             ends_with_lease(op.key()) && (lock_of(op.key(), lease).is_some() || as_in_etcd())
         };
         let reserve = (self.max_store_bytes / 16).min(LOCK_RESERVE_BYTES);
-        // Only locks use up the reserve. A store also exceeds its limit by the maps of the cluster, by the replies of
-        // sessions, after a restore, and when the limit falls.
+        // Only lock entries count against the reserve. A store can also exceed its limit for other reasons: cluster
+        // maps, the stored replies of sessions, a restore, or a lowered limit.
         let excess = stats.bytes.saturating_sub(stats.remembered_bytes).saturating_sub(self.max_store_bytes);
         few(self.max_leases) > 0
             && excess.min(stats.lock_bytes) < reserve
@@ -65,7 +67,8 @@ impl Limits {
             && command.ops().all(|op| op.is_read() || enters_queue(op))
     }
 
-    /// Returns how much remembered requests may take: half of what the keys leave free, and a little in a full store.
+    /// Returns the size limit for remembered requests: half of the space that keys leave free, with a small minimum for
+    /// a full store.
     #[doc(hidden)]
     pub fn max_remembered_bytes(&self, stats: &Stats) -> u64 {
         let free = self.max_store_bytes.saturating_sub(stats.bytes.saturating_sub(stats.remembered_bytes));
@@ -74,7 +77,7 @@ impl Limits {
 }
 
 impl Machine {
-    /// Returns the name that a lease or session of the current entry keeps.
+    /// Returns the client name to record in a lease or session that the current entry opens.
     pub(super) fn client(&self) -> Option<Arc<ClientName>> {
         let name = &self.restrictions.client.as_ref()?.name;
         (*name != ClientName::default()).then(|| Arc::new(name.clone()))
@@ -98,12 +101,13 @@ impl Machine {
         at_most(Limit::Leases, "number of leases", 0, self.leases.count() + 1)
     }
 
-    /// Whether the current entry may make a full store grow. Its client holds the lease of the lock already.
+    /// Whether the current entry may grow a full store. The client already holds the lock's lease, so the threshold is
+    /// one higher.
     pub(super) fn may_use_lock_reserve(&self) -> bool {
         self.few() > 0 && self.holds_less(self.few().saturating_add(1), |held| held.leases)
     }
 
-    /// Returns the size up to which the client of the current entry may fill the remembered requests.
+    /// Returns the limit on the total size of remembered requests that applies to the client of the current entry.
     pub(super) fn max_remembered_bytes(&self, asked: u64) -> u64 {
         let max = self.restrictions.client.as_ref().map_or(0, |rules| rules.max_remembered_bytes);
         let max = if max == 0 { named::MAX_BYTES } else { max.min(named::MAX_BYTES) };

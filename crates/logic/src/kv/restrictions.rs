@@ -115,7 +115,7 @@ impl Command {
         command.restricted(Restrictions { borrows_session: true, ..restrictions })
     }
 
-    /// Names the client of the command, if the store needs to know it; see [`ClientRules`].
+    /// Attaches the client's name to the command, if the store needs it; see [`ClientRules`].
     #[doc(hidden)]
     pub fn of_client(self, name: impl FnOnce() -> ClientName, max_remembered_bytes: Option<u64>) -> Command {
         let (command, mut restrictions) = self.without_restrictions();

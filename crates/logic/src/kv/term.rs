@@ -1,8 +1,9 @@
 //! The number that the etcd port reports as the term.
 //!
-//! Clients such as Patroni refuse a member whose term is below one that they have seen. Raft's term cannot serve them,
-//! because restored disks have forgotten its random jumps. So each leader writes its wall clock into the log. Nothing
-//! but the port reads the result, so a wrong clock cannot decide an election, or which data survives.
+//! Clients such as Patroni reject a member whose term is lower than a term that they have already seen. The Raft term
+//! cannot guarantee that it never falls, because disks restored from a backup forget its random jumps. So each leader
+//! writes its wall clock into the log, and the reported number is derived from that. Only the etcd port reads the
+//! number, so a wrong clock affects neither elections nor which data survives.
 
 use serde::{Deserialize, Serialize};
 
@@ -16,13 +17,13 @@ const HIGHEST: u64 = i64::MAX as u64;
 pub struct NumberedTerm {
     /// Raft's term; 0 if no term has a number.
     pub term: Term,
-    /// Its number.
+    /// The number that is reported for `term`.
     pub number: u64,
 }
 
 impl NumberedTerm {
-    /// Returns the state after the leader of `term` has written its clock. The number exceeds the last one whatever the
-    /// clock says, and is at least the term, which earlier releases have reported.
+    /// Returns the state after the leader of `term` has written its clock. The number exceeds the previous number
+    /// whatever the clock says. It is also at least the Raft term, which earlier releases reported.
     pub fn next(self, term: Term, unix_ms: u64) -> NumberedTerm {
         if term == self.term {
             return self;

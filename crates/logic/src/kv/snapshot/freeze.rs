@@ -95,7 +95,7 @@ impl Frozen {
         self.puts
     }
 
-    /// Returns what [`Machine::stats`] has returned for this state.
+    /// Returns the value of [`Machine::stats`] at the time of the copy.
     #[doc(hidden)]
     pub fn stats(&self) -> Stats {
         self.stats
@@ -270,8 +270,8 @@ impl Frozen {
     }
 }
 
-/// Returns `items`, and loads the record of each, which `rows` yields, a little earlier. Records are scattered over the
-/// memory, and the processor fetches a group of them almost as quickly as one.
+/// Yields `items`, and prefetches their records in groups. `rows` yields the record of each item. Records are scattered
+/// in memory, and the CPU fetches a group of them almost as quickly as one.
 fn prefetching<'a, T>(
     items: impl Iterator<Item = T>,
     mut rows: impl Iterator<Item = Option<&'a Row>>,

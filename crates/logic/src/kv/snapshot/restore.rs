@@ -25,7 +25,7 @@ use crate::kv::state_hash::StateHash;
 use crate::kv::term::NumberedTerm;
 use crate::messagepack;
 
-/// The first byte of an array of two in MessagePack.
+/// The MessagePack marker of a two-element array.
 const PAIR: u8 = 0x92;
 
 /// Why a snapshot cannot be restored. Fetch it again, or use another one.

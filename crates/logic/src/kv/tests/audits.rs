@@ -123,7 +123,7 @@ fn the_history_of_a_key_costs_what_it_returns() {
     let (entries, steps) = audit(&rig.machine, of_key(&bytes("rare"))).expect("it is read");
     assert_eq!(entries.len(), 4);
     assert!(steps < 50, "{steps}");
-    // This key is so late in its revisions that the journal is not searched for it.
+    // This key comes so late in each of its revisions that it is found through checkpoints, not in the journal.
     assert_eq!(audit(&rig.machine, of_key(&bytes("k99"))).expect("it is read").0.len(), 204);
     assert!(audit(&rig.machine, Audit::default()).expect("it is read").1 > 20_000);
 }

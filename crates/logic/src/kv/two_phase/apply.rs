@@ -13,20 +13,21 @@ use crate::kv::op::{KvError, Op, OpResult, Record, Reply, Revision, Stamp, Txn};
 use crate::kv::read_only::READ_ONLY;
 use crate::kv::reply::Outcome;
 
-/// What the leader must learn about an entry, beside its outcome.
+/// A side effect of an entry that the leader must know about, in addition to the entry's outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TxnEvent {
-    /// The entry has had no effect, because an attempt has some of these keys. Propose it again when they are free.
+    /// The entry had no effect, because an attempt has reserved some of these keys. Propose it again when they are
+    /// free.
     Blocked { by: Attempt, claims: Vec<Claim> },
     /// The caller of the entry waits for the end of the transaction with this age.
     Joined { age: u64 },
-    /// The entry has concerned this attempt.
+    /// The entry affected this attempt.
     Changed(TxnId),
     /// The home's part of a new attempt has voted.
     Voted { number: u64, vote: Vote },
     /// The transaction with this age has ended.
     Ended { age: u64, outcome: Outcome },
-    /// The part of this attempt is committed, but has failed. The store lacks it, so the replica must stop.
+    /// This attempt is committed, but applying its part failed. The store lacks the changes, so the replica must stop.
     Unappliable { id: TxnId, error: KvError },
 }
 
@@ -48,7 +49,7 @@ impl Machine {
         self.txn_events.drain(..)
     }
 
-    /// Lets the retry of a transaction that is still undecided wait for it.
+    /// Makes a client's retry wait for the original transaction, if that is still undecided.
     pub(in crate::kv) fn check_not_begun(&mut self, stamp: Stamp) -> Result<(), KvError> {
         let Some(age) = self.transactions.age_of_stamp(stamp.session, stamp.seq) else { return Ok(()) };
         self.txn_events.push(TxnEvent::Joined { age });
@@ -97,7 +98,8 @@ impl Machine {
                 self.label = label;
                 self.transactions.observe(id.number);
                 self.finish(id, branch);
-                // The home has finished all its commits below that number here, so what is left there was aborted.
+                // Every committed attempt of the home below `over_below` is finished here, so the remaining ones were
+                // aborted.
                 for aborted in self.transactions.note_finished(id, over_below) {
                     self.finish(aborted, Resolution::Abort);
                 }
@@ -180,7 +182,7 @@ impl Machine {
         if self.needs_keys(id) {
             return self.reserve(new, claims);
         }
-        // A new leader of the home lacks the votes. The keys have not changed, so the vote is the same.
+        // A new leader of the home asks again for the votes. The keys have not changed, so the vote is the same.
         Ok(match self.transactions.held.get(&id).cloned() {
             Some(held) => {
                 debug_assert!(
@@ -218,7 +220,7 @@ impl Machine {
         Ok(vote)
     }
 
-    /// Ends a part of a transaction that only reads, before the decision.
+    /// Releases a part of a read-only transaction before the decision.
     fn release_early(&mut self, id: TxnId) -> Vote {
         if self.transactions.held.get(&id).is_none_or(|held| held.lapse_ms == 0) {
             return Vote::Over;
@@ -256,7 +258,7 @@ impl Machine {
         let Some(request) = &open.request else { return };
         let id = TxnId { home: self.state.shard, number };
 
-        // The coordinator has chosen by the votes. The entries since then may overrule it.
+        // The coordinator based its decision on the votes. Entries applied since then may overrule the decision.
         let wanted = self.check_wanted(request);
         let is_wanted = wanted.is_ok();
         let may_commit = !self.state.is_read_only || request.txn.only_reads();
@@ -275,7 +277,7 @@ impl Machine {
             _ => Resolution::Abort,
         };
 
-        // The changes have the author of the first entry, and the time of this one.
+        // The changes are labeled with the author of the `Begin` entry, and the time of this entry.
         let mut label = open.label.clone().filter(|_| branch != Resolution::Abort);
         if let (Some(label), Some(now)) = (&mut label, &self.label) {
             label.unix_ms = now.unix_ms;
@@ -311,7 +313,8 @@ impl Machine {
         self.txn_events.push(TxnEvent::Ended { age: open.age, outcome });
     }
 
-    /// Opens the next attempt of a transaction. It has a new number, so that late steps of the last one cannot harm it.
+    /// Opens the next attempt of a transaction. Its new number keeps late steps of the previous attempt from affecting
+    /// it.
     fn repeat(&mut self, last: &Open, request: Request) {
         self.transactions.conflicts = self.transactions.conflicts.saturating_add(1);
         let number = self.next_number();
@@ -321,8 +324,8 @@ impl Machine {
         );
     }
 
-    /// Checks that the session has space for the reply, and that the client has not given up: its later commands must
-    /// not be overtaken by this one.
+    /// Checks that the session has space for the reply, and that the client has not given up on the transaction. An
+    /// abandoned transaction must not take effect after the client's later commands.
     fn check_wanted(&self, request: &Request) -> Result<(), KvError> {
         let Some((session, seq)) = request.stamp else { return Ok(()) };
         let session = self.leases.table().get(&session).filter(|lease| lease.window > 0);
@@ -342,8 +345,8 @@ impl Machine {
             Resolution::CommitThen => &held.part.then,
             Resolution::CommitElse => &held.part.or_else,
         };
-        // The trial has succeeded with the same keys and leases, so a failure is a bug or damage. Earlier releases went
-        // on without the part, and the logs that they wrote must still lead to the same state.
+        // The trial succeeded with the same keys and leases, so a failure means a bug or corruption. Earlier releases
+        // continued without the part, and their logs must still replay to the same state.
         if let Err(error) = self.txn(&Txn { then: writes_of(ops), ..Txn::default() })
             && self.state.level >= features::PROGRESS
         {
@@ -359,7 +362,8 @@ impl Machine {
         }
     }
 
-    /// An attempt that is not open was either finished everywhere, so that another `Finish` does nothing, or lost.
+    /// Answers a participant that asks about an attempt. If the attempt is not open, it is reopened as aborted: either
+    /// it was lost, or it was finished everywhere and another `Finish` does nothing.
     fn answer_inquiry(&mut self, number: u64, participant: ShardId) {
         if participant != self.state.shard && !self.transactions.open.contains_key(&number) {
             self.transactions.observe(number);
@@ -376,7 +380,7 @@ fn check_lapse(txn: &Txn, lapse_ms: u64) -> Result<(), KvError> {
     Ok(())
 }
 
-/// Returns operations without their reads, whose results are known, and which could fail after a compaction.
+/// Returns the operations without the reads. Their results are already known, and they could fail after a compaction.
 fn writes_of(ops: &[Op]) -> Vec<Op> {
     let writes = ops.iter().filter(|op| !op.is_read()).map(|op| match op {
         Op::Txn(txn) => {
@@ -389,7 +393,8 @@ fn writes_of(ops: &[Op]) -> Vec<Op> {
     writes.collect()
 }
 
-/// Replaces the revision of a trial by 0. The part gets a later one if other keys change before it is finished.
+/// Replaces the tentative revision of a trial with 0 in a result. The part gets a later revision if other keys change
+/// before it is finished.
 fn hide_revision(result: &mut OpResult, revision: Revision) {
     let records = match result {
         OpResult::Record(record) => record.as_mut_slice(),

@@ -5,7 +5,7 @@ use bytes::Bytes;
 use super::step::Attempt;
 use crate::kv::op::{Command, Compare, KvError, Op, Txn};
 
-/// A key or a range that is needed for reading, which others can share, or for writing.
+/// A key or a range that a request needs, either shared (for reading) or exclusively (for writing).
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Claim {
     pub(super) start: Bytes,
@@ -26,7 +26,8 @@ impl Claim {
         (end.is_empty() || start < end).then_some(claim)
     }
 
-    /// Returns what an operation needs, unless it is a transaction. The past needs nothing, because it cannot change.
+    /// Returns the claim of an operation other than a transaction. A read of past revisions needs none, because the
+    /// past cannot change.
     pub fn of_op(op: &Op) -> Option<Claim> {
         match op {
             Op::Select(select) if select.at != 0 => None,
@@ -38,7 +39,7 @@ impl Claim {
         }
     }
 
-    /// Returns what a read needs.
+    /// Returns the claims of a read.
     pub fn of_read(op: &Op) -> Vec<Claim> {
         if let Op::Txn(txn) = op { Claim::of_txn(txn) } else { Vec::from_iter(Claim::of_op(op)) }
     }
@@ -50,17 +51,17 @@ impl Claim {
         Claim::of_range(key, range_end, false)
     }
 
-    /// Returns what the conditions and both branches of a transaction need.
+    /// Returns the claims of the conditions and of both branches of a transaction.
     pub fn of_txn(txn: &Txn) -> Vec<Claim> {
         let compared = txn.conditions().filter_map(Claim::of_compare);
         let mut claims: Vec<Claim> = compared.chain(txn.ops().filter_map(Claim::of_op)).collect();
         claims.sort_unstable_by(|one, other| other.cmp(one));
-        // Writing includes reading, and comes first in this order.
+        // A write claim subsumes a read claim on the same keys, and sorts first, so it is the one that is kept.
         claims.dedup_by(|one, kept| (&one.start, &one.end) == (&kept.start, &kept.end));
         claims
     }
 
-    /// Returns what the operations of a command need.
+    /// Returns the claims of the operations of a command.
     pub fn of_command(command: &Command) -> Vec<Claim> {
         match command.txn() {
             Some(txn) => Claim::of_txn(txn),
@@ -84,7 +85,8 @@ impl Claim {
         }
     }
 
-    /// Returns a value that sorts claims by their ends: whether there is none, a key, and whether that is included.
+    /// Returns a sort key for the end of the claim: whether it is unbounded, the end key, and whether that key is
+    /// included.
     pub(super) fn end_order(&self) -> (bool, &[u8], bool) {
         match &self.end {
             None => (false, &self.start, true),
@@ -93,7 +95,7 @@ impl Claim {
     }
 }
 
-/// A claim that stands in the way of a request, and its attempt.
+/// A claim that blocks a request, and the attempt that holds the claim.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Blocker {
     pub claim: Claim,

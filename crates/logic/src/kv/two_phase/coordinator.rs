@@ -1,7 +1,8 @@
-//! The coordinator at the leader of a home: chooses the next steps of its open attempts.
+//! The two-phase commit coordinator. It runs at the leader of the coordinating shard (the *home*), and chooses the next
+//! steps of that shard's open attempts.
 //!
-//! It has no state that must survive. Every step that it chooses stays valid, however late it arrives, so the
-//! coordinator of a deposed leader does no harm.
+//! The coordinator has no state that must survive. Every step that it chooses stays valid, however late it arrives, so
+//! the coordinator of a deposed leader does no harm.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -14,26 +15,27 @@ use crate::ids::ShardId;
 use crate::kv::limits::{Limit, at_most};
 use crate::kv::op::{KvError, Revision};
 
-/// An attempt is given up if no participant has voted or reported that it waits for this long.
+/// An attempt is abandoned if, for this long, no participant has voted or reported that it is waiting.
 const PREPARE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An attempt that has reserved keys waits this long for a participant that is at a limit. The limit may be reached
 /// because of an older transaction that waits for these keys.
 const LIMIT_PATIENCE: Duration = Duration::from_millis(200);
 
-/// A transaction that only reads is given up if its parts lapse although they have this many milliseconds.
+/// The lapse time, in milliseconds, at which a read-only transaction is abandoned instead of retried if its parts still
+/// lapse.
 const LAST_LAPSE_MS: u64 = 4000;
 
 /// The time between two inquiries at a home whose attempts are stuck here.
 const INQUIRE_EVERY: Duration = Duration::from_millis(500);
 
-/// The size of the votes and results that are kept for all undecided attempts.
+/// The maximum total size of the votes and results of all undecided attempts.
 const MAX_VOTE_BYTES: u64 = 64 << 20;
 
-/// The number of attempts that one step forgets.
+/// The maximum number of attempts in one `Forget` step.
 const FORGET_AT_ONCE: usize = 8192;
 
-/// Coordinates the attempts of a home, and asks other homes about theirs.
+/// Coordinates the attempts of a home, and asks other homes about their attempts that are stuck in this shard.
 #[derive(Default)]
 pub struct Coordinator {
     home: ShardId,
@@ -47,10 +49,10 @@ pub struct Coordinator {
     finished: BTreeSet<u64>,
     /// For each participant, the open attempts that it has not finished.
     unfinished: BTreeSet<(ShardId, u64)>,
-    /// The stuck attempt of each other home.
+    /// For each other home, the number of its last attempt that is stuck in this shard.
     stuck: BTreeMap<ShardId, u64>,
     next_inquiry: Duration,
-    /// The parts in this shard that can lapse, each with the time at which it does.
+    /// The parts in this shard that can lapse, each with its deadline.
     lapses: BTreeMap<TxnId, Duration>,
     vote_bytes: u64,
     links: BTreeMap<ShardId, Link>,
@@ -62,7 +64,7 @@ pub struct Coordinator {
 /// An attempt that collects its votes.
 struct Voting {
     open: Arc<Open>,
-    /// Whether all have voted, and are asked to confirm that their parts have not lapsed.
+    /// Whether all participants have voted, and are being asked to confirm that their parts have not lapsed.
     is_releasing: bool,
     /// The revision at which the home has released its part.
     read_at: Option<Revision>,
@@ -134,7 +136,7 @@ impl Coordinator {
         coordinator
     }
 
-    /// Whether no step was on its way at the last tick, and none was added since.
+    /// Whether no step was in flight at the last tick, and none was added since.
     pub fn is_idle(&self) -> bool {
         self.is_idle
     }
@@ -149,8 +151,8 @@ impl Coordinator {
         self.links.entry(shard).or_default().remove(topic);
     }
 
-    /// Follows a change of an attempt of this home. All changes of a state must be followed before the next
-    /// [`flush`](Self::flush).
+    /// Updates the coordinator after an attempt of this home has changed. Call it for every changed attempt before the
+    /// next [`flush`](Self::flush).
     pub fn follow(&mut self, number: u64, state: &Transactions, now: Duration) {
         let is_undecided = self.voting.contains_key(&number) || self.deciding.contains_key(&number);
         let is_decided = self.finishing.contains_key(&number) || self.finished.contains(&number);
@@ -205,11 +207,12 @@ impl Coordinator {
         self.ask(number);
     }
 
-    /// Asks the participant that comes first, or after its vote all others.
+    /// Sends `Prepare` to the request's `first` participant if that has not voted yet, and otherwise to all
+    /// participants that have not voted.
     fn ask(&mut self, number: u64) {
         let voting = self.voting.get_mut(&number).expect("the attempt votes");
         let all = voting.open.others.iter().copied().chain([self.home]);
-        // Another node may have chosen the first one, and the vote of a shard that takes no part must not count.
+        // Another node may have chosen `first`, so check that it is a participant. Other shards must not vote.
         let is_pending =
             |first: &ShardId| all.clone().any(|it| it == *first) && !voting.trials.contains_key(first);
         let first = voting.request().first.filter(is_pending);
@@ -231,7 +234,7 @@ impl Coordinator {
         Some(voting)
     }
 
-    /// Ends the voting. Without a decision, the votes of all participants determine it.
+    /// Ends the voting. If `decision` is `None`, the votes of all participants determine the decision.
     fn decide(&mut self, number: u64, decision: Option<Decision>) {
         let Some(mut voting) = self.stop_voting(number) else { return };
         let decision = decision.unwrap_or_else(|| voting.tally(self.home, self.max_reply_bytes));
@@ -289,7 +292,8 @@ impl Coordinator {
         } else if self.vote_bytes > MAX_VOTE_BYTES {
             self.decide(number, Some(Decision::GiveUp("memory for the results of transactions".to_owned())));
         } else if let Some(first) = voting.conflict {
-            // Rivals then wait in the same queue. In different ones, each would get some keys and conflict again.
+            // Retry at the lowest conflicting shard, so that competing transactions wait in the same queue. In
+            // different queues, each would get some keys and conflict again.
             if voting.asked.first().is_none_or(|lower| *lower > first) {
                 self.decide(number, Some(Decision::Repeat { first }));
             }
@@ -304,8 +308,9 @@ impl Coordinator {
         }
     }
 
-    /// Releases the home's part, and after it the others. If none has lapsed, all were reserved at that entry of the
-    /// home. So the transaction takes effect there, and its reply has the revision of that entry.
+    /// Releases the home's part of a read-only transaction; the other parts follow. If no part has lapsed, all were
+    /// reserved when the home applied its `Release`. So the transaction takes effect at that entry, and its reply
+    /// carries that entry's revision.
     fn start_releasing(&mut self, number: u64) {
         let voting = self.voting.get_mut(&number).expect("the attempt votes");
         voting.is_releasing = true;
@@ -378,7 +383,8 @@ impl Coordinator {
         }
     }
 
-    /// Lets time pass. Call it many times a second while it or the state is not idle. `time_ms` is the log time.
+    /// Advances the timers. Call it many times a second unless both the coordinator and `state` are idle. `time_ms` is
+    /// the log time.
     pub fn tick(&mut self, state: &Transactions, time_ms: u64, now: Duration, network: &dyn Network) {
         let has_votes = !self.voting.is_empty() || !self.deciding.is_empty();
         assert!(has_votes || self.vote_bytes == 0, "only undecided attempts may keep votes");
@@ -416,7 +422,7 @@ impl Coordinator {
         })
     }
 
-    /// Describes why no answer of a shard arrives. `symptom` is all that is known if no node names its leader.
+    /// Describes why a shard does not answer. `symptom` is used if no node has named the shard's leader.
     fn describe(&self, shard: ShardId, symptom: &str, now: Duration) -> String {
         let number = shard.0;
         match self.links.get(&shard).and_then(|link| link.named_leader(now)) {
@@ -428,7 +434,7 @@ impl Coordinator {
         }
     }
 
-    /// Releases the parts in this shard whose time is over. It counts from when this leader has first seen them, so
+    /// Releases the parts in this shard that have lapsed. The time counts from when this leader first saw a part, so
     /// that a slow disk does not use it up.
     fn end_lapsed(&mut self, state: &Transactions, now: Duration) {
         self.lapses.retain(|id, _| state.held.contains_key(id));
@@ -440,7 +446,8 @@ impl Coordinator {
         }
     }
 
-    /// Asks each home about its last stuck attempt. If the home has lost it, its `Finish` ends the earlier ones, too.
+    /// Asks each home about its last stuck attempt. If the home has lost that attempt, the resulting `Finish` also
+    /// aborts the earlier attempts.
     fn inquire(&mut self, state: &Transactions, time_ms: u64) {
         let held = state.held.iter().filter(|(id, held)| id.home != self.home && held.is_stuck(time_ms));
         let stuck: BTreeMap<ShardId, u64> = held.map(|(id, _)| (id.home, id.number)).collect();
@@ -467,7 +474,7 @@ impl Coordinator {
         shard != self.home && self.links.get(&shard).is_some_and(|link| link.is_silent(now))
     }
 
-    /// Returns the other shards for whose leaders steps have long been waiting.
+    /// Returns the other shards that have pending steps, and whose leaders have been unreachable for a while.
     pub fn unreachable(&self, now: Duration) -> Vec<ShardId> {
         let links =
             self.links.iter().filter(|(shard, link)| **shard != self.home && link.is_unreachable(now));
@@ -503,8 +510,8 @@ impl Coordinator {
             Topic::Lapse(id) => Step::Release { id },
             Topic::Decide(number) => self.deciding[&number].0.clone(),
             Topic::Finish(number) => {
-                // The participant aborts all its parts below `over_below`, so that must not pass any attempt that it
-                // has not finished, decided or not.
+                // The participant aborts all its parts below `over_below`. So the bound must not exceed any attempt,
+                // decided or not, that the participant has not finished.
                 let (_, lowest) =
                     self.unfinished.range((shard, 0)..).next().expect("this attempt is unfinished");
                 assert!(*lowest <= number, "a participant must not drop a part that it has yet to apply");

@@ -1,7 +1,7 @@
-//! An index of claims, which finds a conflict without looking at the claims that cause none.
+//! An interval index of claims, which finds a conflict without scanning all claims.
 //!
-//! It is a treap in the order of the claims. Each node knows the highest end and the oldest owner below it. A search
-//! takes all claims of a request at once, so it visits no node twice.
+//! The index is a treap ordered by claim. Each node stores the highest end and the oldest owner in its subtree. A
+//! search takes all claims of a request at once, so it visits no node twice.
 //!
 //! Watches keep their ranges in such an index, too, as claims for reading.
 
@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use super::claims::Claim;
 
-/// Claims with their owners, of which the oldest sorts first. A clone is cheap.
+/// Claims with their owners. Older owners sort first. A clone is cheap.
 #[derive(Clone, Default)]
 pub(crate) struct Claims<T> {
     /// Readers never conflict with each other, so they have a tree of their own.
@@ -61,18 +61,18 @@ impl<T: Copy + Ord> Claims<T> {
         self.reads.0.iter().chain(&self.writes.0).map(|root| root.oldest).min()
     }
 
-    /// Returns any claim for which a condition holds. It may look at all of them.
+    /// Returns any claim for which a condition holds. This may scan all claims.
     pub(super) fn find(&self, is_wanted: impl Fn(&Claim) -> bool) -> Option<(&Claim, T)> {
         self.writes.find(&is_wanted).or_else(|| self.reads.find(&is_wanted))
     }
 
-    /// Adds the owners of the claims for reading that contain the key. It takes logarithmic time for each of them.
+    /// Appends to `found` the owners of the read claims that contain the key, in logarithmic time per owner.
     pub(crate) fn readers_of(&self, key: &[u8], found: &mut Vec<T>) {
         self.reads.owners_of(key, found);
     }
 
-    /// Returns a claim that conflicts with one of these, and whose owner is older than `below`, if that is given. Among
-    /// the owners of the same keys, it is the youngest: in a queue, that is the one just ahead.
+    /// Returns an indexed claim that conflicts with one of `claims`, and whose owner is older than `below`, if that is
+    /// given. Among owners of the same keys, it returns the youngest, which in a queue is the waiter just ahead.
     pub(super) fn conflict(&self, claims: &[Claim], below: Option<T>) -> Option<(&Claim, T)> {
         let writer = self.writes.overlap_with(claims.iter(), below);
         let reader = self.reads.overlap_with(claims.iter().filter(|claim| claim.writes), below);
@@ -91,7 +91,7 @@ struct Node<T> {
     farthest: Claim,
     /// The oldest owner in this subtree.
     oldest: T,
-    /// No node below has a higher one. It is a hash, so no order of insertions unbalances the tree.
+    /// The heap priority; no descendant has a higher one. It is a hash, so no insertion order unbalances the tree.
     priority: u64,
     left: Tree<T>,
     right: Tree<T>,
@@ -102,7 +102,7 @@ impl<T: Copy + Ord> Node<T> {
         (&self.claim, self.owner)
     }
 
-    /// Computes what the node knows of its subtree, after a change of its children.
+    /// Recomputes `farthest` and `oldest` after a change of the children.
     fn update(&mut self) {
         let mut farthest = &self.claim;
         self.oldest = self.owner;
@@ -154,7 +154,7 @@ impl<T: Copy + Ord> Tree<T> {
         root.update();
     }
 
-    /// Returns the claims before this place in the order, and the others.
+    /// Splits the tree into the claims before `at`, and the rest.
     fn split(self, at: (&Claim, T)) -> (Tree<T>, Tree<T>) {
         let Some(mut shared) = self.0 else { return (Tree(None), Tree(None)) };
         let root = Arc::make_mut(&mut shared);
@@ -171,7 +171,7 @@ impl<T: Copy + Ord> Tree<T> {
         }
     }
 
-    /// Appends claims that are all later in the order.
+    /// Concatenates two trees. All claims in `later` must sort after the claims in this tree.
     fn join(self, later: Tree<T>) -> Tree<T> {
         match (self.0, later.0) {
             (None, tree) | (tree, None) => Tree(tree),
@@ -217,12 +217,13 @@ impl<T: Copy + Ord> Tree<T> {
         self.0.as_ref()?;
         let mut wanted: Vec<&Claim> = claims.collect();
         wanted.sort_unstable_by_key(|claim| &claim.start);
-        // Without the claims that lie within an earlier one, the ends are in order, too.
+        // Dropping the claims that lie within an earlier claim leaves the ends sorted too.
         wanted.dedup_by(|claim, kept| claim.end_order() <= kept.end_order());
         self.last_overlap(&wanted, below)
     }
 
-    /// Returns the last claim that overlaps one of those `wanted`, whose starts and ends are in order.
+    /// Returns the last claim that overlaps a claim in `wanted`. Both the starts and the ends of `wanted` must be
+    /// sorted.
     fn last_overlap(&self, wanted: &[&Claim], below: Option<T>) -> Option<(&Claim, T)> {
         #[cfg(test)]
         VISITS.set(VISITS.get() + 1);

@@ -1,5 +1,5 @@
-//! Delivers the steps of a coordinator to the leader of one shard: finds that leader, and repeats what is lost.
-//! If the leader cannot be reached, or does not answer, another node relays the steps.
+//! Delivers the steps of a coordinator to the leader of one shard: finds that leader, and resends lost steps. If the
+//! leader cannot be reached, or does not answer, another node relays the steps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -30,29 +30,29 @@ const PROBES: usize = 8;
 pub trait Network {
     /// Returns the nodes that may lead a shard, the likeliest first.
     fn candidates(&self, shard: ShardId) -> Vec<NodeId>;
-    /// Whether this node is the other one, or is connected to it.
+    /// Whether `node` is this node, or is connected to this node.
     fn reaches(&self, node: NodeId) -> bool;
-    /// Whether this node is the other one.
+    /// Whether `node` is this node.
     fn is_local(&self, node: NodeId) -> bool;
     /// Returns the other nodes that are connected, and can relay steps.
     fn relays(&self) -> Vec<NodeId>;
 }
 
-/// A step without its contents, in the order of urgency. The numbers are those of attempts.
+/// Identifies a step without its contents. The variants are in order of urgency, and the numbers are attempt numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Topic {
     Decide(u64),
     Finish(u64),
     /// Asks whether a part that can lapse is still reserved.
     Release(u64),
-    /// Ends a part of any home in this shard, because its time is over.
+    /// Releases a lapsed part in this shard, whichever home it belongs to.
     Lapse(TxnId),
     Forget,
     Inquire,
     Prepare(u64),
 }
 
-/// The way to a node.
+/// The route to a node: direct, or through a relay.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Route {
     pub node: NodeId,
@@ -75,23 +75,24 @@ pub struct Ticket {
     pub(super) topic: Topic,
 }
 
-/// What has become of a step.
+/// The result of sending a step.
 #[derive(Clone, Debug)]
 pub enum Delivery {
-    /// It is applied.
+    /// The step was applied.
     Done,
     /// The participant has voted.
     Voted(Vote),
-    /// The leader cannot take it now, because of this limit.
+    /// The leader cannot accept the step now, because of this limit.
     Busy(String),
-    /// It has not reached a leader, or that has lost its leadership. The node may know the next one.
+    /// The step did not reach a leader, or the leader was deposed. Contains the new leader, if the answering node knows
+    /// it.
     Elsewhere(Option<NodeId>),
 }
 
 /// The steps for one shard.
 #[derive(Default)]
 pub(super) struct Link {
-    /// The way to the leader, unless the next candidate has its turn.
+    /// The route to the presumed leader; `None` if the next candidate should be tried.
     route: Option<Route>,
     turn: usize,
     relay_turn: usize,
@@ -99,7 +100,7 @@ pub(super) struct Link {
     mute: BTreeMap<NodeId, Duration>,
     /// The last node that another one has named as the leader, and the time of that.
     named: Option<(NodeId, Duration)>,
-    /// The time of the first step since the last answer of a leader.
+    /// When the first step after the last answer of a leader was sent.
     unanswered_since: Option<Duration>,
     hops: u8,
     /// Whether nothing is sent before the next tick.
@@ -115,7 +116,7 @@ pub(super) struct Link {
 }
 
 impl Link {
-    /// Adds a step, unless it is on its way.
+    /// Queues a step, unless it is in flight or postponed.
     pub(super) fn push(&mut self, topic: Topic) {
         if !self.sent.contains_key(&topic) && !self.postponed.contains(&topic) {
             self.unsent.insert(topic);
@@ -144,7 +145,7 @@ impl Link {
         self.is_unreachable(now) || (is_late && !self.is_idle())
     }
 
-    /// Returns the node that others have lately named as the leader, although no answer of it has arrived.
+    /// Returns the node that other nodes have recently named as the leader, but that has not answered.
     pub(super) fn named_leader(&self, now: Duration) -> Option<NodeId> {
         let (leader, at) = self.named?;
         (now < at + RESEND_AFTER + UNREACHABLE_AFTER).then_some(leader)
@@ -157,7 +158,7 @@ impl Link {
         self.is_paused = true;
     }
 
-    /// Returns the way to a node: the direct one if that works, and else one through a relay.
+    /// Returns the route to a node: direct if that works, and otherwise through a relay.
     fn route_to(&self, node: NodeId, network: &dyn Network) -> Option<Route> {
         let direct = network.reaches(node).then_some(Route { node, via: None });
         if direct.is_some() && !self.mute.contains_key(&node) {
@@ -211,13 +212,14 @@ impl Link {
 
     /// Notes an answer. The step is sent again, unless the coordinator [removes](Self::remove) it.
     pub(super) fn note(&mut self, ticket: Ticket, delivery: &Delivery, now: Duration) {
-        // A late answer to an earlier copy must not cause another one while the latest is on its way.
+        // A late answer to an earlier copy of the step must not cause a resend while the latest copy is in flight.
         if self.sent.get(&ticket.topic) == Some(&ticket) {
             self.sent.remove(&ticket.topic);
             let must_pause = match delivery {
                 Delivery::Busy(_) => true,
                 Delivery::Elsewhere(_) => false,
-                // A participant answers a waiting step at once when a copy arrives, such as from a deposed coordinator.
+                // Avoid a tight loop: a participant answers a waiting step at once when a duplicate arrives, for
+                // example from a deposed coordinator.
                 Delivery::Done | Delivery::Voted(_) => now < ticket.at + MAX_WAIT / 2,
             };
             if must_pause { &mut self.postponed } else { &mut self.unsent }.insert(ticket.topic);
@@ -234,7 +236,7 @@ impl Link {
             self.named = None;
             return;
         };
-        // After a change of the leader, only the first of these answers is news.
+        // After a change of leader, only the first redirect from the old route counts.
         if self.route != Some(ticket.route) {
             return;
         }
@@ -244,11 +246,11 @@ impl Link {
         }
         let is_relayed = ticket.route.via.is_some();
         if is_relayed {
-            // The cut may be between the relay and the node, and the direct way may work again.
+            // The broken link may be between the relay and the node, and the direct route may work again.
             self.mute.remove(&ticket.route.node);
             self.relay_turn += 1;
         }
-        // A relay mostly fails because the node has died, so the next candidate need not wait.
+        // Relaying usually fails because the target node is down, so the next candidate is tried without a pause.
         if self.hops >= MAX_HOPS || (leader.is_none() && !is_relayed) {
             return self.fail(now);
         }
@@ -273,7 +275,7 @@ impl Link {
             if self.route != Some(ticket.route) || self.heard > ticket.at {
                 continue;
             }
-            // Nothing has come back this way. Either the node has failed, or the way to it: so change both.
+            // No answer has come over this route. Either the node or the path to it has failed, so change both.
             self.route = None;
             if ticket.route.via.is_some() {
                 self.mute.remove(&ticket.route.node);

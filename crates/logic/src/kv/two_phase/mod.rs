@@ -1,8 +1,12 @@
 //! Transactions over several shards, by two-phase commit. `docs/internals/coordination.md` describes the protocol.
 //!
 //! A transaction names its keys in advance, so it needs no timestamps. The shard that receives it is its *home*, and
-//! coordinates it. Each shard with some of its keys is a *participant*, and has a *part*. Every step is a log entry,
-//! and follows from replicated state alone, so a new leader continues where the last one has stopped.
+//! coordinates it. Each shard with some of its keys is a *participant*, and executes a *part*: the conditions and
+//! operations on those keys. Every step is a log entry, and follows from replicated state alone, so a new leader
+//! continues where the previous leader stopped.
+//!
+//! An *attempt* is one run of the protocol; a conflict causes another attempt. The *age* of a transaction is the number
+//! of its first attempt, so a lower age means an older transaction. A part *lapses* when its reservation times out.
 //!
 //! In reading order:
 //!
@@ -21,12 +25,13 @@
 //!
 //! * A transaction commits at the entry that decides it. At that moment all its parts are reserved, and until a part
 //!   is finished, nothing writes its keys or reads those that it may write. So transactions are strictly serializable.
-//! * A transaction that only reads takes effect earlier, when the home releases its part after all votes. Its parts
-//!   lapse after a short time, so it commits only if each participant then confirms that it still has its own.
+//! * A read-only transaction takes effect earlier, when the home releases its part after all votes. Its parts lapse
+//!   after a short time, so it commits only if each participant then confirms that its part is still reserved.
 //! * A part that has voted can carry out either branch, whatever else its shard applies in the meantime.
 //! * Each attempt has a number of its own. A participant never reserves for an attempt that it has finished.
-//! * A transaction that has reserved keys waits only for younger ones (*wait-die*), so there is no deadlock. It keeps
-//!   its age when it is repeated, and numbers are a Lamport clock, so it becomes the oldest and does not starve.
+//! * A transaction that has reserved keys waits only for younger transactions (*wait-die*), so there is no deadlock. A
+//!   retried transaction keeps its age, and attempt numbers are a Lamport clock. So the transaction eventually becomes
+//!   the oldest, and does not starve.
 
 mod apply;
 mod claims;
@@ -53,7 +58,7 @@ pub use state::Transactions;
 pub use status::{StuckTxn, TxnStatus};
 pub use step::{Attempt, Decision, Resolution, Step, Trial, TxnId, Vote};
 
-/// A reservation of this age in milliseconds belongs to a transaction that is stuck. Requests do not wait for it.
+/// A reservation that has lasted this many milliseconds belongs to a stuck transaction. Requests do not wait for it.
 pub const STUCK_MS: u64 = 2000;
 
 /// The parts of a transaction that only reads lapse after this many milliseconds, in its first attempt.

@@ -3,8 +3,8 @@
 //! The store decides whether an entry conflicts. The queue only makes that fair: parts get their keys and their space
 //! in the order of their age, and the writes of a session stay in the order of their arrival.
 //!
-//! Each waiter sleeps until one thing has happened, mostly that the waiter just ahead of it has left. So the end of a
-//! transaction costs the same, however many wait.
+//! Each waiter sleeps until one specific event, usually the departure of the waiter just ahead of it. So the cost of
+//! ending a transaction does not depend on the number of waiters.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -16,13 +16,13 @@ use super::step::{Attempt, TxnId};
 use crate::ids::ShardId;
 use crate::kv::op::{LeaseId, Txn};
 
-/// A request is answered after this time, which is less than clients and coordinators wait for an answer.
+/// The longest time that a request waits without an answer. It is below the timeouts of clients and coordinators.
 pub const MAX_WAIT: Duration = Duration::from_millis(500);
 
-/// A part that was proposed counts as lost after this time, if nothing else has told.
+/// A proposed part counts as lost if its outcome is still unknown after this time.
 const MAX_PROPOSAL_AGE: Duration = Duration::from_secs(30);
 
-/// The memory for the requests, and what a request and each of its claims count beside their keys and values.
+/// The memory limit of the queue, and the overhead of each request and each claim beyond their keys and values.
 const MAX_BYTES: usize = 16 << 20;
 const REQUEST_BYTES: usize = 3840;
 const CLAIM_BYTES: usize = 256;
@@ -30,9 +30,10 @@ const CLAIM_BYTES: usize = 256;
 /// What a request does with its keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Want {
-    /// It reads or writes them at once. It takes the age of the attempt that is in its way.
+    /// The request reads or writes the keys in one step. It queues with the age of the attempt that blocks it.
     Use { behind: Attempt, session: Option<LeaseId> },
-    /// It reserves them, and takes this much of the space for parts; see [`Step::Prepare`](super::Step::Prepare).
+    /// The request reserves the keys, and takes `bytes` of the space for parts; see
+    /// [`Step::Prepare`](super::Step::Prepare).
     Reserve { attempt: Attempt, is_first: bool, bytes: u64 },
 }
 
@@ -51,31 +52,32 @@ impl Want {
 /// Why a request is returned from the queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Departure {
-    /// Its keys are free. Execute the requests in the order in which they leave.
+    /// The request's keys are free. Execute the requests in the order in which they leave.
     Go,
-    /// It is a part that must not wait, because an older transaction may wait for its other parts.
+    /// The request is a part that must not wait, because an older transaction may be waiting for its other parts.
     Conflict,
-    /// It is a part whose coordinator needs an answer. That asks again, and the part keeps its place meanwhile.
+    /// The request is a part whose coordinator needs an answer. The coordinator asks again, and the part keeps its
+    /// place meanwhile.
     Waiting,
-    /// It has waited long enough for this reservation, or would wait for one that is stuck.
+    /// The request has timed out waiting for this reservation, or the reservation is stuck.
     Blocked(Blocker),
-    /// The queue is full, and all others in it are older.
+    /// The queue is full, and all other requests in it are older.
     Full,
 }
 
 /// The place of a waiter: its age, and then the number of its arrival.
 type Place = (Attempt, u64);
 
-/// What a waiter sleeps for.
+/// The event that wakes a waiter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Wakeup {
     /// An entry of this attempt is applied.
     Applied(TxnId),
-    /// The waiter with this number of arrival leaves.
+    /// The waiter with this arrival number leaves.
     Left(u64),
     /// An entry of any attempt is applied, which may free space.
     Space,
-    /// Its time limit, or that its coordinator asks again.
+    /// The waiter times out, or its coordinator asks again.
     Timeout,
 }
 
@@ -91,9 +93,9 @@ struct Waiter<R> {
     claims: Vec<Claim>,
     bytes: usize,
     until: Duration,
-    /// Whether it is a part that was proposed already when it arrived. It would repeat a trial that is slow.
+    /// Whether the waiter duplicates a part that was already proposed. Proposing it again would repeat a slow trial.
     is_copy: bool,
-    /// `None` while it is due for a review.
+    /// The event that the waiter sleeps until; `None` while the waiter is due for a review.
     wakeup: Option<Wakeup>,
 }
 
@@ -108,7 +110,7 @@ struct Proposed {
 /// The waiting requests of a shard.
 pub struct Queue<R> {
     shard: ShardId,
-    /// By the number of their arrival.
+    /// The waiters, by arrival number.
     waiters: BTreeMap<u64, Waiter<R>>,
     time_limits: BTreeSet<(Duration, Place)>,
     parts: BTreeMap<TxnId, Place>,
@@ -122,7 +124,7 @@ pub struct Queue<R> {
     short_of_space: BTreeSet<Place>,
     /// The writes of each session, by the number of their arrival.
     sessions: BTreeSet<(LeaseId, u64)>,
-    /// The requests that others have pushed out.
+    /// The requests that were evicted or superseded by other requests. The next review returns them.
     displaced: Vec<(R, Departure)>,
     proposed: BTreeMap<TxnId, Proposed>,
     proposed_claims: Claims<Attempt>,
@@ -165,7 +167,8 @@ impl<R> Queue<R> {
         !self.due.is_empty() || !self.displaced.is_empty()
     }
 
-    /// Returns the clock for votes. The store has not seen the attempts that wait, but their rivals must grow younger.
+    /// Returns the Lamport clock to report in votes. The store has not seen the waiting attempts, but new transactions
+    /// that compete with them must be younger.
     pub fn clock(&self) -> u64 {
         self.clock
     }
@@ -196,14 +199,15 @@ impl<R> Queue<R> {
         assert!(earlier.is_none(), "a part is proposed once at a time");
     }
 
-    /// Notes that a proposal has failed, which may be that of any part.
+    /// Notes that a proposal was refused. It could belong to any proposed part, so all of them are cleared.
     pub fn note_refusal(&mut self) {
         while let Some(&id) = self.proposed.keys().next() {
             self.note_applied(id);
         }
     }
 
-    /// Notes that an entry of this attempt was applied, so that the state shows whether it has its keys.
+    /// Notes that an entry of this attempt was applied. From then on, the store shows whether the attempt holds its
+    /// keys.
     pub fn note_applied(&mut self, id: TxnId) {
         if let Some(Proposed { attempt, claims, bytes, .. }) = self.proposed.remove(&id) {
             self.proposed_claims.remove(attempt, &claims);
@@ -220,8 +224,8 @@ impl<R> Queue<R> {
         self.wake(Wakeup::Space);
     }
 
-    /// Returns the attempt that a new write of a session must wait behind, if there is one. Proposing the write would
-    /// let the next ones of its session overtake it, while the store sends it back.
+    /// Returns the attempt that a new write of a session must wait behind, if any. If the write were proposed, the
+    /// store would reject it, and later writes of the session could overtake it.
     pub fn obstacle(
         &self,
         session: LeaseId,
@@ -230,7 +234,8 @@ impl<R> Queue<R> {
         time_ms: u64,
     ) -> Option<Attempt> {
         let reserved = self.reservation(claims, state, None).map(|blocker| blocker.attempt);
-        // The write may be a retry whose reply is stored. Only the store can tell, and that must not wait forever.
+        // The write may be a retry whose reply is stored. Only the store can tell, so the write must not wait behind a
+        // stuck transaction.
         if reserved.is_some_and(|attempt| state.is_stuck(attempt.id, time_ms)) {
             return None;
         }
@@ -283,7 +288,7 @@ impl<R> Queue<R> {
         self.waiters.insert(self.arrivals, waiter);
     }
 
-    /// Gives a part that waits the newest request of its coordinator.
+    /// Replaces the request of a waiting part with the coordinator's newest request.
     fn ask_again(&mut self, place: Place, request: R, now: Duration) {
         self.extend_time(place, now);
         let waiter = self.waiter_at(place);
@@ -357,7 +362,7 @@ impl<R> Queue<R> {
         waiters.into_values().filter_map(|waiter| waiter.request).chain(displaced)
     }
 
-    /// Lets time pass: wakes the requests that have waited long enough. A [review](Self::review) must follow.
+    /// Wakes the requests that have timed out. A [review](Self::review) must follow.
     pub fn tick(&mut self, now: Duration) {
         let lost = self.proposed.iter().filter(|(_, proposed)| proposed.lost_at <= now);
         for id in lost.map(|(id, _)| *id).collect::<Vec<_>>() {
@@ -442,7 +447,8 @@ impl<R> Queue<R> {
         is_alone || !exceeds_limits(state.held_bytes + self.proposed_bytes + bytes, ranges, claims)
     }
 
-    /// Decides about a read or a write. It delays no part, so it need not wait for the parts ahead of it.
+    /// Decides whether a plain read or write leaves or sleeps. It delays no part, so it need not wait for the parts
+    /// ahead of it.
     fn next_of_use(
         &self,
         (_, arrival): Place,
@@ -465,7 +471,7 @@ impl<R> Queue<R> {
         Next::Sleep(Wakeup::Applied(blocker.attempt.id))
     }
 
-    /// Decides about a part: it needs its keys first, and then its space.
+    /// Decides whether a part leaves or sleeps. The part waits first for its keys, and then for space.
     fn next_of_part(
         &mut self,
         place: Place,
@@ -480,7 +486,7 @@ impl<R> Queue<R> {
         if self.is_proposed(attempt.id) {
             return Next::Sleep(Wakeup::Applied(attempt.id));
         }
-        // It reserves nothing, and only votes again.
+        // The part is already prepared or finished, so it reserves nothing and only votes again.
         if state.held.contains_key(&attempt.id) || state.is_over(attempt.id, self.shard) {
             return Next::Leave(Departure::Go);
         }
@@ -510,7 +516,7 @@ impl<R> Queue<R> {
         if ahead.is_none() && self.has_space(bytes, claims, state) {
             return Next::Leave(Departure::Go);
         }
-        // All parts share the space, so the same rule holds against each of them.
+        // All parts share the space, so wait-die applies against each of them.
         let waiting = self.short_of_space.first().map(|(first, _)| *first);
         let rivals = [waiting, state.claims.oldest(), self.proposed_claims.oldest()];
         if !is_first && rivals.into_iter().flatten().any(|rival| rival < older) {

@@ -13,10 +13,11 @@ use crate::kv::op::{Command, KvError, LeaseId, LoadStep, Op, Txn};
 /// that overlap could keep it forever.
 const OVERDUE_MS: u64 = 500;
 
-/// The number of such keys, and of such leases, that a part is compared with. The others get their turn after them.
+/// The maximum number of overdue keys, and of overdue leases, that a part is checked against. The rest are checked once
+/// these have been removed.
 const OVERDUE_CHECKS: usize = 64;
 
-/// For a lease with more keys, it is quicker to look at the reservations than at the keys.
+/// If a lease has more keys than this, scanning the reservations is quicker than looking up each key.
 const FEW_KEYS: usize = 256;
 
 impl Machine {

@@ -10,11 +10,11 @@ use crate::kv::Sharding;
 use crate::kv::limits::{Limit, at_most, at_position, caps};
 use crate::kv::op::{Compare, KvError, Op, OpResult, Order, Range, Record, Revisions, Select, Target, Txn};
 
-/// The bytes that all shards together return for a range, and the least that each of them may return.
+/// The maximum bytes that all shards together return for a range, and the minimum share of each shard.
 const RANGE_BYTES: u32 = 8 << 20;
 const MIN_SHARE_BYTES: u32 = 16 << 10;
 
-/// The number of records that a range over all shards returns at most, and that all shards together return for it.
+/// The maximum number of records in the merged result of a range, and in the results of all shards before the merge.
 const RANGE_RECORDS: u32 = 32_768;
 const SHARED_RECORDS: u32 = 4 * RANGE_RECORDS;
 
@@ -120,7 +120,8 @@ impl Split<'_> {
     /// Returns the result of the transaction, given the trials of all participants.
     ///
     /// # Errors
-    /// That of the first operation that fails in the chosen branch, or that the results exceed `max_bytes`.
+    /// The error of the first operation that fails in the chosen branch, or a limit error if the results exceed
+    /// `max_bytes`.
     pub(super) fn merge(self, trials: BTreeMap<ShardId, Trial>, max_bytes: u64) -> Result<OpResult, KvError> {
         let succeeded = self.holds(&trials);
         let ops = if succeeded { &self.txn.then } else { &self.txn.or_else };
@@ -162,14 +163,14 @@ impl Split<'_> {
             let found: Vec<bool> =
                 shards.map(|shard| truths.get_mut(&shard).and_then(Iterator::next) == Some(&true)).collect();
             match compare.target {
-                // It holds only for a range with keys, and one shard with a key is enough.
+                // This condition asks for a non-empty range, so one shard with a key is enough.
                 Target::Empty(than) if !compare.result.holds(true.cmp(&than)) => found.contains(&true),
                 _ => !found.contains(&false),
             }
         })
     }
 
-    /// Replaces the position of a failed operation in the part of a shard by that in the whole branch.
+    /// Translates the position of a failed operation from the part of a shard to the whole branch.
     fn locate(self, ops: &[Op], shard: ShardId, error: KvError) -> KvError {
         let KvError::Operation { position, error } = error else { return error };
         let mut here = (0..ops.len()).filter(|at| self.place_of_op(&ops[*at]).is_none_or(|it| it == shard));
@@ -189,7 +190,7 @@ fn can_merge(select: &Select) -> bool {
         && [select.created, select.modified] == [Revisions::default(); 2]
 }
 
-/// Returns a limit, of which 0 means none, reduced to `most`.
+/// Caps `limit` at `most`. A `limit` of 0 means unlimited.
 fn within(limit: u32, most: u32) -> u32 {
     if limit == 0 { most } else { limit.min(most) }
 }

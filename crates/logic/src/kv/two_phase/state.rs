@@ -30,9 +30,10 @@ pub struct Transactions {
     pub(super) open: OrdMap<u64, Arc<Open>>,
     /// The parts that are prepared here.
     pub(super) held: OrdMap<TxnId, Arc<Held>>,
-    /// For each other home, the number below which all its attempts are over here, and the finished ones from there on.
+    /// For each other home, the number below which all its attempts are over in this shard.
     pub(super) over_below: OrdMap<ShardId, u64>,
-    /// It also has the undecided attempts of this home whose part here was released.
+    /// The finished attempts that `over_below` does not cover, and the undecided attempts of this home whose part in
+    /// this shard was released.
     pub(super) finished: OrdSet<TxnId>,
 
     // The rest is derived.
@@ -52,7 +53,7 @@ pub(super) struct Open {
     pub(super) age: u64,
     /// The log time at which the transaction has begun.
     pub(super) since_ms: u64,
-    /// The participants without the home.
+    /// The participants other than the home.
     pub(super) others: Vec<ShardId>,
     /// What the client has asked for; `None` once the attempt is decided.
     pub(super) request: Option<Request>,
@@ -72,7 +73,8 @@ pub(super) struct Request {
     pub(super) user: String,
     /// The participant that must be prepared before the others are asked.
     pub(super) first: Option<ShardId>,
-    /// Whether a recovery may have lost a decision, which some participants have applied. It must not be repeated.
+    /// Whether a recovery may have lost a decision that some participants have applied. Such a transaction must not be
+    /// retried.
     pub(super) is_in_doubt: bool,
     /// The time after which the parts of this attempt lapse; 0: never.
     #[serde(default, skip_serializing_if = "is_default")]
@@ -92,19 +94,21 @@ pub(super) struct Held {
     /// The log time at which it was prepared.
     pub(super) since_ms: u64,
     pub(super) part: Txn,
-    /// The time after which the leader releases it; 0: never.
+    /// The number of milliseconds after which the leader releases the part; 0: never.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(super) lapse_ms: u64,
 }
 
 impl Held {
-    /// Whether it is old at this log time, and only its home can end it.
+    /// Whether the part has been prepared for too long at this log time, and cannot lapse, so that only its home can
+    /// end it.
     pub(super) fn is_stuck(&self, time_ms: u64) -> bool {
         self.lapse_ms == 0 && time_ms.saturating_sub(self.since_ms) >= STUCK_MS
     }
 }
 
-/// Whether the parts of a shard exceed its limits, if they have this size, and these claims beside so many ranges.
+/// Whether the parts of a shard would exceed its limits, given their total `bytes`, the number of `ranges` already
+/// reserved, and the new `claims`.
 pub(super) fn exceeds_limits(bytes: u64, ranges: usize, claims: &[Claim]) -> bool {
     let ranges = ranges + claims.iter().filter(|claim| claim.is_range()).count();
     bytes > caps::OPEN_TXN_BYTES || ranges > caps::RESERVED_RANGES
@@ -150,7 +154,8 @@ impl Transactions {
         self.held.values().flat_map(|held| held.part.ops()).any(|op| matches!(op, Op::DeleteRange { .. }))
     }
 
-    /// Returns the memory of the transactions and parts. Counting it for the store reserves the space for the parts.
+    /// Returns the memory of the transactions and parts. It counts towards the size of the store, which reserves the
+    /// space that the parts need when they commit.
     pub(in crate::kv) fn bytes(&self) -> u64 {
         self.open_bytes + self.held_bytes
     }
@@ -228,8 +233,8 @@ impl Transactions {
         self.over_below.get(&id.home).is_some_and(|below| id.number < *below)
     }
 
-    /// Notes that an attempt is finished, and that all of its home below a number are over. Returns those of them that
-    /// are still prepared.
+    /// Notes that an attempt is finished, and that all attempts of its home below `over_below` are over. Returns the
+    /// attempts below that bound that are still prepared.
     pub(super) fn note_finished(&mut self, id: TxnId, over_below: u64) -> Vec<TxnId> {
         self.finished.insert(id);
         let below = self.over_below.entry(id.home).or_default();

@@ -36,15 +36,15 @@ impl Attempt {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(from = "Option<bool>", into = "Option<bool>")]
 pub enum Resolution {
-    /// They are dropped.
+    /// The parts are dropped.
     Abort,
-    /// The conditions have held, so they execute the operations `then`.
+    /// The conditions held, so the parts execute their `then` operations.
     CommitThen,
-    /// They execute the operations `else`.
+    /// A condition failed, so the parts execute their `else` operations.
     CommitElse,
 }
 
-/// Logs and snapshots have whether the conditions have held, or nothing after an abort.
+/// Logs and snapshots store a resolution as whether the conditions held, or `None` for an abort.
 impl From<Option<bool>> for Resolution {
     fn from(succeeded: Option<bool>) -> Resolution {
         match succeeded {
@@ -80,7 +80,8 @@ pub enum Step {
         #[serde(default, skip_serializing_if = "is_default")]
         lapse_ms: u64,
     },
-    /// Instead of `Begin`, if the transaction cannot succeed now: only a retry gets a result, all else this reason.
+    /// Replaces `Begin` if the transaction cannot succeed now. A retry still gets the result of the original request; a
+    /// new request is deferred with this reason.
     #[serde(rename = "recall")]
     Defer { reason: String },
     /// At a participant: reserves the keys of its part, and votes.
@@ -170,13 +171,16 @@ pub enum Decision {
     Commit(OpResult),
     /// The transaction fails with this error.
     Fail(KvError),
-    /// The attempt has met an older transaction. The next one waits at that shard before it asks the others.
+    /// The attempt conflicted with an older transaction. The next attempt prepares shard `first` before the other
+    /// shards.
     Repeat { first: ShardId },
     /// The transaction cannot go on for this reason. Its client may try again with the same stamp.
     GiveUp(String),
-    /// A part has lapsed before all had voted. The next attempt has twice the time, and asks the slowest shard first.
+    /// A part lapsed before all participants had voted. The next attempt has twice the time, and asks the slowest shard
+    /// first.
     Lapsed { first: ShardId },
-    /// The transaction has only read, and has released its parts. All were reserved when the home had this revision.
+    /// The transaction is read-only, and has released its parts. All parts were reserved when the home had this
+    /// revision.
     Read { result: OpResult, revision: Revision },
 }
 
@@ -200,7 +204,7 @@ pub enum Vote {
     Released { revision: Revision },
 }
 
-/// What a part does.
+/// The result of a dry run of a part: its conditions, and the results of both branches.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Trial {
     /// For each condition, whether it holds for the keys of the participant.
@@ -209,7 +213,7 @@ pub struct Trial {
     pub or_else: Result<Vec<OpResult>, KvError>,
 }
 
-/// The most that a record or a result takes in a frame, without its key and value.
+/// The maximum size of a record or a result in a frame, without its key and value.
 const PART_BYTES: usize = 120;
 
 /// Returns an upper bound for the size of results in a frame.
