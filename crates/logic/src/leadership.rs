@@ -1,12 +1,15 @@
 //! Decides whether a node should lead a shard, and which other node should.
 //!
 //! There is one rule: **a leader hands over to the first voter of the ranking, if that voter ranks above the leader.**
-//! Voters are ranked by their `Standing`, and equal ones by the order that spreads the leaders over the nodes. Raft
-//! uses the same ranking when it must give up the leadership by itself.
+//! Voters are ranked by their `Standing`. Ties are broken by the preferred order, which spreads the leaders over the
+//! nodes. Raft uses the same ranking when it must give up the leadership by itself. Separate rules with their own
+//! timers would undo each other's transfers.
 //!
-//! * `measurements`: the probes, and what they tell about each node.
-//! * `slowness`: which voter would do much better than another.
-//! * `back_off`: how long a node that was sick ranks below the healthy ones.
+//! A node is *slow* if another voter reaches a majority much faster, or reaches more voters, for `EVIDENCE` checks.
+//! Commit latency is not used, because it also depends on the load, and says nothing about the other voters. A node is
+//! *sick* if it is slow, or its disk is full or stalled. It then ranks below healthy nodes for a back-off period.
+//!
+//! Begin reading at `Policy::check` and `Policy::hand_over`.
 
 mod back_off;
 mod measurements;
@@ -24,15 +27,16 @@ use self::slowness::Comparison;
 pub use self::slowness::Slowness;
 use crate::ids::{Index, NodeId, ShardId, Term};
 
-/// A node counts as slow when it has been at this many more checks than not. One pause, however long, spoils the
+/// A node is slow once its slow checks outnumber its good ones by this many. A single pause, however long, affects the
 /// samples for fewer checks.
 const EVIDENCE: u32 = 10;
 
-/// How long a new leader stays, unless something is wrong with it. Slowness that begins within this period may come
-/// from leading.
+/// How long a healthy new leader keeps the leadership. Slowness that begins within this period may be caused by the
+/// load of leading.
 const SETTLING: Duration = Duration::from_secs(10);
 
-/// The pause after an attempt that has failed, because each attempt briefly blocks writes.
+/// The delay before a failed transfer is retried, because each attempt briefly blocks writes. The longer delay applies
+/// if the leader is only balancing, or leaving the shard.
 const SICK_RETRY: Duration = Duration::from_secs(5);
 const HEALTHY_RETRY: Duration = Duration::from_secs(60);
 
@@ -67,17 +71,17 @@ pub struct Facts {
 /// What a leader knows about another member.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Follower {
-    /// The last entry that it has stored.
+    /// The match index of the member.
     pub matched: Index,
-    /// Whether it answers.
+    /// Whether the member answers the leader.
     pub is_reachable: bool,
-    /// Whether Raft would begin a transfer to it now.
+    /// Whether Raft would begin a leadership transfer to the member now.
     pub is_ready: bool,
-    /// Whether it has room for the data of the shard.
+    /// Whether the member has room for the data of the shard.
     pub has_space: bool,
 }
 
-/// What speaks against a node as the leader, the most serious first. The smaller standing is the better one.
+/// The drawbacks of a node as the leader, the most serious first. A smaller standing is better.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 struct Standing {
     is_unreachable: bool,
@@ -85,10 +89,11 @@ struct Standing {
     has_bad_disk: bool,
     is_avoided: bool,
     is_slow: bool,
-    /// A transfer to such a node blocks writes until it has caught up. A slow leader accepts that, because its own
-    /// uplink may be the cause.
+    /// Whether the node's log lags, so that a transfer would block writes until it has caught up. A slow leader accepts
+    /// that, because its own uplink may be the cause.
     is_behind: bool,
-    /// It is in its back-off. A leader never counts this against itself: while it is healthy, it has no reason to go.
+    /// Whether the node is in its back-off period. A leader never counts this against itself, because a healthy leader
+    /// has no reason to hand over.
     is_recovering: bool,
     is_leaving: bool,
 }
@@ -96,13 +101,13 @@ struct Standing {
 /// Why a leader hands over.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// Its disk is full or has stalled.
+    /// The leader's disk is full or has stalled.
     Disk,
-    /// An operator avoids its node.
+    /// An operator has marked the leader's node as avoided.
     Avoided,
     /// Another voter would do much better.
     Slow(Slowness),
-    /// The shard is moving away from its node.
+    /// The shard is moving away from the leader's node.
     Leaving,
     /// The other node leads too few shards.
     Balance,
@@ -120,22 +125,22 @@ impl fmt::Display for Reason {
     }
 }
 
-/// The present leadership of this replica.
+/// The state of this replica's current term as leader.
 #[derive(Debug)]
 struct Tenure {
     term: Term,
     since: Duration,
     /// Whether an operator has transferred the leadership to this node.
     is_chosen: bool,
-    /// The round trip that the node had then, which the operator has accepted.
+    /// The node's round trip at the time of the operator's transfer, which counts as acceptable.
     accepted: Option<Duration>,
     /// The round trip that leading seems to cause, if the node has been slow ever since it took over.
     caused: Option<Duration>,
-    /// The last attempt to hand over, which has failed unless it is still running: its target, and its time.
+    /// The target and the time of the last attempt to hand over. The attempt has either failed or is still running.
     attempt: Option<(NodeId, Duration)>,
 }
 
-/// The decisions of one replica.
+/// The leadership policy of one replica.
 #[derive(Debug)]
 pub struct Policy {
     shard: ShardId,
@@ -157,7 +162,7 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Begins as a follower.
+    /// Creates the policy of a replica that starts as a follower.
     pub fn new(shard: ShardId, minds_slowness: bool) -> Self {
         Policy {
             shard,
@@ -215,7 +220,7 @@ impl Policy {
             }
         }
         self.weigh_evidence(me, now);
-        // A link is also missing for a moment after each start, so that needs evidence.
+        // A missing link is a symptom only with enough evidence, because links are briefly missing after each start.
         let has_long_round_trip = self.comparison.slowness(me).is_some_and(|why| why.round_trip().is_some());
         if has_long_round_trip || self.slowness(me).is_some() {
             nodes.back_off.note_symptom(now);
@@ -223,7 +228,8 @@ impl Policy {
         self.slowness(me)
     }
 
-    /// The evidence grows while another node still tests its uplink, so that the test delays no hand-over.
+    /// Counts this check as slow or good. The evidence already grows while another node is testing its uplink, so that
+    /// the test does not delay a hand-over.
     fn weigh_evidence(&mut self, me: NodeId, now: Duration) {
         if self.evidence == 0 {
             self.onset = now;
@@ -272,7 +278,8 @@ impl Policy {
 
     fn would_do_better(&self, node: NodeId, nodes: &Measurements) -> bool {
         let Some(why) = self.comparison.against(nodes.me, node) else { return false };
-        // If this node became slow by taking over, and the other has just given up, too, then any leader is slow.
+        // If this node became slow by taking over, and the other node has recently handed over too, then the load would
+        // make any leader slow.
         let caused = self.tenure.as_ref().and_then(|tenure| tenure.caused);
         let is_load = why.round_trip().zip(caused).is_some_and(|(own, caused)| !is_much_longer(own, caused));
         !(is_load && nodes.is_recovering(node))
@@ -280,7 +287,7 @@ impl Policy {
 
     /// Returns the other members of a shard that this replica leads, the best successor first.
     pub fn ranking(&self, nodes: &Measurements, facts: &Facts) -> Vec<NodeId> {
-        // A leader that has to go tries the next of equal nodes after a failure.
+        // After a failed transfer, a leader that must hand over prefers another node of equal standing.
         let has_to_go = self.own_standing(nodes, facts) != Standing::default();
         let attempt = self.tenure.as_ref().and_then(|tenure| tenure.attempt);
         let failed = attempt.filter(|_| has_to_go).map(|(to, _)| to);
@@ -333,7 +340,7 @@ impl Policy {
         Some((to, reason))
     }
 
-    /// Returns the most serious thing that speaks against this node, and not against its successor.
+    /// Returns the most serious drawback that this node has and its successor does not.
     fn reason(&self, own: Standing, other: Standing, me: NodeId, to: NodeId) -> Reason {
         assert!(other < own, "a leader must hand over only to a better node");
         if own.has_bad_disk {
@@ -347,7 +354,8 @@ impl Policy {
         }
     }
 
-    /// Without the balancer, the nodes that have run longest would end up leading most shards.
+    /// Whether to hand over to `to` only to spread the leaders. Without balancing, the nodes that have run longest
+    /// would end up leading most shards.
     fn should_balance(
         &self,
         tenure: &Tenure,
@@ -356,7 +364,7 @@ impl Policy {
         facts: &Facts,
         now: Duration,
     ) -> bool {
-        // A node does not hand over all its shards at once.
+        // Stagger the shards, so that a node does not hand over all of them at once.
         let turn = Duration::from_millis(100) * (self.shard.0 % 32);
         // An operator who has moved the leadership away to restart a node expects it back afterwards.
         let is_held = tenure.is_chosen && !nodes.has_started_since(to, tenure.since);
@@ -365,8 +373,8 @@ impl Policy {
         place(facts, to) < place(facts, nodes.me) && is_calm && !is_held
     }
 
-    /// Returns the target of a transfer that was requested: `to`, or else the best voter. Unless this node is stopping,
-    /// an operator has asked for it. The next report then tells the target to keep the leadership.
+    /// Returns the target of a requested transfer: `to`, or else the best voter. Unless this node is stopping, the
+    /// request comes from an operator, and the next report tells the target to keep the leadership.
     pub fn request_transfer(
         &self,
         nodes: &mut Measurements,

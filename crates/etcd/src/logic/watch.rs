@@ -201,7 +201,7 @@ pub struct Watchers {
     latest_start: Revision,
     /// For each request for progress, the revision of the store at that time.
     progress_requests: VecDeque<Revision>,
-    /// The least revision of the periodic report that is due.
+    /// The lowest revision that the pending periodic progress notification may carry; `None` if none is due.
     due_report: Option<Revision>,
 }
 
@@ -293,12 +293,12 @@ impl Watchers {
         self.wanting_progress > 0
     }
 
-    /// Notes that the time for a periodic report has come, given the newest revision that the node has seen.
+    /// Notes that a periodic progress notification is due. `newest` is the newest revision that the node has seen.
     pub fn request_report(&mut self, newest: Revision) {
         self.due_report = Some(newest);
     }
 
-    /// Notes that the watchers start again at another watch server, which may be behind their cursors.
+    /// Notes that the watchers move to another watch server, which may be behind their cursors.
     pub fn note_move(&mut self) {
         self.latest_start = self.latest_cursor();
     }

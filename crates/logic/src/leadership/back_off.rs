@@ -1,17 +1,19 @@
-//! The time after a sickness in which a node ranks below the healthy ones.
+//! The period in which a node ranks below healthy nodes, after it was *sick*: slow, or with a full or stalled disk.
 //!
-//! Some faults show only while a node leads, so the node cannot know whether it is cured. It gets another try after a
-//! time that doubles whenever the sickness returns.
+//! Some faults show only while a node leads, so a follower cannot know whether it has recovered. The node may lead
+//! again after a period that doubles whenever the fault returns. The back-off belongs to the node, because a back-off
+//! of the shard would keep its current leader even if that leader is sick.
 
 use std::time::Duration;
 
 const FIRST: Duration = Duration::from_secs(64);
 const LONGEST: Duration = Duration::from_secs(1024);
 
-/// A sickness that returns later than this after the end of its back-off counts as a new one.
+/// A fault that returns more than this long after the end of its back-off counts as a new fault.
 const MEMORY: Duration = Duration::from_secs(3600);
 
-/// How long the back-off lasts after a symptom. A node that shows its sickness as a follower needs no try as leader.
+/// How long the back-off lasts after each symptom. It need not double: a fault that shows on a follower can be observed
+/// without letting the node lead.
 const AFTER_SYMPTOM: Duration = Duration::from_secs(30);
 
 #[derive(Debug, Default)]

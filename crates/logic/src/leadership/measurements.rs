@@ -1,8 +1,9 @@
 //! What a node has measured of itself, and what the other nodes report.
 //!
-//! Each node probes the others once a second. The round trips include the time for which either process does not run,
-//! and the time for which a probe waits behind other data. So they show a crawling node and a slow link, but also a
-//! leader that is merely busy. To tell these apart, a faster node measures whether its uplink could carry the load.
+//! Each node probes the others once a second. A round trip includes the time for which either process does not run, and
+//! the time for which the probe waits behind other data. So long round trips reveal a starved process or a slow link,
+//! but also a leader that is merely busy. To tell these apart, a faster node measures whether its own uplink could
+//! carry the load. Trying another leader would also tell, but would restart the snapshots that are being sent.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -24,15 +25,15 @@ const MARGIN: Duration = Duration::from_millis(25);
 /// How long a report is used. The next one may wait for several seconds behind the load of its sender.
 const REPORT_TTL: Duration = Duration::from_secs(30);
 
-/// The load of a node is the most that it has sent in one of this many seconds. Round trips show a load for up to
+/// The load of a node is its peak send rate over this many seconds. A load affects the round trips for up to
 /// [`SAMPLES`] seconds after its last byte has left the queue.
 const LOAD_SAMPLES: usize = 20;
 const SECOND: Duration = Duration::from_secs(1);
-/// Any uplink carries this many bytes a second.
+/// A load that every uplink is assumed to carry, in bytes per second.
 const IDLE_LOAD: u64 = 8 << 10;
 
-/// The size of a probe that tests the uplink. It follows the load in question, so that it blocks a narrow uplink only
-/// briefly.
+/// The bounds on the size of a probe that tests the uplink. The size follows the load to be carried, so that the probe
+/// blocks a narrow uplink only briefly.
 const MIN_PADDING: u64 = 32 << 10;
 const MAX_PADDING: u64 = 256 << 10;
 /// The shortest pause between two tests, and the time for which a result is used.
@@ -51,20 +52,20 @@ const CHOICE_TTL: Duration = Duration::from_secs(30);
 pub struct Report {
     round_trips_ms: BTreeMap<NodeId, u32>,
     load_bytes_per_s: u64,
-    /// 0 if it has not been tested lately. `None` from 0.6.0, which never tests it.
+    /// The measured uplink rate; 0 without a recent test. `None` from version 0.6.0, which never tests its uplink.
     uplink_bytes_per_s: Option<u64>,
     pub(super) uptime_ms: Option<u64>,
     has_stalled_disk: bool,
     is_recovering: bool,
     is_stopping: bool,
-    /// The transfers of operators: the term in which each has begun, and its target.
+    /// The transfers that operators have requested, by shard: the term in which each began, and its target.
     choices: BTreeMap<ShardId, (Term, NodeId)>,
     /// Makes the probe a test of the uplink.
     #[serde(skip_serializing_if = "Bytes::is_empty")]
     pub(super) padding: Bytes,
 }
 
-/// The last test of the own uplink.
+/// The last test of this node's uplink.
 #[derive(Clone, Copy, Debug)]
 struct UplinkTest {
     to: NodeId,
@@ -83,7 +84,7 @@ pub struct Measurements {
     samples: BTreeMap<NodeId, VecDeque<Duration>>,
     /// The bytes that this node has sent in each of the last seconds.
     loads: VecDeque<u64>,
-    /// The bytes that it has sent in all, and when they were counted.
+    /// The total number of bytes that this node has sent, and when they were counted.
     sent: (u64, Duration),
     /// The node to which the next probe tests the uplink, and the size of that probe.
     wanted_test: Option<(NodeId, u64)>,
@@ -91,7 +92,7 @@ pub struct Measurements {
     /// The last result of a test in bytes a second, and its time.
     uplink: Option<(u64, Duration)>,
     choices: BTreeMap<ShardId, (Term, NodeId, Duration)>,
-    /// The last report of each node, also of this one, and when it arrived.
+    /// The last report of each node, including this node, and when it arrived.
     reports: BTreeMap<NodeId, (Report, Duration)>,
 }
 
@@ -131,7 +132,7 @@ impl Measurements {
         sent_bytes: u64,
         sent_at: Duration,
     ) -> Vec<(NodeId, Report)> {
-        // A busy link delays its answers for any time, so only the end of the connection shows that it is lost.
+        // A busy link can delay answers indefinitely, so a link counts as lost only when its connection ends.
         self.samples.retain(|node, _| connected.contains(node));
         self.reports.retain(|_, (_, at)| sent_at < *at + REPORT_TTL);
         self.choices.retain(|_, (.., at)| sent_at < *at + CHOICE_TTL);
@@ -211,13 +212,13 @@ impl Measurements {
         self.choices.insert(shard, (term, to, now));
     }
 
-    /// Lets the next probe test the uplink, if only that is missing to show that this node would do better than `node`.
+    /// Schedules an uplink test, if only its result is missing to show that this node would lead better than `node`.
     pub(super) fn test_uplink_for(&mut self, node: NodeId, round_trip: Duration, now: Duration) {
         let is_due = self.test.is_none_or(|test| now >= test.sent_at + TEST_INTERVAL);
         if !is_due || self.could_carry(self.me, node, round_trip) {
             return;
         }
-        // The answer of the slow node would be late, and spoil the result.
+        // Test against another node if possible. The slow node's late answer would distort the result.
         let others = self.of(self.me).into_iter().flat_map(|own| &own.round_trips_ms);
         let Some((&to, _)) = others.min_by_key(|(other, time_ms)| (**other == node, **time_ms)) else {
             return;
@@ -249,7 +250,7 @@ impl Measurements {
 
     /// Returns how long a voter needs to hear from a majority; `None` if that is not known, or if it is alone.
     pub(super) fn to_majority(&self, node: NodeId, voters: &BTreeSet<NodeId>) -> Option<Duration> {
-        // A crawling node sends its probes while it runs, so only the other direction shows its pauses.
+        // A starved process sends its probes only while it runs, so only the other direction shows its pauses.
         let between =
             |other: &NodeId| Some(self.round_trip(node, *other)?.max(self.round_trip(*other, node)?));
         let mut times: Vec<Duration> = voters.iter().filter_map(between).collect();
@@ -257,11 +258,12 @@ impl Measurements {
         times.get((voters.len() / 2).checked_sub(1)?).copied()
     }
 
-    /// Whether `other` would send the load of `node` in much less than the `round_trip` that `node` has with it.
+    /// Whether the uplink of `other` could send the load of `node` in much less than `round_trip`, the current round
+    /// trip of `node`.
     pub(super) fn could_carry(&self, other: NodeId, node: NodeId, round_trip: Duration) -> bool {
         let load = self.load_of(node);
         let Some(uplink) = self.of(other).and_then(|report| report.uplink_bytes_per_s) else { return true };
-        // A full uplink needs a second for the load of a second, however long its queue has become.
+        // A saturated uplink takes one second to send one second of load, however long its queue has become.
         let time = round_trip.min(SECOND) / FACTOR;
         load <= IDLE_LOAD || load as f64 <= uplink as f64 * time.as_secs_f64()
     }

@@ -17,9 +17,9 @@ pub struct Slowness {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Cause {
-    /// The round trips of both to a majority.
+    /// The round trips to a majority of the slow voter and of the faster voter.
     RoundTrip { own: Duration, faster: Duration },
-    /// Only the other one reaches this voter, which gets no entries.
+    /// The slow voter cannot reach this node, which therefore gets no entries. The better voter can reach it.
     LostLink(NodeId),
 }
 
@@ -50,19 +50,20 @@ impl fmt::Display for Slowness {
     }
 }
 
-/// The voters of a shard at one time.
+/// A comparison of the voters of a shard at one point in time.
 #[derive(Debug, Default)]
 pub(super) struct Comparison {
     /// The round trip of each voter to a majority, if it is known.
     pub round_trips: BTreeMap<NodeId, Duration>,
-    /// For each pair of voters of which the second would do better than the first, why.
+    /// The reason why the second voter would lead better than the first, for each pair where it would.
     pairs: BTreeMap<(NodeId, NodeId), Slowness>,
-    /// The voters with much longer round trips than another, even if their load may explain that.
+    /// The voters that lack a link that another voter has, or whose round trips are much longer, even if their load may
+    /// explain that.
     pub suspects: BTreeSet<NodeId>,
 }
 
 impl Comparison {
-    /// The round trip of this node counts as good if it is not much longer than `accepted`.
+    /// Compares the voters. This node's round trip counts as good if it is not much longer than `accepted`.
     pub fn of(measurements: &Measurements, voters: &BTreeSet<NodeId>, accepted: Duration) -> Self {
         let round_trips: BTreeMap<NodeId, Duration> = voters
             .iter()

@@ -9,7 +9,7 @@ const SHARD: ShardId = ShardId(1);
 /// How a node is doing.
 #[derive(Clone, Copy)]
 struct Condition {
-    /// What it adds to its round trips: always, and only while it leads.
+    /// The delay that the node adds to its round trips: always, and only while it leads.
     delay_ms: u64,
     leading_delay_ms: u64,
     uplink: u64,
@@ -26,7 +26,7 @@ struct Rig {
     /// The bytes that a leader wants to send in a second.
     load: u64,
     cut: Option<[NodeId; 2]>,
-    /// The facts that do not follow from the conditions. Those about the disk apply to n1.
+    /// The facts that do not follow from the conditions. The facts about the disk apply to n1.
     facts: Facts,
     /// The nodes to which transfers fail.
     deaf: BTreeSet<NodeId>,
@@ -233,7 +233,7 @@ fn slowness_that_follows_every_leader_moves_it_less_and_less_often() {
     assert_eq!(rig.successors(60), [N2, N3]);
     rig.run(3600);
     assert!(rig.run(3600).len() <= 8);
-    // A leader that is then much slower still has more than the load.
+    // If the leader then becomes much slower still, the load alone cannot be the cause.
     let leader = rig.leader;
     rig.at(leader).delay_ms = 2000;
     assert_ne!(rig.run(5), []);

@@ -1,12 +1,15 @@
 //! Decides when writes are proposed.
 //!
-//! The writes of a shard wait by the rule of [`batching`](super::batching), but those in flight count only for a few
-//! milliseconds. So no write waits a whole round trip for distant replicas, or for another shard that is stuck.
+//! The writes of a shard wait by the rule of [`batching`](super::batching), except that writes in flight count only for
+//! a few milliseconds. So no write waits a whole round trip for distant replicas, or for another shard that is stuck.
 //!
-//! With many shards, each has so few commands in flight that this rule sends nearly every command alone. So the shards
-//! of a thread share a batcher, and pass the same rule again for their sum. Their batches then share system calls and
-//! syncs. Their clients move on to other nodes, and return one by one. So a shared batch also waits until the usual
-//! commands are there, but at most twice as long as the last batch has taken. A single client never waits.
+//! With many shards, each shard has so few commands in flight that this rule would send nearly every command alone. So
+//! the shards of a thread share a batcher, which applies the same rule again to their total. Their batches then share
+//! system calls and syncs.
+//!
+//! After a batch, its clients move on to shards on other nodes, and return one by one. So a shared batch also waits
+//! until it has the *usual* number of commands, which is a moving average. It waits at most twice as long as the last
+//! batch took. A single client never waits.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -17,16 +20,16 @@ use crate::ids::ShardId;
 /// The longest time from one batch to the next, if commands wait. Commands in flight count only for this time.
 const MAX_DELAY: Duration = Duration::from_millis(2);
 
-/// The same for several shards, which need more commands to fill a round of Raft in each.
+/// Like `MAX_DELAY`, for a shared batcher. Several shards need more commands to fill a Raft round in each.
 const MAX_SHARED_DELAY: Duration = Duration::from_millis(10);
 
-/// The resolution of timers. After a batch that has taken less, the next one does not wait for more commands.
+/// The resolution of timers. If a batch took less time than this, the next batch does not wait for more commands.
 const MIN_DELAY: Duration = Duration::from_millis(1);
 
 /// How long a batch waits for the usual commands, as a multiple of the time that the last batch has taken.
 const PATIENCE: u32 = 2;
 
-/// With this many commands for each of its shards, a batch waits for no more. Batches should rather overlap then.
+/// A batch stops waiting once it has this many commands per shard. Beyond that, overlapping batches are better.
 const AMPLE_COMMANDS: usize = 8;
 
 /// The weight of a batch in the moving average, if it has more commands than usual.
@@ -38,7 +41,8 @@ const OVERDUE_WEIGHT: f64 = 0.3;
 /// The weight of any other batch. It is low, because the missing clients may only be at other nodes.
 const FALLING_WEIGHT: f64 = 0.1;
 
-/// If a batch has less than this part of the usual commands at its deadline, their clients have gone.
+/// If a batch has less than this fraction of the usual commands at its deadline, the other clients are assumed to be
+/// gone, and the average is reset.
 const REMAINING_PART: f64 = 0.25;
 
 /// The commands of a shard.
@@ -46,7 +50,7 @@ const REMAINING_PART: f64 = 0.25;
 pub struct Load {
     /// The number of commands that wait to be proposed.
     pub waiting: usize,
-    /// Their size in bytes.
+    /// The size of the waiting commands in bytes.
     pub bytes: usize,
     /// The number of commands that are proposed, and not yet applied.
     pub in_flight: usize,
@@ -61,9 +65,9 @@ impl Load {
 /// What the shards should do with their batches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// These shards propose theirs. The list is empty if no command waits.
+    /// These shards propose their batches. The list is empty if no command waits.
     Propose(Vec<ShardId>),
-    /// All wait for the next decision, which is due at this time at the latest.
+    /// All shards wait for the next decision, which is due at this time at the latest.
     WaitUntil(Duration),
 }
 
@@ -71,10 +75,10 @@ pub enum Decision {
 #[derive(Debug, Default)]
 pub struct Batcher {
     is_shared: bool,
-    /// The shards with commands that count, each with the time of its last batch.
+    /// The shards with commands that wait or were recently proposed, each with the time of its last batch.
     shards: BTreeMap<ShardId, (Load, Duration)>,
     proposed_at: Duration,
-    /// Since when no command is in flight.
+    /// The time since which no command has been in flight.
     drained_at: Option<Duration>,
     /// The moving average of the commands that were ready or in flight when a batch was proposed.
     usual: f64,
@@ -90,7 +94,8 @@ impl Batcher {
         if self.is_shared { MAX_SHARED_DELAY } else { MAX_DELAY }
     }
 
-    /// Notes the present load of a shard. Commands that it has proposed without a decision do not count.
+    /// Notes the current load of a shard. Commands that the shard proposed without asking the batcher do not count as
+    /// in flight.
     pub fn report(&mut self, shard: ShardId, load: Load) {
         if let Some((known, _)) = self.shards.get_mut(&shard) {
             *known = Load { in_flight: known.in_flight.min(load.in_flight), ..load };
@@ -104,7 +109,7 @@ impl Batcher {
         self.shards.values().map(|(load, _)| load.waiting + load.in_flight).sum()
     }
 
-    /// Decides about all batches that are ready.
+    /// Decides whether the batches that are ready are proposed now, or wait.
     pub fn decide(&mut self, now: Duration) -> Decision {
         let Load { waiting: ready, bytes, in_flight } = self.total(now);
         if in_flight == 0 {

@@ -5,15 +5,15 @@ use std::time::Duration;
 use super::expiry::MAX_IDLE_MS;
 use crate::ids::Index;
 
-/// How long the log time goes on while commands wait and nothing commits. A disk may take this long for a write.
+/// How long log time keeps running while commands wait and nothing commits. A disk may take this long for a write.
 const COMMIT_PATIENCE: Duration = Duration::from_secs(1);
 
 /// A clock that continues the log time of the state machine.
 ///
-/// It is independent of the wall clock. A new leader continues from the latest time that it has applied, and adds
-/// what its own monotonic clock measures. So neither a change of the wall clock nor a difference between the clocks of
-/// nodes moves a deadline. While there is no leader, or the leader commits nothing, no client can renew. Log time then
-/// stands still, which can only extend a lease.
+/// The clock is independent of the wall clock. A new leader continues from the latest time that it has applied, and
+/// adds what its own monotonic clock measures. So neither a change of the wall clock nor a difference between the
+/// clocks of nodes moves a deadline. While there is no leader, or the leader commits nothing, no client can renew a
+/// lease. Log time then stands still, which can only extend a lease.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct LogClock {
     base_ms: u64,
@@ -56,8 +56,8 @@ impl LogClock {
         self.stops_at.is_some_and(|stop| stop <= now)
     }
 
-    /// Records that the log time of the store has reached `store_time_ms`. The clock never runs behind it, and never
-    /// backwards.
+    /// Records that the log time of the store has reached `store_time_ms`. The clock never runs behind the store, and
+    /// never backwards.
     pub fn observe(&mut self, store_time_ms: u64, now: Duration) {
         if store_time_ms > self.read(now) {
             *self = LogClock { base_ms: store_time_ms, base_at: now, ..*self };
@@ -71,7 +71,7 @@ impl LogClock {
     }
 }
 
-/// What a new leader knows about the end of the previous one.
+/// What a new leader knows about the end of the previous leader's term.
 #[doc(hidden)]
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Takeover {
@@ -102,12 +102,14 @@ impl IdleTime {
         is_progress
     }
 
-    /// Discards the time so far, because this replica may have refused entries that the leader needed it for.
+    /// Restarts the measurement, because this replica may have refused entries in the meantime, so the leader may not
+    /// have been idle.
     pub fn restart(&mut self, now: Duration) {
         self.applied_at = now;
     }
 
-    /// Returns the milliseconds from the last entry until `end`. A working leader lets no more than a limit pass.
+    /// Returns the milliseconds from the last entry until `end`, but at most `MAX_IDLE_MS`, after which a working
+    /// leader would have written an entry.
     pub fn until(&self, end: Duration) -> u64 {
         millis(end.saturating_sub(self.applied_at)).min(MAX_IDLE_MS)
     }
@@ -115,7 +117,7 @@ impl IdleTime {
     /// Returns the milliseconds for which the previous leader has worked after its last entry. The time without a
     /// leader does not count, because no client could renew.
     pub fn before(&self, takeover: Takeover) -> u64 {
-        // An entry that is not applied yet may be a renewal of a moment ago.
+        // An entry that is not applied yet may have just renewed a lease.
         if takeover.last_index == self.applied { self.until(takeover.heard_at) } else { 0 }
     }
 }

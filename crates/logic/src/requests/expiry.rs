@@ -2,16 +2,17 @@
 
 use std::time::Duration;
 
-/// The longest time without a log entry while keys or leases can expire. A replica that has restarted does not know
-/// the age of the last entry, so this limits by how much it overestimates, and as the next leader extends, their lives.
+/// The longest time without a log entry while keys or leases can expire. A restarted replica does not know the age of
+/// the last entry. This limit bounds how far it overestimates the remaining TTLs, and how far it extends them if it
+/// becomes the leader.
 pub(super) const MAX_IDLE_MS: u64 = 10_000;
 
 /// Decides when to propose `Advance`. All times are log times in milliseconds.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Expiry {
-    /// The time at which to propose it.
+    /// The time at which to propose `Advance`.
     deadline: Option<u64>,
-    /// Whether one is proposed whose outcome is not known yet.
+    /// Whether an `Advance` is in flight.
     advancing: bool,
 }
 

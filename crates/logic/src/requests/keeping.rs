@@ -1,4 +1,4 @@
-//! Decides for which large deletions the history exceeds its budget, and how far.
+//! Decides how far the history may exceed its budget to keep large deletions available for an undo.
 //!
 //! The history is a queue, so keeping a deletion means keeping all later changes, too.
 
@@ -9,13 +9,13 @@ use crate::kv::deletions::{Deletion, LEAST_BYTES};
 use crate::kv::op::Revision;
 use crate::kv::{Deletions, Limits, Stats};
 
-/// A deletion is large from this part of the history's budget on.
+/// A deletion is large if its size is at least the history's budget divided by this number.
 const LARGE_PART: u64 = 4;
 
 /// A deletion of this size is always large, so that a higher budget protects no fewer deletions than the default.
 const LARGE_BYTES: u64 = 16 << 20;
 
-/// Returns the size from which on a deletion is large.
+/// Returns the minimum size of a large deletion.
 pub fn large_bytes(limits: &Limits) -> u64 {
     (limits.history_bytes / LARGE_PART).clamp(LEAST_BYTES, LARGE_BYTES)
 }
@@ -23,18 +23,19 @@ pub fn large_bytes(limits: &Limits) -> u64 {
 /// The space that the histories of a node share.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Space {
-    /// What all stores of the node together may still grow by.
+    /// The number of bytes by which all stores of the node together may still grow.
     pub free: u64,
     /// The memory of the histories of the other shards.
     pub of_others: u64,
     /// The number of shards that may be on the node.
     pub shards: u64,
-    /// Whether other programs have left too little disk for the records alone. The history then does not give way.
+    /// Whether other programs have left too little disk space even for the records. The history then does not shrink to
+    /// make room.
     pub is_disk_taken: bool,
 }
 
 impl Space {
-    /// Returns what one history may take of some space: what the others leave, but at least an equal part.
+    /// Returns this history's share of `bytes`: what the other histories leave, but at least an equal share.
     fn part_of(&self, bytes: u64) -> u64 {
         bytes.saturating_sub(self.of_others).max(bytes / self.shards.max(1))
     }
@@ -44,7 +45,8 @@ impl Space {
         if self.is_disk_taken {
             return limits.history_bytes.saturating_add(2 * freed);
         }
-        // Calls and watchers borrow the other half. So they have at least as much as before the deletions.
+        // Calls and watchers borrow the other half of the free space, so they keep at least as much memory as before
+        // the deletions.
         let beside_work = self.part_of(self.free / 2).saturating_add(freed).max(limits.history_bytes);
         beside_work.min(self.part_of(self.free)).min(free_bytes(stats, limits))
     }
@@ -58,18 +60,18 @@ pub struct Compaction {
     pub keep_revisions: u64,
 }
 
-/// A large deletion, as its leader reports it.
+/// A large deletion, as the shard's leader reports it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct KeptDeletion {
     /// The revision and the time of its first change.
     pub revision: Revision,
     pub unix_ms: u64,
-    /// How far it has shrunk the store.
+    /// The number of bytes by which the deletion has shrunk the store.
     pub bytes: u64,
-    /// How much longer the history keeps it; 0 if there is no room for it.
+    /// How much longer the history keeps the deletion; 0 if there is no room for it.
     pub left_ms: u64,
-    /// How much the history can grow until it has to drop the deletion earlier.
+    /// How much the history can still grow before it must drop the deletion early.
     pub spare_bytes: u64,
 }
 
@@ -77,14 +79,14 @@ pub struct KeptDeletion {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct KeptDeletions {
-    /// These two are the same if there is only one.
+    /// The oldest and the newest large deletion, which are equal if there is only one.
     pub oldest: KeptDeletion,
     pub newest: KeptDeletion,
-    /// `None` unless an etcd port serves the shard.
+    /// The automatic compaction of the shard; `None` unless an etcd port serves the shard.
     pub compaction: Option<Compaction>,
 }
 
-/// What the large deletions of a shard need.
+/// The history size that the large deletions of a shard need, and the report on them.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Keeping {
     /// The size that the history may have.
@@ -122,7 +124,8 @@ impl Keeping {
                 spare_bytes,
             }
         };
-        // The budget stays for what was before. It is also the margin for what is written until a limit is applied.
+        // The normal budget remains for the changes before the deletion. It is also the margin for writes that arrive
+        // before a `LimitHistory` is applied.
         let history_bytes = limits.history_bytes.saturating_add(deletions.history_from(oldest)).min(room);
         let report = KeptDeletions { oldest: report(oldest), newest: report(newest), compaction };
         Some(Keeping { history_bytes, report })

@@ -1,8 +1,8 @@
 //! Whether a replica is behind, whatever the cause, and whether it is catching up.
 //!
 //! A follower *checks* itself: it asks the leader for a read index, and measures the time until it has applied that
-//! index. A full or stalled disk, a lost link and a long way to catch up all show in this time. The commit index in
-//! heartbeats would not do, because it arrives as late as the entries before it.
+//! index. A full or stalled disk, a lost link and a large backlog all show in this time. The commit index in heartbeats
+//! would not work, because it arrives as late as the entries before it.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use crate::ids::Index;
 /// A check fails after this time. It is a little less than the second between two checks.
 const MAX_LAG: Duration = Duration::from_millis(900);
 
-/// The replica advances if long messages of the leader have been arriving for this time since the last tick. On a
-/// narrow link, one append can take seconds.
+/// The replica counts as advancing if it has spent this long receiving large messages from the leader since the last
+/// tick. On a narrow link, one append can take seconds.
 const RECEIVING: Duration = Duration::from_millis(250);
 
 /// The checks of a replica.
@@ -39,11 +39,11 @@ struct Check {
 pub enum Standing {
     /// The replica leads, or keeps up with the leader.
     Current,
-    /// The replica is behind, but advances. Its link to the leader may be the limit. The leader could then serve its
-    /// watchers no sooner, and would take the bandwidth that the replica needs.
+    /// The replica is behind, but advances. Its link to the leader may be the bottleneck. Serving its watchers from the
+    /// leader would then be no faster, and would take bandwidth that the replica needs.
     CatchingUp,
-    /// The replica is missing, knows no leader, or is behind and cannot use its link. Only the leader can serve its
-    /// watchers.
+    /// The replica is missing, knows no leader, or is behind and either stands still or waits for its disk. Only the
+    /// leader can serve its watchers.
     #[default]
     Stuck,
 }
@@ -72,7 +72,8 @@ impl Lag {
     }
 
     /// Begins a check if the replica is in use or behind, so an idle shard sends nothing. Returns whether to ask the
-    /// leader. A check asks again while it lasts, because each answer also shows that the leader is in reach.
+    /// leader for a read index. A running check asks at every tick, because each answer also shows that the leader is
+    /// reachable.
     pub fn tick(&mut self, now: Duration, is_in_use: bool) -> bool {
         if self.check.is_none() && (is_in_use || !self.has_passed) {
             self.check = Some(Check { began: now, index: None });
@@ -80,14 +81,14 @@ impl Lag {
         self.check.is_some()
     }
 
-    /// Takes the total time for which long messages of the leader have been arriving, once for each tick.
+    /// Records the cumulative time spent receiving large messages from the leader. Call it once per tick.
     pub fn note_backlog(&mut self, total: Duration, now: Duration) {
         if self.backlog.replace(total).is_some_and(|before| total >= before + RECEIVING) {
             self.advanced_at = now;
         }
     }
 
-    /// Takes the answer of the leader.
+    /// Records the read index that the leader has returned.
     pub fn note_index(&mut self, index: Index) {
         if let Some(check) = &mut self.check {
             check.index.get_or_insert(index);

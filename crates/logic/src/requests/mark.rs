@@ -1,4 +1,5 @@
-//! What an etcd port leaves on disk for the next process of its node.
+//! The *mark* that an etcd port writes to disk, so that after a restart it knows the highest revision that it has
+//! returned.
 
 use std::collections::BTreeMap;
 
@@ -7,13 +8,14 @@ use serde::{Deserialize, Serialize};
 use crate::ids::{LogPosition, ShardId};
 use crate::kv::op::Revision;
 
-/// Says that a port has returned nothing beyond this revision.
+/// Records that a port has returned no revision higher than `revision`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Mark {
     pub revision: Revision,
-    /// The term in the headers of its responses.
+    /// The term in the port's response headers.
     pub term: u64,
-    /// A committed entry with which the replica has the revision. The log records a commit only with its next write.
+    /// A committed entry at which the replica has reached `revision`. It is stored here because the log records a
+    /// commit only with its next write.
     pub applied: LogPosition,
 }
 

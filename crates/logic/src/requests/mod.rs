@@ -1,13 +1,9 @@
 //! The state of requests at the KV server, and the log clock.
 //!
-//! * [`pending`]: the bounded table of commands in flight, from proposal to result.
-//! * [`batching`]: when waiting requests are sent on, and the throttling of writes. `pacing`: how many of them.
-//!   `batcher`: how long writes wait for others.
-//! * [`clock`]: the log clock. `expiry`: when the leader writes its time into the log.
-//! * `lag`: whether the replica is behind. `mark`: what its etcd port has returned.
-//! * [`retention`]: when the history of the store is started and shortened. `keeping`: which large deletions
-//!   it keeps beyond its budget.
-//! * [`waits`]: clients that wait until a key is deleted.
+//! Begin reading at [`pending`], the bounded table of commands in flight. The other modules decide when the leader
+//! proposes waiting commands ([`batching`]), which time it writes into entries ([`clock`]), and when it shortens the
+//! history ([`retention`]). They also track the replica's lag, and the clients that wait for a key to be deleted
+//! ([`waits`]).
 //!
 //! Invariants:
 //! 1. Every admitted caller is returned exactly once.

@@ -21,11 +21,11 @@ pub struct Room {
 /// What to do with the waiting commands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Pace {
-    /// The number of commands to propose now, from the oldest on. The others wait.
+    /// The number of commands to propose now, oldest first. The remaining commands wait.
     pub count: usize,
-    /// Whether the others wait for space in the log.
+    /// Whether the remaining commands wait for space in the log.
     pub is_slowed: bool,
-    /// The limit with which to refuse all of them, because they have waited too long.
+    /// The name of the limit with which to refuse all waiting commands, if they have waited too long.
     pub refusal: Option<&'static str>,
 }
 
@@ -38,7 +38,7 @@ pub struct Pacer {
 }
 
 impl Pacer {
-    /// Decides about waiting commands with these sizes, of which there is at least one.
+    /// Decides how many waiting commands to propose. `sizes` yields their sizes, and must not be empty.
     pub fn pace(
         &mut self,
         now: Duration,

@@ -7,11 +7,13 @@ use super::keeping::large_bytes;
 use crate::features::Level;
 use crate::kv::{Limits, Stats};
 
-/// The history may keep what deletions have freed for at least this time, and at most twice as long. So watchers
-/// receive a deletion that is larger than the budget, and the node needs hardly more memory than before it.
+/// For at least this time, and at most twice as long, the history may exceed its budget to hold deleted records. So
+/// watchers receive a deletion that is larger than the budget, and the node needs hardly more memory than before the
+/// deletion.
 const GRACE: Duration = Duration::from_secs(60);
 
-/// How long the history keeps the revision of a moment, so that a backup can take its copies of the shards.
+/// How long the history keeps the revision of a consistent snapshot (a *moment*), so that a backup can take its copies
+/// of the shards.
 const MOMENT_TIME: Duration = Duration::from_secs(10);
 
 /// Moments within this interval count as one, which limits their number.
@@ -20,10 +22,11 @@ const MOMENT_STEP: Duration = Duration::from_secs(1);
 /// A proposal that has had no effect after this time is repeated.
 const RETRY: Duration = Duration::from_millis(200);
 
-/// The history is shortened by this part at a time: rarely enough for the log, and quickly enough for the event loop.
+/// The history is shortened by its size divided by this number at a time. Smaller steps would need more log entries,
+/// and larger steps would block the event loop for longer.
 const STEPS: u64 = 16;
 
-/// A full store keeps a history of this part of its limit, so that its watchers can follow.
+/// A full store keeps a history of its size limit divided by this number, so that its watchers can keep up.
 const LEAST_PART: u64 = 32;
 
 /// Returns what the limit of a store leaves for its history.
@@ -43,7 +46,7 @@ pub struct Retention {
     /// The largest size of the store in the previous and in the current period of [`GRACE`].
     peaks: [u64; 2],
     period_start: Duration,
-    /// The time of the last proposal, until the history changes.
+    /// The time of the last proposal; `None` once the oldest revision or the feature level has changed.
     proposed: Option<Duration>,
     /// The bytes that were ever added to the history.
     added: u64,
@@ -66,8 +69,8 @@ impl Retention {
         self.stats = stats;
     }
 
-    /// Notes whether other programs have left too little disk for the records alone. Shortening the history would then
-    /// allow no write, and only lose the keys that an operator deletes to make room.
+    /// Notes whether other programs have left too little disk space even for the records. Shortening the history would
+    /// then make no room for writes, and would only lose the keys that an operator deletes to free space.
     #[doc(hidden)]
     pub fn set_disk_taken(&mut self, is_taken: bool) {
         self.is_disk_taken = is_taken;
@@ -79,7 +82,7 @@ impl Retention {
         self.for_deletions = history_bytes;
     }
 
-    /// Notes that a client takes a moment, and will read the store at the current revision.
+    /// Notes that a client takes a consistent snapshot, and will read the store at the current revision.
     #[doc(hidden)]
     pub fn keep_moment(&mut self, now: Duration) {
         if self.moments.back().is_none_or(|(last, _)| now >= *last + MOMENT_STEP) {
@@ -101,7 +104,7 @@ impl Retention {
         self.proposed.is_some_and(|at| now < at + RETRY)
     }
 
-    /// Whether the leader should propose now that the store uses the level of the cluster.
+    /// Whether the leader should now propose raising the store to `level`, the feature level of the cluster.
     #[doc(hidden)]
     pub fn is_level_due(&mut self, level: Level, now: Duration) -> bool {
         let is_due = self.stats.level < level && !self.is_waiting(now);
@@ -116,8 +119,9 @@ impl Retention {
         self.due_beside(limits, now, || false)
     }
 
-    /// Like [`due`](Self::due). `may_delete` tells whether entries that are not applied yet may delete a range. A limit
-    /// would be applied after them, and drop a large deletion at once. So it waits, up to half of the budget.
+    /// Like [`due`](Self::due). `may_delete` tells whether unapplied entries may delete a range. A limit would be
+    /// applied after them, and would drop a large deletion at once. So the limit is postponed until the history exceeds
+    /// its allowed size by half of the budget.
     #[doc(hidden)]
     pub fn due_beside(
         &mut self,

@@ -1,5 +1,5 @@
-//! Copies of the store from before its latest compactions. They keep a compaction from overtaking the watchers that
-//! were there before it.
+//! Copies of the store from before its latest compactions. They let watchers that started before a compaction still
+//! read the compacted changes.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,14 +7,14 @@ use std::time::Duration;
 use crate::kv::op::{Outcome, Revision};
 use crate::kv::{Excerpt, Frozen, Journal};
 
-/// How long a copy is kept at least, for the polls that are on their way.
+/// The minimum time for which a copy is kept, for polls that are in flight.
 pub(super) const GRACE: Duration = Duration::from_secs(1);
 
-/// The same if etcd ports may need the copy. A port notices within four seconds that its replica is stuck, and its
-/// watchers then continue here.
+/// Like `GRACE`, if etcd ports may need the copy. A port notices within four seconds that its replica is stuck, and
+/// then moves its watchers to this replica.
 const GRACE_FOR_PORTS: Duration = Duration::from_secs(8);
 
-/// How long a copy is kept at most. A watcher that needs it for longer does not read promptly.
+/// The maximum time for which a copy is kept. A watcher that needs it for longer is reading too slowly.
 pub(super) const LONGEST: Duration = Duration::from_secs(60);
 
 /// The copies, which are numbered from 0 in the order of their compactions.
@@ -72,8 +72,8 @@ impl Copies {
         Some(self.kept.get(number.checked_sub(self.dropped)? as usize)?.store.excerpt(excerpt))
     }
 
-    /// Removes the copies that are too old, or that no watcher needs. `needed` returns the lowest cursor of a watcher.
-    /// Freeing them may take long.
+    /// Removes and returns the copies that are too old, or that no watcher needs. `needed` returns the lowest cursor of
+    /// any watcher. Dropping the returned copies may take long.
     pub fn take_unused(&mut self, now: Duration, needed: impl FnOnce() -> Revision) -> Vec<Frozen> {
         if self.kept.front().is_none_or(|kept| now < kept.since + kept.grace) {
             return Vec::new();
@@ -84,8 +84,8 @@ impl Copies {
         })
     }
 
-    /// Removes the copies since which more than `most` bytes were written. A copy costs no more memory than that: all
-    /// else was in use when it was taken.
+    /// Removes and returns each copy after which more than `most` bytes were written. The bytes written since a copy
+    /// was taken bound its extra memory, because everything else was already in use then.
     pub fn take_costly(&mut self, written: u64, most: u64) -> Vec<Frozen> {
         self.take_while(|kept| written.saturating_sub(kept.written) > most)
     }

@@ -9,7 +9,7 @@ use crate::kv::two_phase::{Claim, Claims};
 /// Ranges of keys, each with an ID. An empty end means no end.
 #[derive(Default)]
 pub(super) struct Index {
-    /// The ranges of one key, which are the most frequent and the cheapest to find.
+    /// The single-key ranges, which are the most frequent and the cheapest to find.
     keys: BTreeMap<Bytes, BTreeSet<u64>>,
     ranges: Claims<u64>,
 }

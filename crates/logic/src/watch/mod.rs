@@ -1,20 +1,18 @@
 //! Polls that wait for changes of the store.
 //!
-//! A watcher is a cursor into the history, and has no queue. Its poll waits here until a change matches it. Then it
-//! becomes a read of the history from that change on, which identical polls share. This module sees only the keys of
-//! changes, in the [`Journal`].
+//! A watcher is a cursor into the history, and has no queue. Its long poll waits here until a change matches. The poll
+//! then becomes a read of the history starting at that change, and identical polls share one read. This module sees
+//! only the keys of changes, in the [`Journal`].
 //!
-//! * `scan`: a group of polls that moves through the journal together. `index` finds the polls of a key.
-//! * `copies`: the store before its latest compactions.
-//! * `subscriptions`: watchers within the process, whose next poll begins by itself.
+//! Begin reading at `Watchers::step`. A *scan* is a group of polls that moves through the journal together.
 //!
 //! Most polls are in the *front* scan, which follows the newest journal. Polls that arrive with an older cursor form a
 //! scan of their own, which joins the front when it has caught up. So ten thousand polls that arrive after a change of
 //! the leader search the history a few times, not ten thousand times.
 //!
 //! Invariants:
-//! 1. A scan knows the changes of a poll between its cursor and the position of the scan. So without such changes,
-//!    that position is a valid `upto`.
+//! 1. A scan has found every change that matches a poll between the poll's cursor and the scan's position. So if there
+//!    is no match, that position is a valid `upto`.
 //! 2. Every poll is returned exactly once: as a read, or as ended.
 //! 3. A call looks at a bounded number of changes.
 
@@ -36,22 +34,23 @@ pub use self::subscriptions::{Notice, Step, Subscriptions, WatchId};
 use super::kv::op::{Changes, Revision};
 use super::kv::{Excerpt, Found, Journal, Position};
 
-/// The changes and matches that the front handles in one step. A scan that catches up handles twice as many.
+/// The number of changes and matches that the front scan handles in one step. A scan that catches up handles twice as
+/// many.
 const SLICE: usize = 2048;
 
 /// The number of scans that catch up at the same time. Further polls wait for one of them.
 const MAX_BEHIND: usize = 4;
 
-/// The number of identical polls that share an entry. Those that have ended keep their places in it.
+/// The maximum number of identical polls that share an entry in `polls`. Polls that have ended still count.
 const MAX_SHARING: usize = 32;
 
 /// The polls that wait at a replica. `T` is the caller of a poll.
 pub struct Watchers<T> {
-    /// Each entry has the ID of its first caller, by which the scans know it.
+    /// The waiting polls. The key of an entry is the ID of its first caller, which the scans also use.
     polls: BTreeMap<u64, Poll<T>>,
     waiting: usize,
     next_id: u64,
-    /// These two have only the polls with a deadline.
+    /// Indices of the polls that have a deadline: by deadline, and by cursor.
     by_deadline: BTreeSet<(Duration, u64)>,
     by_cursor: BTreeSet<(Revision, u64)>,
     front: Scan,
@@ -71,14 +70,14 @@ struct Poll<T> {
     callers: Vec<Option<T>>,
 }
 
-/// The fields of [`Excerpt`], which has no order.
+/// The fields of [`Excerpt`], which does not implement `Ord`.
 type ReadKey = (Position, Option<Found>, Bytes, Bytes, bool, u32);
 
 /// A poll that has ended without events.
 pub struct Ended<T> {
-    /// Its request.
+    /// The request of the poll.
     pub changes: Changes,
-    /// The revision up to which it has no events.
+    /// The revision up to which the poll has no events.
     pub upto: Revision,
     pub caller: T,
 }
@@ -116,7 +115,7 @@ impl<T> Watchers<T> {
         let id = self.next_id;
         let position = (changes.after, 0);
         self.next_id += 1;
-        // It is within a revision that is too large for one reply, and a scan would repeat the earlier parts.
+        // The cursor is inside a revision that is too large for one reply, and a scan would repeat the earlier parts.
         if changes.skip > 0 {
             self.read_at_once(changes, caller);
             return id;
@@ -152,7 +151,7 @@ impl<T> Watchers<T> {
         self.readers((changes.after, changes.skip), None, changes).push(caller);
     }
 
-    /// Takes a newer journal, and returns the one before it. Freeing that may take long.
+    /// Replaces the journal with a newer one, and returns the old journal. Dropping the old journal may take long.
     pub fn follow(&mut self, journal: Journal) -> Option<Journal> {
         if self.journal.is_none() {
             self.front.position = (journal.revision(), 0);
@@ -199,7 +198,8 @@ impl<T> Watchers<T> {
             self.behind.push(std::mem::take(&mut self.arrived));
         }
         let mut front = std::mem::take(&mut self.front);
-        // A turn of the applier can have more changes than a slice, and the copies do not last.
+        // One turn of the applier can add more changes than a slice, and copies are kept only briefly. So hurry if the
+        // front scan is behind the start of the journal.
         let budget = if front.position.0 < floor { 16 * SLICE } else { SLICE };
         self.advance(&mut front, (newest, 0), budget, copies);
         for mut scan in std::mem::take(&mut self.behind) {
@@ -291,9 +291,9 @@ impl<T> Watchers<T> {
         self.end_each(self.by_deadline.range(..=(now, u64::MAX)).take(most).map(|(_, id)| *id).collect())
     }
 
-    /// Ends at most `most` polls whose cursor is in the older half of the history, or before it, the oldest first.
-    /// Only this replica knows that they have missed nothing. After its crash, their clients could not continue once
-    /// the history has lost their cursor.
+    /// Ends at most `most` polls whose cursor is in the older half of the history, or before it, oldest first. This
+    /// advances the cursors of their clients. Only this replica knows that the polls have missed nothing, so after its
+    /// crash, the clients could not resume from cursors that the history has dropped.
     pub fn end_aging(&mut self, most: usize) -> Vec<Ended<T>> {
         // Nothing was compacted so far.
         let Some(journal) = self.journal().filter(|journal| journal.floor() > 0) else { return Vec::new() };

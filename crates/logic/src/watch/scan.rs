@@ -6,8 +6,8 @@ use super::index::Index;
 use crate::kv::op::{Changes, Revision};
 use crate::kv::{Found, Journal, Position};
 
-/// A poll leaves its scan with this many changes. Its read finds the others at little cost for each, whereas a scan
-/// that many such polls stayed in would delay all others.
+/// A poll leaves its scan once it has this many matching changes. Its read finds the remaining changes cheaply, whereas
+/// many such polls in a scan would delay all other polls.
 const MANY: usize = 256;
 
 /// Polls, and the position up to which their changes are known.
@@ -16,7 +16,7 @@ pub(super) struct Scan {
     pub(super) position: Position,
     ids: BTreeSet<u64>,
     index: Index,
-    /// The polls that have changes. They stay until the scan has passed the whole revision of the last one.
+    /// The polls with matching changes. Each stays until the scan has passed the whole revision of its last match.
     matches: BTreeMap<u64, Matches>,
 }
 
@@ -51,7 +51,7 @@ impl Scan {
         self.index.insert(id, &changes.start, &changes.end);
     }
 
-    /// Takes the polls of a scan that has reached this one.
+    /// Takes over the polls of a scan that has caught up with this one.
     pub(super) fn absorb<'a>(&mut self, other: Scan, request: impl Fn(u64) -> &'a Changes) {
         other.ids.into_iter().for_each(|id| self.insert(id, request(id)));
         self.matches.extend(other.matches);

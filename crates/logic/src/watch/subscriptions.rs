@@ -1,10 +1,10 @@
-//! Watchers within the process. Each is a poll without a deadline, which begins again after its events.
+//! In-process watchers. Each is a poll without a deadline, which restarts after its events are delivered.
 //!
-//! A *subscriber* has any number of watchers, and receives their events in one ordered stream. If it has no room for
-//! events, their watcher is *held*: it keeps only its cursor until the subscriber resumes.
+//! A *subscriber* has any number of watchers, and receives their events in one ordered stream. If the subscriber has no
+//! room for the events of a watcher, that watcher is *held*: it keeps only its cursor until the subscriber resumes.
 //!
-//! A report of progress says that the subscriber has all events up to a revision, and no later one. So while a report
-//! is due, the watchers that have reached its revision wait for the others.
+//! A progress report says that the subscriber has received all events up to a revision, and no later event. So while a
+//! report is due, the watchers that have reached its revision wait for the other watchers.
 
 #[cfg(test)]
 mod tests;
@@ -42,11 +42,11 @@ pub struct Subscriptions {
 #[derive(Default)]
 struct Subscriber {
     held: VecDeque<u64>,
-    /// Whether it was told to resume, and has not done so yet.
+    /// Whether the subscriber was sent `Notice::Paused`, and has not resumed yet.
     is_paused: bool,
-    /// The highest revision of the events that it was sent.
+    /// The highest revision of the events sent to the subscriber.
     sent: Revision,
-    /// The least revision and the tag of its last request for progress, until that is taken up.
+    /// The minimum revision and the tag of the last progress request, until a report is started for it.
     asked: Option<(Revision, u64)>,
     report: Option<Report>,
 }
@@ -69,9 +69,9 @@ struct Watch {
 /// What a subscriber must be told, in order with its events.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Notice {
-    /// Watchers are held until it calls [`Subscriptions::resume`].
+    /// Watchers are held until the subscriber calls [`Subscriptions::resume`].
     Paused,
-    /// The watchers that it had when it asked with this tag have reached this revision.
+    /// All watchers that the subscriber had when it asked with this tag have reached this revision.
     Progress { revision: Revision, tag: u64 },
 }
 
@@ -150,7 +150,7 @@ impl Subscriptions {
         watches.map(|((_, number), watch)| (*number, watch.reached(polls))).collect()
     }
 
-    /// Takes the result of a read that has led from the revision `from` to the position `to`.
+    /// Handles the result of a read from the revision `from` to the position `to`.
     pub fn settle(
         &mut self,
         id: WatchId,
@@ -189,8 +189,8 @@ impl Subscriptions {
         step
     }
 
-    /// Lets the watchers that have got their events wait for the next ones. As a step of its own, this does not delay
-    /// those events.
+    /// Restarts the polls of the watchers that have received their events. This is a separate step, so that it does not
+    /// delay those events.
     pub fn poll_settled<T: From<WatchId>>(&mut self, polls: &mut Watchers<T>) {
         for (after, id) in std::mem::take(&mut self.settled) {
             self.poll(id, after, polls);
@@ -204,7 +204,8 @@ impl Subscriptions {
         }
     }
 
-    /// Continues some of the held watchers of a subscriber. More would only fill its room, and be held again.
+    /// Resumes a slice of the held watchers of a subscriber. Resuming more would only fill the subscriber's buffer, and
+    /// they would be held again.
     pub fn resume<T: From<WatchId>>(&mut self, id: u64, polls: &mut Watchers<T>) {
         let Some(subscriber) = self.subscribers.get_mut(&id) else { return };
         subscriber.is_paused = false;
@@ -213,8 +214,9 @@ impl Subscriptions {
         self.pause(id);
     }
 
-    /// Asks for a report of progress once the store has reached a revision. It replaces a request that still waits for
-    /// that. While a report is being prepared it has no effect, and the subscriber learns that from the tag.
+    /// Requests a progress report once the store has reached the revision `least`. This replaces an earlier request
+    /// that still waits for its revision. The call has no effect while a report is being prepared, which the subscriber
+    /// learns from the tag of that report.
     pub fn ask_for_progress(&mut self, id: u64, least: Revision, tag: u64) {
         self.withdraw_request(id);
         if let Some(subscriber) = self.subscribers.get_mut(&id).filter(|it| it.report.is_none()) {
@@ -263,7 +265,8 @@ impl Subscriptions {
         budget == 0 || !self.settled.is_empty()
     }
 
-    /// Sends the report of a subscriber if all its watchers have reached it. Returns whether it waits for a poll.
+    /// Sends a subscriber's report if all its watchers have reached the report's revision. Returns whether the report
+    /// still waits for a poll.
     fn prepare_report<T>(&mut self, id: u64, polls: &Watchers<T>, budget: &mut usize) -> bool {
         let Some(subscriber) = self.subscribers.get_mut(&id) else { return false };
         let Some(report) = &mut subscriber.report else { return false };
