@@ -3,9 +3,8 @@
 //! Tokens are long and random, so a plain hash of them can be public: the users are part of the cluster
 //! [configuration](super::cluster::ClusterMap), which every node has and every user may read.
 //!
-//! `rights` decides every request. `permissions` has the keys that a user may read and write, as `ranges`. `accounts`
-//! has passwords and roles, `password` their hashes, and `login` the tokens that a login returns. `rotation` replaces
-//! the token of a user.
+//! Begin reading at `rights`, which authorizes every request. The other modules supply its inputs: key permissions,
+//! passwords and roles, login tokens, and token rotation.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -51,11 +51,11 @@ const RESERVED_FILES: u64 = 96;
 const LEAST_CONNECTIONS: u64 = 1024;
 const BYTES_PER_CONNECTION: u64 = 160 * KIB;
 
-/// What the remedy for a limit of 0 ends with. The keys are not what has taken the space.
+/// The end of the remedy text for a limit of 0, which means that something other than keys has taken the space.
 #[doc(hidden)]
 pub const DELETING_IS_USELESS: &str = "deleting keys does not help";
 
-/// What a warning of a full store ends with.
+/// The end of the warning about a full store.
 #[doc(hidden)]
 pub const LARGEST_KEYS: &str = "`quorate du` shows which keys take the space";
 
@@ -251,8 +251,9 @@ impl CapacityPlan {
         (self.memory_bytes / 16 * 3).clamp(LEAST_WORK_BYTES, AMPLE_WORK_BYTES)
     }
 
-    /// Returns the memory for work, given the size of all stores of the node, and that of their histories. A history
-    /// grows with age, so its share must not take what a new node has granted to its clients.
+    /// Returns the working memory of the node, given the total size of its stores and of their histories. Histories
+    /// grow as a node ages, so only their excess over their share counts. Otherwise an old node would have less working
+    /// memory than it granted to its clients when it was new.
     #[doc(hidden)]
     pub fn work_bytes(&self, stored: u64, history: u64) -> u64 {
         let share = history_room(self.store_memory() / MEMORY_TENTHS * 10, stored);
@@ -275,19 +276,19 @@ impl CapacityPlan {
     }
 }
 
-/// Returns the size of the histories that leaves the memory for work alone, if the stores have `stored` bytes and may
-/// have `limit`. Work can take a little less than half of what the stores leave free.
+/// Returns how large the histories can be without reducing the working memory, if the stores contain `stored` bytes of
+/// at most `limit`. Working memory can take a little less than half of what the stores leave free.
 fn history_room(limit: u64, stored: u64) -> u64 {
     (limit.saturating_sub(stored) / 2).max(limit / 32)
 }
 
-/// Returns the size of the histories on a node with an etcd port, unless they keep a large deletion.
+/// Returns the size limit of the histories on a node with an etcd port. Keeping a large deletion may exceed it.
 #[doc(hidden)]
 pub fn history_share(limit: u64, stored: u64) -> u64 {
     history_room(limit, stored).min(limit / 4)
 }
 
-/// Returns the least that all stores of a node may still grow by, if its limit for one of them leaves `free` bytes.
+/// Returns a lower bound on how much all stores of a node can still grow, if one store has `free` bytes left.
 #[doc(hidden)]
 pub fn free_of_node(free: u64, shards: u64) -> u64 {
     free.saturating_mul(shards.min(GROWING_SHARDS))

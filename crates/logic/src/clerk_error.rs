@@ -12,7 +12,7 @@ use crate::kv::quoted;
 /// Only [`Maybe`](Self::Maybe) and [`Timeout`](Self::Timeout) with `maybe: true` leave open whether the change took
 /// effect. After every other error it definitely did not.
 ///
-/// It can be serialized, so that a remote actor can reply with it.
+/// The error is serializable, so that a remote actor can reply with it.
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum ClerkError {

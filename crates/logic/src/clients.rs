@@ -1,4 +1,4 @@
-//! Who uses a cluster: the names of clients, what each of them uses, and the limits that they share.
+//! Per-client accounting: the names of clients, their resource usage, and the limits that they share.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -15,10 +15,10 @@ use crate::ids::ShardId;
 /// The period over which requests are counted.
 pub const WINDOW: Duration = Duration::from_secs(5);
 
-/// The most clients that a [`Top`] names.
+/// The maximum number of clients that a [`Top`] lists.
 pub const TOP_ROWS: usize = 100;
 
-/// Returns the amount below which a holder may use the reserve of a limit.
+/// Returns the usage below which a client counts as small, and may use the reserve beyond `limit`.
 pub fn few(limit: u64) -> u64 {
     (limit / 16).min(64)
 }
@@ -35,8 +35,8 @@ impl ClientName {
         ClientName { user: user.to_owned(), host: host.to_owned() }
     }
 
-    /// Returns the name under which shares of a limit add up: the user at all its hosts, or else the host. It sorts
-    /// before all other names of the same holder.
+    /// Returns the *holder*: the name under which usage of a limit is summed. This is the user across all hosts, or the
+    /// host if there is no user. The holder sorts before all other names that have the same holder.
     pub fn holder(&self) -> ClientName {
         if self.user.is_empty() { self.clone() } else { ClientName::new(&self.user, "") }
     }
@@ -51,7 +51,7 @@ pub fn host_of(address: &str) -> &str {
     let is_port = |text: &str| text.parse::<u16>().is_ok();
     let host = address.rsplit_once(':').filter(|(_, port)| is_port(port)).map_or(address, |(host, _)| host);
     let host = host.trim_start_matches('[').trim_end_matches(']');
-    // A socket for both versions of IP shows the addresses of version 4 in this form.
+    // A dual-stack socket reports IPv4 addresses in this form.
     host.strip_prefix("::ffff:").filter(|rest| rest.contains('.')).unwrap_or(host)
 }
 
@@ -84,7 +84,7 @@ impl AddAssign for Requests {
     }
 }
 
-/// Counts requests: in all, and in the last [`WINDOW`].
+/// Counts requests, both in total and over the last [`WINDOW`].
 #[derive(Clone, Debug, Default)]
 pub struct Counter {
     pub total: Requests,
@@ -101,7 +101,7 @@ impl Counter {
         self.total += requests;
     }
 
-    /// Estimates the requests of the last window. It assumes that those of the previous period came evenly.
+    /// Estimates the requests in the last window, assuming that the previous period's requests were evenly spread.
     pub fn recent(&mut self, now: Duration) -> Requests {
         self.pass_time(now);
         let passed = now.saturating_sub(Duration::from_secs(self.period * WINDOW.as_secs()));
@@ -126,7 +126,7 @@ impl Counter {
 pub struct Held {
     pub leases: u64,
     pub sessions: u64,
-    /// The size of its requests with an idempotency key, and of their replies.
+    /// The size of the client's stored requests with an idempotency key, including their replies.
     pub remembered_bytes: u64,
 }
 
@@ -138,21 +138,22 @@ impl AddAssign for Held {
     }
 }
 
-/// What a client uses.
+/// The resource usage of a client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Load {
-    /// Its requests in the last [`WINDOW`].
+    /// The client's requests in the last [`WINDOW`].
     pub recent: Requests,
     pub connections: u64,
     pub watches: u64,
-    /// Its streams, and its calls that wait for a lock.
+    /// The number of open streams, and of calls that wait for a lock.
     pub open_calls: u64,
     pub held: Held,
 }
 
 impl Load {
-    /// Returns a rough measure for ranking. A request a second, 4 KiB a second and one held thing count the same.
+    /// Returns a rough score for ranking clients. One request per second, 4 KiB per second, and one held resource (such
+    /// as a connection or a lease) count the same.
     pub fn weight(&self) -> u64 {
         const BYTES: u64 = 4 << 10;
         let sum = |parts: &[u64]| parts.iter().copied().fold(0, u64::saturating_add);
@@ -184,7 +185,7 @@ impl AddAssign for Load {
 /// A client with its load, or with a part of it.
 pub type ClientLoad = (Arc<ClientName>, Load);
 
-/// The busiest clients, the busiest first, and the sum of all others.
+/// The busiest clients in descending order of load, and the total load of all other clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Top {
@@ -222,7 +223,7 @@ impl Top {
     }
 }
 
-/// Something of which all clients together may have only so much.
+/// A resource whose limit all clients share.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Resource {
     /// Leases and sessions.
@@ -250,7 +251,7 @@ impl Resource {
         }
     }
 
-    /// Whether it is held in a store, and not at a node.
+    /// Whether the resource is part of a replicated store, rather than local to a node.
     pub fn is_replicated(self) -> bool {
         matches!(self, Resource::Leases | Resource::RememberedRequests)
     }
@@ -299,9 +300,9 @@ pub struct SharedLimit {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 pub struct LimitWarning {
-    /// The limit and its use, without the node as the subject.
+    /// A description of the limit and its usage, worded to follow the name of the node: "has 8 of at most 10 ...".
     pub text: String,
-    /// The largest holder and the remedy. Only administrators get it.
+    /// The largest holder and the remedy. Only administrators see this text.
     pub holder: Option<String>,
 }
 

@@ -357,8 +357,8 @@ impl ClusterMap {
         self.preferred_leaders(shard).first().copied()
     }
 
-    /// Returns the preferred leader of a shard, followed by its substitutes. The shards of a node that cannot lead have
-    /// each of the other nodes as their first substitute equally often.
+    /// Returns the preferred leader of a shard, followed by its substitutes. The order varies by shard, so that the
+    /// shards of a node that cannot lead are spread evenly over the other nodes.
     #[doc(hidden)]
     pub fn preferred_leaders(&self, shard: ShardId) -> Vec<NodeId> {
         let mut nodes: Vec<NodeId> = self.replicas(shard).collect();

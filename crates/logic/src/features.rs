@@ -1,10 +1,10 @@
 //! Feature levels, which allow nodes of different versions in one cluster.
 //!
 //! Every replica must understand every entry of the log, or the replicas would diverge. So a release that adds a
-//! command, or changes what a command does, adds a level, and [`Command::level`](super::kv::op::Command::level)
-//! returns the level that a command requires. The [configuration](super::cluster::ClusterMap) contains the level in
-//! use. The shard controller raises it when every node supports the next one, and none holds it. It never decreases, so
-//! a node that supports only a lower level is rejected from then on.
+//! command, or changes what a command does, adds a level, and [`Command::level`](super::kv::op::Command::level) returns
+//! the level that a command requires. The [configuration](super::cluster::ClusterMap) contains the level in use. The
+//! shard controller raises the level when every node supports the next one, and no node is set to hold it back. The
+//! level never decreases, so a node that supports only a lower level is rejected from then on.
 
 /// A feature level.
 pub type Level = u32;
@@ -92,8 +92,8 @@ pub const TERM_NUMBERS: Level = 13;
 /// Lets the catalog keep the nodes that are drained, and those that await their removal.
 #[doc(hidden)]
 pub const DEPARTURES: Level = TERM_NUMBERS;
-/// Lets nodes name the hosts of their clients to each other, and leases keep the name of their client. Adds the reserve
-/// of leases, and selections of the sizes or the starts of values.
+/// Lets nodes forward the hosts of their clients to each other, and leases record the name of their client. Adds the
+/// lease reserve, and selections that return only the sizes or the prefixes of values.
 #[doc(hidden)]
 pub const CLIENTS: Level = TERM_NUMBERS;
 /// Gives each change in the history its time and author, and adds the reads and the condition that an undo needs.
@@ -102,7 +102,7 @@ pub const LABELS: Level = TERM_NUMBERS;
 /// Lets the catalog keep the date of the last verified backup.
 #[doc(hidden)]
 pub const BACKUP_DATES: Level = TERM_NUMBERS;
-/// Lets a user get a new token, and keep the earlier ones for a time.
+/// Adds token rotation: a user gets a new token, and its earlier tokens stay valid for a time.
 #[doc(hidden)]
 pub const ROTATION: Level = TERM_NUMBERS;
 /// The highest level that this program supports.

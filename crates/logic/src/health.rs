@@ -63,8 +63,8 @@ pub enum Unready {
     /// See [`Disk::Stalled`].
     #[error("completes no write to its disk; check the disk")]
     DiskStalled,
-    /// Its clients must use another cluster. This comes before `NoSpace`, because a full cluster is a reason to
-    /// reshard, and more space would not make the node ready.
+    /// The node's clients must use another cluster. This variant takes precedence over `NoSpace`, because a full
+    /// cluster is a reason to reshard, and more space would not make the node ready.
     #[error("belongs to a cluster that was replaced; `quorate status` names the new one")]
     Replaced,
     /// The shard goes on without it.

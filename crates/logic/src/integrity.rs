@@ -52,13 +52,13 @@ pub struct Integrity {
     /// The limits that the clients of this node have nearly used up.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub near_limits: Vec<LimitWarning>,
-    /// The feature level beyond which an operator does not want the cluster to rise.
+    /// The highest feature level that an operator allows the cluster to reach.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub hold_level: Option<Level>,
 }
 
 impl Integrity {
-    /// Leaves out the names of clients, for those who are not administrators.
+    /// Removes the names of clients, which only administrators may see.
     pub fn hide_clients(&mut self) {
         self.near_limits.iter_mut().for_each(|warning| warning.holder = None);
     }

@@ -19,7 +19,7 @@
 //! * `watch`: polls that wait for changes of the store.
 //! * [`clerk_error`]: the errors of the client, which recorded histories contain.
 //! * [`capacity`]: how much data a node may store on its machine.
-//! * `clients`: who uses a cluster, and the limits that they share.
+//! * `clients`: the resource usage of each client, and the limits that clients share.
 //! * `health`: whether nodes can serve, and shards can commit.
 //! * `integrity`: the alarms of a node, damage to its files, and its healing.
 //! * `divergence`: whether data may be deleted, and which of two histories of a shard gives way.

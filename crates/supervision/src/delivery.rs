@@ -86,8 +86,9 @@ impl Delivery {
         self.is_uneven.set(false);
     }
 
-    /// Notes that the messages of this turn so far say nothing about the duration of the next ones. Otherwise 65
-    /// skipped asks would let 63 slow handlers run in a row, while no caller can be answered or heard.
+    /// Notes that the messages handled so far in this turn do not predict the duration of the next ones, so the clock
+    /// must be read after each message. Otherwise, after 65 skipped asks, 63 slow handlers could run in a row while no
+    /// caller is served.
     pub fn note_uneven(&self) {
         self.is_uneven.set(true);
     }

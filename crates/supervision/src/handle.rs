@@ -20,9 +20,10 @@ pub struct TreeRef {
 struct Shared {
     name: Arc<str>,
     inbox: RwLock<Option<mpsc::UnboundedSender<Input>>>,
-    /// Has a receiver for each task that waits.
+    /// The current stage. The channel has one receiver for each waiting task.
     stage: watch::Sender<Stage>,
-    /// Wakes these tasks. The channel would do so in random order, which a simulation cannot repeat.
+    /// Wakes the waiting tasks. The `watch` channel would wake them in random order, which a simulation cannot
+    /// reproduce.
     changed: Notify,
 }
 

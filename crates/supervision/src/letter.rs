@@ -41,7 +41,8 @@ where
 pub struct RemoteScope {
     pub span: Span,
     /// Called just before the handler. It returns `None` to skip the message, or a guard that is dropped when the
-    /// handler has finished. The actor calls it, because the sender cannot act while a handler blocks its thread.
+    /// handler has finished. The receiving actor calls it, because the sender cannot run while a handler blocks the
+    /// thread.
     pub start: Box<dyn FnOnce() -> Option<Guard> + Send>,
 }
 
@@ -54,7 +55,7 @@ where
 {
     fn deliver(self: Box<Self>, actor: &mut A, context: &mut Context<A>, delivery: &Delivery) {
         let (message, reply, RemoteScope { span, start }) = *self;
-        // Beside the cost of a remote message, reading the clock does not count.
+        // Reading the clock is cheap compared with handling a remote message.
         delivery.note_uneven();
         let Some(guard) = start() else { return delivery.mailbox.count_dropped() };
         span.in_scope(|| handle(message, reply, Some((&span, guard)), actor, context, delivery));

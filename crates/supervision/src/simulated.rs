@@ -1,4 +1,4 @@
-//! What a simulation puts in place of the process that trees run in.
+//! A simulated replacement for the operating system process in which supervision trees run.
 
 use std::cell::RefCell;
 use std::fmt;
@@ -22,7 +22,7 @@ struct Inner {
 }
 
 impl SimulatedProcess {
-    /// Creates a process. `on_end` gets the reason when a tree would end a real one.
+    /// Creates a process. `on_end` is called with the reason whenever a tree would terminate a real process.
     pub fn new(on_end: impl Fn(String) + 'static) -> Self {
         Self(Rc::new(Inner { registries: RefCell::default(), on_end: Box::new(on_end) }))
     }

@@ -25,7 +25,7 @@ const MAX_BYTES: usize = 4 << 20;
 /// What the map and the catalog need for a user, and for a role or permission, without the names and keys.
 const USER_BYTES: usize = 256;
 const ENTRY_BYTES: usize = 32;
-/// What the catalog needs for each token of a user that has several.
+/// The size in the catalog of each token of a user that has several tokens, in bytes.
 const TOKEN_BYTES: usize = 96;
 
 /// See the module documentation.
@@ -133,9 +133,10 @@ pub enum AccountChange {
     },
     /// See [`Accounts::merge`].
     Merge(Box<Roster>),
-    /// Gives a user a new token. The earlier ones stay valid.
+    /// Gives a user a new token. The user's earlier tokens stay valid.
     AddToken { user: String, token: TokenDigest },
-    /// Ends the tokens of a user that are older than `newer`, after an overlap. The shard controller sets `now_ms`.
+    /// Makes the user's tokens that are older than `newer` expire after `overlap_ms`. The shard controller sets
+    /// `now_ms`.
     RetireTokens {
         user: String,
         newer: TokenDigest,
@@ -143,7 +144,7 @@ pub enum AccountChange {
         #[serde(default)]
         now_ms: u64,
     },
-    /// Ends the tokens whose overlap is over. The shard controller sets `now_ms`.
+    /// Removes the retired tokens whose overlap period is over. The shard controller sets `now_ms`.
     ExpireTokens {
         #[serde(default)]
         now_ms: u64,
@@ -202,7 +203,7 @@ impl AccountChange {
         }
     }
 
-    /// Tells the change the Unix time at which it is made, if it depends on that.
+    /// Sets `now_ms` to this Unix time, if the change has such a field.
     pub fn set_time(&mut self, unix_ms: u64) {
         if let AccountChange::RetireTokens { now_ms, .. } | AccountChange::ExpireTokens { now_ms } = self {
             *now_ms = unix_ms;
@@ -381,7 +382,7 @@ impl Accounts {
             }
             AccountChange::Merge(saved) => return self.merge(users, saved).map(drop),
             AccountChange::AddToken { user, token } => self.add_token(users, user, token)?,
-            // These two free space, so no limit may stop them.
+            // Retiring and expiring tokens free space, so both skip the size check.
             AccountChange::RetireTokens { user, newer, overlap_ms, now_ms } => {
                 self.retire_tokens(user, newer, now_ms.saturating_add(*overlap_ms));
                 if *overlap_ms == 0 {
@@ -398,7 +399,7 @@ impl Accounts {
         self.check_size(users)
     }
 
-    /// Drops all that the accounts have of a user that is removed.
+    /// Removes the account and the earlier tokens of a deleted user.
     pub(crate) fn forget(&mut self, name: &str) {
         self.users.remove(name);
         self.rotations.remove(name);
@@ -498,7 +499,7 @@ impl Accounts {
     /// Adds the users and roles of a backup or an import, but leaves logins as they are. Nothing that exists changes,
     /// and no user gets a role that has other permissions here. Returns a warning for each thing that was left out.
     ///
-    /// A user with a token gets its roles if it has been added before, but none of its earlier tokens.
+    /// A user with a token gets its saved roles if the user was added beforehand. Its earlier tokens are not restored.
     ///
     /// # Errors
     /// If a name is too long, or the result too large.

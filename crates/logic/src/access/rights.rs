@@ -1,8 +1,8 @@
-//! The one decision whether a request is allowed: [`Rights::decide`].
+//! Authorization. Every request is allowed or denied in one place: [`Rights::decide`].
 //!
-//! Each listener establishes a [`Principal`], and each kind of request names its [`Need`]. The decision holds for the
-//! cluster map with [`Rights::number`]. A request carries that number, and the shard that puts it in order sends it
-//! back if a later map has taken rights away.
+//! Each listener authenticates its client as a [`Principal`], and each kind of request names its [`Need`]. A decision
+//! is valid for the cluster map whose number is [`Rights::number`]. The request carries that number, and the shard that
+//! orders the request rejects it for a retry if a later map has revoked any rights.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -16,54 +16,54 @@ use super::{ON_BEHALF, Permissions, Secret, Token, Users};
 use crate::cluster::Catalog;
 use crate::kv::op::{Command, Op};
 
-/// Who makes a request.
+/// The identity behind a request.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Principal {
-    /// A node, or a client with the certificate of one.
+    /// A node, or a client with a node's certificate.
     Node,
-    /// A client that has proved nothing. It may do everything while logins are off.
+    /// An unauthenticated client. It may do everything while authentication is disabled.
     Anonymous,
-    /// A client of an etcd port that trusts its certificate for all keys.
+    /// A client whose certificate the etcd port trusts for all keys.
     Certified,
-    /// A client of an etcd port with a valid certificate, whose name is not that of a user.
+    /// A client of an etcd port whose certificate is valid, but names no user.
     Unlisted,
-    /// A program that says it is a new node, and has proved nothing.
+    /// An unauthenticated process that claims to be a new node.
     Newcomer,
     /// A user.
     User(Login),
 }
 
-/// A user, as it was when it proved who it is.
+/// A user's identity at the time of authentication.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Login {
-    /// The name.
+    /// The name of the user.
     pub name: Arc<str>,
-    /// [`User::token`](super::User::token), which is no secret. It changes when the password is set, when the token is
-    /// rotated, and when another user gets the name.
+    /// The value of [`User::token`](super::User::token), which identifies the user's credentials and is not secret. It
+    /// changes when the password is set, when the token is rotated, and when another user gets the name.
     pub seal: Arc<str>,
-    /// For an open stream, the digest of the password's hash. The login then lasts while the user has this hash,
-    /// whatever its seal.
+    /// The digest of the password hash, if the login belongs to an open stream. Such a login stays valid while the user
+    /// has this hash, even if the seal changes.
     pub password: Option<Arc<str>>,
 }
 
-/// What a request needs.
+/// The permission that a request requires.
 #[derive(Clone, Copy, Debug)]
 pub enum Need<'a> {
-    /// Nothing.
+    /// No permission.
     Nothing,
     /// To read the cluster map, which a new node needs, too.
     Map,
-    /// To start as a member that an administrator has added.
+    /// To join as a member that an administrator has added.
     Join,
     /// To see the state of the nodes.
     Status,
-    /// To be a client that may have keys. Each operation is then decided by itself.
+    /// To use keys at all. Each operation is then authorized separately.
     Keys,
     /// To execute a read.
     Op(&'a Op),
     /// To execute a command.
     Command(&'a Command),
-    /// To make a call that etcd serves only to `root`, although the keys that it reads would be permission enough.
+    /// To make a call that etcd allows only to `root`, even if the user may read all keys that the call reads.
     Maintenance,
     /// To operate the nodes and their stores.
     Operate,
@@ -80,7 +80,7 @@ pub enum Need<'a> {
 /// Why a request is not allowed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Denial {
-    /// Logins are on, and the client has none.
+    /// Authentication is enabled, and the client has not authenticated.
     NoLogin,
     /// The user was removed, or has a new password or token.
     LoginEnded,
@@ -88,7 +88,7 @@ pub enum Denial {
     Lacks(String),
 }
 
-/// The users, roles and logins of one cluster map. A clone is cheap.
+/// The authorization state (users, roles and credentials) of one cluster map. A clone is cheap.
 #[derive(Clone, Debug, Default)]
 pub struct Rights {
     number: u64,
@@ -97,7 +97,7 @@ pub struct Rights {
     key: Option<TokenKey>,
     /// The logins of the users that have several tokens, by their seals.
     rotating: Arc<BTreeMap<Arc<str>, Login>>,
-    /// See [`Permissions`].
+    /// The hash tags of the etcd ports; see [`Permissions`].
     ports: Arc<[Bytes]>,
 }
 
@@ -108,13 +108,13 @@ struct Directory {
 }
 
 impl Login {
-    /// Creates a login that ends with its seal.
+    /// Creates a login that is valid for as long as its seal is.
     pub fn new(name: &str, seal: &str) -> Login {
         Login { name: name.into(), seal: seal.into(), password: None }
     }
 
-    /// Returns the token with which a client that has the rights of a node restricts itself to those of this user. It
-    /// is no secret, and gives no other client any rights.
+    /// Returns the token with which a client that has node rights impersonates this user. The token is not secret,
+    /// because it gives other clients no rights.
     pub fn on_behalf(&self) -> Token {
         Token::of_text(format!("{ON_BEHALF}{}", self.seal))
     }
@@ -144,7 +144,7 @@ impl Rights {
     /// Decides whether a request is allowed.
     ///
     /// # Errors
-    /// Why it is not.
+    /// The reason for the denial.
     pub fn decide(&self, principal: &Principal, need: Need<'_>) -> Result<(), Denial> {
         let allow_if = |is_allowed: bool, what: &str| {
             if is_allowed { Ok(()) } else { Err(Denial::Lacks(what.to_owned())) }
@@ -194,7 +194,7 @@ impl Rights {
         Rights { ports: tags.collect(), ..Rights::default() }
     }
 
-    /// Returns these rights with other users.
+    /// Returns a copy of these rights with the users replaced.
     pub fn with_users(&self, users: &Users) -> Rights {
         let mut directory = Directory::default();
         for (name, user) in users {
@@ -209,7 +209,7 @@ impl Rights {
     /// Returns these rights with the number and the catalog of another map.
     pub fn with_catalog(&self, number: u64, catalog: Arc<Catalog>) -> Rights {
         let key = catalog.accounts.secret().map(TokenKey::new);
-        // Without its catalog, a map decides nothing.
+        // A map cannot authorize requests until its catalog has arrived.
         let number = if catalog.is_awaited { 0 } else { number };
         let rotations = catalog.accounts.rotations.iter();
         let logins = rotations.flat_map(|(name, it)| it.digests().map(move |seal| Login::new(name, seal)));
@@ -217,7 +217,7 @@ impl Rights {
         Rights { number, key, rotating, catalog, ..self.clone() }
     }
 
-    /// Returns the number of the cluster map; 0 if the node lacks it or its catalog.
+    /// Returns the number of the cluster map; 0 if the node lacks the map or its catalog.
     pub fn number(&self) -> u64 {
         self.number
     }
@@ -227,19 +227,19 @@ impl Rights {
         &self.catalog
     }
 
-    /// Whether some request may be decided otherwise than by these earlier rights.
+    /// Whether these rights may decide any request differently than `earlier` did.
     pub fn differ_from(&self, earlier: &Rights) -> bool {
         !Arc::ptr_eq(&self.users, &earlier.users)
             || self.has_logins() != earlier.has_logins()
             || self.rotating != earlier.rotating
     }
 
-    /// Returns whether logins are on; `None` while a node that has joined cannot tell.
+    /// Returns whether authentication is enabled; `None` while a newly joined node cannot tell.
     pub fn has_logins(&self) -> Option<bool> {
         if !self.catalog.is_awaited {
             return Some(self.catalog.accounts.is_enabled);
         }
-        // They cannot be on without users.
+        // Authentication cannot be enabled without users.
         self.users.by_name.is_empty().then_some(false)
     }
 
@@ -255,9 +255,10 @@ impl Rights {
         (current.seal == login.seal || has_same_password() || is_in_overlap()).then_some(permissions)
     }
 
-    /// Returns the login for a stream, which goes on if the same password is set again.
+    /// Returns a login for a long-lived stream. It stays valid if the same password is set again.
     pub fn lasting(&self, login: &Login) -> Login {
-        // Otherwise the catalog may have a password that the client has never known.
+        // If the login is outdated, or the catalog is ahead of the map, the catalog may contain a password that the
+        // client never knew.
         let is_current = self.catalog.number <= self.number && self.user(&login.name) == Some(login);
         Login { password: self.password_of(&login.name).filter(|_| is_current), ..login.clone() }
     }
@@ -278,19 +279,20 @@ impl Rights {
         self.users.by_seal.get(seal).or_else(in_overlap)
     }
 
-    /// Returns the user of a token. A token from a login counts only if the login was at `oldest_ms` or later.
+    /// Returns the user that a token authenticates. A token from a password login is valid only if it was issued at
+    /// `oldest_ms` or later.
     pub fn user_of(&self, token: &Token, oldest_ms: u64) -> Option<&Login> {
         let logged_in = self.key.as_ref().and_then(|key| key.verify(token, oldest_ms, self));
         logged_in.or_else(|| self.user_with_seal(&token.digest()))
     }
 
-    /// Whether this is the native token of a login, as opposed to one that a password has returned.
+    /// Whether `token` is the user's permanent token, as opposed to a token from a password login.
     pub fn is_own_token(&self, login: &Login, token: &Token) -> bool {
         *self.catalog.accounts.secret_of(&login.name) == Secret::Token && *login.seal == token.digest()
     }
 
-    /// Returns the token for a user that has given its password at this Unix time. `None` if the cluster has not
-    /// chosen its secret yet.
+    /// Returns the token for a user that has logged in with its password at this Unix time. Until the cluster has
+    /// chosen its signing secret, the token is derived from the account, and is `None` if it does not match the login.
     pub fn token_for(&self, login: &Login, time_ms: u64) -> Option<Token> {
         match &self.key {
             Some(key) => Some(key.sign(&login.name, &login.seal, time_ms)),

@@ -1,11 +1,11 @@
-//! Replaces the token of a user, who keeps everything else.
+//! Token rotation: replaces a user's token without changing the user's roles or permissions.
 //!
-//! A rotation has two steps. The first gives the user a new token, and leaves the earlier ones valid. The second sets
-//! their end, and is sent only when the new token has been stored. So no interruption or lost answer locks anybody out,
-//! not even the last administrator.
+//! A rotation has two steps. The first gives the user a new token, and leaves the earlier tokens valid. The second sets
+//! their expiry time, and is sent only after the client has stored the new token. So neither an interruption nor a lost
+//! response locks a user out, not even the last administrator.
 //!
-//! The map has the newest token, and the catalog has the earlier ones. A token is valid for as long as it is there:
-//! only the shard controller reads a clock, and it ends an overlap with a change like any other.
+//! The cluster map stores the newest token, and the catalog stores the earlier tokens. A token is valid for as long as
+//! it is stored. Only the shard controller reads a clock, and it removes expired tokens with an ordinary change.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{AccountError, Accounts, Secret, Users};
 
-/// The maximum number of earlier tokens of a user. A further rotation ends the oldest.
+/// The maximum number of earlier tokens of a user. A further rotation invalidates the oldest.
 pub(super) const MAX_EARLIER_TOKENS: usize = 8;
 
 /// The length of a [digest](super::Token::digest).
@@ -27,10 +27,10 @@ pub type Rotations = BTreeMap<String, Rotation>;
 #[serde(default)]
 #[non_exhaustive]
 pub struct Rotation {
-    /// The newest token. A node may have the catalog before its map, and must not take another user of the same name
-    /// for this one.
+    /// The newest token. A node may receive the catalog before the matching map, and uses this field to tell this user
+    /// from another user of the same name.
     newest: TokenDigest,
-    /// The others, oldest first.
+    /// The earlier tokens, oldest first.
     pub earlier: Vec<EarlierToken>,
 }
 
@@ -38,9 +38,9 @@ pub struct Rotation {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct EarlierToken {
-    /// The token.
+    /// The digest of the token.
     pub digest: TokenDigest,
-    /// The Unix time in milliseconds after which it ends; `None` between the steps of a rotation.
+    /// The Unix time in milliseconds at which the token expires; `None` between the two steps of a rotation.
     pub until_ms: Option<u64>,
 }
 
@@ -66,7 +66,7 @@ impl Rotation {
         self.digests().any(|own| own == digest)
     }
 
-    /// Whether the second step is missing.
+    /// Whether the second step of a rotation is missing, so that an earlier token has no expiry time.
     pub fn is_unfinished(&self) -> bool {
         self.earlier.iter().any(|token| token.until_ms.is_none())
     }
@@ -86,7 +86,7 @@ impl Accounts {
         newest.or_else(earlier).map(String::as_str)
     }
 
-    /// Whether an overlap is over at this Unix time.
+    /// Whether any earlier token has expired at this Unix time.
     pub fn has_expired_tokens(&self, now_ms: u64) -> bool {
         self.rotations.values().flat_map(|rotation| &rotation.earlier).any(|token| token.has_ended(now_ms))
     }
@@ -97,7 +97,7 @@ impl Accounts {
         name: &str,
         token: &TokenDigest,
     ) -> Result<(), AccountError> {
-        // Otherwise it could be the seal of a password.
+        // Any other text could equal the seal of a user with a password.
         let is_digest = token.0.len() == DIGEST_BYTES && token.0.bytes().all(|byte| byte.is_ascii_hexdigit());
         if !is_digest || self.holder_of(users, &token.0).is_some_and(|holder| holder != name) {
             return Err(AccountError::UnusableToken);
@@ -118,8 +118,8 @@ impl Accounts {
         Ok(())
     }
 
-    /// Lets the tokens that are older than `newer` end at `until_ms`, unless they end sooner. Later tokens belong to
-    /// another rotation, whose command may not have printed its token yet.
+    /// Makes the tokens that are older than `newer` expire at `until_ms`, unless they expire sooner. Newer tokens
+    /// belong to another rotation, whose command may not have printed its token yet.
     pub(super) fn retire_tokens(&mut self, name: &str, newer: &TokenDigest, until_ms: u64) {
         let Some(rotation) = self.rotations.get_mut(name) else { return };
         let count = rotation.digests().position(|digest| digest == newer.0).unwrap_or(0);

@@ -62,10 +62,10 @@ pub struct Catalog {
     /// The zones of the nodes.
     #[serde(skip_serializing_if = "Zones::is_empty")]
     pub zones: Zones,
-    /// The nodes that were drained, and have got no replicas since. Their operator may be about to switch them off.
+    /// The nodes that were drained and have received no replicas since. An operator may be about to shut them down.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub drained: BTreeSet<NodeId>,
-    /// A copy of [`Configuration::replaced`], so that each node knows whether it is among them.
+    /// A copy of [`Configuration::replaced`], so that each node knows whether it has been replaced.
     #[serde(skip_serializing_if = "BTreeSet::is_empty")]
     pub leaving: BTreeSet<NodeId>,
     /// The date of the last verified backup, in milliseconds since 1970.
@@ -107,8 +107,8 @@ pub enum CatalogChange {
         /// Whether it should lead only while no other voter can.
         is_avoided: bool,
     },
-    /// Notes that a backup is verified. It replaces the last one even if its date is earlier, so that one wrong clock
-    /// does not hide missing backups.
+    /// Records a verified backup. It replaces the previous record even if its date is earlier, so that one date from a
+    /// wrong clock cannot hide missing backups.
     NoteBackup {
         /// The date of the backup, in milliseconds since 1970.
         unix_ms: u64,

@@ -68,7 +68,7 @@ impl Model {
         Ok(OpResult::Txn { succeeded, results })
     }
 
-    /// Returns the revision since which the past lacks a key.
+    /// Returns the first revision of `past` since which the key has been absent.
     fn absent_since(&self, key: &Bytes) -> Revision {
         // The cluster's own keys have no history once their changes take no revision.
         let has_history = self.reserved_revision.is_none() || !is_reserved(key);
@@ -77,7 +77,7 @@ impl Model {
         absent.last().map_or(0, |(revision, _)| *revision)
     }
 
-    /// `with_past` is the model that has the past of this one.
+    /// Evaluates a condition. `with_past` is the model that stores the past revisions of this one.
     fn holds(&self, compare: &Compare, with_past: &Model) -> bool {
         let relates = |record: Option<&Record>| {
             let number = |of: fn(&Record) -> u64, than: &u64| Some(record.map_or(0, of).cmp(than));

@@ -40,7 +40,7 @@ pub struct StoreModel {
     user: Option<String>,
     restrictions: Restrictions,
     label: Option<Label>,
-    /// The label of each revision, if it has one. Those of transactions over several shards are not kept.
+    /// The label of each revision that has one. The labels of cross-shard transactions are not kept.
     pub labels: BTreeMap<Revision, Label>,
     /// The number of the last lease; `None` until the history has started.
     last_lease: Option<u64>,

@@ -70,7 +70,7 @@ fn a_token_needs_the_secret_of_its_cluster_and_has_its_time() {
         change(&mut cluster, add_ann(), secret);
         cluster
     });
-    // They differ in nothing that a backup, a log or an answer has.
+    // The two clusters look the same in every backup, log and response.
     assert_eq!(here.map, there.map);
     assert!(here.catalog.accounts.for_client(true) == there.catalog.accounts.for_client(true));
     let token = log_in(&here, 0x500);
@@ -146,7 +146,7 @@ fn retire(newer: u8, overlap_ms: u64, now_ms: u64) -> AccountChange {
     AccountChange::RetireTokens { user: "bob".to_owned(), newer, overlap_ms, now_ms }
 }
 
-/// Returns the numbers of the valid tokens. Open connections must agree with new ones.
+/// Returns the numbers of the valid tokens, and checks that open connections accept the same tokens as new ones.
 fn valid(cluster: &Configuration) -> Vec<u8> {
     let rights = rights(cluster);
     let is_valid = |number: &u8| {
@@ -164,7 +164,7 @@ fn an_earlier_token_ends_with_the_shortest_overlap_of_the_rotations_after_it() {
     let expire = |now_ms| AccountChange::ExpireTokens { now_ms };
     for (step, expected) in [
         (add_token(1), &[0, 1][..]),
-        // The rotation was interrupted, so nobody may know the new token.
+        // The rotation was interrupted, so the new token may be lost, and the old one must stay valid.
         (expire(u64::MAX), &[0, 1]),
         (add_token(2), &[0, 1, 2]),
         (retire(2, 100, 1000), &[0, 1, 2]),
@@ -174,7 +174,7 @@ fn an_earlier_token_ends_with_the_shortest_overlap_of_the_rotations_after_it() {
         (expire(1100), &[2, 3]),
         (add_token(4), &[2, 3, 4]),
         (add_token(5), &[2, 3, 4, 5]),
-        // A concurrent rotation leaves the later tokens alone, also if it comes late.
+        // A concurrent rotation leaves newer tokens valid, even if it arrives late.
         (retire(4, 0, 1200), &[4, 5]),
         (retire(3, 0, 1200), &[4, 5]),
         (add_token(4), &[4, 5]),

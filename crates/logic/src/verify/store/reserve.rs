@@ -1,4 +1,4 @@
-//! What each client holds, and what the reserves allow it.
+//! Models what each client holds, and when it may use the reserves beyond the limits.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ fn held(id: LeaseId, lease: &Lease) -> Held {
 }
 
 impl StoreModel {
-    /// Returns what each client holds, unless that is nothing.
+    /// Returns the holdings of each client that holds anything.
     pub fn holdings(&self) -> BTreeMap<ClientName, Held> {
         let mut holdings: BTreeMap<ClientName, Held> = BTreeMap::new();
         for (id, lease) in &self.leases {
@@ -41,7 +41,7 @@ impl StoreModel {
         named.unwrap_or_else(|| ClientName::new(owner.unwrap_or_default(), ""))
     }
 
-    /// Returns what the clients hold that have this property.
+    /// Returns the total holdings of the clients for which `is_counted` is true.
     fn held_by(&self, is_counted: impl Fn(&ClientName) -> bool) -> Held {
         let mut sum = Held::default();
         for (id, lease) in self.leases.iter().filter(|(_, lease)| is_counted(&lease.client)) {
