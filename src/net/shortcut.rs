@@ -111,6 +111,7 @@ mod tests {
     use tokio::task::{LocalSet, yield_now};
 
     use super::*;
+    use crate::logic::access::{Access, Token, User};
     use crate::logic::ids::NodeId;
     use crate::logic::kv::op::{OpResult, Reply};
     use crate::messages::client::Response;
@@ -175,7 +176,8 @@ mod tests {
     async fn what_a_gate_would_refuse_is_neither_sent_nor_counted() {
         let test = async {
             let rig = Rig::new(10);
-            // Without a map, the node cannot tell whether authentication is enabled.
+            let root = User { token: Token::from("secret").digest(), access: Access::default() };
+            rig.shortcut.router.set_users(&[("root".to_owned(), root)].into());
             assert!(rig.get(&Principal::Anonymous).is_none());
             assert!(rig.get(&Principal::Unlisted).is_none());
             rig.shortcut.router.require_map(5);

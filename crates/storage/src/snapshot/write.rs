@@ -101,7 +101,7 @@ impl SnapshotWriter {
             due: Instant::now(),
             resumed: Instant::now(),
         };
-        writer.append(&header)?;
+        writer.write(&[&header])?;
         Ok(writer)
     }
 
