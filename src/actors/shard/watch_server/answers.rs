@@ -49,8 +49,9 @@ impl WatchServer {
         let floor = self.watchers.journal().map_or(0, Journal::floor);
         for outcome in outcomes {
             let (read, readers) = self.reads.pop_front().expect("each outcome has its read");
-            // A read that starts exactly at the floor also needs a copy: the journal has its changes, but may lack
-            // their previous records.
+            // A read from before a compaction is answered from a copy of the store that was taken earlier. That
+            // includes a read that starts exactly at the floor: the journal has its changes, but may lack their
+            // previous records.
             if read.changes.after > floor {
                 self.answers.push_back(Pending::new(read, outcome, readers));
                 continue;
