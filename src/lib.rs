@@ -115,7 +115,7 @@
 //! Imports go from left to right:
 //!
 //! ```text
-//! { job, main } -> cli -> { sim, launcher } -> { node, remote, rsm } -> client -> actors
+//! { job, main } -> cli -> { sim, launcher } -> maintenance -> { node, remote, rsm } -> client -> actors
 //!     -> { net, storage, mapreduce } -> messages -> logic
 //! ```
 //!
@@ -131,6 +131,7 @@
 //! * [`rsm`]: state machines of the user, whose log is in the store. It uses the client.
 //! * [`remote`]: messages between the actors of the user, whose names are in the store. It uses the client.
 //! * [`node`]: configuration, and the assembly of a node.
+//! * `maintenance`: backups, undo, imports and repairs. Its public parts have their paths in [`node`].
 //! * `launcher`: runs several node processes and restarts them when they fail.
 //! * [`sim`]: deterministic simulation of whole clusters in virtual time.
 //! * `cli`: the commands of the `quorate` binary.
@@ -156,6 +157,8 @@ pub mod job;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod launcher;
 pub mod logic;
+#[cfg(feature = "server")]
+mod maintenance;
 pub mod messages;
 pub mod net;
 #[cfg(feature = "server")]

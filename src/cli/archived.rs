@@ -10,9 +10,9 @@ use super::selection::command_line;
 use super::text::{Keep, option, printable};
 use super::times;
 use crate::client::Client;
+use crate::maintenance::archive::{ArchiveError, DIRECTORY, Hole, Lack, Line, Target, claim};
+use crate::maintenance::undo::Selection;
 use crate::node::exit::Failure;
-use crate::node::maintenance::archive::{ArchiveError, DIRECTORY, Hole, Lack, Line, Target, claim};
-use crate::node::maintenance::undo::Selection;
 
 /// The location of the chosen line, and the other lines that overlap the selected period.
 pub(super) struct Place {

@@ -46,13 +46,13 @@ use super::{input, times};
 use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::kv::limits::caps;
 use crate::logic::kv::op::Range;
+use crate::maintenance::archive::{Archive, DIRECTORY};
+use crate::maintenance::backup::{self, BackupError, Contents, ETCD_FORMAT, Listed, Options};
+use crate::maintenance::check::{self, Checked};
+use crate::maintenance::import::{self, Stage};
+use crate::maintenance::load::Summary;
 use crate::messages::client::Consistency;
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::archive::{Archive, DIRECTORY};
-use crate::node::maintenance::backup::{self, BackupError, Contents, ETCD_FORMAT, Listed, Options};
-use crate::node::maintenance::check::{self, Checked};
-use crate::node::maintenance::import::{self, Stage};
-use crate::node::maintenance::load::Summary;
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {

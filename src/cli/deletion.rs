@@ -20,9 +20,9 @@ use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Audit, Changes, Lifetime, Op, OpResult, Range, Record, Revision, Revisions};
 use crate::logic::requests::keeping::{Compaction, KeptDeletion, KeptDeletions};
+use crate::maintenance::undo::Selection;
 use crate::messages::admin::{AdminReply, AdminRequest, NodeStatus};
 use crate::node::exit::Failure;
-use crate::node::maintenance::undo::Selection;
 use crate::node::monitoring::cluster_status::{NodeResponse, addresses, ask_all, kept_deletions};
 
 /// How long the command waits, after the deletion, for the leaders to report how long they keep it.

@@ -16,8 +16,8 @@ use super::times;
 use crate::client::Client;
 use crate::client::level::json_of_name;
 use crate::logic::kv::quoted;
+use crate::maintenance::undo::{Action, Kept, Plan, Step, Tally, UndoError, Writer, author};
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::undo::{Action, Kept, Plan, Step, Tally, UndoError, Writer, author};
 
 /// The number of lines of each kind that a plan shows, unless all are asked for.
 const SHOWN_LINES: u64 = 40;

@@ -18,9 +18,9 @@ use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{AuditEntry, Lifetime, Revision, Revisions};
+use crate::maintenance::archive::{self, ArchiveError, Change, Found, Walk};
+use crate::maintenance::undo::{Coverage, Gap, Selection, Start, author};
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::archive::{self, ArchiveError, Change, Found, Walk};
-use crate::node::maintenance::undo::{Coverage, Gap, Selection, Start, author};
 
 /// Show who has changed keys, and when.
 ///

@@ -16,11 +16,11 @@ use super::{input, output};
 use crate::client::Client;
 use crate::logic::etcd::keyspace::Keyspace;
 use crate::logic::etcd::proto::AuthenticateRequest;
+use crate::maintenance::import::{self, Imported, Stage};
+use crate::maintenance::load::Summary;
 use crate::net::etcd::EtcdClient;
 use crate::net::tls::port_client;
 use crate::node::exit::Failure;
-use crate::node::maintenance::import::{self, Imported, Stage};
-use crate::node::maintenance::load::Summary;
 
 /// The password of `--etcd-user`. There is no flag for it, because other users of the machine can read command lines.
 const PASSWORD_VARIABLE: &str = "ETCDCTL_PASSWORD";

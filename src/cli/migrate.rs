@@ -16,7 +16,7 @@ use crate::launcher::check_addresses;
 use crate::logic::ids::NodeId;
 use crate::node::config::{Config, check_listening};
 use crate::node::exit::Failure;
-use crate::node::maintenance::migration::{self, Migrated, Migration, Report};
+use crate::node::migration::{self, Migrated, Migration, Report};
 
 /// Convert the data of a stopped cluster from an earlier format.
 ///

@@ -10,9 +10,9 @@ use super::selection::{Keys, command_line};
 use super::text::{age_text, counted, shell_word};
 use super::{backup, times};
 use crate::logic::etcd::keyspace::Keyspace;
+use crate::maintenance::backup::Listed;
+use crate::maintenance::undo::{self, Restoration};
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::backup::Listed;
-use crate::node::maintenance::undo::{self, Restoration};
 
 /// The options of `restore` that concern a whole cluster.
 const WHOLE_ONLY: [&str; 3] = ["port_prefix", "above_revision", "shard"];

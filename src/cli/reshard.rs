@@ -16,12 +16,12 @@ use super::text::{Keep, printable};
 use crate::client::Client;
 use crate::logic::access::Token;
 use crate::logic::clerk_error::ClerkError;
+use crate::maintenance::backup::reopen::Reopening;
+use crate::maintenance::backup::reshard::{Copied, Reshard, Stage};
+use crate::maintenance::backup::{BackupError, PortMove};
+use crate::maintenance::load::temporary_file;
 use crate::node::config::Config;
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::backup::reopen::Reopening;
-use crate::node::maintenance::backup::reshard::{Copied, Reshard, Stage};
-use crate::node::maintenance::backup::{BackupError, PortMove};
-use crate::node::maintenance::load::temporary_file;
 
 /// The token for the new cluster, if it is not that for the old one.
 const NEW_TOKEN_VARIABLE: &str = "QUORATE_NEW_TOKEN";

@@ -7,9 +7,9 @@ use serde_json::json;
 use super::output;
 use super::progress::Progress;
 use super::text::counted;
+use crate::maintenance::check::{is_set_aside_by_member, own_dir_of_member};
+use crate::maintenance::salvage::{Options, Salvaged, salvage};
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::check::{is_set_aside_by_member, own_dir_of_member};
-use crate::node::maintenance::salvage::{Options, Salvaged, salvage};
 
 /// Save what is readable in the damaged data directories of stopped nodes.
 ///

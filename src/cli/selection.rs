@@ -15,8 +15,8 @@ use crate::logic::hex;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{Audit, Range, Revisions};
+use crate::maintenance::undo::{Gap, Pattern, Selection};
 use crate::node::exit::Failure;
-use crate::node::maintenance::undo::{Gap, Pattern, Selection};
 
 /// The number of shards with a short history that a warning names.
 const SHOWN_GAPS: usize = 4;

@@ -10,8 +10,8 @@ use super::output;
 use super::text::aligned;
 use crate::logic::cluster::ClusterChange;
 use crate::logic::ids::{GroupId, NodeId, ShardId};
+use crate::maintenance::recover::Recovery;
 use crate::node::exit::Failure;
-use crate::node::maintenance::recover::Recovery;
 use crate::node::monitoring::cluster_status::{leaders, step};
 
 /// List, move and recover shards.

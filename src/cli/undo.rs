@@ -12,8 +12,8 @@ use super::selection::{Keys, SelectionArgs, command_line, gaps_text, words_of};
 use super::text::{counted, option, shell_word};
 use super::times;
 use crate::client::Client;
+use crate::maintenance::undo::{self, Archived, Gap, Plan, Selection, UndoError};
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::undo::{self, Archived, Gap, Plan, Selection, UndoError};
 
 /// The number of authors that a plan names.
 const SHOWN_AUTHORS: usize = 5;

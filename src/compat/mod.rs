@@ -3,7 +3,7 @@
 //! Each part translates at an edge of the program, so that no other module knows an old format:
 //!
 //! * The crate `quorate-legacy` decodes the commands and the data of the first release. With it,
-//!   `node::maintenance::migration` converts the data directories of a cluster.
+//!   `node::migration` converts the data directories of a cluster.
 //! * `change`: its batches as transactions.
 //! * [`protocol`]: translates the requests of its clients.
 //! * [`commands`]: translates its command lines and their input, and adds its fields to JSON output.

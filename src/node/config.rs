@@ -15,7 +15,7 @@ mod hold;
 mod home;
 mod problems;
 mod rules;
-pub(super) mod settings;
+pub(crate) mod settings;
 mod text;
 
 use std::fs::File;

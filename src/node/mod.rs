@@ -1,4 +1,4 @@
-//! The top layer of a node: its configuration, its startup, and the tools that operate it.
+//! The top layer of a node: its configuration, its startup, and its ports.
 //!
 //! In reading order:
 //!
@@ -12,10 +12,13 @@
 //! * `mapreduce`: the coordinator and the worker of a node, a [`worker`] in its own process, and [`collect`], which
 //!   fetches the output of a job.
 //! * `etcd`: the port for clients of etcd.
-//! * `maintenance`: [`backup`] and restore. [`check`] verifies a data directory. [`recover`] recovers a cluster that
-//!   has lost its majority. [`import`] moves the data of etcd into a cluster, and `takeover` starts one on its files.
+//! * `migration`: converts a data directory of the first release.
 //!
-//! Only this layer knows the configuration. It passes limits, timeouts, threads and policies down to the others.
+//! The tools that operate on the data of a cluster are a layer above, but have their public paths here: [`backup`] and
+//! restore; [`check`], which verifies a data directory; [`recover`], for a cluster that has lost its majority; and
+//! [`import`], which moves the data of etcd into a cluster.
+//!
+//! The layers below do not know the configuration. This layer passes limits, timeouts, threads and policies to them.
 //!
 //! This layer contains no rules of consensus, storage or networking.
 
@@ -25,19 +28,17 @@ pub(crate) mod etcd;
 pub mod exit;
 mod http;
 pub(crate) mod machine;
-pub(crate) mod maintenance;
 pub(crate) mod mapreduce;
+pub(crate) mod migration;
 pub(crate) mod monitoring;
 pub(crate) mod process;
 mod remedies;
+pub(crate) mod reverting;
 pub mod security;
 pub(crate) mod text_input;
 
 // The public paths. Code in this crate imports the modules from where they are.
 pub use self::machine::environment;
-#[doc(hidden)]
-pub use self::maintenance::takeover::fuzz as takeover_fuzz;
-pub use self::maintenance::{backup, check, import, recover};
 pub use self::mapreduce::{collect, worker};
 pub use self::monitoring::cluster_status;
 pub use self::process::{join, logging, run};
@@ -46,5 +47,8 @@ pub use self::{
     machine::{identity, resources},
     process::background_writer,
 };
+#[doc(hidden)]
+pub use crate::maintenance::takeover::fuzz as takeover_fuzz;
+pub use crate::maintenance::{backup, check, import, recover};
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub use crate::{client, launcher};

@@ -34,7 +34,7 @@ use super::trace::{Kind, Who};
 use crate::client::Client;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
-use crate::node::maintenance::archive::Settings;
+use crate::maintenance::archive::Settings;
 
 const STATE: &str = "a rebuilt state has the keys that its revisions had";
 const WHOLE: &str = "a rebuilt state has no part of a transaction";

@@ -28,9 +28,9 @@ use crate::actors::shard::observer::ObserverHandle;
 use crate::logic::cluster::{Catalog, CatalogChange, ClusterChange};
 use crate::logic::ids::{GroupId, NodeId, ShardId};
 use crate::logic::integrity::Alarm;
+use crate::maintenance::backup::record;
 use crate::node::assembly::Node;
 use crate::node::machine::environment::NodeFiles;
-use crate::node::maintenance::backup::record;
 
 const HEALS: &str = "redundancy returns without an operator";
 const NO_FALSE_ALARM: &str = "no heal or alarm without a cause";

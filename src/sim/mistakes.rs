@@ -20,7 +20,7 @@ use super::run::{self, Broken, Outcome, PROGRESS, RECOVERY, RunPlan, recover};
 use crate::client::Client;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Audit, AuditEntry, Changes, Label, Op, Range, Record};
-use crate::node::maintenance::undo::{Selection, UndoError, Writer, from_history};
+use crate::maintenance::undo::{Selection, UndoError, Writer, from_history};
 
 const LABELS: &str = "each change has the time of its entry and the host of its client";
 const ACROSS_SHARDS: &str = "a transaction has one label in all shards";

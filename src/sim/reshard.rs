@@ -22,9 +22,9 @@ use super::trace::{Kind, Who};
 use crate::client::LockGuard;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Command, Op, Range, Record, Revision, Txn};
-use crate::node::maintenance::backup::reopen::Reopening;
-use crate::node::maintenance::backup::reshard::Reshard;
-use crate::node::maintenance::load::temporary_file;
+use crate::maintenance::backup::reopen::Reopening;
+use crate::maintenance::backup::reshard::Reshard;
+use crate::maintenance::load::temporary_file;
 
 const FAULTS: [Fault; 7] = [
     Fault::Crash,

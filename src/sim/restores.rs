@@ -25,11 +25,11 @@ use super::trace::{Kind, Who};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::health::Unready;
 use crate::logic::ids::NodeId;
+use crate::maintenance::backup::reopen::Reopening;
+use crate::maintenance::backup::reshard::{Copied, Reshard};
+use crate::maintenance::backup::{self, BackupError, Options, PortMove, Target};
+use crate::maintenance::load::temporary_file;
 use crate::net::health::probe_health;
-use crate::node::maintenance::backup::reopen::Reopening;
-use crate::node::maintenance::backup::reshard::{Copied, Reshard};
-use crate::node::maintenance::backup::{self, BackupError, Options, PortMove, Target};
-use crate::node::maintenance::load::temporary_file;
 
 const RESTORES: &str = "a backup restores onto nodes with the same settings";
 const HONEST_CHECK: &str = "the check of a reshard says what the copy will do";

@@ -20,16 +20,30 @@ const MODULES: &[(&str, &[&str])] = &[
     ("node", &["client", "compat", "actors", "mapreduce", "net", "storage", "messages", "logic"]),
     ("rsm", &["client", "net", "messages", "encoding", "logic"]),
     ("remote", &["client", "net", "encoding", "logic"]),
+    ("maintenance", &["node", "client", "actors", "net", "storage", "messages", "logic"]),
     ("launcher", &["node", "logic"]),
     (
         "sim",
-        &["node", "remote", "rsm", "client", "actors", "mapreduce", "net", "storage", "messages", "logic"],
+        &[
+            "maintenance",
+            "node",
+            "remote",
+            "rsm",
+            "client",
+            "actors",
+            "mapreduce",
+            "net",
+            "storage",
+            "messages",
+            "logic",
+        ],
     ),
     (
         "cli",
         &[
             "sim",
             "launcher",
+            "maintenance",
             "node",
             "remote",
             "rsm",
@@ -97,11 +111,16 @@ const GROUPS: &[(&str, &str)] = &[
     ("actors", "shard"),
     ("node", "assembly"),
     ("node", "machine"),
-    ("node", "maintenance"),
     ("node", "mapreduce"),
     ("node", "monitoring"),
     ("node", "process"),
 ];
+
+/// Returns each directory whose modules have their public paths and log targets elsewhere, with the layer of those.
+fn relocated_modules() -> impl Iterator<Item = (String, &'static str)> {
+    let groups = GROUPS.iter().map(|(layer, group)| (format!("src/{layer}/{group}"), *layer));
+    groups.chain([("src/maintenance".to_owned(), "node")])
+}
 
 /// What a pure core must not use: I/O, time, randomness, and collections without a fixed order.
 const IMPURE: &[&str] = &[
@@ -335,6 +354,8 @@ fn imports_run_one_way() {
                 // Any layer may give an item of `compat` its released path.
                 let is_edge = line.starts_with("pub use crate::compat::")
                     || (WRAPPER_EDGES.contains(&&*source.name) && line == "use crate::compat;");
+                // The public parts of `maintenance` have their released paths in `node`.
+                let is_edge = is_edge || (source.name == "src/node/mod.rs" && line.starts_with("pub use "));
                 // Like a test module within a file, one in its own file may run in the simulation.
                 let is_simulated_test = *other == "sim" && is_test_file(&source);
                 if imports && !is_exception && !is_edge && !is_simulated_test {
@@ -438,9 +459,10 @@ fn only_released_signatures_use_the_wrappers_of_supervision() {
 #[test]
 fn imports_do_not_use_the_public_aliases_of_modules() {
     let mut aliases = BTreeSet::new();
-    for (layer, group) in GROUPS {
-        let files = rust_files(&format!("src/{layer}/{group}"));
-        let modules = files.iter().filter_map(|source| source.name.split(['/', '.']).nth(3));
+    for (directory, layer) in relocated_modules() {
+        let files = rust_files(&directory);
+        let modules =
+            files.iter().filter_map(|source| source.name[directory.len()..].split(['/', '.']).nth(1));
         aliases.extend(modules.map(|module| format!("crate::{layer}::{module}")));
     }
     let mut problems = Vec::new();
@@ -458,9 +480,9 @@ fn imports_do_not_use_the_public_aliases_of_modules() {
 #[test]
 fn log_targets_do_not_contain_the_groups_of_modules() {
     let mut problems = Vec::new();
-    for (layer, group) in GROUPS {
-        for source in rust_files(&format!("src/{layer}/{group}")) {
-            let path = source.name.replacen(&format!("src/{layer}/{group}/"), "", 1);
+    for (directory, layer) in relocated_modules() {
+        for source in rust_files(&directory) {
+            let path = &source.name[directory.len() + 1..];
             let target = format!("\"quorate::{layer}::{}\"", path.trim_end_matches(".rs").replace('/', "::"));
             let code = source.code.join("\n");
             // Code that has moved into a submodule keeps the target of its parent.

@@ -1,6 +1,6 @@
 //! Opens the archive in a backup directory, and turns archive errors into messages for the user.
 //!
-//! The archive itself is implemented in `node::maintenance::archive`. This module provides its `Store`, on a file
+//! The archive itself is implemented in `maintenance::archive`. This module provides its `Store`, on a file
 //! system or in a bucket.
 
 #[cfg(feature = "object-store")]
@@ -16,10 +16,10 @@ use self::in_directory::InDirectory;
 use super::medium;
 use crate::cli::text::shell_word;
 use crate::cli::times;
+use crate::maintenance::archive::{Archive, ArchiveError, DIRECTORY, Damage, Gap, Store};
 use crate::mapreduce::task::Control;
 use crate::node::exit::{self, Failure};
 use crate::node::machine::sandbox;
-use crate::node::maintenance::archive::{Archive, ArchiveError, DIRECTORY, Damage, Gap, Store};
 
 /// Opens the archive in a backup directory, or a single line if `path` is a line's directory. Fails if there is no
 /// archive.

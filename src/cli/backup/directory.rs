@@ -16,11 +16,11 @@ use crate::cli::cluster::ClusterArgs;
 use crate::cli::progress::Progress;
 use crate::cli::text::{Keep, aligned, counted, printable, shell_word, size_text};
 use crate::cli::{output, times};
+use crate::maintenance::archive::{ArchiveError, Line};
+use crate::maintenance::backup::falls::Sequel;
+use crate::maintenance::backup::series::{self, Entry, Label, Totals};
+use crate::maintenance::backup::{BackupError, falls, trailer};
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::archive::{ArchiveError, Line};
-use crate::node::maintenance::backup::falls::Sequel;
-use crate::node::maintenance::backup::series::{self, Entry, Label, Totals};
-use crate::node::maintenance::backup::{BackupError, falls, trailer};
 
 /// The number of files that are read at the same time. In a bucket, each takes a round trip.
 const READERS: usize = 8;

@@ -8,8 +8,8 @@ use std::path::{Path, PathBuf};
 use super::medium::{Draft, Medium, Verify, name_is_taken};
 use super::names;
 use crate::cli::output::unwritable;
+use crate::maintenance::backup::{BackupError, Target};
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::backup::{BackupError, Target};
 use crate::storage::private_file;
 
 const UNFINISHED: &str = ".part";

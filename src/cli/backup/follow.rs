@@ -17,8 +17,8 @@ use crate::cli::signals::Signals;
 use crate::cli::text::{Keep, counted, parse_duration, printable};
 use crate::cli::times;
 use crate::client::Client;
+use crate::maintenance::archive::{Event, Follower, Settings, Store};
 use crate::node::exit::{self, Failure, no_thread};
-use crate::node::maintenance::archive::{Event, Follower, Settings, Store};
 use crate::node::process::background_writer::BackgroundWriter;
 use crate::node::process::{journal, logging};
 

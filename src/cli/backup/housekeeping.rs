@@ -10,11 +10,11 @@ use super::spared;
 use crate::cli::cluster::ClusterArgs;
 use crate::cli::progress::Progress;
 use crate::cli::text::{counted, shell_word};
+use crate::maintenance::backup::falls::Fall;
+use crate::maintenance::backup::series::{self, Entry, Pruning};
+use crate::maintenance::backup::{self, BackupError};
 use crate::mapreduce::task::Control;
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::backup::falls::Fall;
-use crate::node::maintenance::backup::series::{self, Entry, Pruning};
-use crate::node::maintenance::backup::{self, BackupError};
 
 pub(super) struct Housekeeping<'a> {
     pub medium: &'a dyn Medium,

@@ -12,9 +12,9 @@ use super::{names, open_etcd_snapshot};
 use crate::cli::output;
 use crate::cli::progress::Progress;
 use crate::cli::text::{Keep, counted, printable, size_text};
+use crate::maintenance::archive::{ArchiveError, Checked, Line, check};
+use crate::maintenance::backup::{self, BackupError};
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::archive::{ArchiveError, Checked, Line, check};
-use crate::node::maintenance::backup::{self, BackupError};
 
 /// The result of checking one backup or one line of the archive.
 struct Finding {

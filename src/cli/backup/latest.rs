@@ -8,9 +8,9 @@ use super::archive::{self, lines, word};
 use super::directory::{self, Found, Latest};
 use super::medium;
 use crate::cli::cluster::ClusterArgs;
+use crate::maintenance::archive::{About, ArchiveError, Line, Target};
+use crate::maintenance::backup::series::{self, Entry};
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::archive::{About, ArchiveError, Line, Target};
-use crate::node::maintenance::backup::series::{self, Entry};
 
 /// The tolerated clock skew. The date of a backup and the times in an archive come from different clocks.
 const CLOCK_SLACK_MS: u64 = 60_000;

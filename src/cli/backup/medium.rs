@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use super::files::Files;
 use crate::logic::mapreduce::split;
+use crate::maintenance::backup::{BackupError, Target};
 use crate::mapreduce::task::Control;
 use crate::node::exit::Failure;
-use crate::node::maintenance::backup::{BackupError, Target};
 
 /// Reads a whole backup, and fails if it is damaged.
 pub(super) type Verify<'a> = &'a dyn Fn(&mut dyn Read) -> Result<(), BackupError>;

@@ -12,9 +12,9 @@ use quorate_buckets::{Bucket, Upload};
 use xxhash_rust::xxh3::Xxh3;
 
 use super::medium::{Draft, Medium, Verify, name_is_taken};
+use crate::maintenance::backup::{BackupError, Target};
 use crate::mapreduce::task::Control;
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::backup::{BackupError, Target};
 
 pub(super) struct Objects(pub Bucket<'static>);
 

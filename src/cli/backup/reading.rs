@@ -8,8 +8,8 @@ use crate::cli::cluster::ClusterArgs;
 use crate::cli::revisions::Point;
 use crate::cli::times;
 use crate::logic::kv::op::{Range, Record};
+use crate::maintenance::spool::Spool;
 use crate::node::exit::Failure;
-use crate::node::maintenance::spool::Spool;
 
 /// The value of `--at`: revisions for a cluster, and a time for an archive. `14:31` can be either.
 #[derive(Clone, Debug)]

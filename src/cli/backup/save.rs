@@ -18,12 +18,12 @@ use crate::cli::progress::Progress;
 use crate::cli::signals::Signals;
 use crate::cli::text::counted;
 use crate::client::Client;
+use crate::maintenance::backup::series::{self, Entry, Label, Totals};
+use crate::maintenance::backup::{self, BackupError, MAX_ATTEMPTS, Target, record, trailer};
+use crate::maintenance::load::Summary;
 use crate::mapreduce::task::Control;
 use crate::messages::client::Consistency;
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::backup::series::{self, Entry, Label, Totals};
-use crate::node::maintenance::backup::{self, BackupError, MAX_ATTEMPTS, Target, record, trailer};
-use crate::node::maintenance::load::Summary;
 
 const INTERRUPTED: &str = "interrupted; no backup was verified, and none was deleted";
 /// The number of names that a backup tries, if other commands write to its directory at the same time.

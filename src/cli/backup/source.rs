@@ -17,9 +17,9 @@ use crate::cli::text::{counted, size_text};
 use crate::cli::times;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::Range;
+use crate::maintenance::archive::{ArchiveError, Line, Rebuilt, Target, rebuild};
+use crate::maintenance::backup::falls::is_fall;
 use crate::node::exit::{self, Failure};
-use crate::node::maintenance::archive::{ArchiveError, Line, Rebuilt, Target, rebuild};
-use crate::node::maintenance::backup::falls::is_fall;
 
 /// How far the clock of this machine may be behind that of the user.
 const CLOCK_SLACK_MS: u64 = 60_000;

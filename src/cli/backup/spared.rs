@@ -1,6 +1,6 @@
 //! Messages about *spared* backups, which `--keep` does not delete because the number of keys fell after them.
 //!
-//! `node::maintenance::backup::falls` decides which backups are spared.
+//! `maintenance::backup::falls` decides which backups are spared.
 
 use std::path::Path;
 
@@ -10,8 +10,8 @@ use crate::cli::cluster::ClusterArgs;
 use crate::cli::selection::command_line;
 use crate::cli::text::{counted, shell_word};
 use crate::cli::times;
-use crate::node::maintenance::backup::falls::{Counts, Fall, Sequel, is_fall};
-use crate::node::maintenance::backup::series::Entry;
+use crate::maintenance::backup::falls::{Counts, Fall, Sequel, is_fall};
+use crate::maintenance::backup::series::Entry;
 
 /// Returns each spared backup with the reason.
 pub(super) fn reasons<'a>(falls: &[Fall<'a>]) -> impl Iterator<Item = (&'a Entry, String)> {

@@ -27,11 +27,11 @@ use self::translate::Member;
 use super::hangup::{self, Settings};
 use super::output::print_text;
 use crate::logic::etcd::reported_version;
+use crate::maintenance::force;
+use crate::maintenance::takeover::{self, Fence};
 use crate::net::transport::TcpTransport;
 use crate::node::exit::{self, Failure};
 use crate::node::machine::identity::{DATA_SETTING, DataDir};
-use crate::node::maintenance::force;
-use crate::node::maintenance::takeover::{self, Fence};
 use crate::node::process::member::run_member;
 use crate::node::{etcd, security};
 

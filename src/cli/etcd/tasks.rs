@@ -8,8 +8,8 @@ use super::translate::places_of;
 use super::unit::{Unit, purge_warning};
 use super::{dry_run, print_text};
 use crate::cli::output;
+use crate::maintenance::{export, takeover};
 use crate::node::exit::Failure;
-use crate::node::maintenance::{export, takeover};
 
 pub(super) enum Task {
     /// With a snapshot to check instead of the data directory.

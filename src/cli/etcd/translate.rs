@@ -10,12 +10,12 @@ use super::given::Given;
 use super::tls::{self, SelfSigned};
 use super::urls::{Url, Urls, texts_of};
 use crate::logic::ids::NodeId;
+use crate::maintenance::takeover::Places;
 use crate::node::config::{Config, ID_PLACEHOLDER, ZONE_VARIABLE, range_of};
 use crate::node::etcd;
 use crate::node::exit::Failure;
 use crate::node::machine::environment::NodeFiles;
 use crate::node::machine::identity::RealFiles;
-use crate::node::maintenance::takeover::Places;
 use crate::node::process::member::Bootstrap;
 
 /// The environment variable with a file of settings for which etcd has no flags.

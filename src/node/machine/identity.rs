@@ -26,7 +26,7 @@ use super::sandbox;
 use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::ids::NodeId;
 use crate::node::exit::{DAMAGED, Failure, OUTDATED, REMOVED};
-use crate::node::maintenance::migration;
+use crate::node::migration;
 use crate::storage::{create_durably, private_file, replace_file, temporary_name};
 
 pub(crate) use self::files::OwnFiles;

@@ -2,12 +2,13 @@
 //!
 //! * [`environment`]: the clock, network and disks of a node, as a trait, so that the simulation can replace them.
 //! * [`identity`]: which node a data directory belongs to. `disk`: opens and closes the log and the snapshots in it.
-//!   `metadata`: its small files, as the scrub remembers them.
+//!   `metadata`: its small files, as the scrub remembers them. `compatibility`: whether this program can run its data.
 //! * [`resources`]: the disk, memory and file descriptors of the machine. `sizing`: the limits that follow from them.
 //! * `threads`: the threads for shards and connections.
 //! * `volume`: whether the data directory is on its volume. `sandbox`: what a systemd unit forbids.
 
-pub(super) mod disk;
+pub(crate) mod compatibility;
+pub(crate) mod disk;
 pub mod environment;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod identity;

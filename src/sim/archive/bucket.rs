@@ -13,7 +13,7 @@ use fastrand::Rng;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-use crate::node::maintenance::archive::{Listed, Store};
+use crate::maintenance::archive::{Listed, Store};
 
 /// The maximum duration of a listing. A listing may or may not show concurrent writes and deletions.
 const LISTING: Duration = Duration::from_millis(500);

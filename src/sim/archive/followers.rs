@@ -10,7 +10,7 @@ use tokio::time::{sleep, timeout};
 use super::bucket::{Connection, Trouble};
 use super::{Run, SECOND, pause};
 use crate::client::Client;
-use crate::node::maintenance::archive::{Event, Follower, Settings, Store};
+use crate::maintenance::archive::{Event, Follower, Settings, Store};
 use crate::sim::clocks::draw_error;
 use crate::sim::program::Process;
 use crate::sim::run::PROGRESS;

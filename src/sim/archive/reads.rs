@@ -15,7 +15,7 @@ use super::{
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Lifetime, Range, Revision};
-use crate::node::maintenance::archive::{
+use crate::maintenance::archive::{
     Archive, ArchiveError, Block, Cause, Line, Rebuilt, Store, Target, check, claim, rebuild,
 };
 use crate::sim::oracle::without_ttls;

@@ -10,8 +10,8 @@ use super::{Clocks, LEASES, ORDER, Run, SKEW_MS, STATE, TIME, USERS, WHOLE, WRON
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Changes, Event, LeaseId, Lifetime, Range, Record, Revision};
 use crate::logic::messagepack;
+use crate::maintenance::archive::Rebuilt;
 use crate::messages::backup::{FORMAT_3, PART_HEADER_BYTES, Part, stand_in};
-use crate::node::maintenance::archive::Rebuilt;
 use crate::sim::run::Broken;
 
 /// How much older than its target a state may be: the interval between two points, plus the time to save a point. With

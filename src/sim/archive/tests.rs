@@ -6,7 +6,7 @@ use super::bucket::Bucket;
 use super::followers::follow;
 use super::{HOUR_MS, SECOND};
 use crate::logic::kv::op::Lifetime;
-use crate::node::maintenance::archive::{Settings, claim};
+use crate::maintenance::archive::{Settings, claim};
 use crate::sim::trace::Who;
 use crate::sim::{Cluster, ClusterOptions, Process, simulate};
 

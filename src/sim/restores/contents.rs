@@ -17,7 +17,7 @@ use crate::logic::ids::NodeId;
 use crate::logic::kv::limits::Exceeded;
 use crate::logic::kv::op::{Command, Lifetime, Op, OpResult, Range, Record, Revision};
 use crate::logic::kv::{RECORD_OVERHEAD, Sharding, quoted};
-use crate::node::maintenance::backup::PortMove;
+use crate::maintenance::backup::PortMove;
 use crate::sim::run::Broken;
 
 const SAME_KEYS: &str = "a copy has the same keys";

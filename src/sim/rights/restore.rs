@@ -14,7 +14,7 @@ use super::history::{History, RESTORED};
 use super::model::{Credential, Request};
 use super::{RECOVERY, Shared, Signal, operator, outages};
 use crate::logic::access::Token;
-use crate::node::maintenance::backup::{self, BackupError, Target};
+use crate::maintenance::backup::{self, BackupError, Target};
 use crate::sim::cluster::ClusterOptions;
 use crate::sim::run::{Broken, LIVENESS};
 use crate::sim::trace::{Kind, Who};

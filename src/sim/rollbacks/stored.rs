@@ -8,7 +8,7 @@ use crate::logic::ids::{Index, NodeId, ShardId};
 use crate::logic::kv::op::{OpResult, Range};
 use crate::logic::raft::entry::Payload;
 use crate::logic::raft::membership::Membership;
-use crate::node::maintenance::check::NodeData;
+use crate::maintenance::check::NodeData;
 use crate::sim::machine::{Machine, Volume};
 
 /// The state of a replica after some entry.

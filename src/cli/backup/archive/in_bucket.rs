@@ -8,9 +8,9 @@ use quorate_buckets::{Bucket, Kind};
 
 use super::super::medium::Medium;
 use super::super::objects::Objects;
+use crate::maintenance::archive::{Listed, Store};
 use crate::mapreduce::task::Control;
 use crate::node::exit::Failure;
-use crate::node::maintenance::archive::{Listed, Store};
 
 /// A file of up to this size takes one request. A larger one is sent in parts, which takes at least three.
 const SINGLE_REQUEST_BYTES: u64 = 8 << 20;

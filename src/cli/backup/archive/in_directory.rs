@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use tempfile::NamedTempFile;
 
 use super::super::save::Interruptible;
+use crate::maintenance::archive::{Archive, Listed, Store};
 use crate::mapreduce::task::Control;
-use crate::node::maintenance::archive::{Archive, Listed, Store};
 
 /// The name prefix of temporary files.
 const UNFINISHED: &str = ".unfinished-";

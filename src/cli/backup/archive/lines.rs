@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::cli::text::{Keep, aligned, counted, printable, size_text};
 use crate::cli::times;
-use crate::node::maintenance::archive::{ArchiveError, Cause, Gap, Line};
+use crate::maintenance::archive::{ArchiveError, Cause, Gap, Line};
 
 /// Returns why a gap cannot be restored.
 pub(super) fn reason(cause: Cause) -> String {

@@ -23,7 +23,7 @@ use crate::client::{
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::{Audit, AuditEntry, AuditPage};
 use crate::node::config::settings;
-use crate::node::maintenance::undo::{Action, Kept};
+use crate::node::reverting::{Action, Kept};
 
 /// The most shards that a request reads, and the most changes and bytes that they return together.
 const ROUND_SHARDS: usize = 16;
