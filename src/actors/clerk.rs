@@ -35,9 +35,9 @@ use crate::messages::client::{Request, Response, ServerError};
 use crate::messages::wire::{Hello, Packet, Visitor, Welcome};
 use crate::net::faults::LinkFaults;
 use crate::net::handshake::client_hello;
-use crate::net::local::LocalConnection;
 use crate::net::opening::dial;
-use crate::net::router::Router;
+use crate::net::server::local::LocalConnection;
+use crate::net::server::router::Router;
 use crate::net::transport::Transport;
 use crate::net::{NetSettings, Outbound, SendError, token_file};
 

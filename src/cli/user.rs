@@ -24,7 +24,7 @@ use crate::logic::cluster::ClusterChange;
 use crate::logic::etcd::accounts::DEFAULT_COST;
 use crate::logic::features::{ACCOUNTS, RIGHTS, ROTATION, VISITORS};
 use crate::messages::client::Consistency;
-use crate::net::passwords::rehash;
+use crate::net::server::passwords::rehash;
 use crate::net::tls::random_secret;
 use crate::node::exit::{self, Failure};
 

@@ -27,7 +27,7 @@ use crate::logic::kv::op::{Command, LeaseId};
 use crate::messages::call::Action;
 use crate::messages::clerk::{Invoke, InvokeWithReceipt, KnownAddresses, KnownSharding, OpenSessions};
 use crate::messages::clerk::{Renew, Reports};
-use crate::net::router::Router;
+use crate::net::server::router::Router;
 
 /// Timeout for queries to the clerk itself.
 pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(10);

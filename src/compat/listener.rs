@@ -7,8 +7,8 @@ use std::sync::Arc;
 use crate::net::connection::{Connection, Disconnect};
 use crate::net::listener::{Listener, NewConnection, Permit};
 use crate::net::opening::{OpenError, accept_arrival};
-use crate::net::router::Router;
-use crate::net::serve::serve_connection;
+use crate::net::server::router::Router;
+use crate::net::server::serve::serve_connection;
 use crate::net::transport::Incoming;
 use crate::net::{LogLimiter, NetSettings};
 
@@ -52,7 +52,7 @@ pub async fn accept(
     accept_arrival(incoming.into(), over_limit, router, settings, log, None).await
 }
 
-/// Performs the handshake, passes incoming packets through a [`Gate`](crate::net::gate::Gate) and sends the responses,
+/// Performs the handshake, passes incoming packets through a [`Gate`](crate::net::server::gate::Gate) and sends the responses,
 /// until the connection ends. Dropping the future closes the connection.
 ///
 /// # Errors

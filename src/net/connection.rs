@@ -12,13 +12,13 @@ use thiserror::Error;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, sleep};
 
-use super::authentication::Authentication;
-use super::budget::{Budget, Share};
 use super::codec::{Codec, CodecError, HEADER};
 use super::faults::LinkFaults;
 use super::handshake::{Peer, printable};
 use super::opening::goodbye;
 use super::outbound::Outbound;
+use super::server::authentication::Authentication;
+use super::server::budget::{Budget, Share};
 use super::settings::NetSettings;
 use super::traffic::Traffic;
 use super::translator::Translator;

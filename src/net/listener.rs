@@ -8,8 +8,8 @@ use std::time::Duration;
 
 use tokio::time::sleep;
 
-use super::clients::{SharedLimits, Visit};
 use super::log_limiter::LogLimiter;
+use super::server::clients::{SharedLimits, Visit};
 use super::settings::NetSettings;
 use super::transport::{Acceptor, Arrival, Transport};
 pub use crate::compat::listener::Accepted;

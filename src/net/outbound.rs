@@ -7,10 +7,10 @@ use parking_lot::Mutex;
 use thiserror::Error;
 use tokio::sync::{Notify, oneshot};
 
-use super::budget::Share;
-use super::clients::{Account, Ticket};
 use super::connection::Disconnect;
-use super::router::Grounds;
+use super::server::budget::Share;
+use super::server::clients::{Account, Ticket};
+use super::server::router::Grounds;
 use super::settings::NetSettings;
 use super::wait::wait_until;
 use crate::logic::kv::op::KvError;

@@ -4,7 +4,7 @@
 use std::io;
 use std::sync::Arc;
 
-use super::router::Router;
+use super::server::router::Router;
 use super::transport::{Acceptor, BoxFuture, Stream, Transport, first_to_connect};
 use crate::logic::cluster::{Profile, address_of};
 

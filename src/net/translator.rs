@@ -5,7 +5,7 @@ use bytes::BytesMut;
 use crate::messages::client::{Request, Response};
 use crate::messages::wire::Packet;
 
-/// Translates the frames of one connection. Its requests pass the same [gate](super::gate) as all others.
+/// Translates the frames of one connection. Its requests pass the same [gate](super::server::gate) as all others.
 pub(crate) trait Translator: Send {
     /// Decodes a frame, given without its header, that is not a [`Packet`]. Returns the request, or the response if
     /// the request cannot be served. `None`: the translator does not know the frame either.

@@ -67,9 +67,9 @@ use crate::net::handshake::Identity;
 use crate::net::link::{ExitDetector, Link, LinkEvent};
 use crate::net::opening::OpenError;
 use crate::net::peer_urls::PeerUrls;
-use crate::net::router::{Router, Service};
+use crate::net::server::router::{Router, Service};
+use crate::net::server::trust::{Trust, TrustSpec};
 use crate::net::transport::Transport;
-use crate::net::trust::{Trust, TrustSpec};
 use crate::storage::{OpenDir, Recovered, is_full};
 
 /// The name of the root supervisor.

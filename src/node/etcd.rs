@@ -32,7 +32,7 @@ use crate::logic::etcd::reported_version;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::net::etcd::{EtcdPort, PortSpec};
-use crate::net::shortcut::Shortcut;
+use crate::net::server::shortcut::Shortcut;
 use crate::net::tls::{PortFiles, PortTls};
 use crate::net::transport::Transport;
 use crate::net::unix;

@@ -34,7 +34,7 @@ use crate::logic::mapreduce::record::WorkerIncarnation;
 use crate::logic::restart::RestartPolicy;
 use crate::mapreduce::task::memory_for_slot;
 use crate::net::NetSettings;
-use crate::net::router::{Router, Service};
+use crate::net::server::router::{Router, Service};
 
 /// How long to retry fetching from an unreachable worker before its output counts as missing. Long enough for a killed
 /// process to restart, and for the coordinator to notice first that the worker is lost, with the default settings.

@@ -29,7 +29,7 @@ use crate::logic::ids::{GroupId, NodeId, ShardId};
 use crate::logic::raft::Role;
 use crate::net::faults::LinkFaults;
 use crate::net::memory::MemoryNetwork;
-use crate::net::router::Router;
+use crate::net::server::router::Router;
 use crate::node::assembly::Node;
 use crate::node::config::{ClusterNode, Config};
 use crate::node::exit::{DAMAGED, Failure};

@@ -29,7 +29,7 @@ use crate::maintenance::backup::reopen::Reopening;
 use crate::maintenance::backup::reshard::{Copied, Reshard};
 use crate::maintenance::backup::{self, BackupError, Options, PortMove, Target};
 use crate::maintenance::load::temporary_file;
-use crate::net::health::probe_health;
+use crate::net::server::health::probe_health;
 
 const RESTORES: &str = "a backup restores onto nodes with the same settings";
 const HONEST_CHECK: &str = "the check of a reshard says what the copy will do";

@@ -72,7 +72,7 @@ const CORES: &[&str] = &[
     "src/messages/mapreduce.rs",
     "src/messages/wire.rs",
     "src/net/absence.rs",
-    "src/net/admission.rs",
+    "src/net/server/admission.rs",
     "src/net/backoff.rs",
     "src/remote/frame.rs",
     "src/rsm/calls.rs",
@@ -109,11 +109,31 @@ const GROUPS: &[(&str, &str)] = &[
     ("actors", "cluster"),
     ("actors", "common"),
     ("actors", "shard"),
+    ("net", "server"),
     ("node", "assembly"),
     ("node", "machine"),
     ("node", "mapreduce"),
     ("node", "monitoring"),
     ("node", "process"),
+];
+
+/// The parts of `net` that may import `net::server`: those that open a node's connections, or charge them to a client.
+const SERVER_EDGES: &[&str] = &[
+    "src/net/connection.rs",
+    "src/net/etcd/",
+    "src/net/link.rs",
+    "src/net/listener.rs",
+    "src/net/mod.rs",
+    "src/net/opening.rs",
+    "src/net/outbound.rs",
+    "src/net/peer_urls.rs",
+    "src/net/server/",
+];
+
+/// Log targets that were released before their code moved to another module.
+const INHERITED_TARGETS: &[(&str, &str)] = &[
+    ("src/net/server/clients/request_log.rs", "quorate::net::gate"),
+    ("src/net/server/trust.rs", "quorate::net::router::trust"),
 ];
 
 /// Returns each directory whose modules have their public paths and log targets elsewhere, with the layer of those.
@@ -372,6 +392,20 @@ fn imports_run_one_way() {
 }
 
 #[test]
+fn the_transport_does_not_import_the_server() {
+    let mut problems = Vec::new();
+    let is_edge = |source: &Source| SERVER_EDGES.iter().any(|edge| source.name.starts_with(edge));
+    for source in rust_files("src/net").iter().filter(|source| !is_edge(source)) {
+        for (number, line) in source.code.iter().enumerate() {
+            if mentions(line, "super::server") || mentions(line, "net::server") {
+                problems.push(format!("{}:{}: imports net::server", source.name, number + 1));
+            }
+        }
+    }
+    report(problems);
+}
+
+#[test]
 fn cores_do_not_import_the_rest_of_their_crate() {
     let mut problems = Vec::new();
     for source in ["crates/etcd/src/logic", "crates/mapreduce/src/logic"].into_iter().flat_map(rust_files) {
@@ -483,7 +517,10 @@ fn log_targets_do_not_contain_the_groups_of_modules() {
     for (directory, layer) in relocated_modules() {
         for source in rust_files(&directory) {
             let path = &source.name[directory.len() + 1..];
-            let target = format!("\"quorate::{layer}::{}\"", path.trim_end_matches(".rs").replace('/', "::"));
+            let target = match INHERITED_TARGETS.iter().find(|(file, _)| *file == source.name) {
+                Some((_, target)) => format!("\"{target}\""),
+                None => format!("\"quorate::{layer}::{}\"", path.trim_end_matches(".rs").replace('/', "::")),
+            };
             let code = source.code.join("\n");
             // Code that has moved into a submodule keeps the target of its parent.
             let inherits = code.lines().any(|line| line.starts_with("use super::") && mentions(line, "LOG"));

@@ -36,7 +36,7 @@ use crate::messages::admin::{
 use crate::messages::client::{RequestBody, ServerError};
 use crate::messages::shard::{Freeze, ObserveApplier, ObservePeer, PeerMessage, ReplicaStatus};
 use crate::net::faults::LinkFaults;
-use crate::net::router::{Ask, Router};
+use crate::net::server::router::{Ask, Router};
 use crate::storage::DiskFaults;
 
 /// The log target, which users filter by.

@@ -19,7 +19,7 @@ use crate::logic::integrity::Alarm;
 use crate::messages::client::{Answer, RequestBody, Response};
 use crate::messages::integrity::{DigestTaken, StartComparison};
 use crate::messages::shard::{ObservePeer, ReplicaStatus};
-use crate::net::router::Router;
+use crate::net::server::router::Router;
 
 /// The log target, which users filter by.
 const LOG: &str = "quorate::actors::auditor";

@@ -41,8 +41,8 @@ use crate::logic::messagepack;
 use crate::messages::admin::{AdminReply, AdminRequest};
 use crate::messages::client::{Answer, Request, RequestBody, ServerError};
 use crate::messages::shard::ObservePeer;
-use crate::net::admission::{need_of_change, require};
-use crate::net::router::Router;
+use crate::net::server::admission::{need_of_change, require};
+use crate::net::server::router::Router;
 use crate::net::tls::random_secret;
 
 /// The log target, which users filter by.

@@ -23,7 +23,7 @@ use crate::logic::ids::{LogPosition, NodeId, ShardId};
 use crate::logic::raft::entry::Incarnation;
 pub use crate::messages::host::{HostStateChanged, UnknownReplicas};
 use crate::messages::shard::ReplicaRemoved;
-use crate::net::router::Router;
+use crate::net::server::router::Router;
 use crate::storage::{Batch, RecoveredShard, SnapshotStore, WalHandle};
 
 /// The log target, which users filter by.

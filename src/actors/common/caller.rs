@@ -13,10 +13,10 @@ use crate::logic::kv::limits::Exceeded;
 use crate::logic::kv::op::{KvError, Outcome};
 use crate::messages::admin::AdminReply;
 use crate::messages::client::{Answer, Response, ServerError};
-use crate::net::clients::Account;
-use crate::net::router::{Ask, Grounds, Responder, Sink};
+use crate::net::server::clients::Account;
+use crate::net::server::router::{Ask, Grounds, Responder, Sink};
 
-/// Client requests that `net::gate` has accepted.
+/// Client requests that `net::server::gate` has accepted.
 ///
 /// Requests that remain when this is dropped, because the receiver ended or is restarting, are answered with "not the
 /// leader". They were not executed, and the client can retry immediately instead of waiting for a timeout.

@@ -12,7 +12,7 @@ use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, Compare, KvError, Op, OpResult, Range, Record, Txn, Version};
 use crate::messages::admin::ARCHIVE_KEYS;
 use crate::messages::client::{Answer, Consistency, Request, RequestBody, ServerError};
-use crate::net::router::{Ask, Responder, Router};
+use crate::net::server::router::{Ask, Responder, Router};
 
 /// A store that does not answer within this time has lost its leader.
 const TIMEOUT: Duration = Duration::from_secs(10);

@@ -17,7 +17,7 @@ use crate::logic::integrity::Alarm;
 use crate::logic::kv::Frozen;
 use crate::messages::admin::ShardStatus;
 use crate::messages::shard::{Freeze, ObservePeer, ReplicaStatus};
-use crate::net::health::measure_health;
+use crate::net::server::health::measure_health;
 
 /// How long to wait for a replica's status. Health checks list the alarms, and must not block on a hung member.
 const TIMEOUT: Duration = Duration::from_secs(1);

@@ -17,7 +17,7 @@ use crate::logic::etcd::status::{Code, Status};
 use crate::logic::features::VISITORS;
 use crate::logic::kv::op::Op;
 use crate::messages::call::Action;
-use crate::net::passwords::LoginError;
+use crate::net::server::passwords::LoginError;
 
 /// How long a node waits to catch up with changes of users before it uses the users that it knows.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);

@@ -75,13 +75,13 @@ use crate::messages::client::{Answer, Consistency};
 use crate::messages::monitor::{AskRevision, Detach};
 use crate::messages::reads::LeaderCommitted;
 use crate::messages::shard::{AskApplied, FollowLeader, Freeze, ObservePeer};
-use crate::net::admission::{Refusal, is_of_archive};
-use crate::net::budget::Memory;
-use crate::net::clients::{Account, Holding};
 use crate::net::etcd::{Call, Check, Member, PortMetrics, Requests, Responses, Service, Unhealthy};
-use crate::net::health::measure_health;
-use crate::net::router::Router;
-use crate::net::shortcut::Shortcut;
+use crate::net::server::admission::{Refusal, is_of_archive};
+use crate::net::server::budget::Memory;
+use crate::net::server::clients::{Account, Holding};
+use crate::net::server::health::measure_health;
+use crate::net::server::router::Router;
+use crate::net::server::shortcut::Shortcut;
 use crate::net::wait::Unfinished;
 
 /// The time that a request to the store may take, as in etcd. A change of the leader takes much less.

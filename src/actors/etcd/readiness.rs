@@ -11,7 +11,7 @@ use crate::logic::ids::NodeId;
 use crate::logic::kv::op::Revision;
 use crate::logic::raft::membership::Membership;
 use crate::net::etcd::{Check, Unhealthy};
-use crate::net::health::probe_health;
+use crate::net::server::health::probe_health;
 
 /// How long the replica may take to apply what the leader has committed.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(3);

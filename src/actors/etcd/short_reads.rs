@@ -1,4 +1,4 @@
-//! Reads of one key from the local replica. They take the [shortcut](crate::net::shortcut), and fall back to a clerk
+//! Reads of one key from the local replica. They take the [shortcut](crate::net::server::shortcut), and fall back to a clerk
 //! only if the replica cannot answer or is slow.
 
 use std::pin::pin;
@@ -13,7 +13,7 @@ use crate::logic::kv::op::Op;
 use crate::logic::kv::scans::is_long;
 use crate::messages::call::{Action, Outcome};
 use crate::messages::client::{Answer, Consistency, ServerError};
-use crate::net::shortcut::Pending;
+use crate::net::server::shortcut::Pending;
 
 /// How long a read waits for the replica before it also asks the leader. This equals a clerk's timeout for one attempt.
 const PATIENCE: Duration = Duration::from_secs(1);

@@ -17,8 +17,8 @@ use crate::logic::etcd::storage_version;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Op, Range, Revision};
 use crate::messages::backup::{Part, ShardSaver, head};
-use crate::net::budget::Share;
 use crate::net::etcd::Responses;
+use crate::net::server::budget::Share;
 
 /// The size of a response. Clients accept 4 MiB by default.
 const BLOB_BYTES: usize = 32 << 10;

@@ -25,9 +25,9 @@ use crate::logic::etcd::watch::{self, Heads, NO_WATCHER, Watchers};
 use crate::logic::kv::op::{Changes, KvError, Op, Revision};
 use crate::logic::watch::Notice;
 use crate::messages::monitor::{AskRevision, Current};
-use crate::net::budget::Share;
-use crate::net::clients::{Hold, Holding};
 use crate::net::etcd::{Requests, Responses, Taken};
+use crate::net::server::budget::Share;
+use crate::net::server::clients::{Hold, Holding};
 
 /// The maximum number and total size of the requests that share one read of the current revision. They are kept in the
 /// call's own memory.

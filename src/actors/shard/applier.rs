@@ -461,7 +461,7 @@ mod tests {
     use crate::logic::kv::two_phase::{Attempt, Step, TxnId};
     use crate::logic::raft::membership::Membership;
     use crate::net::handshake::Identity;
-    use crate::net::router::Router;
+    use crate::net::server::router::Router;
 
     /// Stands in for the KV server and the Raft peer, and records their messages.
     #[derive(Default)]

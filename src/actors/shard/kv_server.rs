@@ -57,8 +57,8 @@ use crate::messages::shard::{
     Applied, ApplierMessage, Leadership, Proposal, ProposalError, ProposalResults, ServerMessage,
 };
 use crate::net::LogLimiter;
-use crate::net::admission;
-use crate::net::router::Ask;
+use crate::net::server::admission;
+use crate::net::server::router::Ask;
 pub(crate) use batches::Neighbors;
 use checking::Checking;
 use coordinating::Coordinating;
@@ -603,7 +603,7 @@ mod tests {
     use crate::logic::kv::op::{LeaseId, OpResult, Reply};
     use crate::messages::client::{Answer, Response};
     use crate::messages::shard::PeerMessage;
-    use crate::net::router::Responder;
+    use crate::net::server::router::Responder;
     use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
     /// Stands in for the Raft peer and the applier, and records proposals.

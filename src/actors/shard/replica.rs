@@ -11,7 +11,7 @@ use crate::actors::common::background::Background;
 use crate::actors::common::clock::NodeClock;
 use crate::logic::ids::ShardId;
 use crate::messages::shard::{ApplierMessage, PeerMessage, ServerMessage};
-use crate::net::router::Router;
+use crate::net::server::router::Router;
 use crate::storage::{SnapshotStore, WalHandle};
 
 /// The shared context of a replica: ports to its actors, and the parts of the node that they use.

@@ -29,7 +29,7 @@ use crate::logic::kv::{Excerpt, Journal, Position};
 use crate::logic::watch::{Copies, Ended, Subscriptions, WatchId, Watchers};
 use crate::messages::client::ServerError;
 use crate::messages::shard::FeedMessage;
-use crate::net::budget::Memory;
+use crate::net::server::budget::Memory;
 
 /// How often the deadlines of polls are checked. Without watchers there is no timer. With only a few subscriptions, the
 /// check is needed only while the store changes, so the changes trigger it instead of a fast timer.

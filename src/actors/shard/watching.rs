@@ -22,7 +22,7 @@ use crate::logic::etcd::watch::EncodedEvents;
 use crate::logic::kv::op::{Changes, Event, KvError, OpResult, Outcome, Reply, Revision};
 use crate::logic::kv::{Frozen, Journal};
 use crate::logic::watch::Notice;
-use crate::net::budget::Share;
+use crate::net::server::budget::Share;
 
 /// A message to the watch server.
 #[derive(Message)]

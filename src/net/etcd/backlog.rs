@@ -7,7 +7,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::time::sleep;
 
-use crate::net::budget::{Budget, Memory, Share};
+use crate::net::server::budget::{Budget, Memory, Share};
 
 /// How long a part of a response may stay unread while others wait for its memory.
 const STALL: Duration = Duration::from_secs(3);

@@ -22,8 +22,8 @@ use crate::logic::etcd::auth::Credentials;
 use crate::logic::etcd::framing::{self, Deframer};
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::status::{Code, Status};
-use crate::net::budget::{Budget, Exhausted, Memory, Share};
-use crate::net::clients::{Account, Visit};
+use crate::net::server::budget::{Budget, Exhausted, Memory, Share};
+use crate::net::server::clients::{Account, Visit};
 use crate::net::wait::Unfinished;
 
 /// The approximate memory of a call without its messages.

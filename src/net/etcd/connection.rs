@@ -38,9 +38,9 @@ use crate::logic::etcd::method::Method;
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::etcd::storage_version;
 use crate::net::LogLimiter;
-use crate::net::budget::Memory;
-use crate::net::clients::{Clients, Visit};
 use crate::net::listener::NewConnection;
+use crate::net::server::budget::Memory;
+use crate::net::server::clients::{Clients, Visit};
 use crate::net::tls::{PortTls, explain_handshake};
 use crate::net::{transport, wrong_port};
 

@@ -13,7 +13,7 @@ use crate::logic::etcd::minor_version;
 use crate::logic::health::Health;
 use crate::logic::kv::Frozen;
 use crate::messages::admin::ShardStatus;
-use crate::net::router::Router;
+use crate::net::server::router::Router;
 use crate::net::traffic::{BUCKETS, FIRST_BUCKET, Traffic};
 
 /// Returns the upper bounds of etcd's buckets for writes to the log: from 1 ms to 8 s.

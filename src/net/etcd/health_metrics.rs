@@ -4,7 +4,7 @@ use super::exposition::Page;
 use crate::logic::health::Health;
 use crate::logic::ids::ShardId;
 use crate::logic::integrity::{Alarm, Integrity};
-use crate::net::router::Router;
+use crate::net::server::router::Router;
 
 const READY_HELP: &str = "1 if this node is known to be able to serve.";
 const HEALING_HELP: &str = "1 while this node is refilled by its peers, or waits for that.";

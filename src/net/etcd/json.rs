@@ -11,7 +11,7 @@ use super::flow::Running;
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::status::Status;
 use crate::logic::etcd::transcode::Transcoder;
-use crate::net::budget::Share;
+use crate::net::server::budget::Share;
 
 const MEDIA_TYPE: &str = "application/json";
 /// Converting more than this at once needs free memory. Less is no more than a record with its previous one.

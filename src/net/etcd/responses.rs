@@ -18,7 +18,7 @@ use super::backlog::PROGRESS_BYTES;
 use super::flow::{Flow, TURN_BYTES};
 use crate::logic::etcd::framing;
 use crate::logic::etcd::status::{Code, Status};
-use crate::net::budget::{Budget, Exhausted, Memory, Share};
+use crate::net::server::budget::{Budget, Exhausted, Memory, Share};
 
 /// A response up to this size does not wait for memory, so clients that do not read cannot make it fail.
 const SMALL_BYTES: usize = 16 << 10;

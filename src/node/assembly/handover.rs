@@ -11,8 +11,8 @@ use crate::actors::cluster::admin::ShardPorts;
 use crate::logic::health::Unready;
 use crate::logic::ids::{Index, NodeId, ShardId};
 use crate::messages::shard::{Freeze, ObservePeer, PeerMessage, ReplicaStatus};
-use crate::net::health::probe_health;
-use crate::net::router::Router;
+use crate::net::server::health::probe_health;
+use crate::net::server::router::Router;
 
 /// The log target, which users filter by.
 const LOG: &str = "quorate::node::handover";

@@ -39,7 +39,7 @@ use crate::messages::client::ServerError;
 use crate::messages::host::UnknownReplicas;
 use crate::messages::reads::CurrentWitness;
 use crate::messages::shard::{PeerMessage, ShardState};
-use crate::net::router::{Ask, Router, Service};
+use crate::net::server::router::{Ask, Router, Service};
 use crate::node::config::settings;
 use crate::node::exit::DAMAGED;
 use crate::storage::{REPLACE_NODE, RecoveredShard};

@@ -18,7 +18,7 @@ use crate::logic::raft::{self, Timeouts};
 use crate::logic::requests::keeping::Compaction;
 use crate::logic::restart::RestartPolicy;
 use crate::net::NetSettings;
-use crate::net::clients::Thresholds;
+use crate::net::server::clients::Thresholds;
 
 /// A task is not a straggler before this time.
 const STRAGGLER: Duration = Duration::from_secs(5);

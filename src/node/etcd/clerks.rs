@@ -18,7 +18,7 @@ use crate::actors::etcd::{Clerks, Purpose};
 use crate::logic::access::{Login, Principal, Token};
 use crate::logic::features::VISITORS;
 use crate::messages::clerk::InvokeAs;
-use crate::net::router::Router;
+use crate::net::server::router::Router;
 use crate::node::assembly::shared::Shared;
 use crate::node::config::settings;
 

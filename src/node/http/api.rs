@@ -45,7 +45,7 @@ use crate::logic::clerk_error::ClerkError;
 use crate::logic::clients::Resource;
 use crate::logic::features::VISITORS;
 use crate::messages::clerk::Asker;
-use crate::net::clients::{Account, Visit};
+use crate::net::server::clients::{Account, Visit};
 use crate::net::transport::Security;
 use crate::node::assembly::shared::Shared;
 use crate::node::config::HttpApi;

@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Remote;
 use super::activity::{Activity, Observed, Shortage};
-use crate::net::clients::Visit;
+use crate::net::server::clients::Visit;
 use crate::net::transport::Stream;
 use crate::net::wrong_port;
 

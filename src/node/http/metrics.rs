@@ -11,8 +11,8 @@ use crate::logic::mapreduce::coordinator::JobState;
 use crate::messages::admin::{ActorStatus, ArchiveStatus, NodeStatus, ShardStatus};
 use crate::messages::mapreduce::JobSummary;
 use crate::net::etcd::health_metrics;
-use crate::net::health::measure_health;
-use crate::net::router::Router;
+use crate::net::server::health::measure_health;
+use crate::net::server::router::Router;
 
 /// Returns all metrics in the Prometheus text format.
 ///

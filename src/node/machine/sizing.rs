@@ -12,8 +12,8 @@ use super::resources::{DiskSpace, Resources};
 use crate::logic::capacity::{self, Bound, CapacityPlan, Sizes, StoreLimit, Stored, size_text};
 use crate::logic::ids::NodeId;
 use crate::mapreduce::disk_reserve::DiskReserve;
-use crate::net::budget::Memory;
 use crate::net::listener::Slots;
+use crate::net::server::budget::Memory;
 use crate::node::config::{ClusterNode, Config, settings};
 use crate::node::exit::{Failure, REFUSED};
 

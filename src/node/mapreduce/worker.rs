@@ -65,7 +65,7 @@ use crate::mapreduce::function::Functions;
 use crate::mapreduce::task::{raise_open_file_limit, return_freed_memory};
 use crate::net::NetSettings;
 use crate::net::handshake::Identity;
-use crate::net::router::Router;
+use crate::net::server::router::Router;
 use crate::net::transport::{TcpTransport, Transport};
 use crate::node::assembly::server::{Server, probe};
 use crate::node::config::settings::progress_timeout;

@@ -8,7 +8,7 @@ use tokio::time::sleep;
 
 use crate::logic::ids::NodeId;
 use crate::logic::integrity::Integrity;
-use crate::net::router::Router;
+use crate::net::server::router::Router;
 use crate::net::tls::{EXPIRES_SOON, PortTls};
 use crate::net::transport::Transport;
 

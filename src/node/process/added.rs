@@ -12,7 +12,7 @@ use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::{ClusterChange, ClusterMap};
 use crate::logic::ids::NodeId;
 use crate::net::LogLimiter;
-use crate::net::router::Router;
+use crate::net::server::router::Router;
 use crate::node::config::Config;
 use crate::node::exit::Failure;
 

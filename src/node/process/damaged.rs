@@ -1,6 +1,6 @@
 //! A node that cannot trust its data: it listens at its address until the cluster has agreed to heal it.
 //!
-//! It changes no file, and takes no part in Raft. `net::healing` is the other side.
+//! It changes no file, and takes no part in Raft. `net::server::healing` is the other side.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;

@@ -7,8 +7,8 @@ use tokio::time::sleep;
 
 use super::notify;
 use crate::logic::health::{Commits, ShardHealth, Unready};
-use crate::net::health::probe_health;
-use crate::net::router::Router;
+use crate::net::server::health::probe_health;
+use crate::net::server::router::Router;
 
 const INTERVAL: Duration = Duration::from_secs(2);
 const SERVING: &str = "serving";

@@ -14,7 +14,7 @@ use crate::net::faults::LinkFaults;
 use crate::net::handshake::Identity;
 use crate::net::listener::Listener;
 use crate::net::opening::accept;
-use crate::net::router::Router;
+use crate::net::server::router::Router;
 use crate::net::transport::Transport;
 use crate::net::{LogLimiter, NetSettings, Outbound};
 

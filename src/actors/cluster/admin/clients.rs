@@ -16,7 +16,7 @@ use crate::logic::kv::Frozen;
 use crate::messages::admin::AdminReply;
 use crate::messages::client::ServerError;
 use crate::messages::shard::Freeze;
-use crate::net::router::Router;
+use crate::net::server::router::Router;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(2);
 

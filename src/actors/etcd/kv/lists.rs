@@ -15,8 +15,8 @@ use crate::logic::etcd::proto::RangeResponse;
 use crate::logic::etcd::range::{self, Page, SHORT_MEMORY};
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::kv::op::{Op, Order, Revision};
-use crate::net::budget::Share;
 use crate::net::etcd::Taken;
+use crate::net::server::budget::Share;
 
 /// The size of a page after one was dropped. It doubles with each page that the client takes.
 const LEAST_PAGE_BYTES: u32 = 32 << 10;

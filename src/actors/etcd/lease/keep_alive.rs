@@ -19,8 +19,8 @@ use crate::logic::features::JOINT_RENEWALS;
 use crate::logic::kv::op::{Command, Renewal};
 use crate::messages::call::Renewed;
 use crate::messages::clerk::Renew;
-use crate::net::budget::Share;
 use crate::net::etcd::{Requests, Responses};
+use crate::net::server::budget::Share;
 
 /// The number of unanswered requests at which a stream stops reading.
 const MAX_UNANSWERED: usize = 1 << 17;

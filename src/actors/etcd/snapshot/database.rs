@@ -17,8 +17,8 @@ use crate::logic::etcd::database::{Database, LEASE_BYTES};
 use crate::logic::etcd::status::{Code, Status};
 use crate::logic::kv::{ByRevision, Frozen};
 use crate::messages::shard::{Freeze, ObservePeer};
-use crate::net::budget::Share;
 use crate::net::etcd::Responses;
+use crate::net::server::budget::Share;
 
 /// What the thread passes on at once. One batch is being filled, one waits, and one is being sent.
 const BATCH_BYTES: usize = 256 << 10;

@@ -17,8 +17,8 @@ use crate::logic::etcd::status::{Code, Status};
 use crate::logic::etcd::transcode;
 use crate::logic::etcd::watch::{EncodedEvents, Parts, Watcher};
 use crate::logic::kv::op::{Changes, Event, KvError, OpResult, Reply, Revision};
-use crate::net::budget::Share;
 use crate::net::etcd::Taken;
+use crate::net::server::budget::Share;
 
 /// The memory for reading a page, without the largest event.
 const PAGE_BYTES: usize = 3 << 20;

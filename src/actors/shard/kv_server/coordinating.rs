@@ -18,7 +18,7 @@ use crate::logic::kv::two_phase::{
 };
 use crate::messages::client::{Answer, RequestBody, Response, ServerError};
 use crate::messages::transactions::{TxnMessage, TxnReport};
-use crate::net::admission::Refusal;
+use crate::net::server::admission::Refusal;
 
 /// The time after which the answer to a step is no longer expected.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);

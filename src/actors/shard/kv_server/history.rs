@@ -11,7 +11,7 @@ use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, KvError, Op};
 use crate::logic::requests::keeping::Keeping;
 use crate::messages::client::ServerError;
-use crate::net::admission::{self, Refusal};
+use crate::net::server::admission::{self, Refusal};
 
 impl KvServer {
     /// Proposes to start or shorten the history, or to raise the level of the store, if that is due. The system shard

@@ -12,7 +12,7 @@ use super::{Caller, KvServer, quota};
 use crate::logic::kv::op::{Command, KvError, LogCommand, Op, OpResult, Reply, Stamp, Txn};
 use crate::logic::kv::two_phase::{Attempt, Blocker, Claim, Departure, MAX_WAIT, Step, Vote, Want};
 use crate::messages::client::{Answer, ServerError};
-use crate::net::admission::Refusal;
+use crate::net::server::admission::Refusal;
 
 /// A request that waits for reserved keys.
 pub(super) enum Parked {

@@ -13,7 +13,7 @@ use crate::logic::features::CLIENTS;
 use crate::logic::kv::limits::{Exceeded, Limit};
 use crate::logic::kv::op::{Command, KvError, Restrictions, Stamp};
 use crate::logic::kv::{ClientRules, Stats, named};
-use crate::net::clients::Gauge;
+use crate::net::server::clients::Gauge;
 
 pub(super) struct Gauges {
     leases: Arc<Gauge>,

@@ -15,7 +15,7 @@ use crate::logic::requests::pacing::{Pace, Room};
 use crate::logic::requests::pending::{Fate, Pending};
 use crate::messages::client::ServerError;
 use crate::messages::shard::{PeerMessage, Proposal, ProposalError};
-use crate::net::admission::Refusal;
+use crate::net::server::admission::Refusal;
 
 /// The maximum payload of a transaction's ending step that is proposed as urgent. A larger step is paced like other
 /// commands.

@@ -7,7 +7,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use super::Call;
 use super::error::Error;
 use crate::logic::clients::{Resource, Scope};
-use crate::net::clients::{Hold, Holding};
+use crate::net::server::clients::{Hold, Holding};
 use crate::node::assembly::shared::Shared;
 use crate::node::http::PORT;
 use crate::node::http::connection::Room;

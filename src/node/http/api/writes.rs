@@ -19,7 +19,7 @@ use crate::client::{
     Command, Lifetime, Op, OpResult, Range, Revision, Txn, unexpected_response, without_position,
 };
 use crate::logic::kv::quoted;
-use crate::net::budget::Share;
+use crate::net::server::budget::Share;
 use crate::node::config::settings;
 
 /// An upload may take any time, but not pause for longer than this, because it holds memory.

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use parking_lot::RwLock;
 use tokio::sync::Notify;
 
-use super::wait::wait_until;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::{StoreMode, Successor};
+use crate::net::wait::wait_until;
 
 #[derive(Default)]
 pub(crate) struct Modes {

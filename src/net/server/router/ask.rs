@@ -7,8 +7,8 @@ use tokio::sync::mpsc::UnboundedSender;
 use crate::logic::ids::ShardId;
 use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Request, RequestBody, Response, ServerError};
-use crate::net::admission::conceal;
 use crate::net::outbound::{Outbound, SendError};
+use crate::net::server::admission::conceal;
 
 /// The recipient of a response, in this process or behind a connection.
 #[derive(Clone, Debug)]

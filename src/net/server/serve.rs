@@ -10,22 +10,25 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 use super::authentication::Authentication;
-use super::connection::Disconnect;
-use super::faults::LinkFaults;
 use super::gate::Gate;
-use super::handshake::Peer;
-use super::listener::NewConnection;
-use super::log_limiter::LogLimiter;
-use super::opening::{OpenError, accept_arrival};
-use super::outbound::{Closing, Outbound, SendError};
 use super::router::{Announcement, Router};
-use super::settings::NetSettings;
-use super::translator::Translator;
-use super::transport::Transport;
 use super::watermarks::WatermarkCheck;
 use super::{healing, relay};
 pub use crate::compat::listener::serve;
 use crate::logic::access::Principal;
+use crate::net::connection::Disconnect;
+use crate::net::faults::LinkFaults;
+use crate::net::handshake::Peer;
+use crate::net::listener::NewConnection;
+use crate::net::log_limiter::LogLimiter;
+use crate::net::opening::{OpenError, accept_arrival};
+use crate::net::outbound::{Closing, Outbound, SendError};
+use crate::net::settings::NetSettings;
+use crate::net::translator::Translator;
+use crate::net::transport::Transport;
+
+/// The log target, which users filter by.
+const LOG: &str = "quorate::net::serve";
 
 /// How long an announcement waits before the next attempt if the send queue is full.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -76,7 +79,7 @@ pub(crate) async fn serve_connection(
         // The peer is up, so dial it immediately: Raft replies to it go over this node's own link.
         router.outbound(node).inspect(Outbound::dial_now);
     }
-    tracing::debug!(%peer, %remote, "connected");
+    tracing::debug!(target: LOG, %peer, %remote, "connected");
     if peer == Peer::Client
         && let Some(memory) = router.memory.get()
     {
@@ -109,15 +112,15 @@ pub(crate) async fn serve_connection(
     }
     match &end {
         Disconnect::Closed | Disconnect::Stopped | Disconnect::Goodbye(_) => {
-            tracing::debug!(%peer, %remote, %end, "disconnected");
+            tracing::debug!(target: LOG, %peer, %remote, %end, "disconnected");
         }
-        reset if reset.is_hang_up() => tracing::debug!(%peer, %remote, %end, "disconnected"),
+        reset if reset.is_hang_up() => tracing::debug!(target: LOG, %peer, %remote, %end, "disconnected"),
         fault => {
             let frame = if let Disconnect::Codec(error) = fault { Some(discriminant(error)) } else { None };
             let kind = (discriminant(&peer), discriminant(fault), frame);
             if let Some(repeats) = log.admit_as(kind, &fault.to_string()) {
                 let remedy = remedy(fault);
-                tracing::warn!(%peer, %remote, reason = %fault, remedy, repeats, "connection closed");
+                tracing::warn!(target: LOG, %peer, %remote, reason = %fault, remedy, repeats, "connection closed");
             }
         }
     }

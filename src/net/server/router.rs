@@ -24,8 +24,6 @@ pub(crate) use self::rights::Grounds;
 use self::rights::RightsState;
 use super::budget::Memory;
 use super::clients::Clients;
-use super::handshake::Identity;
-use super::outbound::Outbound;
 use super::probes::Probes;
 use super::trust::Trust;
 use crate::logic::ids::{NodeId, ShardId};
@@ -36,6 +34,8 @@ use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Request, RequestBody, Response, ServerError};
 use crate::messages::integrity::IntegrityMessage;
 use crate::messages::wire::Packet;
+use crate::net::handshake::Identity;
+use crate::net::outbound::Outbound;
 
 /// Delivers messages to an actor of this process, in order and without blocking.
 pub type Sink<M> = Arc<dyn Fn(Vec<M>) + Send + Sync>;
@@ -166,7 +166,7 @@ impl Router {
         }
     }
 
-    pub(super) fn deliver_integrity(&self, from: NodeId, message: IntegrityMessage) {
+    pub(in crate::net) fn deliver_integrity(&self, from: NodeId, message: IntegrityMessage) {
         if let Some(sink) = self.comparisons.get() {
             sink(vec![(from, message)]);
         }
@@ -277,7 +277,7 @@ impl Router {
     }
 
     /// Passes on a response to a request of this node. Returns it if no recipient expects it.
-    pub(super) fn deliver_response(&self, response: Response) -> Option<Response> {
+    pub(in crate::net) fn deliver_response(&self, response: Response) -> Option<Response> {
         let recipient = self.asked.lock().recipients.remove(&response.id);
         let Some(reply) = recipient else { return self.return_relayed(response) };
         // The recipient may have stopped waiting.

@@ -64,7 +64,7 @@ impl Evidence {
 }
 
 /// Handles the part of admin requests that concerns these records. Returns the unanswered requests.
-pub(super) fn note_requests(router: &Router, mut asks: Vec<Ask>) -> Vec<Ask> {
+pub(in crate::net) fn note_requests(router: &Router, mut asks: Vec<Ask>) -> Vec<Ask> {
     asks.retain(|ask| match ask.request.body {
         RequestBody::Admin(AdminRequest::Integrity) => {
             let mut integrity = router.integrity();

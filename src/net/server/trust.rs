@@ -12,9 +12,7 @@ use parking_lot::{Mutex, MutexGuard, RwLock};
 use tokio::sync::Notify;
 
 use self::logs::Logs;
-pub(super) use self::logs::describe_former_member;
-use super::handshake::Identity;
-use super::wait::wait_until;
+pub(in crate::net) use self::logs::describe_former_member;
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
 use crate::logic::divergence::Meetings;
 use crate::logic::features::{HEALING, Level};
@@ -22,6 +20,8 @@ use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::integrity::{Alarm, Integrity};
 use crate::logic::watermark::{Remembered, Standing, Watermark};
 use crate::messages::integrity::IntegrityMessage;
+use crate::net::handshake::Identity;
+use crate::net::wait::wait_until;
 
 /// The log target, which users filter by.
 const LOG: &str = "quorate::net::router::trust";
@@ -102,7 +102,7 @@ impl Trust {
         }
     }
 
-    pub(super) fn integrity(&self) -> MutexGuard<'_, Integrity> {
+    pub(in crate::net) fn integrity(&self) -> MutexGuard<'_, Integrity> {
         self.integrity.lock()
     }
 
@@ -141,7 +141,7 @@ impl Trust {
         is_replaced
     }
 
-    pub(super) fn heals_under_any_name(&self) -> bool {
+    pub(in crate::net) fn heals_under_any_name(&self) -> bool {
         self.spec.as_ref().is_some_and(|spec| spec.heals_under_any_name)
     }
 
@@ -158,7 +158,7 @@ impl Trust {
     }
 
     /// Copies the heals, alarms and related facts of a new catalog into the node's integrity status.
-    pub(super) fn follow_alarms(&self, before: &Catalog, catalog: &Catalog) {
+    pub(in crate::net) fn follow_alarms(&self, before: &Catalog, catalog: &Catalog) {
         let mut integrity = self.integrity();
         let heals = catalog.heals.get(&self.me.node);
         integrity.is_avoided = catalog.avoided.contains(&self.me.node);
@@ -224,7 +224,7 @@ impl Trust {
 /// The messages of peers.
 impl Trust {
     /// Handles the answer of a peer to a watermark of this node.
-    pub(super) fn receive_standing(&self, from: NodeId, message: &IntegrityMessage) {
+    pub(in crate::net) fn receive_standing(&self, from: NodeId, message: &IntegrityMessage) {
         let Some(spec) = self.spec.as_ref() else { return };
         let cause = || {
             format!(
@@ -245,12 +245,12 @@ impl Trust {
     }
 
     /// Whether the most recently accepted process of `node` is still connected.
-    pub(super) fn has_process_of(&self, node: NodeId) -> bool {
+    pub(in crate::net) fn has_process_of(&self, node: NodeId) -> bool {
         self.peers.lock().get(&node).is_some_and(|known| known.connection.strong_count() > 0)
     }
 
     /// Checks a watermark that has arrived over `connection`.
-    pub(super) fn check_watermark(
+    pub(in crate::net) fn check_watermark(
         &self,
         node: NodeId,
         store: u64,

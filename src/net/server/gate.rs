@@ -9,9 +9,6 @@ use tokio::time::Instant;
 
 use super::authentication::Authentication;
 use super::clients::{Account, Ticket, Visit};
-use super::handshake::{HandshakeError, Peer};
-use super::log_limiter::LogLimiter;
-use super::outbound::Outbound;
 use super::router::{Ask, Responder, Router};
 use crate::logic::access::{Denial, Login, Need, Principal, Rights};
 use crate::logic::features::VISITORS;
@@ -21,7 +18,10 @@ use crate::logic::raft::message::Envelope;
 use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Request, RequestBody, Response, ServerError, URGENT_REQUESTS};
 use crate::messages::wire::{Packet, Visitor};
-use crate::net::admission::{Refusal, admit, need_of};
+use crate::net::handshake::{HandshakeError, Peer};
+use crate::net::log_limiter::LogLimiter;
+use crate::net::outbound::Outbound;
+use crate::net::server::admission::{Refusal, admit, need_of};
 
 /// The maximum length of the host in `Packet::From`. It exceeds the longest path of a Unix socket.
 const MAX_HOST_BYTES: usize = 255;
@@ -41,7 +41,7 @@ pub struct Gate<'a> {
     /// The name for [`Responder::user`].
     limited_to: Option<Arc<str>>,
     /// Whether the client has asked for a change of the catalog.
-    pub(super) has_asked_for_change: Arc<AtomicBool>,
+    pub(in crate::net) has_asked_for_change: Arc<AtomicBool>,
     /// The accounting of the connection, if it is a client's connection over the network.
     visit: Option<Arc<Visit>>,
     /// The host for which a node asks; see [`Packet::From`].
@@ -101,7 +101,7 @@ impl<'a> Gate<'a> {
     }
 
     /// Sets the user and the kind of authentication that the handshake has established.
-    pub(super) fn identified(mut self, login: Option<Login>, authentication: Authentication) -> Self {
+    pub(in crate::net) fn identified(mut self, login: Option<Login>, authentication: Authentication) -> Self {
         self.login = login;
         self.authentication = authentication;
         let rights = self.changes.borrow_and_update().clone();
@@ -110,7 +110,7 @@ impl<'a> Gate<'a> {
     }
 
     /// Attributes the requests of this gate to the connection `visit`.
-    pub(super) fn visited(self, visit: Arc<Visit>, is_relayed: bool) -> Self {
+    pub(in crate::net) fn visited(self, visit: Arc<Visit>, is_relayed: bool) -> Self {
         Gate { visit: Some(visit), is_relayed, ..self }
     }
 
@@ -188,7 +188,7 @@ impl<'a> Gate<'a> {
         }
     }
 
-    /// Checks a batch of packets and passes it on. This is the sink of [`super::connection::Connection::run`].
+    /// Checks a batch of packets and passes it on. This is the sink of [`crate::net::connection::Connection::run`].
     ///
     /// # Errors
     /// When the other side violates the protocol; the text says how. The connection must be closed.
@@ -354,7 +354,7 @@ impl<'a> Gate<'a> {
 }
 
 /// Returns the name for [`Responder::user`].
-pub(super) fn limited_to(principal: &Principal, rights: &Rights) -> Option<Arc<str>> {
+pub(in crate::net) fn limited_to(principal: &Principal, rights: &Rights) -> Option<Arc<str>> {
     let is_limited = rights.decide(principal, Need::Operate).is_err();
     // No user has the empty name, so the answers show nothing that only users may see.
     is_limited.then(|| principal.login().map_or_else(Arc::default, |login| login.name.clone()))

@@ -5,8 +5,6 @@ use std::sync::Arc;
 
 use thiserror::Error;
 
-use super::handshake::printable;
-use super::outbound::Outbound;
 use super::router::Router;
 use crate::logic::features::{HEALING, LINEAGES, Level};
 use crate::logic::ids::NodeId;
@@ -14,10 +12,12 @@ use crate::logic::integrity::Alarm;
 use crate::logic::watermark::{Standing, Watermark};
 use crate::messages::integrity::IntegrityMessage;
 use crate::messages::wire::Packet;
+use crate::net::handshake::printable;
+use crate::net::outbound::Outbound;
 
 #[derive(Debug, Error)]
 #[error("{0} is still connected from another address; if two processes run as this node, stop the copy")]
-pub(super) struct AlreadyConnected(NodeId);
+pub(in crate::net) struct AlreadyConnected(NodeId);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum State {
@@ -29,7 +29,7 @@ enum State {
 }
 
 /// Checks the watermarks on one accepted connection.
-pub(super) struct WatermarkCheck<'a> {
+pub(in crate::net) struct WatermarkCheck<'a> {
     router: &'a Router,
     outbound: &'a Outbound,
     node: NodeId,
@@ -46,7 +46,7 @@ pub(super) struct WatermarkCheck<'a> {
 }
 
 impl<'a> WatermarkCheck<'a> {
-    pub(super) fn new(
+    pub(in crate::net) fn new(
         router: &'a Router,
         outbound: &'a Outbound,
         node: NodeId,
@@ -76,7 +76,7 @@ impl<'a> WatermarkCheck<'a> {
     }
 
     /// Handles and removes the integrity messages in `packets`. Removes all packets if the peer's data was rolled back.
-    pub(super) fn filter(&mut self, packets: &mut Vec<Packet>) -> Result<(), AlreadyConnected> {
+    pub(in crate::net) fn filter(&mut self, packets: &mut Vec<Packet>) -> Result<(), AlreadyConnected> {
         for packet in packets.extract_if(.., |packet| matches!(packet, Packet::Integrity(_))) {
             let Packet::Integrity(message) = packet else { unreachable!("only these are extracted") };
             match *message {

@@ -12,13 +12,16 @@ use parking_lot::Mutex;
 use ring::digest::{Digest, SHA256, digest};
 use tokio::sync::oneshot;
 
-use super::log_limiter::LogLimiter;
 use super::router::Router;
-use super::tls::random_secret;
 use crate::logic::access::{
     Accounts, Login, MAX_NAME_BYTES, PASSWORD_BYTES, PasswordHash, ROOT, Secret, Token,
 };
 use crate::logic::etcd::accounts::hash_password;
+use crate::net::log_limiter::LogLimiter;
+use crate::net::tls::random_secret;
+
+/// The log target, which users filter by.
+const LOG: &str = "quorate::net::passwords";
 
 /// The number of attempts that may wait.
 const MAX_WAITING: usize = 1024;
@@ -243,7 +246,7 @@ impl Router {
             let user = if is_shown { name } else { "(a long name)" }.escape_debug().to_string();
             let [host, ..] = sources(remote, "");
             if let Some(repeats) = self.passwords.failures.admit(&format!("{host} {user}")) {
-                tracing::warn!(%user, %remote, repeats, "login failed");
+                tracing::warn!(target: LOG, %user, %remote, repeats, "login failed");
             }
         }
         outcome

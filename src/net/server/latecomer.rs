@@ -3,16 +3,16 @@
 //! The member's node is in the cluster map, but the member knows neither its node ID nor the name of the cluster. Any
 //! node answers it, not only the leader, because the cluster may need the member's vote to elect a leader.
 
-use super::exchange::send;
-use super::opening::OpenError;
 use super::router::Router;
-use super::transport::Stream;
 use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::ids::LogPosition;
 use crate::messages::wire::Packet;
+use crate::net::exchange::send;
+use crate::net::opening::OpenError;
+use crate::net::transport::Stream;
 
 /// Answers [`Packet::EtcdMember`]. Returns why the connection ends then.
-pub(super) async fn answer(
+pub(in crate::net) async fn answer(
     stream: &mut Stream,
     router: &Router,
     cluster_id: u64,

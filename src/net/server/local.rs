@@ -6,14 +6,14 @@ use std::sync::Arc;
 
 use super::authentication::{Authentication, identify_within};
 use super::gate::Gate;
-use super::handshake::{HandshakeError, Peer};
-use super::log_limiter::LogLimiter;
-use super::outbound::{Closing, Outbound};
 use super::router::Router;
-use super::settings::NetSettings;
-use super::transport::Security;
 use crate::logic::access::Login;
 use crate::messages::wire::{Hello, Packet, Welcome};
+use crate::net::handshake::{HandshakeError, Peer};
+use crate::net::log_limiter::LogLimiter;
+use crate::net::outbound::{Closing, Outbound};
+use crate::net::settings::NetSettings;
+use crate::net::transport::Security;
 
 /// An open connection to the own node.
 pub(crate) struct LocalConnection {
@@ -38,7 +38,7 @@ impl LocalConnection {
         Ok((LocalConnection { router, login, responses, max_in_flight }, welcome))
     }
 
-    /// Like [`Connection::run`](super::connection::Connection::run). Returns the reason of the end.
+    /// Like [`Connection::run`](crate::net::connection::Connection::run). Returns the reason of the end.
     pub(crate) async fn run(
         self,
         requests: &Outbound,

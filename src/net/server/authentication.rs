@@ -4,17 +4,17 @@
 
 use std::sync::atomic::Ordering;
 
-use super::handshake::{HandshakeError, authenticate};
-use super::opening::OpenError;
 use super::router::Router;
-use super::tls::admission::Admission;
-use super::transport::Security;
 use crate::logic::access::{Login, Users};
 use crate::messages::wire::Hello;
+use crate::net::handshake::{HandshakeError, authenticate};
+use crate::net::opening::OpenError;
+use crate::net::tls::admission::Admission;
+use crate::net::transport::Security;
 
 /// What the other side of an accepted connection has proved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Authentication {
+pub(in crate::net) enum Authentication {
     /// That it is a node, a part of one, or a user.
     Known,
     /// Nothing, which was enough because logins were off. It has sent this ID of a data directory, or 0.
@@ -25,7 +25,7 @@ pub(super) enum Authentication {
 
 impl Authentication {
     /// Whether the connection must end, because logins were turned on.
-    pub(super) fn has_lapsed(self, router: &Router) -> bool {
+    pub(in crate::net) fn has_lapsed(self, router: &Router) -> bool {
         let Authentication::Unproven(store) = self else { return false };
         router.has_logins() != Some(false) && !router.knows_store(store)
     }
@@ -50,7 +50,7 @@ impl Router {
 
 /// Finds out who has sent a hello. Unlike [`authenticate`], it takes passwords and the tokens of logins, and asks for a
 /// user if logins are on.
-pub(super) async fn identify(
+pub(in crate::net) async fn identify(
     router: &Router,
     mut security: Security,
     admission: Admission,
@@ -81,7 +81,7 @@ pub(super) async fn identify(
 }
 
 /// Returns the user to which a node or a client within a node restricts itself, if any. Refuses all others.
-pub(super) fn identify_within(
+pub(in crate::net) fn identify_within(
     router: &Router,
     security: Security,
     hello: &Hello,

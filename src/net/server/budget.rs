@@ -12,7 +12,7 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use super::wait::wait_until;
+use crate::net::wait::wait_until;
 
 /// The maximum memory in which lists cache data only to avoid reading it twice.
 const SPARE_BYTES: usize = 64 << 20;
@@ -53,7 +53,7 @@ pub(crate) struct Memory {
 pub(crate) struct Budget {
     work: Work,
     least: usize,
-    pub(super) refusal: Exhausted,
+    pub(in crate::net) refusal: Exhausted,
     state: Mutex<State>,
     /// Notified when memory is wanted, or the budget is no longer overdrawn.
     changed: Notify,

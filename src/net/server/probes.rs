@@ -18,13 +18,13 @@ const SHOWN_FOR: Duration = Duration::from_secs(10);
 pub(crate) struct Probes {
     started: Instant,
     /// The bytes sent to nodes and to native clients, which is the traffic that moves with the leadership.
-    pub(super) sent_bytes: Arc<AtomicU64>,
+    pub(in crate::net) sent_bytes: Arc<AtomicU64>,
     measurements: Mutex<Measurements>,
     slowness: Mutex<Option<(Slowness, Instant)>>,
 }
 
 impl Probes {
-    pub(super) fn new(me: NodeId) -> Self {
+    pub(in crate::net) fn new(me: NodeId) -> Self {
         Probes {
             started: Instant::now(),
             sent_bytes: Arc::default(),
@@ -64,7 +64,7 @@ impl Probes {
         })
     }
 
-    pub(super) fn receive_echo(&self, from: NodeId, sent_us: u64) {
+    pub(in crate::net) fn receive_echo(&self, from: NodeId, sent_us: u64) {
         self.with(|nodes, now| nodes.receive_echo(from, Duration::from_micros(sent_us), now));
     }
 

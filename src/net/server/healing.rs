@@ -15,7 +15,6 @@ use std::future::pending;
 
 use tokio::sync::mpsc::unbounded_channel;
 
-use super::handshake::Peer;
 use super::router::Router;
 use super::trust::describe_former_member;
 use crate::logic::cluster::{Catalog, CatalogChange, CatalogError, ClusterMap, HealError, HealRequest};
@@ -27,9 +26,10 @@ use crate::messages::admin::{AdminReply, AdminRequest};
 use crate::messages::client::{Answer, RequestBody};
 use crate::messages::integrity::IntegrityMessage;
 use crate::messages::wire::Hello;
+use crate::net::handshake::Peer;
 
 /// Answers the request that has come from `address`, where `node` was dialled.
-pub(super) async fn answer(
+pub(in crate::net) async fn answer(
     router: &Router,
     node: NodeId,
     address: &str,
@@ -97,7 +97,7 @@ fn configuration(router: &Router, map: &ClusterMap) -> IntegrityMessage {
 
 /// Compares the directories that a dialling node knows with the map. Returns the map if that node has missed a heal of
 /// itself or of this node: the handshake would fail, and no other node may be up to tell it.
-pub(super) fn check_directories(router: &Router, hello: &Hello) -> Option<IntegrityMessage> {
+pub(in crate::net) fn check_directories(router: &Router, hello: &Hello) -> Option<IntegrityMessage> {
     let peer = hello.node?;
     let map = router.map()?;
     let catalog = router.catalog();
@@ -127,7 +127,7 @@ pub(super) fn check_directories(router: &Router, hello: &Hello) -> Option<Integr
 }
 
 /// Explains why a dialling node with a new data directory cannot heal, if so. The usual advice would fail.
-pub(super) fn obstacle(router: &Router, hello: &Hello) -> Option<String> {
+pub(in crate::net) fn obstacle(router: &Router, hello: &Hello) -> Option<String> {
     let node = hello.node?;
     let map = router.map()?;
     let member = map.nodes.get(&node).filter(|member| ![0, hello.store].contains(&member.store))?;
@@ -151,7 +151,7 @@ pub(super) fn obstacle(router: &Router, hello: &Hello) -> Option<String> {
 
 /// Raises the alarm if this node is a cluster by itself, while a dialling node expects another data directory at its
 /// address. That happens when the first member of a grown cluster loses its disk, and its settings list no other node.
-pub(super) fn check_second_cluster(router: &Router, hello: &Hello) {
+pub(in crate::net) fn check_second_cluster(router: &Router, hello: &Hello) {
     // Nodes join a single node only through that node, so its map is never outdated.
     let is_alone = router.map().is_some_and(|map| map.nodes.len() == 1);
     if is_alone && ![0, router.me().store].contains(&hello.peer_store) {
@@ -164,7 +164,7 @@ pub(super) fn check_second_cluster(router: &Router, hello: &Hello) {
 }
 
 /// Adopts what [`check_directories`] has sent, if it continues the cluster of this node.
-pub(super) fn catch_up(router: &Router, map: ClusterMap, catalog: Catalog) {
+pub(in crate::net) fn catch_up(router: &Router, map: ClusterMap, catalog: Catalog) {
     let Some(known) = router.map() else { return };
     let me = router.me();
     let is_own = map.cluster == known.cluster
@@ -182,7 +182,7 @@ pub(super) fn catch_up(router: &Router, map: ClusterMap, catalog: Catalog) {
 }
 
 /// Returns when a heal has replaced the directory of a connected peer. Nothing that it sends may count any more.
-pub(super) async fn replaced(router: &Router, peer: Peer) {
+pub(in crate::net) async fn replaced(router: &Router, peer: Peer) {
     let Peer::Node { node, store, .. } = peer else { return pending().await };
     let is_replaced = || router.catalog().heals.contains_key(&node) && router.store_of(node) != Some(store);
     router.wait_until(|| is_replaced().then_some(())).await;

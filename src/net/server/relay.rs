@@ -12,23 +12,23 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::timeout;
 
 use super::authentication::Authentication;
-use super::codec::Codec;
-use super::connection::{Connection, Disconnect};
-use super::handshake::{Peer, client_hello};
-use super::opening::dial;
 use super::router::Router;
-use super::settings::NetSettings;
-use super::transport::Transport;
 use crate::logic::access::Login;
 use crate::logic::features::CLIENTS;
 use crate::logic::ids::NodeId;
 use crate::messages::wire::{Hello, Packet, Welcome};
+use crate::net::codec::Codec;
+use crate::net::connection::{Connection, Disconnect};
+use crate::net::handshake::{Peer, client_hello};
+use crate::net::opening::dial;
+use crate::net::settings::NetSettings;
+use crate::net::transport::Transport;
 
 /// The memory of each direction of a relayed connection, in bytes.
 const BUFFER: usize = 32 << 10;
 
 /// Returns the other member that the hello of a client asks for. No other address is ever dialled.
-pub(super) fn target_of(router: &Router, hello: &Hello) -> Option<NodeId> {
+pub(in crate::net) fn target_of(router: &Router, hello: &Hello) -> Option<NodeId> {
     if hello.node.is_some() || hello.address.is_empty() {
         return None;
     }
@@ -37,7 +37,7 @@ pub(super) fn target_of(router: &Router, hello: &Hello) -> Option<NodeId> {
 }
 
 /// Connects to a node with no more rights than a client has proved to this one. The error is the text of a goodbye.
-pub(super) async fn connect(
+pub(in crate::net) async fn connect(
     router: &Router,
     transport: &dyn Transport,
     settings: &NetSettings,
@@ -66,7 +66,7 @@ pub(super) async fn connect(
 }
 
 /// Names the host of the client to the node, and then copies in both directions until one side ends.
-pub(super) async fn run(
+pub(in crate::net) async fn run(
     client: Connection,
     node: Connection,
     host: &str,

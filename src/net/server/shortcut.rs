@@ -13,14 +13,14 @@ use tokio::time::Instant;
 use super::admission::admit;
 use super::clients::{Account, Ticket};
 use super::gate::limited_to;
-use super::outbound::Outbound;
 use super::router::{Ask, Responder, Router};
-use super::settings::NetSettings;
 use crate::logic::access::Principal;
 use crate::logic::features::VISITORS;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::Op;
 use crate::messages::client::{Answer, Consistency, Request, RequestBody, ServerError};
+use crate::net::outbound::Outbound;
+use crate::net::settings::NetSettings;
 
 /// The result of a read. The channel closes if the request is lost.
 pub(crate) type Pending = oneshot::Receiver<Result<Answer, ServerError>>;
@@ -116,7 +116,7 @@ mod tests {
     use crate::logic::kv::op::{OpResult, Reply};
     use crate::messages::client::Response;
     use crate::net::handshake::Identity;
-    use crate::net::router::Service;
+    use crate::net::server::router::Service;
 
     const SHARD: ShardId = ShardId(1);
 
