@@ -10,6 +10,7 @@ use crate::logic::hex;
 pub(super) use crate::logic::notation::{parse_ms, parse_size};
 pub(super) use crate::logic::terminal::{Keep, escape, printable};
 use crate::node::exit::Failure;
+pub(super) use crate::node::remedies::shell_word;
 
 /// Parses a duration, as [`parse_ms`] does.
 pub(super) fn parse_duration(text: &str) -> Result<Duration, Failure> {
@@ -41,15 +42,6 @@ pub(super) fn parse_bytes(text: &str, hex: bool) -> Result<Bytes, Failure> {
     }
     let invalid = || format!("{text:?} is not hexadecimal; write two digits per byte, such as 00ff");
     hex::read(text).map(Bytes::from).ok_or_else(|| Failure::usage(invalid()))
-}
-
-/// Formats a word for a shell.
-pub(super) fn shell_word(text: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "/.,:_+-@".contains(c);
-    if !text.is_empty() && text.chars().all(is_plain) {
-        return text.to_owned();
-    }
-    format!("'{}'", text.replace('\'', r"'\''"))
 }
 
 /// Formats an option and its value for a shell.

@@ -1,6 +1,7 @@
 //! Builds the actors for MapReduce: the coordinator, and workers inside or outside a node.
 
 pub mod collect;
+pub(crate) mod overwrite;
 pub mod worker;
 
 use std::sync::Arc;

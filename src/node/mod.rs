@@ -32,7 +32,7 @@ pub(crate) mod mapreduce;
 pub(crate) mod migration;
 pub(crate) mod monitoring;
 pub(crate) mod process;
-mod remedies;
+pub(crate) mod remedies;
 pub(crate) mod reverting;
 pub mod security;
 pub(crate) mod text_input;

@@ -16,6 +16,7 @@
 //! * [`task`]: the environment and the result of a task. [`map`] and [`reduce`] run one.
 //! * [`function`]: the traits of mappers and reducers, and the table that finds them by name. [`builtin`] contains
 //!   those that come with Quorate. `hadoop_classes`: those that come with Hadoop. `stream` runs shell commands.
+//!   `python`: the runner of jobs in Python.
 //! * `line_reader`, `decompress`, `codec_blocks`: read the lines of a split. [`cat`] reads those of whole inputs.
 //! * `sink`: receives the pairs that a function emits. `collector`: those of a mapper. `sorter` and `aggregator` buffer
 //!   them, `combine` combines them, and `external_sort` sorts the result.
@@ -52,6 +53,6 @@ pub mod logic;
 #[cfg(feature = "engine")]
 pub use self::engine::{
     archive, bucket_output, builtin, cat, checksum, csv_output, disk_reserve, encoder, function, generate,
-    hadoop_classes, input, job_files, local, map, output, plan, reduce, run_file, scratch, shared_output,
-    task, workspace,
+    hadoop_classes, input, job_files, local, map, output, plan, python, reduce, run_file, scratch,
+    shared_output, task, workspace,
 };

@@ -1,4 +1,4 @@
-//! mr run --check: runs a Python job on a sample, and prints the report of `python/_quorate_job/check.py`.
+//! mr run --check: runs a Python job on a sample, and prints the report of the runner's `check.py`.
 //!
 //! The check runs two local jobs that share a directory. The first job stores samples of the input there, so that each
 //! format is read exactly as in a real run. The second job has a single task, which runs the user's functions.

@@ -5,7 +5,6 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 
-use super::overwrite::Replacement;
 use super::pipes::{self, PrintedOutput};
 use super::reading::warn_about_input;
 use super::{buckets, problems, show, submit};
@@ -22,11 +21,13 @@ use crate::mapreduce::output::{OutputDirectory, parts_in};
 use crate::messages::mapreduce::JobSummary;
 use crate::node::exit::{self, Failure};
 use crate::node::mapreduce::collect::{CollectError, Collected, collect, shared_output};
+use crate::node::mapreduce::overwrite::Replacement;
 
 /// Completes an interrupted `--overwrite` of `output`. This needs no cluster.
 pub(super) fn finish_replacement(output: &str, is_json: bool) -> Result<u8, Failure> {
     let output = output.strip_prefix("file://").unwrap_or(output);
-    let files = if is_url(output) { buckets::finish(output)? } else { Replacement::finish(output.as_ref())? };
+    let files =
+        if is_url(output) { buckets::finish(output)? } else { Replacement::finish(output.as_ref(), warn)? };
     let text = format!("{} in {}", counted(files.len() as u64, "file"), show::field(output));
     let names: Vec<String> = files.iter().map(|file| file.display().to_string()).collect();
     print(is_json, text, &json!({"output": output, "files": names}))
@@ -45,7 +46,7 @@ fn await_shared_output(
     let files = match (BucketOutput::at(&output), replacement) {
         (Some(bucket), _) => buckets::collect(&bucket, &status)?,
         (None, Some(replacement)) if replacement.is_ready() => {
-            Some(replacement.complete(status.input_bytes)?)
+            Some(replacement.complete(status.input_bytes, warn)?)
         }
         // The replacement is over, and the directory does not show whether it contains the new or the earlier output.
         (None, Some(_)) => None,
@@ -93,7 +94,7 @@ pub(super) fn collect_job(job: JobId, cluster: &ClusterArgs, output: Option<Path
     if let Some(replacement) = replacement.as_ref().filter(|it| it.is_ready()) {
         problems::warn_of_commands(&summary.status);
         warn_about_input(&summary.status.counters, true);
-        return print_collected(job, &place, &replacement.complete(input_bytes)?, cluster.json);
+        return print_collected(job, &place, &replacement.complete(input_bytes, warn)?, cluster.json);
     }
     let is_printed = output.as_deref().is_some_and(pipes::is_stdout);
     if is_printed && cluster.json {
@@ -120,7 +121,7 @@ pub(super) fn collect_job(job: JobId, cluster: &ClusterArgs, output: Option<Path
         return printed.print(&counters);
     }
     match replacement {
-        Some(it) => print_collected(job, &it.old, &it.complete(input_bytes)?, cluster.json),
+        Some(it) => print_collected(job, &it.old, &it.complete(input_bytes, warn)?, cluster.json),
         None => print_collected(job, &directory, &files, cluster.json),
     }
 }

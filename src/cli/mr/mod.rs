@@ -16,7 +16,6 @@ pub(super) mod hadoop;
 mod jobs;
 mod local;
 mod options;
-mod overwrite;
 mod pipes;
 mod problems;
 pub(super) mod program;

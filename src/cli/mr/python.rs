@@ -1,6 +1,4 @@
-//! Jobs in Python: their options, and what their commands need. `python/runner.py` calls their functions.
-
-mod source;
+//! Jobs in Python: their options, and what their commands need. The engine has the runner that calls their functions.
 
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
 use std::path::Path;
@@ -15,35 +13,11 @@ use crate::logic::mapreduce::job::Job;
 use crate::logic::mapreduce::options::{JobOptions, KEY_VARIANT};
 use crate::logic::mapreduce::order::KeyOrder;
 use crate::logic::mapreduce::partition::Partitioning;
+use crate::mapreduce::python::{CHECK, RUNNER, START, add_neighbours, maps_files};
 use crate::node::exit::Failure;
 
 pub(super) const HEADING: &str = "Only for Python files";
 
-/// The runner travels in variables of the job, so workers of any release have the version that the submitter has.
-const RUNNER: [(&str, &str); 14] = [
-    ("QUORATE_RUNNER", include_str!("python/runner.py")),
-    ("QUORATE_RUNNER_batches", include_str!("python/_quorate_job/batches.py")),
-    ("QUORATE_RUNNER_files", include_str!("python/_quorate_job/files.py")),
-    ("QUORATE_RUNNER_functions", include_str!("python/_quorate_job/functions.py")),
-    ("QUORATE_RUNNER_inputs", include_str!("python/_quorate_job/inputs.py")),
-    ("QUORATE_RUNNER_layout", include_str!("python/_quorate_job/layout.py")),
-    ("QUORATE_RUNNER_neighbours", include_str!("python/_quorate_job/neighbours.py")),
-    ("QUORATE_RUNNER_output", include_str!("python/_quorate_job/output.py")),
-    ("QUORATE_RUNNER_pairs", include_str!("python/_quorate_job/pairs.py")),
-    ("QUORATE_RUNNER_report", include_str!("python/_quorate_job/report.py")),
-    ("QUORATE_RUNNER_tables", include_str!("python/_quorate_job/tables.py")),
-    ("QUORATE_RUNNER_tasks", include_str!("python/_quorate_job/tasks.py")),
-    ("QUORATE_RUNNER_text", include_str!("python/_quorate_job/text.py")),
-    ("QUORATE_RUNNER_values", include_str!("python/_quorate_job/values.py")),
-];
-/// The additional Python modules that `--check` needs.
-const CHECK: [(&str, &str); 4] = [
-    ("QUORATE_RUNNER_check", include_str!("python/_quorate_job/check.py")),
-    ("QUORATE_RUNNER_difference", include_str!("python/_quorate_job/difference.py")),
-    ("QUORATE_RUNNER_sample", include_str!("python/_quorate_job/sample.py")),
-    ("QUORATE_RUNNER_trials", include_str!("python/_quorate_job/trials.py")),
-];
-const START: &str = r#"import os; exec(os.environ["QUORATE_RUNNER"])"#;
 const HASH_SEED: &str = "PYTHONHASHSEED";
 /// The time for which a task may wait in a debugger: a year.
 const INLINE_TIMEOUT_MS: u64 = 365 * 24 * 3600 * 1000;
@@ -170,8 +144,7 @@ impl PythonArgs {
     /// Gives a job, which has all its other options, the commands for the file `path` with this `name`. Returns the
     /// descriptors that must stay open while it runs.
     pub(super) fn apply(&self, path: &Path, name: &str, job: &mut Job) -> Result<Vec<OwnedFd>, Failure> {
-        let format =
-            self.format.unwrap_or(if source::maps_files(path) { Format::File } else { Format::Lines });
+        let format = self.format.unwrap_or(if maps_files(path) { Format::File } else { Format::Lines });
         let options = job.options().map_err(Failure::usage)?;
         let whole_bytes = matches!(format, Format::Csv | Format::File);
         let mistakes = [
@@ -220,7 +193,7 @@ impl PythonArgs {
             ..JobOptions::default()
         });
         let named_files = job.files.len();
-        source::add_neighbours(path, &mut job.files);
+        add_neighbours(path, &mut job.files);
         let neighbours: Vec<_> =
             job.files[named_files..].iter().filter_map(|file| file.rsplit('/').next()).collect();
         job.environment.extend(RUNNER.map(|(variable, text)| (variable.to_owned(), text.to_owned())));

@@ -8,7 +8,6 @@ use clap::{Arg, ArgGroup};
 
 use super::functions::{ApplicationParser, Functions, is_python};
 use super::options::WorkArgs;
-use super::overwrite::Replacement;
 use super::pipes::{self, PrintedOutput};
 use super::python::{self, PythonArgs};
 use super::reading::{ReadingArgs, warn_about_input};
@@ -25,6 +24,7 @@ use crate::logic::mapreduce::stores::is_store_variable;
 use crate::mapreduce::builtin;
 use crate::mapreduce::local::LocalOptions;
 use crate::node::exit::{self, Failure};
+use crate::node::mapreduce::overwrite::Replacement;
 
 /// The headings of options that apply only to some jobs, which [`restrict`] enforces.
 const COMMANDS: &str = "Your own commands";
@@ -288,7 +288,7 @@ impl Args {
             report.output = self.output.clone().into();
         }
         if let Some(replacement) = &replacement {
-            replacement.complete(report.status.input_bytes)?;
+            replacement.complete(report.status.input_bytes, warn)?;
             report.output = self.output.clone().into();
             for file in finished.iter_mut().flat_map(|finished| finished.files.iter_mut().flatten()) {
                 *file = report.output.join(file.file_name().unwrap_or_default());

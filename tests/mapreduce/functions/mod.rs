@@ -363,9 +363,11 @@ fn mappers_also_accept_the_plain_lines_of_one_file() {
             "--reducer",
             &line("reduce"),
         ]);
-        for file in
-            ["src/cli/mr/python/runner.py", "src/cli/mr/python/_quorate_job", "tests/python-jobs/jobs.py"]
-        {
+        for file in [
+            "crates/mapreduce/src/engine/python/runner.py",
+            "crates/mapreduce/src/engine/python/_quorate_job",
+            "tests/python-jobs/jobs.py",
+        ] {
             command.arg("--file").arg(project_file(file));
         }
         assert_eq!(succeed(&mut in_directory(command, dir.path())), expected, "{language:?}");

@@ -36,6 +36,8 @@ mod merge;
 pub mod output;
 mod part_writer;
 pub mod plan;
+#[doc(hidden)]
+pub mod python;
 pub mod reduce;
 pub mod run_file;
 #[doc(hidden)]

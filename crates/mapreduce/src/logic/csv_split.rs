@@ -4,7 +4,7 @@
 //! follows every dialect that the mapper may choose, and divides the file where a row begins in all of them. A dialect
 //! in which the file is malformed drops out: a mapper that chooses it fails.
 //!
-//! The rules are those of `src/cli/mr/python/_quorate_job/layout.py` and of Python's module `csv`.
+//! The rules are those of `engine/python/_quorate_job/layout.py` and of Python's module `csv`.
 
 use std::collections::BTreeMap;
 

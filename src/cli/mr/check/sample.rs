@@ -1,4 +1,4 @@
-//! Chooses the files that `--check` samples, and how much of each. `python/_quorate_job/sample.py` reads them.
+//! Chooses the files that `--check` samples, and how much of each. The runner's `sample.py` reads them.
 //!
 //! Each input gets an equal share, so that a large one cannot crowd out the other side of a join.
 

@@ -6,28 +6,27 @@ use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, chown};
 use std::path::{Path, PathBuf};
 
-use crate::cli::output::warn;
-use crate::cli::text::shell_word;
 use crate::logic::mapreduce::job::{Job, SUCCESS};
 use crate::logic::mapreduce::split::is_url;
 use crate::mapreduce::output::{ATTEMPTS, REPLACEMENT, is_part, parts_in};
 use crate::mapreduce::{csv_output, input};
 use crate::node::exit::{self, Failure};
+use crate::node::remedies::shell_word;
 
 /// The subdirectory of the new output that receives the earlier files. It is renamed to `MOVED_OUT` once it has all of
 /// them, so that a command that resumes after a crash knows which files are new.
 const MOVING_OUT: &str = "_replacing";
 const MOVED_OUT: &str = "_replaced";
 
-pub(super) struct Replacement {
-    pub(super) old: PathBuf,
+pub(crate) struct Replacement {
+    pub(crate) old: PathBuf,
     /// The output directory of the running job.
-    pub(super) new: String,
+    pub(crate) new: String,
 }
 
 impl Replacement {
     /// Returns `None` if there is nothing to replace.
-    pub(super) fn prepare(job: &Job) -> Result<Option<Self>, Failure> {
+    pub(crate) fn prepare(job: &Job) -> Result<Option<Self>, Failure> {
         let Ok(old) = fs::canonicalize(&job.output.directory) else { return Ok(None) };
         check_is_output(&old)?;
         // An input may name the old output, but a parent directory or a pattern must not include it by accident.
@@ -51,7 +50,7 @@ impl Replacement {
     }
 
     /// Returns the replacement that a job with this output directory has begun, if any.
-    pub(super) fn resume(directory: &str) -> Option<Self> {
+    pub(crate) fn resume(directory: &str) -> Option<Self> {
         let (old, name) = directory.rsplit_once('/')?;
         (is_new_output(name) && !is_url(directory))
             .then(|| Self { old: old.into(), new: directory.to_owned() })
@@ -64,10 +63,10 @@ impl Replacement {
     }
 
     /// Completes the replacement that was interrupted while it moved the files, and returns their paths.
-    pub(super) fn finish(old: &Path) -> Result<Vec<PathBuf>, Failure> {
+    pub(crate) fn finish(old: &Path, warn: impl Fn(String)) -> Result<Vec<PathBuf>, Failure> {
         let is_complete = old.join(SUCCESS).exists();
         if let Some(replacement) = Self::all_in(old).iter().find(|it| !is_complete && it.has_begun()) {
-            return replacement.complete(0);
+            return replacement.complete(0, warn);
         }
         let state = if is_complete { "a complete output" } else { "no complete output" };
         let text = format!("no replacement is pending in {}, which has {state}", old.display());
@@ -84,12 +83,12 @@ impl Replacement {
     }
 
     /// Returns whether the new output is complete.
-    pub(super) fn is_ready(&self) -> bool {
+    pub(crate) fn is_ready(&self) -> bool {
         self.inside(SUCCESS).exists()
     }
 
     /// Replaces the earlier files by those of a job with this much input, and returns their paths.
-    pub(super) fn complete(&self, input_bytes: u64) -> Result<Vec<PathBuf>, Failure> {
+    pub(crate) fn complete(&self, input_bytes: u64, warn: impl Fn(String)) -> Result<Vec<PathBuf>, Failure> {
         let Self { old, new } = self;
         let shown = old.display();
         let kept =
@@ -105,7 +104,7 @@ impl Replacement {
         // Two jobs must not mix their files. Where directories have no locks, the missing `_SUCCESS` stops the second.
         let _ = directory.lock();
         if self.has_begun() && !old.join(SUCCESS).exists() {
-            return self.move_files(&directory).and_then(|()| parts_in(old)).map_err(failed);
+            return self.move_files(&directory, &warn).and_then(|()| parts_in(old)).map_err(failed);
         }
         // The user may have put files there while the job ran.
         check_is_output(old).map_err(|failure| kept(failure.message))?;
@@ -118,18 +117,18 @@ impl Replacement {
                     format!("the input is empty, so {shown} was kept; check --input, or remove the output");
                 return Err(Failure::new(exit::REFUSED, text));
             }
-            warn(format_args!("the job has written nothing, so the files in {shown} are now empty"));
+            warn(format!("the job has written nothing, so the files in {shown} are now empty"));
         }
         if let Some(Err(error)) = earlier.first().map(|model| copy_access(model, &parts)) {
-            warn(format_args!("the files in {shown} cannot keep their permissions and their group: {error}"));
+            warn(format!("the files in {shown} cannot keep their permissions and their group: {error}"));
         }
         fs::create_dir_all(self.inside(MOVING_OUT)).map_err(failed)?;
-        self.move_files(&directory).and_then(|()| parts_in(old)).map_err(failed)
+        self.move_files(&directory, &warn).and_then(|()| parts_in(old)).map_err(failed)
     }
 
     /// Moves the earlier files out and the new files in. Even after a power failure, the directory contains `_SUCCESS`
     /// only together with all files of one job, and the move can be resumed.
-    fn move_files(&self, directory: &File) -> io::Result<()> {
+    fn move_files(&self, directory: &File, warn: impl Fn(String)) -> io::Result<()> {
         let new = File::open(&self.new)?;
         let move_to = |files: Vec<PathBuf>, target: &Path| {
             files
@@ -156,7 +155,7 @@ impl Replacement {
         move_to(written, &self.old)?;
         move_to(vec![self.inside(SUCCESS)], &self.old)?;
         if let Err(error) = fs::remove_dir_all(&self.new) {
-            warn(format_args!("cannot remove the earlier output in {}: {error}", self.new));
+            warn(format!("cannot remove the earlier output in {}: {error}", self.new));
         }
         Ok(())
     }

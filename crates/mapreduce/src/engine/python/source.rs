@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::path::Path;
 
-use crate::logic::mapreduce::shipped::MAX_BYTES;
-use crate::mapreduce::job_files::JobFiles;
+use crate::engine::job_files::JobFiles;
+use crate::logic::shipped::MAX_BYTES;
 
 /// The task reports a file that cannot be read.
 fn read(path: &Path) -> String {
@@ -35,7 +35,7 @@ fn bound_names(text: &str) -> BTreeSet<&str> {
 }
 
 /// Whether the file has `map_file`, and certainly no `map`. An older job may have a helper with that name.
-pub(super) fn maps_files(path: &Path) -> bool {
+pub fn maps_files(path: &Path) -> bool {
     let text = read(path);
     let names = bound_names(&text);
     names.contains("map_file") && !names.contains("map") && !text.contains("import *")
@@ -52,7 +52,7 @@ fn imports(text: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Adds the modules and packages beside a file that it imports, directly or through one of them.
-pub(super) fn add_neighbours(path: &Path, files: &mut Vec<String>) {
+pub fn add_neighbours(path: &Path, files: &mut Vec<String>) {
     let mut unread = vec![path.to_owned()];
     let mut seen = BTreeSet::new();
     while let Some(source) = unread.pop() {
