@@ -1,8 +1,16 @@
 //! The released settings of a KV server, which lack its ports to the rest of a node.
 
+use std::sync::Arc;
+
+use actix_supervision::ActorSlot;
+
 use crate::actors::common::timings::Timings;
+use crate::actors::shard::applier::Applier;
 use crate::actors::shard::kv_server::{KvServer, KvSpec, Neighbors};
+use crate::actors::shard::raft_peer::RaftPeer;
 use crate::actors::shard::replica::Replica;
+use crate::actors::shard::watch_server::WatchServer;
+use crate::logic::capacity::{Bound, StoreLimit};
 use crate::logic::kv::{Limits, Sharding};
 
 /// The settings of a KV server.
@@ -25,31 +33,40 @@ pub struct KvServerSpec {
 impl KvServer {
     /// Creates a server without requests.
     pub fn new(replica: Replica, spec: KvServerSpec) -> Self {
-        let spec = KvSpec {
+        KvServer::from_spec(replica, spec.into())
+    }
+}
+
+impl From<KvServerSpec> for KvSpec {
+    /// The ports that the released settings lack lead to no actor.
+    fn from(spec: KvServerSpec) -> KvSpec {
+        let peer = ActorSlot::<RaftPeer>::vacant("raft");
+        KvSpec {
             sharding: spec.sharding,
             limits: spec.limits,
             max_pending_requests: spec.max_pending_requests,
             max_pending_bytes: spec.max_pending_bytes,
             max_uncommitted_bytes: spec.max_uncommitted_bytes,
             timings: spec.timings,
-            watches: None,
+            watches: ActorSlot::<WatchServer>::vacant("watch").port(),
             watch_counts: Default::default(),
-            scans: None,
-            commits: None,
-            witnessed: None,
+            scans: ActorSlot::<Applier>::vacant("applier").port(),
+            commits: peer.port(),
+            witnessed: peer.port(),
             witness: Default::default(),
-            txn_status: None,
+            txn_status: Default::default(),
             max_reply_bytes: 0,
             starts_closed: false,
             neighbors: Neighbors::default(),
-            wall_clock: None,
+            wall_clock: Arc::new(|| 0),
             numbers_terms: false,
-            total_limit: None,
+            // The server ignores a total of zero.
+            total_limit: Arc::new(|| StoreLimit { bytes: 0, warn_at: 0, by: Bound::Memory }),
             history_share: None,
             resident: Default::default(),
             compaction: None,
             kept_deletions: Default::default(),
-        };
-        KvServer::from_spec(replica, spec)
+            is_detached: true,
+        }
     }
 }

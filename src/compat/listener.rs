@@ -52,7 +52,7 @@ pub async fn accept(
     accept_arrival(incoming.into(), over_limit, router, settings, log, None).await
 }
 
-/// Performs the handshake, passes incoming packets through a [`Gate`](crate::net::server::gate::Gate) and sends the responses,
+/// Performs the handshake, passes incoming packets through a [`Gate`](super::gate::Gate) and sends the responses,
 /// until the connection ends. Dropping the future closes the connection.
 ///
 /// # Errors

@@ -10,7 +10,7 @@
 //! * [`settings`]: translates its configuration files.
 //! * [`clerk`]: the module `quorate::logic::clerk`, whose items are now beside the actor of the clerk.
 //! * `kv_server`: converts the released settings of a KV server.
-//! * `listener`, `server`: accept and serve connections with the released types.
+//! * `gate`, `listener`, `server`: accept and serve connections with the released types.
 //! * [`supervision`]: wraps the supervision crate in the types of `quorate::actors::supervision`.
 //!
 //! The node uses private types, which can change. A released type is an adapter here, and its layer re-exports it.
@@ -23,6 +23,7 @@ mod change;
 pub mod clerk;
 #[cfg(feature = "server")]
 pub(crate) mod commands;
+pub mod gate;
 #[cfg(feature = "server")]
 pub(crate) mod kv_server;
 pub(crate) mod listener;

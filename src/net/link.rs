@@ -151,14 +151,14 @@ impl Link {
             match dialled {
                 Ok(mut connection) => {
                     connection.traffic = self.router.traffic(self.to);
-                    connection.load = Some(self.router.probes.sent_bytes.clone());
+                    connection.load = Some(self.router.context.probes.sent_bytes.clone());
                     connection.is_shared = self.router.me().shards > 1;
                     let since = Instant::now();
                     let Peer::Node { store, level, .. } = connection.peer() else {
                         unreachable!("only nodes send a welcome");
                     };
                     let reason = {
-                        self.router.trust.open_link(self.to, level, &self.outbound);
+                        self.router.context.trust.open_link(self.to, level, &self.outbound);
                         let _connected = Connected(self);
                         tracing::info!(peer = %self.to, %address, "link up");
                         on(LinkEvent::Up { store });
@@ -202,7 +202,7 @@ impl Link {
                     quick_retries = quick_retries.saturating_sub(1);
                     on(LinkEvent::Failed { reason });
                     // A removed peer that is still connected needs this link to learn that its replicas can go.
-                    let is_expected = self.router.trust.has_process_of(self.to)
+                    let is_expected = self.router.context.trust.has_process_of(self.to)
                         || self.router.catalog().vacancies.lost.contains(&self.to);
                     if self.has_left() && !is_expected {
                         attempts_left = attempts_left.saturating_sub(1);
@@ -287,8 +287,10 @@ impl Link {
             Packet::Response(response) => self.router.deliver_response(response).map(Packet::Response),
             Packet::Integrity(message) => {
                 match *message {
-                    IntegrityMessage::Echo(sent_us) => self.router.probes.receive_echo(self.to, sent_us),
-                    message => self.router.trust.receive_standing(self.to, &message),
+                    IntegrityMessage::Echo(sent_us) => {
+                        self.router.context.probes.receive_echo(self.to, sent_us)
+                    }
+                    message => self.router.context.trust.receive_standing(self.to, &message),
                 }
                 None
             }
@@ -314,7 +316,7 @@ struct Connected<'a>(&'a Link);
 
 impl Drop for Connected<'_> {
     fn drop(&mut self) {
-        self.0.router.trust.close_link(self.0.to, &self.0.outbound);
+        self.0.router.context.trust.close_link(self.0.to, &self.0.outbound);
     }
 }
 

@@ -63,5 +63,8 @@ pub use log_limiter::LogLimiter;
 pub use outbound::{Outbound, OutboundStats, SendError};
 // The public paths. Code in this crate imports the modules from where they are.
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub use server::{gate, router, serve};
+pub use server::{router, serve};
 pub use settings::NetSettings;
+
+#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
+pub use crate::compat::gate;

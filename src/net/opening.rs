@@ -217,7 +217,7 @@ async fn greet(
                 if let Some((node, router)) = expected {
                     check_recovery(router, node, address, &hello, &welcome)?;
                     router.check_peer(peer)?;
-                    if let Some(watermark) = router.trust.watermark(welcome.level) {
+                    if let Some(watermark) = router.context.trust.watermark(welcome.level) {
                         send(&mut stream, &watermark.into()).await?;
                     }
                 }
@@ -301,7 +301,7 @@ pub(crate) async fn accept_arrival(
             error = hang_up(stream, &mut buffer) => return Err(error),
         };
         if let Some(peer) = hello.node
-            && router.trust.heals_under_any_name()
+            && router.context.trust.heals_under_any_name()
         {
             router.check_self(hello.peer_store).map_err(|reason| OpenError::MustStop { peer, reason })?;
             // A cluster that was taken over from etcd has another name than one that the same flags create.

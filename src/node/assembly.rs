@@ -67,6 +67,7 @@ use crate::net::handshake::Identity;
 use crate::net::link::{ExitDetector, Link, LinkEvent};
 use crate::net::opening::OpenError;
 use crate::net::peer_urls::PeerUrls;
+use crate::net::server::context::NodeContext;
 use crate::net::server::router::{Router, Service};
 use crate::net::server::trust::{Trust, TrustSpec};
 use crate::net::transport::Transport;
@@ -180,12 +181,15 @@ impl Node {
         let router = router(&config, id, store, map, files.read_catalog()?, trust);
         #[cfg(feature = "simulation")]
         if environment.has_virtual_time() {
-            router.passwords.run_inline();
+            router.context.passwords.run_inline();
         }
         let host_state = host_state(&config, &router, &recovered)?;
         let clock = environment.clock();
         let listen = config.listen_address(id).unwrap_or_else(|| address.clone());
-        router.listening.get_or_init(|| config.further_addresses(id).chain([listen.clone()]).collect());
+        router
+            .context
+            .listening
+            .get_or_init(|| config.further_addresses(id).chain([listen.clone()]).collect());
         let others = config.member.founders.iter().filter(|profile| profile.name != config.member.name);
         let transport = Arc::new(PeerUrls {
             own: environment.transport(),
@@ -206,7 +210,7 @@ impl Node {
         let stored = Arc::default();
         let memory = || sizing.memory(&config, Arc::clone(&stored), Arc::clone(&resident));
         let shared = Arc::new(Shared {
-            memory: router.memory.get_or_init(memory).clone(),
+            memory: router.context.memory.get_or_init(memory).clone(),
             resident,
             node: id,
             address,
@@ -365,7 +369,7 @@ fn assemble(
         if shared.host_state.presence(shard) == Presence::Here {
             let state = recovered.shards.remove(&shard).unwrap_or_default();
             if state.last().index > 0 && shared.router.level() >= HEALING {
-                shared.router.trust.require_confirmation(shard);
+                shared.context().trust.require_confirmation(shard);
             }
             root = root.child(replica(shard, state));
         }
@@ -487,14 +491,15 @@ fn router(
         level: config.internal.level,
     };
     let nodes = config.cluster.nodes.iter().map(|node| (node.id, node.address.clone()));
-    let router = Router::with_trust(me.clone(), nodes, Trust::new(me, Some(trust)));
+    let router =
+        Router::with_context(me.clone(), nodes, NodeContext::new(me.node, Trust::new(me, Some(trust))));
     let is_etcd = config.etcd.logins_end_trust;
     let has_authority = !config.etcd.client_authority.as_os_str().is_empty();
-    router.shares_authority.store(is_etcd, Ordering::Relaxed);
-    router.needs_certificates.store(is_etcd && has_authority, Ordering::Relaxed);
+    router.context.shares_authority.store(is_etcd, Ordering::Relaxed);
+    router.context.needs_certificates.store(is_etcd && has_authority, Ordering::Relaxed);
     let ports = config.etcd.ports.iter().map(|port| port.name.as_str());
     router.configure_rights(ports.chain([config.etcd.name.as_str()]), config.etcd.token_ttl_ms);
-    router.clients.log.thresholds.get_or_init(|| settings::request_thresholds(config));
+    router.context.clients.log.thresholds.get_or_init(|| settings::request_thresholds(config));
     router.update_integrity(|integrity| integrity.hold_level = config.upgrade.hold());
     router.adopt_catalog(catalog);
     match map {

@@ -251,7 +251,7 @@ pub(super) fn supervisor(
     let watchers = shared.memory.watchers.clone();
     // A stream with many watchers is refused before the small ones are.
     let measure = move || Some((watchers.used() as u64, watchers.limit_of_large_shares() as u64));
-    shared.router.clients.limits.add(Resource::WatchMemory, Scope::Node, measure);
+    shared.context().clients.limits.add(Resource::WatchMemory, Scope::Node, measure);
     let port = EtcdPort::new(PortSpec {
         service: gateway.clone(),
         tls,
@@ -259,7 +259,7 @@ pub(super) fn supervisor(
         handshake_timeout: net.handshake_timeout,
         max_request_bytes,
         memory: shared.memory.clone(),
-        clients: shared.router.clients.clone(),
+        clients: shared.context().clients.clone(),
         metrics,
         native_address: shared.address.to_string(),
     });
@@ -273,7 +273,7 @@ pub(super) fn supervisor(
         // Other nodes, operators and probes must get through, however many clients of etcd there are.
         let all = &shared.sizing.connections;
         let slots = if entrance.is_for_monitoring { all.clone() } else { all.except_reserve() };
-        let clients = shared.router.clients.clone();
+        let clients = shared.context().clients.clone();
         let name = if number == 1 { label.clone() } else { format!("{label}/{}", server_name(number)) };
         servers.push(server_on(vec![Place::Here], &server_name(number), policy.clone(), move || {
             let transport = transport.clone();

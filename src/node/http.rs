@@ -187,7 +187,7 @@ async fn open(
     let measure = move || {
         [&own, &of_node].map(Slots::usage).into_iter().min_by_key(|(open, max)| max.saturating_sub(*open))
     };
-    shared.router.clients.limits.add(Resource::Connections, Scope::Port(PORT.to_owned()), measure);
+    shared.context().clients.limits.add(Resource::Connections, Scope::Port(PORT.to_owned()), measure);
     let settings = NetSettings {
         max_connections: SHARED_CONNECTIONS + RESERVED_CONNECTIONS,
         ..settings::net(&shared.config)
@@ -251,7 +251,7 @@ async fn serve(
             "all HTTP connections are in use; new ones serve only health checks and metrics"
         );
     }
-    let visit = Arc::new(state.shared.router.clients.visit(&remote));
+    let visit = Arc::new(state.shared.context().clients.visit(&remote));
     let stream = match timeout(handshake_timeout, open_for_client(opening, &state.shared)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => return refuse(&format!("TLS handshake failed: {error}")),

@@ -64,33 +64,33 @@ impl Auditor {
             // would seem fast to each other.
             let lateness_us = started.elapsed().as_micros() % PROBE_INTERVAL.as_micros();
             let lateness = Duration::from_micros(lateness_us as u64);
-            for (node, probe) in router.probes.next_probes(&router.connected(), lateness) {
+            for (node, probe) in router.context.probes.next_probes(&router.connected(), lateness) {
                 router.send_integrity(node, probe);
             }
-            let slowness = router.probes.describe_slowness();
+            let slowness = router.context.probes.describe_slowness();
             router.update_integrity(|integrity| integrity.slowness = slowness);
         }
     }
 
     fn tick(&mut self, ctx: &mut Context<Self>) {
         let AuditorSpec { router, peers, compare_interval } = &self.spec;
-        router.trust.review_logs(router.map().as_deref(), &router.catalog());
+        router.context.trust.review_logs(router.map().as_deref(), &router.catalog());
         if router.level() < HEALING {
             return;
         }
-        if let Some(mark) = router.trust.watermark(router.level()) {
+        if let Some(mark) = router.context.trust.watermark(router.level()) {
             for node in router.connected() {
                 router.send_integrity(node, mark.clone());
             }
         }
         self.until_comparison = self.until_comparison.saturating_sub(TICK);
-        let is_due = router.trust.take_new_link() || self.until_comparison.is_zero();
+        let is_due = router.context.trust.take_new_link() || self.until_comparison.is_zero();
         if is_due {
             self.until_comparison = *compare_interval;
         }
         for peer in peers.iter() {
-            let is_unconfirmed = router.trust.is_unconfirmed(peer.shard);
-            if is_due || is_unconfirmed || router.trust.is_disputed(peer.shard) {
+            let is_unconfirmed = router.context.trust.is_unconfirmed(peer.shard);
+            if is_due || is_unconfirmed || router.context.trust.is_disputed(peer.shard) {
                 // This node may have no replica of the shard.
                 let _ = peer.compare.tell(StartComparison);
             }
@@ -121,7 +121,7 @@ async fn check_not_ahead(router: Arc<Router>, peer: AuditedPeer) {
              acknowledged writes",
             status.commit, commit.index
         );
-        router.trust.distrust(Distrust::diverged(cause));
+        router.context.trust.distrust(Distrust::diverged(cause));
     }
 }
 
@@ -178,32 +178,32 @@ impl Handler<DigestTaken> for Auditor {
         };
         match finding {
             Finding::Majority { diverged } if diverged.contains(&me) => {
-                router.trust.set_disputed(shard, true);
+                router.context.trust.set_disputed(shard, true);
                 let cause = format!("{me} had other data than the majority of {shard} at entry {index}");
-                router.trust.distrust(Distrust::diverged(cause));
+                router.context.trust.distrust(Distrust::diverged(cause));
             }
             Finding::Majority { diverged } => {
-                router.trust.set_disputed(shard, false);
-                router.trust.confirm(shard);
+                router.context.trust.set_disputed(shard, false);
+                router.context.trust.confirm(shard);
                 if !diverged.is_empty() {
                     let nodes = diverged.iter().map(NodeId::to_string).collect::<Vec<_>>().join(", ");
                     let text = format!(
                         "{nodes} had other data than the majority of {shard}. Check whether writes are missing, \
                          then run `quorate alarm clear`"
                     );
-                    router.trust.raise_alarm(Alarm::Corrupt, text);
+                    router.context.trust.raise_alarm(Alarm::Corrupt, text);
                     // An idle shard compares the same index again. Forget this comparison, so that the next one can
                     // raise the alarm again if it was cleared.
                     self.comparisons.remove(&shard);
                 }
             }
             Finding::Dispute => {
-                router.trust.set_disputed(shard, true);
+                router.context.trust.set_disputed(shard, true);
                 let text = format!(
                     "replicas of {shard} had different data, and the shard refuses writes while no majority agrees. \
                      Start all its nodes, and keep their data directories; see docs/healing.md"
                 );
-                router.trust.raise_alarm(Alarm::Corrupt, text);
+                router.context.trust.raise_alarm(Alarm::Corrupt, text);
             }
         }
     }

@@ -189,7 +189,7 @@ impl Host {
             self.adopt(map, ctx);
         }
         let Some(map) = self.spec.router.map() else { return self.bootstrap(ctx) };
-        if self.spec.router.trust.stop_if_replaced(&map) {
+        if self.spec.router.context.trust.stop_if_replaced(&map) {
             return;
         }
         let connected = self.spec.router.connected();
@@ -231,7 +231,7 @@ impl Host {
 
     fn adopt(&mut self, map: ClusterMap, ctx: &mut Context<Self>) {
         let is_newer = self.spec.router.map().is_none_or(|known| known.number < map.number);
-        if !is_newer || self.spec.router.trust.stop_if_replaced(&map) {
+        if !is_newer || self.spec.router.context.trust.stop_if_replaced(&map) {
             return;
         }
         if self.spec.router.map().is_some() {
@@ -276,7 +276,7 @@ impl Host {
             if stopped == Err(ChildError::SupervisorGone) {
                 return Err("the node is stopping".to_owned());
             }
-            spec.router.trust.publish_log(shard, None);
+            spec.router.context.trust.publish_log(shard, None);
             replace(spec.wal, shard, incarnation).await?;
             let forgotten = spec.snapshot_writer.ask(move || spec.snapshots.forget(shard));
             forgotten.await.map_err(|_| "the snapshot thread has ended")?.map_err(|error| error.to_string())

@@ -74,7 +74,12 @@ impl CallContext<'_> {
             return Err(LONG_PASSWORD);
         }
         let spec = &self.gateway.spec;
-        spec.router.passwords.hash(password, spec.password_cost, old).await.ok_or(Status::TOO_MANY_REQUESTS)
+        spec.router
+            .context
+            .passwords
+            .hash(password, spec.password_cost, old)
+            .await
+            .ok_or(Status::TOO_MANY_REQUESTS)
     }
 
     pub(super) async fn add_user(self, request: UserAddRequest) -> Result<Done, Status> {

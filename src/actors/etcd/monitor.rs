@@ -88,7 +88,7 @@ impl Gateway {
         }
         // A replica that keeps up reports the mode itself.
         if !self.uses_replica() {
-            self.spec.router.modes.note_store_mode(self.spec.keys.shard, mode);
+            self.spec.router.context.modes.note_store_mode(self.spec.keys.shard, mode);
         }
         true
     }
@@ -298,7 +298,7 @@ impl Monitor {
         let gateway = self.gateway.clone();
         let seen = gateway.spec.router.rights();
         let level = gateway.spec.router.level();
-        let mode = gateway.spec.router.modes.store_mode(gateway.spec.keys.shard);
+        let mode = gateway.spec.router.context.modes.store_mode(gateway.spec.keys.shard);
         gateway.monitored.changed.notify_waiters();
         self.retire_clerks(ctx);
         self.read_term_number(ctx);
@@ -308,7 +308,7 @@ impl Monitor {
             tokio::select! {
                 biased;
                 () = router.wait_until(|| has_changed().then_some(())) => {}
-                () = router.modes.wait_for_change(gateway.spec.keys.shard, &mode) => {}
+                () = router.context.modes.wait_for_change(gateway.spec.keys.shard, &mode) => {}
             }
         };
         ctx.spawn(change.into_actor(self).map(|(), monitor, ctx| monitor.follow_users(ctx)));

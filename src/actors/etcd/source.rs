@@ -37,7 +37,7 @@ impl Gateway {
         // If the watch server has ended, so have its subscriptions.
         let _ = old.tell(WatchMessage::Dismiss);
         let shard = spec.keys.shard;
-        spec.router.modes.count_source_change(shard);
+        spec.router.context.modes.count_source_change(shard);
         if source == Source::Replica {
             tracing::info!(%shard, "the etcd port uses the replica of this node");
         } else if spec.peer.is_up() {

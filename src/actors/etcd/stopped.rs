@@ -13,7 +13,7 @@ impl Gateway {
     /// Fails if another cluster has replaced the store. The code is not `Unavailable`, after which clients would
     /// silently reconnect.
     pub(super) fn check_not_replaced(&self) -> Result<(), Status> {
-        match self.spec.router.modes.successor(self.spec.keys.shard) {
+        match self.spec.router.context.modes.successor(self.spec.keys.shard) {
             Some(successor) => Err(Status::new(Code::FailedPrecondition, successor.refusal().to_string())),
             None => Ok(()),
         }
@@ -35,7 +35,7 @@ impl CallContext<'_> {
         let is_held_back =
             |mode: StoreMode| mode == StoreMode::ReadOnly && mode.check(command, |_| false).is_err();
         // Confirm with the leader, because this node may not know yet that read-only mode has ended.
-        if is_held_back(self.gateway.spec.router.modes.store_mode(self.keys.shard))
+        if is_held_back(self.gateway.spec.router.context.modes.store_mode(self.keys.shard))
             && is_held_back(Box::pin(self.gateway.current_mode()).await?)
         {
             return Err(READ_ONLY);

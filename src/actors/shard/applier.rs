@@ -249,7 +249,7 @@ impl Applier {
     fn report(&mut self, Report { outcomes, deleted }: Report) {
         let stats = self.state.machine.stats();
         self.publish_rights(stats.rights);
-        self.replica.router.modes.note_store_mode(self.replica.shard, self.state.machine.mode());
+        self.replica.context().modes.note_store_mode(self.replica.shard, self.state.machine.mode());
         self.send_report();
         let machine = &self.state.machine;
         self.replica.size.set(stats.bytes);

@@ -93,20 +93,18 @@ pub(crate) struct KvSpec {
     pub(crate) max_uncommitted_bytes: usize,
     /// Measures how long requests take.
     pub(crate) timings: Timings,
-    /// The watch server, which gets the polls that wait for changes. Without it, polls do not wait.
-    pub(crate) watches: Option<Port<WatchMessage>>,
+    /// The watch server, which gets the polls that wait for changes.
+    pub(crate) watches: Port<WatchMessage>,
     pub(crate) watch_counts: Arc<WatchCounts>,
-    /// The applier, which answers scans itself. Without this port, scans are executed like other reads.
-    pub(crate) scans: Option<Port<Scans<Caller>>>,
-    /// Tells the Raft peer the leader's commit position. Without this port, reads at a follower may wait for a
-    /// heartbeat.
-    pub(crate) commits: Option<Port<LeaderCommitted>>,
-    /// Asks the Raft peer for a read barrier that a follower's `Witness` confirms. Without this port, the leader starts
-    /// a round of heartbeats for the reads of followers.
-    pub(crate) witnessed: Option<Port<WitnessedBarrier>>,
+    /// The applier, which answers scans itself.
+    pub(crate) scans: Port<Scans<Caller>>,
+    /// Tells the Raft peer the leader's commit position, so that reads at a follower need not wait for a heartbeat.
+    pub(crate) commits: Port<LeaderCommitted>,
+    /// Asks the Raft peer for a read barrier that a follower's `Witness` confirms, which saves a round of heartbeats.
+    pub(crate) witnessed: Port<WitnessedBarrier>,
     pub(crate) witness: CurrentWitness,
-    /// Where the node finds the status of transactions over several shards; `None` if the applier does not report them.
-    pub(crate) txn_status: Option<Arc<Mutex<TxnStatus>>>,
+    /// Where the node finds the status of transactions over several shards.
+    pub(crate) txn_status: Arc<Mutex<TxnStatus>>,
     /// Maximum size of the results of a cross-shard transaction, which are stored in a log entry.
     pub(crate) max_reply_bytes: u64,
     /// Whether a new store waits for a restore or an import, instead of serving clients.
@@ -114,11 +112,11 @@ pub(crate) struct KvSpec {
     /// The KV servers that share a batcher with this one, and so propose at the same time.
     pub(crate) neighbors: Neighbors,
     /// The clock that the leader reports with the usage of its store.
-    pub(crate) wall_clock: Option<WallClock>,
+    pub(crate) wall_clock: WallClock,
     /// Whether the leader derives a term number from `wall_clock`, which is needed if an etcd port serves the shard.
     pub(crate) numbers_terms: bool,
     /// The limit of all stores of the node together.
-    pub(crate) total_limit: Option<TotalLimit>,
+    pub(crate) total_limit: TotalLimit,
     /// Set if the size of the history depends on `total_limit`: the configured size of the history, and the number of
     /// shards that share the node's budget for histories.
     pub(crate) history_share: Option<(u64, u64)>,
@@ -128,6 +126,9 @@ pub(crate) struct KvSpec {
     pub(crate) compaction: Option<Compaction>,
     /// Where the node finds the large deletions that the history keeps.
     pub(crate) kept_deletions: Arc<Mutex<Option<KeptDeletions>>>,
+    /// Whether the server runs without a node, which only its released constructor allows. Then it has no wall clock,
+    /// polls do not wait, scans run like other reads, and transactions cannot span shards.
+    pub(crate) is_detached: bool,
 }
 
 /// The KV server of a shard. All its state belongs to requests in flight, so it starts empty after a restart.
@@ -599,17 +600,20 @@ mod tests {
 
     use super::*;
     use crate::actors::common::clock::NodeClock;
+    use crate::logic::capacity::{Bound, StoreLimit};
+    use crate::logic::features::NEWEST;
     use crate::logic::ids::NodeId;
     use crate::logic::kv::op::{LeaseId, OpResult, Reply};
-    use crate::messages::client::{Answer, Response};
+    use crate::messages::client::{Answer, Consistency, Response};
     use crate::messages::shard::PeerMessage;
     use crate::net::server::router::Responder;
     use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
 
-    /// Stands in for the Raft peer and the applier, and records proposals.
+    /// Stands in for the other actors of the replica, and records what they receive.
     #[derive(Default)]
     struct Others {
         proposed: Vec<u64>,
+        received: Arc<Mutex<Vec<&'static str>>>,
     }
 
     impl Actor for Others {
@@ -637,20 +641,91 @@ mod tests {
         }
     }
 
-    fn server(others: &Addr<Others>) -> KvServer {
-        let peer = ActorSlot::new("others");
-        peer.set(others.clone());
-        let replica = Replica { peer: peer.port(), ..Replica::of_test(ShardId(1)) };
+    /// Records the name of each message that reaches one of the server's other ports.
+    macro_rules! record {
+        ($($message:ty => $name:literal),*) => {$(
+            impl Handler<$message> for Others {
+                type Result = ();
+                fn handle(&mut self, _: $message, _: &mut Self::Context) {
+                    self.received.lock().push($name);
+                }
+            }
+        )*};
+    }
+    record!(WatchMessage => "poll", Scans<Caller> => "scans", LeaderCommitted => "commit", WitnessedBarrier => "barrier");
+
+    impl Handler<ApplierMessage> for Others {
+        type Result = ();
+        fn handle(&mut self, message: ApplierMessage, _: &mut Self::Context) {
+            if let ApplierMessage::Queries(queries) = message {
+                self.received.lock().extend(queries.reads.iter().map(|_| "query"));
+            }
+        }
+    }
+
+    fn replica(others: &Addr<Others>) -> (Replica, ActorSlot<Others>) {
+        let slot = ActorSlot::new("others");
+        slot.set(others.clone());
+        let replica = Replica { peer: slot.port(), applier: slot.port(), ..Replica::of_test(ShardId(1)) };
         replica.log_space.set(0, 1 << 30, Duration::ZERO);
-        let spec = KvServerSpec {
+        (replica, slot)
+    }
+
+    fn released_spec() -> KvServerSpec {
+        KvServerSpec {
             sharding: Sharding::new(1),
             limits: Limits::default(),
             max_pending_requests: 10,
             max_pending_bytes: 1 << 20,
             max_uncommitted_bytes: 1 << 20,
             timings: Timings::default(),
+        }
+    }
+
+    /// Returns a server that is connected as in a node.
+    fn server(others: &Addr<Others>) -> KvServer {
+        let (replica, others) = replica(others);
+        let spec = KvSpec {
+            watches: others.port(),
+            scans: others.port(),
+            commits: others.port(),
+            witnessed: others.port(),
+            max_reply_bytes: 1 << 20,
+            wall_clock: Arc::new(|| 1_800_000_000_000),
+            total_limit: Arc::new(|| StoreLimit { bytes: 1 << 30, warn_at: 1 << 29, by: Bound::Memory }),
+            is_detached: false,
+            ..released_spec().into()
         };
-        KvServer::new(replica, spec)
+        KvServer::from_spec(replica, spec)
+    }
+
+    #[test]
+    fn a_server_without_a_node_executes_polls_and_scans_as_plain_reads() {
+        for (is_detached, expected) in [(false, ["poll", "scans"]), (true, ["query", "query"])] {
+            run(async {
+                let received = Arc::<Mutex<_>>::default();
+                let others = Others { received: Arc::clone(&received), ..Others::default() }.start();
+                let mut server = if is_detached {
+                    KvServer::new(replica(&others).0, released_spec())
+                } else {
+                    server(&others)
+                };
+                server.stats = Stats { level: NEWEST, oldest_revision: 1, ..Stats::default() };
+                let server = server.start();
+                let (client, _answers) = unbounded_channel();
+                let reads = [(Op::Changes(Box::default()), 1000), (Op::Range(Default::default()), 0)];
+                let asks = reads.map(|(op, wait_ms)| {
+                    let body = RequestBody::Read { op, consistency: Consistency::Stale, wait_ms };
+                    Ask {
+                        request: Request { id: 1, shard: ShardId(1), body },
+                        reply: Responder::Local(client.clone()),
+                    }
+                });
+                server.send(Incoming(asks.into())).await.expect("it runs");
+                tokio::time::sleep(EXPIRY_TICK).await;
+                assert_eq!(*received.lock(), expected);
+            });
+        }
     }
 
     fn leads() -> ServerMessage {

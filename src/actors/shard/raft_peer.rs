@@ -172,7 +172,7 @@ impl RaftPeer {
         if let Some(newest) = &newest_snapshot {
             spec.snapshots.retain(newest.clone());
         }
-        let led_at = (!replica.router.trust.is_unconfirmed(replica.shard)).then_some(last_tick);
+        let led_at = (!replica.context().trust.is_unconfirmed(replica.shard)).then_some(last_tick);
         let mut peer = RaftPeer {
             replica,
             spec,
@@ -343,7 +343,8 @@ impl RaftPeer {
             self.successor = if change.leader.is_none() { successor.or(self.successor) } else { None };
             let leads = change.role == Role::Leader;
             // Reads wait for this comparison.
-            self.is_comparison_due |= leads && self.replica.router.trust.is_unconfirmed(self.replica.shard);
+            self.is_comparison_due |=
+                leads && self.replica.context().trust.is_unconfirmed(self.replica.shard);
             let leader = change.leader.or(self.successor);
             let takeover = self.core.predecessor().map(|(last_index, silence)| Takeover {
                 last_index,
@@ -352,7 +353,7 @@ impl RaftPeer {
             let leadership = Leadership { leads, term: change.term, leader, takeover };
             self.unsent_leadership = Some(leadership);
             self.watch_backlogs();
-            let probes = &self.replica.router.probes;
+            let probes = &self.replica.context().probes;
             probes.with(|nodes, now| self.policy.note_leader(nodes, change.term, change.leader, now));
         }
         if let Some(loss) = loss {
@@ -541,7 +542,9 @@ impl Handler<PeerMessage> for RaftPeer {
                     }
                 }
             }
-            PeerMessage::Propose(proposals) if self.replica.router.trust.is_disputed(self.replica.shard) => {
+            PeerMessage::Propose(proposals)
+                if self.replica.context().trust.is_disputed(self.replica.shard) =>
+            {
                 let refusal = raft::Refusal::Busy { limit: DISPUTE };
                 let refused = proposals.iter().map(|proposal| (proposal.id, refusal)).collect();
                 self.report_results(Vec::new(), refused, Vec::new());
@@ -607,7 +610,7 @@ impl RaftPeer {
         let node = router.me().node;
         let shard = self.replica.shard;
         match loss {
-            DataLoss::Here { leader, acknowledged, last } => router.trust.went_back(0, format!(
+            DataLoss::Here { leader, acknowledged, last } => router.context.trust.went_back(0, format!(
                 "{node} has lost acknowledged writes: it confirmed to {leader} that it has the log of {shard} up to \
                  entry {acknowledged}, but its log ends at {last} and does not contain them. The data directory was \
                  damaged or replaced by an older copy"
@@ -617,7 +620,7 @@ impl RaftPeer {
                     "the log of {leader}, which leads {shard}, contradicts the log of {node}, which is committed up \
                      to {committed}: other nodes have lost acknowledged writes"
                 );
-                router.trust.distrust(Distrust::diverged(cause));
+                router.context.trust.distrust(Distrust::diverged(cause));
             }
         }
     }

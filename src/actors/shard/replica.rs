@@ -11,10 +11,11 @@ use crate::actors::common::background::Background;
 use crate::actors::common::clock::NodeClock;
 use crate::logic::ids::ShardId;
 use crate::messages::shard::{ApplierMessage, PeerMessage, ServerMessage};
+use crate::net::server::context::NodeContext;
 use crate::net::server::router::Router;
 use crate::storage::{SnapshotStore, WalHandle};
 
-/// The shared context of a replica: ports to its actors, and the parts of the node that they use.
+/// What the actors of a replica share: ports to its actors, and the parts of the node that they use.
 #[derive(Clone)]
 pub struct Replica {
     /// The shard.
@@ -47,6 +48,13 @@ pub struct Replica {
     pub stop_node: Arc<dyn Fn(String) + Send + Sync>,
     /// The observer, in simulations.
     pub observer: ObserverHandle,
+}
+
+impl Replica {
+    /// Returns the state that the replica shares with the rest of its node.
+    pub(crate) fn context(&self) -> &NodeContext {
+        &self.router.context
+    }
 }
 
 #[cfg(test)]

@@ -48,7 +48,7 @@ pub(crate) fn health_metrics(router: &Router, health: &Health, labels: fn(ShardI
         page.sample(&format!("zone=\"{zone}\""), count as u64);
     }
     page.gauge("quorate_shared_limit_used_ratio", "The part of a limit that clients have used up.");
-    for limit in router.clients.limits.measure() {
+    for limit in router.context.clients.limits.measure() {
         page.ratio(
             &format!("limit=\"{}\",scope=\"{}\"", limit.resource.name(), limit.scope),
             limit.used,

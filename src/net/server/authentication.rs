@@ -14,7 +14,7 @@ use crate::net::transport::Security;
 
 /// What the other side of an accepted connection has proved.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::net) enum Authentication {
+pub(crate) enum Authentication {
     /// That it is a node, a part of one, or a user.
     Known,
     /// Nothing, which was enough because logins were off. It has sent this ID of a data directory, or 0.
@@ -35,12 +35,12 @@ impl Router {
     /// Whether a connection with this security gives a client all rights only while logins are off.
     pub(crate) fn trusts_until_logins(&self, security: Security) -> bool {
         security == Security::Plain
-            || (security == Security::Node && self.shares_authority.load(Ordering::Relaxed))
+            || (security == Security::Node && self.context.shares_authority.load(Ordering::Relaxed))
     }
 
     /// Whether a client on such a connection must be a user; `None` while that is not known.
     pub(crate) fn needs_user(&self, security: Security) -> Option<bool> {
-        if security == Security::Plain && self.needs_certificates.load(Ordering::Relaxed) {
+        if security == Security::Plain && self.context.needs_certificates.load(Ordering::Relaxed) {
             Some(true)
         } else {
             self.has_logins()

@@ -1,6 +1,5 @@
 //! Checks every packet that arrives on an accepted connection before it reaches an actor.
 
-use std::marker::PhantomData;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
@@ -19,7 +18,6 @@ use crate::messages::admin::AdminRequest;
 use crate::messages::client::{Request, RequestBody, Response, ServerError, URGENT_REQUESTS};
 use crate::messages::wire::{Packet, Visitor};
 use crate::net::handshake::{HandshakeError, Peer};
-use crate::net::log_limiter::LogLimiter;
 use crate::net::outbound::Outbound;
 use crate::net::server::admission::{Refusal, admit, need_of};
 
@@ -28,7 +26,7 @@ const MAX_HOST_BYTES: usize = 255;
 
 /// Checks the packets of one accepted connection and passes them to the router.
 #[derive(Debug)]
-pub struct Gate<'a> {
+pub(crate) struct Gate {
     router: Arc<Router>,
     peer: Peer,
     /// The user that the handshake has authenticated, if any.
@@ -50,7 +48,6 @@ pub struct Gate<'a> {
     is_relayed: bool,
     /// The account for the current requests, looked up at the first request. Contains `None` if a node asks for itself.
     account: OnceLock<Option<Arc<Account>>>,
-    log: PhantomData<&'a LogLimiter>,
     /// The queue for responses. It also carries the current authorization context (`Grounds`).
     outbound: Outbound,
     max_in_flight: usize,
@@ -62,26 +59,24 @@ pub struct Gate<'a> {
     received_at: Instant,
 }
 
-impl<'a> Gate<'a> {
-    /// Creates a gate for a connection to `peer`. Responses go to `outbound`. `user` is the name of the client's user,
-    /// or `None` for unrestricted access. The router logs denied requests, so `_log` is unused.
-    pub fn new(
+impl Gate {
+    /// Creates a gate for a connection to `peer`, with the user and the kind of authentication that the handshake has
+    /// established. Responses go to `outbound`.
+    pub(crate) fn new(
         router: Arc<Router>,
         peer: Peer,
-        user: Option<String>,
+        login: Option<Login>,
+        authentication: Authentication,
         outbound: Outbound,
         max_in_flight: usize,
-        _log: &'a LogLimiter,
     ) -> Self {
-        let changes = router.follow_rights();
-        let rights = router.rights();
-        // A user without an entry was removed a moment ago: the first request fails.
-        let login = user.map(|name| rights.user(&name).cloned().unwrap_or_else(|| Login::new(&name, "")));
-        let gate = Gate {
+        let mut changes = router.follow_rights();
+        let rights = changes.borrow_and_update().clone();
+        let mut gate = Gate {
             router,
             peer,
-            login: None,
-            authentication: Authentication::Known,
+            login,
+            authentication,
             within: None,
             changes,
             limited_to: None,
@@ -90,23 +85,14 @@ impl<'a> Gate<'a> {
             host: None,
             is_relayed: false,
             account: OnceLock::new(),
-            log: PhantomData,
             outbound,
             max_in_flight,
             in_flight: Arc::default(),
             last_cancelled: None,
             received_at: Instant::now(),
         };
-        gate.identified(login, Authentication::Known)
-    }
-
-    /// Sets the user and the kind of authentication that the handshake has established.
-    pub(in crate::net) fn identified(mut self, login: Option<Login>, authentication: Authentication) -> Self {
-        self.login = login;
-        self.authentication = authentication;
-        let rights = self.changes.borrow_and_update().clone();
-        self.refresh(&rights);
-        self
+        gate.refresh(&rights);
+        gate
     }
 
     /// Attributes the requests of this gate to the connection `visit`.
@@ -132,7 +118,7 @@ impl<'a> Gate<'a> {
                 _ if self.peer != Peer::Client => None,
                 Some(visit) => Some(visit.account(principal)),
                 None if host.is_empty() && *principal == Principal::Node => None,
-                None => Some(self.router.clients.account(principal, host)),
+                None => Some(self.router.context.clients.account(principal, host)),
             }
         });
         let is_from_port = self.within.is_some() && self.visit.is_none();
@@ -192,7 +178,7 @@ impl<'a> Gate<'a> {
     ///
     /// # Errors
     /// When the other side violates the protocol; the text says how. The connection must be closed.
-    pub fn receive(&mut self, packets: Vec<Packet>) -> Result<(), String> {
+    pub(crate) fn receive(&mut self, packets: Vec<Packet>) -> Result<(), String> {
         let rights = self.newest_rights();
         if self.peer == Peer::Client {
             self.received_at = Instant::now();

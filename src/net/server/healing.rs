@@ -61,7 +61,7 @@ async fn heal(
     if map.level < HEALING || (has_other_name && router.catalog().last_of_etcd == LogPosition::default()) {
         request.check(node, &map, &router.catalog())?;
     }
-    match router.trust.coverage(node, &std::mem::take(&mut request.distrust.lineages)) {
+    match router.context.trust.coverage(node, &std::mem::take(&mut request.distrust.lineages)) {
         Coverage::Diverged => request.distrust.has_diverged = true,
         // Below this level, the other replicas may have a program that does not describe its logs.
         Coverage::Unknown if map.level >= LINEAGES && !request.distrust.has_diverged => {
@@ -73,7 +73,7 @@ async fn heal(
         && request.old_store.and_then(|store| map.node_of(store)) == Some(node)
         && map.is_removed(node)
     {
-        router.trust.raise_alarm(Alarm::Corrupt, describe_former_member(node));
+        router.context.trust.raise_alarm(Alarm::Corrupt, describe_former_member(node));
     }
     let change = CatalogChange::Heal { node, request: Box::new(request) };
     let body = RequestBody::Admin(AdminRequest::ChangeCatalog { request: 0, change });
@@ -121,7 +121,7 @@ pub(in crate::net) fn check_directories(router: &Router, hello: &Hello) -> Optio
              members had lost their data. Keep the data directory of {peer}, which has the earlier writes",
             me.node
         );
-        router.trust.raise_alarm(Alarm::Corrupt, text);
+        router.context.trust.raise_alarm(Alarm::Corrupt, text);
     }
     None
 }
@@ -159,7 +159,7 @@ pub(in crate::net) fn check_second_cluster(router: &Router, hello: &Hello) {
                     this node is that member, it has lost its data and created a second cluster: stop it, move its \
                     data directory away, and start it with settings that list the other members. Otherwise remove \
                     this address from the other cluster";
-        router.trust.raise_alarm(Alarm::Corrupt, text.to_owned());
+        router.context.trust.raise_alarm(Alarm::Corrupt, text.to_owned());
     }
 }
 
@@ -172,7 +172,7 @@ pub(in crate::net) fn catch_up(router: &Router, map: ClusterMap, catalog: Catalo
         && catalog.recognizes(&map, me.node, me.store);
     // A restored node may have made maps of its own, so a heal of this node counts whatever the number is.
     if is_own
-        && !router.trust.stop_if_replaced(&map)
+        && !router.context.trust.stop_if_replaced(&map)
         && map.recovery == known.recovery
         && router.takes_map(&map)
     {

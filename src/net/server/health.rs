@@ -77,7 +77,7 @@ pub(in crate::net) fn note_requests(router: &Router, mut asks: Vec<Ask>) -> Vec<
             false
         }
         RequestBody::Admin(AdminRequest::Status | AdminRequest::Replicas { .. }) => {
-            router.health.disk_evidence().request();
+            router.context.health.disk_evidence().request();
             true
         }
         _ => true,
@@ -114,7 +114,7 @@ async fn survey(
     nodes.extend(router.peers());
     let mut reports = BTreeMap::new();
     let collect = async {
-        let _turn = router.health.surveys.acquire().await;
+        let _turn = router.context.health.surveys.acquire().await;
         let shards = &shards;
         let ask = |node, pause: Duration| async move {
             if !pause.is_zero() {
@@ -170,5 +170,5 @@ async fn report_of(router: &Router, node: NodeId, shards: &BTreeSet<ShardId>) ->
         _ => return None,
     };
     // Another node that heals has no vote, which is all that matters to this one.
-    Some(ShardStatus::report(&replicas, is_me && router.trust.integrity().healing.is_some()))
+    Some(ShardStatus::report(&replicas, is_me && router.context.trust.integrity().healing.is_some()))
 }

@@ -10,7 +10,6 @@ use super::router::Router;
 use crate::logic::access::Login;
 use crate::messages::wire::{Hello, Packet, Welcome};
 use crate::net::handshake::{HandshakeError, Peer};
-use crate::net::log_limiter::LogLimiter;
 use crate::net::outbound::{Closing, Outbound};
 use crate::net::settings::NetSettings;
 use crate::net::transport::Security;
@@ -47,10 +46,14 @@ impl LocalConnection {
         let router = &self.router;
         let responses = &self.responses;
         let _closing = Closing(responses);
-        let log = LogLimiter::default();
-        let mut gate =
-            Gate::new(router.clone(), Peer::Client, None, responses.clone(), self.max_in_flight, &log)
-                .identified(self.login.clone(), Authentication::Known);
+        let mut gate = Gate::new(
+            router.clone(),
+            Peer::Client,
+            self.login.clone(),
+            Authentication::Known,
+            responses.clone(),
+            self.max_in_flight,
+        );
         let mut announcements = router.announcements();
         announcements.mark_changed();
         loop {

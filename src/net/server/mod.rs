@@ -3,19 +3,19 @@
 //! Begin reading at [`serve`], which handles an accepted connection. Each packet passes the [`gate`], and the
 //! [`router`] delivers it. `local` and `shortcut` are the paths for clients within the node.
 //!
-//! The other modules contain the state that all connections of a node share: the accounts of `clients`, the memory
-//! `budget`, and the evidence on which the node `trust`s its own data and its peers.
+//! `context` lists the state that all connections of a node share, such as the accounts of clients and the memory
+//! budgets. Most other modules implement one part of that state.
 //!
 //! The client library also compiles most of this group, because `Router` and `Gate` are public without any feature.
 
 pub(crate) mod admission;
-pub(super) mod authentication;
+pub(crate) mod authentication;
 #[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only nodes have budgets"))]
 pub(crate) mod budget;
 #[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only nodes report their clients"))]
 pub(crate) mod clients;
-#[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
-pub mod gate;
+pub(crate) mod context;
+pub(crate) mod gate;
 pub(super) mod healing;
 #[cfg(feature = "server")]
 pub(crate) mod health;

@@ -245,7 +245,7 @@ impl Router {
             let is_shown = name.len() < TOKEN_BYTES || self.rights().user(name).is_some();
             let user = if is_shown { name } else { "(a long name)" }.escape_debug().to_string();
             let [host, ..] = sources(remote, "");
-            if let Some(repeats) = self.passwords.failures.admit(&format!("{host} {user}")) {
+            if let Some(repeats) = self.context.passwords.failures.admit(&format!("{host} {user}")) {
                 tracing::warn!(target: LOG, %user, %remote, repeats, "login failed");
             }
         }
@@ -269,7 +269,7 @@ impl Router {
         drop(rights);
         let password = password[..password.len().min(PASSWORD_BYTES)].to_vec();
         let work: Work = Box::new(move |queue| check(queue, user, &password, &hash).then_some(hash));
-        let checked = self.passwords.submit(sources(remote, name), work).await?;
+        let checked = self.context.passwords.submit(sources(remote, name), work).await?;
         checked.and(login).ok_or(refusal)
     }
 }

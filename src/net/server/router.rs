@@ -10,7 +10,7 @@ mod relay;
 mod rights;
 
 use std::collections::BTreeMap;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use parking_lot::{Mutex, RwLock};
@@ -22,9 +22,7 @@ use self::cluster::ClusterState;
 use self::peers::PeerEntry;
 pub(crate) use self::rights::Grounds;
 use self::rights::RightsState;
-use super::budget::Memory;
-use super::clients::Clients;
-use super::probes::Probes;
+use super::context::NodeContext;
 use super::trust::Trust;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::integrity::Integrity;
@@ -51,24 +49,8 @@ pub struct Router {
     services: RwLock<BTreeMap<Service, Sink<Ask>>>,
     asked: Mutex<Asked>,
     undelivered: AtomicU64,
-    // These parts of the node are here because the released API passes only the router to connections and replicas.
-    pub(crate) trust: Trust,
-    pub(crate) probes: Probes,
-    pub(crate) clients: Arc<Clients>,
-    #[cfg(feature = "server")]
-    pub(crate) health: super::health::Evidence,
-    #[cfg(feature = "server")]
-    pub(crate) modes: super::modes::Modes,
-    /// Whether clients may have certificates that would be accepted as node certificates, as in etcd's setups.
-    pub(crate) shares_authority: AtomicBool,
-    /// Whether clients of etcd need a certificate, so that those without one must not get in at another port.
-    pub(crate) needs_certificates: AtomicBool,
-    /// The budgets for the connections of clients, if this is a node.
-    pub(crate) memory: OnceLock<Arc<Memory>>,
-    /// The addresses on which this node listens for other nodes.
-    pub(crate) listening: OnceLock<Vec<String>>,
-    #[cfg(feature = "server")]
-    pub(crate) passwords: super::passwords::Passwords,
+    /// The released types of connections and replicas receive only a router, so they reach the context through it.
+    pub(crate) context: NodeContext,
 }
 
 /// The requests that this node has sent to others.
@@ -85,18 +67,16 @@ struct Asked {
 impl Router {
     /// Creates a router. `nodes` lists the addresses of all nodes of the cluster, including this one.
     pub fn new(me: Identity, nodes: impl IntoIterator<Item = (NodeId, String)>) -> Arc<Self> {
-        Router::with_trust(me.clone(), nodes, Trust::new(me, None))
+        Router::with_context(me.clone(), nodes, NodeContext::new(me.node, Trust::new(me, None)))
     }
 
-    pub(crate) fn with_trust(
+    pub(crate) fn with_context(
         me: Identity,
         nodes: impl IntoIterator<Item = (NodeId, String)>,
-        trust: Trust,
+        context: NodeContext,
     ) -> Arc<Self> {
         let peers = nodes.into_iter().map(|(node, address)| (node, PeerEntry::at(address))).collect();
         Arc::new(Router {
-            probes: Probes::new(me.node),
-            clients: Clients::new(),
             me,
             peers: RwLock::new(peers),
             cluster: ClusterState::default(),
@@ -106,17 +86,7 @@ impl Router {
             services: RwLock::default(),
             asked: Mutex::default(),
             undelivered: AtomicU64::new(0),
-            trust,
-            #[cfg(feature = "server")]
-            health: Default::default(),
-            #[cfg(feature = "server")]
-            modes: Default::default(),
-            shares_authority: AtomicBool::new(false),
-            needs_certificates: AtomicBool::new(false),
-            memory: OnceLock::new(),
-            listening: OnceLock::new(),
-            #[cfg(feature = "server")]
-            passwords: Default::default(),
+            context,
         })
     }
 
@@ -128,13 +98,13 @@ impl Router {
     /// Returns what this node knows about the integrity of its data.
     #[doc(hidden)]
     pub fn integrity(&self) -> Integrity {
-        self.trust.integrity().clone()
+        self.context.trust.integrity().clone()
     }
 
     /// Changes the record of integrity. `change` runs under a lock, and must not call the router.
     #[doc(hidden)]
     pub fn update_integrity<T>(&self, change: impl FnOnce(&mut Integrity) -> T) -> T {
-        change(&mut self.trust.integrity())
+        change(&mut self.context.trust.integrity())
     }
 
     /// Registers the Raft peer of a shard. Replaces an earlier one.

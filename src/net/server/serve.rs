@@ -50,7 +50,7 @@ pub(crate) async fn serve_connection(
     translator: Option<Box<dyn Translator>>,
     transport: Option<&dyn Transport>,
 ) -> Result<Disconnect, OpenError> {
-    let visit = Arc::new(router.clients.visit(&accepted.arrival.remote));
+    let visit = Arc::new(router.context.clients.visit(&accepted.arrival.remote));
     let over_limit = accepted.limit_for(&visit);
     let NewConnection { arrival, permit, .. } = accepted;
     // Subscribe before the welcome is sent, so that no later change is missed.
@@ -66,7 +66,7 @@ pub(crate) async fn serve_connection(
     let login = connection.login.take();
     visit.account(&login.clone().map_or(Principal::Anonymous, Principal::User));
     connection.translator = if peer == Peer::Client { translator } else { None };
-    connection.load = Some(router.probes.sent_bytes.clone());
+    connection.load = Some(router.context.probes.sent_bytes.clone());
     let outbound = Outbound::new(settings, true);
     let mut watermarks = None;
     if let Peer::Node { node, store, level } = peer {
@@ -81,15 +81,21 @@ pub(crate) async fn serve_connection(
     }
     tracing::debug!(target: LOG, %peer, %remote, "connected");
     if peer == Peer::Client
-        && let Some(memory) = router.memory.get()
+        && let Some(memory) = router.context.memory.get()
     {
         outbound.charge_to(memory.responses.share());
         connection.budget = Some(memory.requests.clone());
     }
     let _closing = Closing(&outbound);
-    let mut gate = Gate::new(router.clone(), peer, None, outbound.clone(), settings.max_in_flight, log)
-        .identified(login, connection.authentication)
-        .visited(visit.clone(), connection.is_on_behalf);
+    let mut gate = Gate::new(
+        router.clone(),
+        peer,
+        login,
+        connection.authentication,
+        outbound.clone(),
+        settings.max_in_flight,
+    )
+    .visited(visit.clone(), connection.is_on_behalf);
     let faults = LinkFaults::default();
     let has_asked_for_change = gate.has_asked_for_change.clone();
     let receive = |mut packets| {

@@ -134,7 +134,7 @@ mod tests {
             let batches = Arc::<Mutex<Vec<_>>>::default();
             let received = batches.clone();
             router.register(Service::Kv(SHARD), Arc::new(move |asks| received.lock().push(asks)));
-            let account = router.clients.account(&Principal::Certified, "host");
+            let account = router.context.clients.account(&Principal::Certified, "host");
             let settings = NetSettings { max_in_flight, ..NetSettings::default() };
             Rig { shortcut: Shortcut::new(router, &settings), account, batches }
         }
@@ -165,7 +165,7 @@ mod tests {
             let answer = Answer::Kv(Reply { revision: 7, result: OpResult::Record(None) });
             answered.reply.tell(Response { id: 0, result: Ok(answer.clone()) }).expect("the caller waits");
             assert_eq!(first.await, Ok(Ok(answer)));
-            assert_eq!(rig.shortcut.router.clients.totals().0[""].reads, 1);
+            assert_eq!(rig.shortcut.router.context.clients.totals().0[""].reads, 1);
             drop(batch);
             assert!(get().is_some());
         };
@@ -184,7 +184,7 @@ mod tests {
             assert!(rig.get(&Principal::Certified).is_none(), "the node lacks a change of rights");
             assert!(rig.get(&Principal::Node).is_none());
             assert!(rig.next_batch().await.is_empty());
-            assert_eq!(rig.shortcut.router.clients.totals().0[""].refusals, 0);
+            assert_eq!(rig.shortcut.router.context.clients.totals().0[""].refusals, 0);
         };
         LocalSet::new().run_until(test).await;
     }

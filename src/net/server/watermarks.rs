@@ -55,12 +55,12 @@ impl<'a> WatermarkCheck<'a> {
         address: String,
     ) -> Self {
         // A copy of a running node must not take over its address.
-        if !router.trust.has_process_of(node) {
+        if !router.context.trust.has_process_of(node) {
             router.set_address(node, &address);
         }
         if level < HEALING {
             // No watermark will come.
-            router.trust.expect_logs(node, level);
+            router.context.trust.expect_logs(node, level);
         }
         WatermarkCheck {
             router,
@@ -82,7 +82,7 @@ impl<'a> WatermarkCheck<'a> {
             match *message {
                 IntegrityMessage::Watermark(mark) => self.check(mark)?,
                 IntegrityMessage::Log { shard, summary } if self.state == State::Accepted => {
-                    self.router.trust.receive_log(
+                    self.router.context.trust.receive_log(
                         self.node,
                         self.number,
                         shard,
@@ -92,7 +92,7 @@ impl<'a> WatermarkCheck<'a> {
                 IntegrityMessage::Probe { sent_us, report } if self.state == State::Accepted => {
                     // A lost sample does no harm.
                     let _ = self.outbound.try_send(IntegrityMessage::Echo(sent_us));
-                    self.router.probes.with(|nodes, now| nodes.receive(self.node, report, now));
+                    self.router.context.probes.with(|nodes, now| nodes.receive(self.node, report, now));
                 }
                 message if self.state == State::Accepted => self.router.deliver_integrity(self.node, message),
                 _ => {}
@@ -106,7 +106,13 @@ impl<'a> WatermarkCheck<'a> {
 
     fn check(&mut self, mark: Watermark) -> Result<(), AlreadyConnected> {
         let node = self.node;
-        match self.router.trust.check_watermark(node, self.store, &self.address, mark, &self.connection) {
+        match self.router.context.trust.check_watermark(
+            node,
+            self.store,
+            &self.address,
+            mark,
+            &self.connection,
+        ) {
             Standing::Twin => return Err(AlreadyConnected(node)),
             Standing::WentBack => {
                 self.state = State::WentBack;
@@ -125,13 +131,13 @@ impl<'a> WatermarkCheck<'a> {
                      Stop that process, then run `quorate alarm clear`",
                     printable(&address)
                 );
-                self.router.trust.raise_alarm(Alarm::ClonedNode, text);
+                self.router.context.trust.raise_alarm(Alarm::ClonedNode, text);
             }
             Standing::Current => {}
         }
         if self.state == State::Unchecked {
             self.state = State::Accepted;
-            self.number = self.router.trust.expect_logs(node, self.level);
+            self.number = self.router.context.trust.expect_logs(node, self.level);
             self.router.set_address(node, &self.address);
             let _ = self.outbound.try_send(IntegrityMessage::Accepted);
         }
@@ -141,6 +147,6 @@ impl<'a> WatermarkCheck<'a> {
 
 impl Drop for WatermarkCheck<'_> {
     fn drop(&mut self) {
-        self.router.trust.note_disconnect(self.node, self.number);
+        self.router.context.trust.note_disconnect(self.node, self.number);
     }
 }

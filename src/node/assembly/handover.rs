@@ -72,7 +72,7 @@ async fn is_caught_up(shard: &ShardPorts, router: &Router, caught_up_at: &mut Op
 /// majority without this node.
 pub(super) async fn hand_over(shards: &[ShardPorts], router: &Router) {
     let deadline = Instant::now() + TIMEOUT;
-    router.probes.with(|nodes, _| nodes.begin_stop());
+    router.context.probes.with(|nodes, _| nodes.begin_stop());
     // The terms in which this node led its shards when the handover began.
     let mut terms = BTreeMap::new();
     while !advance(shards, router, &mut terms).await {

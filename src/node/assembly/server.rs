@@ -137,7 +137,7 @@ impl Server {
         serve: ServeConnection,
     ) -> Result<(Listener, ServeConnection), String> {
         let listener = bind(&*self.transport, &self.address, &self.net).await?.sharing(slots);
-        let listener = listener.reporting(&self.router.clients.limits, &server_name(number));
+        let listener = listener.reporting(&self.router.context.clients.limits, &server_name(number));
         (self.listening)(listener.local_address());
         Ok((listener, serve))
     }

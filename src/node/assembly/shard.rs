@@ -112,7 +112,7 @@ impl Shard {
         let host = self.shared.host_state.clone();
         let deliver_asks = move |asks: Vec<Ask>| {
             let router = router.upgrade();
-            let is_outdated = router.as_ref().is_some_and(|router| router.trust.is_outdated(shard));
+            let is_outdated = router.as_ref().is_some_and(|router| router.context.trust.is_outdated(shard));
             if host.presence(shard) == Presence::Here && !is_outdated {
                 let _ = incoming.tell(Incoming(asks.into()));
                 return;
@@ -220,22 +220,23 @@ impl Shard {
             // The log adds a small overhead to each entry.
             max_uncommitted_bytes: self.config.max_uncommitted_bytes / 4 * 3,
             timings: self.shared.timings.clone(),
-            watches: Some(self.watches.port()),
+            watches: self.watches.port(),
             watch_counts: self.shared.host_state.watches(replica.shard),
-            scans: Some(self.applier.port()),
-            commits: Some(self.peer.port()),
-            witnessed: Some(self.peer.port()),
+            scans: self.applier.port(),
+            commits: self.peer.port(),
+            witnessed: self.peer.port(),
             witness,
-            txn_status: Some(self.shared.host_state.transactions(replica.shard)),
+            txn_status: self.shared.host_state.transactions(replica.shard),
             max_reply_bytes: config.net.queue_bytes / 2,
             starts_closed: config.restore.start_closed && replica.shard != ShardId::SYSTEM,
             neighbors: if has_neighbors { self.neighbors.clone() } else { Neighbors::default() },
-            wall_clock: Some(self.shared.wall_clock.clone()),
+            wall_clock: self.shared.wall_clock.clone(),
             numbers_terms: crate::node::etcd::has_port(config, replica.shard),
-            total_limit: Some(self.shared.total_limit.clone()),
+            total_limit: self.shared.total_limit.clone(),
             resident: self.shared.resident.clone(),
             compaction: settings::compaction(config, replica.shard),
             kept_deletions: self.shared.host_state.kept_deletions(replica.shard),
+            is_detached: false,
         };
         let build = move |_: &_| KvServer::from_spec(replica.clone(), spec.clone());
         Child::new("kv", build).slot(&self.server)

@@ -20,6 +20,7 @@ use crate::logic::ids::NodeId;
 use crate::messages::shard::FeedMessage;
 use crate::net::etcd::EtcdMetrics;
 use crate::net::server::budget::Memory;
+use crate::net::server::context::NodeContext;
 use crate::net::server::router::Router;
 use crate::net::transport::Transport;
 use crate::node::config::Config;
@@ -69,6 +70,10 @@ pub(crate) struct Shared {
 }
 
 impl Shared {
+    pub(crate) fn context(&self) -> &NodeContext {
+        &self.router.context
+    }
+
     /// Returns the settings of a watch server that has no clients other than subscribers, and no replica.
     pub(crate) fn watch_server(&self, applier: Port<FeedMessage>) -> WatchServerSpec {
         WatchServerSpec {

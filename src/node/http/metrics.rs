@@ -197,7 +197,7 @@ fn archives(metrics: &Metrics, shards: &[ShardStatus]) {
 /// Adds the requests of each user.
 fn clients(metrics: &Metrics, state: &AppState, principal: &Principal) {
     const OTHERS: &str = "(others)";
-    let clients = &state.shared.router.clients;
+    let clients = &state.shared.context().clients;
     let (users, others) = clients.totals();
     // Only an administrator may learn the names of other users.
     let own = principal.login().map_or("", |login| &login.name);

@@ -42,7 +42,7 @@ fn revision(event: &Event) -> Revision {
 fn replica(shared: &Shared, node: NodeId) -> Option<(u64, u64)> {
     let shard = shared.keys.shard;
     let is_voter = shared.cluster.members(shard).first().is_some_and(|voters| voters.contains(&node));
-    let changes = shared.cluster.router(node)?.modes.source_changes(shard);
+    let changes = shared.cluster.router(node)?.context.modes.source_changes(shard);
     (is_voter && changes.is_multiple_of(2))
         .then(|| (shared.oracle(|oracle| oracle.loads(shard, node)), changes))
 }

@@ -45,7 +45,7 @@ impl ClientReports {
     }
 
     pub(super) async fn top(self) -> AdminResult {
-        let clients = self.router.clients.clone();
+        let clients = self.router.context.clients.clone();
         // A shard's lease limit applies only on its leader, so each shard is counted on one node only.
         let led = replicated_in(&clients.limits.measure());
         let stores = self.stores(led.clone()).await;
@@ -62,7 +62,7 @@ impl ClientReports {
 
     /// Periodically logs the limits that are nearly reached, and the number of omitted log lines. Never returns.
     pub(super) async fn run(self) {
-        join(self.warn_of_limits(), self.router.clients.log.report_omissions()).await;
+        join(self.warn_of_limits(), self.router.context.clients.log.report_omissions()).await;
     }
 
     /// Keeps the warnings in the status of the node current, and logs them.
@@ -70,7 +70,7 @@ impl ClientReports {
         let mut logged: BTreeMap<(Resource, Scope), Instant> = BTreeMap::new();
         loop {
             sleep(CHECK_INTERVAL).await;
-            let mut near = self.router.clients.limits.measure();
+            let mut near = self.router.context.clients.limits.measure();
             near.retain(SharedLimit::is_near);
             let warnings = if near.is_empty() { Vec::new() } else { self.warnings(near.clone()).await };
             logged.retain(|_, at| at.elapsed() < REMINDER);
@@ -86,7 +86,7 @@ impl ClientReports {
 
     async fn warnings(&self, near: Vec<SharedLimit>) -> Vec<LimitWarning> {
         let stores = self.stores(replicated_in(&near)).await;
-        let clients = self.router.clients.clone();
+        let clients = self.router.context.clients.clone();
         let warnings = self.background.ask(move || {
             let (at_node, _) = clients.loads();
             let warning = |limit: &SharedLimit| match &limit.scope {

@@ -19,7 +19,7 @@ impl Applier {
     fn take_digest(&self) {
         let membership = self.state.membership.clone();
         if membership.members().len() < 2 {
-            return self.replica.router.trust.confirm(self.replica.shard);
+            return self.replica.context().trust.confirm(self.replica.shard);
         }
         if membership.is_joint() || self.lacks_part {
             return;

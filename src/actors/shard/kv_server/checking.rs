@@ -79,7 +79,7 @@ impl KvServer {
         // replica that already has the entry would then fail its check, and its watchers would move to the leader,
         // adding load to that uplink. So pass the commit position to the Raft peer directly.
         if commit.index > self.following.applied
-            && !self.replica.router.trust.is_unconfirmed(self.replica.shard)
+            && !self.replica.context().trust.is_unconfirmed(self.replica.shard)
         {
             self.pass_on_commit(commit);
         }
@@ -105,7 +105,7 @@ impl KvServer {
 
     fn publish_view(&mut self) {
         let waits_for_disk = || {
-            let lags = self.replica.router.health.lags(self.replica.shard);
+            let lags = self.replica.context().health.lags(self.replica.shard);
             lags.is_disk_late() || lags.is_blocked()
         };
         let standing = if self.leadership.leads || self.leadership.leader.is_some() {

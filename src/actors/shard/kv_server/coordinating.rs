@@ -118,7 +118,7 @@ impl KvServer {
         command: Command,
         error: ServerError,
     ) {
-        let is_enabled = self.spec.txn_status.is_some() && self.replica.router.level() >= TRANSACTIONS;
+        let is_enabled = !self.spec.is_detached && self.replica.router.level() >= TRANSACTIONS;
         let is_txn = matches!(command, Command::Txn(_) | Command::Do(Op::Txn(_)));
         if !(is_enabled && is_txn && matches!(error, ServerError::Refused(_))) {
             return caller.answer(Err(error));
@@ -350,9 +350,8 @@ impl KvServer {
     }
 
     pub(super) fn publish_status(&self) {
-        if let Some(status) = &self.spec.txn_status {
-            *status.lock() = self.transactions.status(self.time_of_reads(), self.unreachable_shards());
-        }
+        *self.spec.txn_status.lock() =
+            self.transactions.status(self.time_of_reads(), self.unreachable_shards());
     }
 }
 

@@ -69,7 +69,7 @@ impl KvServer {
     /// Asks the leader for a read index. Returns the ID of the request, if it was sent.
     pub(super) fn request_read_index(&self) -> Option<u64> {
         let router = &self.replica.router;
-        let is_confirmed = !router.trust.is_unconfirmed(self.replica.shard);
+        let is_confirmed = !router.context.trust.is_unconfirmed(self.replica.shard);
         let witness = self.spec.witness.lock().filter(|_| is_confirmed && router.level() >= WITNESSES);
         let request = witness.map_or(RequestBody::ReadIndex, RequestBody::WitnessedReadIndex);
         router.ask(
@@ -87,7 +87,7 @@ impl KvServer {
         // A batch from the time when this replica led may have requests that only a leader can answer.
         let may_ask = batch.followers.is_empty()
             && router.level() >= REPLICA_READS
-            && !router.trust.is_unconfirmed(self.replica.shard);
+            && !router.context.trust.is_unconfirmed(self.replica.shard);
         let asked = if may_ask { self.request_read_index() } else { None };
         let Some(id) = asked else { return self.refuse_reads(batch, ProposalError::NotLeader) };
         self.reads.confirming += batch.len();
@@ -122,10 +122,8 @@ impl KvServer {
 
     /// Tells the Raft peer what a read index shows to be committed.
     pub(super) fn pass_on_commit(&self, commit: LogPosition) {
-        if let Some(peer) = &self.spec.commits {
-            // If the Raft peer has ended, this actor is about to be stopped, too.
-            let _ = peer.tell(LeaderCommitted(commit));
-        }
+        // If the Raft peer has ended, this actor is about to be stopped, too.
+        let _ = self.spec.commits.tell(LeaderCommitted(commit));
     }
 
     fn execute_as_follower(&mut self, batch: ReadBatch) {

@@ -50,7 +50,9 @@ impl KvServer {
     /// Lets the history grow to retain large deletions, so that they can be undone, and publishes them. A follower does
     /// this too, because it may become the leader.
     pub(super) fn keep_deletions(&mut self) {
-        let Some(wall_clock) = &self.spec.wall_clock else { return };
+        if self.spec.is_detached {
+            return;
+        }
         let deletions = self.replica.size.deletions();
         let space = || self.space_of_histories();
         let keeping = Keeping::of(
@@ -59,7 +61,7 @@ impl KvServer {
             &self.spec.limits,
             space,
             self.spec.compaction,
-            wall_clock(),
+            (self.spec.wall_clock)(),
         );
         self.retention.keep(keeping.map_or(0, |keeping| keeping.history_bytes));
         *self.spec.kept_deletions.lock() = keeping.map(|keeping| keeping.report);

@@ -18,17 +18,16 @@ impl KvServer {
         let term = self.leadership.term;
         let is_due =
             self.leadership.leads && self.stats.level >= TERM_NUMBERS && self.stats.numbered_term != term;
-        let Some(wall_clock) = self.spec.wall_clock.as_ref().filter(|_| is_due && self.spec.numbers_terms)
-        else {
+        if !(is_due && self.spec.numbers_terms) {
             return;
-        };
+        }
         let now = self.replica.clock.now();
         let (proposed, at) = self.numbering;
         if proposed == term && now < at + RETRY {
             return;
         }
         self.numbering = (term, now);
-        let command = Command::NumberTerm { term, unix_ms: wall_clock() };
+        let command = Command::NumberTerm { term, unix_ms: (self.spec.wall_clock)() };
         // The answers of the etcd port wait for it.
         self.propose_encoded(Caller::none(), self.encode(None, None, command), Priority::AtOnce);
         self.flush_later(ctx);

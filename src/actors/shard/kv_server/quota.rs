@@ -64,7 +64,7 @@ impl KvServer {
             bytes: self.stats.bytes,
             max_bytes: self.spec.limits.max_store_bytes,
             limit: self.spec.limits.store_limit.clone(),
-            unix_ms: self.spec.wall_clock.as_ref().map(|clock| clock()),
+            unix_ms: (!self.spec.is_detached).then(|| (self.spec.wall_clock)()),
             kept_deletions: self.spec.kept_deletions.lock().map(Box::new),
         })));
     }
@@ -81,7 +81,7 @@ impl KvServer {
         self.quota.full_disk = full.map(|(node, _)| node);
         let counts =
             own.is_some_and(|(_, own)| own.bytes >= limit.bytes) && self.replica.shard != ShardId::SYSTEM;
-        let total = self.spec.total_limit.as_ref().filter(|_| counts).map(|total| total());
+        let total = counts.then(|| (self.spec.total_limit)());
         self.quota.total = total.filter(|total| total.bytes > 0);
         let is_disk_taken = limit.by == Bound::Disk && limit.is_far_below(self.stats.bytes);
         self.quota.is_disk_taken = is_disk_taken;
@@ -147,8 +147,10 @@ impl KvServer {
             return false;
         }
         let limit = self.quota.limit.map_or(self.spec.limits.max_store_bytes, |(_, limit)| limit.bytes);
-        let whole = match (self.quota.limit, &self.spec.total_limit) {
-            (Some((_, StoreLimit { by: Bound::Disk | Bound::Memory, .. })), Some(total)) => total().bytes,
+        let whole = match self.quota.limit {
+            Some((_, StoreLimit { by: Bound::Disk | Bound::Memory, .. })) if !self.spec.is_detached => {
+                (self.spec.total_limit)().bytes
+            }
             _ => limit,
         };
         self.expected_stats().bytes <= limit.saturating_add(load_reserve(whole) / 4 * 5)

@@ -92,9 +92,9 @@ impl KvServer {
         // A witness is valid only for the reads that were waiting when the follower sent it, so the request gets its
         // own barrier.
         let id = self.next_batch();
-        if let (Some(witness), Some(peer)) = (witness, &self.spec.witnessed)
-            && !self.replica.router.trust.is_unconfirmed(self.replica.shard)
-            && peer.tell(WitnessedBarrier { id, witness }).is_ok()
+        if let Some(witness) = witness
+            && !self.replica.context().trust.is_unconfirmed(self.replica.shard)
+            && self.spec.witnessed.tell(WitnessedBarrier { id, witness }).is_ok()
         {
             self.reads.confirming += 1;
             self.reads.at_barrier.insert(id, ReadBatch { followers: vec![follower], ..ReadBatch::default() });
@@ -123,7 +123,7 @@ impl KvServer {
     pub(super) fn await_confirmation(&mut self, ctx: &mut Context<Self>) {
         let router = self.replica.router.clone();
         let shard = self.replica.shard;
-        let confirmed = async move { router.trust.wait_for_confirmation(shard).await };
+        let confirmed = async move { router.context.trust.wait_for_confirmation(shard).await };
         ctx.spawn(confirmed.into_actor(self).map(|(), server, _| server.request_barrier_for_all()));
     }
 
@@ -139,8 +139,8 @@ impl KvServer {
         if !self.leadership.leads {
             return self.ask_leader(batch);
         }
-        if self.replica.router.trust.is_unconfirmed(self.replica.shard) {
-            if self.replica.router.trust.is_disputed(self.replica.shard) {
+        if self.replica.context().trust.is_unconfirmed(self.replica.shard) {
+            if self.replica.context().trust.is_disputed(self.replica.shard) {
                 return self.refuse_reads(batch, ProposalError::Busy(DISPUTE));
             }
             return self.reads.linearizable.append(batch);
@@ -202,7 +202,7 @@ impl KvServer {
         for (caller, op) in batch.callers.into_iter().zip(batch.ops) {
             if caller.has_gone() {
                 caller.answer(Err(ServerError::Cancelled));
-            } else if is_scan(&op) && self.spec.scans.is_some() {
+            } else if is_scan(&op) && !self.spec.is_detached {
                 scans.push(Scan { op, caller, time_ms, is_stale: index == 0 });
             } else if caller.kind() == Kind::Read {
                 rest.push(caller, op);
@@ -211,11 +211,9 @@ impl KvServer {
             }
         }
         self.reads.unanswered += rest.len();
-        if let Some(applier) = &self.spec.scans
-            && !scans.is_empty()
-        {
+        if !scans.is_empty() {
             // If this fails, the callers are answered when they are dropped.
-            let _ = applier.tell(Scans { index, scans });
+            let _ = self.spec.scans.tell(Scans { index, scans });
         }
         rest
     }

@@ -24,7 +24,7 @@ pub(super) struct Gauges {
 
 impl Gauges {
     pub(super) fn of(replica: &Replica) -> Gauges {
-        let gauge = |resource| replica.router.clients.limits.gauge(resource, Scope::Shard(replica.shard));
+        let gauge = |resource| replica.context().clients.limits.gauge(resource, Scope::Shard(replica.shard));
         Gauges {
             leases: gauge(Resource::Leases),
             remembered: gauge(Resource::RememberedRequests),

@@ -14,7 +14,7 @@ impl KvServer {
             return Ok(());
         }
         // Only the store knows which leases are sessions, so let those commands through. They are tiny.
-        let mode = self.replica.router.modes.store_mode(self.replica.shard);
+        let mode = self.replica.context().modes.store_mode(self.replica.shard);
         mode.check(command, |_| true).map_err(ServerError::of_store)
     }
 
@@ -24,7 +24,7 @@ impl KvServer {
         if self.stats.is_read_only
             && matches!(op, Op::Changes(_))
             && !op.passes_load()
-            && let Some(successor) = self.replica.router.modes.successor(self.replica.shard)
+            && let Some(successor) = self.replica.context().modes.successor(self.replica.shard)
         {
             return Err(ServerError::of_store(successor.refusal()));
         }
@@ -35,7 +35,8 @@ impl KvServer {
     /// and get the error.
     pub(super) fn note_mode(&mut self, applied: &Applied) {
         self.applied_term = applied.upto.term;
-        if applied.stats.is_read_only && self.replica.router.modes.successor(self.replica.shard).is_some() {
+        if applied.stats.is_read_only && self.replica.context().modes.successor(self.replica.shard).is_some()
+        {
             self.end_polls();
         }
     }

@@ -23,28 +23,27 @@ impl KvServer {
         op: Op,
         consistency: Consistency,
     ) -> Option<(Caller, Op)> {
-        match (op, caller.kind(), &self.spec.watches) {
-            (Op::Changes(changes), Kind::Wait(wait_ms), Some(server)) if server.is_up() => {
+        match (op, caller.kind()) {
+            (op, _) if self.spec.is_detached => return Some((caller, op)),
+            (Op::Changes(changes), Kind::Wait(wait_ms)) if self.spec.watches.is_up() => {
                 let wait = Duration::from_millis(wait_ms.into()).min(LONGEST_WAIT);
                 let watcher = Watcher { caller, needs_leader: consistency != Consistency::Stale };
                 // If this fails, the caller is answered when it is dropped.
-                let _ = server.tell(WatchMessage::Poll(*changes, wait, watcher));
+                let _ = self.spec.watches.tell(WatchMessage::Poll(*changes, wait, watcher));
             }
             // A redirection would make the client search for the leader, which delays its other requests.
-            (Op::Changes(_), Kind::Wait(_), Some(_)) => {
+            (Op::Changes(_), Kind::Wait(_)) => {
                 self.refuse_caller(caller, ProposalError::Busy("watchers while their actor restarts"));
             }
-            (op, ..) => return Some((caller, op)),
+            (op, _) => return Some((caller, op)),
         }
         None
     }
 
     /// Ends the polls that need a replica that is up to date.
     pub(super) fn end_polls(&self) {
-        if let Some(server) = &self.spec.watches {
-            // A restarting watch server has no polls.
-            let _ = server.tell(WatchMessage::Deposed);
-        }
+        // A restarting watch server has no polls.
+        let _ = self.spec.watches.tell(WatchMessage::Deposed);
     }
 
     /// Answers a read, unless it waits for the deletion of a key that still exists.

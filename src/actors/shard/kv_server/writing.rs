@@ -183,10 +183,12 @@ impl KvServer {
         // After a restart, either the store or the router may be the first to know the level.
         let has_level = self.stats.level >= LABELS || self.replica.router.level() >= LABELS;
         let is_wanted = has_level && self.replica.shard != ShardId::SYSTEM && !command.is_renewal();
-        let Some(wall_clock) = self.spec.wall_clock.as_ref().filter(|_| is_wanted) else { return command };
+        if !is_wanted || self.spec.is_detached {
+            return command;
+        }
         let name = caller.account().map(|account| &account.name);
         let by = name.map_or("", |name| if name.user.is_empty() { &name.host } else { &name.user });
-        command.labeled(wall_clock(), by.to_owned())
+        command.labeled((self.spec.wall_clock)(), by.to_owned())
     }
 
     pub(super) fn encode(&self, user: Option<String>, stamp: Option<Stamp>, command: Command) -> Bytes {

@@ -60,7 +60,7 @@ impl RaftPeer {
         // now.
         self.tick();
         let facts = self.facts();
-        let probes = &self.replica.router.probes;
+        let probes = &self.replica.context().probes;
         if let Some(slowness) = probes.with(|nodes, now| self.policy.check(nodes, &facts, now)) {
             probes.note_slowness(slowness);
         }
@@ -73,8 +73,9 @@ impl RaftPeer {
         let facts = self.facts();
         let router = &self.replica.router;
         let shard = self.replica.shard;
-        self.core.rank_successors(router.probes.with(|nodes, _| self.policy.ranking(nodes, &facts)));
-        let Some((to, why)) = router.probes.with(|nodes, now| self.policy.hand_over(nodes, &facts, now))
+        self.core.rank_successors(router.context.probes.with(|nodes, _| self.policy.ranking(nodes, &facts)));
+        let Some((to, why)) =
+            router.context.probes.with(|nodes, now| self.policy.hand_over(nodes, &facts, now))
         else {
             return;
         };
@@ -90,14 +91,15 @@ impl RaftPeer {
     pub(super) fn transfer_on_request(&mut self, to: Option<NodeId>) {
         let facts = self.facts();
         let router = &self.replica.router;
-        let chosen = router.probes.with(|nodes, now| self.policy.request_transfer(nodes, &facts, to, now));
+        let chosen =
+            router.context.probes.with(|nodes, now| self.policy.request_transfer(nodes, &facts, to, now));
         let Some(to) = chosen.or(to) else { return };
         if router.level() >= FITNESS {
             // The target must learn why it is chosen before it becomes the leader.
-            router.send_integrity(to, router.probes.extra_probe());
+            router.send_integrity(to, router.context.probes.extra_probe());
         }
         // A shutdown ends the writes at this node anyway, and any successor is better than none.
-        if router.probes.with(|nodes, _| nodes.is_stopping(router.me().node)) {
+        if router.context.probes.with(|nodes, _| nodes.is_stopping(router.me().node)) {
             self.requested = Some(RequestedTransfer { to, last: facts.last, has_failed: false });
             return self.core.step(Input::TransferLeader { id: INTERNAL_REQUEST, to: Some(to) });
         }

@@ -18,7 +18,7 @@ impl RaftPeer {
     pub(super) fn follow_progress(&self, status: &raft::Status) -> Disk {
         let now = self.replica.clock.now();
         let (used, limit) = self.core.log_bytes();
-        let mut lags = self.replica.router.health.lags(status.shard);
+        let mut lags = self.replica.context().health.lags(status.shard);
         let was_late = lags.is_disk_late();
         lags.observe(now, status, used >= limit);
         let is_late = lags.is_disk_late();
@@ -28,7 +28,7 @@ impl RaftPeer {
         } else if was_late && !is_late {
             tracing::info!(target: LOG, shard = %status.shard, "writes to the log complete again");
         }
-        let mut evidence = self.replica.router.health.disk_evidence();
+        let mut evidence = self.replica.context().health.disk_evidence();
         evidence.observe(now, self.replica.wal.used_bytes());
         if is_late { Disk::Stalled } else { evidence.state(now) }
     }
@@ -38,14 +38,14 @@ impl RaftPeer {
     fn test_disk(&mut self, ctx: &mut Context<Self>) {
         // On a full disk, the rest of the log is kept for deletes.
         let may_write = self.full_since.is_none() && self.removed.is_none() && self.core.term() > 0;
-        if !may_write || !self.replica.router.health.disk_evidence().take_request() {
+        if !may_write || !self.replica.context().health.disk_evidence().take_request() {
             return;
         }
         // A new term must reach the log in the order that the core has chosen.
         if self.flushing {
             self.flush(ctx);
         }
-        if !self.replica.router.health.disk_evidence().start_test(self.replica.clock.now()) {
+        if !self.replica.context().health.disk_evidence().start_test(self.replica.clock.now()) {
             return;
         }
         let batch =
@@ -55,7 +55,7 @@ impl RaftPeer {
         // A full disk is reported by the limit of the store, and any other error ends the process.
         self.replica
             .wal
-            .submit(batch, Box::new(move |_| router.health.disk_evidence().end_test(clock.now())));
+            .submit(batch, Box::new(move |_| router.context.health.disk_evidence().end_test(clock.now())));
     }
 
     fn status(&self) -> ReplicaStatus {
@@ -91,7 +91,12 @@ impl RaftPeer {
                 unreachable: status.peers.iter().map(|peer| peer.node).filter(is_unreachable).collect(),
                 disk: Some(self.follow_progress(&status)),
                 learners: lasting.into_iter().collect(),
-                replaced_by: self.replica.router.modes.successor(self.replica.shard).map(|it| it.addresses),
+                replaced_by: self
+                    .replica
+                    .context()
+                    .modes
+                    .successor(self.replica.shard)
+                    .map(|it| it.addresses),
                 // The applier reports the rest.
                 ..ShardStatus::default()
             },
@@ -106,10 +111,10 @@ impl RaftPeer {
     fn add_leader_view(&self, ReplicaStatus { status, membership }: &mut ReplicaStatus) {
         let quorums = [&membership.voters, &membership.outgoing];
         status.quorums = quorums.into_iter().filter(|voters| !voters.is_empty()).cloned().collect();
-        let lags = self.replica.router.health.lags(status.shard);
+        let lags = self.replica.context().health.lags(status.shard);
         status.late = lags.late_peers();
         status.failed_successor = self.failed_successor();
-        status.is_blocked = lags.is_blocked() || self.replica.router.trust.is_disputed(status.shard);
+        status.is_blocked = lags.is_blocked() || self.replica.context().trust.is_disputed(status.shard);
         // An upper bound, for clients that do not ask the other voters about their disks.
         status.tolerated_failures = Some(status.leading().spare(|_| true).unwrap_or(0));
     }

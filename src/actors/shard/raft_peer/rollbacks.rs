@@ -20,13 +20,13 @@ impl RaftPeer {
         if envelope.term == self.core.commit_term() && !is_destructive(envelope, self.core.birth()) {
             return true;
         }
-        self.replica.router.trust.admits(&self.core.summarize(), envelope)
+        self.replica.context().trust.admits(&self.core.summarize(), envelope)
     }
 
     /// Publishes the summary of the log, which is sent to the other nodes if it has changed.
     pub(super) fn publish_log(&mut self) {
         self.published = self.core.summary_version();
-        self.replica.router.trust.publish_log(self.replica.shard, Some(self.core.summarize()));
+        self.replica.context().trust.publish_log(self.replica.shard, Some(self.core.summarize()));
     }
 
     /// Publishes the log summary, and withdraws the replica if it is outdated. Runs after each batch, before the
@@ -35,7 +35,7 @@ impl RaftPeer {
         if self.published != self.core.summary_version() {
             self.publish_log();
         }
-        if !self.has_withdrawn && self.replica.router.trust.is_outdated(self.replica.shard) {
+        if !self.has_withdrawn && self.replica.context().trust.is_outdated(self.replica.shard) {
             self.has_withdrawn = true;
             self.core.withdraw();
             self.publish_log();

@@ -72,7 +72,9 @@ impl Router {
     pub(crate) fn takes_map(&self, map: &ClusterMap) -> bool {
         let Some(known) = self.map().filter(|_| !self.catalog().is_awaited) else { return true };
         let system = known.system_shard();
-        !self.trust.has_replica(system) || self.trust.is_outdated(system) || map.succeeds(&known)
+        !self.context.trust.has_replica(system)
+            || self.context.trust.is_outdated(system)
+            || map.succeeds(&known)
     }
 
     /// Adopts a newer catalog. Call this before adopting the map that it belongs to.
@@ -83,7 +85,7 @@ impl Router {
             let is_new = catalog.supersedes(known)
                 || (catalog.is_awaited && self.map().is_none() && known.number == 0);
             if is_new {
-                self.trust.follow_alarms(known, &catalog);
+                self.context.trust.follow_alarms(known, &catalog);
                 for (node, entry) in peers.iter_mut() {
                     entry.healed_since = catalog.healed_since(*node);
                 }

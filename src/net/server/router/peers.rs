@@ -117,7 +117,7 @@ impl Router {
     pub(in crate::net) fn announced_address(&self) -> String {
         let listens_at = |address: &String| {
             let port = address.rsplit(':').next();
-            self.listening.get().into_iter().flatten().any(|own| own.rsplit(':').next() == port)
+            self.context.listening.get().into_iter().flatten().any(|own| own.rsplit(':').next() == port)
         };
         let catalog = self.catalog();
         let urls = catalog.profile(self.me.node).into_iter().flat_map(|profile| &profile.peer_urls);
@@ -182,7 +182,7 @@ impl Router {
     /// Returns the highest feature level that this node supports, and that its hold allows.
     #[cfg(feature = "server")]
     pub(crate) fn wanted_level(&self) -> Level {
-        self.trust.integrity().hold_level.map_or(self.me.level, |hold| hold.min(self.me.level))
+        self.context.trust.integrity().hold_level.map_or(self.me.level, |hold| hold.min(self.me.level))
     }
 
     /// Returns the send queue of the link to `node`; `None` if there is no link.

@@ -36,7 +36,7 @@ impl Pool {
         let measured = slots.clone();
         let measure =
             move || Some(((MAX_REQUESTS - measured.available_permits()) as u64, MAX_REQUESTS as u64));
-        shared.router.clients.limits.add(resource, Scope::Port(PORT.to_owned()), measure);
+        shared.context().clients.limits.add(resource, Scope::Port(PORT.to_owned()), measure);
         Pool { resource, slots, reserve: Arc::new(Semaphore::new(RESERVE)) }
     }
 

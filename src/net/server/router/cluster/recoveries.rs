@@ -61,7 +61,7 @@ impl Router {
                 "{peer} runs on data from before the recovery of this cluster. Stop {peer}, move its data directory \
                  aside, and start it again; it then heals. Afterwards run `quorate alarm clear`"
             );
-            self.trust.raise_alarm(Alarm::Corrupt, text);
+            self.context.trust.raise_alarm(Alarm::Corrupt, text);
         }
         let finding = if left_out == peer {
             format!("this cluster was recovered, but {peer} of the original cluster runs at {remote}")
