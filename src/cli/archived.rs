@@ -15,7 +15,7 @@ use crate::maintenance::undo::Selection;
 use crate::node::exit::Failure;
 
 /// The location of the chosen line, and the other lines that overlap the selected period.
-pub(super) struct Place {
+pub(super) struct LineLocation {
     path: PathBuf,
     /// A `--backup` value that identifies this line regardless of the selection.
     pub(super) name: String,
@@ -23,13 +23,13 @@ pub(super) struct Place {
     others: Vec<(String, (u64, u64))>,
 }
 
-impl Place {
+impl LineLocation {
     /// Opens the archive, and chooses the line that contains the start of the selection.
     pub(super) fn open(
         path: &Path,
         selection: &Selection,
         cluster: &ClusterArgs,
-    ) -> Result<(Place, Line), Failure> {
+    ) -> Result<(LineLocation, Line), Failure> {
         if cluster.shard.is_some() || cluster.namespace.is_some() {
             return Err(Failure::usage(
                 "--backup reads the whole keys of all shards, so it takes neither --shard nor --namespace; select \
@@ -50,7 +50,7 @@ impl Place {
         let line = line.map_err(|error| archive::explain(error, path))?;
         others.retain(|(place, _)| *place != line.place());
         let name = if has_several { line.place() } else { path.to_string_lossy().into_owned() };
-        Ok((Place { path: path.to_owned(), name, others }, line))
+        Ok((LineLocation { path: path.to_owned(), name, others }, line))
     }
 
     pub(super) fn option(&self) -> String {

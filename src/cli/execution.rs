@@ -84,12 +84,14 @@ impl Execution<'_> {
             return self.report(plan, &Tally::default(), "nothing to write");
         }
         if self.consent.dry_run {
-            return self.report(plan, &Tally::default(), &format!("would {}", deed(plan)));
+            return self.report(plan, &Tally::default(), &format!("would {}", describe_action(plan)));
         }
         let can_ask = io::stdin().is_terminal() && io::stderr().is_terminal();
         if !self.consent.yes && !can_ask {
-            let text =
-                format!("nothing was changed, because no terminal can confirm; to {}, add --yes", deed(plan));
+            let text = format!(
+                "nothing was changed, because no terminal can confirm; to {}, add --yes",
+                describe_action(plan)
+            );
             return Err(Failure::new(exit::REFUSED, text));
         }
         let waiting = Progress::waiting("checking the plan".to_owned());
@@ -112,7 +114,7 @@ impl Execution<'_> {
                 note(format_args!("{text}\n  {again}"));
             }
         }
-        if !self.consent.yes && !confirm(deed(plan)).await {
+        if !self.consent.yes && !confirm(describe_action(plan)).await {
             return Err(Failure::new(exit::REFUSED, "nothing was changed"));
         }
 
@@ -332,16 +334,16 @@ fn json_of(Step { key, action, .. }: &Step, verb: &str, detail: &str) -> Value {
 }
 
 /// Says what a plan does, such as `restore 2 keys and delete 1 key`.
-fn deed(plan: &Plan) -> String {
+fn describe_action(plan: &Plan) -> String {
     let parts = [("restore", plan.counts.restore), ("delete", plan.counts.delete)];
     let parts = parts.into_iter().filter(|(_, count)| *count > 0);
     Vec::from_iter(parts.map(|(verb, count)| format!("{verb} {}", counted(count, "key")))).join(" and ")
 }
 
 /// Asks for confirmation on the terminal. Blocks another thread, so that the connections stay alive.
-pub(super) async fn confirm(deed: String) -> bool {
+pub(super) async fn confirm(action: String) -> bool {
     let ask = move || {
-        let (first, rest) = deed.split_at(1);
+        let (first, rest) = action.split_at(1);
         write!(io::stderr(), "{}{rest}? [y/N] ", first.to_uppercase()).ok()?;
         let mut answer = String::new();
         io::stdin().read_line(&mut answer).ok()?;

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use clap::builder::RangedU64ValueParser;
 
-use super::archived::{self, Place};
+use super::archived::{self, LineLocation};
 use super::cluster::ClusterArgs;
 use super::difference::{quoted_pair, quoted_value};
 use super::output::{Output, note, printable_json, warn};
@@ -154,7 +154,7 @@ impl Args {
     }
 
     fn run_with_archive(&self, path: &Path, keys: &Keys, mut selection: Selection) -> Result<u8, Failure> {
-        let (place, mut line) = Place::open(path, &selection, &self.cluster)?;
+        let (place, mut line) = LineLocation::open(path, &selection, &self.cluster)?;
         if self.selection.has_revisions() {
             let shards = line.shards().map_err(|error| place.explain(error))?;
             selection = self.selection.resolve_in(Sharding::new(shards), selection)?;

@@ -7,7 +7,7 @@ use std::os::unix::process::CommandExt;
 use std::process::Command;
 
 use super::process_tree::{ProcessTree, exit_code};
-use super::relay::Relay;
+use super::relay::SignalRelay;
 use crate::node::exit::Failure;
 
 /// If this is process 1, runs the command line in a child, passes signals on to it, and returns its exit code.
@@ -19,7 +19,7 @@ pub(super) fn run_as_init() -> Option<Result<u8, Failure>> {
     // The name of a link may select the command.
     command.arg0(std::env::args_os().next()?).args(std::env::args_os().skip(1));
     Some(actix::System::new().block_on(async {
-        let mut relay = Relay::listen()?;
+        let mut relay = SignalRelay::listen()?;
         let mut processes = ProcessTree::spawn(&mut command)
             .map_err(|error| Failure::internal(format!("cannot start a process: {error}")))?;
         loop {

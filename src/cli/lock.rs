@@ -17,7 +17,7 @@ use super::cluster::{ClusterArgs, Target};
 use super::output;
 use super::process_tree::{ProcessTree, exit_code, signal_exit_code};
 use super::progress::Progress;
-use super::relay::{CaughtStops, Relay, STOPS};
+use super::relay::{CaughtStops, STOPS, SignalRelay};
 use super::text::{Keep, escape, fence_text, parse_duration, parse_ttl};
 use crate::client::environment::{
     CERTIFICATES_VARIABLE, ENDPOINTS_VARIABLE, FENCE_VARIABLE, OUTER_FENCES_VARIABLE, inherited_fences,
@@ -136,7 +136,7 @@ impl Args {
     }
 
     async fn run_locked(&self, client: &Client, target: &Target) -> Result<u8, Failure> {
-        let mut relay = Relay::listen()?;
+        let mut relay = SignalRelay::listen()?;
         let owner = self.owner.clone().unwrap_or_else(this_process);
         let lock = client.lock(self.name.clone()).with_owner(owner).with_ttl(self.ttl).with_limit(self.limit);
         let once = self.once_per.map(|period| client.once(self.name.clone(), period).with_ttl(self.ttl));
@@ -231,7 +231,7 @@ impl Args {
         &self,
         guard: &LockGuard,
         target: &Target,
-        relay: &mut Relay,
+        relay: &mut SignalRelay,
     ) -> Result<u8, Failure> {
         // If the cluster was slow to grant the lock, the first renewal is still on its way.
         while guard.time_left().is_some_and(|left| left <= self.margin()) {
@@ -276,7 +276,7 @@ impl Args {
         &self,
         processes: &mut ProcessTree,
         guard: &LockGuard,
-        relay: &mut Relay,
+        relay: &mut SignalRelay,
         stops: &CaughtStops,
     ) -> Result<u8, Failure> {
         let mut is_interrupted = false;

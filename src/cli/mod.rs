@@ -33,9 +33,9 @@ mod du;
 mod entries;
 mod etcd;
 mod execution;
+mod familiar_forms;
 mod generate;
 mod group;
-mod habits;
 mod hangup;
 mod history;
 mod image;
@@ -88,7 +88,7 @@ use tracing::Level;
 
 #[doc(hidden)]
 pub use self::{
-    habits::{OTHER_NAMES, rewrite},
+    familiar_forms::{OTHER_NAMES, rewrite},
     overview::GROUPS,
 };
 use crate::compat::commands::{self, Translation};
@@ -219,7 +219,7 @@ pub fn main() -> ExitCode {
     };
     translation.notes.iter().for_each(output::warn);
     if matches!(cli.command, Command::History(_) | Command::Undo(_)) {
-        for (name, time, _) in habits::time_options(&translation.words) {
+        for (name, time, _) in familiar_forms::time_options(&translation.words) {
             times::explain_local(name, time);
         }
     }
@@ -241,9 +241,9 @@ fn parse(
 ) -> Result<(Cli, Translation), clap::Error> {
     let definition = definition();
     let words = mr::hadoop::complete(&program, etcd::complete(&program, words));
-    let translation = commands::translate(habits::rewrite(&definition, words.into_iter().collect()));
+    let translation = commands::translate(familiar_forms::rewrite(&definition, words.into_iter().collect()));
     let matches = definition.try_get_matches_from(std::iter::once(&program).chain(&translation.words));
-    let matches = matches.map_err(|error| habits::suggest(&translation.words, error))?;
+    let matches = matches.map_err(|error| familiar_forms::suggest(&translation.words, error))?;
     Ok((Cli::from_arg_matches(&matches)?, translation))
 }
 
@@ -273,7 +273,7 @@ fn mistaken_for_help(words: &[OsString]) -> Option<Failure> {
         words.iter().map(|word| if is_help(word) { "1".into() } else { word.clone() }).collect();
     let without: Vec<_> = words.iter().filter(|word| !is_help(word)).cloned().collect();
     // With a single operand, as in `get -h`, the usual way to ask for help looks the same.
-    let name = habits::rewrite(&definition(), words.to_vec()).swap_remove(0);
+    let name = familiar_forms::rewrite(&definition(), words.to_vec()).swap_remove(0);
     let has_operands = ["put", "append", "cas", "lock"].iter().any(|command| name == *command);
     let is_missing = has_operands && is_valid(&as_operand) && !is_valid(&without);
     (is_missing || word != "-h" && word != "--help").then(|| {

@@ -15,8 +15,8 @@ use crate::logic::features::{Level, NEWEST};
 use crate::logic::ids::NodeId;
 use crate::node::config::{Config, HttpApi, WARNED_VARIABLE, ZONE_VARIABLE, check_address, check_listening};
 use crate::node::exit::{self, Failure};
-use crate::node::machine::identity::DataDir;
 use crate::node::monitoring::cluster_status::{NodeResponse, ask_zones, is_learner, is_leaving};
+use crate::node::platform::identity::DataDir;
 use crate::node::process::{logging, run};
 
 /// Run a single node, or list, drain and remove nodes.

@@ -12,7 +12,7 @@ use super::text::{Keep, counted, escape, printable};
 use crate::compat::commands::Fields;
 use crate::logic::kv::op::OpResult;
 use crate::node::exit::{self, Failure};
-use crate::node::machine::sandbox;
+use crate::node::platform::sandbox;
 use crate::node::process::journal;
 
 /// The fields that earlier releases had in the JSON output of the running command.

@@ -38,17 +38,17 @@ pub(super) struct Received {
 }
 
 /// Receives SIGCHLD and all signals that would end this process. A process has at most one.
-pub(super) struct Relay {
+pub(super) struct SignalRelay {
     socket: UnixStream,
 }
 
-impl Relay {
+impl SignalRelay {
     /// Starts to receive the signals. Panics outside a tokio runtime.
-    pub(super) fn listen() -> Result<Relay, Failure> {
+    pub(super) fn listen() -> Result<SignalRelay, Failure> {
         let open = || {
             let (reader, writer) = UnixStream::pair()?;
             SOCKET.store(writer.into_std()?.into_raw_fd(), Ordering::SeqCst);
-            Ok(Relay { socket: reader })
+            Ok(SignalRelay { socket: reader })
         };
         let relay = open().map_err(|error: io::Error| {
             Failure::internal(format!("cannot register a signal handler: {error}"))

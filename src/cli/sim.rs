@@ -113,7 +113,7 @@ struct Totals {
     faults: u64,
     kinds: BTreeMap<String, u64>,
     /// For each fault or step, the number of runs in which it has overlapped with each other one.
-    meetings: BTreeMap<String, BTreeMap<String, u64>>,
+    overlaps: BTreeMap<String, BTreeMap<String, u64>>,
     coverage: Coverage,
     /// The failure of each seed that failed.
     failed: BTreeMap<u64, String>,
@@ -132,11 +132,11 @@ impl Totals {
         for kind in &outcome.kinds {
             *self.kinds.entry(kind.name()).or_default() += 1;
         }
-        for (one, other) in &outcome.meetings {
-            let met = self.meetings.entry(one.clone()).or_default();
+        for (one, other) in &outcome.overlaps {
+            let met = self.overlaps.entry(one.clone()).or_default();
             if one != other {
                 *met.entry(other.clone()).or_default() += 1;
-                *self.meetings.entry(other.clone()).or_default().entry(one.clone()).or_default() += 1;
+                *self.overlaps.entry(other.clone()).or_default().entry(one.clone()).or_default() += 1;
             }
         }
         if let Some(failure) = failure {
@@ -145,12 +145,12 @@ impl Totals {
     }
 
     /// Says which faults and steps have met, in one line for each.
-    fn describe_meetings(&self) -> String {
-        let count = self.meetings.len();
-        let met = self.meetings.values().map(BTreeMap::len).sum::<usize>() / 2;
+    fn describe_overlaps(&self) -> String {
+        let count = self.overlaps.len();
+        let met = self.overlaps.values().map(BTreeMap::len).sum::<usize>() / 2;
         let mut text = format!("{met} of {} pairs of faults and steps have met:", count * (count - 1) / 2);
-        for (name, met) in &self.meetings {
-            let others = self.meetings.keys().filter(|other| *other != name);
+        for (name, met) in &self.overlaps {
+            let others = self.overlaps.keys().filter(|other| *other != name);
             let missed: Vec<&str> = others.filter(|it| !met.contains_key(*it)).map(String::as_str).collect();
             let exceptions =
                 if missed.is_empty() { String::new() } else { format!(" but {}", missed.join(", ")) };
@@ -227,8 +227,8 @@ impl Args {
             failed.len(),
             kinds.join(", ")
         );
-        if !totals.meetings.is_empty() {
-            summary += &format!("\n{}", totals.describe_meetings());
+        if !totals.overlaps.is_empty() {
+            summary += &format!("\n{}", totals.describe_overlaps());
         }
         summary += &totals.coverage.to_string();
         Ok((totals, summary))
@@ -301,7 +301,7 @@ impl Args {
             "virtual_s": totals.time.as_secs_f64(),
             "wall_s": wall_s,
             "kinds": totals.kinds,
-            "meetings": totals.meetings,
+            "meetings": totals.overlaps,
             "reached": totals.coverage.reached,
             "excused": totals.coverage.excused,
             "hash": totals.hash.map(|hash| format!("{hash:016x}")),

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde_json::{Value, json};
 
-use super::archived::{self, Place};
+use super::archived::{self, LineLocation};
 use super::cluster::ClusterArgs;
 use super::execution::{Consent, Execution, failure_of};
 use super::output::{note, warn};
@@ -68,7 +68,8 @@ impl Args {
                 "say which changes to take back with --since, --by or --revision; `quorate history` shows them",
             ));
         }
-        let opened = self.selection.backup.as_ref().map(|path| Place::open(path, &selection, &self.cluster));
+        let opened =
+            self.selection.backup.as_ref().map(|path| LineLocation::open(path, &selection, &self.cluster));
         let (place, line) = opened.transpose()?.unzip();
         self.cluster.run(async |client| {
             let mut undo = Undo { args: &self, client, keys: &keys, place, restored_ms: None };
@@ -93,7 +94,7 @@ struct Undo<'a> {
     client: &'a Client,
     keys: &'a Keys,
     /// The archive of `--backup`. If the cluster was restored from it, `restored_ms` is the time of the restored state.
-    place: Option<Place>,
+    place: Option<LineLocation>,
     restored_ms: Option<u64>,
 }
 
@@ -165,7 +166,7 @@ impl Undo<'_> {
 
     /// Returns a command for the same cluster and the same archive.
     fn command_line(&self, name: &str, mut words: Vec<String>) -> String {
-        words.extend(self.place.as_ref().map(Place::option));
+        words.extend(self.place.as_ref().map(LineLocation::option));
         command_line(name, words, &self.args.cluster)
     }
 
@@ -178,7 +179,7 @@ impl Undo<'_> {
     }
 
     /// Returns the command that restores the keys to their state in the archive at `time`.
-    fn restore_command(&self, place: &Place, time: &str) -> String {
+    fn restore_command(&self, place: &LineLocation, time: &str) -> String {
         let keys = Keys::Matching(self.keys.patterns()).words();
         let words = [vec![shell_word(&place.name), option("at", time)], keys].concat();
         command_line("restore", words, &self.args.cluster)

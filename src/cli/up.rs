@@ -28,8 +28,8 @@ use crate::logic::kv::op::Range;
 use crate::node::config::{Config, WARNED_VARIABLE};
 use crate::node::etcd;
 use crate::node::exit::{self, Failure};
-use crate::node::machine::environment::NodeFiles;
-use crate::node::machine::identity::RealFiles;
+use crate::node::platform::environment::NodeFiles;
+use crate::node::platform::identity::RealFiles;
 use crate::node::process::logging::{FLUSH_TIMEOUT, colours};
 
 /// Run a cluster on this machine, with one process per node.

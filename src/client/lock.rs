@@ -27,13 +27,13 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use self::claim::{CheckFirst, Claim, SharedState, State};
+use self::claim::{CheckFirst, LockTask, SharedState, State};
 pub use self::election::{Election, Leader, Leadership, Observer};
 pub use self::fence::Fence;
 pub(crate) use self::limit::Limited;
 pub(super) use self::spare::OwnQueues;
 #[cfg(feature = "server")]
-pub(crate) use self::ticket::Ticket;
+pub(crate) use self::ticket::LockTicket;
 use super::clock::LeaseClock;
 use super::{Client, IntoBytes};
 use crate::logic::clerk_error::ClerkError;
@@ -240,7 +240,7 @@ impl Lock {
         let prefix = self.prefix().await?;
         let state = Arc::new(SharedState::default());
         let (release, ended) = oneshot::channel();
-        let claim = Claim { lock: self.clone(), prefix, wait, state: state.clone(), last_lease };
+        let claim = LockTask { lock: self.clone(), prefix, wait, state: state.clone(), last_lease };
         let clock = self.clock;
         let acquired = async move {
             let fence = state.acquired().await?;
@@ -287,7 +287,7 @@ fn client_closed() -> ClerkError {
 pub struct LockGuard {
     fence: Fence,
     state: Arc<SharedState>,
-    /// Dropping this sender tells the `Claim` task to release the lock.
+    /// Dropping this sender tells the `LockTask` task to release the lock.
     release: oneshot::Sender<CheckFirst>,
     clock: LeaseClock,
 }

@@ -173,7 +173,7 @@ pub use self::lock::{
     Election, Fence, Leader, Leadership, Lock, LockGuard, LockHolder, LockStatus, Observer,
 };
 #[cfg(feature = "server")]
-pub(crate) use self::lock::{Limited, Ticket};
+pub(crate) use self::lock::{Limited, LockTicket};
 pub(crate) use self::lock::{SEPARATOR, queue_of_lock};
 #[cfg(feature = "server")]
 pub(crate) use self::moment::Moment;
@@ -184,7 +184,7 @@ pub use self::once::Once;
 pub(crate) use self::once::{JobKey, job_key};
 pub use self::pages::{Page, Pages};
 pub use self::receipt::{Receipt, ReceiptError, Settlement};
-pub(crate) use self::runtime::Relay;
+pub(crate) use self::runtime::RelayingNode;
 use self::runtime::{ClerkRuntime, close_sessions};
 pub use self::select::Selection;
 pub(crate) use self::select::key_at;
@@ -358,7 +358,7 @@ impl Client {
     }
 
     /// Like [`local`](Self::local), for a node that passes the answers on to its own clients.
-    pub(crate) async fn relaying(options: ClientOptions, node: Relay) -> Result<Client, ClerkError> {
+    pub(crate) async fn relaying(options: ClientOptions, node: RelayingNode) -> Result<Client, ClerkError> {
         Ok(Client::new(ClerkRuntime::start(options, false, Some(node)).await?))
     }
 

@@ -39,7 +39,7 @@ type Task = Pin<Box<dyn Future<Output = ()> + Send>>;
 
 /// The node that passes the answers of a client on.
 #[derive(Clone, Debug)]
-pub(crate) struct Relay {
+pub(crate) struct RelayingNode {
     pub router: Arc<Router>,
     /// Whether the client reaches this node without the network.
     pub is_direct: bool,
@@ -71,7 +71,7 @@ pub(super) struct ClerkRuntime {
     pub(super) host: OnceCell<Host>,
     pub(super) simulated: OnceLock<Simulated>,
     pub(super) has_own_thread: bool,
-    relay: Option<Relay>,
+    relay: Option<RelayingNode>,
     /// The registry of the client's actors, unless they are part of another supervision tree.
     pub(super) registry: Weak<Registry>,
     /// Starts tasks. Dropping it stops the clerk and its thread.
@@ -170,7 +170,7 @@ impl ClerkRuntime {
     pub(super) async fn start(
         options: ClientOptions,
         own_thread: bool,
-        relay: Option<Relay>,
+        relay: Option<RelayingNode>,
     ) -> Result<ClerkRuntime, ClerkError> {
         let is_quiet = relay.is_some() || options.token.store() != 0;
         ClerkRuntime::start_with(options, own_thread, relay, is_quiet).await
@@ -179,7 +179,7 @@ impl ClerkRuntime {
     async fn start_with(
         options: ClientOptions,
         own_thread: bool,
-        relay: Option<Relay>,
+        relay: Option<RelayingNode>,
         is_quiet: bool,
     ) -> Result<ClerkRuntime, ClerkError> {
         let Parts { mut runtime, tree, inbox, seed } = Parts::new(options, own_thread, relay, is_quiet)?;
@@ -241,7 +241,7 @@ impl Parts {
     fn new(
         options: ClientOptions,
         own_thread: bool,
-        relay: Option<Relay>,
+        relay: Option<RelayingNode>,
         is_quiet: bool,
     ) -> Result<Parts, ClerkError> {
         let reports = Arc::new(Reports { is_quiet, ..Reports::default() });
@@ -257,10 +257,10 @@ impl Parts {
             settings.clerk.seed = seed.wrapping_add(context.generation);
             let clerk = ClerkActor::new(settings).reporting(reports_of_clerk.clone());
             match &node {
-                Some(Relay { router, is_direct: true }) => {
+                Some(RelayingNode { router, is_direct: true }) => {
                     clerk.within_node(router.clone()).relaying(router.clone())
                 }
-                Some(Relay { router, .. }) => clerk.relaying(router.clone()),
+                Some(RelayingNode { router, .. }) => clerk.relaying(router.clone()),
                 None => clerk,
             }
         });

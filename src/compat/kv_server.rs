@@ -6,7 +6,7 @@ use actix_supervision::ActorSlot;
 
 use crate::actors::common::timings::Timings;
 use crate::actors::shard::applier::Applier;
-use crate::actors::shard::kv_server::{KvServer, KvSpec, Neighbors};
+use crate::actors::shard::kv_server::{BatchGroup, KvServer, KvSpec};
 use crate::actors::shard::raft_peer::RaftPeer;
 use crate::actors::shard::replica::Replica;
 use crate::actors::shard::watch_server::WatchServer;
@@ -57,7 +57,7 @@ impl From<KvServerSpec> for KvSpec {
             txn_status: Default::default(),
             max_reply_bytes: 0,
             starts_closed: false,
-            neighbors: Neighbors::default(),
+            batch_group: BatchGroup::default(),
             wall_clock: Arc::new(|| 0),
             numbers_terms: false,
             // The server ignores a total of zero.

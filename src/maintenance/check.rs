@@ -18,10 +18,10 @@ use crate::logic::raft::membership::Membership;
 use crate::logic::raft::{Raft, Restored};
 use crate::node::config::{Config, settings};
 use crate::node::exit::{DAMAGED, Failure, REFUSED};
-use crate::node::machine::compatibility::{check_level, check_replicas};
-use crate::node::machine::disk::storage_failure;
-use crate::node::machine::environment::NodeFiles;
-use crate::node::machine::identity::{DataDir, SET_ASIDE, check_unused};
+use crate::node::platform::compatibility::{check_level, check_replicas};
+use crate::node::platform::disk::storage_failure;
+use crate::node::platform::environment::NodeFiles;
+use crate::node::platform::identity::{DataDir, SET_ASIDE, check_unused};
 use crate::storage::{
     Disk, Log, LogOptions, REPLACE_NODE, RealDisk, Recovered, RecoveredShard, SnapshotStore,
 };

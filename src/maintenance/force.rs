@@ -9,8 +9,8 @@ use std::path::Path;
 
 use super::recover::Recovery;
 use crate::node::exit::Failure;
-use crate::node::machine::environment::NodeFiles;
-use crate::node::machine::identity::RealFiles;
+use crate::node::platform::environment::NodeFiles;
+use crate::node::platform::identity::RealFiles;
 use crate::storage::{create_durably, replace_file};
 
 /// The log target, which users filter by.

@@ -196,7 +196,7 @@ impl Recovery {
         let written = self.data.log.append(&batches).and_then(|()| self.data.log.seal());
         written.map_err(|error| Failure::internal(format!("cannot write the log: {error}")))?;
         // The operator has chosen this copy, whatever other nodes have said about it.
-        self.data.files.write_meetings(&Default::default())?;
+        self.data.files.write_newer_members(&Default::default())?;
         self.data.files.write_distrust(None)?;
         if let Some(dir) = &self.data.dir {
             dir.restore_owner()?;

@@ -20,9 +20,9 @@ use crate::logic::kv::op::{Command, LogCommand, Range};
 use crate::messages::admin::{AdminReply, AdminRequest};
 use crate::messages::backup::{Part, ShardSaver, head};
 use crate::node::exit::{DAMAGED, Failure, INTERNAL, REFUSED};
-use crate::node::machine::compatibility::check_level;
-use crate::node::machine::environment::NodeFiles;
-use crate::node::machine::identity::{DataDir, LOCK_FILE, RealFiles};
+use crate::node::platform::compatibility::check_level;
+use crate::node::platform::environment::NodeFiles;
+use crate::node::platform::identity::{DataDir, LOCK_FILE, RealFiles};
 use crate::storage::{LogRemains, ShardRemains, SnapshotRemains};
 
 /// What to write.

@@ -29,7 +29,7 @@ pub(crate) use self::forecast::Forecast;
 use crate::net::transport::Transport;
 use crate::node::config::Config;
 use crate::node::exit::{Failure, no_thread};
-use crate::node::machine::sizing::Sizing;
+use crate::node::platform::sizing::Sizing;
 use crate::node::process::member::Bootstrap;
 use crate::node::process::notify;
 use crate::node::process::run::unless_stopped;

@@ -28,7 +28,7 @@ use crate::logic::raft::lineage::Lineage;
 use crate::logic::raft::membership::Membership;
 use crate::logic::raft::message::Envelope;
 use crate::logic::requests::clock::Takeover;
-use crate::logic::requests::lag::Standing;
+use crate::logic::requests::lag::LagState;
 
 /// Raft peer to host: this replica was permanently removed from the shard.
 #[derive(Clone, Copy, Message)]
@@ -297,7 +297,7 @@ pub(crate) struct ProposeBatch;
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct ReplicaView {
     pub(crate) leadership: Leadership,
-    pub(crate) standing: Standing,
+    pub(crate) lag_state: LagState,
     /// The number of answered lag checks. The leader answers a follower's check, and a majority answers the leader's.
     pub(crate) answers: u64,
 }

@@ -290,7 +290,7 @@ impl Link {
                     IntegrityMessage::Echo(sent_us) => {
                         self.router.context.probes.receive_echo(self.to, sent_us)
                     }
-                    message => self.router.context.trust.receive_standing(self.to, &message),
+                    message => self.router.context.trust.receive_report(self.to, &message),
                 }
                 None
             }

@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::time::sleep;
 
 use super::log_limiter::LogLimiter;
-use super::server::clients::{SharedLimits, Visit};
+use super::server::clients::{ConnectionUsage, SharedLimits};
 use super::settings::NetSettings;
 use super::transport::{Acceptor, Arrival, Transport};
 pub use crate::compat::listener::Accepted;
@@ -95,8 +95,8 @@ pub(crate) struct NewConnection {
 impl NewConnection {
     /// Returns the exceeded limit if the connection must be refused; `None` if it is within the limit, or may use the
     /// reserve.
-    pub(crate) fn limit_for(&self, visit: &Visit) -> Option<usize> {
-        self.over_limit.filter(|limit| !(self.is_in_reserve && visit.has_few_connections(*limit)))
+    pub(crate) fn limit_for(&self, usage: &ConnectionUsage) -> Option<usize> {
+        self.over_limit.filter(|limit| !(self.is_in_reserve && usage.has_few_connections(*limit)))
     }
 }
 

@@ -21,7 +21,7 @@ use super::handshake::{self, HandshakeError, MAX_HELLO, MAX_WELCOME, Peer, print
 use super::log_limiter::LogLimiter;
 use super::server::authentication::identify;
 use super::server::router::Router;
-use super::server::{healing, latecomer, relay};
+use super::server::{healing, late_member, relay};
 use super::settings::NetSettings;
 use super::tls;
 use super::transport::{Arrival, Security, Stream, Transport};
@@ -290,7 +290,7 @@ pub(crate) async fn accept_arrival(
         let hello = match first_frame(stream, &mut buffer, MAX_HELLO).await? {
             Packet::Hello(hello) => hello,
             Packet::EtcdMember { cluster_id, member_id } if stream.security != Security::Client => {
-                return Err(latecomer::answer(stream, router, cluster_id, member_id).await);
+                return Err(late_member::answer(stream, router, cluster_id, member_id).await);
             }
             _ => return Err(HandshakeError::Unexpected { expected: "a hello" }.into()),
         };

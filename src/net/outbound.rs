@@ -10,7 +10,7 @@ use tokio::sync::{Notify, oneshot};
 use super::connection::Disconnect;
 use super::server::budget::Share;
 use super::server::clients::{Account, Ticket};
-use super::server::router::Grounds;
+use super::server::router::AuthContext;
 use super::settings::NetSettings;
 use super::wait::wait_until;
 use crate::logic::kv::op::KvError;
@@ -58,7 +58,7 @@ pub struct OutboundStats {
 pub struct Outbound {
     shared: Arc<Shared>,
     /// The authorization context of the requests that this clone answers, if any.
-    grounds: Option<Arc<Grounds>>,
+    auth: Option<Arc<AuthContext>>,
     /// The ticket of the client request that this clone answers, if any.
     ticket: Option<Arc<Ticket>>,
     /// The channel that receives the response instead of the queue, if a task in this process waits for it.
@@ -109,7 +109,7 @@ impl Outbound {
     pub fn new(settings: &NetSettings, connected: bool) -> Self {
         let state = Mutex::new(State { connected, ..State::default() });
         let shared = Shared { settings: settings.clone(), state, ..Shared::default() };
-        Outbound { shared: Arc::new(shared), grounds: None, ticket: None, waiter: None }
+        Outbound { shared: Arc::new(shared), auth: None, ticket: None, waiter: None }
     }
 
     /// Charges the queued responses to the budget of `share`.
@@ -127,26 +127,26 @@ impl Outbound {
         self.shared.state.lock().share.is_some()
     }
 
-    /// Returns a clone for the responses to requests that were allowed on these grounds.
-    pub(super) fn on_grounds(&self, grounds: Arc<Grounds>) -> Outbound {
-        Outbound { shared: self.shared.clone(), grounds: Some(grounds), ticket: None, waiter: None }
+    /// Returns a clone for the responses to requests that were allowed in this authorization context.
+    pub(super) fn with_auth(&self, auth: Arc<AuthContext>) -> Outbound {
+        Outbound { shared: self.shared.clone(), auth: Some(auth), ticket: None, waiter: None }
     }
 
     /// Returns a clone for the response that ends a ticket.
     pub(super) fn with_ticket(&self, ticket: Option<Arc<Ticket>>) -> Outbound {
-        Outbound { shared: self.shared.clone(), grounds: self.grounds.clone(), ticket, waiter: None }
+        Outbound { shared: self.shared.clone(), auth: self.auth.clone(), ticket, waiter: None }
     }
 
     /// Returns a clone for one response, which is passed to `waiter` instead of being queued.
     #[cfg(feature = "server")]
     pub(super) fn for_waiter(
         &self,
-        grounds: Arc<Grounds>,
+        auth: Arc<AuthContext>,
         ticket: Option<Arc<Ticket>>,
         waiter: oneshot::Sender<Result<Answer, ServerError>>,
     ) -> Outbound {
         let waiter = Some(Arc::new(Mutex::new(Some(waiter))));
-        Outbound { shared: self.shared.clone(), grounds: Some(grounds), ticket, waiter }
+        Outbound { shared: self.shared.clone(), auth: Some(auth), ticket, waiter }
     }
 
     /// Returns when the request that this clone answers arrived, if it has a ticket.
@@ -159,9 +159,9 @@ impl Outbound {
         self.ticket.as_deref().map(Ticket::account)
     }
 
-    /// Returns the argument of [`on_grounds`](Self::on_grounds).
-    pub(crate) fn grounds(&self) -> Option<&Grounds> {
-        self.grounds.as_deref()
+    /// Returns the argument of [`with_auth`](Self::with_auth).
+    pub(crate) fn auth(&self) -> Option<&AuthContext> {
+        self.auth.as_deref()
     }
 
     /// Makes the link skip its reconnect delay and dial immediately, because the peer was heard from.

@@ -32,14 +32,14 @@ use super::config::{ClusterNode, Config, settings};
 use super::etcd::{self, OpenPort};
 use super::exit::{DAMAGED, Failure, INTERNAL, REMOVED, UNAVAILABLE, USAGE, no_thread};
 use super::http;
-use super::machine::compatibility::{check_level, check_replicas};
-use super::machine::disk::Storage;
-use super::machine::environment::{CloseLog, Environment, NodeFiles, NodeIdentity, OperatingSystem};
-use super::machine::sizing::{Sizing, Sources};
-use super::machine::threads::Threads;
 use super::mapreduce;
 use super::mapreduce::worker::WorkerOptions;
 use super::monitoring::certificates;
+use super::platform::compatibility::{check_level, check_replicas};
+use super::platform::disk::Storage;
+use super::platform::environment::{CloseLog, Environment, NodeFiles, NodeIdentity, OperatingSystem};
+use super::platform::sizing::{Sizing, Sources};
+use super::platform::threads::Threads;
 use super::process::listen;
 use super::security::{self, TokenFile};
 use crate::actors::cluster::admin::{
@@ -52,7 +52,7 @@ use crate::actors::common::caller::Incoming;
 use crate::actors::common::store::LocalStore;
 use crate::actors::common::timings::Timings;
 use crate::actors::mapreduce::task_store::TaskStore;
-use crate::actors::shard::kv_server::Neighbors;
+use crate::actors::shard::kv_server::BatchGroup;
 use crate::compat;
 use crate::logic::cluster::{Catalog, ClusterMap, all_shards, system_shard};
 use crate::logic::features::HEALING;
@@ -347,11 +347,11 @@ fn assemble(
     let config = &shared.config;
     let policy = settings::restart_policy(config);
     let threads: Vec<_> =
-        shared.threads.shards.iter().map(|place| (place.clone(), Neighbors::of_thread())).collect();
+        shared.threads.shards.iter().map(|place| (place.clone(), BatchGroup::of_thread())).collect();
     let shards: BTreeMap<ShardId, Arc<Shard>> = all_shards(config.cluster.shards)
         .map(|shard| {
-            let (place, neighbors) = threads[shard.0 as usize % threads.len()].clone();
-            (shard, Arc::new(Shard::new(shared, shard, place, neighbors, environment.random())))
+            let (place, batch_group) = threads[shard.0 as usize % threads.len()].clone();
+            (shard, Arc::new(Shard::new(shared, shard, place, batch_group, environment.random())))
         })
         .collect();
     let ports: Vec<ShardPorts> = shards.values().map(|shard| shard.ports()).collect();

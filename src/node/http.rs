@@ -42,7 +42,7 @@ use tokio::time::{MissedTickBehavior, interval, timeout};
 use self::activity::{Activity, Shortage};
 use self::connection::Room;
 use crate::actors::common::listener::{ServeConnection, bind, server_on};
-use crate::client::{Client, ClientOptions, Relay};
+use crate::client::{Client, ClientOptions, RelayingNode};
 use crate::logic::access::{Need, Principal, Token};
 use crate::logic::clients::{Resource, Scope};
 use crate::logic::ids::NodeId;
@@ -50,7 +50,7 @@ use crate::logic::kv::op::Range;
 use crate::messages::admin::ActorStatus;
 use crate::messages::clerk::Asker;
 use crate::net::listener::{Listener, NewConnection, Slots};
-use crate::net::server::clients::Visit;
+use crate::net::server::clients::ConnectionUsage;
 use crate::net::server::health::probe_health;
 use crate::net::tls::admission::Admission;
 use crate::net::transport::{Arrival, Opening, Security, Stream};
@@ -174,7 +174,7 @@ async fn open(
         ..ClientOptions::new([&*shared.address])
     };
     let api = api::Api::new(&shared, options.clone());
-    let client = Client::relaying(options, Relay { router: shared.router.clone(), is_direct: false })
+    let client = Client::relaying(options, RelayingNode { router: shared.router.clone(), is_direct: false })
         .await
         .map_err(|error| error.to_string())?;
     let of_node = shared.sizing.connections.except_reserve().beside(RESERVED_CONNECTIONS);
@@ -251,14 +251,14 @@ async fn serve(
             "all HTTP connections are in use; new ones serve only health checks and metrics"
         );
     }
-    let visit = Arc::new(state.shared.context().clients.visit(&remote));
+    let usage = Arc::new(state.shared.context().clients.count_connection(&remote));
     let stream = match timeout(handshake_timeout, open_for_client(opening, &state.shared)).await {
         Ok(Ok(stream)) => stream,
         Ok(Err(error)) => return refuse(&format!("TLS handshake failed: {error}")),
         Err(_) => return refuse("TLS handshake timed out"),
     };
     let stream = Stream { remote, ..stream };
-    connection::serve(stream, Some(visit), routes, room, &state.shared.address, || state.shortage()).await;
+    connection::serve(stream, Some(usage), routes, room, &state.shared.address, || state.shortage()).await;
 }
 
 /// Completes a connection. No node uses this port, so the rules for the certificates of clients always hold.
@@ -362,7 +362,8 @@ async fn authenticate(
     if let Some(principal) = identify(&state, security, &remote, request.headers()).await
         && state.shared.router.rights().decide(&principal, Need::Status).is_ok()
     {
-        if let Some(account) = request.extensions().get::<Arc<Visit>>().map(|visit| visit.account(&principal))
+        if let Some(account) =
+            request.extensions().get::<Arc<ConnectionUsage>>().map(|usage| usage.account(&principal))
         {
             request
                 .extensions_mut()

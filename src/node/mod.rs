@@ -4,7 +4,7 @@
 //!
 //! * [`config`]: every key, its unit and its default. [`security`]: certificates and tokens. [`exit`]: exit codes.
 //!   `text_input`: reads the text files that people write.
-//! * `machine`: the [`environment`] of a node, with its data directory, its resources and its threads.
+//! * `platform`: the [`environment`] of a node, with its data directory, its resources and its threads.
 //! * [`assembly`]: builds the supervision tree of a node, and stops it.
 //! * `process`: [`run`] runs one node as a process, [`join`] adds it to a running cluster, [`logging`] writes its log.
 //! * `monitoring`: the [`cluster_status`] of all nodes, and the problems that follow from it.
@@ -27,10 +27,10 @@ pub mod config;
 pub(crate) mod etcd;
 pub mod exit;
 mod http;
-pub(crate) mod machine;
 pub(crate) mod mapreduce;
 pub(crate) mod migration;
 pub(crate) mod monitoring;
+pub(crate) mod platform;
 pub(crate) mod process;
 pub(crate) mod remedies;
 pub(crate) mod reverting;
@@ -38,13 +38,13 @@ pub mod security;
 pub(crate) mod text_input;
 
 // The public paths. Code in this crate imports the modules from where they are.
-pub use self::machine::environment;
 pub use self::mapreduce::{collect, worker};
 pub use self::monitoring::cluster_status;
+pub use self::platform::environment;
 pub use self::process::{join, logging, run};
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub use self::{
-    machine::{identity, resources},
+    platform::{identity, resources},
     process::background_writer,
 };
 #[doc(hidden)]

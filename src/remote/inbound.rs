@@ -23,7 +23,7 @@ use super::routes::{Answer, Delivery, Origin};
 use super::service::Admission;
 use super::status::{Counters, count};
 use super::task::ticks;
-use super::ticket::{Ticket, due_time, too_busy};
+use super::ticket::{StartPermit, due_time, too_busy};
 use super::triage::{Class, Entry};
 use super::wire::{self, Io, Reader, Writer};
 use crate::net::listener::NewConnection;
@@ -147,7 +147,7 @@ struct Inbound<'a> {
     share: Arc<Share>,
     writer: Writer,
     /// The messages queued behind `blocked`. They are read ahead so that later cancellations still arrive.
-    backlog: VecDeque<(Envelope, Arc<Ticket>)>,
+    backlog: VecDeque<(Envelope, Arc<StartPermit>)>,
     backlog_bytes: usize,
     /// The number of tells and sends that are not in the mailbox yet.
     unasked: usize,
@@ -161,7 +161,7 @@ struct Inbound<'a> {
     /// The asks that are neither answered nor cancelled.
     open: BTreeMap<u64, Ask>,
     /// The most recently answered asks. A reply also counts as late if it is still in transit when the caller gives up.
-    answered: VecDeque<(u64, Arc<Ticket>)>,
+    answered: VecDeque<(u64, Arc<StartPermit>)>,
     /// The open asks by their due times, until these have passed.
     dues: BTreeSet<(Instant, u64)>,
     /// Fires no later than the first time in `dues`.
@@ -169,7 +169,7 @@ struct Inbound<'a> {
 }
 
 struct Ask {
-    ticket: Arc<Ticket>,
+    ticket: Arc<StartPermit>,
     /// Aborts the wait for the answer. Present once the ask has reached the mailbox.
     cancel: Option<AbortHandle>,
 }
@@ -242,7 +242,7 @@ impl Inbound<'_> {
                 let Envelope { id, mode, .. } = envelope;
                 let deadline_ms = self.deadline_ms.take();
                 let entry = (mode == Mode::Ask).then(|| self.enter(&envelope.label, deadline_ms));
-                let ticket = Ticket::new(entry, self.share.places.triage.clone(), self.counters.clone());
+                let ticket = StartPermit::new(entry, self.share.places.triage.clone(), self.counters.clone());
                 if mode == Mode::Ask {
                     self.open_ask(id, ticket.clone())?;
                 } else {
@@ -279,7 +279,7 @@ impl Inbound<'_> {
         }
     }
 
-    fn open_ask(&mut self, id: u64, ticket: Arc<Ticket>) -> io::Result<()> {
+    fn open_ask(&mut self, id: u64, ticket: Arc<StartPermit>) -> io::Result<()> {
         if self.open.len() >= MAX_OPEN_ASKS || self.open.contains_key(&id) {
             return Err(io::Error::other("the caller exceeds the limit of open asks, or repeats an ID"));
         }
@@ -294,7 +294,7 @@ impl Inbound<'_> {
     }
 
     /// Stops working for an ask. Returns its ticket if it was open.
-    fn close_ask(&mut self, id: u64) -> Option<Arc<Ticket>> {
+    fn close_ask(&mut self, id: u64) -> Option<Arc<StartPermit>> {
         let ask = self.open.remove(&id)?;
         if let Some(due) = ask.ticket.due() {
             self.dues.remove(&(due, id));

@@ -148,12 +148,12 @@ struct Waiting {
 }
 
 /// Withdraws a message when its caller gives up.
-struct Ticket<'a> {
+struct WithdrawOnDrop<'a> {
     outbox: &'a Outbox,
     id: Option<u64>,
 }
 
-impl Drop for Ticket<'_> {
+impl Drop for WithdrawOnDrop<'_> {
     fn drop(&mut self) {
         if let Some(id) = self.id {
             self.outbox.withdraw(id);
@@ -204,7 +204,7 @@ impl Outbox {
         deadline: Duration,
         decode: fn(&Bytes) -> Result<T, Error>,
     ) -> Result<T, Error> {
-        let mut ticket = Ticket { outbox: self, id: None };
+        let mut ticket = WithdrawOnDrop { outbox: self, id: None };
         let expires = Instant::now().checked_add(deadline);
         let call = async {
             // Otherwise a task that has used up its budget would yield here, and later messages could overtake.

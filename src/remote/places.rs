@@ -65,7 +65,7 @@ pub(super) struct Share {
 }
 
 /// Frees a place when it is dropped.
-pub(super) struct Place {
+pub(super) struct PlaceGuard {
     _of_connection: Option<OwnedSemaphorePermit>,
     _of_name: Option<OwnedSemaphorePermit>,
     _counted: Option<Piece>,
@@ -73,9 +73,9 @@ pub(super) struct Place {
 
 impl Share {
     /// Waits for a place. Connections get places in the order in which they began to wait.
-    pub async fn take(&self, mode: Mode) -> Place {
+    pub async fn take(&self, mode: Mode) -> PlaceGuard {
         let is_ask = mode == Mode::Ask;
-        Place {
+        PlaceGuard {
             _of_connection: acquire(is_ask.then_some(&self.asks)).await,
             _of_name: acquire(self.places.limited.as_ref()).await,
             _counted: is_ask.then(|| self.places.asks.begin()),

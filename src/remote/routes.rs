@@ -14,7 +14,7 @@ use tracing::Span;
 
 use super::frame::{Envelope, Failure, Mode, brief};
 use super::places::{Places, Share};
-use super::ticket::Ticket;
+use super::ticket::StartPermit;
 use super::{RemoteMessage, value};
 
 /// Waits for the encoded result of a handler. Dropping it withdraws a message that is still in the mailbox.
@@ -25,7 +25,7 @@ pub(super) type Delivery = LocalBoxFuture<'static, Result<Option<Answer>, Failur
 /// What the connection adds to a message.
 pub(super) struct Origin {
     pub span: Span,
-    pub ticket: Arc<Ticket>,
+    pub ticket: Arc<StartPermit>,
     pub share: Arc<Share>,
 }
 

@@ -27,7 +27,7 @@ pub(super) fn too_busy() -> Failure {
 }
 
 /// A received message's permission to start. Either the actor uses it or the connection revokes it, never both.
-pub(super) struct Ticket {
+pub(super) struct StartPermit {
     /// The message's triage entry, if the message is an ask.
     entry: Option<Entry>,
     stage: Mutex<Stage>,
@@ -41,9 +41,13 @@ enum Stage {
     Refused(Failure),
 }
 
-impl Ticket {
-    pub fn new(entry: Option<Entry>, triage: Arc<Mutex<Triage>>, counters: Arc<Counters>) -> Arc<Ticket> {
-        Arc::new(Ticket { entry, stage: Mutex::new(Stage::Waiting), triage, counters })
+impl StartPermit {
+    pub fn new(
+        entry: Option<Entry>,
+        triage: Arc<Mutex<Triage>>,
+        counters: Arc<Counters>,
+    ) -> Arc<StartPermit> {
+        Arc::new(StartPermit { entry, stage: Mutex::new(Stage::Waiting), triage, counters })
     }
 
     pub fn due(&self) -> Option<Instant> {
@@ -91,7 +95,7 @@ impl Ticket {
     }
 }
 
-impl Drop for Ticket {
+impl Drop for StartPermit {
     fn drop(&mut self) {
         if self.refuse(Failure::Closed).is_some() && self.entry.is_none() {
             count(&self.counters.dropped, 1);

@@ -70,7 +70,7 @@ impl Head {
 
 /// The right to write the next snapshot. It ends when another copy begins a later segment.
 #[derive(Clone, Copy)]
-pub(super) struct Claim {
+pub(super) struct SnapshotClaim {
     created: Revision,
     /// The revision of the manifest that it replaces.
     replaces: Revision,
@@ -214,7 +214,7 @@ impl Store {
     }
 
     /// Begins a new segment, unless the marks are out of date, and deletes the chunks of unfinished snapshots.
-    pub async fn claim(&self, marks: &Marks, patience: Duration) -> Result<Option<Claim>, Failure> {
+    pub async fn claim(&self, marks: &Marks, patience: Duration) -> Result<Option<SnapshotClaim>, Failure> {
         let segment = marks.segment + 1;
         let Marks { created, manifest_revision: replaces, .. } = *marks;
         let then = vec![
@@ -229,11 +229,11 @@ impl Store {
             return Ok(None);
         }
         let entries = format::number(first_record(&results)?)?;
-        Ok(Some(Claim { created, replaces, segment, entries, patience }))
+        Ok(Some(SnapshotClaim { created, replaces, segment, entries, patience }))
     }
 
     /// Renews a claim until the sender of `ended` is dropped.
-    pub async fn keep_claim(self, claim: Claim, mut ended: oneshot::Receiver<()>) {
+    pub async fn keep_claim(self, claim: SnapshotClaim, mut ended: oneshot::Receiver<()>) {
         while timeout(claim.patience / 4, &mut ended).await.is_err() {
             // The next renewal may succeed.
             let _ = self.write_if_claimed(claim, vec![self.renew_claim(claim.patience)]).await;
@@ -241,7 +241,7 @@ impl Store {
     }
 
     /// Gives a claim up, and deletes its chunks. The new segment fences a commit that is still on its way.
-    pub async fn release(&self, claim: Claim) {
+    pub async fn release(&self, claim: SnapshotClaim) {
         let then = vec![
             put(self.keys.segment(), (claim.segment + 1).to_string().into()),
             Op::Delete { key: self.keys.claim() },
@@ -255,7 +255,7 @@ impl Store {
     /// copy has taken the claim over.
     pub async fn write_snapshot(
         &self,
-        claim: Claim,
+        claim: SnapshotClaim,
         progress: Progress,
         snapshot: Bytes,
         mut description: Description,
@@ -305,7 +305,7 @@ impl Store {
         Ok(self.client.txn(Txn { compare, then, or_else: Vec::new() }).await?.0)
     }
 
-    async fn write_if_claimed(&self, claim: Claim, then: Vec<Op>) -> Result<bool, ClerkError> {
+    async fn write_if_claimed(&self, claim: SnapshotClaim, then: Vec<Op>) -> Result<bool, ClerkError> {
         let compare = self.is_before_snapshot(claim.created, claim.segment, claim.replaces);
         let txn = Txn { compare, then, or_else: Vec::new() };
         Ok(self.client.txn(txn).await?.0)

@@ -30,7 +30,7 @@ use crate::logic::ids::{GroupId, NodeId, ShardId};
 use crate::logic::integrity::Alarm;
 use crate::maintenance::backup::record;
 use crate::node::assembly::Node;
-use crate::node::machine::environment::NodeFiles;
+use crate::node::platform::environment::NodeFiles;
 
 const HEALS: &str = "redundancy returns without an operator";
 const NO_FALSE_ALARM: &str = "no heal or alarm without a cause";

@@ -17,7 +17,7 @@ use tokio::time::Instant;
 
 use self::room::Room;
 pub(super) use self::room::draw_memory;
-use self::writes::{NOTICING, Writes};
+use self::writes::{SPACE_DETECTION_TIME, Writes};
 use super::cluster::{Cluster, ClusterOptions};
 use super::etcd::open_port;
 use super::faults::Fault;
@@ -97,7 +97,7 @@ impl Operator {
             });
         }
         self.wait_for_leaders().await?;
-        self.cluster.run_for(NOTICING).await;
+        self.cluster.run_for(SPACE_DETECTION_TIME).await;
         readers::run(&self.cluster, &mut self.random).await
     }
 
@@ -107,7 +107,7 @@ impl Operator {
 
     fn set_room(&mut self, node: NodeId, room: Room) {
         if std::mem::replace(&mut self.rooms[node.0 as usize - 1], room).may_fill_up() {
-            self.noticed_at = Instant::now() + NOTICING / 2;
+            self.noticed_at = Instant::now() + SPACE_DETECTION_TIME / 2;
         }
         room.apply(self.cluster.machine(node));
         self.writes.are_disks_full =

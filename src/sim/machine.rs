@@ -23,14 +23,14 @@ use crate::actors::common::clock::{NodeClock, Skew, WallClock};
 use crate::actors::shard::observer::ObserverHandle;
 use crate::compat;
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
-use crate::logic::divergence::Meetings;
+use crate::logic::divergence::NewerMembers;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::requests::mark::{Durability, Mark, Marks};
 use crate::net::transport::Transport;
 use crate::node::config::Config;
 use crate::node::exit::Failure;
-use crate::node::machine::environment::{Disks, Environment, MemoryLimit, NodeFiles, NodeIdentity, OpenLog};
-use crate::node::machine::resources::{DiskSpace, Resources};
+use crate::node::platform::environment::{Disks, Environment, MemoryLimit, NodeFiles, NodeIdentity, OpenLog};
+use crate::node::platform::resources::{DiskSpace, Resources};
 use crate::storage::{Disk, DiskFaults, Fatal, Load, LogOptions, SimDisk, SteppedLog, StorageError};
 
 /// The maximum time that a background job waits before it runs.
@@ -78,7 +78,7 @@ pub struct SimFiles {
     has_log: AtomicBool,
     damaged_bytes: AtomicU64,
     distrust: Mutex<Option<Distrust>>,
-    meetings: Mutex<Meetings>,
+    newer_members: Mutex<NewerMembers>,
     marks: Mutex<Marks>,
 }
 
@@ -164,7 +164,7 @@ impl Machine {
         self.files.has_log.store(false, Ordering::Relaxed);
         self.files.set_map(None);
         *self.files.distrust.lock() = None;
-        self.files.meetings.lock().clear();
+        self.files.newer_members.lock().clear();
         self.files.marks.lock().clear();
         self.is_rolled_back.set(false);
         *self.files.catalog.lock() = Catalog::default();
@@ -294,15 +294,15 @@ impl NodeFiles for SimFiles {
         self.write_map(map)
     }
 
-    fn read_meetings(&self) -> Meetings {
-        self.meetings.lock().clone()
+    fn read_newer_members(&self) -> NewerMembers {
+        self.newer_members.lock().clone()
     }
 
-    fn write_meetings(&self, meetings: &Meetings) -> Result<(), Failure> {
+    fn write_newer_members(&self, newer_members: &NewerMembers) -> Result<(), Failure> {
         // A recovery clears the record while its node is stopped.
-        let may_block = IS_BACKGROUND.get() || meetings.is_empty();
+        let may_block = IS_BACKGROUND.get() || newer_members.is_empty();
         assert!(may_block, "a real disk would block the replicas and the network here");
-        self.meetings.lock().clone_from(meetings);
+        self.newer_members.lock().clone_from(newer_members);
         Ok(())
     }
 

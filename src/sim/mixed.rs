@@ -92,7 +92,7 @@ pub(super) async fn run(plan: &RunPlan, mut random: Rng) -> Outcome {
         cluster.watch().check(run.lose_history(&kinds, &mut random).await);
     }
     let transactions = cluster.watch().oracle(|oracle| oracle.ledger.committed);
-    Outcome { transactions, meetings: cluster.watch().meetings(), ..Outcome::finish(&cluster, kinds) }
+    Outcome { transactions, overlaps: cluster.watch().overlaps(), ..Outcome::finish(&cluster, kinds) }
 }
 
 async fn pause(random: &mut Rng, longest_ms: u64) {

@@ -54,7 +54,6 @@ mod liveness;
 mod logs;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod machine;
-mod machines;
 mod members;
 #[doc(hidden)]
 pub mod messaging;
@@ -84,6 +83,7 @@ pub mod shard_view;
 mod shards;
 mod simulation;
 mod slowness;
+mod state_machines;
 mod stop;
 mod test_cluster;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]

@@ -43,7 +43,7 @@ const HOUR: Duration = Duration::from_secs(3600);
 
 /// What the hog uses up.
 #[derive(Clone, Copy, Debug, PartialEq)]
-enum Greed {
+enum Exhaustion {
     Leases,
     Space,
     Names,
@@ -51,7 +51,7 @@ enum Greed {
 
 struct Run {
     cluster: Cluster,
-    greed: Greed,
+    greed: Exhaustion,
     requests: Cell<u64>,
 }
 
@@ -69,7 +69,7 @@ pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
     cluster.watch().start_oracle();
     cluster.watch().coverage().declare(CHECKS, &[]);
     let nemesis = Nemesis::new(&cluster, kinds.clone());
-    let greed = [Greed::Leases, Greed::Space, Greed::Names][(plan.seed % 3) as usize];
+    let greed = [Exhaustion::Leases, Exhaustion::Space, Exhaustion::Names][(plan.seed % 3) as usize];
     let run = Run { cluster: cluster.clone(), greed, requests: Cell::new(0) };
     let result = run.execute(&nemesis, plan.duration / 2).await;
     if !cluster.watch().is_violated() {
@@ -114,9 +114,9 @@ impl Run {
         }
         let newcomer = cluster.client_with_deadline("newcomer", RECOVERY).await;
         let rule = match self.greed {
-            Greed::Leases => LEASE_RESERVE,
-            Greed::Space => LOCK_RESERVE,
-            Greed::Names => NAME_RESERVE,
+            Exhaustion::Leases => LEASE_RESERVE,
+            Exhaustion::Space => LOCK_RESERVE,
+            Exhaustion::Names => NAME_RESERVE,
         };
         let held = || cluster.watch().oracle(|oracle| oracle.held(SHARD, &ClientName::new("", "hog")));
         let before = held();
@@ -139,9 +139,9 @@ impl Run {
     /// Consumes a little more of the limited resource.
     async fn take(&self, client: &Client, bytes: usize) -> Result<(), ClerkError> {
         let outcome = match self.greed {
-            Greed::Leases => client.grant_lease(HOUR).await.map(drop),
-            Greed::Space => client.put(self.next_name(), vec![0; bytes]).await.map(drop),
-            Greed::Names => {
+            Exhaustion::Leases => client.grant_lease(HOUR).await.map(drop),
+            Exhaustion::Space => client.put(self.next_name(), vec![0; bytes]).await.map(drop),
+            Exhaustion::Names => {
                 client.named(&self.next_name(), [], &Default::default()).put("named", "1").await.map(drop)
             }
         };
@@ -164,7 +164,7 @@ impl Run {
 
     /// Makes the request that the reserve of this limit is for.
     async fn use_reserve(&self, client: &Client) -> Result<(), ClerkError> {
-        if self.greed == Greed::Names {
+        if self.greed == Exhaustion::Names {
             return self.take(client, 0).await;
         }
         // The lock's name is too long to fit into the space that the hog's smallest key leaves free.

@@ -32,7 +32,7 @@ use tokio::sync::SetOnce;
 use tokio::task::{JoinHandle, spawn_local};
 use tokio::time::{Instant, sleep, timeout};
 
-use self::callers::{Caller, Claim};
+use self::callers::{Caller, OpenRequest};
 use self::history::History;
 use self::model::{Credential, Directory, SPREAD};
 use self::outages::Outages;
@@ -75,7 +75,7 @@ struct Shared {
     /// Whether a password was set again, which has ended its tokens.
     has_reset_password: Cell<bool>,
     /// The writes that are not known to have taken effect, by the numbers of their calls.
-    unconfirmed: RefCell<BTreeMap<u64, Claim>>,
+    unconfirmed: RefCell<BTreeMap<u64, OpenRequest>>,
     /// The number of transactions over several shards that have committed.
     transactions: Cell<u64>,
 }

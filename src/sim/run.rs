@@ -126,7 +126,7 @@ pub struct Outcome {
     pub scenario: Scenario,
     /// The pairs of faults and steps that have overlapped, in the scenario `mixed`. Each is also paired with itself.
     #[doc(hidden)]
-    pub meetings: BTreeSet<(String, String)>,
+    pub overlaps: BTreeSet<(String, String)>,
     /// The checks that the run has reached, and the exemptions that it has needed.
     #[doc(hidden)]
     pub coverage: Coverage,

@@ -11,8 +11,8 @@ use super::panics::PanicCollector;
 use super::run::{Outcome, RunPlan, run_store};
 use super::watch::Violation;
 use super::{
-    archive, damage, health, limits, machines, members, mistakes, mixed, neighbours, remote, reshard,
-    restores, returns, rights, rollbacks, shards, simulate, slowness, upgrades, zones,
+    archive, damage, health, limits, members, mistakes, mixed, neighbours, remote, reshard, restores,
+    returns, rights, rollbacks, shards, simulate, slowness, state_machines, upgrades, zones,
 };
 
 /// What a run simulates.
@@ -84,7 +84,7 @@ impl Scenario {
             Scenario::Rights => rights::run(plan, random).boxed_local(),
             Scenario::Members => members::run(plan, random).boxed_local(),
             Scenario::Limits => limits::run(plan, random).boxed_local(),
-            Scenario::Machines => machines::run(plan, random).boxed_local(),
+            Scenario::Machines => state_machines::run(plan, random).boxed_local(),
             Scenario::Damage => damage::run(plan, random).boxed_local(),
             Scenario::Health => health::run(plan, random).boxed_local(),
             Scenario::Remote => remote::run(plan, random).boxed_local(),

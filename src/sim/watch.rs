@@ -119,17 +119,17 @@ impl Watch {
     }
 
     /// Returns the pairs of those that have overlapped, each in alphabetical order.
-    pub(super) fn meetings(&self) -> BTreeSet<(String, String)> {
+    pub(super) fn overlaps(&self) -> BTreeSet<(String, String)> {
         let state = self.state();
-        let mut meetings = BTreeSet::new();
+        let mut overlaps = BTreeSet::new();
         for (one, first) in &state.incidents {
             for (other, second) in &state.incidents {
                 if one <= other && first.start < second.end && second.start < first.end {
-                    meetings.insert((one.clone(), other.clone()));
+                    overlaps.insert((one.clone(), other.clone()));
                 }
             }
         }
-        meetings
+        overlaps
     }
 
     /// Reads the models.

@@ -43,7 +43,7 @@ fn the_same_seed_gives_the_same_run() {
 }
 
 /// How long a node may take to notice that its disk has space again, and to repeat a snapshot.
-const NOTICING: Duration = Duration::from_secs(8);
+const SPACE_DETECTION_TIME: Duration = Duration::from_secs(8);
 
 /// Another program fills the disk, and the only node is killed again and again.
 #[test]
@@ -73,7 +73,7 @@ fn a_node_on_a_full_disk_restarts_and_serves() {
             assert_eq!(client.get(format!("{round}")).await.expect("the read succeeds"), None);
         }
         limit_space(u64::MAX);
-        cluster.run_for(NOTICING).await;
+        cluster.run_for(SPACE_DETECTION_TIME).await;
         client.put("new", "value").await.expect("there is space again");
         assert_eq!(cluster.watch().violations(), []);
     });
@@ -112,7 +112,7 @@ fn reads_continue_when_all_logs_are_full() {
         cluster.start_node(leader);
         assert!(client.get("key").await.expect("there is a new leader").is_some());
         limit_space(u64::MAX);
-        cluster.run_for(NOTICING).await;
+        cluster.run_for(SPACE_DETECTION_TIME).await;
         client.put("key", "value").await.expect("there is space again");
         assert_eq!(cluster.watch().violations(), []);
     });
@@ -427,10 +427,10 @@ fn rollbacks_serve_no_stale_read() {
 #[test]
 fn the_faults_and_steps_of_several_scenarios_meet() {
     let plan = |seed| RunPlan { duration: Duration::from_secs(10), ..members_plan(seed) };
-    let meetings: Vec<_> =
-        seeds::draw(6).flat_map(|seed| run_scenario(Scenario::Mixed, &plan(seed)).meetings).collect();
-    let with_rollback = meetings.iter().filter(|(one, other)| one != other && other == "rollback").count();
-    assert_totals(with_rollback > 5, format!("{meetings:?}"));
+    let overlaps: Vec<_> =
+        seeds::draw(6).flat_map(|seed| run_scenario(Scenario::Mixed, &plan(seed)).overlaps).collect();
+    let with_rollback = overlaps.iter().filter(|(one, other)| one != other && other == "rollback").count();
+    assert_totals(with_rollback > 5, format!("{overlaps:?}"));
 }
 
 #[test]

@@ -18,7 +18,7 @@ const PREFIX: &str = "quorate-hadoop";
 
 /// Where a job runs.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Place {
+pub enum JobLocation {
     ThisMachine,
     Cluster,
     /// A cluster below feature level 7, whose workers cannot unpack archives.
@@ -38,7 +38,7 @@ pub struct Stage {
 }
 
 impl Stage {
-    pub fn create(shipped: &[Shipped], file_system: &FileSystem, place: Place) -> Result<Self, Error> {
+    pub fn create(shipped: &[Shipped], file_system: &FileSystem, place: JobLocation) -> Result<Self, Error> {
         let directory = ScratchDirectory::create(&std::env::temp_dir(), PREFIX).map_err(Error::path)?;
         let mut stage =
             Self { directory, shared: None, sources: Vec::new(), files: Vec::new(), archives: Vec::new() };
@@ -102,13 +102,13 @@ impl Stage {
         mut archive: Archive,
         source: &Path,
         file_system: &FileSystem,
-        place: Place,
+        place: JobLocation,
     ) -> Result<(), Error> {
         let shown = source.display().to_string();
         let unpack = |to: Option<&Path>| archive::unpack(&shown, source, archive.is_zip, to, &|| Ok(()));
         // Checks the whole archive before anything is written or shipped.
         unpack(None).map_err(Error::path)?;
-        if place == Place::OldCluster {
+        if place == JobLocation::OldCluster {
             let target = self.directory.path().join(&archive.name);
             unpack(Some(&target)).map_err(Error::path)?;
             self.files.push(utf8(&target)?);
@@ -117,7 +117,7 @@ impl Stage {
         let size = |path: &Path| path.metadata().map_or(0, |found| found.len());
         let shipped: u64 =
             JobFiles::find(&self.files).map_err(Error::path)?.files.iter().map(|(_, path)| size(path)).sum();
-        if place == Place::Cluster && shipped + size(source) > MAX_BYTES {
+        if place == JobLocation::Cluster && shipped + size(source) > MAX_BYTES {
             // Shipped files pass through the memory and the log of every node.
             let path = self
                 .share(&archive.name, source, file_system)

@@ -19,7 +19,7 @@ pub const WINDOW: Duration = Duration::from_secs(5);
 pub const TOP_ROWS: usize = 100;
 
 /// Returns the usage below which a client counts as small, and may use the reserve beyond `limit`.
-pub fn few(limit: u64) -> u64 {
+pub fn reserve_threshold(limit: u64) -> u64 {
     (limit / 16).min(64)
 }
 

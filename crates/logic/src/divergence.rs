@@ -45,14 +45,14 @@ struct Summaries {
 
 /// For each shard, a node whose membership is newer than that of this node's replica, with its log. A node stores them,
 /// because it may restart before its history diverges, and never meet that node again.
-pub type Meetings = BTreeMap<ShardId, (NodeId, LogSummary)>;
+pub type NewerMembers = BTreeMap<ShardId, (NodeId, LogSummary)>;
 
 /// The logs of the cluster, as one node knows them. Peers with an older program are missing, because they tell nothing.
 #[derive(Debug)]
 pub struct KnownLogs {
     me: NodeId,
     nodes: BTreeMap<NodeId, Summaries>,
-    meetings: Meetings,
+    newer_members: NewerMembers,
 }
 
 /// Whether a message would delete or replace the log of the replica that was born as `birth`.
@@ -81,9 +81,9 @@ fn have_same_voters(one: &Membership, other: &Membership) -> bool {
 
 /// What the nodes tell.
 impl KnownLogs {
-    /// Begins with the meetings that earlier processes have stored.
-    pub fn new(me: NodeId, meetings: Meetings) -> Self {
-        KnownLogs { me, nodes: BTreeMap::from([(me, Summaries::default())]), meetings }
+    /// Begins with the newer members that earlier processes have stored.
+    pub fn new(me: NodeId, newer_members: NewerMembers) -> Self {
+        KnownLogs { me, nodes: BTreeMap::from([(me, Summaries::default())]), newer_members }
     }
 
     /// Notes a new connection from a peer. If the peer `sends_summaries`, its messages count only after them.
@@ -113,9 +113,9 @@ impl KnownLogs {
         is_new
     }
 
-    /// Updates the meeting of a shard after a new record, and returns all meetings if they must be stored again. Only a
-    /// replica that `may_be_restored` notes a new one, so an ordinary change of members stores nothing.
-    pub fn update_meeting(&mut self, shard: ShardId, may_be_restored: bool) -> Option<&Meetings> {
+    /// Updates the newer member of a shard after a new record. Returns those of all shards if they must be stored again.
+    /// Only a replica that `may_be_restored` notes a new one, so an ordinary change of members stores nothing.
+    pub fn update_newer_member(&mut self, shard: ShardId, may_be_restored: bool) -> Option<&NewerMembers> {
         let rank = |log: &LogSummary| log.committed.membership_rank();
         let own = self.own().get(&shard);
         if own.is_none() && may_be_restored {
@@ -126,21 +126,21 @@ impl KnownLogs {
             let has_withdrawn = self.told(shard).any(|(teller, log)| teller == *node && log.is_outdated);
             !has_withdrawn && own.is_some_and(|own| !own.is_outdated && rank(other) > rank(own))
         };
-        let stored = self.meeting(shard);
+        let stored = self.newer_member(shard);
         let candidates = self.told(shard).filter(|_| may_be_restored).chain(stored);
         let newest = candidates.filter(is_newer).max_by_key(|(_, log)| rank(log));
         if newest == stored {
             return None;
         }
         match newest.map(|(node, log)| (node, log.clone())) {
-            Some(meeting) => self.meetings.insert(shard, meeting),
-            None => self.meetings.remove(&shard),
+            Some(newer_member) => self.newer_members.insert(shard, newer_member),
+            None => self.newer_members.remove(&shard),
         };
-        Some(&self.meetings)
+        Some(&self.newer_members)
     }
 
-    fn meeting(&self, shard: ShardId) -> Option<(NodeId, &LogSummary)> {
-        self.meetings.get(&shard).map(|(node, log)| (*node, log))
+    fn newer_member(&self, shard: ShardId) -> Option<(NodeId, &LogSummary)> {
+        self.newer_members.get(&shard).map(|(node, log)| (*node, log))
     }
 
     /// Returns the last log of a shard that each node has told this process, even if that node is gone.
@@ -218,7 +218,7 @@ impl KnownLogs {
         let own = self.own().get(&shard)?;
         let rivals = self.rivals(shard);
         // A newer membership counts even if the node that has told of it was gone before the histories diverged.
-        let met = || self.told(shard).chain(self.meeting(shard));
+        let met = || self.told(shard).chain(self.newer_member(shard));
         let prevails = |rival: &LogSummary| {
             // This replica may lag behind the others of its history.
             let replicas = met().map(|(_, other)| other);

@@ -1,7 +1,7 @@
 //! Decides whether a node should lead a shard, and which other node should.
 //!
 //! There is one rule: **a leader hands over to the first voter of the ranking, if that voter ranks above the leader.**
-//! Voters are ranked by their `Standing`. Ties are broken by the preferred order, which spreads the leaders over the
+//! Voters are ranked by their `Drawbacks`. Ties are broken by the preferred order, which spreads the leaders over the
 //! nodes. Raft uses the same ranking when it must give up the leadership by itself. Separate rules with their own
 //! timers would undo each other's transfers.
 //!
@@ -41,7 +41,7 @@ const SICK_RETRY: Duration = Duration::from_secs(5);
 const HEALTHY_RETRY: Duration = Duration::from_secs(60);
 
 /// How long a leader with a full disk waits for the other members to report whether their disks are full, too.
-const NOTICING: Duration = Duration::from_millis(1500);
+const FULL_DISK_REPORT_WAIT: Duration = Duration::from_millis(1500);
 
 /// What a replica knows about its shard.
 #[derive(Clone, Debug, Default)]
@@ -81,9 +81,9 @@ pub struct Follower {
     pub has_space: bool,
 }
 
-/// The drawbacks of a node as the leader, the most serious first. A smaller standing is better.
+/// The drawbacks of a node as the leader, the most serious first. A smaller value is better.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-struct Standing {
+struct Drawbacks {
     is_unreachable: bool,
     is_stopping: bool,
     has_bad_disk: bool,
@@ -145,7 +145,7 @@ struct Tenure {
 pub struct Policy {
     shard: ShardId,
     /// The setting `leaders.hand_over_when_slow`.
-    minds_slowness: bool,
+    hands_over_when_slow: bool,
     comparison: Comparison,
     evidence: u32,
     /// When the evidence last began to grow.
@@ -163,10 +163,10 @@ pub struct Policy {
 
 impl Policy {
     /// Creates the policy of a replica that starts as a follower.
-    pub fn new(shard: ShardId, minds_slowness: bool) -> Self {
+    pub fn new(shard: ShardId, hands_over_when_slow: bool) -> Self {
         Policy {
             shard,
-            minds_slowness,
+            hands_over_when_slow,
             comparison: Comparison::default(),
             evidence: 0,
             onset: Duration::ZERO,
@@ -203,7 +203,7 @@ impl Policy {
         if facts.is_disk_stalled {
             nodes.note_stalled_disk(now);
         }
-        if !self.minds_slowness {
+        if !self.hands_over_when_slow {
             return None;
         }
         let me = nodes.me;
@@ -250,21 +250,21 @@ impl Policy {
         self.comparison.slowness(me).filter(|_| self.evidence == EVIDENCE)
     }
 
-    fn own_standing(&self, nodes: &Measurements, facts: &Facts) -> Standing {
-        let is_full = facts.full_for.is_some_and(|time| time >= NOTICING || facts.is_log_full);
-        Standing {
+    fn own_drawbacks(&self, nodes: &Measurements, facts: &Facts) -> Drawbacks {
+        let is_full = facts.full_for.is_some_and(|time| time >= FULL_DISK_REPORT_WAIT || facts.is_log_full);
+        Drawbacks {
             has_bad_disk: is_full || nodes.has_stalled_disk(nodes.me),
             is_avoided: facts.avoided.contains(&nodes.me),
             is_slow: self.slowness(nodes.me).is_some(),
             is_leaving: facts.leaving.contains(&nodes.me),
-            ..Standing::default()
+            ..Drawbacks::default()
         }
     }
 
-    fn standing_of(&self, node: NodeId, nodes: &Measurements, facts: &Facts) -> Standing {
+    fn drawbacks_of(&self, node: NodeId, nodes: &Measurements, facts: &Facts) -> Drawbacks {
         let follower = facts.followers[&node];
         let is_no_remedy = self.slowness(nodes.me).is_some() && !self.would_do_better(node, nodes);
-        Standing {
+        Drawbacks {
             is_unreachable: !follower.is_reachable,
             is_stopping: nodes.is_stopping(node),
             has_bad_disk: !follower.has_space || nodes.has_stalled_disk(node),
@@ -287,8 +287,8 @@ impl Policy {
 
     /// Returns the other members of a shard that this replica leads, the best successor first.
     pub fn ranking(&self, nodes: &Measurements, facts: &Facts) -> Vec<NodeId> {
-        // After a failed transfer, a leader that must hand over prefers another node of equal standing.
-        let has_to_go = self.own_standing(nodes, facts) != Standing::default();
+        // After a failed transfer, a leader that must hand over prefers another node with the same drawbacks.
+        let has_to_go = self.own_drawbacks(nodes, facts) != Drawbacks::default();
         let attempt = self.tenure.as_ref().and_then(|tenure| tenure.attempt);
         let failed = attempt.filter(|_| has_to_go).map(|(to, _)| to);
         let mut ranking: Vec<NodeId> = facts.followers.keys().copied().collect();
@@ -296,7 +296,7 @@ impl Policy {
             let lag = facts.commit.saturating_sub(facts.followers[node].matched);
             let round_trip = self.comparison.round_trips.get(node).copied().unwrap_or(Duration::MAX);
             (
-                self.standing_of(*node, nodes, facts),
+                self.drawbacks_of(*node, nodes, facts),
                 failed == Some(*node),
                 place(facts, *node),
                 round_trip,
@@ -315,15 +315,15 @@ impl Policy {
     ) -> Option<(NodeId, Reason)> {
         let tenure = self.tenure.as_ref()?;
         let to = self.ranking(nodes, facts).into_iter().find(|node| facts.followers[node].is_ready)?;
-        let own = self.own_standing(nodes, facts);
-        let other = self.standing_of(to, nodes, facts);
+        let own = self.own_drawbacks(nodes, facts);
+        let other = self.drawbacks_of(to, nodes, facts);
         // Without space at the successor, a transfer would only use up more of the log.
         if other > own || other.has_bad_disk {
             return None;
         }
         let reason = if other < own {
             self.reason(own, other, nodes.me, to)
-        } else if own == Standing::default() && self.should_balance(tenure, to, nodes, facts, now) {
+        } else if own == Drawbacks::default() && self.should_balance(tenure, to, nodes, facts, now) {
             Reason::Balance
         } else {
             return None;
@@ -341,7 +341,7 @@ impl Policy {
     }
 
     /// Returns the most serious drawback that this node has and its successor does not.
-    fn reason(&self, own: Standing, other: Standing, me: NodeId, to: NodeId) -> Reason {
+    fn reason(&self, own: Drawbacks, other: Drawbacks, me: NodeId, to: NodeId) -> Reason {
         assert!(other < own, "a leader must hand over only to a better node");
         if own.has_bad_disk {
             Reason::Disk

@@ -21,7 +21,7 @@ pub struct Watermark {
 
 /// What a watermark shows about its sender.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum SenderState {
     /// It has all that its directory has written.
     Current,
     /// The same, and a second process has used a copy of the directory at this address meanwhile.
@@ -48,14 +48,14 @@ impl Remembered {
     }
 
     /// Checks a further watermark. `is_connected`: whether the remembered process still has a connection.
-    pub fn check(&mut self, mark: Watermark, address: &str, is_connected: bool) -> Standing {
+    pub fn check(&mut self, mark: Watermark, address: &str, is_connected: bool) -> SenderState {
         if mark.process == self.mark.process {
             self.mark.now = self.mark.now.max(mark.now);
             if let Some((_, proofs)) = &mut self.twin {
                 *proofs += 1;
             }
             let twin = self.twin.take_if(|(_, proofs)| *proofs >= PROOFS_OF_LIFE);
-            return twin.map_or(Standing::Current, |(address, _)| Standing::HasTwin(address));
+            return twin.map_or(SenderState::Current, |(address, _)| SenderState::HasTwin(address));
         }
         // At the same address, the connection is a remnant of a machine that has lost power.
         let is_twin = is_connected && address != self.address;
@@ -63,13 +63,13 @@ impl Remembered {
             self.twin = Some((address.to_owned(), 0));
         }
         if mark.at_start < self.mark.now && !mutant!(ForgetsWatermarks) {
-            return Standing::WentBack;
+            return SenderState::WentBack;
         }
         if is_twin {
-            return Standing::Twin;
+            return SenderState::Twin;
         }
         *self = Remembered::new(mark, address);
-        Standing::Current
+        SenderState::Current
     }
 }
 
@@ -84,12 +84,12 @@ mod tests {
         let mut known = Remembered::new(FIRST, "a:1");
         assert_eq!(
             known.check(Watermark { process: 2, at_start: 8, now: 20 }, "a:1", false),
-            Standing::WentBack
+            SenderState::WentBack
         );
-        assert_eq!(known.check(FIRST, "a:1", false), Standing::Current);
+        assert_eq!(known.check(FIRST, "a:1", false), SenderState::Current);
         assert_eq!(
             known.check(Watermark { process: 3, at_start: 9, now: 9 }, "a:1", true),
-            Standing::Current
+            SenderState::Current
         );
     }
 
@@ -97,9 +97,12 @@ mod tests {
     fn a_second_address_is_a_twin_only_while_the_first_process_runs() {
         let second = Watermark { process: 2, at_start: 9, now: 9 };
         let mut known = Remembered::new(FIRST, "a:1");
-        assert_eq!(known.check(second, "b:1", true), Standing::Twin);
-        assert_eq!(known.clone().check(second, "b:1", false), Standing::Current, "it has moved");
+        assert_eq!(known.check(second, "b:1", true), SenderState::Twin);
+        assert_eq!(known.clone().check(second, "b:1", false), SenderState::Current, "it has moved");
         let later = [FIRST; 3].map(|mark| known.check(mark, "a:1", true));
-        assert_eq!(later, [Standing::Current, Standing::Current, Standing::HasTwin("b:1".to_owned())]);
+        assert_eq!(
+            later,
+            [SenderState::Current, SenderState::Current, SenderState::HasTwin("b:1".to_owned())]
+        );
     }
 }

@@ -13,7 +13,7 @@ use super::current::ActorId;
 use super::delivery::{Delivery, Pump};
 use super::future::FutureActor;
 use super::incarnation::{Building, Incarnation, SupervisorLink, start_actor};
-use super::mailbox::{Claim, Mailbox};
+use super::mailbox::{Mailbox, MailboxClaim};
 use super::port::ActorSlot;
 use super::tree::Tree;
 
@@ -66,7 +66,7 @@ pub struct AnyChild {
     pub(crate) name: Arc<str>,
     pub(crate) options: ChildOptions,
     /// The claim to its mailbox, if it is an actor that has an [`Address`].
-    pub(crate) claim: Option<Arc<Claim>>,
+    pub(crate) claim: Option<Arc<MailboxClaim>>,
     /// The static children of a supervisor.
     pub(crate) below: Arc<[AnyChild]>,
     pub(crate) on_leave: Option<Arc<dyn Fn() + Send + Sync>>,
@@ -96,7 +96,7 @@ impl AnyChild {
 
     /// Closes and empties the mailboxes of this child and of all below it, unless other children use them.
     pub(crate) fn close_mailboxes(&self, path: &str) {
-        let messages = self.claim.as_deref().map_or(0, Claim::release);
+        let messages = self.claim.as_deref().map_or(0, MailboxClaim::release);
         if messages > 0 && self.options.drains {
             tracing::warn!(actor = path, messages, "actor ended, dropping its waiting messages");
         }
@@ -125,7 +125,7 @@ pub struct Child<A: Actor> {
     options: ChildOptions,
     slot: Option<ActorSlot<A>>,
     mailbox: Arc<Mailbox<A>>,
-    claim: Claim,
+    claim: MailboxClaim,
     drain: bool,
 }
 
@@ -163,7 +163,7 @@ impl<A: Actor<Context = Context<A>>> Child<A> {
         };
         let options = ChildOptions { shutdown: Some(Duration::from_secs(5)), ..ChildOptions::default() };
         let mailbox = Arc::<Mailbox<A>>::default();
-        let claim = Claim::new(mailbox.clone());
+        let claim = MailboxClaim::new(mailbox.clone());
         Self { name: name.into(), build: Box::new(build), options, slot: None, mailbox, claim, drain: true }
     }
 
@@ -193,7 +193,7 @@ impl<A: Actor<Context = Context<A>>> Child<A> {
     pub fn at(mut self, address: &Address<A>) -> Self {
         if !Arc::ptr_eq(&self.mailbox, &address.mailbox) {
             self.mailbox = address.mailbox.clone();
-            self.claim = Claim::new(address.mailbox.clone());
+            self.claim = MailboxClaim::new(address.mailbox.clone());
         }
         self
     }

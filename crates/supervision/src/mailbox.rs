@@ -18,9 +18,9 @@ use super::event::{self, Events, Subscribers};
 use super::letter::{Letter, RemoteScope, ReplyTo};
 use super::port::Gone;
 use super::queue::{Letters, Queue};
-use super::relay::Relay;
+use super::relay::MailboxRelay;
 
-pub(crate) use claim::Claim;
+pub(crate) use claim::MailboxClaim;
 use claim::Roles;
 
 mod claim;
@@ -283,7 +283,7 @@ impl<A: Actor<Context = Context<A>>> Mailbox<A> {
         if let Some(relay) = &inner.queue.relay {
             return relay.recipient();
         }
-        let recipient = inner.queue.relay.insert(Relay::new()).recipient();
+        let recipient = inner.queue.relay.insert(MailboxRelay::new()).recipient();
         if inner.closed {
             inner.queue.disconnect();
         }

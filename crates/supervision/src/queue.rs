@@ -6,12 +6,12 @@ use std::mem;
 use actix::Actor;
 
 use super::letter::Letter;
-use super::relay::Relay;
+use super::relay::MailboxRelay;
 
 pub(crate) struct Letters<A: Actor> {
     pub waiting: VecDeque<Box<dyn Letter<A>>>,
     /// Created with the first recipient. Its messages come after those in `waiting`.
-    pub relay: Option<Relay<A>>,
+    pub relay: Option<MailboxRelay<A>>,
 }
 
 impl<A: Actor> Default for Letters<A> {

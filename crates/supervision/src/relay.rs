@@ -21,12 +21,12 @@ use super::letter::{Letter, ReplyTo};
 const MIN_ROOM: usize = 16;
 
 thread_local! {
-    /// Collects the letters that actix drops during [`Relay::disconnect`].
+    /// Collects the letters that actix drops during [`MailboxRelay::disconnect`].
     static RESCUED: RefCell<Option<Vec<Box<dyn Any>>>> = const { RefCell::new(None) };
 }
 
 /// The channel of all recipients of one mailbox.
-pub(crate) struct Relay<A: Actor> {
+pub(crate) struct MailboxRelay<A: Actor> {
     /// Recipients are clones of this, so they are equal, and weak ones live as long as the mailbox.
     sender: Addr<Proxy<A>>,
     /// `None`: disconnected.
@@ -36,7 +36,7 @@ pub(crate) struct Relay<A: Actor> {
     waker: Waker,
 }
 
-impl<A: Actor> Relay<A> {
+impl<A: Actor> MailboxRelay<A> {
     pub fn new() -> Self {
         let (sender, receiver) = channel(MIN_ROOM);
         let listeners = Arc::<Listeners>::default();

@@ -14,7 +14,7 @@ use crate::logic::kv::op::{KvError, Outcome};
 use crate::messages::admin::AdminReply;
 use crate::messages::client::{Answer, Response, ServerError};
 use crate::net::server::clients::Account;
-use crate::net::server::router::{Ask, Grounds, Responder, Sink};
+use crate::net::server::router::{Ask, AuthContext, Responder, Sink};
 
 /// Client requests that `net::server::gate` has accepted.
 ///
@@ -155,9 +155,9 @@ impl Caller {
     }
 
     /// Returns the authorization context of the request; `None` if an actor of this node made the request.
-    pub(crate) fn grounds(&self) -> Option<&Grounds> {
+    pub(crate) fn auth(&self) -> Option<&AuthContext> {
         let Some(Responder::Remote { outbound, .. }) = &self.reply else { return None };
-        outbound.grounds()
+        outbound.auth()
     }
 
     /// Returns the account of the client; `None` if a node has made the request for itself.
@@ -170,16 +170,17 @@ impl Caller {
     /// clients that have few watches and open calls.
     pub(crate) fn may_wait(&self, waiting: usize, limit: usize) -> bool {
         let has_reserve = waiting < limit.saturating_add(limit / 16);
-        waiting < limit || (has_reserve && self.account().is_some_and(|account| account.holds_little(limit)))
+        waiting < limit
+            || (has_reserve && self.account().is_some_and(|account| account.may_use_reserve(limit)))
     }
 
     pub(crate) fn principal(&self) -> Principal {
-        self.grounds().map_or(Principal::Node, |grounds| grounds.principal.clone())
+        self.auth().map_or(Principal::Node, |auth| auth.principal.clone())
     }
 
     /// Whether rights have changed since the request was allowed.
     pub(crate) fn is_outdated(&self) -> bool {
-        self.grounds().is_some_and(Grounds::are_outdated)
+        self.auth().is_some_and(AuthContext::is_outdated)
     }
 
     pub(crate) fn kind(&self) -> Kind {

@@ -267,7 +267,7 @@ impl Gateway {
     }
 
     async fn serve(&self, call: Call) -> Result<(), Status> {
-        let Call { method, credentials, remote, visit, needs_leader, mut requests, responses } = call;
+        let Call { method, credentials, remote, usage, needs_leader, mut requests, responses } = call;
         // Rare steps are boxed, here and below, to keep the future small: it is allocated and copied for every call.
         if !self.has_cluster() {
             Box::pin(self.wait_for_cluster()).await?;
@@ -289,10 +289,10 @@ impl Gateway {
         }
         let principal = admitted.inspect_err(|status| {
             let known = self.principal(&credentials, &self.spec.router.rights());
-            visit.account(&known.unwrap_or(Principal::Anonymous)).refuse(method.name(), &[], &status.message);
+            usage.account(&known.unwrap_or(Principal::Anonymous)).refuse(method.name(), &[], &status.message);
         })?;
         let principal = if method.has_time_limit() { principal } else { self.lasting(principal) };
-        let account = &visit.account(&principal);
+        let account = &usage.account(&principal);
         requests.check_reserve(account)?;
         let client = CallContext {
             principal: &principal,

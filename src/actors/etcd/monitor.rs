@@ -21,7 +21,7 @@ use super::source::Source;
 use super::{Gateway, REQUEST_TIMEOUT};
 use crate::actors::common::ticks::every;
 use crate::logic::requests::batching::should_send_batch;
-use crate::logic::requests::lag::Standing;
+use crate::logic::requests::lag::LagState;
 use crate::messages::monitor::{AskRevision, Current, Detach};
 use crate::messages::reads::LeaderCommitted;
 use crate::messages::shard::{FollowLeader, Leadership, ReplicaView};
@@ -196,7 +196,7 @@ impl Monitor {
             ctx.spawn(async move { returned.require_leader().await }.into_actor(self));
         }
         self.ticks += 1;
-        let is_fine = self.view.standing == Standing::Current && returned.is_confirmed();
+        let is_fine = self.view.lag_state == LagState::Current && returned.is_confirmed();
         if self.ticks.is_multiple_of(TICKS_PER_PROBE) && (!is_fine || monitored.contact.needs_probe()) {
             self.probe(ctx);
         }
@@ -214,7 +214,7 @@ impl Monitor {
         ctx.spawn(probe.map(move |has_answered, monitor, ctx| {
             if has_answered
                 && may_move
-                && monitor.view.standing == Standing::Stuck
+                && monitor.view.lag_state == LagState::Stuck
                 && monitor.moving.is_none()
             {
                 monitor.moving = Some(ctx.run_later(MOVE_DELAY, |monitor, _| {
@@ -238,12 +238,12 @@ impl Monitor {
             monitored.leader_changes.fetch_add(1, Ordering::Relaxed);
             self.read_term_number(ctx);
         }
-        let is_stuck = view.standing == Standing::Stuck;
+        let is_stuck = view.lag_state == LagState::Stuck;
         if !is_stuck {
             self.moving.take().map(|timer| ctx.cancel_future(timer));
             self.gateway.use_source(Source::Replica);
         }
-        if is_new_term || (is_stuck && before.standing != Standing::Stuck) {
+        if is_new_term || (is_stuck && before.lag_state != LagState::Stuck) {
             self.probe(ctx);
         }
     }

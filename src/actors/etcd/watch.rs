@@ -297,7 +297,7 @@ impl Stream<'_> {
         let needed = self.watchers.bytes() + watch::footprint(&changes);
         let account = self.held.account();
         let mut resized = self.memory.resize(needed);
-        if resized.is_err() && account.holds_little(usize::MAX) {
+        if resized.is_err() && account.may_use_reserve(usize::MAX) {
             resized = self.memory.resize_from_reserve(needed);
         }
         if let Err(refusal) = resized {

@@ -35,7 +35,7 @@ use crate::messages::shard::{
 };
 use crate::storage::StorageError;
 use configuration::MapFollower;
-use feed::Feed;
+use feed::JournalSender;
 use reports::Reporter;
 use scans::ScanQueues;
 
@@ -89,7 +89,7 @@ pub struct Applier {
     /// The indexes after which the store is hashed, in ascending order.
     digests_wanted: VecDeque<Index>,
     status: SharedJob<ApplierStatus>,
-    feed: Feed,
+    feed: JournalSender,
     reporter: Reporter,
     /// Tracks the cluster map in the store; `None` unless this is the system shard.
     map: Option<MapFollower>,
@@ -132,7 +132,7 @@ impl Applier {
             snapshot_wanted: None,
             digests_wanted: VecDeque::new(),
             status: SharedJob::default(),
-            feed: Feed::default(),
+            feed: JournalSender::default(),
             reporter: Reporter::default(),
             map: None,
         }

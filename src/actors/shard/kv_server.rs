@@ -59,7 +59,7 @@ use crate::messages::shard::{
 use crate::net::LogLimiter;
 use crate::net::server::admission;
 use crate::net::server::router::Ask;
-pub(crate) use batches::Neighbors;
+pub(crate) use batches::BatchGroup;
 use checking::Checking;
 use coordinating::Coordinating;
 use following::Following;
@@ -110,7 +110,7 @@ pub(crate) struct KvSpec {
     /// Whether a new store waits for a restore or an import, instead of serving clients.
     pub(crate) starts_closed: bool,
     /// The KV servers that share a batcher with this one, and so propose at the same time.
-    pub(crate) neighbors: Neighbors,
+    pub(crate) batch_group: BatchGroup,
     /// The clock that the leader reports with the usage of its store.
     pub(crate) wall_clock: WallClock,
     /// Whether the leader derives a term number from `wall_clock`, which is needed if an etcd port serves the shard.
@@ -944,20 +944,20 @@ mod tests {
     }
 
     #[test]
-    fn a_shard_proposes_together_with_its_neighbors_or_after_a_short_wait() {
+    fn a_shard_proposes_together_with_its_batch_group_or_after_a_short_wait() {
         run(async {
             let others = Others::default().start();
-            let (neighbors, clock) = (Neighbors::of_thread(), NodeClock::start());
+            let (batch_group, clock) = (BatchGroup::of_thread(), NodeClock::start());
             let servers = [1, 2, 3].map(|shard| {
                 let mut server = server(&others);
                 server.replica.shard = ShardId(shard);
                 server.replica.clock = clock.clone();
                 server.spec.sharding = Sharding::new(3);
-                server.spec.neighbors = neighbors.clone();
+                server.spec.batch_group = batch_group.clone();
                 let server = server.start();
                 let slot = ActorSlot::new("kv");
                 slot.set(server.clone());
-                neighbors.add(ShardId(shard), slot.port());
+                batch_group.add(ShardId(shard), slot.port());
                 server.do_send(leads());
                 server
             });

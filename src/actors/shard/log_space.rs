@@ -39,10 +39,10 @@ impl LogSpace {
 
     /// Records that writes wait for space at `now`. Returns whether this is the start of a slowdown.
     pub fn slow_writers(&self, now: Duration) -> bool {
-        let is_news = !self.slows_writers(now);
+        let is_new = !self.slows_writers(now);
         // Zero means never.
         self.slowed_ms.store(milliseconds(now).max(1), Ordering::Relaxed);
-        is_news
+        is_new
     }
 
     /// Returns whether writes have waited for space in the last ten seconds.

@@ -142,7 +142,7 @@ impl WatchServer {
         let known = self.expected.iter().filter_map(|expected| expected.get(&poll)).min();
         // A node polls with its own identity only for watchers that started before any copy was taken, so it may read
         // all copies.
-        let is_of_node = watcher.caller.grounds().is_some_and(|grounds| grounds.principal == Principal::Node);
+        let is_of_node = watcher.caller.auth().is_some_and(|auth| auth.principal == Principal::Node);
         let first_copy = if is_of_node { 0 } else { known.copied().unwrap_or(self.copies.next()) };
         let reader = Reader::Client(Box::new(watcher), first_copy);
         self.watchers.add(changes, Some(self.last_poll + wait), reader);

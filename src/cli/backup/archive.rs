@@ -19,7 +19,7 @@ use crate::cli::times;
 use crate::maintenance::archive::{Archive, ArchiveError, DIRECTORY, Damage, Gap, Store};
 use crate::mapreduce::task::Control;
 use crate::node::exit::{self, Failure};
-use crate::node::machine::sandbox;
+use crate::node::platform::sandbox;
 
 /// Opens the archive in a backup directory, or a single line if `path` is a line's directory. Fails if there is no
 /// archive.

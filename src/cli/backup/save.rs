@@ -50,7 +50,7 @@ pub(super) fn to_file(file: &Path, consistency: Consistency, cluster: &ClusterAr
     // A name without an extension may be meant as a directory, as it is with `--keep`.
     let earlier = earlier_size.filter(|_| file.extension().is_none());
     let earlier = earlier.and_then(|size| trailer::describe(size, |offset| medium.read(file, offset)).ok());
-    let place = Place::Named { earlier: earlier.as_ref().map(|(totals, _)| totals) };
+    let place = BackupLocation::Named { earlier: earlier.as_ref().map(|(totals, _)| totals) };
     let run = Run { medium: &*medium, control, file, date: SystemTime::now(), place };
     let saved = run.execute(consistency, cluster)?;
     let Saved { summary, .. } = saved.ok_or_else(|| run.failure(medium::name_is_taken()))?;
@@ -87,7 +87,7 @@ pub(super) fn to_directory(
         let file = path.join(&name);
         let mut entries = directory::entries(earlier);
         let has_unreadable = directory::unreadable(earlier).next().is_some();
-        let place = Place::Dated { others: found.is_ok().then_some(&entries), has_unreadable };
+        let place = BackupLocation::Dated { others: found.is_ok().then_some(&entries), has_unreadable };
         let time = UNIX_EPOCH + Duration::from_secs(date);
         let run = Run { medium: &*medium, control: control.clone(), file: &file, date: time, place };
         let Some(Saved { summary, totals, label }) = run.execute(consistency, cluster)? else { continue };
@@ -137,10 +137,10 @@ struct Run<'a> {
     control: Arc<Control>,
     file: &'a Path,
     date: SystemTime,
-    place: Place<'a>,
+    place: BackupLocation<'a>,
 }
 
-enum Place<'a> {
+enum BackupLocation<'a> {
     /// The user chose the file name. `earlier` describes the existing backup of that name, if only a backup of the same
     /// cluster may replace it.
     Named { earlier: Option<&'a Totals> },
@@ -198,7 +198,7 @@ impl Run<'_> {
             let _waiting = Progress::waiting(format!("verifying {}", self.file.display()));
             let verify =
                 |stored: &mut dyn Read| backup::verify(Interruptible(stored, &self.control)).map(drop);
-            return match draft.publish(matches!(self.place, Place::Named { .. }), &verify) {
+            return match draft.publish(matches!(self.place, BackupLocation::Named { .. }), &verify) {
                 Ok(()) => Ok(Some(saved)),
                 Err(BackupError::Io(_, error)) if error.kind() == io::ErrorKind::AlreadyExists => Ok(None),
                 Err(error) => Err(self.failure(error)),
@@ -209,7 +209,7 @@ impl Run<'_> {
 
     /// Refuses to replace what may be the only backup of a cluster that was lost.
     fn check_replacement(&self, totals: &Totals) -> Result<(), Failure> {
-        let Place::Named { earlier: Some(earlier) } = self.place else { return Ok(()) };
+        let BackupLocation::Named { earlier: Some(earlier) } = self.place else { return Ok(()) };
         if earlier.keys == 0 || totals.is_later_than(earlier) {
             return Ok(());
         }
@@ -229,7 +229,7 @@ impl Run<'_> {
         out: &mut Target,
         progress: &dyn Fn(u64, u64),
     ) -> Result<Saved, BackupError> {
-        let Place::Dated { others: Some(others), has_unreadable } = self.place else {
+        let BackupLocation::Dated { others: Some(others), has_unreadable } = self.place else {
             let (summary, totals) = backup::save_with_totals(client, out, Some(self.date), progress).await?;
             return Ok(Saved { summary, totals, label: None });
         };
@@ -243,7 +243,7 @@ impl Run<'_> {
 
     /// Whether an earlier backup may be gone: an upload overwrites the existing object before it can be verified.
     fn may_have_replaced(&self) -> bool {
-        matches!(self.place, Place::Named { .. }) && medium::is_url(self.file)
+        matches!(self.place, BackupLocation::Named { .. }) && medium::is_url(self.file)
     }
 
     fn failure(&self, error: BackupError) -> Failure {

@@ -10,7 +10,7 @@ use crate::logic::capacity::size_text;
 use crate::maintenance::takeover::{FORCED_TOO_EARLY, Forecast, Places};
 use crate::net::transport::TcpTransport;
 use crate::node::exit::{Failure, REFUSED};
-use crate::node::machine::sizing::{Sizing, needs};
+use crate::node::platform::sizing::{Sizing, needs};
 use crate::node::{etcd, security};
 
 /// What a dry run has found.

@@ -6,7 +6,7 @@ use std::io::{self, Write};
 use super::given::Given;
 use crate::node::config::LogConfig;
 use crate::node::exit::Failure;
-use crate::node::machine::sandbox;
+use crate::node::platform::sandbox;
 use crate::node::process::journal;
 use crate::node::process::logging::{self, Decoration};
 

@@ -31,7 +31,7 @@ use crate::maintenance::force;
 use crate::maintenance::takeover::{self, Fence};
 use crate::net::transport::TcpTransport;
 use crate::node::exit::{self, Failure};
-use crate::node::machine::identity::{DATA_SETTING, DataDir};
+use crate::node::platform::identity::{DATA_SETTING, DataDir};
 use crate::node::process::member::run_member;
 use crate::node::{etcd, security};
 

@@ -14,8 +14,8 @@ use crate::maintenance::takeover::Places;
 use crate::node::config::{Config, ID_PLACEHOLDER, ZONE_VARIABLE, range_of};
 use crate::node::etcd;
 use crate::node::exit::Failure;
-use crate::node::machine::environment::NodeFiles;
-use crate::node::machine::identity::RealFiles;
+use crate::node::platform::environment::NodeFiles;
+use crate::node::platform::identity::RealFiles;
 use crate::node::process::member::Bootstrap;
 
 /// The environment variable with a file of settings for which etcd has no flags.

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::Args;
 use crate::cli::cluster::Target;
-use crate::cli::relay::Relay;
+use crate::cli::relay::SignalRelay;
 use crate::cli::text::{Keep, escape, shell_word};
 use crate::cli::{output, times};
 use crate::client::{Client, LastSuccess, Lock, LockGuard, Once, OnceCall};
@@ -44,7 +44,7 @@ impl Args {
         call: &OnceCall,
         guard: &LockGuard,
         target: &Target,
-        relay: &mut Relay,
+        relay: &mut SignalRelay,
     ) -> Result<u8, Failure> {
         // Both steps can wait through an outage.
         let is_due = tokio::select! {

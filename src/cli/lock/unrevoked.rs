@@ -13,7 +13,7 @@ use tokio::time::{sleep, timeout};
 use super::{LEAVE_TIMEOUT, POLL_INTERVAL};
 use crate::cli::cluster::Target;
 use crate::cli::output;
-use crate::cli::relay::Relay;
+use crate::cli::relay::SignalRelay;
 use crate::cli::text::age_text;
 use crate::client::environment::{CERTIFICATES_VARIABLE, ENDPOINTS_VARIABLE};
 use crate::client::{Client, LeaseId};
@@ -27,7 +27,12 @@ const SIGNALLED: u8 = 128;
 
 /// Waits until the lock is released, a signal arrives, or a timeout expires. Unless the command exited by itself, the
 /// timeout is only as long as a responsive cluster needs.
-pub(super) async fn linger(client: &Client, ttl: Duration, ended: &Result<u8, Failure>, relay: &mut Relay) {
+pub(super) async fn linger(
+    client: &Client,
+    ttl: Duration,
+    ended: &Result<u8, Failure>,
+    relay: &mut SignalRelay,
+) {
     let has_exited = ended.as_ref().is_ok_and(|code| *code <= SIGNALLED);
     let patience = if has_exited { ttl.min(PATIENCE) } else { LEAVE_TIMEOUT };
     let revoked = async {

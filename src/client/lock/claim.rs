@@ -80,7 +80,7 @@ pub(super) struct CheckFirst;
 
 /// The task behind an acquisition and its guard. It runs in the runtime of the client, so that a caller keeps its lock
 /// even if its own runtime is busy.
-pub(super) struct Claim {
+pub(super) struct LockTask {
     pub lock: Lock,
     /// The common prefix of all keys in the queue.
     pub prefix: Bytes,
@@ -91,7 +91,7 @@ pub(super) struct Claim {
     pub last_lease: Arc<Mutex<Option<LeaseId>>>,
 }
 
-impl Drop for Claim {
+impl Drop for LockTask {
     /// Without this task, the lease is no longer renewed, and the lock is lost soon.
     fn drop(&mut self) {
         if !matches!(*self.state.current.lock(), State::Ended(_)) {
@@ -100,7 +100,7 @@ impl Drop for Claim {
     }
 }
 
-impl Claim {
+impl LockTask {
     /// Runs until the sender of `released` is used or dropped, or the lock is lost.
     pub async fn run(self, mut released: oneshot::Receiver<CheckFirst>) {
         loop {

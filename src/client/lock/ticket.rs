@@ -29,7 +29,7 @@ const LONGEST_PAUSE: Duration = Duration::from_secs(10);
 const LEASE_NUMBERS: std::ops::Range<u64> = 900_000_000_000..1_000_000_000_000;
 
 /// An entry in the queue of a lock. Dropping it leaves the queue in the background, unless the lock was handed out.
-pub(crate) struct Ticket {
+pub(crate) struct LockTicket {
     entry: Entry,
     /// The client with the name of the request, if it has one.
     named: Client,
@@ -48,7 +48,7 @@ enum Exit {
 /// A lock that was handed out: its lease, its fence, and for how long the lease is certain to last.
 type Granted = (Lease, Fence, Duration);
 
-impl Ticket {
+impl LockTicket {
     /// Waits for a lock. Returns `None` if another client still has it at `until`.
     ///
     /// A node cannot distinguish a cluster outage from being partitioned itself. So a named request ends at the first
@@ -58,7 +58,7 @@ impl Ticket {
         let goes_on = || lock.client.request_name.is_none() && Instant::now() < until;
         let attempt = || async {
             loop {
-                match async { Ticket::take(lock.clone()).await?.acquire(until).await }.await {
+                match async { LockTicket::take(lock.clone()).await?.acquire(until).await }.await {
                     Err(ClerkError::LeaseExpired | ClerkError::Maybe) if goes_on() => {}
                     outcome => return outcome,
                 }
@@ -67,7 +67,7 @@ impl Ticket {
         lock.client.through_outages(attempt, |_| goes_on()).await
     }
 
-    async fn take(lock: Lock) -> Result<Ticket, ClerkError> {
+    async fn take(lock: Lock) -> Result<LockTicket, ClerkError> {
         let queue = lock.prefix().await?;
         let named = lock.client.clone();
         let shard = named.sharding().await?.shard_of(&queue);
@@ -78,7 +78,7 @@ impl Ticket {
         let sent = lock.clock.now();
         let lease = named.with_shard(shard).grant_lease_as(id, lock.ttl).await?;
         let keeper = Keeper::of(lease, sent, lock.clock);
-        Ok(Ticket { entry: Entry::new(lock, queue, keeper), named, exit: Some(Exit::GiveUp) })
+        Ok(LockTicket { entry: Entry::new(lock, queue, keeper), named, exit: Some(Exit::GiveUp) })
     }
 
     fn lease(&self) -> Lease {
@@ -150,7 +150,7 @@ impl Ticket {
     }
 }
 
-impl Drop for Ticket {
+impl Drop for LockTicket {
     fn drop(&mut self) {
         let Some(exit) = self.exit else { return };
         let entry = self.entry.clone();

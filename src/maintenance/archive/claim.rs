@@ -23,7 +23,7 @@ const TAKEOVER: Duration = Duration::from_secs(5);
 /// The value of a key below [`ARCHIVE_KEYS`], as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub(crate) struct Claim {
+pub(crate) struct ArchiveClaim {
     /// The path or the URL of the archive.
     pub place: String,
     /// The random ID of the active follower. Empty after a clean stop.
@@ -43,7 +43,7 @@ pub(crate) struct Claim {
 }
 
 /// Returns the claims of all archives of the cluster, each with its key.
-pub(crate) async fn all(client: &Client) -> Result<Vec<(String, Claim)>, ClerkError> {
+pub(crate) async fn all(client: &Client) -> Result<Vec<(String, ArchiveClaim)>, ClerkError> {
     // A plain range read omits reserved keys.
     let listing = Txn { then: vec![Op::Range(Range::prefix(ARCHIVE_KEYS))], ..Txn::default() };
     let OpResult::Txn { results, .. } = client.read(Op::Txn(Box::new(listing))).await?.result else {
@@ -74,14 +74,14 @@ impl Claimant {
         }
     }
 
-    async fn read(&self) -> Result<(Version, Claim), ClerkError> {
+    async fn read(&self) -> Result<(Version, ArchiveClaim), ClerkError> {
         let record = self.client.get(self.key.clone()).await?;
         let claim = record.as_ref().and_then(|record| serde_json::from_slice(&record.value).ok());
         Ok((record.map_or(0, |record| record.version), claim.unwrap_or_default()))
     }
 
     /// Writes the claim if it still has `version`. Returns whether it was written.
-    async fn write(&self, claim: &Claim, version: Version) -> Result<bool, ClerkError> {
+    async fn write(&self, claim: &ArchiveClaim, version: Version) -> Result<bool, ClerkError> {
         let value = serde_json::to_vec(claim).expect("plain data can be serialized");
         match self.client.put_if(self.key.clone(), value, version).await {
             Err(ClerkError::VersionMismatch { .. } | ClerkError::NotFound { .. }) => Ok(false),
@@ -103,7 +103,8 @@ impl Claimant {
                 *seen.insert(seen.filter(|(it, _)| *it == version).unwrap_or((version, Instant::now())));
             if claim.follower.is_empty() || claim.follower == self.id || since.elapsed() >= TAKEOVER {
                 let interval_ms = interval.as_millis() as u64;
-                let own = Claim { follower: self.id.clone(), place: place.to_owned(), interval_ms, ..claim };
+                let own =
+                    ArchiveClaim { follower: self.id.clone(), place: place.to_owned(), interval_ms, ..claim };
                 if self.write(&own, version).await? {
                     return Ok(());
                 }
@@ -115,12 +116,12 @@ impl Claimant {
     }
 
     /// Returns the claim if this follower holds it.
-    pub(super) async fn own(&self) -> Result<Option<Claim>, ClerkError> {
+    pub(super) async fn own(&self) -> Result<Option<ArchiveClaim>, ClerkError> {
         Ok(Some(self.read().await?.1).filter(|claim| claim.follower == self.id))
     }
 
     /// Applies `change` to the claim if this follower holds it, and returns whether it does.
-    pub(super) async fn update(&self, change: impl Fn(&mut Claim)) -> Result<bool, ClerkError> {
+    pub(super) async fn update(&self, change: impl Fn(&mut ArchiveClaim)) -> Result<bool, ClerkError> {
         loop {
             let (version, mut claim) = self.read().await?;
             if claim.follower != self.id {

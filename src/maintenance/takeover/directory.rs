@@ -18,9 +18,9 @@ use super::files::Files;
 use crate::logic::cluster::{Catalog, ClusterMap};
 use crate::logic::ids::NodeId;
 use crate::node::exit::Failure;
-use crate::node::machine::disk::storage_failure;
-use crate::node::machine::identity::{DataDir, check_unused, checksum, lock, random_store};
-use crate::node::machine::sandbox;
+use crate::node::platform::disk::storage_failure;
+use crate::node::platform::identity::{DataDir, check_unused, checksum, lock, random_store};
+use crate::node::platform::sandbox;
 use crate::storage::{
     RealDisk, SnapshotStore, create_durably, replace_file, temporary_name, write_first_log,
 };

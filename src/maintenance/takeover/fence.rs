@@ -13,8 +13,8 @@ use super::files::Files;
 use super::{Places, directory};
 use crate::logic::features::RIGHTS;
 use crate::node::exit::{Failure, REFUSED};
-use crate::node::machine::environment::NodeFiles;
-use crate::node::machine::identity::{DataDir, RealFiles};
+use crate::node::platform::environment::NodeFiles;
+use crate::node::platform::identity::{DataDir, RealFiles};
 use crate::storage::{create_durably, replace_file};
 
 /// The log target, which users filter by.

@@ -23,7 +23,7 @@ use crate::net::handshake::printable;
 use crate::net::transport::Transport;
 use crate::node::config::Config;
 use crate::node::exit::{Failure, REMOVED};
-use crate::node::machine::disk::storage_failure;
+use crate::node::platform::disk::storage_failure;
 use crate::node::process::notify;
 use crate::storage::write_first_snapshot;
 

@@ -22,16 +22,16 @@ pub(super) const FREE_BYTES: usize = 2 << 10;
 pub(super) struct Backlog {
     pub(super) memory: Arc<Memory>,
     /// Each part that waits for the socket has a clone of the ticket that was current when it was made.
-    current: RefCell<Ticket>,
+    current: RefCell<BacklogEntry>,
     /// Logs that a call is ended.
     report: Box<dyn Fn()>,
 }
 
-type Ticket = Arc<()>;
+type BacklogEntry = Arc<()>;
 
 struct Unsent {
     bytes: Bytes,
-    _held: (Share, Ticket),
+    _held: (Share, BacklogEntry),
 }
 
 impl AsRef<[u8]> for Unsent {

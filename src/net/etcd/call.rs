@@ -23,7 +23,7 @@ use crate::logic::etcd::framing::{self, Deframer};
 use crate::logic::etcd::method::Method;
 use crate::logic::etcd::status::{Code, Status};
 use crate::net::server::budget::{Budget, Exhausted, Memory, Share};
-use crate::net::server::clients::{Account, Visit};
+use crate::net::server::clients::{Account, ConnectionUsage};
 use crate::net::wait::Unfinished;
 
 /// The approximate memory of a call without its messages.
@@ -62,7 +62,7 @@ pub(crate) struct Call {
     pub(crate) credentials: Credentials,
     /// The address of the client.
     pub(crate) remote: Rc<str>,
-    pub(crate) visit: Rc<Visit>,
+    pub(crate) usage: Rc<ConnectionUsage>,
     /// Whether the client prefers an error to waiting while there is no leader.
     pub(crate) needs_leader: bool,
     pub(crate) requests: Requests,
@@ -130,7 +130,7 @@ impl Requests {
     /// Refuses a call that uses the reserve, unless its client has few watches and open calls. This check is separate,
     /// because the client is known only after authentication.
     pub(crate) fn check_reserve(&self, account: &Arc<Account>) -> Result<(), Status> {
-        if !self.is_from_reserve || account.holds_little(usize::MAX) {
+        if !self.is_from_reserve || account.may_use_reserve(usize::MAX) {
             return Ok(());
         }
         let status = overloaded(self.method, Exhausted::Watchers);

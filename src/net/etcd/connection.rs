@@ -40,7 +40,7 @@ use crate::logic::etcd::storage_version;
 use crate::net::LogLimiter;
 use crate::net::listener::NewConnection;
 use crate::net::server::budget::Memory;
-use crate::net::server::clients::{Clients, Visit};
+use crate::net::server::clients::{Clients, ConnectionUsage};
 use crate::net::tls::{PortTls, explain_handshake};
 use crate::net::{transport, wrong_port};
 
@@ -101,7 +101,7 @@ pub(super) type Respond<'a> = &'a dyn Fn(Parts, Incoming) -> LocalBoxFuture<'sta
 struct Connection {
     port: Arc<EtcdPort>,
     remote: Rc<str>,
-    visit: Rc<Visit>,
+    usage: Rc<ConnectionUsage>,
     /// The common name of the client's verified certificate.
     common_name: Option<String>,
     backlog: Rc<Backlog>,
@@ -158,8 +158,8 @@ impl EtcdPort {
 
     /// Serves a connection until it ends. Dropping the future closes it.
     pub(crate) async fn serve(self: Arc<Self>, accepted: NewConnection, entrance: Entrance) {
-        let visit = Rc::new(self.spec.clients.visit(&accepted.arrival.remote));
-        let over_limit = accepted.limit_for(&visit);
+        let usage = Rc::new(self.spec.clients.count_connection(&accepted.arrival.remote));
+        let over_limit = accepted.limit_for(&usage);
         let NewConnection { arrival, permit: _permit, .. } = accepted;
         let _open = self.stop.connections.begin();
         let remote: Rc<str> = arrival.remote.as_str().into();
@@ -175,7 +175,7 @@ impl EtcdPort {
                 let report = move || port.report(&client, &Fault::Stalled, "ended a call at the etcd port");
                 let backlog = Rc::new(Backlog::new(self.spec.memory.clone(), report));
                 let connection =
-                    Connection { port: self.clone(), remote, visit, common_name, backlog, entrance };
+                    Connection { port: self.clone(), remote, usage, common_name, backlog, entrance };
                 connection.run(reader, writer).await;
             }
             Err(fault) => self.report(&remote, &fault, "refused a connection to the etcd port"),
@@ -383,10 +383,10 @@ impl Connection {
         let needs_leader = header(HAS_LEADER).or(header(HAS_LEADER_IN_JSON)) == Some("true");
         let time_limit = header(TIMEOUT).and_then(grpc::parse_timeout);
         let requests = Requests::new(body, method, is_json, spec)
-            .inspect_err(|status| self.visit.last_account().refuse(method.name(), &[], &status.message))?;
-        let visit = self.visit.clone();
+            .inspect_err(|status| self.usage.last_account().refuse(method.name(), &[], &status.message))?;
+        let usage = self.usage.clone();
         let remote = self.remote.clone();
-        let call = |responses| Call { method, credentials, remote, visit, needs_leader, requests, responses };
+        let call = |responses| Call { method, credentials, remote, usage, needs_leader, requests, responses };
         let work = |flow| {
             let work = spec.service.clone().call(call(Responses(flow)));
             self.port.clone().execute(work, method, time_limit, self.remote.clone()).boxed_local()

@@ -25,7 +25,7 @@ pub(crate) use self::limits::{Gauge, SharedLimits};
 pub(crate) use self::request_log::{RequestLog, Thresholds};
 pub(crate) use self::ticket::Ticket;
 use crate::logic::access::Principal;
-use crate::logic::clients::{ClientLoad, ClientName, Counter, Load, Requests, few, host_of};
+use crate::logic::clients::{ClientLoad, ClientName, Counter, Load, Requests, host_of, reserve_threshold};
 
 /// The number of accounts that are kept although their clients have nothing open. The busiest are kept.
 const IDLE_ACCOUNTS: usize = 512;
@@ -83,7 +83,7 @@ pub(crate) struct Hold {
 }
 
 /// The accounting of one accepted connection, which is attributed to the user of its latest request.
-pub(crate) struct Visit {
+pub(crate) struct ConnectionUsage {
     clients: Arc<Clients>,
     socket: Hold,
     connection: Mutex<Hold>,
@@ -125,10 +125,10 @@ impl Clients {
     }
 
     /// Counts a connection from this address.
-    pub(crate) fn visit(self: &Arc<Self>, remote: &str) -> Visit {
+    pub(crate) fn count_connection(self: &Arc<Self>, remote: &str) -> ConnectionUsage {
         let account = self.account(&Principal::Anonymous, host_of(remote));
         let connection = Mutex::new(account.hold(Holding::Connections, 1));
-        Visit { clients: self.clone(), socket: account.hold(Holding::Sockets, 1), connection }
+        ConnectionUsage { clients: self.clone(), socket: account.hold(Holding::Sockets, 1), connection }
     }
 
     /// Returns the load of each client that has an account, and the combined load of the removed accounts.
@@ -210,10 +210,10 @@ impl Account {
 
     /// Whether this client has so few watches and open calls that it may use the reserve beyond `limit`. Usage is
     /// summed by user, or by host if the client has no user.
-    pub(crate) fn holds_little(&self, limit: usize) -> bool {
+    pub(crate) fn may_use_reserve(&self, limit: usize) -> bool {
         let Some(clients) = self.clients.upgrade() else { return false };
         let table = clients.table.lock();
-        let mut left = few(limit as u64);
+        let mut left = reserve_threshold(limit as u64);
         let from_first = table.accounts.range::<ClientName, _>(self.name.holder()..);
         for (_, account) in from_first.take_while(|(name, _)| name.has_same_holder(&self.name)) {
             left = left.saturating_sub(account.held(Holding::Watches) + account.held(Holding::OpenCalls));
@@ -242,7 +242,7 @@ impl Drop for Hold {
     }
 }
 
-impl Visit {
+impl ConnectionUsage {
     pub(crate) fn host(&self) -> &str {
         &self.socket.account.name.host
     }
@@ -265,13 +265,13 @@ impl Visit {
     }
 
     /// Stops counting this connection as a client's, because it comes from a node.
-    pub(crate) fn discount(&self) {
+    pub(crate) fn mark_as_node(&self) {
         self.connection.lock().set(0);
     }
 
     /// Whether the host has so few connections that it may use the reserve of this limit.
     pub(crate) fn has_few_connections(&self, limit: usize) -> bool {
-        self.socket.account.held(Holding::Sockets) <= few(limit as u64)
+        self.socket.account.held(Holding::Sockets) <= reserve_threshold(limit as u64)
     }
 }
 
@@ -281,7 +281,7 @@ impl std::fmt::Debug for Account {
     }
 }
 
-impl std::fmt::Debug for Visit {
+impl std::fmt::Debug for ConnectionUsage {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("Visit").field("host", &self.host()).finish_non_exhaustive()
     }

@@ -7,7 +7,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use super::authentication::Authentication;
-use super::clients::{Account, Ticket, Visit};
+use super::clients::{Account, ConnectionUsage, Ticket};
 use super::router::{Ask, Responder, Router};
 use crate::logic::access::{Denial, Login, Need, Principal, Rights};
 use crate::logic::features::VISITORS;
@@ -41,14 +41,14 @@ pub(crate) struct Gate {
     /// Whether the client has asked for a change of the catalog.
     pub(in crate::net) has_asked_for_change: Arc<AtomicBool>,
     /// The accounting of the connection, if it is a client's connection over the network.
-    visit: Option<Arc<Visit>>,
+    usage: Option<Arc<ConnectionUsage>>,
     /// The host for which a node asks; see [`Packet::From`].
     host: Option<String>,
     /// Whether a node has opened the connection for a user, and has not named the host of that user yet.
     is_relayed: bool,
     /// The account for the current requests, looked up at the first request. Contains `None` if a node asks for itself.
     account: OnceLock<Option<Arc<Account>>>,
-    /// The queue for responses. It also carries the current authorization context (`Grounds`).
+    /// The queue for responses. It also carries the current `AuthContext`.
     outbound: Outbound,
     max_in_flight: usize,
     /// Counts the unanswered requests, each of which holds a clone.
@@ -81,7 +81,7 @@ impl Gate {
             changes,
             limited_to: None,
             has_asked_for_change: Arc::default(),
-            visit: None,
+            usage: None,
             host: None,
             is_relayed: false,
             account: OnceLock::new(),
@@ -95,16 +95,16 @@ impl Gate {
         gate
     }
 
-    /// Attributes the requests of this gate to the connection `visit`.
-    pub(in crate::net) fn visited(self, visit: Arc<Visit>, is_relayed: bool) -> Self {
-        Gate { visit: Some(visit), is_relayed, ..self }
+    /// Attributes the requests of this gate to the connection `usage`.
+    pub(in crate::net) fn counted_in(self, usage: Arc<ConnectionUsage>, is_relayed: bool) -> Self {
+        Gate { usage: Some(usage), is_relayed, ..self }
     }
 
     /// Records the host on whose behalf a node asks. A user cannot override its own host: on a user's connection, only
     /// the first host that a relay names is accepted.
     fn set_host(&mut self, host: String) {
         if self.login.is_none() || std::mem::take(&mut self.is_relayed) {
-            self.visit.take().inspect(|visit| visit.discount());
+            self.usage.take().inspect(|usage| usage.mark_as_node());
             self.host = Some(host);
             self.account.take();
         }
@@ -112,16 +112,16 @@ impl Gate {
 
     fn ticket(&self, request: &Request) -> Option<Arc<Ticket>> {
         let account = self.account.get_or_init(|| {
-            let principal = &self.outbound.grounds().expect("a gate has grounds").principal;
+            let principal = &self.outbound.auth().expect("a gate sets the authorization context").principal;
             let host = self.host.as_deref().unwrap_or_default();
-            match &self.visit {
+            match &self.usage {
                 _ if self.peer != Peer::Client => None,
-                Some(visit) => Some(visit.account(principal)),
+                Some(usage) => Some(usage.account(principal)),
                 None if host.is_empty() && *principal == Principal::Node => None,
                 None => Some(self.router.context.clients.account(principal, host)),
             }
         });
-        let is_from_port = self.within.is_some() && self.visit.is_none();
+        let is_from_port = self.within.is_some() && self.usage.is_none();
         Some(Ticket::of_request(account.clone()?, request, is_from_port, self.received_at))
     }
 
@@ -142,8 +142,8 @@ impl Gate {
         let principal = self.principal();
         self.limited_to = limited_to(&principal, rights);
         let is_visiting_user = self.login.is_none() && principal.login().is_some();
-        let grounds = self.router.grounds(principal, rights, self.map_within(), is_visiting_user);
-        self.outbound = self.outbound.on_grounds(grounds);
+        let auth = self.router.auth(principal, rights, self.map_within(), is_visiting_user);
+        self.outbound = self.outbound.with_auth(auth);
     }
 
     fn map_within(&self) -> Option<u64> {
@@ -301,13 +301,13 @@ impl Gate {
         if self.peer == Peer::Client && matches!(command, Some(Command::RequireRights { .. })) {
             return Err(Rejection::Answer(Refusal::RequireRights.into()));
         }
-        let grounds = self.outbound.grounds().expect("a gate has grounds");
-        let refusal = match admit(request, &grounds.principal, rights) {
+        let auth = self.outbound.auth().expect("a gate sets the authorization context");
+        let refusal = match admit(request, &auth.principal, rights) {
             // This node knows that it lacks a change of rights.
-            Ok(()) if grounds.are_outdated() && !asks_for_status(request, rights) => {
+            Ok(()) if auth.is_outdated() && !asks_for_status(request, rights) => {
                 return Err(Rejection::Answer(ServerError::rights_have_changed()));
             }
-            Ok(()) if self.is_behind_visitor(&grounds.principal) => {
+            Ok(()) if self.is_behind_visitor(&auth.principal) => {
                 return Err(Rejection::Answer(ServerError::rights_have_changed()));
             }
             Ok(()) => return Ok(()),

@@ -19,7 +19,7 @@ pub(crate) mod gate;
 pub(super) mod healing;
 #[cfg(feature = "server")]
 pub(crate) mod health;
-pub(super) mod latecomer;
+pub(super) mod late_member;
 pub(crate) mod local;
 #[cfg(feature = "server")]
 pub(crate) mod modes;

@@ -20,7 +20,7 @@ pub use self::ask::{Ask, Responder, Service};
 pub use self::cluster::Announcement;
 use self::cluster::ClusterState;
 use self::peers::PeerEntry;
-pub(crate) use self::rights::Grounds;
+pub(crate) use self::rights::AuthContext;
 use self::rights::RightsState;
 use super::context::NodeContext;
 use super::trust::Trust;

@@ -50,27 +50,27 @@ pub(crate) async fn serve_connection(
     translator: Option<Box<dyn Translator>>,
     transport: Option<&dyn Transport>,
 ) -> Result<Disconnect, OpenError> {
-    let visit = Arc::new(router.context.clients.visit(&accepted.arrival.remote));
-    let over_limit = accepted.limit_for(&visit);
+    let usage = Arc::new(router.context.clients.count_connection(&accepted.arrival.remote));
+    let over_limit = accepted.limit_for(&usage);
     let NewConnection { arrival, permit, .. } = accepted;
     // Subscribe before the welcome is sent, so that no later change is missed.
     let mut announcements = router.announcements();
     let mut connection = accept_arrival(arrival, over_limit, &router, settings, log, transport).await?;
     if let Some(node) = connection.relayed_to.take() {
         let _second_socket = permit.another();
-        visit.account(&connection.login.take().map_or(Principal::Anonymous, Principal::User));
-        return Ok(Box::pin(relay::run(connection, *node, visit.host(), settings)).await);
+        usage.account(&connection.login.take().map_or(Principal::Anonymous, Principal::User));
+        return Ok(Box::pin(relay::run(connection, *node, usage.host(), settings)).await);
     }
     let peer = connection.peer();
     let remote = connection.remote().to_owned();
     let login = connection.login.take();
-    visit.account(&login.clone().map_or(Principal::Anonymous, Principal::User));
+    usage.account(&login.clone().map_or(Principal::Anonymous, Principal::User));
     connection.translator = if peer == Peer::Client { translator } else { None };
     connection.load = Some(router.context.probes.sent_bytes.clone());
     let outbound = Outbound::new(settings, true);
     let mut watermarks = None;
     if let Peer::Node { node, store, level } = peer {
-        visit.discount();
+        usage.mark_as_node();
         // A client has the current state from the welcome; a node needs the announcement.
         announcements.mark_changed();
         watermarks =
@@ -95,7 +95,7 @@ pub(crate) async fn serve_connection(
         outbound.clone(),
         settings.max_in_flight,
     )
-    .visited(visit.clone(), connection.is_on_behalf);
+    .counted_in(usage.clone(), connection.is_on_behalf);
     let faults = LinkFaults::default();
     let has_asked_for_change = gate.has_asked_for_change.clone();
     let receive = |mut packets| {

@@ -77,15 +77,15 @@ impl Shortcut {
         let rights = self.router.rights();
         let mut request = Request { id: 0, shard, body: RequestBody::Read { op, consistency, wait_ms: 0 } };
         admit(&mut request, principal, &rights).ok()?;
-        let grounds = self.router.grounds(principal.clone(), &rights, Some(rights.number()), is_user);
-        if grounds.are_outdated() {
+        let auth = self.router.auth(principal.clone(), &rights, Some(rights.number()), is_user);
+        if auth.is_outdated() {
             return None;
         }
         let ticket =
             account.map(|account| Ticket::of_request(account.clone(), &request, true, Instant::now()));
         let (waiter, pending) = oneshot::channel();
         let reply = Responder::Remote {
-            outbound: self.outbound.for_waiter(grounds, ticket, waiter),
+            outbound: self.outbound.for_waiter(auth, ticket, waiter),
             open: self.in_flight.clone(),
             user: limited_to(principal, &rights),
         };

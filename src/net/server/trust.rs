@@ -14,11 +14,11 @@ use tokio::sync::Notify;
 use self::logs::Logs;
 pub(in crate::net) use self::logs::describe_former_member;
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
-use crate::logic::divergence::Meetings;
+use crate::logic::divergence::NewerMembers;
 use crate::logic::features::{HEALING, Level};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::integrity::{Alarm, Integrity};
-use crate::logic::watermark::{Remembered, Standing, Watermark};
+use crate::logic::watermark::{Remembered, SenderState, Watermark};
 use crate::messages::integrity::IntegrityMessage;
 use crate::net::handshake::Identity;
 use crate::net::wait::wait_until;
@@ -39,11 +39,11 @@ pub(crate) struct TrustSpec {
     pub record: Box<dyn Fn(Distrust) + Send + Sync>,
     /// The distrust that earlier processes have persisted.
     pub recorded: Distrust,
-    /// Persists the meetings asynchronously, for later starts. A *meeting* records, for one shard, a peer whose
-    /// membership is newer than the local replica's, with a summary of that peer's log.
-    pub record_meetings: Box<dyn Fn(Meetings) + Send + Sync>,
-    /// The meetings that earlier processes have stored.
-    pub meetings: Meetings,
+    /// Persists the newer members asynchronously, for later starts. A *newer member* of a shard is a peer whose
+    /// membership is newer than the local replica's. It is stored with a summary of its log.
+    pub record_newer_members: Box<dyn Fn(NewerMembers) + Send + Sync>,
+    /// The newer members that earlier processes have stored.
+    pub newer_members: NewerMembers,
     /// Whether a founder without data should stop if a cluster of another name has a member at its address.
     pub heals_under_any_name: bool,
 }
@@ -86,9 +86,9 @@ fn describe_set_aside(catalog: &Catalog) -> Option<String> {
 /// The data of this node.
 impl Trust {
     pub(crate) fn new(me: Identity, spec: Option<TrustSpec>) -> Self {
-        let meetings = spec.as_ref().map(|spec| spec.meetings.clone()).unwrap_or_default();
+        let newer_members = spec.as_ref().map(|spec| spec.newer_members.clone()).unwrap_or_default();
         Trust {
-            logs: Mutex::new(Logs::new(me.node, meetings)),
+            logs: Mutex::new(Logs::new(me.node, newer_members)),
             withdrawal: RwLock::new(spec.as_ref().map(|spec| spec.recorded.clone()).unwrap_or_default()),
             me,
             spec,
@@ -224,7 +224,7 @@ impl Trust {
 /// The messages of peers.
 impl Trust {
     /// Handles the answer of a peer to a watermark of this node.
-    pub(in crate::net) fn receive_standing(&self, from: NodeId, message: &IntegrityMessage) {
+    pub(in crate::net) fn receive_report(&self, from: NodeId, message: &IntegrityMessage) {
         let Some(spec) = self.spec.as_ref() else { return };
         let cause = || {
             format!(
@@ -257,7 +257,7 @@ impl Trust {
         address: &str,
         mark: Watermark,
         connection: &Arc<()>,
-    ) -> Standing {
+    ) -> SenderState {
         let first =
             || PeerMemory { store, remembered: Remembered::new(mark, address), connection: Weak::new() };
         let mut peers = self.peers.lock();
@@ -265,10 +265,10 @@ impl Trust {
         if known.store != store {
             *known = first();
         }
-        let standing = known.remembered.check(mark, address, known.connection.strong_count() > 0);
-        if matches!(standing, Standing::Current | Standing::HasTwin(_)) {
+        let sender_state = known.remembered.check(mark, address, known.connection.strong_count() > 0);
+        if matches!(sender_state, SenderState::Current | SenderState::HasTwin(_)) {
             known.connection = Arc::downgrade(connection);
         }
-        standing
+        sender_state
     }
 }

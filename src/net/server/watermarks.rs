@@ -9,7 +9,7 @@ use super::router::Router;
 use crate::logic::features::{HEALING, LINEAGES, Level};
 use crate::logic::ids::NodeId;
 use crate::logic::integrity::Alarm;
-use crate::logic::watermark::{Standing, Watermark};
+use crate::logic::watermark::{SenderState, Watermark};
 use crate::messages::integrity::IntegrityMessage;
 use crate::messages::wire::Packet;
 use crate::net::handshake::printable;
@@ -113,8 +113,8 @@ impl<'a> WatermarkCheck<'a> {
             mark,
             &self.connection,
         ) {
-            Standing::Twin => return Err(AlreadyConnected(node)),
-            Standing::WentBack => {
+            SenderState::Twin => return Err(AlreadyConnected(node)),
+            SenderState::WentBack => {
                 self.state = State::WentBack;
                 let answer = match self.router.map() {
                     Some(map) if self.level.min(self.router.me().level) >= LINEAGES => {
@@ -125,7 +125,7 @@ impl<'a> WatermarkCheck<'a> {
                 // If this answer is lost, the peer's next watermark is answered again.
                 let _ = self.outbound.try_send(answer);
             }
-            Standing::HasTwin(address) => {
+            SenderState::HasTwin(address) => {
                 let text = format!(
                     "a second process has run as {node} at {}, on a copy of its data directory, and was refused. \
                      Stop that process, then run `quorate alarm clear`",
@@ -133,7 +133,7 @@ impl<'a> WatermarkCheck<'a> {
                 );
                 self.router.context.trust.raise_alarm(Alarm::ClonedNode, text);
             }
-            Standing::Current => {}
+            SenderState::Current => {}
         }
         if self.state == State::Unchecked {
             self.state = State::Accepted;

@@ -19,7 +19,7 @@ use crate::net::server::router::Sink;
 use crate::net::server::trust::TrustSpec;
 use crate::node::config::Config;
 use crate::node::exit::Failure;
-use crate::node::machine::environment::NodeFiles;
+use crate::node::platform::environment::NodeFiles;
 use crate::storage::WalHandle;
 
 /// The log target, which users filter by.
@@ -35,13 +35,13 @@ pub(super) fn trust_spec(
     thread: Background,
 ) -> TrustSpec {
     let recorded = files.read_distrust().unwrap_or_default();
-    let meetings = files.read_meetings();
-    let meeting_files = files.clone();
+    let newer_members = files.read_newer_members();
+    let own_files = files.clone();
     // The caller is a thread of Raft or of the network, and holds a lock that all replicas take.
-    let record_meetings = move |meetings| {
-        let files = meeting_files.clone();
+    let record_newer_members = move |newer_members| {
+        let files = own_files.clone();
         thread.run(move || {
-            if let Err(error) = files.write_meetings(&meetings) {
+            if let Err(error) = files.write_newer_members(&newer_members) {
                 tracing::warn!(target: LOG, %error, "cannot record which nodes have a newer membership");
             }
         });
@@ -61,8 +61,8 @@ pub(super) fn trust_spec(
         next_frame: Box::new(move || wal.next_frame()),
         record: Box::new(record),
         recorded,
-        record_meetings: Box::new(record_meetings),
-        meetings,
+        record_newer_members: Box::new(record_newer_members),
+        newer_members,
         heals_under_any_name: config.healing.enabled && config.member.found_with_majority,
     }
 }

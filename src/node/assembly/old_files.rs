@@ -9,7 +9,7 @@ use tokio::time::sleep;
 use super::shared::Shared;
 use crate::actors::cluster::host_state::Presence;
 use crate::logic::cluster::all_shards;
-use crate::node::machine::environment::NodeFiles;
+use crate::node::platform::environment::NodeFiles;
 
 /// The log target, which users filter by.
 const LOG: &str = "quorate::node::old_files";

@@ -19,8 +19,8 @@ use super::shared::Shared;
 use crate::actors::common::background::Background;
 use crate::actors::common::clock::WallClock;
 use crate::node::exit::{DAMAGED, INTERNAL};
-use crate::node::machine::environment::{Environment, NodeFiles};
-use crate::node::machine::metadata::{Depth, Metadata};
+use crate::node::platform::environment::{Environment, NodeFiles};
+use crate::node::platform::metadata::{Depth, Metadata};
 use crate::storage::{Done, Inspection, ScrubCursor, SnapshotMark, StorageError};
 
 /// The log target, which users filter by.

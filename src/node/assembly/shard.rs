@@ -15,7 +15,7 @@ use crate::actors::cluster::host::replica_name;
 use crate::actors::cluster::host_state::Presence;
 use crate::actors::common::caller::Incoming;
 use crate::actors::shard::applier::Applier;
-use crate::actors::shard::kv_server::{KvServer, KvSpec, Neighbors};
+use crate::actors::shard::kv_server::{BatchGroup, KvServer, KvSpec};
 use crate::actors::shard::log_space::LogSpace;
 use crate::actors::shard::observer::Observation;
 use crate::actors::shard::raft_peer::{RaftPeer, RaftPeerSpec};
@@ -60,7 +60,7 @@ pub(crate) struct Shard {
     shared: Arc<Shared>,
     config: raft::Config,
     place: Place,
-    neighbors: Neighbors,
+    batch_group: BatchGroup,
     pub applier: ActorSlot<Applier>,
     pub peer: ActorSlot<RaftPeer>,
     pub server: ActorSlot<KvServer>,
@@ -69,26 +69,26 @@ pub(crate) struct Shard {
 }
 
 impl Shard {
-    /// Registers a shard with the router. `place` is the thread of its actors, which it shares with `neighbors`.
+    /// Registers a shard with the router. `place` is the thread of its actors, which it shares with `batch_group`.
     pub(super) fn new(
         shared: &Arc<Shared>,
         shard: ShardId,
         place: Place,
-        neighbors: Neighbors,
+        batch_group: BatchGroup,
         seed: u64,
     ) -> Shard {
         let shard = Shard {
             shared: shared.clone(),
             config: settings::raft(&shared.config, shard, shared.node, seed),
             place,
-            neighbors,
+            batch_group,
             applier: ActorSlot::vacant(format!("{shard}/applier")),
             peer: ActorSlot::vacant(format!("{shard}/raft")),
             server: ActorSlot::vacant(format!("{shard}/kv")),
             watches: ActorSlot::vacant(format!("{shard}/watch/server")),
             log_space: Arc::default(),
         };
-        shard.neighbors.add(shard.config.shard, shard.server.port());
+        shard.batch_group.add(shard.config.shard, shard.server.port());
         shard.register();
         shard
     }
@@ -208,7 +208,7 @@ impl Shard {
         let memory =
             self.shared.memory.requests.limit() / u64::from(config.cluster.shards).min(BUSY_SHARDS) as usize;
         // Changes of the cluster must not wait for the writes of clients.
-        let has_neighbors = config.cluster.shards > 1 && replica.shard != ShardId::SYSTEM;
+        let shares_batches = config.cluster.shards > 1 && replica.shard != ShardId::SYSTEM;
         let limits = settings::limits_of_shard(config, replica.shard);
         let spec = KvSpec {
             sharding: Sharding::new(config.cluster.shards),
@@ -229,7 +229,7 @@ impl Shard {
             txn_status: self.shared.host_state.transactions(replica.shard),
             max_reply_bytes: config.net.queue_bytes / 2,
             starts_closed: config.restore.start_closed && replica.shard != ShardId::SYSTEM,
-            neighbors: if has_neighbors { self.neighbors.clone() } else { Neighbors::default() },
+            batch_group: if shares_batches { self.batch_group.clone() } else { BatchGroup::default() },
             wall_clock: self.shared.wall_clock.clone(),
             numbers_terms: crate::node::etcd::has_port(config, replica.shard),
             total_limit: self.shared.total_limit.clone(),

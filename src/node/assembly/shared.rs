@@ -25,9 +25,9 @@ use crate::net::server::router::Router;
 use crate::net::transport::Transport;
 use crate::node::config::Config;
 use crate::node::exit::Failure;
-use crate::node::machine::disk::Storage;
-use crate::node::machine::sizing::Sizing;
-use crate::node::machine::threads::Threads;
+use crate::node::platform::disk::Storage;
+use crate::node::platform::sizing::Sizing;
+use crate::node::platform::threads::Threads;
 
 /// What the actors of a node share.
 pub(crate) struct Shared {

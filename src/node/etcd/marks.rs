@@ -12,7 +12,7 @@ use crate::actors::etcd::MarkFile;
 use crate::logic::ids::ShardId;
 use crate::logic::requests::mark::{Mark, Marks};
 use crate::node::exit::Failure;
-use crate::node::machine::environment::{Environment, NodeFiles};
+use crate::node::platform::environment::{Environment, NodeFiles};
 
 /// The file of marks, which all ports of a node share.
 pub(in crate::node) struct SharedMarks {

@@ -39,13 +39,13 @@ use super::activity::Activity;
 use super::connection::Room;
 use super::{AppState, Remote, has_local_host, identify};
 use crate::client::named::Replays;
-use crate::client::{Client, ClientOptions, Relay, Revision, ShardId, Sharding};
+use crate::client::{Client, ClientOptions, RelayingNode, Revision, ShardId, Sharding};
 use crate::logic::access::{Need, Principal};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::clients::Resource;
 use crate::logic::features::VISITORS;
 use crate::messages::clerk::Asker;
-use crate::net::server::clients::{Account, Visit};
+use crate::net::server::clients::{Account, ConnectionUsage};
 use crate::net::transport::Security;
 use crate::node::assembly::shared::Shared;
 use crate::node::config::HttpApi;
@@ -99,7 +99,8 @@ impl Api {
     /// Returns a client that sends requests with the permissions of `asker`.
     pub(super) async fn client_of(&self, shared: &Shared, asker: Asker) -> Result<Client, ClerkError> {
         let router = &shared.router;
-        let start = |options| Client::relaying(options, Relay { router: router.clone(), is_direct: true });
+        let start =
+            |options| Client::relaying(options, RelayingNode { router: router.clone(), is_direct: true });
         let client = match &asker.principal {
             // Older nodes learn the user only from the handshake.
             Principal::User(login) if router.level() < VISITORS => {
@@ -185,8 +186,11 @@ async fn serve(
             route = start;
         }
     }
-    let account =
-        head.extensions.get::<Arc<Visit>>().expect("the port counts each connection").account(&principal);
+    let account = head
+        .extensions
+        .get::<Arc<ConnectionUsage>>()
+        .expect("the port counts each connection")
+        .account(&principal);
     let asker = Asker { principal: principal.clone(), name: Some(account.name.clone()) };
     let client = state.api.client_of(&state.shared, asker).await?;
     let operation = (head.method.clone(), route);

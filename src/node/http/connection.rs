@@ -22,7 +22,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 use super::Remote;
 use super::activity::{Activity, Observed, Shortage};
-use crate::net::server::clients::Visit;
+use crate::net::server::clients::ConnectionUsage;
 use crate::net::transport::Stream;
 use crate::net::wrong_port;
 
@@ -63,7 +63,7 @@ impl<F: Future<Output = ()> + Send + 'static> hyper::rt::Executor<F> for Streams
 /// Serves a connection until it ends. A native client is sent to `native_address`.
 pub(super) async fn serve(
     mut stream: Stream,
-    visit: Option<Arc<Visit>>,
+    usage: Option<Arc<ConnectionUsage>>,
     routes: Router,
     room: Room,
     native_address: &str,
@@ -96,8 +96,8 @@ pub(super) async fn serve(
         extensions.insert(stream.security);
         extensions.insert(remote.clone());
         extensions.insert(room);
-        if let Some(visit) = &visit {
-            extensions.insert(visit.clone());
+        if let Some(usage) = &usage {
+            extensions.insert(usage.clone());
         }
         let has_body = !request.body().is_end_stream();
         let has_refused = has_refused.clone();

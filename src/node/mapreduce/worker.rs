@@ -70,8 +70,8 @@ use crate::net::transport::{TcpTransport, Transport};
 use crate::node::assembly::server::{Server, probe};
 use crate::node::config::settings::progress_timeout;
 use crate::node::exit::{Failure, UNAVAILABLE, no_thread};
-use crate::node::machine::environment::end_when_blocked;
 use crate::node::mapreduce;
+use crate::node::platform::environment::end_when_blocked;
 use crate::node::process::run::{STOP_TIMEOUT, stop_signal};
 
 /// The delay before the cluster is asked again for its name.

@@ -23,7 +23,7 @@ use crate::logic::cluster::Catalog;
 use crate::logic::ids::NodeId;
 use crate::logic::kv::Restorer;
 use crate::node::exit::Failure;
-use crate::node::machine::identity::{DataDir, IDENTITY_FILE, LOCK_FILE, remove};
+use crate::node::platform::identity::{DataDir, IDENTITY_FILE, LOCK_FILE, remove};
 use crate::storage::{
     RealDisk, SnapshotStore, create_durably, lock, private_file, replace_file, write_first_log,
 };

@@ -24,8 +24,8 @@ use crate::net::handshake::{MAX_HELLO, client_hello};
 use crate::net::transport::{Acceptor, Incoming, Security, Transport};
 use crate::node::config::Config;
 use crate::node::exit::Failure;
-use crate::node::machine::environment::NodeFiles;
-use crate::node::machine::identity::Owner;
+use crate::node::platform::environment::NodeFiles;
+use crate::node::platform::identity::Owner;
 
 /// The log target, which users filter by.
 const LOG: &str = "quorate::node::damaged";

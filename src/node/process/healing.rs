@@ -16,9 +16,9 @@ use crate::net::transport::{TcpTransport, Transport};
 use crate::node::config::{Config, ID_PLACEHOLDER};
 use crate::node::exit::{DAMAGED, Failure};
 use crate::node::http::waiting;
-use crate::node::machine::environment::NodeFiles;
-use crate::node::machine::identity::{DistrustedDir, RealFiles, check_unused, random_store};
-use crate::node::machine::volume::check_mounted;
+use crate::node::platform::environment::NodeFiles;
+use crate::node::platform::identity::{DistrustedDir, RealFiles, check_unused, random_store};
+use crate::node::platform::volume::check_mounted;
 use crate::node::security::{check_exposure, peer_transport};
 
 /// The log target, which users filter by.

@@ -14,8 +14,8 @@ use crate::logic::features::{CATALOG, HEALING, ZONES};
 use crate::logic::ids::NodeId;
 use crate::node::config::{Config, ID_PLACEHOLDER};
 use crate::node::exit::Failure;
-use crate::node::machine::environment::NodeFiles;
-use crate::node::machine::identity::{DataDir, OwnFiles, check_unused};
+use crate::node::platform::environment::NodeFiles;
+use crate::node::platform::identity::{DataDir, OwnFiles, check_unused};
 use crate::node::security;
 
 /// The log target, which users filter by.

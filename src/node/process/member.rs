@@ -11,8 +11,8 @@ use crate::logic::cluster::{Profile, address_of};
 use crate::logic::ids::NodeId;
 use crate::node::config::{ClusterNode, Config};
 use crate::node::exit::Failure;
-use crate::node::machine::environment::NodeFiles;
-use crate::node::machine::identity::{DataDir, RealFiles};
+use crate::node::platform::environment::NodeFiles;
+use crate::node::platform::identity::{DataDir, RealFiles};
 
 /// How a node finds its cluster. The list of members has no effect once the node has data.
 #[derive(Clone, Debug, Default)]

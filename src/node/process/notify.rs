@@ -17,7 +17,7 @@ use std::sync::OnceLock;
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::time::{Duration, Instant};
 
-use crate::node::machine::sandbox::is_under_systemd;
+use crate::node::platform::sandbox::is_under_systemd;
 
 /// The log target, which users filter by.
 const LOG: &str = "quorate::node::notify";

@@ -21,8 +21,8 @@ use crate::net::transport::TcpTransport;
 use crate::node::assembly::Node;
 use crate::node::config::Config;
 use crate::node::exit::{Failure, INTERRUPTED, OUTDATED, REMOVED};
-use crate::node::machine::environment::{NodeFiles, OperatingSystem};
-use crate::node::machine::identity::{DataDir, RealFiles};
+use crate::node::platform::environment::{NodeFiles, OperatingSystem};
+use crate::node::platform::identity::{DataDir, RealFiles};
 use crate::node::security::{check_exposure, peer_transport};
 
 /// The log target, which users filter by.

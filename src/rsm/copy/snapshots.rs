@@ -13,7 +13,7 @@ use crate::logic::kv::op::Revision;
 use crate::rsm::format::{Flag, Manifest, Marks};
 use crate::rsm::identity::Description;
 use crate::rsm::state::{CodecError, encode};
-use crate::rsm::store::{Claim, Failure, is_full};
+use crate::rsm::store::{Failure, SnapshotClaim, is_full};
 use crate::rsm::{StateMachine, audit};
 
 /// How long the other copies wait for a sign of life from a copy that has claimed a snapshot.
@@ -49,7 +49,7 @@ enum Step {
     Idle,
     Claiming,
     /// Waits until the copy has applied the entries that the snapshot frees.
-    Claimed(Claim),
+    Claimed(SnapshotClaim),
     Writing,
     /// Waits after a failure.
     Resting,
@@ -244,7 +244,7 @@ impl<M: StateMachine> Copy<M> {
         }));
     }
 
-    fn encode_state(&mut self, claim: Claim) -> Result<(Vec<u8>, Digest), CodecError> {
+    fn encode_state(&mut self, claim: SnapshotClaim) -> Result<(Vec<u8>, Digest), CodecError> {
         // The entries since the claim may have had such data.
         if let Some(position) = self.state().ignored_at() {
             return Err(CodecError::Ignored(position));

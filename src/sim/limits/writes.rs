@@ -27,7 +27,7 @@ const DEADLINE: Duration = Duration::from_secs(7);
 
 /// How long the nodes may take to notice that there is space: a limit of the memory is read every five seconds, and a
 /// snapshot is repeated as often.
-pub(super) const NOTICING: Duration = Duration::from_secs(15);
+pub(super) const SPACE_DETECTION_TIME: Duration = Duration::from_secs(15);
 
 /// The number of different keys.
 const KEYS: u32 = 300;
@@ -167,7 +167,7 @@ impl Writes {
 
     /// Deletes all keys, and waits until a put succeeds.
     pub(super) async fn empty_and_put(&mut self) -> Result<(), Broken> {
-        let end = Instant::now() + NOTICING;
+        let end = Instant::now() + SPACE_DETECTION_TIME;
         while Instant::now() < end {
             let deleted = self.client.delete_prefix("k").await;
             if self.judge("delete all keys", &deleted)? {
@@ -181,7 +181,7 @@ impl Writes {
             }
             sleep(Duration::from_millis(500)).await;
         }
-        Err((RESUMING, format!("it is still full after {NOTICING:?}")))
+        Err((RESUMING, format!("it is still full after {SPACE_DETECTION_TIME:?}")))
     }
 
     /// Checks that the store has the acknowledged writes, and none of those that were refused.

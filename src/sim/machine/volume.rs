@@ -9,12 +9,12 @@ use tokio::time::{Instant, sleep};
 
 use super::Machine;
 use crate::logic::cluster::{Catalog, ClusterMap};
-use crate::logic::divergence::Meetings;
+use crate::logic::divergence::NewerMembers;
 use crate::logic::ids::NodeId;
 use crate::node::config::Config;
 use crate::node::exit::Failure;
-use crate::node::machine::environment::{Environment, NodeFiles};
-use crate::node::machine::identity::Owner;
+use crate::node::platform::environment::{Environment, NodeFiles};
+use crate::node::platform::identity::Owner;
 use crate::node::process::damaged::{DamagedNode, Healed};
 use crate::storage::{Disk, SimDisk};
 
@@ -30,7 +30,7 @@ pub struct Volume {
     store: u64,
     map: Option<Arc<ClusterMap>>,
     catalog: Catalog,
-    meetings: Meetings,
+    newer_members: NewerMembers,
     has_log: bool,
 }
 
@@ -52,7 +52,7 @@ impl Machine {
             store: self.store(),
             map: self.files.map(),
             catalog: self.files.catalog.lock().clone(),
-            meetings: self.files.read_meetings(),
+            newer_members: self.files.read_newer_members(),
             has_log: self.files.has_log.load(Ordering::Relaxed),
         }
     }
@@ -71,7 +71,7 @@ impl Machine {
         self.store.set(volume.store);
         self.files.map.lock().clone_from(&volume.map);
         self.files.catalog.lock().clone_from(&volume.catalog);
-        self.files.meetings.lock().clone_from(&volume.meetings);
+        self.files.newer_members.lock().clone_from(&volume.newer_members);
         self.files.has_log.store(volume.has_log, Ordering::Relaxed);
         self.is_rolled_back.set(true);
     }

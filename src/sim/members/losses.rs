@@ -12,14 +12,14 @@ use crate::sim::trace::{Kind, Who};
 const RULE: &str = "a promised failure is survived";
 
 /// After this many election timeouts, a member has noticed an earlier fault.
-const NOTICING: u32 = 6;
+const DETECTION_TIMEOUTS: u32 = 6;
 
 /// How long members that should not serve are left running.
 const TRIAL: Duration = Duration::from_secs(3);
 
 /// Destroys a ready member, if the list of members and their probes, or the metric of the leader, allow that.
 pub(super) async fn lose_one(shared: &Shared) {
-    sleep(shared.election_timeout * NOTICING).await;
+    sleep(shared.election_timeout * DETECTION_TIMEOUTS).await;
     let ready = survey::ready(shared).await;
     let Some(asked) = shared.choose(&ready) else { return };
     let Some(mut voters) = survey::list(shared, asked).await else { return };

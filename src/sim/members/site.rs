@@ -14,7 +14,7 @@ use crate::net::memory::MemoryNetwork;
 use crate::node::assembly::Node;
 use crate::node::config::Config;
 use crate::node::exit::{Failure, OUTDATED, REMOVED};
-use crate::node::machine::environment::Environment;
+use crate::node::platform::environment::Environment;
 use crate::node::process::join::enter;
 use crate::node::process::member::{Bootstrap, FirstStart};
 use crate::sim::machine::Machine;

@@ -172,9 +172,9 @@ impl Container {
         }
     }
 
-    fn warn(&self, deed: &'static str, explanation: &str) {
-        if self.warned.borrow_mut().insert(deed) {
-            journal::warn(format!("{} {deed}; {explanation}", self.identity.name));
+    fn warn(&self, action: &'static str, explanation: &str) {
+        if self.warned.borrow_mut().insert(action) {
+            journal::warn(format!("{} {action}; {explanation}", self.identity.name));
         }
     }
 }

@@ -34,7 +34,7 @@ const LEASES: u64 = 3;
 const PARALLEL: usize = 4;
 
 /// The time in which a store gets its next share of the free space, and all nodes learn of a change of users.
-const NOTICING: Duration = Duration::from_millis(1200);
+const PROPAGATION_TIME: Duration = Duration::from_millis(1200);
 
 /// An hour, which outlasts every run.
 const TTL_MS: u64 = 3_600_000;
@@ -122,7 +122,7 @@ impl Contents {
         {
             return Err((RISING, format!("revision {revision} follows {}", self.newest)));
         }
-        sleep(NOTICING).await;
+        sleep(PROPAGATION_TIME).await;
         compare_rights(old, new, port)
     }
 }
@@ -277,7 +277,7 @@ async fn fill(site: &Site, random: &mut fastrand::Rng) -> Result<(), Broken> {
         }
         has_waited = written == before;
         if has_waited {
-            sleep(NOTICING).await;
+            sleep(PROPAGATION_TIME).await;
         }
     }
     Ok(())

@@ -7,7 +7,7 @@ use super::{SECOND, pause, shuffled};
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::cluster::Distrust;
 use crate::node::config::Config;
-use crate::node::machine::environment::NodeFiles;
+use crate::node::platform::environment::NodeFiles;
 use crate::sim::cluster::Cluster;
 use crate::sim::run::{Broken, PROGRESS, RECOVERY};
 use crate::sim::trace::Who;

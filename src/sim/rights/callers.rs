@@ -25,7 +25,7 @@ pub(super) type Wish = (Option<Credential>, Request);
 
 /// A request that has begun, with the rights by which it may be judged.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Claim {
+pub(super) struct OpenRequest {
     credential: Option<Credential>,
     request: Request,
     port: Port,
@@ -36,10 +36,10 @@ pub(super) struct Claim {
     oldest: Epoch,
 }
 
-impl Claim {
+impl OpenRequest {
     /// Checks a request that was served or has taken effect. `newest` is the epoch of the newest value in its answer.
     pub(super) fn check(&self, shared: &Shared, newest: Option<Epoch>, what: &str) {
-        let Claim { credential, request, port, node, began, oldest } = *self;
+        let OpenRequest { credential, request, port, node, began, oldest } = *self;
         let written = newest.unwrap_or(0);
         // A read may see a write that began after it. A watch must end before it shows such a write.
         let since =
@@ -197,7 +197,7 @@ impl Caller {
         let began = Instant::now();
         let who = Who::Client(self.number);
         let note = |kind, outcome: &str| {
-            let Claim { credential, port, node, .. } = claim;
+            let OpenRequest { credential, port, node, .. } = claim;
             let took = began.elapsed().as_millis();
             watch.note(
                 who,
@@ -224,7 +224,7 @@ impl Caller {
         outcome
     }
 
-    fn claim(&self, request: Request) -> Claim {
+    fn claim(&self, request: Request) -> OpenRequest {
         let Caller { credential, port, node, .. } = *self;
         let history = self.shared.history.borrow();
         let began = history.now();
@@ -237,6 +237,6 @@ impl Caller {
             _ if history.is_restoring => 0,
             _ => began,
         };
-        Claim { credential, request, port, node, began, oldest }
+        OpenRequest { credential, request, port, node, began, oldest }
     }
 }

@@ -333,8 +333,8 @@ impl Rollbacks {
         for (shard, marker) in &outage.markers {
             // An intact node may have to stop because of another of its shards.
             let voters = &outage.voters[shard];
-            let mut neighbors = outage.voters.iter().filter(|(_, others)| !others.is_disjoint(voters));
-            if outage.has_intact_majority(*shard) && neighbors.all(|(it, _)| outage.has_intact_majority(*it))
+            let mut neighbours = outage.voters.iter().filter(|(_, others)| !others.is_disjoint(voters));
+            if outage.has_intact_majority(*shard) && neighbours.all(|(it, _)| outage.has_intact_majority(*it))
             {
                 let found = self.client_of(voters & &outage.intact, RECOVERY).await.get(marker.clone()).await;
                 if !matches!(found, Ok(Some(_))) {

@@ -9,7 +9,7 @@ use super::{Rollbacks, SECOND};
 use crate::logic::cluster::{ClusterChange, Distrust};
 use crate::logic::ids::{GroupId, NodeId, ShardId};
 use crate::node::config::ClusterNode;
-use crate::node::machine::environment::NodeFiles;
+use crate::node::platform::environment::NodeFiles;
 use crate::sim::cluster::address;
 use crate::sim::returns::recover;
 use crate::sim::run::{Broken, PROGRESS, RECOVERY};

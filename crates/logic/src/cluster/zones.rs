@@ -143,8 +143,8 @@ impl Zones {
         spares: &BTreeSet<NodeId>,
     ) -> String {
         let best = spares.iter().map(|spare| (self.crowding(*spare, nodes), spare)).min();
-        if let Some(((neighbors, _), spare)) = best
-            && neighbors < tolerated_losses(nodes)
+        if let Some(((neighbours, _), spare)) = best
+            && neighbours < tolerated_losses(nodes)
         {
             return format!("run `quorate group replace {} --node {} --with {}`", group.0, node.0, spare.0);
         }

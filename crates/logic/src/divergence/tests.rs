@@ -21,7 +21,7 @@ fn log(terms: &[Term], voters: &[u64], since: u64) -> LogSummary {
 
 /// What the node `me` knows, if the nodes from n1 on have these logs.
 fn known(me: u64, logs: &[&LogSummary]) -> KnownLogs {
-    let mut known = KnownLogs::new(NodeId(me), Meetings::new());
+    let mut known = KnownLogs::new(NodeId(me), NewerMembers::new());
     for (node, log) in (1..).map(NodeId).zip(logs) {
         known.connect(node, true);
         known.record(node, SHARD, Some((*log).clone()));
@@ -127,19 +127,19 @@ fn a_heal_gives_up_only_entries_that_another_node_has() {
 }
 
 #[test]
-fn a_meeting_with_a_newer_membership_outlasts_a_restart_until_the_replica_has_caught_up() {
+fn a_newer_member_is_remembered_across_a_restart_until_the_replica_has_caught_up() {
     let old = log(SNAPSHOT, &[1], 0);
     let real = log(REAL, &[1, 2, 3], 4);
     let mut first = known(1, &[&old, &real]);
-    assert_eq!(first.update_meeting(SHARD, false), None, "a running replica only lags");
-    let stored = first.update_meeting(SHARD, true).expect("the meeting is new").clone();
-    assert_eq!(first.update_meeting(SHARD, true), None);
+    assert_eq!(first.update_newer_member(SHARD, false), None, "a running replica only lags");
+    let stored = first.update_newer_member(SHARD, true).expect("the member is new").clone();
+    assert_eq!(first.update_newer_member(SHARD, true), None);
 
     let mut restarted = KnownLogs::new(NodeId(1), stored);
-    assert_eq!(restarted.update_meeting(SHARD, true), None, "the replica has not started");
+    assert_eq!(restarted.update_newer_member(SHARD, true), None, "the replica has not started");
     restarted.record(NodeId(1), SHARD, Some(log(RESTORED, &[1], 0)));
     assert_eq!(restarted.outdated_by(SHARD), Some(NodeId(2)));
 
     first.record(NodeId(1), SHARD, Some(real));
-    assert_eq!(first.update_meeting(SHARD, false), Some(&Meetings::new()));
+    assert_eq!(first.update_newer_member(SHARD, false), Some(&NewerMembers::new()));
 }

@@ -14,11 +14,11 @@ const MAX_LOCKS: usize = 1000;
 const MAX_TEXT_BYTES: usize = 200;
 
 /// The place of a record in the queue of a lock: the fencing token, and the lease.
-pub(super) type Place = (Revision, LeaseId);
+pub(super) type QueuePosition = (Revision, LeaseId);
 
 /// The places in each queue, by the name of the lock.
 #[derive(Default)]
-pub(super) struct Queues(BTreeMap<Key, BTreeSet<Place>>);
+pub(super) struct Queues(BTreeMap<Key, BTreeSet<QueuePosition>>);
 
 /// Returns the name of the lock, if the key is `NAME//LEASE`; see `Client::lock`.
 pub(super) fn lock_of(key: &[u8], lease: LeaseId) -> Option<&[u8]> {
@@ -39,17 +39,17 @@ pub(super) fn lock_bytes(row: &Row) -> u64 {
 }
 
 /// Returns the place that a record has if its key is in a queue.
-pub(super) fn place_of(row: &Row) -> Option<Place> {
+pub(super) fn place_of(row: &Row) -> Option<QueuePosition> {
     if let Expiry::Lease(lease) = row.expiry() { Some((row.created(), lease)) } else { None }
 }
 
 impl Queues {
     /// Notes that the record of a key was replaced.
-    pub(super) fn replace(&mut self, key: &[u8], old: Option<Place>, new: Option<Place>) {
+    pub(super) fn replace(&mut self, key: &[u8], old: Option<QueuePosition>, new: Option<QueuePosition>) {
         if old == new {
             return;
         }
-        let with_lock = |place: Place| Some((Key::new(lock_of(key, place.1)?), place));
+        let with_lock = |place: QueuePosition| Some((Key::new(lock_of(key, place.1)?), place));
         if let Some((name, place)) = old.and_then(with_lock) {
             let queue = self.0.get_mut(&name).expect("each entry of a queue is indexed");
             queue.remove(&place);

@@ -14,7 +14,7 @@ use super::locks::{ends_with_lease, lock_of};
 use super::machine::{Machine, Stats};
 use super::named;
 use super::op::{Command, KvError, LeaseId, Op};
-use crate::clients::{ClientName, Held, few};
+use crate::clients::{ClientName, Held, reserve_threshold};
 
 /// The number of leases and sessions beyond the limit that are reserved for clients that hold little.
 const LEASE_RESERVE: u64 = 4096;
@@ -43,7 +43,7 @@ impl Limits {
     /// Whether a grant that exceeds the limit of leases fits into the reserve.
     #[doc(hidden)]
     pub fn has_lease_reserve(&self, stats: &Stats) -> bool {
-        few(self.max_leases) > 0
+        reserve_threshold(self.max_leases) > 0
             && stats.leases < self.max_leases.saturating_add(SESSION_RESERVE + LEASE_RESERVE)
     }
 
@@ -61,7 +61,7 @@ impl Limits {
         // Only lock entries count against the reserve. A store can also exceed its limit for other reasons: cluster
         // maps, the stored replies of sessions, a restore, or a lowered limit.
         let excess = stats.bytes.saturating_sub(stats.remembered_bytes).saturating_sub(self.max_store_bytes);
-        few(self.max_leases) > 0
+        reserve_threshold(self.max_leases) > 0
             && excess.min(stats.lock_bytes) < reserve
             && command.payload() <= LOCK_REQUEST_BYTES
             && command.ops().all(|op| op.is_read() || enters_queue(op))
@@ -88,14 +88,14 @@ impl Machine {
         rules.is_some_and(|rules| self.leases.holdings().has_less(&rules.name, few, amount))
     }
 
-    fn few(&self) -> u64 {
+    fn reserve_threshold(&self) -> u64 {
         self.restrictions.client.as_ref().map_or(0, |rules| rules.few)
     }
 
     /// Checks that a grant from the reserve is for a client that holds little. The server adds the limit to the error.
     pub(super) fn check_lease_reserve(&self, is_session: bool) -> Result<(), KvError> {
         let amount: fn(&Held) -> u64 = if is_session { |held| held.sessions } else { |held| held.leases };
-        if self.few() == 0 || self.holds_less(self.few(), amount) {
+        if self.reserve_threshold() == 0 || self.holds_less(self.reserve_threshold(), amount) {
             return Ok(());
         }
         at_most(Limit::Leases, "number of leases", 0, self.leases.count() + 1)
@@ -104,7 +104,8 @@ impl Machine {
     /// Whether the current entry may grow a full store. The client already holds the lock's lease, so the threshold is
     /// one higher.
     pub(super) fn may_use_lock_reserve(&self) -> bool {
-        self.few() > 0 && self.holds_less(self.few().saturating_add(1), |held| held.leases)
+        self.reserve_threshold() > 0
+            && self.holds_less(self.reserve_threshold().saturating_add(1), |held| held.leases)
     }
 
     /// Returns the limit on the total size of remembered requests that applies to the client of the current entry.

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::key::{Key, is_reserved};
-use super::locks::{Place, Queues, lock_bytes, place_of};
+use super::locks::{QueuePosition, Queues, lock_bytes, place_of};
 use super::op::{LeaseId, Revision};
 use super::row::{Expiry, Row};
 use super::tree::Tree;
@@ -120,7 +120,7 @@ impl Rows {
     }
 
     /// Removes an old record from the derived data, and notes when its key expires now.
-    fn note_replaced(&mut self, key: &[u8], old: Option<&Row>, expiry: Expiry, place: Option<Place>) {
+    fn note_replaced(&mut self, key: &[u8], old: Option<&Row>, expiry: Expiry, place: Option<QueuePosition>) {
         self.queues.replace(key, old.and_then(place_of), place);
         if let Some(old) = old {
             self.digest = self.digest.wrapping_sub(old.digest());

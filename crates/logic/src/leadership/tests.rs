@@ -285,7 +285,7 @@ fn every_kind_of_hand_over_skips_an_avoided_a_slow_and_a_lagging_node() {
     ];
     let causes: [fn(&mut Rig); 5] = [
         |rig| rig.facts.is_disk_stalled = true,
-        |rig| rig.facts.full_for = Some(NOTICING),
+        |rig| rig.facts.full_for = Some(FULL_DISK_REPORT_WAIT),
         |rig| rig.facts.leaving.extend([N1]),
         |rig| rig.facts.avoided.extend([N1]),
         |rig| {

@@ -20,7 +20,7 @@ use crate::ids::{Index, LogPosition, NodeId, Term};
 const TURN: Duration = Duration::from_millis(3);
 
 /// The claim of a replica to succeed the leader: its last log position, and its priority. The greatest one should win.
-type Claim = (Term, Index, u64);
+type Candidacy = (Term, Index, u64);
 
 /// The state of a replica that has lost its leader, until it hears from one again.
 #[derive(Debug)]
@@ -30,7 +30,7 @@ pub(super) struct Succession {
     /// When the order stops to apply, because the best candidate may be unable to win.
     until: Duration,
     /// The claim of the candidate to which this replica has yielded.
-    yielded_to: Option<Claim>,
+    yielded_to: Option<Candidacy>,
 }
 
 impl Raft {

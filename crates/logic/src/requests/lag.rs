@@ -36,7 +36,7 @@ struct Check {
 
 /// How a replica follows its leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Standing {
+pub enum LagState {
     /// The replica leads, or keeps up with the leader.
     Current,
     /// The replica is behind, but advances. Its link to the leader may be the bottleneck. Serving its watchers from the
@@ -59,15 +59,15 @@ impl Lag {
         self.check.as_ref().is_some_and(|check| now >= check.began + MAX_LAG)
     }
 
-    /// Returns the standing of a replica that knows a leader.
-    pub fn standing(&self, now: Duration, waits_for_disk: impl FnOnce() -> bool) -> Standing {
+    /// Returns the state of a replica that knows a leader.
+    pub fn state(&self, now: Duration, waits_for_disk: impl FnOnce() -> bool) -> LagState {
         let is_overdue = self.is_overdue(now);
         if self.has_passed && !is_overdue {
-            Standing::Current
+            LagState::Current
         } else if (is_overdue && now >= self.advanced_at + MAX_LAG) || waits_for_disk() {
-            Standing::Stuck
+            LagState::Stuck
         } else {
-            Standing::CatchingUp
+            LagState::CatchingUp
         }
     }
 
@@ -115,15 +115,15 @@ impl Lag {
 
 #[cfg(test)]
 mod tests {
-    use super::Standing::*;
+    use super::LagState::*;
     use super::*;
 
     fn at(seconds: u64) -> Duration {
         Duration::from_secs(seconds)
     }
 
-    fn standing(lag: &Lag, seconds: u64) -> Standing {
-        lag.standing(at(seconds), || false)
+    fn state(lag: &Lag, seconds: u64) -> LagState {
+        lag.state(at(seconds), || false)
     }
 
     fn pass(lag: &mut Lag, now: Duration) {
@@ -135,10 +135,10 @@ mod tests {
     #[test]
     fn a_new_replica_is_behind_until_it_passes_a_check_and_then_rests() {
         let mut lag = Lag::default();
-        assert_eq!(standing(&lag, 0), CatchingUp);
+        assert_eq!(state(&lag, 0), CatchingUp);
         pass(&mut lag, at(0));
         assert!(!lag.tick(at(1), false));
-        assert_eq!(standing(&lag, 100), Current);
+        assert_eq!(state(&lag, 100), Current);
     }
 
     #[test]
@@ -147,19 +147,19 @@ mod tests {
         assert!(lag.tick(at(0), true));
         lag.note_index(7);
         lag.note_applied(4, at(0));
-        assert_eq!(standing(&lag, 0), Current);
+        assert_eq!(state(&lag, 0), Current);
         lag.leave_leader();
-        assert_eq!(standing(&lag, 1), Stuck);
+        assert_eq!(state(&lag, 1), Stuck);
         lag.note_applied(5, at(2));
-        assert_eq!(standing(&lag, 2), CatchingUp);
+        assert_eq!(state(&lag, 2), CatchingUp);
         assert!(lag.tick(at(3), false));
         lag.note_index(9);
         lag.note_applied(5, at(3));
-        assert_eq!(standing(&lag, 3), Stuck);
+        assert_eq!(state(&lag, 3), Stuck);
         lag.note_applied(7, at(4));
-        assert_eq!(standing(&lag, 5), CatchingUp, "it has ended its check too late");
+        assert_eq!(state(&lag, 5), CatchingUp, "it has ended its check too late");
         pass(&mut lag, at(5));
-        assert_eq!(standing(&lag, 9), Current);
+        assert_eq!(state(&lag, 9), Current);
     }
 
     #[test]
@@ -168,11 +168,11 @@ mod tests {
         assert!(lag.tick(at(0), true));
         lag.note_index(7);
         lag.note_backlog(at(50), at(1));
-        assert_eq!(standing(&lag, 1), Stuck, "the first total may be from long ago");
+        assert_eq!(state(&lag, 1), Stuck, "the first total may be from long ago");
         lag.note_backlog(at(51), at(2));
-        assert_eq!(standing(&lag, 2), CatchingUp);
+        assert_eq!(state(&lag, 2), CatchingUp);
         lag.note_backlog(at(51) + RECEIVING / 2, at(3));
-        assert_eq!(standing(&lag, 3), Stuck);
+        assert_eq!(state(&lag, 3), Stuck);
     }
 
     #[test]
@@ -180,10 +180,10 @@ mod tests {
         let mut lag = Lag::none();
         assert!(lag.tick(at(0), true));
         lag.note_index(7);
-        assert_eq!(lag.standing(at(0), || true), Current);
+        assert_eq!(lag.state(at(0), || true), Current);
         for second in 1..=7 {
             lag.note_applied(second, at(second));
-            assert_eq!(lag.standing(at(second), || true), Stuck);
+            assert_eq!(lag.state(at(second), || true), Stuck);
         }
     }
 
@@ -192,8 +192,8 @@ mod tests {
         let mut lag = Lag::none();
         assert!(lag.tick(at(0), true));
         assert!(lag.tick(at(1), false));
-        assert_eq!(standing(&lag, 1), Stuck);
+        assert_eq!(state(&lag, 1), Stuck);
         lag.leave_leader();
-        assert_eq!(standing(&lag, 1), Current);
+        assert_eq!(state(&lag, 1), Current);
     }
 }

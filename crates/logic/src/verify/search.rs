@@ -40,7 +40,7 @@ struct Executed {
     replaced: Changes,
     bound: usize,
     /// Where to continue with the next alternative; `None` if there was no choice.
-    resume: Option<Place>,
+    resume: Option<SearchPosition>,
 }
 
 /// The call of an operation (`false`) or its return (`true`), with its time and the number of the operation. At equal
@@ -48,7 +48,7 @@ struct Executed {
 type Event = (u64, bool, usize);
 
 /// A position among the operations that can be next, and among the possible effects of that operation.
-type Place = (usize, usize);
+type SearchPosition = (usize, usize);
 
 /// The search in one part, whose operations are sorted by the time of the call.
 pub(super) struct Search<'a> {
@@ -113,7 +113,7 @@ impl<'a> Search<'a> {
     }
 
     pub(super) fn run(mut self) -> Found {
-        let mut from = Place::default();
+        let mut from = SearchPosition::default();
         loop {
             if self.left == 0 {
                 return Found::Order;
@@ -122,7 +122,7 @@ impl<'a> Search<'a> {
                 return Found::Nothing;
             }
             if self.execute_observations() || self.execute_next(from) {
-                from = Place::default();
+                from = SearchPosition::default();
                 continue;
             }
             self.remember_deepest();
@@ -203,7 +203,7 @@ impl<'a> Search<'a> {
     }
 
     /// Executes the next alternative that leads to an unvisited configuration. Returns whether there was one.
-    fn execute_next(&mut self, from: Place) -> bool {
+    fn execute_next(&mut self, from: SearchPosition) -> bool {
         let mut choices: Vec<usize> =
             if self.order.is_partial { self.urgent().into_iter().collect() } else { self.called().collect() };
         choices.sort_by_key(|at| self.is_open(*at));
@@ -287,7 +287,7 @@ impl<'a> Search<'a> {
         }
     }
 
-    fn push(&mut self, at: usize, mut changes: Changes, resume: Option<Place>) {
+    fn push(&mut self, at: usize, mut changes: Changes, resume: Option<SearchPosition>) {
         for event in events(self.part, at) {
             self.events.remove(&event);
         }
@@ -300,7 +300,7 @@ impl<'a> Search<'a> {
     }
 
     /// Undoes the last operation. Returns where to continue, if it was a choice.
-    fn pop(&mut self) -> Option<Option<Place>> {
+    fn pop(&mut self) -> Option<Option<SearchPosition>> {
         let Executed { at, mut replaced, bound, resume } = self.executed.pop()?;
         self.events.extend(events(self.part, at));
         self.exchange(&mut replaced);
@@ -311,7 +311,7 @@ impl<'a> Search<'a> {
     }
 
     /// Undoes all operations up to and including the last choice.
-    fn backtrack(&mut self) -> Option<Place> {
+    fn backtrack(&mut self) -> Option<SearchPosition> {
         loop {
             if let Some(resume) = self.pop()? {
                 return Some(resume);

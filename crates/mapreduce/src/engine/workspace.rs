@@ -300,7 +300,7 @@ fn stamp(path: &Path) -> Option<Stamp> {
 }
 
 /// Where a command runs.
-pub(crate) struct Place {
+pub(crate) struct CommandLocation {
     /// `None`: in the working directory of this process.
     pub(crate) directory: Option<PathBuf>,
     /// Whether the files in the directory were shipped with the job.
@@ -320,9 +320,13 @@ pub(crate) struct Workspace {
 }
 
 impl Workspace {
-    pub(crate) fn place(&self) -> Place {
+    pub(crate) fn place(&self) -> CommandLocation {
         let temporary = Some(self.path.join(TEMPORARY));
-        Place { directory: Some(self.path.join(WORK)), is_shipped: self.layout.is_shipped, temporary }
+        CommandLocation {
+            directory: Some(self.path.join(WORK)),
+            is_shipped: self.layout.is_shipped,
+            temporary,
+        }
     }
 
     /// Creates the content, or undoes what commands have done to it.

@@ -33,13 +33,13 @@ impl Roles {
 }
 
 /// The claim of one child to a mailbox. Dropping it releases it, because the child can never start again.
-pub(crate) struct Claim {
+pub(crate) struct MailboxClaim {
     pub mailbox: Arc<AnyMailbox>,
     id: u64,
     capacity: Option<usize>,
 }
 
-impl Claim {
+impl MailboxClaim {
     pub fn new(mailbox: Arc<AnyMailbox>) -> Self {
         let mut inner = mailbox.inner();
         let id = inner.roles.0.last_key_value().map_or(0, |(last, _)| last + 1);
@@ -108,7 +108,7 @@ impl Claim {
     }
 }
 
-impl Drop for Claim {
+impl Drop for MailboxClaim {
     fn drop(&mut self) {
         self.release();
         self.mailbox.inner().roles.0.remove(&self.id);

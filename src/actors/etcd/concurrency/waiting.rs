@@ -35,7 +35,7 @@ const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) struct Waiting<'a> {
     client: CallContext<'a>,
     queue: Queue,
-    claim: Option<Claim>,
+    claim: Option<OwningWrite>,
 }
 
 #[derive(Clone)]
@@ -47,7 +47,7 @@ struct Queue {
 }
 
 /// The write with which a call comes to own its key.
-enum Claim {
+enum OwningWrite {
     Sent(oneshot::Receiver<Outcome>),
     Written(Record),
 }
@@ -85,7 +85,7 @@ impl<'a> Waiting<'a> {
                 ],
                 or_else: vec![get],
             };
-            let Claim::Sent(write) = self.claim.insert(Claim::Sent(self.queue.write(txn))) else {
+            let OwningWrite::Sent(write) = self.claim.insert(OwningWrite::Sent(self.queue.write(txn))) else {
                 unreachable!("it was just inserted")
             };
             let outcome = timeout(REQUEST_TIMEOUT, write).await.map_err(|_| Status::TIMED_OUT)?;
@@ -93,7 +93,7 @@ impl<'a> Waiting<'a> {
             match Attempt::of(outcome.map_err(|_| Status::TIMED_OUT)?)? {
                 Attempt::Written(record) => {
                     let created = record.created;
-                    self.claim = Some(Claim::Written(record));
+                    self.claim = Some(OwningWrite::Written(record));
                     return Ok(created);
                 }
                 Attempt::Found(record) => seen = record.unwrap_or_default(),
@@ -143,11 +143,11 @@ impl Queue {
         outcome
     }
 
-    async fn leave(self, claim: Claim, _counted: Piece) {
+    async fn leave(self, claim: OwningWrite, _counted: Piece) {
         let record = match claim {
-            Claim::Written(record) => record,
+            OwningWrite::Written(record) => record,
             // Only the reply tells whether the key is that of this call.
-            Claim::Sent(write) => match write.await.map(Attempt::of) {
+            OwningWrite::Sent(write) => match write.await.map(Attempt::of) {
                 Ok(Ok(Attempt::Written(record))) => record,
                 _ => return,
             },

@@ -114,7 +114,7 @@ impl Fetcher {
             sender,
             open: BTreeMap::new(),
             last_number: 0,
-            places: counts.iter().map(|count| vec![Place::default(); *count]).collect(),
+            places: counts.iter().map(|count| vec![OutputLocation::default(); *count]).collect(),
             file_length: 0,
             on_complete: &mut on_complete,
             gone: BTreeSet::new(),
@@ -143,7 +143,7 @@ impl Fetcher {
 
 /// Where an output is, and how much of it is missing.
 #[derive(Clone, Copy, Debug, Default)]
-struct Place {
+struct OutputLocation {
     /// The position on its worker.
     remote: Extent,
     /// The offset in the file.
@@ -166,7 +166,7 @@ struct Transfer<'a> {
     open: BTreeMap<u64, Fetch>,
     last_number: u64,
     /// The places of the outputs of each worker.
-    places: Vec<Vec<Place>>,
+    places: Vec<Vec<OutputLocation>>,
     /// The length of the file when everything has arrived.
     file_length: u64,
     on_complete: &'a mut dyn FnMut(Attempt, Extent),
@@ -247,7 +247,7 @@ impl Transfer<'_> {
         let What::Extents(outputs) = &fetch.what else { return };
         for (output, extent) in outputs.clone().zip(found) {
             let Some(remote) = *extent else { continue };
-            let place = Place { remote, offset: self.file_length, missing: remote.length };
+            let place = OutputLocation { remote, offset: self.file_length, missing: remote.length };
             self.places[fetch.worker][output] = place;
             self.file_length = self.file_length.saturating_add(remote.length);
             self.add_received(fetch.worker, output, 0);

@@ -19,7 +19,7 @@ const COPY_BYTES: u64 = 8 << 10;
 
 /// The connection to the watch server.
 #[derive(Default)]
-pub(super) struct Feed {
+pub(super) struct JournalSender {
     server: Option<Port<WatchMessage>>,
     is_wanted: bool,
     /// Whether an etcd port serves the keys of this shard.
@@ -52,7 +52,8 @@ impl Applier {
             let stats = self.state.machine.stats();
             resident.set(stats.bytes + stats.history_bytes);
         }
-        let Feed { server: Some(server), is_wanted: true, sent, written, .. } = &mut self.feed else {
+        let JournalSender { server: Some(server), is_wanted: true, sent, written, .. } = &mut self.feed
+        else {
             return;
         };
         let journal = self.state.machine.journal();

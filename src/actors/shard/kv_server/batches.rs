@@ -16,7 +16,7 @@ use crate::messages::shard::ProposeBatch;
 
 /// The KV servers that share a batcher. The default value is for a server that batches on its own.
 #[derive(Clone, Default)]
-pub(crate) struct Neighbors(Arc<Mutex<State>>);
+pub(crate) struct BatchGroup(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
@@ -27,10 +27,10 @@ struct State {
     timer: Option<Duration>,
 }
 
-impl Neighbors {
+impl BatchGroup {
     /// Creates the batcher for the shards of a thread.
-    pub(crate) fn of_thread() -> Neighbors {
-        Neighbors(Arc::new(Mutex::new(State { batch: Batcher::shared(), ..State::default() })))
+    pub(crate) fn of_thread() -> BatchGroup {
+        BatchGroup(Arc::new(Mutex::new(State { batch: Batcher::shared(), ..State::default() })))
     }
 
     pub(crate) fn add(&self, shard: ShardId, server: Port<ProposeBatch>) {
@@ -41,7 +41,7 @@ impl Neighbors {
 impl KvServer {
     /// Reports this shard's load to the batcher. Returns the number of commands of all shards that share the batcher.
     pub(super) fn report_load(&self) -> usize {
-        let batch = &mut self.spec.neighbors.0.lock().batch;
+        let batch = &mut self.spec.batch_group.0.lock().batch;
         batch.report(self.replica.shard, self.load());
         batch.commands()
     }
@@ -62,7 +62,7 @@ impl KvServer {
         }
         let own = self.replica.shard;
         let now = self.replica.clock.now();
-        let mut state = self.spec.neighbors.0.lock();
+        let mut state = self.spec.batch_group.0.lock();
         state.batch.report(own, self.load());
         match state.batch.decide(now) {
             Decision::Propose(shards) => {
@@ -80,7 +80,7 @@ impl KvServer {
                 state.timer = Some(at);
                 drop(state);
                 after(ctx, at - now, move |server, ctx| {
-                    server.spec.neighbors.0.lock().timer.take_if(|set| *set == at);
+                    server.spec.batch_group.0.lock().timer.take_if(|set| *set == at);
                     server.flush_writes(ctx);
                 });
             }

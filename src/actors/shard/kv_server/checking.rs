@@ -11,7 +11,7 @@ use super::KvServer;
 use super::reading::READ_BATCH;
 use crate::logic::features::REPLICA_READS;
 use crate::logic::ids::LogPosition;
-use crate::logic::requests::lag::{Lag, Standing};
+use crate::logic::requests::lag::{Lag, LagState};
 use crate::messages::shard::{AskApplied, FollowLeader, PeerMessage, ReplicaView};
 
 /// The ID of the barriers with which a leader checks that a majority answers. No batch of reads has it.
@@ -108,12 +108,12 @@ impl KvServer {
             let lags = self.replica.context().health.lags(self.replica.shard);
             lags.is_disk_late() || lags.is_blocked()
         };
-        let standing = if self.leadership.leads || self.leadership.leader.is_some() {
-            self.checking.lag.standing(self.replica.clock.now(), waits_for_disk)
+        let lag_state = if self.leadership.leads || self.leadership.leader.is_some() {
+            self.checking.lag.state(self.replica.clock.now(), waits_for_disk)
         } else {
-            Standing::Stuck
+            LagState::Stuck
         };
-        let view = ReplicaView { leadership: self.leadership, standing, answers: self.checking.answers };
+        let view = ReplicaView { leadership: self.leadership, lag_state, answers: self.checking.answers };
         if std::mem::replace(&mut self.checking.view, view) != view {
             self.checking.subscribers.retain(|subscriber| subscriber.send(view).is_ok());
         }

@@ -13,7 +13,7 @@ use crate::logic::features::{PROGRESS, TRANSACTIONS};
 use crate::logic::ids::{Index, NodeId, ShardId};
 use crate::logic::kv::op::{Command, Op, OpResult, Outcome, Reply, Restrictions, Stamp, Txn};
 use crate::logic::kv::two_phase::{
-    Attempt, Claim, Coordinator, Decision, Delivery, FIRST_LAPSE_MS, Network, Route, Split, Step, Ticket,
+    Attempt, Claim, Coordinator, Decision, Delivery, FIRST_LAPSE_MS, Network, Route, SentStep, Split, Step,
     TxnEvent, TxnId,
 };
 use crate::messages::client::{Answer, RequestBody, Response, ServerError};
@@ -37,7 +37,7 @@ pub(super) struct Coordinating {
     /// The callers of each transaction, by the transaction's age (the number of its first attempt).
     callers: BTreeMap<u64, Vec<Caller>>,
     /// The steps without an answer, by the ID of their request.
-    sent: BTreeMap<u64, Ticket>,
+    sent: BTreeMap<u64, SentStep>,
     /// The channel for the answers to steps; `None` until the actor has started.
     answers: Option<UnboundedSender<Response>>,
     /// The proposals that begin a transaction and reserve keys, each with its index once it has one.

@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use super::KvServer;
 use crate::actors::common::caller::Caller;
 use crate::actors::shard::replica::Replica;
-use crate::logic::clients::{ClientName, Resource, Scope, few};
+use crate::logic::clients::{ClientName, Resource, Scope, reserve_threshold};
 use crate::logic::etcd::keyspace::lease_id;
 use crate::logic::features::CLIENTS;
 use crate::logic::kv::limits::{Exceeded, Limit};
@@ -78,7 +78,8 @@ impl KvServer {
     }
 
     fn with_reserve(&self, restrictions: Restrictions) -> Restrictions {
-        let rules = ClientRules { few: few(self.spec.limits.max_leases), ..ClientRules::default() };
+        let rules =
+            ClientRules { few: reserve_threshold(self.spec.limits.max_leases), ..ClientRules::default() };
         Restrictions { client: Some(Box::new(rules)), ..restrictions }
     }
 

@@ -62,7 +62,7 @@ impl KvServer {
             return self.require_rights(caller, command);
         }
         // The actors of this node have no leases, and no change of rights concerns them.
-        let has_user = used >= OWNERS && (caller.grounds().is_some() || self.stats.level < RIGHTS);
+        let has_user = used >= OWNERS && (caller.auth().is_some() || self.stats.level < RIGHTS);
         let user = has_user.then(|| caller.user().unwrap_or_default().to_owned());
         // The system shard gets no restrictions, because an entry of that feature level would start a history there.
         let can_restrict = used >= RESTRICTIONS && self.replica.shard != ShardId::SYSTEM;
@@ -161,12 +161,11 @@ impl KvServer {
         };
         // Record which cluster map authorized the command. The store rejects the command if the log contains a later
         // change of rights that this server has not seen yet.
-        let command = match caller.grounds() {
-            Some(grounds) if user.is_some() && self.stats.rights > 0 => command.judged_by(grounds.map),
+        let command = match caller.auth() {
+            Some(auth) if user.is_some() && self.stats.rights > 0 => command.judged_by(auth.map),
             _ => command,
         };
-        let borrows_session =
-            stamp.is_some() && caller.grounds().is_some_and(|grounds| grounds.is_visiting_user);
+        let borrows_session = stamp.is_some() && caller.auth().is_some_and(|auth| auth.is_visiting_user);
         let command = if borrows_session { command.in_borrowed_session() } else { command };
         let command = self.name_client(&caller, stamp, command);
         let wait = if priority == Priority::Paced { self.wait_of_write(stamp, &command) } else { None };

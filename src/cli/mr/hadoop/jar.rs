@@ -9,7 +9,7 @@ use quorate_hadoop::log;
 use quorate_hadoop::options::Options;
 use quorate_hadoop::registry::{Registration, State};
 use quorate_hadoop::site::Site;
-use quorate_hadoop::stage::{Place, Stage};
+use quorate_hadoop::stage::{JobLocation, Stage};
 use quorate_hadoop::translate::{Translation, translate};
 
 use super::{HELP, UNKNOWN, failed, print_text};
@@ -64,7 +64,7 @@ fn run_job(site: &Site, options: Options) -> Result<(), Failure> {
     let mut translation = translate(options, file_system, &id, cluster.is_some())?;
     translation.notes.iter().for_each(log::warn);
     let place = place(&translation, cluster.as_ref()).map_err(|failure| not_launched(failure.message))?;
-    let hadoop_combiner = has_combiner_command(&translation) && place != Place::OldCluster;
+    let hadoop_combiner = has_combiner_command(&translation) && place != JobLocation::OldCluster;
     translation.job.add_options(JobOptions {
         hadoop_combiner,
         log_directory: registration.log_directory(),
@@ -84,13 +84,13 @@ fn has_combiner_command(translation: &Translation) -> bool {
 }
 
 /// Asks for the feature level only if the job would use the newest one, but can do without it.
-fn place(translation: &Translation, cluster: Option<&ClusterArgs>) -> Result<Place, Failure> {
-    let Some(cluster) = cluster else { return Ok(Place::ThisMachine) };
+fn place(translation: &Translation, cluster: Option<&ClusterArgs>) -> Result<JobLocation, Failure> {
+    let Some(cluster) = cluster else { return Ok(JobLocation::ThisMachine) };
     let matters = has_combiner_command(translation)
         || translation.options.shipped.iter().any(|shipped| shipped.is_archive);
     let is_old =
         matters && cluster.run(async |client| Ok(client.await_cluster().await?.level))? < HADOOP_OPTIONS;
-    Ok(if is_old { Place::OldCluster } else { Place::Cluster })
+    Ok(if is_old { JobLocation::OldCluster } else { JobLocation::Cluster })
 }
 
 fn run_staged(

@@ -412,9 +412,9 @@ fn call_of_0_7(record: &str, period: u64, called: u64) -> (String, bool) {
     let last_start = field("start").min(last_called + period / 4);
     let periods = (called + period / 4).saturating_sub(last_start) / period;
     if periods == 0 {
-        let is_news =
+        let is_new =
             !is_polled && (period / 4..=period * 5 / 8).contains(&called.saturating_sub(last_called));
-        return (if is_news { text(field("start"), last_called, 1) } else { record.to_owned() }, false);
+        return (if is_new { text(field("start"), last_called, 1) } else { record.to_owned() }, false);
     }
     let start = last_start + periods * period;
     let is_scheduled = !is_polled && called + period / 4 >= last_called + period;

@@ -87,7 +87,7 @@ pub(super) async fn run(shared: Arc<Shared>) {
 
 impl Keeper {
     async fn round(&mut self) -> Result<(), ArchiveError> {
-        let Some((head, followed_s)) = self.standing().await? else { return Ok(()) };
+        let Some((head, followed_s)) = self.progress().await? else { return Ok(()) };
         if self.line.as_ref().is_none_or(|line| line.name != head.line) {
             self.line = Some(Line::unlisted(self.shared.store.clone(), head.line));
         }
@@ -115,7 +115,7 @@ impl Keeper {
     }
 
     /// Returns the last cut and the pruning clock in seconds, if this follower is still active.
-    async fn standing(&self) -> Result<Option<(Head, u64)>, ArchiveError> {
+    async fn progress(&self) -> Result<Option<(Head, u64)>, ArchiveError> {
         let Some(claimant) = self.shared.state.lock().claimant.clone() else { return Ok(None) };
         let claim = claimant.own().await?;
         let head = self.shared.state.lock().head.clone();
@@ -162,7 +162,7 @@ impl Keeper {
         let keys = saved.map_err(ArchiveError::of_temporary)?;
         drop(out);
         // The cluster may have been replaced since the cut, and another follower may have advanced the clock.
-        let Some((_, followed_s)) = self.standing().await?.filter(|(head, _)| is_of_line(head)) else {
+        let Some((_, followed_s)) = self.progress().await?.filter(|(head, _)| is_of_line(head)) else {
             return Ok(());
         };
         // A cluster that was rolled back still has the claim, but has reused these revisions for other changes.

@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, sleep_until};
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::super::claim::{Claim, Claimant, HEARTBEAT};
+use super::super::claim::{ArchiveClaim, Claimant, HEARTBEAT};
 use super::super::line::{ABOUT, About, Line};
 use super::super::names::{Name, Span};
 use super::super::store::{Store, offload};
@@ -163,7 +163,7 @@ async fn keep_claim(shared: &Shared, claimant: &Claimant) {
     }
 }
 
-fn note_progress(shared: &Shared, claim: &mut Claim) {
+fn note_progress(shared: &Shared, claim: &mut ArchiveClaim) {
     let state = shared.state.lock();
     if state.head.as_ref().is_some_and(|head| head.line == claim.line) {
         claim.saved_unix_ms = state.saved_ms().or(claim.saved_unix_ms);

@@ -12,7 +12,7 @@ fn user(name: &str) -> Principal {
 async fn a_crowd_of_hosts_leaves_the_table_bounded_and_hides_no_busy_client() {
     let clients = Clients::new();
     let read = Requests { reads: 1, ..Requests::default() };
-    let _quiet = clients.visit("quiet:1");
+    let _quiet = clients.count_connection("quiet:1");
     for number in 0..100_000 {
         clients.account(&user(&format!("u{}", number % 1000)), &format!("h{number}")).count(read);
         if number % 100 == 0 {
@@ -34,17 +34,17 @@ async fn a_crowd_of_hosts_leaves_the_table_bounded_and_hides_no_busy_client() {
 fn a_user_holds_what_it_holds_at_all_its_hosts() {
     let clients = Clients::new();
     let holds = ["a", "b"].map(|host| clients.account(&user("bob"), host).hold(Holding::Watches, 32));
-    let holds_little = |principal, host| clients.account(&principal, host).holds_little(2048);
-    assert!(!holds_little(user("bob"), "c"));
-    assert!(holds_little(user("bo"), "a") && holds_little(Principal::Anonymous, "a"));
+    let may_use_reserve = |principal, host| clients.account(&principal, host).may_use_reserve(2048);
+    assert!(!may_use_reserve(user("bob"), "c"));
+    assert!(may_use_reserve(user("bo"), "a") && may_use_reserve(Principal::Anonymous, "a"));
     drop(holds);
-    assert!(holds_little(user("bob"), "c"));
+    assert!(may_use_reserve(user("bob"), "c"));
 }
 
 #[test]
 fn a_connection_counts_for_its_latest_user_and_always_for_its_host() {
     let clients = Clients::new();
-    let visits = [clients.visit("a:1"), clients.visit("a:2")];
+    let visits = [clients.count_connection("a:1"), clients.count_connection("a:2")];
     visits[0].account(&user("ann"));
     visits[0].account(&user("bob"));
     let connected = clients.loads().0.into_iter().filter(|(_, load)| load.connections == 1);

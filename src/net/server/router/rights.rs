@@ -26,7 +26,7 @@ pub(super) struct RightsState {
 /// The authorization context of a connection: the principal, and the cluster map by which its requests were allowed.
 /// Each request carries this context, so that it can be rejected if the rights have changed since.
 #[derive(Debug)]
-pub(crate) struct Grounds {
+pub(crate) struct AuthContext {
     pub(crate) principal: Principal,
     /// Whether the principal is a user on whose behalf a node asks, using that node's connection and session.
     pub(crate) is_visiting_user: bool,
@@ -39,9 +39,9 @@ pub(crate) struct Grounds {
     newest: watch::Receiver<Arc<Rights>>,
 }
 
-impl Grounds {
+impl AuthContext {
     /// Whether the requests must be authorized again, because the rights of their principal may have changed.
-    pub(crate) fn are_outdated(&self) -> bool {
+    pub(crate) fn is_outdated(&self) -> bool {
         let required = self.required.load(Ordering::Acquire);
         if self.map >= required || mutant!(IgnoresRightsNumber) {
             return false;
@@ -135,18 +135,18 @@ impl Router {
 
     /// Returns the authorization context for requests that `rights` allow. If the client runs inside a node,
     /// `relay_map` is the number of that node's map.
-    pub(in crate::net) fn grounds(
+    pub(in crate::net) fn auth(
         &self,
         principal: Principal,
         rights: &Rights,
         relay_map: Option<u64>,
         is_visiting_user: bool,
-    ) -> Arc<Grounds> {
+    ) -> Arc<AuthContext> {
         // No change of users concerns a node itself.
         let map = if principal == Principal::Node { relay_map.unwrap_or(u64::MAX) } else { rights.number() };
         let permissions = principal.login().and_then(|login| rights.permissions(login)).cloned();
         let required = self.access.required.clone();
-        Arc::new(Grounds {
+        Arc::new(AuthContext {
             principal,
             is_visiting_user,
             map,

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Trust, describe_set_aside};
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
-use crate::logic::divergence::{Coverage, KnownLogs, Meetings};
+use crate::logic::divergence::{Coverage, KnownLogs, NewerMembers};
 use crate::logic::features::{LINEAGES, Level};
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::integrity::Alarm;
@@ -29,9 +29,9 @@ pub(super) struct Logs {
 }
 
 impl Logs {
-    pub(super) fn new(me: NodeId, meetings: Meetings) -> Self {
+    pub(super) fn new(me: NodeId, newer_members: NewerMembers) -> Self {
         Logs {
-            known: KnownLogs::new(me, meetings),
+            known: KnownLogs::new(me, newer_members),
             is_distrusted: false,
             links: BTreeMap::new(),
             connections: BTreeMap::new(),
@@ -97,7 +97,7 @@ impl Trust {
         let mut logs = self.logs.lock();
         let is_valid = logs.connections.get(&from) == Some(&connection) && shard.0 <= self.me.shards;
         if is_valid && logs.known.record(from, shard, summary) {
-            self.store_meeting(&mut logs, shard);
+            self.store_newer_member(&mut logs, shard);
             self.withdraw_if_outdated(&logs, shard);
         }
     }
@@ -110,7 +110,7 @@ impl Trust {
                 unsent.insert(shard);
             }
             logs.send_unsent();
-            self.store_meeting(&mut logs, shard);
+            self.store_newer_member(&mut logs, shard);
             self.withdraw_if_outdated(&logs, shard);
         }
     }
@@ -137,11 +137,11 @@ impl Trust {
         self.withdrawal.read().outdated.contains(&shard) && !mutant!(ServesOutdatedHistory)
     }
 
-    fn store_meeting(&self, logs: &mut Logs, shard: ShardId) {
+    fn store_newer_member(&self, logs: &mut Logs, shard: ShardId) {
         if let Some(spec) = self.spec.as_ref().filter(|_| !logs.is_distrusted)
-            && let Some(meetings) = logs.known.update_meeting(shard, self.is_unconfirmed(shard))
+            && let Some(newer_members) = logs.known.update_newer_member(shard, self.is_unconfirmed(shard))
         {
-            (spec.record_meetings)(meetings.clone());
+            (spec.record_newer_members)(newer_members.clone());
         }
     }
 

@@ -15,7 +15,7 @@ use super::conditions::FENCE;
 use super::error::Error;
 use super::{Call, SMALL_BYTES};
 use crate::client::level::json_of_name;
-use crate::client::{Lease, LeaseId, Ticket};
+use crate::client::{Lease, LeaseId, LockTicket};
 use crate::logic::access::Principal;
 use crate::logic::clerk_error::ClerkError;
 use crate::logic::clients::Requests;
@@ -46,7 +46,7 @@ impl Call {
         let (value, _) = self.receive(body, SMALL_BYTES as u64, "the limit for the value of a lock").await?;
         let warning = self.check_body(&value)?;
         let lock = self.named(&value)?.lock(&*name).with_owner(value).with_ttl(self.ttl()?);
-        let acquired = Ticket::wait_for(lock, began + Duration::from_millis(wait_ms)).await;
+        let acquired = LockTicket::wait_for(lock, began + Duration::from_millis(wait_ms)).await;
         if acquired == Err(ClerkError::LeaseExpired) {
             let text = "this request has left the queue, or its lock has ended; ask again, with a new Idempotency-Key";
             return Err(Error::refused(StatusCode::CONFLICT, text));
@@ -104,7 +104,8 @@ impl Call {
         let node = self.state.api.client_of(&self.state.shared, Principal::Node.into()).await?;
         let node = node.with_deadline(CHECK_TIMEOUT);
         // A renewal needs no `Idempotency-Key`, and a stored reply could tell a holder that an expired lease is alive.
-        let (renewed, was_deleted) = join(self.client.renew_lease(id), Ticket::was_deleted(&node, id)).await;
+        let (renewed, was_deleted) =
+            join(self.client.renew_lease(id), LockTicket::was_deleted(&node, id)).await;
         let lease = renewed?;
         // Ignore a failed check: an overloaded node refuses reads before renewals, and that must not cost the client
         // its lock. The next renewal checks again.

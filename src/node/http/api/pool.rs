@@ -44,7 +44,7 @@ impl Pool {
         let take = |slots: &Arc<Semaphore>| slots.clone().try_acquire_owned().ok();
         let shared = take(&self.slots).filter(|_| call.room == Room::Shared);
         let permit =
-            shared.or_else(|| take(&self.reserve).filter(|_| call.account.holds_little(MAX_REQUESTS)));
+            shared.or_else(|| take(&self.reserve).filter(|_| call.account.may_use_reserve(MAX_REQUESTS)));
         let Some(_permit) = permit else {
             return Err(call.refuse(Error::busy(&format!("room for {}", self.resource.name()))));
         };

@@ -10,7 +10,7 @@ mod prefetch;
 mod scan;
 mod sorted;
 
-use node::{Node, Place};
+use node::{Node, RecordPosition};
 pub use prefetch::PREFETCH_KEYS;
 use sorted::Bounds;
 
@@ -51,15 +51,15 @@ impl Tree {
 
     /// Stores the record with this key that `make` creates from the old one, and returns the old one.
     pub(super) fn put(&mut self, key: &[u8], make: impl FnOnce(Option<&Row>) -> Row) -> Option<Row> {
-        self.put_at(Place::Key(key), make)
+        self.put_at(RecordPosition::Key(key), make)
     }
 
     /// Adds a record whose key is above all others. It needs no search, and leaves the nodes full.
     pub(super) fn push(&mut self, row: Row) {
-        self.put_at(Place::End, |_| row);
+        self.put_at(RecordPosition::End, |_| row);
     }
 
-    fn put_at(&mut self, place: Place<'_>, make: impl FnOnce(Option<&Row>) -> Row) -> Option<Row> {
+    fn put_at(&mut self, place: RecordPosition<'_>, make: impl FnOnce(Option<&Row>) -> Row) -> Option<Row> {
         let mut old = None;
         if let Some(split) = self.root.put(place, Bounds::ALL, &mut old, make) {
             self.root = Node::above(std::mem::take(&mut self.root), split);

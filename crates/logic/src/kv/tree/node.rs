@@ -29,7 +29,7 @@ pub(super) struct Branch {
 
 /// Where a record belongs.
 #[derive(Clone, Copy)]
-pub(super) enum Place<'a> {
+pub(super) enum RecordPosition<'a> {
     Key(&'a [u8]),
     /// After all others.
     End,
@@ -130,7 +130,7 @@ impl Node {
     /// Stores the record that `make` creates, and moves the one that it replaces to `old`.
     pub(super) fn put(
         &mut self,
-        place: Place<'_>,
+        place: RecordPosition<'_>,
         bounds: Bounds<'_>,
         old: &mut Option<Row>,
         make: impl FnOnce(Option<&Row>) -> Row,
@@ -138,8 +138,11 @@ impl Node {
         let (mut content, at) = match self {
             Node::Leaf(leaf) => {
                 let leaf = Arc::make_mut(leaf);
-                let found =
-                    if let Place::Key(key) = place { leaf.search(key) } else { Err(leaf.entries().len()) };
+                let found = if let RecordPosition::Key(key) = place {
+                    leaf.search(key)
+                } else {
+                    Err(leaf.entries().len())
+                };
                 let at = match found {
                     Ok(at) => {
                         let row = make(Some(&leaf.entries()[at]));
@@ -158,7 +161,11 @@ impl Node {
             }
             Node::Branch(branch, len) => {
                 let Branch { separators, children } = Arc::make_mut(branch);
-                let at = if let Place::Key(key) = place { separators.upto(key) } else { children.len() - 1 };
+                let at = if let RecordPosition::Key(key) = place {
+                    separators.upto(key)
+                } else {
+                    children.len() - 1
+                };
                 let within = bounds.of_child(separators.entries(), at);
                 let split = children[at].put(place, within, old, make);
                 *len += u32::from(old.is_none());

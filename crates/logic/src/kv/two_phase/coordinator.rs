@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::link::{Delivery, Link, Network, Ticket, Topic};
+use super::link::{Delivery, Link, Network, SentStep, Topic};
 use super::state::{Open, Request, Transactions};
 use super::step::{Attempt, Decision, Step, Trial, TxnId, Vote};
 use crate::ids::ShardId;
@@ -344,8 +344,8 @@ impl Coordinator {
     }
 
     /// Handles the answer to a step.
-    pub fn deliver(&mut self, ticket: Ticket, delivery: Delivery, now: Duration) {
-        let Ticket { shard, topic, .. } = ticket;
+    pub fn deliver(&mut self, ticket: SentStep, delivery: Delivery, now: Duration) {
+        let SentStep { shard, topic, .. } = ticket;
         self.links.entry(shard).or_default().note(ticket, &delivery, now);
         self.ready.insert(shard);
         match (topic, delivery) {
@@ -482,7 +482,7 @@ impl Coordinator {
     }
 
     /// Returns the steps to send now.
-    pub fn flush(&mut self, now: Duration, network: &dyn Network) -> Vec<(Ticket, Step)> {
+    pub fn flush(&mut self, now: Duration, network: &dyn Network) -> Vec<(SentStep, Step)> {
         let mut steps = Vec::new();
         while let Some(shard) = self.ready.pop_first() {
             for ticket in self.links.entry(shard).or_default().take(shard, now, network) {

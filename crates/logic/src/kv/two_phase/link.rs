@@ -68,7 +68,7 @@ impl Route {
 
 /// Identifies a step that was sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Ticket {
+pub struct SentStep {
     pub shard: ShardId,
     pub route: Route,
     pub at: Duration,
@@ -112,7 +112,7 @@ pub(super) struct Link {
     unsent: BTreeSet<Topic>,
     /// Steps that are sent again after the next tick.
     postponed: BTreeSet<Topic>,
-    sent: BTreeMap<Topic, Ticket>,
+    sent: BTreeMap<Topic, SentStep>,
 }
 
 impl Link {
@@ -188,7 +188,7 @@ impl Link {
     }
 
     /// Returns the steps to send now.
-    pub(super) fn take(&mut self, shard: ShardId, now: Duration, network: &dyn Network) -> Vec<Ticket> {
+    pub(super) fn take(&mut self, shard: ShardId, now: Duration, network: &dyn Network) -> Vec<SentStep> {
         if self.is_paused || self.unsent.is_empty() {
             return Vec::new();
         }
@@ -201,7 +201,7 @@ impl Link {
         self.is_paused = self.failing_since.is_some();
         let topics = std::iter::from_fn(|| self.unsent.pop_first());
         let topics = topics.take(if self.is_paused { PROBES } else { usize::MAX });
-        let tickets: Vec<Ticket> = topics.map(|topic| Ticket { shard, route, at: now, topic }).collect();
+        let tickets: Vec<SentStep> = topics.map(|topic| SentStep { shard, route, at: now, topic }).collect();
         debug_assert!(
             tickets.iter().all(|ticket| !self.sent.contains_key(&ticket.topic)),
             "a step must not be sent again while its answer is awaited"
@@ -211,7 +211,7 @@ impl Link {
     }
 
     /// Notes an answer. The step is sent again, unless the coordinator [removes](Self::remove) it.
-    pub(super) fn note(&mut self, ticket: Ticket, delivery: &Delivery, now: Duration) {
+    pub(super) fn note(&mut self, ticket: SentStep, delivery: &Delivery, now: Duration) {
         // A late answer to an earlier copy of the step must not cause a resend while the latest copy is in flight.
         if self.sent.get(&ticket.topic) == Some(&ticket) {
             self.sent.remove(&ticket.topic);
@@ -269,7 +269,7 @@ impl Link {
         self.unsent.append(&mut self.postponed);
         self.mute.retain(|_, since| now < *since + RETRY_DIRECTLY_AFTER);
         let is_lost =
-            |ticket: &Ticket| now >= ticket.at + RESEND_AFTER || !network.reaches(ticket.route.first_hop());
+            |ticket: &SentStep| now >= ticket.at + RESEND_AFTER || !network.reaches(ticket.route.first_hop());
         for (topic, ticket) in self.sent.extract_if(.., |_, ticket| is_lost(ticket)) {
             self.unsent.insert(topic);
             if self.route != Some(ticket.route) || self.heard > ticket.at {

@@ -51,7 +51,7 @@ pub use apply::TxnEvent;
 pub use claims::{Blocker, Claim};
 pub use coordinator::Coordinator;
 pub(crate) use index::Claims;
-pub use link::{Delivery, Network, Route, Ticket};
+pub use link::{Delivery, Network, Route, SentStep};
 pub use queue::{Departure, MAX_WAIT, Queue, Want};
 pub use split::Split;
 pub use state::Transactions;

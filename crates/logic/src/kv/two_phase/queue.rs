@@ -66,7 +66,7 @@ pub enum Departure {
 }
 
 /// The place of a waiter: its age, and then the number of its arrival.
-type Place = (Attempt, u64);
+type QueuePosition = (Attempt, u64);
 
 /// The event that wakes a waiter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -112,16 +112,16 @@ pub struct Queue<R> {
     shard: ShardId,
     /// The waiters, by arrival number.
     waiters: BTreeMap<u64, Waiter<R>>,
-    time_limits: BTreeSet<(Duration, Place)>,
-    parts: BTreeMap<TxnId, Place>,
+    time_limits: BTreeSet<(Duration, QueuePosition)>,
+    parts: BTreeMap<TxnId, QueuePosition>,
     arrivals: u64,
     bytes: usize,
-    places: BTreeSet<Place>,
-    claims: Claims<Place>,
-    sleeping: BTreeSet<(Wakeup, Place)>,
-    due: BTreeSet<Place>,
+    places: BTreeSet<QueuePosition>,
+    claims: Claims<QueuePosition>,
+    sleeping: BTreeSet<(Wakeup, QueuePosition)>,
+    due: BTreeSet<QueuePosition>,
     /// The parts that have found no space.
-    short_of_space: BTreeSet<Place>,
+    short_of_space: BTreeSet<QueuePosition>,
     /// The writes of each session, by the number of their arrival.
     sessions: BTreeSet<(LeaseId, u64)>,
     /// The requests that were evicted or superseded by other requests. The next review returns them.
@@ -289,7 +289,7 @@ impl<R> Queue<R> {
     }
 
     /// Replaces the request of a waiting part with the coordinator's newest request.
-    fn ask_again(&mut self, place: Place, request: R, now: Duration) {
+    fn ask_again(&mut self, place: QueuePosition, request: R, now: Duration) {
         self.extend_time(place, now);
         let waiter = self.waiter_at(place);
         let has_missed_turn = waiter.wakeup == Some(Wakeup::Timeout);
@@ -301,17 +301,17 @@ impl<R> Queue<R> {
         }
     }
 
-    fn waiter_at(&mut self, (_, arrival): Place) -> &mut Waiter<R> {
+    fn waiter_at(&mut self, (_, arrival): QueuePosition) -> &mut Waiter<R> {
         self.waiters.get_mut(&arrival).expect("each place has a waiter")
     }
 
-    fn extend_time(&mut self, place: Place, now: Duration) {
+    fn extend_time(&mut self, place: QueuePosition, now: Duration) {
         let earlier = std::mem::replace(&mut self.waiter_at(place).until, now + MAX_WAIT);
         self.time_limits.remove(&(earlier, place));
         self.time_limits.insert((now + MAX_WAIT, place));
     }
 
-    fn remove(&mut self, place: Place) -> Waiter<R> {
+    fn remove(&mut self, place: QueuePosition) -> Waiter<R> {
         let (attempt, arrival) = place;
         let waiter = self.waiters.remove(&arrival).expect("each place has a waiter");
         self.bytes -= waiter.bytes;
@@ -348,7 +348,7 @@ impl<R> Queue<R> {
         }
     }
 
-    fn wake_at(&mut self, place: Place) {
+    fn wake_at(&mut self, place: QueuePosition) {
         if let Some(wakeup) = self.waiter_at(place).wakeup.take() {
             self.sleeping.remove(&(wakeup, place));
             self.due.insert(place);
@@ -451,7 +451,7 @@ impl<R> Queue<R> {
     /// ahead of it.
     fn next_of_use(
         &self,
-        (_, arrival): Place,
+        (_, arrival): QueuePosition,
         session: Option<LeaseId>,
         state: &Transactions,
         time_ms: u64,
@@ -474,7 +474,7 @@ impl<R> Queue<R> {
     /// Decides whether a part leaves or sleeps. The part waits first for its keys, and then for space.
     fn next_of_part(
         &mut self,
-        place: Place,
+        place: QueuePosition,
         is_first: bool,
         bytes: u64,
         state: &Transactions,

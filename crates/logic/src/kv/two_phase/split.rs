@@ -28,10 +28,10 @@ pub struct Split<'a> {
 }
 
 /// The shard of a condition or an operation; `None` for all shards.
-type Place = Option<ShardId>;
+type ShardScope = Option<ShardId>;
 
 impl Split<'_> {
-    fn place_of_op(self, op: &Op) -> Place {
+    fn place_of_op(self, op: &Op) -> ShardScope {
         match op {
             Op::Txn(nested) => Some(self.sharding.first_shard_of(nested).unwrap_or(self.home)),
             // These fail in any transaction.
@@ -46,12 +46,12 @@ impl Split<'_> {
         self.txn.then.iter().chain(&self.txn.or_else)
     }
 
-    fn places(&self) -> impl Iterator<Item = Place> {
+    fn places(&self) -> impl Iterator<Item = ShardScope> {
         let compared = self.txn.compare.iter().map(|compare| self.sharding.shard_of_compare(compare));
         compared.chain(self.ops().map(|op| self.place_of_op(op)))
     }
 
-    fn shards_of(self, place: Place) -> impl Iterator<Item = ShardId> {
+    fn shards_of(self, place: ShardScope) -> impl Iterator<Item = ShardId> {
         let (first, last) = place.map_or((1, self.sharding.count()), |shard| (shard.0, shard.0));
         (first..=last).map(ShardId)
     }

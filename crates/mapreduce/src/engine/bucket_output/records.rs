@@ -39,7 +39,7 @@ pub(super) enum Success {
 
 /// The record whose existence allows a job to write to the prefix. Only 0.7.0 needs its fields.
 #[derive(Serialize, Deserialize)]
-pub(super) struct Claim {
+pub(super) struct PrefixClaim {
     /// An open upload of `_SUCCESS`, which a worker of 0.7.0 completes.
     pub(super) success: String,
     replaces: bool,
@@ -141,12 +141,12 @@ impl Session<'_> {
     }
 
     pub(super) fn write_claim(&self) -> Result<(), TaskFailure> {
-        let claim = Claim { success: self.folder.begin(SUCCESS, self.control)?, replaces: false };
+        let claim = PrefixClaim { success: self.folder.begin(SUCCESS, self.control)?, replaces: false };
         self.write(CLAIM, &claim)
     }
 
     /// Reads the job's claim. Fails if the claim is gone, which means that the job may no longer write.
-    pub(super) fn claim(&self) -> Result<Claim, TaskFailure> {
+    pub(super) fn claim(&self) -> Result<PrefixClaim, TaskFailure> {
         self.read(CLAIM)?.ok_or_else(|| self.revoked())
     }
 
@@ -212,7 +212,7 @@ impl Session<'_> {
 
     /// Aborts the uploads of the job, and deletes all its records. After that, the job cannot change the prefix.
     pub(super) fn clean_up(&self) -> Result<(), TaskFailure> {
-        if let Some(claim) = self.read::<Claim>(CLAIM)? {
+        if let Some(claim) = self.read::<PrefixClaim>(CLAIM)? {
             self.folder.abort(SUCCESS, &claim.success, self.control)?;
             self.remove_records(&BTreeSet::new())?;
             let entries = self.entries()?;

@@ -15,7 +15,7 @@ use crate::logic::job::{EMPTY_VALUE, Phase, Role, Setup};
 use crate::logic::split::FileRange;
 
 /// Writes the input of a command. It is called once, on a separate thread.
-pub(crate) type Feed<'a> = &'a mut (dyn FnMut(&mut dyn Write) -> io::Result<()> + Send);
+pub(crate) type InputWriter<'a> = &'a mut (dyn FnMut(&mut dyn Write) -> io::Result<()> + Send);
 
 /// A command that runs for a task.
 pub(crate) struct Command<'a> {
@@ -148,7 +148,7 @@ impl Command<'_> {
     }
 
     /// Runs the command. `feed` writes its input. Each output line is a pair, or a line of the job's output.
-    pub(crate) fn run(&self, feed: Feed<'_>, out: &mut impl Sink) -> Result<(), TaskFailure> {
+    pub(crate) fn run(&self, feed: InputWriter<'_>, out: &mut impl Sink) -> Result<(), TaskFailure> {
         let RunningTask { setup, options, .. } = self.task;
         let is_output = self.role == Role::Reducer || setup.is_map_only();
         let cut = options.streaming.as_ref().map(|rules| hadoop::output_cut(rules, self.role));

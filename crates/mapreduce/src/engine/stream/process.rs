@@ -7,7 +7,7 @@ use std::process::{Child, ChildStdout, ExitStatus, Stdio};
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
-use super::command::{Command, Feed};
+use super::command::{Command, InputWriter};
 use super::explain::explain;
 use super::line_ends::LineEnds;
 use super::orphans::Guarded;
@@ -15,7 +15,7 @@ use super::programs;
 use super::stderr::{Remarks, read_stderr};
 use crate::engine::input::task_failure_in;
 use crate::engine::task::{PROCESS_MARK, allow_huge_pages, kill_group, kill_marked};
-use crate::engine::workspace::Place;
+use crate::engine::workspace::CommandLocation;
 use crate::logic::counters::Counters;
 use crate::logic::failure::TaskFailure;
 use crate::logic::job::{Function, Limits, Role};
@@ -28,7 +28,11 @@ const GRACE_AFTER_FAILURE: Duration = Duration::from_secs(1);
 type Drain<'a> = &'a mut dyn FnMut(ChildStdout) -> Result<(), TaskFailure>;
 
 /// Runs a command to its end. `feed` writes its input on a separate thread, `drain` reads its output.
-pub(super) fn run(command: &Command<'_>, feed: Feed<'_>, drain: Drain<'_>) -> Result<Counters, TaskFailure> {
+pub(super) fn run(
+    command: &Command<'_>,
+    feed: InputWriter<'_>,
+    drain: Drain<'_>,
+) -> Result<Counters, TaskFailure> {
     let control = command.task.control;
     let place = prepare_place(command)?;
     let _marked = Guarded::mark(control.process_mark());
@@ -75,12 +79,12 @@ pub(super) fn run(command: &Command<'_>, feed: Feed<'_>, drain: Drain<'_>) -> Re
 }
 
 /// Returns where a command runs, and puts back what earlier commands have changed there.
-fn prepare_place(command: &Command<'_>) -> Result<Place, TaskFailure> {
+fn prepare_place(command: &Command<'_>) -> Result<CommandLocation, TaskFailure> {
     let control = command.task.control;
     let mut workspace = control.workspace.lock();
     let Some(workspace) = workspace.as_mut() else {
         let directory = control.directory.get().cloned();
-        return Ok(Place { is_shipped: directory.is_some(), directory, temporary: None });
+        return Ok(CommandLocation { is_shipped: directory.is_some(), directory, temporary: None });
     };
     // A combiner shares the directory of its mapper, which may be running.
     let has_mapper = matches!(command.task.setup.job.mapper, Function::Command { .. });
@@ -90,7 +94,7 @@ fn prepare_place(command: &Command<'_>) -> Result<Place, TaskFailure> {
     Ok(workspace.place())
 }
 
-fn start(command: &Command<'_>, place: &Place, stdin: &PipeReader) -> io::Result<Child> {
+fn start(command: &Command<'_>, place: &CommandLocation, stdin: &PipeReader) -> io::Result<Child> {
     let mut shell = std::process::Command::new(programs::SHELL);
     shell.envs(place.temporary.iter().map(|directory| ("TMPDIR", directory)));
     shell.arg0("sh").arg("-c").envs(command.environment());
@@ -148,7 +152,7 @@ fn communicate(
     group: i32,
     (unread, stdin): (PipeReader, PipeWriter),
     command: &Command<'_>,
-    feed: Feed<'_>,
+    feed: InputWriter<'_>,
     drain: Drain<'_>,
 ) -> Result<(Counters, Remarks), TaskFailure> {
     let control = command.task.control;

@@ -17,7 +17,7 @@ use crate::net::server::router::Router;
 /// The log target, which users filter by.
 const LOG: &str = "quorate::net::router::cluster::recoveries";
 
-/// The alarm ends this long after the last meeting. A recovered node dials the others three times as often.
+/// The alarm ends this long after the last contact. A recovered node dials the others three times as often.
 const ALARM_DURATION: Duration = Duration::from_secs(90);
 
 #[derive(Default)]

@@ -102,7 +102,7 @@ impl Network for OneNode {
 }
 
 /// A step, and the home that has sent it.
-type Message = (ShardId, Ticket, Step);
+type Message = (ShardId, SentStep, Step);
 
 struct Shard {
     machine: Machine,
@@ -196,7 +196,7 @@ impl Cluster {
         }
     }
 
-    fn answer(&mut self, home: ShardId, ticket: Ticket, delivery: Delivery) {
+    fn answer(&mut self, home: ShardId, ticket: SentStep, delivery: Delivery) {
         let now = self.now;
         self.shard(home).coordinator.deliver(ticket, delivery, now);
     }

@@ -21,7 +21,7 @@ use crate::actors::common::clock::{NodeClock, WallClock};
 use crate::actors::shard::observer::ObserverHandle;
 use crate::compat;
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
-use crate::logic::divergence::Meetings;
+use crate::logic::divergence::NewerMembers;
 use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::requests::mark::{Durability, Mark, Marks};
 use crate::net::transport::Transport;
@@ -162,13 +162,13 @@ pub trait NodeFiles: Send + Sync {
 
     /// Reads the newer memberships that the node has heard of, but not reached.
     #[doc(hidden)]
-    fn read_meetings(&self) -> Meetings {
-        Meetings::new()
+    fn read_newer_members(&self) -> NewerMembers {
+        NewerMembers::new()
     }
 
-    /// Replaces these meetings durably.
+    /// Durably replaces the record of the newer members.
     #[doc(hidden)]
-    fn write_meetings(&self, _meetings: &Meetings) -> Result<(), Failure> {
+    fn write_newer_members(&self, _meetings: &NewerMembers) -> Result<(), Failure> {
         Ok(())
     }
 

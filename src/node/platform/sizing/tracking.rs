@@ -12,7 +12,7 @@ use crate::actors::common::background::Background;
 use crate::actors::common::clock::NodeClock;
 use crate::actors::shard::store_size::TotalLimit;
 use crate::logic::capacity::{Allowance, Bound, CapacityPlan, Demand, StoreLimit, Stored};
-use crate::node::machine::environment::MemoryLimit;
+use crate::node::platform::environment::MemoryLimit;
 use crate::storage::{DiskFaults, WalHandle};
 
 /// How often the disk is checked.
@@ -167,7 +167,7 @@ mod tests {
     use super::*;
     use crate::logic::ids::NodeId;
     use crate::node::config::Config;
-    use crate::node::machine::resources::{DiskSpace, Resources};
+    use crate::node::platform::resources::{DiskSpace, Resources};
     use crate::storage::{LogOptions, SimDisk, SteppedLog};
 
     const MIB: u64 = 1 << 20;

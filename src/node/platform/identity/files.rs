@@ -12,9 +12,9 @@ use serde::de::DeserializeOwned;
 
 use super::{LOCK_FILE, checksum, damage, io_error, read_text};
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
-use crate::logic::divergence::Meetings;
+use crate::logic::divergence::NewerMembers;
 use crate::node::exit::Failure;
-use crate::node::machine::environment::NodeFiles;
+use crate::node::platform::environment::NodeFiles;
 use crate::storage::{OpenDir, is_full, temporary_name};
 
 /// The log target, which users filter by.
@@ -25,7 +25,7 @@ const MAP_HEADER: &str = "# The nodes of the cluster. Written by this node; do n
 const CATALOG_HEADER: &str =
     "# The map and the catalog of the cluster. Written by this node; do not edit or delete.\n";
 const DISTRUST_FILE: &str = "distrusted";
-pub(super) const MEETINGS_FILE: &str = "newer-members";
+pub(super) const NEWER_MEMBERS_FILE: &str = "newer-members";
 pub(super) const LOG_NOTE_FILE: &str = "log-begun";
 const LOG_NOTE: &str =
     "# This node has a log and does not start without it. Written once; do not edit or delete.\n";
@@ -70,13 +70,13 @@ impl NodeFiles for RealFiles {
         OwnFiles::open(&self.0)?.write_map_and_catalog(map, catalog)
     }
 
-    fn read_meetings(&self) -> Meetings {
-        let json = std::fs::read(self.0.join(MEETINGS_FILE)).unwrap_or_default();
+    fn read_newer_members(&self) -> NewerMembers {
+        let json = std::fs::read(self.0.join(NEWER_MEMBERS_FILE)).unwrap_or_default();
         serde_json::from_slice(&json).unwrap_or_default()
     }
 
-    fn write_meetings(&self, meetings: &Meetings) -> Result<(), Failure> {
-        OwnFiles::open(&self.0)?.write_meetings(meetings)
+    fn write_newer_members(&self, newer_members: &NewerMembers) -> Result<(), Failure> {
+        OwnFiles::open(&self.0)?.write_newer_members(newer_members)
     }
 
     fn read_distrust(&self) -> Option<Distrust> {
@@ -171,12 +171,12 @@ impl NodeFiles for OwnFiles {
         self.write(MAP_FILE, &text)
     }
 
-    fn read_meetings(&self) -> Meetings {
-        self.at_path().read_meetings()
+    fn read_newer_members(&self) -> NewerMembers {
+        self.at_path().read_newer_members()
     }
 
-    fn write_meetings(&self, meetings: &Meetings) -> Result<(), Failure> {
-        self.write_record(MEETINGS_FILE, (!meetings.is_empty()).then_some(meetings))
+    fn write_newer_members(&self, newer_members: &NewerMembers) -> Result<(), Failure> {
+        self.write_record(NEWER_MEMBERS_FILE, (!newer_members.is_empty()).then_some(newer_members))
     }
 
     fn read_distrust(&self) -> Option<Distrust> {

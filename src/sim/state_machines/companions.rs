@@ -15,7 +15,7 @@ use crate::logic::clerk_error::ClerkError;
 use crate::rsm::{Error, Meta, Reason, Replicated, StateMachine, inspect};
 use crate::sim::run::Broken;
 
-const NAME: &str = "neighbor";
+const NAME: &str = "companion";
 
 /// The limit of the store in a run with a queue.
 pub(super) const SMALL_STORE_BYTES: u64 = 128 << 10;
@@ -27,7 +27,7 @@ const PAUSE: Duration = Duration::from_millis(500);
 const COMMANDS: u64 = 80;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Neighbor {
+pub(super) enum Companion {
     /// Grows until the store is full. It must then be possible to empty it.
     Queue,
     /// Each copy ends right after one command. The log must be freed all the same.
@@ -38,13 +38,13 @@ pub(super) enum Neighbor {
     Canary { has_data: bool },
 }
 
-impl Neighbor {
+impl Companion {
     pub async fn run(self, client: &Client, is_healed: &Cell<bool>) -> Result<(), Broken> {
         match self {
-            Neighbor::Queue => fill_and_empty(client, is_healed).await.map_err(stopped),
-            Neighbor::ShortLived => come_and_go(client, is_healed).await,
-            Neighbor::Canary { has_data } => roll_back(client, has_data, is_healed).await,
-            Neighbor::Diverging => diverge(client, is_healed).await,
+            Companion::Queue => fill_and_empty(client, is_healed).await.map_err(stopped),
+            Companion::ShortLived => come_and_go(client, is_healed).await,
+            Companion::Canary { has_data } => roll_back(client, has_data, is_healed).await,
+            Companion::Diverging => diverge(client, is_healed).await,
         }
     }
 }

@@ -31,7 +31,7 @@ use crate::storage::{create_durably, private_file, replace_file, temporary_name}
 
 pub(crate) use self::files::OwnFiles;
 pub use self::files::RealFiles;
-use self::files::{LOG_NOTE_FILE, MAP_FILE, MEETINGS_FILE};
+use self::files::{LOG_NOTE_FILE, MAP_FILE, NEWER_MEMBERS_FILE};
 use self::marks::MARKS_FILE;
 pub(super) use self::marks::{take_marks, write_marks};
 pub(super) use self::modes::make_private;
@@ -52,7 +52,7 @@ const OUTDATED_FILE: &str = "outdated";
 /// Holds the store id while the node has no node id yet.
 const JOINING_FILE: &str = "joining";
 /// Files that exist only in the data directory of a node, besides the identity file, which is written first.
-const NODE_FILES: [&str; 6] = [LOG_NOTE_FILE, MAP_FILE, MEETINGS_FILE, MARKS_FILE, "log", "snapshots"];
+const NODE_FILES: [&str; 6] = [LOG_NOTE_FILE, MAP_FILE, NEWER_MEMBERS_FILE, MARKS_FILE, "log", "snapshots"];
 
 /// The name of the data directory's setting in error messages. `quorate etcd` uses a different name.
 pub(crate) const DATA_SETTING: &str = "data_dir (or --data)";

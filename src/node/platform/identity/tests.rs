@@ -182,8 +182,8 @@ fn a_removed_node_keeps_only_files_that_may_have_the_last_copy_of_a_write() {
 }
 
 #[test]
-fn meetings_are_read_back_and_leave_no_file() {
-    use crate::logic::divergence::Meetings;
+fn newer_members_are_read_back_and_leave_no_file() {
+    use crate::logic::divergence::NewerMembers;
     use crate::logic::ids::ShardId;
     use crate::logic::raft::lineage::LogSummary;
     use crate::logic::raft::membership::Membership;
@@ -191,9 +191,9 @@ fn meetings_are_read_back_and_leave_no_file() {
     let root = tempfile::tempdir().expect("a directory");
     let files = RealFiles(root.path().into());
     let log = LogSummary { membership: Membership::of_voters([NodeId(2)]), ..LogSummary::default() };
-    for meetings in [Meetings::from([(ShardId(1), (NodeId(2), log))]), Meetings::new()] {
-        files.write_meetings(&meetings).expect("written");
-        assert_eq!(files.read_meetings(), meetings);
+    for newer_members in [NewerMembers::from([(ShardId(1), (NodeId(2), log))]), NewerMembers::new()] {
+        files.write_newer_members(&newer_members).expect("written");
+        assert_eq!(files.read_newer_members(), newer_members);
     }
     assert_eq!(fs::read_dir(root.path()).expect("readable").count(), 0);
 }

@@ -13,8 +13,8 @@ use super::{
 use crate::logic::cluster::{Catalog, ClusterMap, Distrust};
 use crate::logic::ids::NodeId;
 use crate::node::exit::Failure;
-use crate::node::machine::disk::{bytes_below, storage_failure};
-use crate::node::machine::environment::NodeFiles;
+use crate::node::platform::disk::{bytes_below, storage_failure};
+use crate::node::platform::environment::NodeFiles;
 use crate::storage::{RealDisk, StorageError, create_durably};
 
 /// The folder with the earlier files of a node.

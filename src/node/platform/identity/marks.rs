@@ -27,7 +27,7 @@ fn boot_id() -> Option<String> {
 }
 
 /// Returns the valid marks, and deletes the file durably.
-pub(in crate::node::machine) fn take_marks(dir: &OpenDir) -> io::Result<BTreeMap<ShardId, Mark>> {
+pub(in crate::node::platform) fn take_marks(dir: &OpenDir) -> io::Result<BTreeMap<ShardId, Mark>> {
     // A file that a crash has left incomplete has no marks.
     let json = dir.read_text(MARKS_FILE).unwrap_or_default();
     let entries: Vec<Entry> = serde_json::from_str(&json).unwrap_or_default();
@@ -44,7 +44,7 @@ pub(in crate::node::machine) fn take_marks(dir: &OpenDir) -> io::Result<BTreeMap
 ///
 /// # Errors
 /// If the old marks may still exist. A failure to write the new marks, as on a full disk, is not an error.
-pub(in crate::node::machine) fn write_marks(
+pub(in crate::node::platform) fn write_marks(
     dir: &OpenDir,
     marks: &Marks,
     change: Durability,

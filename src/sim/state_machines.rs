@@ -1,5 +1,5 @@
 //! A run in which processes call a replicated machine while they and the nodes fail. The processes have wrong
-//! clocks, and run two `releases`. Some runs have one of the `neighbors`, too. These rules hold:
+//! clocks, and run two `releases`. Some runs have one of the `companions`, too. These rules hold:
 //!
 //! * Each acknowledged command takes effect once, and a refused one never. Replies and queries are linearizable.
 //! * No copy stops, and in the end all copies, and a new one, have the same state.
@@ -7,7 +7,7 @@
 //! * After the faults, the store has one snapshot, and only the log that has followed it.
 //! * The first state and the added field are kept, and the time is not ahead of the store.
 
-mod neighbors;
+mod companions;
 mod releases;
 
 use std::cell::{Cell, RefCell};
@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::task::spawn_local;
 use tokio::time::{sleep, timeout};
 
-use self::neighbors::{Neighbor, SMALL_STORE_BYTES};
+use self::companions::{Companion, SMALL_STORE_BYTES};
 use self::releases::{AnyCopy, Common, NAME, Second};
 use super::chain::{self, Answer, Call, Request};
 use super::cluster::{Cluster, ClusterOptions, address};
@@ -64,11 +64,12 @@ struct World {
 
 pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
     let kinds = plan.faults.draw(&mut random);
-    let canary = Neighbor::Canary { has_data: plan.seed.is_multiple_of(2) };
-    let neighbor =
-        [Neighbor::Queue, Neighbor::ShortLived, Neighbor::Diverging, canary].get(random.usize(..5)).copied();
+    let canary = Companion::Canary { has_data: plan.seed.is_multiple_of(2) };
+    let companion = [Companion::Queue, Companion::ShortLived, Companion::Diverging, canary]
+        .get(random.usize(..5))
+        .copied();
     let mut options = options(plan, &mut random);
-    if neighbor == Some(Neighbor::Queue) {
+    if companion == Some(Companion::Queue) {
         options.config.limits.max_store_bytes = SMALL_STORE_BYTES;
     }
     let cluster = Cluster::start(options);
@@ -90,7 +91,7 @@ pub(super) async fn run(plan: &RunPlan, mut random: fastrand::Rng) -> Outcome {
         is_stopped: Cell::new(false),
     });
     let nemesis = Nemesis::new(&cluster, kinds.clone());
-    cluster.watch().check(world.run(&nemesis, plan.duration, neighbor).await);
+    cluster.watch().check(world.run(&nemesis, plan.duration, companion).await);
     let outcome = Outcome::finish(&cluster, kinds);
     world.processes.iter().for_each(Process::remove);
     outcome
@@ -114,7 +115,7 @@ impl World {
         self: &Rc<Self>,
         nemesis: &Nemesis,
         duration: Duration,
-        neighbor: Option<Neighbor>,
+        companion: Option<Companion>,
     ) -> Result<(), Broken> {
         let kinds: Vec<Fault> = FAULTS.into_iter().filter(|kind| nemesis.injects(*kind)).collect();
         let mut troubles = Vec::new();
@@ -124,8 +125,8 @@ impl World {
         }
         let world = self.clone();
         let beside = spawn_local(async move {
-            let Some(neighbor) = neighbor else { return Ok(()) };
-            neighbor.run(&world.client("neighbor", Duration::from_secs(10)).await, &world.is_stopped).await
+            let Some(companion) = companion else { return Ok(()) };
+            companion.run(&world.client("companion", Duration::from_secs(10)).await, &world.is_stopped).await
         });
         nemesis.run(duration).await;
         self.is_stopped.set(true);
@@ -138,8 +139,8 @@ impl World {
         let late = |what: &str| (LIVENESS, format!("{what} {RECOVERY:?} after the faults"));
         let ended = timeout(RECOVERY, beside)
             .await
-            .map_err(|_| late(&format!("the neighbor {neighbor:?} is stuck")))?;
-        ended.expect("the neighbor does not panic")?;
+            .map_err(|_| late(&format!("the companion {companion:?} is stuck")))?;
+        ended.expect("the companion does not panic")?;
         let client = self.cluster.start_client("c0", |_| {}).await;
         let read = async {
             let states = self.final_states().await?;
