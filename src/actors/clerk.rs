@@ -24,6 +24,7 @@ use crate::logic::access::{Principal, Token};
 use crate::logic::clients::ClientName;
 use crate::logic::features::{CLIENTS, Level, RIGHTS, VISITORS};
 use crate::logic::ids::NodeId;
+use crate::logic::invariants::should_recount;
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::LeaseId;
 use crate::messages::call::{Action, Outcome};
@@ -300,6 +301,10 @@ impl ClerkActor {
             }
         }
         self.set_timer(ctx);
+        let callers = self.callers.slots.len() - self.callers.free.len();
+        if should_recount(callers) {
+            assert_eq!(callers, self.clerk.calls(), "each waiting caller must have one call in the core");
+        }
     }
 
     fn send(&mut self, endpoint: EndpointId, request: Request) {

@@ -96,7 +96,14 @@ impl Keeper {
 
     /// Returns for how long the lease certainly lives without another renewal, or `None` if it may have ended.
     pub fn time_left(&self) -> Option<Duration> {
-        self.clock.until(self.state.lock().valid_until())
+        let state = self.state.lock();
+        let left = self.clock.until(state.valid_until());
+        // The holder of a lock relies on this time, so it must never exceed what the cluster has granted.
+        debug_assert!(
+            left.is_none_or(|left| left <= state.lease.ttl),
+            "a lease must count from a request in the past"
+        );
+        left
     }
 
     /// Waits until the lease may have ended.

@@ -25,7 +25,7 @@ pub use quorate_logic::{
 };
 #[doc(hidden)]
 pub use quorate_logic::{clients, comparison, health, integrity, notation, terminal, watch, watermark};
-pub(crate) use quorate_logic::{divergence, is_default, leadership, until_multiple};
+pub(crate) use quorate_logic::{divergence, invariants, is_default, leadership, until_multiple};
 #[doc(inline)]
 pub use quorate_mapreduce::logic as mapreduce;
 

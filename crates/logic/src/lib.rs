@@ -73,6 +73,8 @@ pub mod hex;
 pub mod ids;
 #[doc(hidden)]
 pub mod integrity;
+#[doc(hidden)]
+pub mod invariants;
 pub mod kv;
 #[doc(hidden)]
 pub mod leadership;

@@ -105,7 +105,13 @@ impl Renewer {
                 renewer.retry_or_fail(&id, waiters, &error, is_joint);
             }
             renewer.start_round(id, number, ctx);
+            renewer.check_invariants();
         }));
+    }
+
+    /// Only the end of a round starts the next one, so a queue without a round in flight would wait forever.
+    fn check_invariants(&self) {
+        assert!(self.queues.len() <= self.in_flight as usize, "each queue must wait for its own round");
     }
 
     /// Queues the callers of a failed round again, or answers them with its error.
@@ -192,6 +198,7 @@ impl Handler<Renew> for Renewer {
         let deadline = request.timeout.and_then(|timeout| Instant::now().checked_add(timeout));
         self.queues.entry(id.clone()).or_default().waiting.push_back(Waiter { request, deadline });
         self.start_round(id, None, ctx);
+        self.check_invariants();
         self.fair.handled(ctx);
     }
 }

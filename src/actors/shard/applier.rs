@@ -204,6 +204,7 @@ impl Applier {
     }
 
     fn note_applied(&mut self, position: LogPosition, outcome: Outcome, report: &mut Report) {
+        assert_eq!(self.state.machine.applied(), position.index, "the store must have applied the entry");
         self.state.last = position;
         self.lineage.push(position);
         self.take_wanted_digest();
@@ -277,6 +278,19 @@ impl Applier {
             self.answer_slice(ctx);
         }
         self.take_due_scans(ctx);
+        self.check_invariants();
+    }
+
+    /// Checks that no read is left waiting, after entries were applied or reads have arrived.
+    fn check_invariants(&self) {
+        let applied = self.state.last.index;
+        assert!(
+            self.waiting.keys().next().is_none_or(|index| applied < *index),
+            "a read must not wait for an applied entry"
+        );
+        assert!(self.due.is_empty() || self.answering, "due reads must have a slice scheduled");
+        assert!(self.ahead.len() <= self.queue.len(), "only queued entries are decoded ahead");
+        self.scans.check_invariants(applied);
     }
 
     /// Answers a slice of the due reads, and schedules the rest after the thread's other actors.

@@ -11,6 +11,7 @@ mod checking;
 mod coordinating;
 mod following;
 mod history;
+mod invariants;
 mod numbering;
 mod participating;
 mod quota;
@@ -357,6 +358,7 @@ impl KvServer {
         self.request_barrier(leased, true);
         let stale = std::mem::take(&mut self.reads.stale);
         self.send_to_applier(stale, 0);
+        self.check_invariants();
     }
 
     fn refuse(&mut self, refused: impl Iterator<Item = (u64, ProposalError)>) {
@@ -525,6 +527,7 @@ impl KvServer {
             server.propose_some();
             server.request_barrier_for_all();
             server.schedule_check(ctx);
+            server.check_invariants();
         });
     }
 }
@@ -554,6 +557,7 @@ impl Handler<Incoming> for KvServer {
         self.review_if_due(ctx);
         self.flush_later(ctx);
         self.schedule_check(ctx);
+        self.check_invariants();
     }
 }
 
@@ -591,6 +595,7 @@ impl Handler<ServerMessage> for KvServer {
         self.limit_history(ctx);
         self.number_term(ctx);
         self.schedule_check(ctx);
+        self.check_invariants();
     }
 }
 

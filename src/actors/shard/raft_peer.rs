@@ -262,6 +262,27 @@ impl RaftPeer {
         self.replica.log_space.set(used as u64, limit as u64, self.schedule.snapshot_time(self.last_tick));
         self.consider_snapshot(allowance.log_disk_bytes);
         self.set_timer(ctx);
+        self.check_invariants();
+    }
+
+    /// Checks that the snapshots which the actor keeps agree with the core's log, at the end of a batch.
+    fn check_invariants(&self) {
+        let newest = self.newest_snapshot.as_ref().map(|mark| mark.meta.last);
+        let snapshot = newest.map_or(0, |last| last.index);
+        assert!(self.core.applied() <= self.core.commit(), "only committed entries may be applied");
+        assert!(snapshot <= self.core.applied(), "a snapshot must contain only applied entries");
+        assert!(self.trimmed <= snapshot, "the log may be compacted only up to a snapshot");
+        assert!(
+            self.unreadable.is_none() || self.unreadable == newest,
+            "only the newest snapshot is replaced"
+        );
+        if let Some(older) = &self.snapshot_in_use {
+            assert_eq!(
+                self.core.snapshot_in_use(),
+                Some(older.meta.last),
+                "an older snapshot is kept only for a follower"
+            );
+        }
     }
 
     /// Carries out the fields of an output in order.

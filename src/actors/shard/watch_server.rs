@@ -24,6 +24,7 @@ use crate::actors::common::background::Background;
 use crate::actors::common::clock::NodeClock;
 use crate::actors::common::ticks::every;
 use crate::logic::access::Principal;
+use crate::logic::invariants::should_recount;
 use crate::logic::kv::op::{Changes, OpResult, Outcome, Reply, Revision};
 use crate::logic::kv::{Excerpt, Journal, Position};
 use crate::logic::watch::{Copies, Ended, Subscriptions, WatchId, Watchers};
@@ -107,7 +108,7 @@ pub(crate) struct WatchServer {
     last_tick: Duration,
     last_poll: Duration,
     last_sweep: Duration,
-    has_turn: bool,
+    is_scheduled: bool,
 }
 
 impl WatchServer {
@@ -128,7 +129,7 @@ impl WatchServer {
             last_tick: Duration::ZERO,
             last_poll: Duration::ZERO,
             last_sweep: Duration::ZERO,
-            has_turn: false,
+            is_scheduled: false,
         }
     }
 
@@ -261,7 +262,7 @@ impl WatchServer {
     /// Schedules a turn. If `yields` is false, the turn runs right after the messages in the mailbox, which saves a
     /// system call.
     fn schedule_turn(&mut self, yields: bool, ctx: &mut Context<Self>) {
-        if !std::mem::replace(&mut self.has_turn, true) {
+        if !std::mem::replace(&mut self.is_scheduled, true) {
             let turn = async move {
                 if yields {
                     tokio::task::yield_now().await;
@@ -272,7 +273,7 @@ impl WatchServer {
     }
 
     fn take_turn(&mut self, ctx: &mut Context<Self>) {
-        self.has_turn = false;
+        self.is_scheduled = false;
         self.subscriptions.poll_settled(&mut self.watchers);
         self.watchers.step(&self.copies);
         self.answer_slice();
@@ -283,6 +284,26 @@ impl WatchServer {
         self.spec.counts.polls.store(self.open as u64, Ordering::Relaxed);
         if has_more || self.watchers.has_work() || !self.answers.is_empty() {
             self.continue_later(ctx);
+        }
+        self.check_invariants();
+    }
+
+    /// Checks that no poll is lost or counted twice, at the end of a turn.
+    fn check_invariants(&self) {
+        assert!(self.open == 0 || self.ticks.is_some(), "open polls need the timer that ends them");
+        assert!(
+            !(self.is_reading && self.reads.is_empty()),
+            "the reads at the applier must stay in the queue"
+        );
+        let readers = || {
+            let reading = self.reads.iter().flat_map(|(_, readers)| readers);
+            self.watchers.callers().chain(reading).chain(self.answers.iter().flat_map(Pending::readers))
+        };
+        if should_recount(self.watchers.waiting())
+            && readers().zip(1..).all(|(_, count)| should_recount(count))
+        {
+            let polls = readers().filter(|reader| matches!(reader, Reader::Client(..))).count();
+            assert_eq!(self.open, polls, "each open poll must wait, be read or be answered");
         }
     }
 

@@ -196,6 +196,10 @@ impl Budget {
             state.used += bytes;
             granted.extend(state.waiting.pop_front().map(|(_, sender)| (sender, bytes)));
         }
+        assert!(
+            state.waiting.is_empty() || state.used > 0,
+            "work may wait only for a share that will be returned"
+        );
         state.is_overdrawn = state.used > limit;
         let has_changed = before != condition(&state);
         drop(state);
@@ -206,6 +210,16 @@ impl Budget {
         if has_changed {
             self.changed.notify_waiters();
         }
+    }
+}
+
+impl Drop for Budget {
+    fn drop(&mut self) {
+        let used = self.state.get_mut().used;
+        debug_assert!(
+            used == 0 || std::thread::panicking(),
+            "a budget must return to zero with its last share"
+        );
     }
 }
 
@@ -267,6 +281,7 @@ impl Share {
     fn change(&mut self, bytes: usize, most: usize) -> bool {
         if bytes != self.bytes {
             self.budget.update(|state| {
+                assert!(state.used >= self.bytes, "a budget must include each of its shares");
                 let used = state.used - self.bytes + bytes;
                 if bytes < self.bytes || used <= most {
                     state.used = used;

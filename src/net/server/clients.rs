@@ -198,6 +198,10 @@ impl Account {
         self.held[holding as usize].load(Ordering::Relaxed)
     }
 
+    fn holds_nothing(&self) -> bool {
+        self.held.iter().all(|held| held.load(Ordering::Relaxed) == 0)
+    }
+
     fn load(&self, now: Duration) -> Load {
         Load {
             recent: self.counter.lock().recent(now),
@@ -225,10 +229,21 @@ impl Account {
     }
 }
 
+impl Drop for Account {
+    fn drop(&mut self) {
+        debug_assert!(
+            self.holds_nothing() || std::thread::panicking(),
+            "an account must return to zero with its last hold"
+        );
+    }
+}
+
 impl Hold {
     pub(crate) fn set(&mut self, count: u64) {
         let before = std::mem::replace(&mut self.count, count);
-        self.account.held[self.holding as usize].fetch_add(count.wrapping_sub(before), Ordering::Relaxed);
+        let held = &self.account.held[self.holding as usize];
+        let total = held.fetch_add(count.wrapping_sub(before), Ordering::Relaxed);
+        assert!(total >= before, "an account must include each of its holds");
     }
 
     pub(crate) fn account(&self) -> &Arc<Account> {

@@ -68,6 +68,12 @@ impl<C> Pending<C> {
         self.proposed.values().chain(self.placed.values()).map(|waiting| &waiting.caller)
     }
 
+    /// Returns the size of each command in flight.
+    #[doc(hidden)]
+    pub fn costs(&self) -> impl Iterator<Item = usize> {
+        self.proposed.values().chain(self.placed.values()).map(|waiting| waiting.cost)
+    }
+
     /// Adds a caller and returns the number of its proposal. A command larger than the byte limit is accepted if it
     /// is the only one.
     ///

@@ -105,6 +105,13 @@ impl<T> Watchers<T> {
         self.waiting
     }
 
+    /// Returns the callers of all polls: those that wait for a change, and those that are due to be read.
+    #[doc(hidden)]
+    pub fn callers(&self) -> impl Iterator<Item = &T> {
+        let waiting = self.polls.values().flat_map(|poll| poll.callers.iter().flatten());
+        waiting.chain(self.reads.values().flatten())
+    }
+
     /// Returns the newest journal.
     pub fn journal(&self) -> Option<&Journal> {
         self.journal.as_ref()

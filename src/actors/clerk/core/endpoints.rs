@@ -222,6 +222,11 @@ impl Endpoints {
         }
     }
 
+    /// Returns each endpoint with the number of its unanswered requests.
+    pub(super) fn in_flight(&self) -> impl Iterator<Item = (EndpointId, usize)> {
+        self.table.iter().map(|(id, endpoint)| (*id, endpoint.in_flight))
+    }
+
     /// Returns the connected endpoints, in the order of the table.
     pub(super) fn up(&self) -> impl Iterator<Item = EndpointId> {
         self.table.iter().filter(|(_, e)| e.link == Link::Up).map(|(id, _)| *id)

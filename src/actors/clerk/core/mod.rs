@@ -31,6 +31,7 @@ mod call;
 mod contact;
 mod dispatch;
 mod endpoints;
+mod invariants;
 mod pending;
 mod reads;
 pub(crate) mod renewals;

@@ -52,6 +52,11 @@ impl Session {
         self.incomplete.first().copied().unwrap_or(self.next)
     }
 
+    /// Returns the number of incomplete sequence numbers.
+    pub(super) fn incomplete(&self) -> usize {
+        self.incomplete.len()
+    }
+
     /// Whether the window allows another command. The store keeps at most `window` unacknowledged replies.
     pub(super) fn has_capacity(&self) -> bool {
         self.next - self.base() < self.window || mutant!(WindowIgnored)

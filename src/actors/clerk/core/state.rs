@@ -259,6 +259,7 @@ impl Clerk {
             }
             Input::Tick => self.on_tick(out),
         }
+        self.check_invariants();
     }
 
     /// Starts a write with a stamp of a session that the caller has opened. If the store refuses it, the outcome is
@@ -273,6 +274,7 @@ impl Clerk {
     ) {
         self.now = self.now.max(now);
         self.on_call(call, principal, Stamping::Own(stamp), out);
+        self.check_invariants();
     }
 
     /// Starts a call that gets an entry in [`Output::receipts`] if its outcome stays unknown. The clerk never
@@ -280,6 +282,7 @@ impl Clerk {
     pub(crate) fn call_with_receipt(&mut self, now: Duration, call: Call, out: &mut Output) {
         self.now = self.now.max(now);
         self.on_call(call, Principal::Node, Stamping::WithReceipt, out);
+        self.check_invariants();
     }
 
     /// Starts a call on behalf of a client of the clerk's node. All other requests are made as [`Principal::Node`],
@@ -287,6 +290,7 @@ impl Clerk {
     pub(crate) fn call_as(&mut self, now: Duration, call: Call, principal: Principal, out: &mut Output) {
         self.now = self.now.max(now);
         self.on_call(call, principal, Stamping::Session, out);
+        self.check_invariants();
     }
 
     /// Returns the principal of a request in [`Output::send`]; `None` if its call has ended since.

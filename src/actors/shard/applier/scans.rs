@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use super::{ANSWER_SLICE, Applier, answer_bytes};
 use crate::actors::common::caller::Caller;
 use crate::logic::ids::Index;
+use crate::logic::invariants::should_recount;
 use crate::logic::kv::Sortings;
 use crate::logic::kv::op::{Op, Outcome};
 use crate::logic::kv::scans::is_long;
@@ -35,7 +36,7 @@ pub(super) struct ScanQueues {
     slow: Queue,
     /// The sort orders that slow scans cache for their next pages.
     sortings: Arc<Mutex<Sortings>>,
-    has_turn: bool,
+    is_scheduled: bool,
     is_thread_busy: bool,
 }
 
@@ -46,6 +47,30 @@ struct Queue {
     turns: VecDeque<usize>,
     scans: BTreeMap<usize, VecDeque<Scan<Caller>>>,
     len: usize,
+}
+
+impl ScanQueues {
+    pub(super) fn check_invariants(&self, applied: Index) {
+        assert!(
+            self.waiting.keys().next().is_none_or(|index| applied < *index),
+            "a scan must not wait for an applied entry"
+        );
+        assert!(
+            self.short.len + self.long.len == 0 || self.is_scheduled,
+            "due scans must have a slice scheduled"
+        );
+        assert!(self.slow.len == 0 || self.is_thread_busy, "slow scans may wait only for a running one");
+        for Queue { turns, scans, len } in [&self.short, &self.long, &self.slow] {
+            assert_eq!(turns.len(), scans.len(), "each connection with scans must have one turn");
+            if should_recount(scans.len()) {
+                assert_eq!(
+                    *len,
+                    scans.values().map(VecDeque::len).sum::<usize>(),
+                    "len must count the queued scans"
+                );
+            }
+        }
+    }
 }
 
 impl Queue {
@@ -99,15 +124,15 @@ impl Applier {
                 if is_long(&scan.op) { long.push(scan) } else { short.push(scan) }
             }
         }
-        if !self.scans.has_turn {
+        if !self.scans.is_scheduled {
             self.scan_slice(ctx);
         }
     }
 
     /// Executes a slice of each queue, and schedules the rest after the thread's other actors.
     fn scan_slice(&mut self, ctx: &mut Context<Self>) {
-        self.scans.has_turn = self.scans.short.len + self.scans.long.len > 0;
-        if !self.scans.has_turn {
+        self.scans.is_scheduled = self.scans.short.len + self.scans.long.len > 0;
+        if !self.scans.is_scheduled {
             return;
         }
         let ScanQueues { short, long, slow, .. } = &mut self.scans;

@@ -93,5 +93,6 @@ impl Handler<ProposeBatch> for KvServer {
 
     fn handle(&mut self, _: ProposeBatch, _: &mut Self::Context) {
         self.propose_some();
+        self.check_invariants();
     }
 }

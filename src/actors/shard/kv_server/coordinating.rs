@@ -365,6 +365,7 @@ impl Handler<TxnMessage<Caller>> for KvServer {
         }
         self.review_if_due(ctx);
         self.schedule_check(ctx);
+        self.check_invariants();
     }
 }
 

@@ -43,6 +43,18 @@ pub(super) struct Following {
     pub(super) leader_time_ms: u64,
 }
 
+impl Following {
+    pub(super) fn batches(&self) -> usize {
+        self.asking.len() + self.behind.len()
+    }
+
+    /// Returns the number of reads that wait for their read index, and the number that wait until it is applied.
+    pub(super) fn reads(&self) -> (usize, usize) {
+        let asking = self.asking.values().map(|(_, batch)| batch.len()).sum();
+        (asking, self.behind.iter().map(|(_, _, batch)| batch.len()).sum())
+    }
+}
+
 impl KvServer {
     pub(super) fn listen_to_leader(&mut self, ctx: &mut Context<Self>) {
         let (sender, mut answers) = unbounded_channel();
@@ -169,5 +181,6 @@ impl StreamHandler<Response> for KvServer {
     fn handle(&mut self, answer: Response, _: &mut Self::Context) {
         self.handle_answer(answer);
         self.flush_reads();
+        self.check_invariants();
     }
 }

@@ -184,6 +184,7 @@ impl KvServer {
             return;
         }
         let id = self.next_batch();
+        assert_eq!(batch.ops.len(), batch.len(), "each caller at the applier must have one operation");
         let reads = std::mem::take(&mut batch.ops);
         if self.replica.applier.tell(ApplierMessage::Queries(Queries { id, index, reads })).is_ok() {
             self.reads.at_applier.insert(id, batch.callers.into_iter());

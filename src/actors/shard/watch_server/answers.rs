@@ -37,6 +37,10 @@ impl Pending {
     pub(super) fn new(read: Excerpt, outcome: Outcome, readers: Vec<Reader>) -> Pending {
         Pending { read, outcome: Arc::new(outcome), copy: None, page: None, readers }
     }
+
+    pub(super) fn readers(&self) -> &[Reader] {
+        &self.readers
+    }
 }
 
 fn size(outcome: &Outcome) -> usize {
