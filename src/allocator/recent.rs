@@ -37,7 +37,9 @@ struct Stacks([Stack; CLASSES]);
 
 thread_local! {
     static STACKS: Stacks = const {
-        Stacks([const { Stack { top: Cell::new(null_mut()), blocks: Cell::new(0), block_bytes: Cell::new(0) } }; CLASSES])
+        Stacks([const {
+            Stack { top: Cell::new(null_mut()), blocks: Cell::new(0), block_bytes: Cell::new(0) }
+        }; CLASSES])
     };
 }
 

@@ -24,7 +24,7 @@
 //!    it.
 //! 3. No message on the wire holds anything process-local, such as a channel or the address of an actor.
 //!
-//! This module only checks that bytes decode to a packet. [`net::server::gate`](crate::net::server::gate) decides whether to accept it.
+//! This module only checks that bytes decode to a packet. `net::server::gate` decides whether to accept it.
 //!
 //! [`logic::raft::message`]: crate::logic::raft::message
 //! [`logic::kv::op`]: crate::logic::kv::op

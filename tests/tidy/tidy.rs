@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 /// The top-level modules from the lowest to the highest layer, each with the modules that it may import. Cargo keeps
 /// the order of the crates below `crates/`.
 const MODULES: &[(&str, &[&str])] = &[
+    ("allocator", &[]),
     ("logic", &[]),
     ("encoding", &[]),
     ("messages", &["logic"]),

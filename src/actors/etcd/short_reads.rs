@@ -1,5 +1,5 @@
-//! Reads of one key from the local replica. They take the [shortcut](crate::net::server::shortcut), and fall back to a clerk
-//! only if the replica cannot answer or is slow.
+//! Reads of one key from the local replica. They take the [shortcut](crate::net::server::shortcut), and fall back to a
+//! clerk only if the replica cannot answer or is slow.
 
 use std::pin::pin;
 use std::time::Duration;

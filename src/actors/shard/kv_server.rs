@@ -657,7 +657,8 @@ mod tests {
             }
         )*};
     }
-    record!(WatchMessage => "poll", Scans<Caller> => "scans", LeaderCommitted => "commit", WitnessedBarrier => "barrier");
+    record!(WatchMessage => "poll", Scans<Caller> => "scans");
+    record!(LeaderCommitted => "commit", WitnessedBarrier => "barrier");
 
     impl Handler<ApplierMessage> for Others {
         type Result = ();

@@ -111,7 +111,7 @@ mod tests {
     use tokio::task::{LocalSet, yield_now};
 
     use super::*;
-    use crate::logic::access::{Access, Token, User};
+    use crate::logic::cluster::Catalog;
     use crate::logic::ids::NodeId;
     use crate::logic::kv::op::{OpResult, Reply};
     use crate::messages::client::Response;
@@ -160,7 +160,10 @@ mod tests {
             let batch = rig.next_batch().await;
             let [answered, abandoned] = &batch[..] else { panic!("{batch:?}") };
             drop(second);
-            let is_abandoned = |ask: &Ask| matches!(&ask.reply, Responder::Remote { outbound, .. } if outbound.is_abandoned(0));
+            let is_abandoned = |ask: &Ask| match &ask.reply {
+                Responder::Remote { outbound, .. } => outbound.is_abandoned(0),
+                Responder::Local(_) => false,
+            };
             assert_eq!((is_abandoned(answered), is_abandoned(abandoned)), (false, true));
             let answer = Answer::Kv(Reply { revision: 7, result: OpResult::Record(None) });
             answered.reply.tell(Response { id: 0, result: Ok(answer.clone()) }).expect("the caller waits");
@@ -176,8 +179,9 @@ mod tests {
     async fn what_a_gate_would_refuse_is_neither_sent_nor_counted() {
         let test = async {
             let rig = Rig::new(10);
-            let root = User { token: Token::from("secret").digest(), access: Access::default() };
-            rig.shortcut.router.set_users(&[("root".to_owned(), root)].into());
+            let mut catalog = Catalog { number: 1, ..Catalog::default() };
+            catalog.accounts.is_enabled = true;
+            rig.shortcut.router.adopt_catalog(catalog);
             assert!(rig.get(&Principal::Anonymous).is_none());
             assert!(rig.get(&Principal::Unlisted).is_none());
             rig.shortcut.router.require_map(5);
