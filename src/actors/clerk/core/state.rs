@@ -485,6 +485,10 @@ impl Clerk {
         }
         for serial in due {
             self.on_due(serial, out);
+            // The call may now wait for a node, and nothing else would set the timer for its deadline.
+            if let Some(at) = self.pending.get(&serial).and_then(|pending| pending.deadline) {
+                self.wake_by(at);
+            }
         }
         self.flush_all(out);
     }

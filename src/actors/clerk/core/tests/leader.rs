@@ -236,6 +236,18 @@ fn busy_is_retried_after_a_pause_and_within_the_deadline() {
 }
 
 #[test]
+fn a_call_that_waits_for_a_node_after_a_lost_attempt_ends_at_its_deadline() {
+    for deadline in (1000..4000).step_by(100).map(ms) {
+        let mut rig = Rig::stateless();
+        rig.down(2);
+        rig.down(3);
+        rig.call(1, get(), Some(deadline));
+        rig.wait(deadline);
+        assert!(matches!(rig.results()[..], [(1, Err(ClerkError::Timeout { .. }))]), "{deadline:?}");
+    }
+}
+
+#[test]
 fn a_shard_without_a_host_is_an_error() {
     let mut rig = Rig::stateless();
     rig.call(1, get(), None);
