@@ -113,7 +113,7 @@ impl KnownLogs {
         is_new
     }
 
-    /// Updates the newer member of a shard after a new record. Returns those of all shards if they must be stored again.
+    /// Updates the newer member of a shard after a new record. Returns all newer members if they must be stored again.
     /// Only a replica that `may_be_restored` notes a new one, so an ordinary change of members stores nothing.
     pub fn update_newer_member(&mut self, shard: ShardId, may_be_restored: bool) -> Option<&NewerMembers> {
         let rank = |log: &LogSummary| log.committed.membership_rank();
