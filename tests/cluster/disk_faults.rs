@@ -10,6 +10,7 @@ use common::writers::Writers;
 use common::{Cluster, tail};
 
 use quorate::Client;
+use quorate::logic::health::Disk;
 use quorate::logic::ids::NodeId;
 use quorate::messages::admin::Chaos;
 
@@ -68,8 +69,12 @@ async fn writes_continue_while_the_leaders_disk_hangs() {
         DiskTest::start(&["[supervision]\nhang_timeout_ms = 600000", common::QUICK_FAILOVER].concat()).await;
     let pid = test.cluster.pid(test.leader);
     test.inject(test.leader, Chaos::DiskHang { ms: 600_000 }).await;
-    // The hang begins with the next write to the disk.
-    tokio::time::sleep(Duration::from_millis(500)).await;
+    // The hang begins with the next write to the disk. The node reports the stall about ten seconds later.
+    let stalled = async || {
+        let status = test.admin.status(test.leader).await.ok()?;
+        (status.shards[0].disk == Some(Disk::Stalled)).then_some(())
+    };
+    test.cluster.wait_for("the node to report its stalled disk", stalled).await;
     test.writers.wait_for_writes_since(Instant::now()).await;
     assert_eq!(test.cluster.pid(test.leader), pid, "a restart ended the hang");
     // A hang cannot be lifted, and the replicas can only become equal without it.
@@ -82,11 +87,9 @@ async fn writes_continue_while_the_leaders_disk_hangs() {
 #[tokio::test]
 async fn a_leader_catches_up_after_its_disk_hangs() {
     let test = DiskTest::start(common::QUICK_FAILOVER).await;
-    let term = test.admin.status(test.leader).await.expect("the leader answers").shards[0].term;
     test.inject(test.leader, Chaos::DiskHang { ms: 3000 }).await;
+    // The hang is too short for a hand-over, but a busy machine can cause an election. So any node may lead afterwards.
     tokio::time::sleep(Duration::from_millis(3500)).await;
-    let now = test.admin.status(None).await.expect("a node answers").shards[0].clone();
-    println!("terms: {term} before, {} after; the leader was {}, is {:?}", now.term, test.leader, now.leader);
     test.finish("the leader's disk hangs for 3 s").await;
 }
 
