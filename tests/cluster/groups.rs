@@ -119,10 +119,12 @@ async fn groups_join_and_leave_while_processes_are_killed() {
 struct Stats {
     operations: u64,
     longest: Duration,
+    /// For each client, the time at which its last completed put began.
+    last_began: BTreeMap<usize, Instant>,
 }
 
 /// Puts keys with this hash tag continuously, until `stop`.
-async fn put_keys(client: Client, tag: String, stats: Arc<Mutex<Stats>>, stop: Arc<AtomicBool>) {
+async fn put_keys(id: usize, client: Client, tag: String, stats: Arc<Mutex<Stats>>, stop: Arc<AtomicBool>) {
     let mut rng = fastrand::Rng::new();
     while !stop.load(Ordering::Relaxed) {
         let began = Instant::now();
@@ -131,6 +133,7 @@ async fn put_keys(client: Client, tag: String, stats: Arc<Mutex<Stats>>, stop: A
         let mut stats = stats.lock().expect("not poisoned");
         stats.operations += 1;
         stats.longest = stats.longest.max(began.elapsed());
+        stats.last_began.insert(id, began);
     }
 }
 
@@ -149,9 +152,9 @@ async fn shards_move_without_client_errors() {
     }
     let (stats, stop) = (Arc::<Mutex<Stats>>::default(), Arc::<AtomicBool>::default());
     let mut running = Vec::new();
-    for _ in 0..16 {
+    for id in 0..16 {
         let client = cluster.client().await;
-        running.push(tokio::spawn(put_keys(client, tag.clone(), stats.clone(), stop.clone())));
+        running.push(tokio::spawn(put_keys(id, client, tag.clone(), stats.clone(), stop.clone())));
     }
     let endpoints = cluster.addresses.join(",");
     let mut waits = Vec::new();
@@ -162,11 +165,15 @@ async fn shards_move_without_client_errors() {
         let args = ["shard", "move", "1", "--to", to, "--wait", "--timeout", "60s"];
         let moved = tokio::task::spawn_blocking(move || quorate(&endpoints, &args)).await;
         moved.expect("no panic").expect("the shard moves");
-        // Give every client time to reach the new leader, so that its wait is counted.
-        tokio::time::sleep(Duration::from_millis(500)).await;
-        let Stats { operations, longest } = std::mem::take(&mut *stats.lock().expect("not poisoned"));
+        // The longest wait of a client is known only when the client has reached the new leader.
+        let moved_at = Instant::now();
+        wait_until("a put of every client after the move", async || {
+            let stats = stats.lock().expect("not poisoned");
+            stats.last_began.values().filter(|began| **began > moved_at).count() == running.len()
+        })
+        .await;
+        let Stats { operations, longest, .. } = std::mem::take(&mut *stats.lock().expect("not poisoned"));
         println!("{mib} MiB moved in {:.1?}; {operations} puts, longest {longest:.0?}", began.elapsed());
-        assert!(operations > 0);
         waits.push(longest);
     }
     stop.store(true, Ordering::Relaxed);
