@@ -209,8 +209,21 @@ fn check_job_count(test: &JobTest) {
     // Workers that join after the job has ended do not run any task.
     let _late = [test.worker("w3"), test.worker("w4")];
     test.wait_for_workers(4);
-    std::thread::sleep(Duration::from_millis(500));
+    occupy_workers(test, 4);
     assert_eq!(std::fs::read_dir(&calls).expect("readable").count(), 8);
+}
+
+/// Runs a job whose map tasks wait until `count` workers run one each. A worker has one slot, so these workers have
+/// then finished all tasks that they received earlier.
+fn occupy_workers(test: &JobTest, count: usize) {
+    let marks = test.create_dir("occupied");
+    let marks = marks.display();
+    let mapper = format!(
+        "cat >/dev/null; touch {marks}/$PPID; until [ $(ls {marks} | wc -l) -ge {count} ]; do sleep 0.05; done; \
+         printf 'a\\tx\\n'"
+    );
+    let args = ["--mapper", &mapper, "--reducer", "cat", "--input", &test.input()];
+    test.submit("occupied-out", &[&args[..], &LAB].concat());
 }
 
 #[test]
