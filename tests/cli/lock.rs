@@ -8,7 +8,7 @@ use std::os::fd::FromRawFd;
 use std::os::unix::ffi::OsStrExt;
 use std::process::{Child, Command, Stdio};
 use std::ptr::null_mut;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use common::wait::block_until;
 use common::{Cluster, signal};
@@ -303,24 +303,63 @@ fn a_client_that_stops_waiting_leaves_the_queue_before_it_exits() {
     let cluster = Cluster::start(1, "");
     let node = NodeId(1);
     let (mut holder, _) = start_locked(&cluster, "slow", &[], "echo begun; exec sleep 600");
-    for (options, code) in [(&["--ttl", "60s", "--wait", "3s"][..], 1), (&["--ttl", "60s"], 130)] {
-        let arguments = [&["lock", "slow"], options, &["--", "true"]].concat();
+    let join_queue = |options: &[&str]| {
+        let arguments = [&["lock", "slow", "--ttl", "60s"], options, &["--", "true"]].concat();
         let waiter = quorate(&cluster, &arguments).spawn().expect("it starts");
         block_until("the queue", || status(&cluster, "slow")["waiting"] == 1);
-        if code == 1 {
-            std::thread::sleep(Duration::from_millis(2500));
-        } else {
-            assert!(signal(waiter.id(), libc::SIGINT));
-        }
-        assert!(cluster.signal(node, libc::SIGSTOP));
-        std::thread::sleep(Duration::from_secs(1));
+        waiter
+    };
+    let resume_node = |waiter: Child, code: i32| {
         assert!(cluster.signal(node, libc::SIGCONT));
         let output = waiter.wait_with_output().expect("it ends");
         assert_eq!(output.status.code(), Some(code), "{}", String::from_utf8_lossy(&output.stderr));
-        assert_eq!(status(&cluster, "slow")["waiting"], 0, "{options:?}");
-    }
+        assert_eq!(status(&cluster, "slow")["waiting"], 0, "after exit code {code}");
+    };
+
+    // A busy machine may stop the node too late. The round is then repeated.
+    block_until("a timeout while the node is stopped", || {
+        let (wait, margin) = (Duration::from_secs(3), Duration::from_millis(500));
+        // The timer of the waiter starts after its process, and before it is in the queue.
+        let earliest_timeout = Instant::now() + wait;
+        let mut waiter = join_queue(&["--wait", "3s"]);
+        let latest_timeout = Instant::now() + wait;
+        sleep_until(earliest_timeout - margin);
+        assert!(cluster.signal(node, libc::SIGSTOP));
+        let is_in_time = Instant::now() < earliest_timeout;
+        if is_in_time {
+            sleep_until(latest_timeout);
+            assert_waits_for_the_node(&mut waiter);
+            sleep_until(latest_timeout + margin);
+        }
+        resume_node(waiter, 1);
+        is_in_time
+    });
+
+    let mut waiter = join_queue(&[]);
+    assert!(cluster.signal(node, libc::SIGSTOP));
+    assert!(signal(waiter.id(), libc::SIGINT));
+    let end_of_outage = Instant::now() + Duration::from_secs(1);
+    assert_waits_for_the_node(&mut waiter);
+    sleep_until(end_of_outage);
+    resume_node(waiter, 130);
+
     assert!(signal(holder.id(), libc::SIGTERM));
     holder.wait().expect("it ends");
+}
+
+fn sleep_until(moment: Instant) {
+    std::thread::sleep(moment.saturating_duration_since(Instant::now()));
+}
+
+/// Waits until a process has handled the signal or the timer that woke it, and checks that the process has not exited.
+fn assert_waits_for_the_node(waiter: &mut Child) {
+    let threads = format!("/proc/{}/task", waiter.id());
+    block_until("all threads of the waiter to sleep", || {
+        let threads = std::fs::read_dir(&threads).into_iter().flatten().flatten();
+        let mut stats = threads.filter_map(|thread| std::fs::read_to_string(thread.path().join("stat")).ok());
+        !stats.any(|stat| stat.contains(") R ") || stat.contains(") D "))
+    });
+    assert_eq!(waiter.try_wait().expect("it can be polled"), None, "the waiter exited during the outage");
 }
 
 fn a_stopped_holder_loses_the_lock_and_terminates_its_command(cluster: &Cluster) {
