@@ -5,13 +5,14 @@ pub mod namespaces;
 pub mod nemesis;
 pub mod programs;
 pub mod recorder;
+pub mod shell;
 pub mod skip;
 pub mod wait;
 pub mod writers;
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::io::{BufRead, BufReader};
+use std::io::{BufRead, BufReader, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Output, Stdio};
@@ -28,6 +29,7 @@ use tokio::net::TcpSocket;
 
 use self::namespaces::Namespaces;
 pub use self::programs::{binary, example};
+pub use self::shell::Shell;
 
 /// Added to a configuration without a section `[storage]`.
 const SMALL_SEGMENTS: &str = "\n[storage]\nsegment_bytes = 4194304\n";
@@ -39,6 +41,9 @@ pub const STEADY_LEADER: &str = "\n[raft]\nelection_timeout_ms = 2000\n";
 /// The default election timeout of the program. It is for benchmarks, and for tests whose short faults must cause
 /// elections.
 pub const QUICK_FAILOVER: &str = "\n[raft]\nelection_timeout_ms = 300\n";
+
+/// The exit code, standard output and standard error of a program.
+pub type Outcome = (Option<i32>, String, String);
 
 /// A running cluster. Dropping it kills the processes and deletes their data.
 pub struct Cluster {
@@ -265,13 +270,16 @@ impl Cluster {
         Client::connect(self.options()).await.expect("the client starts")
     }
 
+    /// Runs `quorate` with these arguments against this cluster.
+    pub fn run(&self, args: &[&str]) -> Outcome {
+        run(&mut quorate(&self.addresses, args))
+    }
+
     /// Adds a user with these options of `quorate user add`, and returns its token. The cluster must use TLS.
     pub fn add_user(&self, name: &str, role: &[&str]) -> String {
         let certificates = self.certificates.as_ref().expect("the cluster uses TLS");
         let mut command = quorate(&self.addresses, &["user", "add", name, "--timeout", "60s"]);
-        let (code, stdout, stderr) = run(command.args(role).env("QUORATE_CERTIFICATES", certificates.node()));
-        assert_eq!(code, Some(0), "{stderr}");
-        stdout.trim().to_owned()
+        succeed(command.args(role).env("QUORATE_CERTIFICATES", certificates.node())).trim().to_owned()
     }
 
     /// Replaces a text in the configuration, for the nodes that start from now on.
@@ -448,8 +456,32 @@ pub fn quorate(endpoints: &[String], args: &[&str]) -> Command {
 }
 
 /// Runs a program, and returns its exit code, standard output and standard error.
-pub fn run(command: &mut Command) -> (Option<i32>, String, String) {
-    let Output { status, stdout, stderr } = command.output().expect("the program starts");
+pub fn run(command: &mut Command) -> Outcome {
+    decode(command.output().expect("the program starts"))
+}
+
+/// Runs a program that must succeed, and returns its standard output.
+#[track_caller]
+pub fn succeed(command: &mut Command) -> String {
+    let (code, stdout, stderr) = run(command);
+    assert_eq!(code, Some(0), "{command:?}\n{stdout}{stderr}");
+    stdout
+}
+
+/// Like [`run`], with a pipe that contains `input` as the standard input.
+pub fn feed(command: &mut Command, input: &[u8]) -> Outcome {
+    decode(feed_raw(command, input))
+}
+
+/// Like [`feed`], for a program whose output may not be text.
+pub fn feed_raw(command: &mut Command, input: &[u8]) -> Output {
+    command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    let mut child = command.spawn().expect("the program starts");
+    child.stdin.take().expect("stdin is piped").write_all(input).expect("the program reads its input");
+    child.wait_with_output().expect("the program ends")
+}
+
+fn decode(Output { status, stdout, stderr }: Output) -> Outcome {
     let text = |bytes| String::from_utf8(bytes).expect("its output is UTF-8");
     (status.code(), text(stdout), text(stderr))
 }
