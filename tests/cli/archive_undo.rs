@@ -6,10 +6,10 @@ use std::path::PathBuf;
 use std::process::{Child, ChildStdout, Stdio};
 use std::time::Duration;
 
-use common::{Cluster, run, signal};
+use common::{Cluster, Shell, signal};
 use serde_json::{Value, json};
 
-use crate::undo::Shell;
+use crate::undo::{ShellExt, shell_of, shells_of_users};
 
 /// `quorate backup saved/ --follow`, from its start until it is dropped.
 struct Follower {
@@ -81,7 +81,7 @@ fn suggested(text: &str, words: &str) -> String {
 /// Returns standard error of a command that is refused.
 #[track_caller]
 fn refusal(shell: &Shell, script: &str) -> String {
-    let (code, stdout, stderr) = run(&mut shell.command(script));
+    let (code, stdout, stderr) = shell.attempt(script);
     assert_eq!(code, Some(1), "{script}\n{stdout}{stderr}");
     stderr
 }
@@ -94,7 +94,7 @@ fn files(shell: &Shell) -> Vec<PathBuf> {
 #[test]
 fn the_archive_shows_what_the_history_has_shown_and_needs_no_cluster() {
     let cluster = Cluster::launch(3, &[1], "", |_| {});
-    let [root, alice] = Shell::of_users(&cluster, ["root --admin", "alice --write app/"]);
+    let [root, alice] = shells_of_users(&cluster, ["root --admin", "alice --write app/"]);
     let follower = Follower::start(&root, "base");
     root.run("for n in {1..9}; do quorate put app/$n $n; quorate put web/$n $n; done");
     follower.stop();
@@ -152,7 +152,7 @@ fn the_archive_shows_what_the_history_has_shown_and_needs_no_cluster() {
 #[test]
 fn only_the_files_of_a_selection_are_read_and_a_bad_one_is_named() {
     let cluster = Cluster::launch(1, &[1], "", |_| {});
-    let shell = Shell::new(&cluster);
+    let shell = shell_of(&cluster);
     shell.run("quorate put app/early 0");
     Follower::start(&shell, "base").stop();
     let began = now(&shell);
@@ -203,7 +203,7 @@ fn only_the_files_of_a_selection_are_read_and_a_bad_one_is_named() {
 fn a_compacted_change_is_undone_and_each_later_change_keeps_its_key() {
     let cluster = Cluster::launch(4, &[1], "", |_| {});
     let [root, alice, bob] =
-        Shell::of_users(&cluster, ["root --admin", "alice --write app/", "bob --write app/"]);
+        shells_of_users(&cluster, ["root --admin", "alice --write app/", "bob --write app/"]);
     Follower::start(&root, "base").stop();
     root.run("for key in {a..h} last; do quorate put app/$key old; done");
     save(&root, "quorate put app/long old --ttl 1h; quorate put app/short old --ttl 4s");
@@ -248,7 +248,7 @@ fn a_compacted_change_is_undone_and_each_later_change_keeps_its_key() {
 #[test]
 fn a_key_that_may_have_changed_in_a_gap_stays_as_it_is() {
     let cluster = Cluster::launch(1, &[1], "", |_| {});
-    let shell = Shell::new(&cluster);
+    let shell = shell_of(&cluster);
     Follower::start(&shell, "base").stop();
     save(&shell, "for key in {a..d}; do quorate put app/$key old; done");
     let since = now(&shell);
@@ -284,7 +284,7 @@ fn a_key_that_may_have_changed_in_a_gap_stays_as_it_is() {
 #[test]
 fn a_restored_cluster_can_use_the_archive_and_a_twin_cannot() {
     let old = Cluster::launch(2, &[1], "", |_| {});
-    let shell = Shell::new(&old);
+    let shell = shell_of(&old);
     Follower::start(&shell, "base").stop();
     let fill = "for key in {a..e}; do quorate put app/$key old; done";
     let mistake =
@@ -296,7 +296,7 @@ fn a_restored_cluster_can_use_the_archive_and_a_twin_cannot() {
     let undo = format!("quorate undo --prefix app/ --since {since} --until {until} --backup saved/ --yes");
 
     let twin = Cluster::launch(2, &[1], "", |_| {});
-    let other = shell.calling(&twin);
+    let other = shell.calling(&twin.addresses);
     other.run(&format!("{fill}; {mistake}"));
     other.fails(&undo, 1, "is of another cluster");
     other.run("quorate put app/z 1; quorate put app/a bad");
@@ -306,7 +306,7 @@ fn a_restored_cluster_can_use_the_archive_and_a_twin_cannot() {
 
     for shards in [2, 3] {
         let new = Cluster::launch(shards, &[1], "", |_| {});
-        let shell = shell.calling(&new);
+        let shell = shell.calling(&new.addresses);
         shell.run("quorate restore saved/ --latest");
         shell.run("quorate put app/b later; quorate put app/c later; quorate del app/c");
         shell.run("quorate undo app/e --backup saved/ --yes");

@@ -3,11 +3,10 @@
 use std::fs::{self, File};
 use std::io::{BufRead, BufReader};
 use std::os::fd::FromRawFd;
-use std::process::{Command, Stdio};
+use std::process::Command;
 use std::ptr::null_mut;
 
-use common::{Cluster, Reserved, binary, project_file, run};
-use tempfile::TempDir;
+use common::{Cluster, Reserved, Shell, project_file};
 
 /// Time zones with explicit rules, so that the tests need no zone files.
 const BERLIN: &str = "CET-1CEST,M3.5.0,M10.5.0/3";
@@ -15,72 +14,41 @@ const BERLIN: &str = "CET-1CEST,M3.5.0,M10.5.0/3";
 const HAVANA: &str = "CST5CDT,M3.2.0/0,M11.1.0/1";
 const KATHMANDU: &str = "NPT-5:45";
 
-/// A shell in an empty directory, in which `quorate` is the program and calls a cluster with two shards.
-struct Shell {
-    cluster: Cluster,
-    dir: TempDir,
+/// Starts a cluster with two shards, and returns it with a shell in which `quorate` calls that cluster.
+async fn start() -> (Cluster, Shell) {
+    let cluster = Cluster::start_sharded(2, &[1], "").await;
+    let shell = Shell::new(bash).calling(&cluster.addresses).with("TZ", KATHMANDU);
+    (cluster, shell)
 }
 
-impl Shell {
-    async fn new() -> Shell {
-        Shell {
-            cluster: Cluster::start_sharded(2, &[1], "").await,
-            dir: tempfile::tempdir().expect("a directory"),
-        }
-    }
+/// Adds a umask that keeps no file private, and lets a script set the timeout of `quorate`.
+fn bash(script: &str) -> Command {
+    let start = r#"umask 022; quorate() { "$QUORATE" --timeout "${TIMEOUT:-60s}" "$@"; }"#;
+    common::shell::bash(&format!("{start}\n{script}"))
+}
 
-    fn command(&self, script: &str) -> Command {
-        let mut command = Command::new("bash");
-        let start = r#"umask 022; quorate() { "$QUORATE" --timeout "${TIMEOUT:-60s}" "$@"; }"#;
-        command
-            .arg("-ec")
-            .arg(format!("{start}\n{script}"))
-            .current_dir(self.dir.path())
-            .stdin(Stdio::null());
-        command.env("QUORATE", binary().canonicalize().expect("the program exists"));
-        command.env("QUORATE_ENDPOINTS", &self.cluster.addresses[0]).env("TZ", KATHMANDU);
-        command
-    }
+/// Runs a script with both outputs on a terminal, and returns what that has shown.
+fn on_terminal(shell: &Shell, script: &str) -> String {
+    let mut descriptors = [0; 2];
+    let [screen, terminal] = &mut descriptors;
+    // SAFETY: the pointers are valid or null, and nothing else owns the new descriptors.
+    let [screen, terminal] = unsafe {
+        assert_eq!(libc::openpty(screen, terminal, null_mut(), null_mut(), null_mut()), 0);
+        descriptors.map(|descriptor| File::from_raw_fd(descriptor))
+    };
+    let mut command = shell.command(&format!("{script} || true; echo; echo FINISHED"));
+    command.env("TERM", "dumb").stdout(terminal.try_clone().expect("a second descriptor")).stderr(terminal);
+    let mut child = command.spawn().expect("the shell starts");
+    let lines = BufReader::new(screen).lines().map(|line| line.expect("the terminal is open"));
+    let shown = lines.take_while(|line| line != "FINISHED").collect::<Vec<_>>().join("\n");
+    child.wait().expect("the shell ends");
+    shown
+}
 
-    #[track_caller]
-    fn run(&self, script: &str) -> String {
-        let (code, stdout, stderr) = run(&mut self.command(script));
-        assert_eq!(code, Some(0), "{script}\n{stdout}{stderr}");
-        stdout
-    }
-
-    #[track_caller]
-    fn fails(&self, script: &str, expected: i32, remedy: &str) {
-        let (code, stdout, stderr) = run(&mut self.command(script));
-        assert!(code == Some(expected) && stderr.contains(remedy), "{script}: {code:?}\n{stdout}{stderr}");
-    }
-
-    /// Runs a script with both outputs on a terminal, and returns what that has shown.
-    fn on_terminal(&self, script: &str) -> String {
-        let mut descriptors = [0; 2];
-        let [screen, terminal] = &mut descriptors;
-        // SAFETY: the pointers are valid or null, and nothing else owns the new descriptors.
-        let [screen, terminal] = unsafe {
-            assert_eq!(libc::openpty(screen, terminal, null_mut(), null_mut(), null_mut()), 0);
-            descriptors.map(|descriptor| File::from_raw_fd(descriptor))
-        };
-        let mut command = self.command(&format!("{script} || true; echo; echo FINISHED"));
-        command
-            .env("TERM", "dumb")
-            .stdout(terminal.try_clone().expect("a second descriptor"))
-            .stderr(terminal);
-        let mut shell = command.spawn().expect("the shell starts");
-        let lines = BufReader::new(screen).lines().map(|line| line.expect("the terminal is open"));
-        let shown = lines.take_while(|line| line != "FINISHED").collect::<Vec<_>>().join("\n");
-        shell.wait().expect("the shell ends");
-        shown
-    }
-
-    /// Sets a key, and returns the revision as `history --verbose` prints it.
-    fn put(&self, key: &str, value: &str) -> String {
-        let line = self.run(&format!("quorate put {key} {value} >/dev/null; quorate history {key} -v -n 1"));
-        line.split_whitespace().nth(3).expect("the revision follows the time and the user").to_owned()
-    }
+/// Sets a key, and returns the revision as `history --verbose` prints it.
+fn put(shell: &Shell, key: &str, value: &str) -> String {
+    let line = shell.run(&format!("quorate put {key} {value} >/dev/null; quorate history {key} -v -n 1"));
+    line.split_whitespace().nth(3).expect("the revision follows the time and the user").to_owned()
 }
 
 /// Returns the day and the time of the first change that `history` has shown.
@@ -91,10 +59,10 @@ fn time_in(shown: &str) -> &str {
 
 #[tokio::test]
 async fn a_shown_time_selects_its_change() {
-    let shell = Shell::new().await;
+    let (_cluster, shell) = start().await;
     shell.run("quorate put key value");
     let piped = shell.run("quorate history key");
-    let shown = shell.on_terminal("quorate history key");
+    let shown = on_terminal(&shell, "quorate history key");
     let [in_utc, local] = [time_in(&piped), time_in(&shown)];
     assert!(in_utc.ends_with('Z') && in_utc.len() == 20, "{piped}");
     let digits = local.strip_suffix("+05:45").expect("a terminal shows the local time");
@@ -113,15 +81,15 @@ async fn a_shown_time_selects_its_change() {
     assert!(of_key.contains("lunch") && of_key.lines().count() == 1, "{of_key}");
 
     let utc_digits = &in_utc[..19];
-    let noted = shell.on_terminal(&format!("quorate history key --since '{utc_digits}' | cat"));
+    let noted = on_terminal(&shell, &format!("quorate history key --since '{utc_digits}' | cat"));
     assert!(noted.contains(&format!("--since is local time, {utc_digits}+05:45; for UTC, add Z")), "{noted}");
     assert_eq!(time_in(&noted), in_utc, "a pipe gets UTC");
-    assert!(!shell.on_terminal(&format!("quorate history key --since {in_utc}")).contains("local time"));
+    assert!(!on_terminal(&shell, &format!("quorate history key --since {in_utc}")).contains("local time"));
 }
 
 #[tokio::test]
 async fn times_keep_their_meaning_when_the_clocks_change() {
-    let shell = Shell::new().await;
+    let (_cluster, shell) = start().await;
     // The error message of this command shows how the time was parsed.
     let line =
         |zone: &str, time: &str| format!("TZ={zone} quorate history --since '{time}' --until 2020-01-01Z");
@@ -135,7 +103,7 @@ async fn times_keep_their_meaning_when_the_clocks_change() {
         (HAVANA, "2024-03-10", "2024-03-10 05:00:00Z", "2024-03-10 01:00:00-04:00"),
         (HAVANA, "2024-11-03", "2024-11-03 04:00:00Z", "2024-11-03 00:00:00-04:00"),
     ] {
-        let shown = shell.on_terminal(&line(zone, typed));
+        let shown = on_terminal(&shell, &line(zone, typed));
         assert!(shown.contains(&format!("({local})")), "{typed}: {shown}");
         for time in [typed, local] {
             shell.fails(&line(zone, time), 2, &format!("({in_utc})"));
@@ -148,11 +116,11 @@ async fn times_keep_their_meaning_when_the_clocks_change() {
 
 #[tokio::test]
 async fn a_shown_revision_is_accepted_only_for_its_shard() {
-    let shell = Shell::new().await;
-    let [a, b] = ["a", "b"].map(|key| shell.put(key, "old"));
+    let (_cluster, shell) = start().await;
+    let [a, b] = ["a", "b"].map(|key| put(&shell, key, "old"));
     assert!(a.starts_with("2:") && b.starts_with("1:"), "{a} {b}");
     shell.run("quorate put c later");
-    let [new_a, new_b] = ["a", "b"].map(|key| shell.put(key, "new"));
+    let [new_a, new_b] = ["a", "b"].map(|key| put(&shell, key, "new"));
     for (script, printed) in [
         (format!("quorate get a --at {a}"), "old"),
         (format!("quorate get a --at {new_b},{a}"), "old"),
@@ -201,7 +169,7 @@ fn token_commands(page: &str) -> Vec<String> {
 
 #[tokio::test]
 async fn the_manual_saves_tokens_in_private_files() {
-    let shell = Shell::new().await;
+    let (_cluster, shell) = start().await;
     shell.run("quorate user add bob");
     for page in ["users.md", "operations.md", "health.md", "neighbours.md"] {
         let commands = token_commands(page);
@@ -216,7 +184,7 @@ async fn the_manual_saves_tokens_in_private_files() {
 
 #[tokio::test]
 async fn a_token_file_always_has_a_valid_token() {
-    let shell = Shell::new().await;
+    let (_cluster, shell) = start().await;
     let nowhere = Reserved::addresses(1);
     shell.run("quorate user add root --admin --output token; quorate user logins on; cp token old");
     let as_root = |script: &str| format!("export QUORATE_TOKEN_FILE=token; {script}");

@@ -3,45 +3,29 @@
 use std::fs;
 use std::process::Command;
 
-use common::{Cluster, Reserved, binary, project_file, run};
-use tempfile::TempDir;
+use common::{Cluster, Reserved, Shell, binary, project_file};
 
 /// Prepares the cluster. The keys below `app/` are in both shards.
 const FILL: &str = "for n in a b c d; do quorate put app/$n old; done; quorate put other kept";
 const MISTAKE: &str = "quorate del --prefix app/; quorate put app/b newer";
 
-/// A shell in an empty directory, beside a cluster with two shards.
-struct Operator {
-    cluster: Cluster,
-    dir: TempDir,
-    spare: Reserved,
+/// Starts and fills a cluster with two shards. Returns it with the address for a drill, and the operator's shell.
+async fn start() -> (Cluster, Reserved, Shell) {
+    let cluster = Cluster::start_sharded(2, &[1], "").await;
+    let spare = Reserved::addresses(1);
+    let operator = Shell::new(bash).calling(&cluster.addresses).with("DRILL", &spare.addresses[0]);
+    operator.run(FILL);
+    (cluster, spare, operator)
 }
 
-impl Operator {
-    async fn new() -> Operator {
-        let cluster = Cluster::start_sharded(2, &[1], "").await;
-        let dir = tempfile::tempdir().expect("a directory");
-        let operator = Operator { cluster, dir, spare: Reserved::addresses(1) };
-        operator.run(FILL);
-        operator
-    }
-
-    fn attempt(&self, script: &str) -> (Option<i32>, String, String) {
-        let program = binary().canonicalize().expect("the program exists");
-        let programs = program.parent().expect("it is in a directory").display();
-        let mut shell = Command::new("bash");
-        shell.arg("-euc").arg(format!("trap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n{script}"));
-        shell.env("PATH", format!("{programs}:{}", std::env::var("PATH").unwrap_or_default()));
-        shell.env("QUORATE_ENDPOINTS", &self.cluster.addresses[0]).env("DRILL", &self.spare.addresses[0]);
-        shell.env("SCRIPT", project_file("contrib/backup.sh"));
-        run(shell.current_dir(self.dir.path()))
-    }
-
-    fn run(&self, script: &str) -> String {
-        let (code, stdout, stderr) = self.attempt(script);
-        assert_eq!(code, Some(0), "{script}\n{stdout}{stderr}");
-        stdout
-    }
+fn bash(script: &str) -> Command {
+    let program = binary().canonicalize().expect("the program exists");
+    let programs = program.parent().expect("it is in a directory").display();
+    let mut command = Command::new("bash");
+    command.arg("-euc").arg(format!("trap 'kill $(jobs -p) 2>/dev/null || true' EXIT\n{script}"));
+    command.env("PATH", format!("{programs}:{}", std::env::var("PATH").unwrap_or_default()));
+    command.env("SCRIPT", project_file("contrib/backup.sh"));
+    command
 }
 
 /// Returns the blocks of commands below a heading of the page.
@@ -56,7 +40,7 @@ fn steps<const N: usize>(heading: &str) -> [String; N] {
 
 #[tokio::test]
 async fn a_drill_restores_a_scheduled_backup() {
-    let operator = Operator::new().await;
+    let (_cluster, _spare, operator) = start().await;
     operator.run(r#""$SCRIPT" backups 1"#);
     operator.run(MISTAKE);
     let [restore, count, stop] = steps("Run a restore drill");
@@ -67,7 +51,7 @@ async fn a_drill_restores_a_scheduled_backup() {
 
 #[tokio::test]
 async fn the_backup_script_keeps_its_arguments_and_exit_codes() {
-    let operator = Operator::new().await;
+    let (_cluster, _spare, operator) = start().await;
     operator.run(r#""$SCRIPT" 'b s' 2; "$SCRIPT" 'b s/' 2; touch 'b s/quorate-by-hand.backup'"#);
     let list = || operator.run("ls 'b s'");
     let before = list();
@@ -78,8 +62,7 @@ async fn the_backup_script_keeps_its_arguments_and_exit_codes() {
         (r#""$SCRIPT" '' 1"#, 1),
         (r#"flock 'b s/.lock' "$SCRIPT" 'b s' 1"#, 1),
     ] {
-        let (code, _, stderr) = operator.attempt(script);
-        assert_eq!(code, Some(expected), "{script}: {stderr}");
+        operator.ends(script, expected);
         assert_eq!(list(), before, "{script}");
     }
 

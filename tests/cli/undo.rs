@@ -4,88 +4,57 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::fd::FromRawFd;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::ptr::null_mut;
 use std::time::Duration;
 
+use common::shell::bash;
 use common::wait::block_until;
-use common::{Cluster, QUICK_FAILOVER, binary, project_file, run};
+use common::{Cluster, QUICK_FAILOVER, Shell, project_file};
 use futures_util::future::try_join_all;
 use quorate::client::{Op, Range, WatchOptions};
 use quorate::{Client, ClientOptions};
 use serde_json::{Value, json};
 
-/// A shell in an empty directory, in which `quorate` is the program and calls a cluster.
-pub(crate) struct Shell {
-    endpoints: String,
-    token: String,
-    dir: std::sync::Arc<tempfile::TempDir>,
+/// Returns a shell in an empty directory, in which `quorate` calls the cluster without a token.
+pub(crate) fn shell_of(cluster: &Cluster) -> Shell {
+    Shell::new(bash).calling(&cluster.addresses).with("QUORATE_TOKEN", "")
 }
 
-impl Shell {
-    pub(crate) fn new(cluster: &Cluster) -> Shell {
-        let dir = tempfile::tempdir().expect("a directory").into();
-        Shell { endpoints: cluster.addresses.join(","), token: String::new(), dir }
-    }
+/// Adds users with these options, enables authentication, and returns a shell for each user.
+pub(crate) fn shells_of_users<const N: usize>(cluster: &Cluster, users: [&str; N]) -> [Shell; N] {
+    let shell = shell_of(cluster);
+    let tokens = users.map(|user| shell.run(&format!("quorate user add {user}")).trim().to_owned());
+    shell.run("quorate user logins on");
+    tokens.map(|token| shell.with("QUORATE_TOKEN", token))
+}
 
-    /// Returns a shell in the same directory that calls another cluster.
-    pub(crate) fn calling(&self, cluster: &Cluster) -> Shell {
-        Shell { dir: self.dir.clone(), ..Shell::new(cluster) }
-    }
+/// Connects a client with the endpoints and the token of a shell.
+async fn client_of(shell: &Shell) -> Client {
+    let mut options = ClientOptions::new(shell.variable("QUORATE_ENDPOINTS").split(','));
+    options.token = shell.variable("QUORATE_TOKEN").into();
+    options.deadline = Some(Duration::from_secs(60));
+    Client::connect(options).await.expect("the client starts")
+}
 
-    /// Adds users with these options, enables authentication, and returns a shell for each user.
-    pub(crate) fn of_users<const N: usize>(cluster: &Cluster, users: [&str; N]) -> [Shell; N] {
-        let shell = Shell::new(cluster);
-        let tokens = users.map(|user| shell.run(&format!("quorate user add {user}")).trim().to_owned());
-        shell.run("quorate user logins on");
-        tokens.map(|token| Shell { endpoints: shell.endpoints.clone(), token, dir: shell.dir.clone() })
+pub(crate) trait ShellExt {
+    fn json(&self, line: &str) -> Vec<Value>;
+    /// Returns the last object of a plan.
+    fn report(&self, line: &str) -> Value {
+        self.json(line).pop().expect("a report")
     }
+    /// Runs a script with standard input and standard error on a terminal. Returns what the terminal has shown.
+    fn on_terminal(&self, script: &str, typed: &str) -> String;
+}
 
-    pub(crate) fn command(&self, script: &str) -> Command {
-        let mut command = Command::new("bash");
-        let program = binary().canonicalize().expect("the program exists");
-        let function = format!("quorate() {{ '{}' --timeout 60s \"$@\"; }}", program.display());
-        command.arg("-ec").arg(format!("{function}\n{script}")).current_dir(self.dir.path());
-        command.env("QUORATE", program).env("QUORATE_ENDPOINTS", &self.endpoints);
-        command.env("QUORATE_TOKEN", &self.token).stdin(Stdio::null());
-        command
-    }
-
-    #[track_caller]
-    pub(crate) fn run(&self, script: &str) -> String {
-        let (code, stdout, stderr) = run(&mut self.command(script));
-        assert_eq!(code, Some(0), "{script}\n{stdout}{stderr}");
-        stdout
-    }
-
-    /// Checks that a script exits with `expected`, and that its standard error contains `remedy`.
-    #[track_caller]
-    pub(crate) fn fails(&self, script: &str, expected: i32, remedy: &str) {
-        let (code, stdout, stderr) = run(&mut self.command(script));
-        assert!(code == Some(expected) && stderr.contains(remedy), "{script}: {code:?}\n{stdout}{stderr}");
-    }
-
-    pub(crate) fn json(&self, line: &str) -> Vec<Value> {
+impl ShellExt for Shell {
+    fn json(&self, line: &str) -> Vec<Value> {
         self.run(&format!("{line} --json"))
             .lines()
             .map(|line| serde_json::from_str(line).expect("JSON"))
             .collect()
     }
 
-    /// Returns standard output and standard error of a script that succeeds.
-    #[track_caller]
-    pub(crate) fn outputs(&self, script: &str) -> (String, String) {
-        let (code, stdout, stderr) = run(&mut self.command(script));
-        assert_eq!(code, Some(0), "{script}\n{stdout}{stderr}");
-        (stdout, stderr)
-    }
-
-    /// Returns the last object of a plan.
-    pub(crate) fn report(&self, line: &str) -> Value {
-        self.json(line).pop().expect("a report")
-    }
-
-    /// Runs a script with standard input and standard error on a terminal. Returns what the terminal has shown.
     fn on_terminal(&self, script: &str, typed: &str) -> String {
         let mut descriptors = [0; 2];
         let [keyboard, terminal] = &mut descriptors;
@@ -104,13 +73,6 @@ impl Shell {
         let lines = BufReader::new(keyboard).lines().map(|line| line.expect("the terminal is open"));
         lines.take_while(|line| line != "FINISHED").collect::<Vec<_>>().join("\n")
     }
-
-    async fn client(&self) -> Client {
-        let mut options = ClientOptions::new(self.endpoints.split(','));
-        options.token = self.token.as_str().into();
-        options.deadline = Some(Duration::from_secs(60));
-        Client::connect(options).await.expect("the client starts")
-    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -119,8 +81,8 @@ async fn a_large_deletion_is_undone_beside_a_writer_although_the_command_and_a_l
     let key = |number: usize| format!("app/{number:06}");
     let mut cluster = Cluster::start_sharded(4, &[1, 1, 1], QUICK_FAILOVER).await;
     let [root, alice, bob] =
-        Shell::of_users(&cluster, ["root --admin", "alice --write app/", "bob --write app/"]);
-    let admin = root.client().await;
+        shells_of_users(&cluster, ["root --admin", "alice --write app/", "bob --write app/"]);
+    let admin = client_of(&root).await;
     for first in (0..KEYS).step_by(5000) {
         let batch = |first: usize| {
             admin.batch(Vec::from_iter((first..first + 1000).map(|it| Op::put(key(it), "old"))))
@@ -151,7 +113,7 @@ async fn a_large_deletion_is_undone_beside_a_writer_although_the_command_and_a_l
         }
     });
     let (stop, mut stopped) = tokio::sync::oneshot::channel::<()>();
-    let client = bob.client().await;
+    let client = client_of(&bob).await;
     let writer = tokio::spawn(async move {
         let mut touched = BTreeMap::new();
         while stopped.try_recv().is_err() {
@@ -199,7 +161,7 @@ async fn a_large_deletion_is_undone_beside_a_writer_although_the_command_and_a_l
 fn history_names_the_users_and_undo_keeps_later_changes() {
     let cluster = Cluster::launch(3, &[1], "", |_| {});
     let [_, deploy, alice] =
-        Shell::of_users(&cluster, ["root --admin", "deploy --admin", "alice --write app/"]);
+        shells_of_users(&cluster, ["root --admin", "deploy --admin", "alice --write app/"]);
     deploy.run(
         "quorate put app/db/host 10.0.0.7; quorate put app/motd hi; quorate put app/gone x; quorate put b 1",
     );
@@ -241,7 +203,7 @@ fn history_names_the_users_and_undo_keeps_later_changes() {
 #[test]
 fn a_deletion_on_a_terminal_names_the_command_that_undoes_exactly_it() {
     let cluster = Cluster::launch(4, &[1], "", |_| {});
-    let shell = Shell::new(&cluster);
+    let shell = shell_of(&cluster);
     assert!(shell.run(r#"quorate put "it's/1" 1; quorate status"#).contains("; 1 key, "));
     for option in ["", "--atomic"] {
         shell.run(r#"for n in 1 2 3; do quorate put "it's/$n" $n; done; quorate del "it's/3""#);
@@ -258,7 +220,7 @@ fn a_deletion_on_a_terminal_names_the_command_that_undoes_exactly_it() {
 #[test]
 fn an_undo_that_misses_its_aim_says_why() {
     let cluster = Cluster::start(1, "");
-    let shell = Shell::new(&cluster);
+    let shell = shell_of(&cluster);
     shell.run("quorate put app/a 1; quorate del --prefix app/; quorate put k good");
     let report = shell.report("quorate undo --prefix app/ --since 1h --yes");
     assert_eq!((&report["plan"]["same"], &report["created_and_deleted"]), (&json!(1), &json!(1)));
@@ -275,7 +237,7 @@ fn an_undo_that_misses_its_aim_says_why() {
     shell.run(r#"quorate put k oops --lease "$(quorate lease grant 1h)""#);
     assert!(shell.run("quorate history k").ends_with("\"oops\"  with a lease\n"));
     let earlier_value = |key: &str| {
-        let (code, _, said) = run(&mut shell.command(&format!("quorate undo {key} --yes")));
+        let (code, _, said) = shell.attempt(&format!("quorate undo {key} --yes"));
         assert_eq!(code, Some(1), "{said}");
         shell.run(said.split('`').find(|part| part.starts_with("quorate get")).expect("a command"))
     };
@@ -291,7 +253,7 @@ fn an_undo_that_misses_its_aim_says_why() {
 #[test]
 fn a_user_sees_and_undoes_only_its_own_keys() {
     let cluster = Cluster::launch(2, &[1], "[limits]\nmax_txn_ops = 8\n", |_| {});
-    let [root, ann] = Shell::of_users(&cluster, ["root --admin", "ann --read app/ --write app/a"]);
+    let [root, ann] = shells_of_users(&cluster, ["root --admin", "ann --read app/ --write app/a"]);
     root.run("for key in app/a{1..9} app/b secret; do quorate put $key 1; done");
     root.run("quorate del --prefix app/; quorate del secret");
     for script in ["history", "history secret", "undo secret --yes", "undo --all --since 1h --yes"] {
@@ -308,7 +270,7 @@ fn a_user_sees_and_undoes_only_its_own_keys() {
 #[test]
 fn undo_leaves_out_locks_machines_and_expiries() {
     let cluster = Cluster::start(1, "");
-    let shell = Shell::new(&cluster);
+    let shell = shell_of(&cluster);
     shell.run(
         "quorate put a/short 1 --ttl 1ms; quorate put a/long 1 --ttl 1h; quorate put 'a/m/{a/m}/head' 1",
     );
@@ -330,7 +292,7 @@ fn undo_leaves_out_locks_machines_and_expiries() {
 #[test]
 fn bad_input_names_its_remedy_and_changes_nothing() {
     let cluster = Cluster::launch(2, &[1], "", |_| {});
-    let shell = Shell::new(&cluster);
+    let shell = shell_of(&cluster);
     shell.run(
         "for n in {1..6}; do quorate put app/$n 1; done; quorate backup good; quorate del --prefix app/",
     );
@@ -379,7 +341,7 @@ fn bad_input_names_its_remedy_and_changes_nothing() {
 #[test]
 fn a_prefix_of_a_backup_goes_into_another_running_cluster() {
     let staging = Cluster::launch(3, &[1], "", |_| {});
-    let shell = Shell::new(&staging);
+    let shell = shell_of(&staging);
     shell.run("for n in {1..4}; do quorate put app/$n saved; done; quorate put app/5 saved --ttl 1h; quorate put b 1");
     shell.run(r#"quorate put app/6 x --lease "$(quorate lease grant 1h --for app/6)"; quorate backup file"#);
     let listed = shell.run("quorate range --prefix app/");
@@ -392,7 +354,7 @@ fn a_prefix_of_a_backup_goes_into_another_running_cluster() {
     shell.fails("quorate get app/9 --backup file", 1, "app/9");
 
     let production = Cluster::launch(2, &[1], "", |_| {});
-    let shell = Shell { endpoints: production.addresses.join(","), ..shell };
+    let shell = shell.calling(&production.addresses);
     shell.run("quorate put app/1 saved; quorate put app/2 other; quorate put app/7 own");
     shell.fails("quorate restore file --prefix app/", 1, "add --yes");
     assert!(shell.run("quorate restore file --prefix app/ --yes").contains("keep     app/2  differs"));
@@ -411,15 +373,13 @@ fn a_prefix_of_a_backup_goes_into_another_running_cluster() {
 #[test]
 fn the_keys_of_each_released_format_of_backups_are_read_and_restored() {
     let cluster = Cluster::launch(2, &[1], "", |_| {});
-    let shell = Shell::new(&cluster);
+    let shell = shell_of(&cluster);
     for (format, archive) in
         [(1, "d425237/backup"), (2, "5d6c033/backup-2"), (3, "5d6c033/backup"), (4, "c3af60e/backup-4")]
     {
         let archive =
             File::open(project_file(&format!("tests/releases/{archive}.tar.gz"))).expect("it exists");
-        tar::Archive::new(flate2::read::GzDecoder::new(archive))
-            .unpack(shell.dir.path())
-            .expect("it unpacks");
+        tar::Archive::new(flate2::read::GzDecoder::new(archive)).unpack(shell.dir()).expect("it unpacks");
         assert_eq!(shell.run("head -n 1 keys.backup"), format!("quorate backup {format}\n"));
         let checked: Value =
             serde_json::from_str(&shell.run(r#""$QUORATE" check keys.backup --json"#)).expect("JSON");
@@ -443,7 +403,7 @@ fn the_keys_of_each_released_format_of_backups_are_read_and_restored() {
 #[test]
 fn history_and_undo_say_that_one_shard_has_lost_its_part_of_a_deletion() {
     let cluster = Cluster::launch(3, &[1], "", |_| {});
-    let shell = Shell::new(&cluster);
+    let shell = shell_of(&cluster);
     shell.run(
         "for n in {1..12}; do quorate put app/$n 1; done; quorate backup file; quorate del --prefix app/",
     );
@@ -482,7 +442,7 @@ fn history_and_undo_say_that_one_shard_has_lost_its_part_of_a_deletion() {
         "may have lost the change: the history of s3",
     );
     for refused in [undo(&all), format!("quorate undo --prefix app/ --since {since}")] {
-        let (code, _, said) = run(&mut shell.command(&format!("{refused} --yes")));
+        let (code, _, said) = shell.attempt(&format!("{refused} --yes"));
         let (_, rest) = said.split_once("run: ").unwrap_or_else(|| panic!("{said}"));
         assert!(code == Some(1) && rest.contains(&format!("--revision {}", all[..2].join(","))), "{said}");
         let planned = shell.report(&format!("{} --dry-run", rest.trim()));
@@ -509,7 +469,7 @@ fn history_and_undo_say_that_one_shard_has_lost_its_part_of_a_deletion() {
 #[test]
 fn an_undo_of_one_shards_part_of_a_deletion_names_the_others() {
     let cluster = Cluster::launch(3, &[1], "", |_| {});
-    let [_, ann, bob] = Shell::of_users(&cluster, ["root --admin", "ann --write app/", "bob --write app/"]);
+    let [_, ann, bob] = shells_of_users(&cluster, ["root --admin", "ann --write app/", "bob --write app/"]);
     ann.run("for n in {1..12}; do quorate put app/$n 1; done");
     let puts = ann.json("quorate history --prefix app/");
     let keys_in = |shard: u32| puts.iter().filter(move |put| put["shard"] == shard).map(|put| &put["key"]);
@@ -542,7 +502,7 @@ fn an_undo_of_one_shards_part_of_a_deletion_names_the_others() {
 #[test]
 fn a_repeated_undo_says_that_the_keys_are_back() {
     let cluster = Cluster::launch(2, &[1], "", |_| {});
-    let [root, ann] = Shell::of_users(&cluster, ["root --admin", "ann --write app/"]);
+    let [root, ann] = shells_of_users(&cluster, ["root --admin", "ann --write app/"]);
     root.run("for n in {1..5}; do quorate put app/$n 1; done; quorate put app/6 1 --ttl 1h");
     ann.run("quorate del --prefix app/; quorate put app/new 1");
     let undo = "quorate undo --prefix app/ --by ann --yes";
@@ -572,7 +532,7 @@ fn a_repeated_undo_says_that_the_keys_are_back() {
 #[test]
 fn the_undo_of_a_key_skips_writes_that_repeat_its_value() {
     let cluster = Cluster::start(1, "");
-    let shell = Shell::new(&cluster);
+    let shell = shell_of(&cluster);
     for (key, option) in [("plain", ""), ("timed", "--ttl 1h")] {
         shell
             .run(&format!("quorate put {key} good; for n in 1 2 3; do quorate put {key} bad {option}; done"));
@@ -598,7 +558,7 @@ fn the_undo_of_a_key_skips_writes_that_repeat_its_value() {
 #[test]
 fn a_plan_names_its_selection_and_shows_where_long_values_differ() {
     let cluster = Cluster::start(1, "");
-    let [root, ann] = Shell::of_users(&cluster, ["root --admin", "ann --write app/"]);
+    let [root, ann] = shells_of_users(&cluster, ["root --admin", "ann --write app/"]);
     let put = |pool: &str| format!("quorate put app/config '{} pool = {pool}'", "option = on; ".repeat(20));
     root.run(&format!("{}; quorate backup file; quorate put app/a 1", put("twenty")));
     ann.run(&format!("quorate put app/b 1; {}", put("two")));
@@ -623,7 +583,7 @@ fn a_plan_names_its_selection_and_shows_where_long_values_differ() {
 #[test]
 fn patterns_select_a_namespace_of_kubernetes() {
     let cluster = Cluster::launch(2, &[1], "[limits]\nmax_txn_ops = 4\n", |_| {});
-    let shell = Shell::new(&cluster);
+    let shell = shell_of(&cluster);
     let wanted =
         "/r/example.com/widgets/shop/x\n/r/namespaces/shop\n/r/pods/shop/it's*\n/r/services/specs/shop/web\n";
     let others = "/r/namespaces/shop2 /r/pods/shop2/web /r/pods/other/shop";
@@ -655,7 +615,7 @@ fn patterns_select_a_namespace_of_kubernetes() {
 fn several_prefixes_need_no_right_to_the_keys_between_them() {
     let cluster = Cluster::launch(2, &[1], "", |_| {});
     let [root, ann, bob] =
-        Shell::of_users(&cluster, ["root --admin", "ann --write a/ --write c/", "bob --read a/ --read c/"]);
+        shells_of_users(&cluster, ["root --admin", "ann --write a/ --write c/", "bob --read a/ --read c/"]);
     root.run("for key in {a,b,c}/{1,2}; do quorate put $key 1; done; quorate backup file");
     let keys = "--prefix c/ --match 'a/*1'";
     assert_eq!(bob.json(&format!("quorate history {keys}")).len(), 3);
@@ -668,7 +628,7 @@ fn several_prefixes_need_no_right_to_the_keys_between_them() {
 #[test]
 fn neither_undo_nor_restore_lets_a_daily_job_run_again() {
     let cluster = Cluster::start(1, "");
-    let shell = Shell::new(&cluster);
+    let shell = shell_of(&cluster);
     let job = "quorate lock app/job --once-per 1d -- sh -c 'echo ran >> runs'";
     shell.run("quorate put app/once mine; quorate put app/once/tried mine");
     shell.run("quorate lock app/job --once-per 1d -- false || true; quorate backup file");
@@ -686,7 +646,7 @@ fn neither_undo_nor_restore_lets_a_daily_job_run_again() {
 #[test]
 fn a_restored_key_expires_when_it_would_have() {
     let cluster = Cluster::start(1, "");
-    let shell = Shell::new(&cluster);
+    let shell = shell_of(&cluster);
     shell.run("quorate put app/long 1 --ttl 1h; quorate put app/short 1 --ttl 2s; quorate backup file");
     block_until("the expiry", || shell.run("quorate history app/short").contains("(expiry)"));
     let left_ms = |line: &str| shell.json(line)[0]["lifetime"]["ttl_ms"].as_u64().expect("a time to live");
@@ -700,11 +660,11 @@ fn a_restored_key_expires_when_it_would_have() {
 #[test]
 fn a_disk_that_others_have_filled_costs_no_keys() {
     let cluster = Cluster::start(1, "[chaos]\nenabled = true\n");
-    let shell = Shell::new(&cluster);
+    let shell = shell_of(&cluster);
     shell.run("for n in 1 2 3; do quorate put app/$n 1; done; quorate chaos disk-full 0 --node 1");
-    let put = || run(&mut shell.command("quorate put fill 1"));
+    let put = || shell.attempt("quorate put fill 1");
     block_until("the disk is full", || put().2.contains("deleting keys does not help"));
-    let status = run(&mut shell.command("quorate status")).1;
+    let status = shell.attempt("quorate status").1;
     assert!(status.contains("free space on the disk of n1") && !status.contains("delete keys"), "{status}");
     shell.run("quorate del --prefix app/; quorate chaos disk-full heal --node 1");
     block_until("there is space", || put().0 == Some(0));
