@@ -10,51 +10,44 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::UNIX_EPOCH;
 
 use common::wait::{block_until, with_details};
-use common::{Cluster, binary, quorate, run, signal};
+use common::{Cluster, Shell, binary, quorate, run, signal};
 use quorate::logic::ids::NodeId;
 use serde_json::{Value, json};
-use tempfile::{NamedTempFile, TempDir};
+use tempfile::NamedTempFile;
 
-/// Runs commands in a directory, against a cluster. The backups are in `b/`.
-struct Operator<'a> {
-    addresses: Vec<String>,
-    certificates: Option<PathBuf>,
-    dir: &'a Path,
+/// Returns a shell for lines with the arguments of `quorate`.
+fn operator_of(cluster: &Cluster) -> Shell {
+    Shell::new(command).at(cluster)
 }
 
-impl<'a> Operator<'a> {
-    fn new(cluster: &Cluster, dir: &'a TempDir) -> Self {
-        let certificates = cluster.certificates.as_ref().map(|it| it.node());
-        Operator { addresses: cluster.addresses.clone(), certificates, dir: dir.path() }
+fn command(line: &str) -> Command {
+    let mut command = quorate(&[], &Vec::from_iter(line.split(' ')));
+    if !line.starts_with("check") && !line.contains("--follow") {
+        command.args(["--timeout", "60s"]);
     }
+    command
+}
 
-    fn command(&self, line: &str) -> Command {
-        let mut command = quorate(&self.addresses, &Vec::from_iter(line.split(' ')));
-        command.current_dir(self.dir).envs(self.certificates.iter().map(|it| ("QUORATE_CERTIFICATES", it)));
-        if !line.starts_with("check") && !line.contains("--follow") {
-            command.args(["--timeout", "60s"]);
-        }
-        command
-    }
+/// The commands for the backups in `b/`.
+trait Operator {
+    /// Returns a shell in the same directory that calls this cluster, with all permissions.
+    fn at(&self, cluster: &Cluster) -> Shell;
+    fn json(&self, line: &str) -> Value;
+    fn start_follower(&self, options: &str) -> Follower;
+    /// Starts a follower, and waits for its base.
+    fn follow(&self) -> Follower;
+    /// Sets a key, waits until the archive has it, and returns the time of that state.
+    fn save(&self, key: &str, value: &str) -> String;
+    fn lines(&self) -> Vec<Value>;
+    /// Returns the files of the last line that have this extension, the oldest first.
+    fn files(&self, extension: &str) -> Vec<PathBuf>;
+}
 
-    /// Returns standard output and standard error of a command that must have this exit code.
-    #[track_caller]
-    fn ends(&self, line: &str, expected: i32) -> (String, String) {
-        let (code, stdout, stderr) = run(&mut self.command(line));
-        assert_eq!(code, Some(expected), "{line}\n{stdout}{stderr}");
-        (stdout, stderr)
-    }
-
-    #[track_caller]
-    fn run(&self, line: &str) -> String {
-        self.ends(line, 0).0
-    }
-
-    #[track_caller]
-    fn fails(&self, line: &str, expected: i32, text: &str) -> String {
-        let (_, stderr) = self.ends(line, expected);
-        assert!(stderr.contains(text), "{line}: no {text:?} in {stderr}");
-        stderr
+impl Operator for Shell {
+    fn at(&self, cluster: &Cluster) -> Shell {
+        let shell = self.calling(&cluster.addresses);
+        let Some(certificates) = &cluster.certificates else { return shell };
+        shell.with("QUORATE_CERTIFICATES", certificates.node())
     }
 
     #[track_caller]
@@ -69,17 +62,15 @@ impl<'a> Operator<'a> {
         Follower { child, log }
     }
 
-    /// Starts a follower, and waits for its base.
     fn follow(&self) -> Follower {
         let follower = self.start_follower("--interval 20ms");
         follower.event("base", 0);
         follower
     }
 
-    /// Sets a key, waits until the archive has it, and returns the time of that state.
     fn save(&self, key: &str, value: &str) -> String {
         self.run(&format!("put {key} {value}"));
-        let get = || run(&mut self.command(&format!("get {key} --backup b/")));
+        let get = || self.attempt(&format!("get {key} --backup b/"));
         block_until(with_details(format!("{key} in the archive"), || format!("{:?}", get())), || {
             get().1 == value
         });
@@ -90,9 +81,8 @@ impl<'a> Operator<'a> {
         list(&self.json("backup b/ --list")["lines"])
     }
 
-    /// Returns the files of the last line that have this extension, the oldest first.
     fn files(&self, extension: &str) -> Vec<PathBuf> {
-        let line = self.dir.join(text(&self.lines().last().expect("a line")["line"]));
+        let line = self.path(text(&self.lines().last().expect("a line")["line"]));
         let paths = fs::read_dir(line).expect("it can be listed").map(|it| it.expect("an entry").path());
         let mut files =
             Vec::from_iter(paths.filter(|path| path.extension().is_some_and(|it| it == extension)));
@@ -137,10 +127,6 @@ impl Drop for Follower {
     }
 }
 
-fn directory() -> TempDir {
-    tempfile::tempdir().expect("a directory")
-}
-
 fn text(value: &Value) -> String {
     value.as_str().unwrap_or_else(|| panic!("{value} is not a text")).to_owned()
 }
@@ -174,7 +160,7 @@ async fn found_again(cluster: &mut Cluster) {
 }
 
 /// Makes the history lose a change that the follower has not read, and waits for the next base.
-fn lose_a_change(operator: &Operator<'_>, follower: &Follower) -> Value {
+fn lose_a_change(operator: &Shell, follower: &Follower) -> Value {
     signal(follower.child.id(), libc::SIGSTOP);
     // A request that is on its way may still read the first change.
     (0..3).for_each(|_| drop(operator.run("put k lost")));
@@ -184,7 +170,7 @@ fn lose_a_change(operator: &Operator<'_>, follower: &Follower) -> Value {
 }
 
 /// Runs `work` while another thread repeats a command.
-fn under_load<T>(operator: &Operator<'_>, line: &str, work: impl FnOnce() -> T) -> T {
+fn under_load<T>(operator: &Shell, line: &str, work: impl FnOnce() -> T) -> T {
     struct Done<'a>(&'a AtomicBool);
     impl Drop for Done<'_> {
         fn drop(&mut self) {
@@ -205,8 +191,8 @@ fn under_load<T>(operator: &Operator<'_>, line: &str, work: impl FnOnce() -> T) 
 
 #[tokio::test]
 async fn each_saved_time_is_read_and_restored_to_another_number_of_shards() {
-    let (cluster, dir) = (Cluster::start_sharded(4, &[1], "").await, directory());
-    let operator = Operator::new(&cluster, &dir);
+    let cluster = Cluster::start_sharded(4, &[1], "").await;
+    let operator = operator_of(&cluster);
     (0..8).for_each(|key| drop(operator.run(&format!("put app/{key} old"))));
     let follower = operator.follow();
     let first = operator.save("app/0", "first");
@@ -221,7 +207,7 @@ async fn each_saved_time_is_read_and_restored_to_another_number_of_shards() {
     // A time that is pasted without quotes arrives as two arguments.
     assert_eq!(operator.run(&format!("get app/1 --backup b/ --at {}", first.replace('T', " "))), "old");
     operator.fails("get app/2 --backup b/", 1, "no such key");
-    let (value, warning) = operator.ends("get app/8 --backup b/ --at now", 0);
+    let (value, warning) = operator.outputs("get app/8 --backup b/ --at now");
     assert!(value == "last" && warning.contains("the archive ends at"), "{value} {warning}");
     let refusal = operator.fails("get app/0 --backup b/ --at 3d", 1, "begins later");
     assert_eq!(operator.run(&format!("get app/0 --backup b/ {}", advice(&refusal)[0])), "old");
@@ -232,17 +218,17 @@ async fn each_saved_time_is_read_and_restored_to_another_number_of_shards() {
     let period = listed.lines().find_map(|line| line.strip_prefix("  restores  ")?.split_once(" to "));
     let (from, to) = period.expect("a period");
     for time in [from, to] {
-        let (_, stderr) = operator.ends(&format!("range --backup b/ --at {time}"), 0);
+        let (_, stderr) = operator.outputs(&format!("range --backup b/ --at {time}"));
         assert!(!stderr.contains("warning"), "{stderr}");
     }
     let mode = |path: &Path| fs::metadata(path).expect("it exists").permissions().mode() & 0o777;
-    assert_eq!([mode(&dir.path().join("b")), mode(&operator.files("changes")[0])], [0o700, 0o600]);
+    assert_eq!([mode(&operator.path("b")), mode(&operator.files("changes")[0])], [0o700, 0o600]);
 
     let history = operator.run("history app/1 --verbose --limit 1 --json");
     let change: Value = serde_json::from_str(history.lines().next().expect("a change")).expect("it is JSON");
     let (shard, revision) = (change["shard"].to_string(), &operator.json("get app/1")["modified"]);
     let smaller = Cluster::start_sharded(2, &[1], "").await;
-    let other = Operator::new(&smaller, &dir);
+    let other = operator.at(&smaller);
     other.fails(&format!("restore b/ --before {revision}"), 2, "SHARD:");
     other.fails("restore b/ --before 1:999", 1, "no revision 999");
     assert_eq!(other.json("restore b/ --latest --check")["done"], false);
@@ -256,11 +242,11 @@ async fn each_saved_time_is_read_and_restored_to_another_number_of_shards() {
 
 #[tokio::test]
 async fn a_bad_file_is_named_before_anything_is_written_and_earlier_times_restore() {
-    let (mut cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
-    let operator = Operator::new(&cluster, &dir);
+    let mut cluster = Cluster::start_without_launcher(1, "").await;
+    let operator = operator_of(&cluster);
     let follower = operator.follow();
     let early = operator.save("k", "early");
-    let base = dir.path().join(text(&lose_a_change(&operator, &follower)["file"]));
+    let base = operator.path(text(&lose_a_change(&operator, &follower)["file"]));
     operator.save("k", "good");
     operator.save("k", "bad");
     let revision = operator.json("get k")["modified"].as_u64().expect("a number");
@@ -300,8 +286,8 @@ async fn a_bad_file_is_named_before_anything_is_written_and_earlier_times_restor
 
 #[tokio::test]
 async fn report_1045_a_lease_of_the_base_that_has_expired_drops_no_change() {
-    let (mut cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
-    let operator = Operator::new(&cluster, &dir);
+    let mut cluster = Cluster::start_without_launcher(1, "").await;
+    let operator = operator_of(&cluster);
     let lease = operator.run("lease grant 5s").trim().to_owned();
     let (follower, alive) = under_load(&operator, &format!("lease renew {lease}"), || {
         operator.run(&format!("put leased first --lease {lease}"));
@@ -324,8 +310,8 @@ async fn report_1045_a_lease_of_the_base_that_has_expired_drops_no_change() {
 
 #[tokio::test]
 async fn report_1044_a_base_that_is_taken_under_load_has_the_revision_in_its_name() {
-    let (cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
-    let operator = Operator::new(&cluster, &dir);
+    let cluster = Cluster::start_without_launcher(1, "").await;
+    let operator = operator_of(&cluster);
     operator.run("append log x");
     let follower = under_load(&operator, "append log x", || {
         let follower = operator.follow();
@@ -344,8 +330,8 @@ async fn report_1044_a_base_that_is_taken_under_load_has_the_revision_in_its_nam
 
 #[tokio::test]
 async fn report_1043_a_change_of_leader_and_files_that_overlap_repeat_no_change() {
-    let (mut cluster, dir) = (Cluster::start_without_launcher(3, "").await, directory());
-    let operator = Operator::new(&cluster, &dir);
+    let mut cluster = Cluster::start_without_launcher(3, "").await;
+    let operator = operator_of(&cluster);
     let follower = operator.follow();
     for step in 0..4 {
         if step == 2 {
@@ -374,8 +360,8 @@ async fn report_1043_a_change_of_leader_and_files_that_overlap_repeat_no_change(
 
 #[tokio::test]
 async fn report_599_a_compaction_leaves_a_recorded_gap_and_the_archive_goes_on() {
-    let (cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
-    let operator = Operator::new(&cluster, &dir);
+    let cluster = Cluster::start_without_launcher(1, "").await;
+    let operator = operator_of(&cluster);
     let follower = operator.follow();
     operator.save("k", "before");
     lose_a_change(&operator, &follower);
@@ -397,10 +383,10 @@ async fn report_599_a_compaction_leaves_a_recorded_gap_and_the_archive_goes_on()
 
 #[tokio::test]
 async fn report_283_no_file_ends_within_a_transaction() {
-    let (cluster, dir) = (Cluster::start_sharded(4, &[1], "").await, directory());
-    let operator = Operator::new(&cluster, &dir);
+    let cluster = Cluster::start_sharded(4, &[1], "").await;
+    let operator = operator_of(&cluster);
     let transfer = (0..8).map(|account| format!("incr account/{account} {}\n", [1, -1][account % 2]));
-    fs::write(dir.path().join("transfer"), transfer.collect::<String>()).expect("it can be written");
+    fs::write(operator.path("transfer"), transfer.collect::<String>()).expect("it can be written");
     operator.run("batch transfer");
     let follower = operator.follow();
     under_load(&operator, "batch transfer", || block_until("files", || operator.files("changes").len() > 12));
@@ -428,8 +414,8 @@ async fn report_283_no_file_ends_within_a_transaction() {
 /// `benches/backups` measures the time and the memory.
 #[tokio::test]
 async fn report_druid_132_many_files_of_changes_are_restored_one_at_a_time() {
-    let (mut cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
-    let operator = Operator::new(&cluster, &dir);
+    let mut cluster = Cluster::start_without_launcher(1, "").await;
+    let operator = operator_of(&cluster);
     let follower = operator.follow();
     under_load(&operator, "incr counter", || block_until("files", || operator.files("changes").len() > 60));
     follower.stop();
@@ -438,15 +424,15 @@ async fn report_druid_132_many_files_of_changes_are_restored_one_at_a_time() {
     found_again(&mut cluster).await;
     let script = "ulimit -n 40 && exec \"$0\" restore b/ --latest --timeout 60s --endpoints \"$1\"";
     let mut restore = Command::new("sh");
-    restore.args(["-c", script]).arg(binary()).arg(&cluster.addresses[0]).current_dir(&dir);
+    restore.args(["-c", script]).arg(binary()).arg(&cluster.addresses[0]).current_dir(operator.dir());
     let (code, _, stderr) = run(&mut restore);
     assert_eq!((code, operator.run("get counter")), (Some(0), counter), "{stderr}");
 }
 
 #[tokio::test]
 async fn a_follower_outlasts_two_disasters_and_never_confuses_the_restore() {
-    let (mut cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
-    let operator = Operator::new(&cluster, &dir);
+    let mut cluster = Cluster::start_without_launcher(1, "").await;
+    let operator = operator_of(&cluster);
     operator.run("put k backed-up");
     operator.run("backup b/");
     let follower = operator.follow();
@@ -476,8 +462,8 @@ async fn a_follower_outlasts_two_disasters_and_never_confuses_the_restore() {
 
 #[tokio::test]
 async fn a_second_follower_takes_over_after_a_stop_and_after_a_kill() {
-    let (cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
-    let operator = Operator::new(&cluster, &dir);
+    let cluster = Cluster::start_without_launcher(1, "").await;
+    let operator = operator_of(&cluster);
     let first = operator.follow();
     let second = operator.start_follower("--interval 20ms");
     second.event("standby", 0);
@@ -486,7 +472,7 @@ async fn a_second_follower_takes_over_after_a_stop_and_after_a_kill() {
     assert_eq!(second.event("following", 0)["new"], false);
     operator.save("b", "2");
 
-    let line = dir.path().join(text(&operator.lines()[0]["line"]));
+    let line = operator.path(text(&operator.lines()[0]["line"]));
     let [old, recent] = [".unfinished-old", ".unfinished-recent"].map(|name| line.join(name));
     File::create(&old).and_then(|file| file.set_modified(UNIX_EPOCH)).expect("it can be created");
     File::create(&recent).expect("it can be created");
@@ -502,8 +488,8 @@ async fn a_second_follower_takes_over_after_a_stop_and_after_a_kill() {
 
 #[tokio::test]
 async fn ordinary_backups_and_the_archive_leave_each_other_alone_and_the_later_is_the_latest() {
-    let (mut cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
-    let operator = Operator::new(&cluster, &dir);
+    let mut cluster = Cluster::start_without_launcher(1, "").await;
+    let operator = operator_of(&cluster);
     operator.run("put k first");
     let oldest = text(&operator.json("backup b/ --keep 1")["file"]);
     operator.fails("restore b/ --at 1s", 1, oldest.trim_start_matches("b/"));
@@ -522,13 +508,13 @@ async fn ordinary_backups_and_the_archive_leave_each_other_alone_and_the_later_i
     assert_eq!(operator.json("check b/ --latest")["file"], *newest);
     let checked = operator.json("check b/");
     assert_eq!([&checked["backups"][0]["good"], &checked["lines"][0]["good"]], [true, true]);
-    fs::write(dir.path().join(&newest), "quorate backup 3\n").expect("it can be written");
+    fs::write(operator.path(&newest), "quorate backup 3\n").expect("it can be written");
     let (report, _) = operator.ends("check b/", 65);
     assert!(
         report.lines().any(|line| line.starts_with(&newest) && line.contains("invalid backup")),
         "{report}"
     );
-    fs::remove_file(dir.path().join(&newest)).expect("it can be deleted");
+    fs::remove_file(operator.path(&newest)).expect("it can be deleted");
 
     // Neither the name nor the revisions distinguish the new cluster from the old one.
     found_again(&mut cluster).await;
@@ -540,8 +526,8 @@ async fn ordinary_backups_and_the_archive_leave_each_other_alone_and_the_later_i
 
 #[tokio::test]
 async fn a_restore_has_the_users_and_leases_of_its_time() {
-    let (cluster, dir) = (Cluster::start_secure(1, ""), directory());
-    let operator = Operator::new(&cluster, &dir);
+    let cluster = Cluster::start_secure(1, "");
+    let operator = operator_of(&cluster);
     cluster.add_user("early", &["--read", "app/"]);
     let follower = operator.follow();
     let token = cluster.add_user("alice", &["--read", "app/"]);
@@ -557,11 +543,11 @@ async fn a_restore_has_the_users_and_leases_of_its_time() {
     follower.stop();
 
     let new = Cluster::start_secure(1, "");
-    let other = Operator::new(&new, &dir);
+    let other = operator.at(&new);
     other.run(&format!("restore b/ --at {time}"));
     let users = other.run("user list");
     assert_eq!(["early", "alice", "bob"].map(|name| users.contains(name)), [true, true, false], "{users}");
-    let authority = other.certificates.as_ref().expect("it uses TLS").join("ca.crt");
+    let authority = new.certificates.as_ref().expect("it uses TLS").node().join("ca.crt");
     let mut as_alice = other.command("get app/leased");
     assert_eq!(run(as_alice.env("QUORATE_CERTIFICATES", authority).env("QUORATE_TOKEN", token)).1, "here");
     other.run(&format!("lease show {unused}"));
@@ -571,8 +557,8 @@ async fn a_restore_has_the_users_and_leases_of_its_time() {
 
 #[tokio::test]
 async fn the_latest_state_warns_of_a_fall_and_the_period_of_keep_for_is_pruned() {
-    let (cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
-    let operator = Operator::new(&cluster, &dir);
+    let cluster = Cluster::start_without_launcher(1, "").await;
+    let operator = operator_of(&cluster);
     (0..4).for_each(|key| drop(operator.run(&format!("put app/{key} precious"))));
     let follower = operator.follow();
     let full = operator.save("k", "first");
@@ -593,8 +579,8 @@ async fn the_latest_state_warns_of_a_fall_and_the_period_of_keep_for_is_pruned()
 
 #[tokio::test]
 async fn a_follower_waits_for_its_cluster_and_says_if_changes_stay_unsaved() {
-    let (mut cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
-    let operator = Operator::new(&cluster, &dir);
+    let mut cluster = Cluster::start_without_launcher(1, "").await;
+    let operator = operator_of(&cluster);
     cluster.kill_node(NodeId(1));
     let [stopped, mut follower] = [(); 2].map(|()| operator.start_follower("--interval 20ms --timeout 1s"));
     stopped.event("failing", 0);
@@ -604,11 +590,9 @@ async fn a_follower_waits_for_its_cluster_and_says_if_changes_stay_unsaved() {
     follower.event("base", 0);
     operator.save("k", "saved");
 
-    let line = dir.path().join(text(&operator.lines()[0]["line"]).trim_end_matches('/'));
+    let line = operator.path(text(&operator.lines()[0]["line"]).trim_end_matches('/'));
     signal(follower.child.id(), libc::SIGSTOP);
-    fs::rename(&line, dir.path().join("away"))
-        .and_then(|()| fs::write(&line, ""))
-        .expect("it can be replaced");
+    fs::rename(&line, operator.path("away")).and_then(|()| fs::write(&line, "")).expect("it can be replaced");
     signal(follower.child.id(), libc::SIGCONT);
     operator.run("put k unsaved");
     block_until("the writer to fail", || follower.log().contains("\"writer\""));
@@ -623,8 +607,8 @@ async fn a_follower_waits_for_its_cluster_and_says_if_changes_stay_unsaved() {
 
 #[tokio::test]
 async fn a_follower_that_stops_without_its_cluster_does_not_report_success() {
-    let (mut cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
-    let operator = Operator::new(&cluster, &dir);
+    let mut cluster = Cluster::start_without_launcher(1, "").await;
+    let operator = operator_of(&cluster);
     let mut follower = operator.start_follower("--interval 20ms --timeout 1s");
     follower.event("base", 0);
     signal(follower.child.id(), libc::SIGSTOP);
@@ -637,23 +621,23 @@ async fn a_follower_that_stops_without_its_cluster_does_not_report_success() {
 
 #[tokio::test]
 async fn an_archive_that_was_deleted_is_reported_and_written_again() {
-    let (cluster, dir) = (Cluster::start_without_launcher(1, "").await, directory());
-    let operator = Operator::new(&cluster, &dir);
+    let cluster = Cluster::start_without_launcher(1, "").await;
+    let operator = operator_of(&cluster);
     // A follower that is stopped at once still saves its base.
     let follower = operator.start_follower("--interval 20ms");
     follower.event("following", 0);
     operator.run("put k first");
-    block_until("a file", || run(&mut operator.command("backup b/ --list")).1.contains("line-"));
+    block_until("a file", || operator.attempt("backup b/ --list").1.contains("line-"));
     follower.stop();
     operator.run("check b/");
     operator.files("backup").iter().for_each(|base| fs::remove_file(base).expect("it can be deleted"));
-    assert_ne!(run(&mut operator.command("check b/")).0, Some(0));
+    assert_ne!(operator.attempt("check b/").0, Some(0));
 
     // The keeper lists the line twice in this period.
     let follower = operator.start_follower("--interval 20ms --keep-for 4s");
     follower.event("base", 0);
     let line = operator.lines().remove(0);
-    fs::rename(dir.path().join("b/archive"), dir.path().join("away")).expect("it can be moved");
+    fs::rename(operator.path("b/archive"), operator.path("away")).expect("it can be moved");
     block_until(with_details("a warning", || follower.log()), || {
         follower.log().contains("has lost its bases")
     });
@@ -667,8 +651,8 @@ async fn an_archive_that_was_deleted_is_reported_and_written_again() {
 
 #[test]
 fn options_that_do_not_fit_an_archive_are_refused() {
-    let (reserved, dir) = (common::Reserved::addresses(1), directory());
-    let operator = Operator { addresses: reserved.addresses.clone(), certificates: None, dir: dir.path() };
+    let reserved = common::Reserved::addresses(1);
+    let operator = Shell::new(command).calling(&reserved.addresses);
     for (line, text) in [
         ("backup monday.backup --follow", "--follow needs a directory"),
         ("backup - --follow", "--follow needs a directory"),
@@ -693,5 +677,5 @@ fn options_that_do_not_fit_an_archive_are_refused() {
     ] {
         operator.fails(line, 2, text);
     }
-    assert!(!dir.path().join("b").exists());
+    assert!(!operator.path("b").exists());
 }

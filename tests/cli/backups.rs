@@ -2,58 +2,42 @@
 //! backups in a bucket.
 
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use common::wait::{wait_for, wait_until};
-use common::{Cluster, project_file, quorate, run};
+use common::{Cluster, Shell, project_file, quorate};
 use quorate::logic::ids::NodeId;
 use serde_json::{Value, json};
 
-/// Runs commands in a directory, against a cluster.
-struct Operator<'a> {
-    addresses: Vec<String>,
-    dir: &'a Path,
+/// Returns a shell for lines with the arguments of `quorate`.
+fn operator_of(cluster: &Cluster) -> Shell {
+    Shell::new(command).calling(&cluster.addresses)
 }
 
-impl<'a> Operator<'a> {
-    fn new(cluster: &Cluster, dir: &'a Path) -> Self {
-        Operator { addresses: cluster.addresses.clone(), dir }
-    }
+fn command(line: &str) -> Command {
+    let patience =
+        if line.starts_with("check") || line.contains("--timeout") { "" } else { " --timeout 60s" };
+    let line = format!("{line}{patience}");
+    quorate(&[], &Vec::from_iter(line.split(' ')))
+}
 
-    fn attempt(&self, line: &str) -> (Option<i32>, String, String) {
-        let patience =
-            if line.starts_with("check") || line.contains("--timeout") { "" } else { " --timeout 60s" };
-        let line = format!("{line}{patience}");
-        run(quorate(&self.addresses, &Vec::from_iter(line.split(' '))).current_dir(self.dir))
-    }
+trait Operator {
+    fn json(&self, line: &str) -> Value;
+    /// Takes a backup. Returns its file, and the number of older backups that the command deleted.
+    fn back_up(&self, keep: usize) -> (String, usize);
+}
 
-    fn run(&self, line: &str) -> String {
-        let (code, stdout, stderr) = self.attempt(line);
-        assert_eq!(code, Some(0), "{line}\n{stdout}{stderr}");
-        stdout
-    }
-
-    fn fails(&self, line: &str, expected: i32) -> String {
-        let (code, stdout, stderr) = self.attempt(line);
-        assert_eq!(code, Some(expected), "{line}\n{stdout}{stderr}");
-        stderr
-    }
-
+impl Operator for Shell {
     fn json(&self, line: &str) -> Value {
         serde_json::from_str(&self.run(&format!("{line} --json"))).expect("it is JSON")
     }
 
-    /// Takes a backup. Returns its file, and the number of older backups that the command deleted.
     fn back_up(&self, keep: usize) -> (String, usize) {
         let done = self.json(&format!("backup backups/ --keep {keep}"));
         let deleted = done["deleted"].as_array().expect("it is a list").len();
         (done["file"].as_str().expect("it is a text").to_owned(), deleted)
-    }
-
-    fn path(&self, file: &str) -> PathBuf {
-        self.dir.join(file)
     }
 }
 
@@ -68,8 +52,7 @@ async fn found_again(cluster: &mut Cluster) {
 #[tokio::test]
 async fn a_cluster_that_is_founded_again_spares_the_backups_with_the_data() {
     let mut cluster = Cluster::start_without_launcher(1, "").await;
-    let dir = tempfile::tempdir().expect("a directory");
-    let operator = Operator::new(&cluster, dir.path());
+    let operator = operator_of(&cluster);
     operator.run("put config old");
     assert_eq!([(); 2].map(|()| operator.back_up(2).1), [0, 0]);
     operator.run("put config precious");
@@ -90,8 +73,7 @@ async fn a_cluster_that_is_founded_again_spares_the_backups_with_the_data() {
     assert_eq!(series, [1, 1, 2]);
 
     found_again(&mut cluster).await;
-    let refusal = operator.fails("restore backups/ --latest", 1);
-    assert!(refusal.contains(good.trim_start_matches("backups/")), "{refusal}");
+    operator.fails("restore backups/ --latest", 1, good.trim_start_matches("backups/"));
     assert_eq!(operator.run("range --count"), "0\n");
     operator.run(&format!("restore {good}"));
     assert_eq!(operator.run("get config"), "precious");
@@ -100,20 +82,19 @@ async fn a_cluster_that_is_founded_again_spares_the_backups_with_the_data() {
 #[tokio::test]
 async fn a_cluster_that_has_lost_all_its_keys_spares_the_backups_with_them() {
     let cluster = Cluster::start_sharded(2, &[1], "").await;
-    let dir = tempfile::tempdir().expect("a directory");
-    let operator = Operator::new(&cluster, dir.path());
+    let operator = operator_of(&cluster);
     operator.run("put app/a precious");
     operator.run("put app/b precious");
     let (good, _) = operator.back_up(1);
     operator.run("del --prefix app/");
     operator.run("put heartbeat here");
     assert_eq!([(); 2].map(|()| operator.back_up(1).1), [0, 1]);
-    operator.fails("restore backups/ --latest --prefix app/ --yes", 1);
+    operator.ends("restore backups/ --latest --prefix app/ --yes", 1);
     operator.run(&format!("restore file://{} --prefix app/ --yes", operator.path(&good).display()));
     assert_eq!(operator.run("get app/a"), "precious");
 
     let (newest, _) = operator.back_up(1);
-    assert!(operator.fails("check backups --latest", 1).contains("move the backups of the other series"));
+    operator.fails("check backups --latest", 1, "move the backups of the other series");
     fs::rename(operator.path(&good), operator.path("moved.backup")).expect("it can be moved");
     assert_eq!(operator.json("check backups --latest")["file"], *newest);
 }
@@ -121,8 +102,7 @@ async fn a_cluster_that_has_lost_all_its_keys_spares_the_backups_with_them() {
 #[tokio::test]
 async fn the_warnings_follow_a_loss_from_its_repair_to_the_deletion_of_its_backup() {
     let cluster = Cluster::start_without_launcher(1, "").await;
-    let dir = tempfile::tempdir().expect("a directory");
-    let operator = Operator::new(&cluster, dir.path());
+    let operator = operator_of(&cluster);
     let back_up = || operator.json("backup backups/ --keep 1")["warnings"].to_string();
     ["app/a", "app/b", "other"].iter().for_each(|key| drop(operator.run(&format!("put {key} precious"))));
     let (good, _) = operator.back_up(1);
@@ -155,8 +135,7 @@ async fn the_warnings_follow_a_loss_from_its_repair_to_the_deletion_of_its_backu
 #[tokio::test]
 async fn a_damaged_backup_is_not_spared_in_place_of_a_good_one() {
     let cluster = Cluster::start_without_launcher(1, "").await;
-    let dir = tempfile::tempdir().expect("a directory");
-    let operator = Operator::new(&cluster, dir.path());
+    let operator = operator_of(&cluster);
     ["app/a", "app/b", "other"].iter().for_each(|key| drop(operator.run(&format!("put {key} precious"))));
     let [oldest, good, damaged] = [(); 3].map(|()| operator.back_up(3).0);
     let mut bytes = fs::read(operator.path(&damaged)).expect("the file can be read");
@@ -175,8 +154,7 @@ async fn a_damaged_backup_is_not_spared_in_place_of_a_good_one() {
 #[tokio::test]
 async fn the_backup_before_a_large_fall_is_spared_and_named() {
     let cluster = Cluster::start_without_launcher(1, "").await;
-    let dir = tempfile::tempdir().expect("a directory");
-    let operator = Operator::new(&cluster, dir.path());
+    let operator = operator_of(&cluster);
     // In the first case, a key of bookkeeping survives. In the second, all keys have a time to live.
     for (directory, option, survivor) in [("kept", "", "compact_rev_key"), ("expiring", " --ttl 1h", "app/c")]
     {
@@ -215,8 +193,7 @@ async fn the_backup_before_a_large_fall_is_spared_and_named() {
 #[tokio::test]
 async fn a_cluster_keeps_its_backups_in_one_series_when_all_its_disks_are_replaced() {
     let mut cluster = Cluster::start_sharded(2, &[1, 1, 1], "").await;
-    let dir = tempfile::tempdir().expect("a directory");
-    let operator = Operator::new(&cluster, dir.path());
+    let operator = operator_of(&cluster);
     let is_healthy = async || operator.attempt("status").0 == Some(0);
     operator.run("put config precious");
     wait_until("the cluster to be healthy", is_healthy).await;
@@ -238,8 +215,7 @@ async fn a_cluster_keeps_its_backups_in_one_series_when_all_its_disks_are_replac
 #[tokio::test]
 async fn a_stale_backup_of_a_lagging_replica_is_not_the_latest_and_begins_no_series() {
     let mut cluster = Cluster::start_without_launcher(3, "").await;
-    let dir = tempfile::tempdir().expect("a directory");
-    let operator = Operator::new(&cluster, dir.path());
+    let operator = operator_of(&cluster);
     operator.run("put config old");
     cluster.settled(&cluster.client().await).await;
     cluster.kill_node(NodeId(3));
@@ -265,8 +241,7 @@ async fn a_stale_backup_of_a_lagging_replica_is_not_the_latest_and_begins_no_ser
 #[tokio::test]
 async fn keys_are_read_and_restored_from_a_snapshot_of_etcd() {
     let cluster = Cluster::start_without_launcher(1, "").await;
-    let dir = tempfile::tempdir().expect("a directory");
-    let operator = Operator::new(&cluster, dir.path());
+    let operator = operator_of(&cluster);
     // The snapshot contains overwritten and deleted keys. The JSON file is etcd's listing of the remaining keys.
     let snapshot = project_file("tests/cluster/etcd/snapshot.db");
     fs::copy(&snapshot, operator.path("etcd.db")).expect("it can be copied");
@@ -287,20 +262,19 @@ async fn keys_are_read_and_restored_from_a_snapshot_of_etcd() {
     assert_eq!(operator.run(&format!("get {key}")), value);
 
     let sharded = Cluster::start_sharded(2, &[1], "").await;
-    let operator = Operator::new(&sharded, dir.path());
-    assert!(operator.fails(&format!("restore etcd.db --prefix {key} --yes"), 2).contains("pass --port"));
-    assert!(operator.fails(&format!("restore etcd.db --port k8s --prefix {key} --yes"), 1).contains("{k8s}"));
+    let operator = operator.calling(&sharded.addresses);
+    operator.fails(&format!("restore etcd.db --prefix {key} --yes"), 2, "pass --port");
+    operator.fails(&format!("restore etcd.db --port k8s --prefix {key} --yes"), 1, "{k8s}");
     operator.run(&format!("restore etcd.db --port k8s --prefix {{k8s}}{key} --yes"));
     assert_eq!(operator.run(&format!("get {{k8s}}{key}")), value);
     operator.run("backup own.backup");
-    assert!(operator.fails("restore own.backup --port k8s --prefix k --yes", 2).contains("leave out --port"));
+    operator.fails("restore own.backup --port k8s --prefix k --yes", 2, "leave out --port");
 }
 
 #[tokio::test]
 async fn files_that_prove_nothing_are_neither_deleted_nor_chosen() {
     let cluster = Cluster::start_without_launcher(1, "").await;
-    let dir = tempfile::tempdir().expect("a directory");
-    let operator = Operator::new(&cluster, dir.path());
+    let operator = operator_of(&cluster);
     operator.run("put a 1");
     let (first, _) = operator.back_up(1);
     // The second file has no trailer, like the backups of earlier releases, and is older than the cluster.
@@ -320,16 +294,16 @@ async fn files_that_prove_nothing_are_neither_deleted_nor_chosen() {
     assert!(row.starts_with("2001-01-01 00:00:00Z") && table.contains("it is incomplete"), "{table}");
 
     fs::remove_file(operator.path(&kept[1])).expect("the file can be deleted");
-    assert!(operator.fails("check backups --latest", 1).contains("the newest file cannot be read"));
+    operator.fails("check backups --latest", 1, "the newest file cannot be read");
     fs::remove_file(operator.path(&kept[2])).expect("the file can be deleted");
     assert_eq!(operator.json("check backups --latest")["file"], *second);
 
     let mut bytes = fs::read(operator.path(&second)).expect("the file can be read");
     bytes[40] ^= 1;
     fs::write(operator.path(&second), bytes).expect("the file can be written");
-    assert!(operator.fails("check backups --latest", 65).contains("--list"));
-    operator.fails("check backups", 65);
-    assert!(operator.fails("range --backup backups", 65).contains(&second));
+    operator.fails("check backups --latest", 65, "--list");
+    operator.ends("check backups", 65);
+    operator.fails("range --backup backups", 65, &second);
 
     for (line, advice) in [
         ("backup monday.backup --keep 3", "need a directory"),
@@ -338,7 +312,7 @@ async fn files_that_prove_nothing_are_neither_deleted_nor_chosen() {
         ("restore backups/", "--latest"),
         ("backup missing/ --list", "cannot list missing/"),
     ] {
-        assert!(operator.fails(line, 2).contains(advice), "{line}");
+        operator.fails(line, 2, advice);
     }
 }
 
@@ -347,8 +321,7 @@ async fn the_age_of_the_last_verified_backup_outlasts_a_restart() {
     let reserved = common::Reserved::addresses(1);
     let http = &reserved.addresses[0];
     let mut cluster = Cluster::start_without_launcher(1, &format!("[http]\naddress = \"{http}\"\n")).await;
-    let dir = tempfile::tempdir().expect("a directory");
-    let operator = Operator::new(&cluster, dir.path());
+    let operator = operator_of(&cluster);
     let metric = || {
         let mut stream = std::net::TcpStream::connect(http).expect("the port is open");
         let request = format!("GET /metrics HTTP/1.0\r\nHost: {http}\r\n\r\n");

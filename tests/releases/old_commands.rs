@@ -3,48 +3,26 @@
 use std::fs;
 use std::path::Path;
 
-use common::Cluster;
 use common::wait::block_until;
+use common::{Cluster, Shell};
 use quorate::cli::{check_words, parse_batch};
 use serde_json::{Value, json};
 
 const CONFIG: &str =
     "[storage]\nsegment_bytes = 1048576\n[chaos]\nenabled = true\n[mapreduce]\nenabled = true\n";
 
-/// Runs commands in a directory of their own.
-struct Shell {
-    endpoints: Vec<String>,
-    dir: tempfile::TempDir,
+/// Returns a shell for lines with the arguments of `quorate`.
+fn shell_at(endpoints: &[String]) -> Shell {
+    let shell = Shell::new(|line| {
+        let mut command = common::quorate(&[], &[]);
+        command.args(shlex::split(line).expect("the quotes are closed"));
+        command
+    });
+    shell.calling(endpoints).with("QUORATE", common::binary())
 }
 
-impl Shell {
-    fn new(endpoints: &[String]) -> Shell {
-        Shell { endpoints: endpoints.to_vec(), dir: tempfile::tempdir().expect("a directory") }
-    }
-
-    fn write(&self, name: &str, text: &str) {
-        fs::write(self.dir.path().join(name), text).expect("the file can be written");
-    }
-
-    fn read(&self, name: &str) -> String {
-        fs::read_to_string(self.dir.path().join(name)).expect("the file exists")
-    }
-
-    fn run(&self, line: &str) -> (Option<i32>, String, String) {
-        let words = shlex::split(line).expect("the quotes are closed");
-        let mut command = common::quorate(&self.endpoints, &[]);
-        common::run(command.args(words).env("QUORATE", common::binary()).current_dir(self.dir.path()))
-    }
-
-    fn output(&self, line: &str) -> String {
-        let (code, stdout, stderr) = self.run(line);
-        assert_eq!((code, &*stderr), (Some(0), ""), "{line}: {stdout}");
-        stdout
-    }
-
-    fn json(&self, line: &str) -> Value {
-        serde_json::from_str(&self.output(&format!("{line} --json"))).expect("JSON")
-    }
+fn json_of(shell: &Shell, line: &str) -> Value {
+    serde_json::from_str(&shell.run_quietly(&format!("{line} --json"))).expect("JSON")
 }
 
 fn assert_has(value: &Value, expected: &Value) {
@@ -67,11 +45,11 @@ fn every_command_and_option_parses() {
 
 #[test]
 fn old_forms_are_in_no_completion_or_manual_page() {
-    let shell = Shell::new(&[]);
-    shell.output("generate man man");
-    let pages = fs::read_dir(shell.dir.path().join("man")).expect("it was created");
+    let shell = shell_at(&[]);
+    shell.run_quietly("generate man man");
+    let pages = fs::read_dir(shell.path("man")).expect("it was created");
     let pages = pages.map(|page| fs::read_to_string(page.expect("an entry").path()).expect("text"));
-    for text in pages.chain([shell.output("generate completions bash")]) {
+    for text in pages.chain([shell.run_quietly("generate completions bash")]) {
         let text = text.replace("\\-", "-");
         for old in ["--local", "--model", "mr-stream", "mr-submit", "mr,stream", "mr,submit"] {
             assert!(!text.contains(old), "{old} in {text}");
@@ -81,14 +59,15 @@ fn old_forms_are_in_no_completion_or_manual_page() {
 
 #[test]
 fn local_jobs() {
-    let shell = Shell::new(&[]);
+    let shell = shell_at(&[]);
     shell.write("in", "b a\na\n");
-    let report = shell.json("mr run wc -i in -o counts -r 1 --local --skip-bad-records 0");
+    let report = json_of(&shell, "mr run wc -i in -o counts -r 1 --local --skip-bad-records 0");
     assert_has(&report, &json!({"map_tasks": 1, "reduce_tasks": 1, "failed_attempts": 0, "skipped": []}));
     assert_eq!(shell.read("counts/part-r-00000"), "a\t2\nb\t1\n");
 
-    let (code, _, stderr) = shell
-        .run(r#"mr stream --mapper "tr ' ' '\n'" --reducer uniq -i in -o words -r 1 --skip-bad-records 5"#);
+    let (code, _, stderr) = shell.attempt(
+        r#"mr stream --mapper "tr ' ' '\n'" --reducer uniq -i in -o words -r 1 --skip-bad-records 5"#,
+    );
     assert_eq!((code, stderr.lines().count()), (Some(0), 1), "{stderr}");
     assert!(stderr.starts_with("warning: --skip-bad-records no longer has an effect"), "{stderr}");
     assert_eq!(shell.read("words/part-r-00000"), "a\t\nb\t\n");
@@ -100,7 +79,7 @@ fn commands_on_a_cluster() {
     let cluster = Cluster::start_with(1, CONFIG, |up| {
         up.current_dir(workplace.path());
     });
-    let shell = Shell::new(&cluster.addresses);
+    let shell = shell_at(&cluster.addresses);
     keys(&shell);
     batches(&shell);
     fences(&shell);
@@ -109,23 +88,25 @@ fn commands_on_a_cluster() {
 }
 
 fn keys(shell: &Shell) {
-    assert_eq!(shell.output("put k v --group 1"), "version 1\n");
-    assert_eq!(shell.output("get k --group=1"), "v");
-    assert_eq!(shell.output("cas k 0 other --group 2"), "version 1\n");
-    shell.output(r#"lock l --group 2 -- sh -c '"$QUORATE" append k + --group 2 --fence "$QUORATE_FENCE"'"#);
-    assert_eq!(shell.output("range --group 2"), "k\tother+\n");
-    assert_eq!(shell.output("range --group 3"), "");
-    assert_eq!(shell.output("del _quorate-group-2/k"), "deleted\n");
-    assert_eq!(shell.json("del k")["existed"], true);
-    shell.output("put --hex ff fe");
+    assert_eq!(shell.run_quietly("put k v --group 1"), "version 1\n");
+    assert_eq!(shell.run_quietly("get k --group=1"), "v");
+    assert_eq!(shell.run_quietly("cas k 0 other --group 2"), "version 1\n");
+    shell.run_quietly(
+        r#"lock l --group 2 -- sh -c '"$QUORATE" append k + --group 2 --fence "$QUORATE_FENCE"'"#,
+    );
+    assert_eq!(shell.run_quietly("range --group 2"), "k\tother+\n");
+    assert_eq!(shell.run_quietly("range --group 3"), "");
+    assert_eq!(shell.run_quietly("del _quorate-group-2/k"), "deleted\n");
+    assert_eq!(json_of(shell, "del k")["existed"], true);
+    shell.run_quietly("put --hex ff fe");
     let old = json!({"key_hex": "ff", "value_hex": "fe", "version": 1});
-    assert_has(&shell.json("get --hex ff"), &old);
-    let listed = shell.json("range --hex ff");
+    assert_has(&json_of(shell, "get --hex ff"), &old);
+    let listed = json_of(shell, "range --hex ff");
     assert_has(&listed, &old);
     shell.write("listed", &listed.to_string());
-    assert_eq!(shell.output("batch listed"), "version 2\n");
-    let lease = shell.json("lease grant 1h --group 1");
-    shell.output(&format!("lease revoke {} --group 2", lease["lease"]));
+    assert_eq!(shell.run_quietly("batch listed"), "version 2\n");
+    let lease = json_of(shell, "lease grant 1h --group 1");
+    shell.run_quietly(&format!("lease revoke {} --group 2", lease["lease"]));
 }
 
 fn batches(shell: &Shell) {
@@ -143,8 +124,8 @@ fn batches(shell: &Shell) {
     let (held, deleted) = (json!({"held": true}), json!({"deleted": true, "existed": true}));
     let version = |number: u64| json!({"version": number});
     let results = json!([version(1), held, version(2), version(3), version(1), deleted, held]);
-    assert_eq!(shell.json("batch changes")["results"], results);
-    let record = shell.json("get b/a");
+    assert_eq!(json_of(shell, "batch changes")["results"], results);
+    let record = json_of(shell, "get b/a");
     assert_eq!(record["value"], "x\ty!it's.");
     assert!(record["lifetime"]["ttl_ms"].is_u64(), "{record}");
 
@@ -152,15 +133,15 @@ fn batches(shell: &Shell) {
         ["put b/a 1\ncheck b/a version=3", "put b/a 1\ncheck b/a version=0", "del b/a\ndel b/a version=3"]
     {
         shell.write("changes", refused);
-        assert_eq!(shell.run("batch changes").0, Some(1), "{refused}");
+        assert_eq!(shell.attempt("batch changes").0, Some(1), "{refused}");
     }
     shell.write("changes", "check b/a version=3\ndel b/a\n");
-    assert_eq!(shell.output("batch changes"), "held\ndeleted\n");
+    assert_eq!(shell.run_quietly("batch changes"), "held\ndeleted\n");
 
     shell.write("changes", "put b/c 'x'\ncheck b/a version=0\n");
-    let (code, _, stderr) = shell.run("batch changes");
+    let (code, _, stderr) = shell.attempt("batch changes");
     assert!(code == Some(0) && stderr.contains("line 1 is not quoted as in a shell"), "{stderr}");
-    assert_eq!(shell.output("get b/c"), "'x'");
+    assert_eq!(shell.run_quietly("get b/c"), "'x'");
 }
 
 #[test]
@@ -177,39 +158,43 @@ fn a_batch_can_mix_both_syntaxes_and_reports_lines_that_have_neither() {
 /// A fence was the name of the lock and the token.
 fn fences(shell: &Shell) {
     let put = r#""$QUORATE" put f v --fence $QUORATE_LOCK >&2; echo $QUORATE_LOCK_TOKEN"#;
-    let (code, token, stderr) = shell.run(&format!("lock l --group 1 -- sh -c '{put}'"));
+    let (code, token, stderr) = shell.attempt(&format!("lock l --group 1 -- sh -c '{put}'"));
     assert_eq!((code, &*stderr), (Some(0), "version 1\n"));
-    let (code, _, stderr) = shell.run(&format!(r#"lock l -- sh -c '"$QUORATE" put f w --fence l:{token}'"#));
+    let (code, _, stderr) =
+        shell.attempt(&format!(r#"lock l -- sh -c '"$QUORATE" put f w --fence l:{token}'"#));
     assert!(code == Some(1) && stderr.contains("no longer held"), "{stderr}");
 }
 
 fn jobs(shell: &Shell, workplace: &Path) {
-    block_until("a worker to start", || shell.json("mr workers --group 1") != json!([]));
+    block_until("a worker to start", || json_of(shell, "mr workers --group 1") != json!([]));
     shell.write("in", "b\na\n");
     // Nothing is shipped: the worker runs its own copy of the script.
     shell.write("m.sh", "exit 1");
     fs::write(workplace.join("m.sh"), "tr a-z A-Z").expect("the file can be written");
-    let report = shell.json("mr submit --mapper 'sh m.sh' -i in -o out -r 1 --timeout 60s");
+    let report = json_of(shell, "mr submit --mapper 'sh m.sh' -i in -o out -r 1 --timeout 60s");
     let expected =
         json!({"name": "stream", "state": "collected", "files": ["out/part-r-00000"], "skipped": []});
     assert_has(&report, &expected);
     assert_eq!(shell.read("out/part-r-00000"), "A\nB\n");
-    assert_eq!(shell.json("mr list")[0]["skipped"], json!([]));
+    assert_eq!(json_of(shell, "mr list")[0]["skipped"], json!([]));
 }
 
 fn administration(shell: &Shell) {
-    let status = shell.json("status");
+    let status = json_of(shell, "status");
     assert_eq!(status["groups_without_leader"], json!([]));
     assert_has(&status["nodes"][0]["status"]["groups"][0], &json!({"group": 1, "role": "leader"}));
-    assert_eq!(shell.json("bench put --threads 1 --clients 1 --seconds 1 --warmup 0 --keys 9")["threads"], 1);
+    assert_eq!(
+        json_of(shell, "bench put --threads 1 --clients 1 --seconds 1 --warmup 0 --keys 9")["threads"],
+        1
+    );
     for actor in ["worker/depot", "worker/shuffle", "group-1/kv", "front/listener"] {
-        shell.output(&format!("chaos panic node/{actor} --node 1"));
+        shell.run_quietly(&format!("chaos panic node/{actor} --node 1"));
     }
 }
 
 #[test]
 fn histories() {
-    let shell = Shell::new(&[]);
+    let shell = shell_at(&[]);
     let put = r#""op":"put","key":"k","value":"v","expect":0,"result":"ok","version":1"#;
     let batch =
         r#""op":"batch","changes":[{"op":"append","key":"k","value":"w"},{"op":"check","key":"k","expect":"#;
@@ -236,7 +221,7 @@ fn histories() {
         (r#""op":"put","key":"k","valeu":"w","result":"ok""#, 2),
     ] {
         shell.write("h", &format!("{{\"call\":1,\"return\":2,{put}}}\n{{\"call\":3,\"return\":4,{then}}}\n"));
-        let (found, stdout, stderr) = shell.run("verify --model versioned h");
+        let (found, stdout, stderr) = shell.attempt("verify --model versioned h");
         assert_eq!(found, Some(code), "{then}\n{stdout}{stderr}");
     }
 }

@@ -8,7 +8,7 @@ use quorate::logic::features::JOB_OPTIONS;
 use quorate::logic::mapreduce::shipped::{MAX_BYTES, MAX_FILES};
 use tar::EntryType::{self, Directory, GNULongName, Link, Regular, Symlink};
 
-use super::{Shell, everywhere, job_with_files};
+use super::{HadoopShell, everywhere, job_with_files};
 use crate::processes::{block_on, wait_for_workers};
 
 /// Returns the header of an entry of tar. It does not check the names.
@@ -95,7 +95,7 @@ fn an_environment_is_unpacked_once_with_its_links_and_modes() {
 
 #[test]
 fn nothing_is_written_outside_and_the_size_is_limited() {
-    let shell = Shell::new("a\n");
+    let shell = HadoopShell::new("a\n");
     shell.write("outside/kept", "kept");
     let outside = shell.path("outside").display().to_string();
     let kept = format!("{outside}/kept");
@@ -133,7 +133,7 @@ fn nothing_is_written_outside_and_the_size_is_limited() {
 
 #[test]
 fn the_number_of_entries_is_limited() {
-    let shell = Shell::new("a\n");
+    let shell = HadoopShell::new("a\n");
     // Streams can be concatenated, so that one of them is enough to compress.
     let mut stream = flate2::write::GzEncoder::new(Vec::new(), flate2::Compression::fast());
     stream.write_all(&link(Directory, ".", "").repeat(1000)).expect("in memory");
@@ -159,7 +159,7 @@ fn an_archive_that_is_too_large_to_ship_goes_through_hdfs() {
 fn a_cluster_that_is_being_upgraded_runs_what_it_did_before() {
     let cluster = block_on(Cluster::start_at_level(JOB_OPTIONS, 1, &[1], "[mapreduce]\nenabled = true\n"));
     wait_for_workers(&cluster, 1);
-    let shell = Shell::new("x\n").on(&cluster);
+    let shell = HadoopShell::new("x\n").on(&cluster);
     let (options, expected) = job_with_files(&shell);
     assert_eq!(shell.text(&format!("{options} -combiner cat")), expected);
     let error = "(record delimiter): it needs feature level 7";
@@ -185,7 +185,7 @@ fn the_names_in_a_zip_file_are_those_that_hadoop_reads() {
 
 #[test]
 fn variants_of_tar_are_unpacked_or_refused() {
-    let shell = Shell::new("a\n");
+    let shell = HadoopShell::new("a\n");
     let (code, _, error) = shell.script(
         "set -e; mkdir -p d/empty; printf head > d/sparse; truncate -s 3M d/sparse; printf tail >> d/sparse
         tar -S --format=pax -cf pax.tar d; tar -S --format=gnu -g list -cf gnu.tar d",
@@ -218,7 +218,7 @@ fn long_names_are_kept_if_the_headers_have_no_version() {
         old(Regular, "cut", "", "b"),
         old(Regular, "name", "prefix", "c"),
     ];
-    let shell = Shell::new("a\n");
+    let shell = HadoopShell::new("a\n");
     shell.write("old.tgz", gzip(&entries));
     let found = shell.text("-archives old.tgz#a -mapper 'find a/ -type f'");
     assert_eq!(found, format!("a/{long}\t\na/pax\t\na/prefix/name\t\n"));

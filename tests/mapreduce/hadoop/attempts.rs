@@ -10,7 +10,7 @@ use common::{binary, signal};
 use quorate::logic::ids::NodeId;
 
 use super::paths::snapshot;
-use super::{HDFS, Shell, everywhere, job_with_files, on_a_cluster};
+use super::{HDFS, HadoopShell, everywhere, job_with_files, on_a_cluster};
 use crate::processes::{FileSystems, JobTest};
 
 /// Prints its input and all that it finds, and then spoils all of it.
@@ -27,12 +27,12 @@ esac
 /// More files than there are map tasks, so that tasks start several mappers.
 const FILES: usize = 300;
 
-fn write_files(shell: &Shell, directory: &str) {
+fn write_files(shell: &HadoopShell, directory: &str) {
     (0..FILES).for_each(|n| shell.write(&format!("{directory}/{n:03}"), format!("{n:03}\n")));
 }
 
 /// Runs a job of vandals, and checks that each has found `texts`, and that nothing else has changed.
-fn check_vandals(shell: &Shell, before_command: &str, options: &str, texts: &[&str]) {
+fn check_vandals(shell: &HadoopShell, before_command: &str, options: &str, texts: &[&str]) {
     let before = snapshot(&shell.path(""));
     let (code, output, log) = shell.script(&format!(
         "{before_command} bin/hadoop streaming {options} -input /many -output /out -mapper vandal.sh -reducer 'uniq -c' &&
@@ -44,7 +44,7 @@ fn check_vandals(shell: &Shell, before_command: &str, options: &str, texts: &[&s
     assert!(snapshot(&shell.path("")) == before, "the job has changed files");
 }
 
-fn with_vandal(shell: Shell) -> Shell {
+fn with_vandal(shell: HadoopShell) -> HadoopShell {
     let shell = shell.with_hdfs();
     write_files(&shell, &format!("{HDFS}/many"));
     shell.write("vandal.sh", VANDAL);
@@ -66,14 +66,14 @@ fn tasks_on_one_core_find_the_files_of_the_caller_and_cannot_change_them() {
 }
 
 fn check_files_of_the_caller(before_command: &str) {
-    let shell = with_vandal(Shell::new(""));
+    let shell = with_vandal(HadoopShell::new(""));
     symlink(shell.path("a.txt"), shell.path("lib/link")).expect("created");
     check_vandals(&shell, before_command, "", &["a", "b"]);
 }
 
 #[test]
 fn tasks_cannot_change_shipped_files_and_archives() {
-    check_shipped_files(Shell::new(""));
+    check_shipped_files(HadoopShell::new(""));
 }
 
 #[test]
@@ -81,7 +81,7 @@ fn tasks_cannot_change_shipped_files_and_archives_on_a_cluster() {
     on_a_cluster("", check_shipped_files);
 }
 
-fn check_shipped_files(shell: Shell) {
+fn check_shipped_files(shell: HadoopShell) {
     let shell = with_vandal(shell);
     shell.write(&format!("{HDFS}/c.txt"), "c\n");
     assert_eq!(shell.script("tar -cf lib.tar lib").0, Some(0));
@@ -91,7 +91,7 @@ fn check_shipped_files(shell: Shell) {
 
 #[test]
 fn a_single_change_among_many_files_is_undone() {
-    let shell = Shell::new("");
+    let shell = HadoopShell::new("");
     write_files(&shell, "many");
     write_files(&shell, "lib/deep");
     shell.write(
@@ -103,7 +103,7 @@ fn a_single_change_among_many_files_is_undone() {
 
 #[test]
 fn unshipped_files_are_found_wherever_they_were() {
-    let shell = Shell::new("");
+    let shell = HadoopShell::new("");
     shell.write("up.sh", "#!/bin/sh\ncat - large/0; echo c > large/0; rm -rf ./*/*\n");
     shell.write("project/in", "a\n");
     // It must not take the place of the program.
@@ -120,7 +120,7 @@ fn unshipped_files_are_found_wherever_they_were() {
 
 #[test]
 fn mr_run_isolates_commands_only_if_asked() {
-    let shell = Shell::new("a\nb\n");
+    let shell = HadoopShell::new("a\nb\n");
     let run = |options: &str| {
         let (code, _, log) = shell.script(&format!(
             "rm -rf out; '{}' mr run -i in -o out --mapper 'cat - data; echo changed > data' {options}",
@@ -138,7 +138,7 @@ fn mr_run_isolates_commands_only_if_asked() {
 
 #[test]
 fn each_mapper_has_its_own_task_id() {
-    check_task_ids(Shell::new(""));
+    check_task_ids(HadoopShell::new(""));
 }
 
 #[test]
@@ -146,7 +146,7 @@ fn each_mapper_has_its_own_task_id_on_a_cluster() {
     on_a_cluster("", check_task_ids);
 }
 
-fn check_task_ids(shell: Shell) {
+fn check_task_ids(shell: HadoopShell) {
     write_files(&shell, "many");
     shell.write(
         "m.sh",
@@ -171,7 +171,7 @@ fn reducers_without_input_run_and_tasks_know_their_files() {
 }
 
 /// Repeats a command until its output has a text.
-fn wait_for(shell: &Shell, line: &str, text: &str) -> String {
+fn wait_for(shell: &HadoopShell, line: &str, text: &str) -> String {
     let deadline = Instant::now() + Duration::from_secs(120);
     loop {
         let output = shell.ok(line);
@@ -219,7 +219,7 @@ fn a_job_has_no_second_id_while_it_is_submitted() {
     let test = JobTest::new(1, FileSystems::Shared);
     let _worker = test.worker("w");
     test.wait_for_workers(1);
-    let shell = Shell::new("a\n").on(&test.cluster);
+    let shell = HadoopShell::new("a\n").on(&test.cluster);
     let jobs = shell.home.path().join(".local/state/quorate/jobs");
     let record_path = || Some(fs::read_dir(&jobs).ok()?.next()?.ok()?.path().join("job.json"));
     let record = || serde_json::from_slice::<serde_json::Value>(&fs::read(record_path()?).ok()?).ok();
@@ -277,7 +277,7 @@ fn the_end_of_the_standard_error_of_each_attempt_is_kept() {
 
 #[test]
 fn copies_of_files_are_private_and_are_removed_when_the_job_is_killed() {
-    let shell = Shell::new("a\n");
+    let shell = HadoopShell::new("a\n");
     shell.write("diary.txt", "private\n");
     let started = shell.home.path().join("started");
     let count = |condition: &str| shell.script(&format!("find out tmp {condition} -name diary.txt -print")).1;
@@ -296,7 +296,7 @@ fn copies_of_files_are_private_and_are_removed_when_the_job_is_killed() {
 }
 
 /// Runs `quorate mr`, and returns its output.
-fn mr(shell: &Shell, line: &str) -> String {
+fn mr(shell: &HadoopShell, line: &str) -> String {
     let (code, output, error) = shell.script(&format!("'{}' mr {line}", binary().display()));
     assert_eq!(code, Some(0), "{line}: {error}");
     output
@@ -345,7 +345,7 @@ fn a_job_has_succeeded_only_when_its_output_is_there() {
     let test = JobTest::new(1, FileSystems::Shared);
     let _worker = test.worker("w");
     test.wait_for_workers(1);
-    let shell = Shell::new("a\n").on(&test.cluster);
+    let shell = HadoopShell::new("a\n").on(&test.cluster);
     let open = shell.path("open");
     let (_, client, _) = shell.script(&format!(
         "bin/hadoop streaming -input in -output out \

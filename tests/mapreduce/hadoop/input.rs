@@ -9,7 +9,7 @@ use quorate::mapreduce::function::Functions;
 use quorate::mapreduce::task::Control;
 use quorate::mapreduce::{builtin, plan};
 
-use super::{Shell, everywhere};
+use super::{HadoopShell, everywhere};
 
 /// What Hadoop 3.4.1 writes for [`text`] with a buffer of 1 KiB: three blocks, of which the second has three chunks.
 const SNAPPY: &str = "0000000400000006040c6f6e650a000008350000002db6060874776ffe0300fe0300fe0300fe0300fe0300fe0300fe\
@@ -27,7 +27,7 @@ fn bytes(hex: &str) -> Vec<u8> {
     (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).expect("a byte")).collect()
 }
 
-fn mr_run(shell: &Shell, options: &str) -> (Option<i32>, String, String) {
+fn mr_run(shell: &HadoopShell, options: &str) -> (Option<i32>, String, String) {
     let _ = fs::remove_dir_all(shell.path("out"));
     let mut command = std::process::Command::new(binary());
     run(command.args(["mr", "run", "sort", "-o", "out"]).args(options.split(' ')).current_dir(shell.path("")))
@@ -52,7 +52,7 @@ fn snappy_and_lz4_are_read() {
 
 #[test]
 fn only_new_workers_get_snappy() {
-    let shell = Shell::new("");
+    let shell = HadoopShell::new("");
     for (name, content, level) in [("a.snappy", bytes(SNAPPY), REPLICAS), ("a.bz2", vec![1], JOB_OPTIONS)] {
         shell.write(name, content);
         let job =
@@ -93,7 +93,7 @@ fn input_that_cannot_be_read_fails_the_job() {
 
 #[test]
 fn mr_run_skips_such_input_unless_it_is_strict() {
-    let shell = Shell::new("");
+    let shell = HadoopShell::new("");
     shell.write("d/a.snappy", bytes("00000002000000040204620a"));
     shell.write("d/frames.lz4", bytes("04224d186440a702000080620a00000000"));
     let (code, _, log) = mr_run(&shell, "-i d");
@@ -129,7 +129,7 @@ fn objects_are_told_from_frames_with_the_same_suffix() {
 
 #[test]
 fn a_wildcard_matches_a_hidden_directory_in_the_middle_of_a_path() {
-    let shell = Shell::new("");
+    let shell = HadoopShell::new("");
     ["d/a/1", "d/_b/2", "d/_b/_3"].into_iter().for_each(|name| shell.write(name, format!("{name}\n")));
     assert_eq!(shell.text("-input d/*/* -mapper cat"), "d/_b/2\t\nd/a/1\t\n");
 }
@@ -174,7 +174,7 @@ fn one_mapper_reads_combined_files() {
 /// Hadoop numbers them by descending size, as the manual says.
 #[test]
 fn files_of_mappers_are_numbered_in_the_order_of_the_input() {
-    let shell = Shell::new("a\n");
+    let shell = HadoopShell::new("a\n");
     shell.write("larger", "larger\n");
     let parts = shell.job("-input in,larger -mapper cat -reducer NONE");
     assert_eq!(Vec::from_iter(parts.values()), ["a\t\n", "larger\t\n"]);
@@ -182,7 +182,7 @@ fn files_of_mappers_are_numbered_in_the_order_of_the_input() {
 
 #[test]
 fn a_line_end_may_follow_bzip2() {
-    let shell = Shell::new("");
+    let shell = HadoopShell::new("");
     let mut encoder = bzip2::write::BzEncoder::new(Vec::new(), bzip2::Compression::fast());
     std::io::Write::write_all(&mut encoder, b"a\n").expect("in memory");
     let stream = encoder.finish().expect("in memory");

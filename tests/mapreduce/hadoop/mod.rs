@@ -16,7 +16,7 @@ use std::os::unix::fs::{PermissionsExt, symlink};
 use std::path::PathBuf;
 use std::process::Command;
 
-use common::{Cluster, binary, run};
+use common::{Cluster, Outcome, Shell, binary, run};
 
 use crate::keys::{assert_same, parts, sort};
 use crate::processes::{FileSystems, JobTest};
@@ -27,36 +27,44 @@ const PARTITIONER: &str = "org.apache.hadoop.mapred.lib.KeyFieldBasedPartitioner
 /// The directory for HDFS in that of a shell.
 const HDFS: &str = "hdfs [1]";
 
-/// A directory in which a user types commands.
-struct Shell {
-    dir: tempfile::TempDir,
+/// A shell with `bin/hadoop` and a home directory, and without the settings of the user who runs the tests.
+struct HadoopShell {
+    shell: Shell,
     home: tempfile::TempDir,
-    variables: Vec<(&'static str, String)>,
 }
 
-impl Shell {
+impl HadoopShell {
     fn new(input: &str) -> Self {
-        let [dir, home] = [(); 2].map(|()| tempfile::tempdir().expect("a directory"));
-        let shell = Self { dir, home, variables: Vec::new() };
+        let home = tempfile::tempdir().expect("a directory");
+        let shell = Shell::new(|script| {
+            let mut command = Command::new("sh");
+            command.args(["-c", script]);
+            command
+        });
+        let shell = shell
+            .without(&["QUORATE_HADOOP_ROOT", "QUORATE_HADOOP_CLUSTER"])
+            .without(&["HADOOP_HOME", "HADOOP_CONF_DIR", "XDG_STATE_HOME"])
+            .with("HOME", home.path())
+            .with("HADOOP_USER_NAME", "me")
+            .with("TMPDIR", shell.path("tmp"));
+        let shell = Self { shell, home };
         shell.write("in", input);
         ["bin", "tmp"].into_iter().for_each(|name| fs::create_dir(shell.path(name)).expect("created"));
         symlink(binary(), shell.path("bin/hadoop")).expect("created");
         shell
     }
 
-    fn with_hdfs(mut self) -> Self {
+    fn with_hdfs(self) -> Self {
         fs::create_dir(self.path(HDFS)).expect("created");
-        self.variables.push(("QUORATE_HADOOP_ROOT", self.path(HDFS).display().to_string()));
-        self
+        Self { shell: self.shell.with("QUORATE_HADOOP_ROOT", self.path(HDFS)), ..self }
     }
 
-    fn on(mut self, cluster: &Cluster) -> Self {
-        self.variables.push(("QUORATE_HADOOP_CLUSTER", cluster.addresses.join(",")));
-        self
+    fn on(self, cluster: &Cluster) -> Self {
+        Self { shell: self.shell.with("QUORATE_HADOOP_CLUSTER", cluster.addresses.join(",")), ..self }
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.dir.path().join(name)
+        self.shell.path(name)
     }
 
     /// Writes an executable file.
@@ -68,23 +76,13 @@ impl Shell {
     }
 
     /// Runs `hadoop` with the words of a line for the shell.
-    fn hadoop(&self, line: &str) -> (Option<i32>, String, String) {
-        self.run(
-            Command::new(self.path("bin/hadoop")).args(shlex::split(line).expect("the quotes are closed")),
-        )
+    fn hadoop(&self, line: &str) -> Outcome {
+        let mut command = self.shell.prepare(Command::new(self.path("bin/hadoop")));
+        run(command.args(shlex::split(line).expect("the quotes are closed")))
     }
 
-    fn script(&self, text: &str) -> (Option<i32>, String, String) {
-        self.run(Command::new("sh").args(["-c", text]))
-    }
-
-    fn run(&self, command: &mut Command) -> (Option<i32>, String, String) {
-        command.current_dir(self.dir.path());
-        command.env_remove("QUORATE_HADOOP_ROOT").env_remove("QUORATE_HADOOP_CLUSTER");
-        command.env_remove("HADOOP_HOME").env_remove("HADOOP_CONF_DIR");
-        command.env("HOME", self.home.path()).env_remove("XDG_STATE_HOME");
-        command.env("HADOOP_USER_NAME", "me").env("TMPDIR", self.path("tmp")).envs(self.variables.clone());
-        run(command)
+    fn script(&self, text: &str) -> Outcome {
+        self.shell.attempt(text)
     }
 
     fn ok(&self, line: &str) -> String {
@@ -129,17 +127,17 @@ impl Shell {
 }
 
 /// Runs a test on this machine and on a cluster with one worker. `input` becomes the file `in`.
-fn everywhere(input: &str, check: impl Fn(Shell)) {
-    check(Shell::new(input));
+fn everywhere(input: &str, check: impl Fn(HadoopShell)) {
+    check(HadoopShell::new(input));
     on_a_cluster(input, check);
 }
 
 /// Runs a test on a cluster with one worker.
-fn on_a_cluster(input: &str, check: impl Fn(Shell)) {
+fn on_a_cluster(input: &str, check: impl Fn(HadoopShell)) {
     let test = JobTest::new(1, FileSystems::Shared);
     let _worker = test.worker("w");
     test.wait_for_workers(1);
-    check(Shell::new(input).on(&test.cluster));
+    check(HadoopShell::new(input).on(&test.cluster));
 }
 
 #[test]
@@ -151,7 +149,7 @@ fn a_secondary_sort_of_a_million_lines_equals_sort() {
         let fraction = ["", "", ".0", ".5", ".25"][random.usize(..5)];
         writeln!(input, "u{user}\t{whole}{fraction}\t{}", random.u32(..1000)).expect("in memory");
     }
-    let shell = Shell::new("");
+    let shell = HadoopShell::new("");
     shell.write("in", input);
     let options = "-k1,1 -k2,2nr -k3,3n";
     let parts = shell.job(&format!(
@@ -184,7 +182,7 @@ fn keys_go_to_the_same_reducers_as_in_hadoop() {
         "11.14.2.3",
         "the quick brown fox.jumps over",
     ];
-    let shell = Shell::new(&(keys.join("\n") + "\n"));
+    let shell = HadoopShell::new(&(keys.join("\n") + "\n"));
     let by = |options: &str| {
         format!("-partitioner {PARTITIONER} -D 'mapred.text.key.partitioner.options={options}'")
     };
@@ -208,7 +206,7 @@ fn keys_go_to_the_same_reducers_as_in_hadoop() {
 
 #[test]
 fn lines_are_divided_and_joined_as_in_hadoop() {
-    let shell = Shell::new("b.2.x\na.10\tv\n\n");
+    let shell = HadoopShell::new("b.2.x\na.10\tv\n\n");
     let dots = "-D stream.map.output.field.separator=. -D stream.num.map.output.key.fields=2";
     let identity = "org.apache.hadoop.mapred.lib.Identity";
     let pairs = "-inputformat org.apache.hadoop.mapred.KeyValueTextInputFormat";
@@ -242,21 +240,21 @@ fn lines_are_divided_and_joined_as_in_hadoop() {
 
 #[test]
 fn a_carriage_return_ends_a_line() {
-    let shell = Shell::new("\u{feff}c\rb\r\na\n");
+    let shell = HadoopShell::new("\u{feff}c\rb\r\na\n");
     assert_eq!(shell.text("-mapper 'wc -l'"), "3\t\n");
     assert_eq!(shell.text(r#"-mapper cat -reducer "tr '\t' '\r'""#), "a\t\nb\t\nc\t\n");
 }
 
 #[test]
 fn a_combiner_does_not_ruin_a_secondary_sort() {
-    let shell = Shell::new("k\t3\nk\t1\nk\t4\nk\t2\n");
+    let shell = HadoopShell::new("k\t3\nk\t1\nk\t4\nk\t2\n");
     let options = "-D mapred.map.tasks=2 -D stream.num.map.output.key.fields=2 -mapper cat -combiner cat";
     assert_eq!(shell.text(options), "k\t1\t\nk\t2\t\nk\t3\t\nk\t4\t\n");
 }
 
 #[test]
 fn a_file_below_the_size_of_a_block_has_one_mapper() {
-    let shell = Shell::new(&("header\n".to_owned() + &format!("{:999}\n", "x").repeat(3000)));
+    let shell = HadoopShell::new(&("header\n".to_owned() + &format!("{:999}\n", "x").repeat(3000)));
     assert_eq!(shell.text("-mapper 'tail -n +2' -reducer 'wc -l'"), "3000\t\n");
     assert_eq!(shell.job("-D mapreduce.job.maps=3 -mapper 'wc -l' -reducer NONE").len(), 3);
 }
@@ -280,7 +278,7 @@ fn aggregate_computes_what_hadoop_does() {
     let line = |at: usize| {
         values.iter().filter_map(move |(key, values)| Some(format!("{key}\t{}\n", values.get(at)?)))
     };
-    let shell = Shell::new(&(0..4).flat_map(line).collect::<String>());
+    let shell = HadoopShell::new(&(0..4).flat_map(line).collect::<String>());
     let expected = "d1\t0.30000000000000004\nd2\t1.0000002E7\nd3\t1.0E-4\nd4\t3.0\nmin\t-12\ns\t2\nsmax\tpear\n\
                     smin\tapple\nu:v\t3\nh\t3\t1\t2\t4\t2.3333333333333335\t1.247219128924647\nmax\t12\n";
     assert_eq!(shell.text("-D mapreduce.job.maps=3 -mapper cat -reducer aggregate"), expected);
@@ -295,7 +293,7 @@ fn aggregate_computes_what_hadoop_does() {
 
 #[test]
 fn commands_run_without_a_shell_and_with_the_environment_of_hadoop() {
-    let shell = Shell::new("x\n");
+    let shell = HadoopShell::new("x\n");
     let words = shell.text(r#"-mapper "printf %s| \$HOME * a\\b 'c \"d'e '' ;" -reducer NONE"#);
     assert_eq!(words, "$HOME|*|a\\b|c \"d|e|;|\t\n");
 
@@ -332,7 +330,7 @@ fn commands_run_without_a_shell_and_with_the_environment_of_hadoop() {
 
 #[test]
 fn inputs_are_lists_of_patterns() {
-    let shell = Shell::new("");
+    let shell = HadoopShell::new("");
     for name in ["d/a/1", "d/b/2", "d/b/_log", "d/c/3", "d/c/33", "d/_tmp/4"] {
         shell.write(name, format!("{name}\n"));
     }
@@ -352,7 +350,7 @@ fn inputs_are_lists_of_patterns() {
 }
 
 /// Writes scripts and archives, and returns the options of a job that uses them, with its output.
-fn job_with_files(shell: &Shell) -> (&'static str, &'static str) {
+fn job_with_files(shell: &HadoopShell) -> (&'static str, &'static str) {
     shell.write("src/m.sh", "#!/bin/sh\ncat words z/sub/a t.tgz/b\n");
     shell.write("src/r.sh", "#!/bin/sh\ncut -f1\n");
     shell.write("data/list.txt", "file\n");
@@ -372,7 +370,7 @@ fn job_with_files(shell: &Shell) -> (&'static str, &'static str) {
 
 #[test]
 fn files_and_archives_are_in_the_working_directory() {
-    let shell = Shell::new("x\n");
+    let shell = HadoopShell::new("x\n");
     let (options, expected) = job_with_files(&shell);
     assert_eq!(shell.text(options), expected);
     assert_eq!(fs::read_to_string(shell.path("data/list.txt")).expect("it is kept"), "file\n");
@@ -383,7 +381,7 @@ fn one_variable_sends_jobs_to_a_cluster() {
     let test = JobTest::new(1, FileSystems::Shared);
     let _worker = test.worker("w");
     test.wait_for_workers(1);
-    let shell = Shell::new("x\n").on(&test.cluster);
+    let shell = HadoopShell::new("x\n").on(&test.cluster);
     let (options, expected) = job_with_files(&shell);
     let (code, log) = shell.try_job(&format!("-D mapred.output.compress=true {options}"));
     assert!(code == Some(0) && log.contains("`quorate mr status 1`"), "{log}");
@@ -393,7 +391,7 @@ fn one_variable_sends_jobs_to_a_cluster() {
 
 #[test]
 fn output_is_compressed_and_lazy() {
-    let shell = Shell::new("a\n");
+    let shell = HadoopShell::new("a\n");
     for (codec, suffix) in [("Gzip", "gz"), ("Default", "deflate"), ("BZip2", "bz2"), ("ZStandard", "zst")] {
         let parts = shell.job(&format!(
             "-D mapreduce.output.fileoutputformat.compress=true -mapper cat -numReduceTasks 3 -lazyOutput \
@@ -405,7 +403,7 @@ fn output_is_compressed_and_lazy() {
 
 #[test]
 fn the_log_has_counters_and_one_note_on_tuning() {
-    let shell = Shell::new("a\nb\n");
+    let shell = HadoopShell::new("a\nb\n");
     let (code, log) = shell.try_job(
         "-D io.sort.mb=9 -D mapreduce.map.memory.mb=1 -D mine=1 -D mapred.task.timeout=0 -libjars x.jar \
          -D mapred.text.key.comparator.options=-n -mapper \"sh -c 'cat; echo reporter:counter:g,n,-7 >&2'\"",
@@ -422,7 +420,7 @@ fn the_log_has_counters_and_one_note_on_tuning() {
 
 #[test]
 fn errors_name_their_cause_and_have_the_exit_codes_of_hadoop() {
-    let shell = Shell::new("a\n");
+    let shell = HadoopShell::new("a\n");
     shell.write("broken.zip", "no archive");
     for (options, expected, error) in [
         ("-mapper false", 1, "exited with code 1"),
@@ -476,7 +474,7 @@ fn errors_name_their_cause_and_have_the_exit_codes_of_hadoop() {
 
 #[test]
 fn a_directory_stands_for_hdfs() {
-    let shell = Shell::new("b\na\n");
+    let shell = HadoopShell::new("b\na\n");
     let (code, _, error) = shell.hadoop("fs -rm in");
     assert!(
         code == Some(1) && error.contains("set QUORATE_HADOOP_ROOT") && shell.path("in").exists(),

@@ -9,7 +9,7 @@ use proptest::prelude::*;
 use proptest::sample::select;
 use regex::Regex;
 
-use super::{HDFS, Shell};
+use super::{HDFS, HadoopShell};
 
 /// The mode, and the content or the target, of everything below a directory.
 pub(super) fn snapshot(directory: &Path) -> BTreeMap<PathBuf, (u32, Vec<u8>)> {
@@ -138,7 +138,7 @@ proptest! {
         parts in proptest::collection::vec(select(PARTS), 1..4),
         command in select(COMMANDS),
     ) {
-        let shell = Shell::new("new\n").with_hdfs();
+        let shell = HadoopShell::new("new\n").with_hdfs();
         let top = fs::canonicalize(shell.path("")).expect("it exists");
         let (hdfs, local) = (top.join(HDFS), top.join(LOCAL));
         let home = hdfs.join("user/me");
@@ -189,13 +189,13 @@ proptest! {
     }
 }
 
-fn with_files(names: &[&str]) -> Shell {
-    let shell = Shell::new("new\n").with_hdfs();
+fn with_files(names: &[&str]) -> HadoopShell {
+    let shell = HadoopShell::new("new\n").with_hdfs();
     names.iter().for_each(|name| shell.write(&format!("{HDFS}/{name}"), "old\n"));
     shell
 }
 
-fn refuses(shell: &Shell, line: &str, error: &str) {
+fn refuses(shell: &HadoopShell, line: &str, error: &str) {
     let before = snapshot(&shell.path(""));
     let (code, _, found) = shell.hadoop(line);
     assert!(code == Some(1) && found.contains(error), "{line}: {code:?} {found}");

@@ -5,7 +5,7 @@ use std::process::Command;
 
 use common::run;
 
-use super::{Shell, everywhere};
+use super::{HadoopShell, everywhere};
 
 const DRIVER: &str = r#"
 set -e
@@ -37,7 +37,7 @@ fn a_script_with_two_jobs_runs_twice() {
 
 #[test]
 fn setup_replaces_no_other_program() {
-    let shell = Shell::new("");
+    let shell = HadoopShell::new("");
     shell.write("real/bin/yarn", "#!/bin/sh\n");
     let (code, _, error) = shell.hadoop("setup real");
     assert!(code == Some(1) && error.contains("real/bin/yarn is another program"), "{error}");
@@ -46,7 +46,7 @@ fn setup_replaces_no_other_program() {
 
 #[test]
 fn options_come_before_the_command() {
-    let shell = Shell::new("a\n");
+    let shell = HadoopShell::new("a\n");
     let property = |name: &str, value: &str| {
         format!(
             "<configuration><property><name>{name}</name><value>{value}</value></property></configuration>"
@@ -63,8 +63,8 @@ fn options_come_before_the_command() {
 }
 
 /// Returns a shell whose HDFS has the files `d/a`, `d/s/big` and `d/z`, and the empty directory `e`.
-fn with_files() -> Shell {
-    let shell = Shell::new("abc\n").with_hdfs();
+fn with_files() -> HadoopShell {
+    let shell = HadoopShell::new("abc\n").with_hdfs();
     shell.write("big", "x".repeat(512) + &"y".repeat(1024));
     for line in ["-put in d/a", "-put big d/s/big", "-touchz d/z", "-mkdir e"] {
         shell.ok(&format!("fs {line}"));
@@ -161,7 +161,7 @@ fn errors_of_file_commands_are_those_of_hadoop() {
 fn every_site_file_can_turn_the_trash_on() {
     let property = |name: &str, value: &str| format!("<property name='{name}' value='{value}'/>");
     for site in ["hdfs", "yarn", "mapred"] {
-        let shell = Shell::new("a\n").with_hdfs();
+        let shell = HadoopShell::new("a\n").with_hdfs();
         let write = |site: &str, property: String| {
             shell.write(
                 &format!("conf/{site}-site.xml"),

@@ -5,7 +5,7 @@ use std::fs;
 use proptest::prelude::*;
 use proptest::sample::select;
 
-use super::{COMPARATOR, PARTITIONER, Shell, everywhere};
+use super::{COMPARATOR, HadoopShell, PARTITIONER, everywhere};
 
 const SEPARATORS: &[&str] = &["\t", "\t", "\t", ".", ":", "::", ".:"];
 
@@ -42,7 +42,7 @@ proptest! {
 
     #[test]
     fn the_combiner_cat_changes_no_output(options in job_options(), input in "([a1.:\t\u{feff}]{0,6}\n){300}") {
-        let shell = Shell::new(&input);
+        let shell = HadoopShell::new(&input);
         prop_assert_eq!(shell.job(&format!("{options} -combiner cat")), shell.job(&options));
     }
 }
@@ -64,7 +64,7 @@ fn the_lines_of_a_combiner_stay_in_their_partition() {
 
 #[test]
 fn a_combiner_may_write_like_the_reducer() {
-    let shell = Shell::new("a,1\nb,2\na,3\n");
+    let shell = HadoopShell::new("a,1\nb,2\na,3\n");
     shell.write("sum", "#!/bin/sh\nawk '{sum[$1] += $2} END {for (key in sum) print key \",\" sum[key]}'\n");
     let commas = "-D stream.map.output.field.separator=, -D stream.reduce.output.field.separator=,";
     assert_eq!(shell.text(&format!("{commas} -mapper cat -combiner sum")), "a\t4\nb\t2\n");
@@ -88,7 +88,7 @@ fn what_hadoop_ignores_is_no_error() {
 
 #[test]
 fn properties_come_from_files() {
-    let shell = Shell::new("x\n");
+    let shell = HadoopShell::new("x\n");
     shell.write(
         "1.xml",
         "\u{feff}<?xml version=\"1.0\"?>\r\n<configuration>\r\n<!-- <property><name>a</name> -->
@@ -162,7 +162,7 @@ fn messages_name_what_the_user_wrote() {
 
 #[test]
 fn a_share_of_failed_tasks_is_not_called_harmless() {
-    let (code, log) = Shell::new("a\n").try_job("-D mapreduce.map.failures.maxpercent=5 -mapper cat");
+    let (code, log) = HadoopShell::new("a\n").try_job("-D mapreduce.map.failures.maxpercent=5 -mapper cat");
     assert!(
         code == Some(0) && log.contains("maxpercent=5 has no effect: a job reads all its input"),
         "{log}"
