@@ -22,9 +22,7 @@ fn command(cluster: &Cluster, args: &[&str]) -> Command {
 
 #[track_caller]
 fn output(command: &mut Command) -> String {
-    let (code, stdout, stderr) = run(command.args(["--timeout", "60s"]));
-    assert_eq!(code, Some(0), "{command:?}\n{stdout}{stderr}");
-    stdout
+    common::succeed(command.args(["--timeout", "60s"]))
 }
 
 #[track_caller]

@@ -2,12 +2,10 @@
 
 use std::ffi::OsStr;
 use std::fs;
-use std::io::Write;
 use std::os::unix::ffi::OsStrExt;
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use common::{Certificates, Cluster, Reserved, quorate};
+use common::{Certificates, Cluster, Outcome, Reserved, feed, quorate};
 use quorate::logic::ids::NodeId;
 use quorate::node::config::Config;
 use quorate::node::identity::DataDir;
@@ -15,17 +13,6 @@ use serde_json::Value;
 
 const SMALL: &str = "[storage]\nsegment_bytes = \"1M\"\n";
 const NODE: &str = "[[cluster.nodes]]\nid = 1\naddress = \"a:1\"\n";
-
-type Outcome = (Option<i32>, String, String);
-
-fn feed(command: &mut Command, input: &[u8]) -> Outcome {
-    let command = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().expect("the binary starts");
-    child.stdin.take().expect("stdin is piped").write_all(input).expect("the binary reads");
-    let output = child.wait_with_output().expect("the binary ends");
-    let text = |bytes| String::from_utf8(bytes).expect("UTF-8");
-    (output.status.code(), text(output.stdout), text(output.stderr))
-}
 
 #[track_caller]
 fn succeeds((code, stdout, stderr): Outcome) -> String {
@@ -47,82 +34,78 @@ fn saved(text: &str) -> [Vec<u8>; 5] {
     [windows.clone().into_bytes(), only_cr, utf16(u16::to_le_bytes), utf16(u16::to_be_bytes), latin1_comment]
 }
 
-struct Shell(Cluster);
+fn batch(cluster: &Cluster, options: &[&str], input: &[u8]) -> Outcome {
+    feed(quorate(&cluster.addresses, &["batch"]).args(options), input)
+}
 
-impl Shell {
-    fn run(&self, args: &[&str]) -> Outcome {
-        common::run(&mut quorate(&self.0.addresses, args))
-    }
-
-    fn batch(&self, options: &[&str], input: &[u8]) -> Outcome {
-        feed(quorate(&self.0.addresses, &["batch"]).args(options), input)
-    }
-
-    fn ttl_ms(&self, key: &str) -> Option<u64> {
-        let record: Value = serde_json::from_str(&succeeds(self.run(&["get", key, "--json"]))).expect("JSON");
-        record["lifetime"]["ttl_ms"].as_u64()
-    }
+fn ttl_ms(cluster: &Cluster, key: &str) -> Option<u64> {
+    let record: Value = serde_json::from_str(&succeeds(cluster.run(&["get", key, "--json"]))).expect("JSON");
+    record["lifetime"]["ttl_ms"].as_u64()
 }
 
 #[test]
 fn commands_on_a_cluster() {
-    let shell = Shell(Cluster::start(1, SMALL));
-    batches(&shell);
-    options(&shell);
-    partly_applied_input(&shell);
-    exports(&shell);
+    let cluster = Cluster::start(1, SMALL);
+    batches(&cluster);
+    options(&cluster);
+    partly_applied_input(&cluster);
+    exports(&cluster);
 }
 
-fn batches(shell: &Shell) {
+fn batches(cluster: &Cluster) {
     let array = "[\n  {\n    \"key\": \"a\",\n    \"value\": \"é\"\n  },\n  {\"get\": {\"key\": \"a\"}}\n]\n";
     for options in [&[][..], &["--no-atomic"]] {
         for text in ["# c\nput a é\nget a\n", "{\"key\": \"a\", \"value\": \"é\"}\nget a\n", array] {
             for input in saved(text) {
-                assert_eq!(succeeds(shell.batch(options, &input)), "version 1\né\n", "{input:?}");
-                succeeds(shell.run(&["del", "a"]));
+                assert_eq!(succeeds(batch(cluster, options, &input)), "version 1\né\n", "{input:?}");
+                succeeds(cluster.run(&["del", "a"]));
             }
         }
-        says(shell.batch(options, b"get a\nput a caf\xe9\n"), 2, "line 2: invalid UTF-8 (the byte 0xe9); if");
+        says(
+            batch(cluster, options, b"get a\nput a caf\xe9\n"),
+            2,
+            "line 2: invalid UTF-8 (the byte 0xe9); if",
+        );
         let unknown = br#"{"key":"s","value":"1","expires":5}"#;
-        says(shell.batch(options, unknown), 2, "line 1: unknown field \"expires\"");
-        succeeds(shell.batch(options, br#"{"key":"s","value":"1","ttl_ms":3600000}"#));
-        assert!(shell.ttl_ms("s").is_some_and(|left| (3_000_000..=3_600_000).contains(&left)));
+        says(batch(cluster, options, unknown), 2, "line 1: unknown field \"expires\"");
+        succeeds(batch(cluster, options, br#"{"key":"s","value":"1","ttl_ms":3600000}"#));
+        assert!(ttl_ms(cluster, "s").is_some_and(|left| (3_000_000..=3_600_000).contains(&left)));
     }
 }
 
-fn options(shell: &Shell) {
+fn options(cluster: &Cluster) {
     for (ttl, ms) in [("1h30m", 5_400_000), ("1.5h", 5_400_000), ("900 s", 900_000), ("15min", 900_000)] {
-        succeeds(shell.run(&["put", "t", "v", "--ttl", ttl]));
-        assert!(shell.ttl_ms("t").is_some_and(|left| (ms - 300_000..=ms).contains(&left)), "{ttl}");
+        succeeds(cluster.run(&["put", "t", "v", "--ttl", ttl]));
+        assert!(ttl_ms(cluster, "t").is_some_and(|left| (ms - 300_000..=ms).contains(&left)), "{ttl}");
     }
-    let address = &shell.0.addresses[0];
+    let address = &cluster.addresses[0];
     for endpoints in [format!("http://{address}"), format!("{address},"), format!(" tcp://{address}/ ,\r")] {
-        assert_eq!(succeeds(shell.run(&["get", "t", "--endpoints", &endpoints])), "v");
+        assert_eq!(succeeds(cluster.run(&["get", "t", "--endpoints", &endpoints])), "v");
         assert_eq!(succeeds(common::run(&mut quorate(&[endpoints], &["get", "t"]))), "v");
     }
-    says(shell.run(&["get", "t", "--endpoints", ","]), 2, "the list of endpoints is empty");
+    says(cluster.run(&["get", "t", "--endpoints", ","]), 2, "the list of endpoints is empty");
 
     for args in
         [&["put", "k", "-h"][..], &["cas", "-h", "0", "v"], &["append", "k", "--help"], &["del", "-hat"]]
     {
-        let (code, help, stderr) = shell.run(args);
+        let (code, help, stderr) = cluster.run(args);
         assert!(code == Some(2) && stderr.contains("write `--` before"), "{args:?}: {code:?} {stderr}");
         assert!(help.contains("Usage:"), "{args:?}: {help}");
     }
     for args in [&["put", "-h"][..], &["put", "k", "v", "--help"], &["get", "--json", "-h"]] {
-        assert!(succeeds(shell.run(args)).contains("Usage:"), "{args:?}");
+        assert!(succeeds(cluster.run(args)).contains("Usage:"), "{args:?}");
     }
-    succeeds(shell.run(&["put", "--", "k", "-h"]));
-    assert_eq!(succeeds(shell.run(&["get", "k"])), "-h");
+    succeeds(cluster.run(&["put", "--", "k", "-h"]));
+    assert_eq!(succeeds(cluster.run(&["get", "k"])), "-h");
 
-    succeeds(shell.run(&["put", "five", "5\n"]));
-    says(shell.run(&["incr", "five"]), 1, "; its value is \"5\\n\"");
-    says(shell.batch(&[], b"get k\nincr five"), 1, "; its value is \"5\\n\"");
-    says(shell.batch(&[], b"incr new\nincr five\nincr k"), 1, "; its value is \"5\\n\"");
+    succeeds(cluster.run(&["put", "five", "5\n"]));
+    says(cluster.run(&["incr", "five"]), 1, "; its value is \"5\\n\"");
+    says(batch(cluster, &[], b"get k\nincr five"), 1, "; its value is \"5\\n\"");
+    says(batch(cluster, &[], b"incr new\nincr five\nincr k"), 1, "; its value is \"5\\n\"");
 }
 
 /// Codes 1 to 3 promise that nothing has changed.
-fn partly_applied_input(shell: &Shell) {
+fn partly_applied_input(cluster: &Cluster) {
     for (input, code) in [
         (&b"incr c\nbogus\n"[..], 4),
         (b"incr c\ncas c 99 v\n", 4),
@@ -130,70 +113,75 @@ fn partly_applied_input(shell: &Shell) {
         (b"get c\nbogus\n", 2),
         (b"get c\ncas c 99 v\n", 1),
     ] {
-        says(shell.batch(&["--no-atomic"], input), code, "line 2: ");
+        says(batch(cluster, &["--no-atomic"], input), code, "line 2: ");
     }
-    assert_eq!(succeeds(shell.run(&["get", "c"])), "3");
+    assert_eq!(succeeds(cluster.run(&["get", "c"])), "3");
 }
 
-fn exports(shell: &Shell) {
+fn exports(cluster: &Cluster) {
     // Earlier exports contain the keys of the cluster itself. Locks and leases stay behind in their cluster.
     let export = r#"{"key":"_quorate/cluster","value":"x","version":1,"created":2,"modified":2}
         {"key":"l//1:900000","value":"x","version":1,"created":3,"modified":3,"lifetime":{"lease":"1:900000"}}
         {"key":"last","value":"x","version":1,"created":4,"modified":4}"#;
-    says(shell.batch(&["--no-atomic"], export.as_bytes()), 0, "line 2: skipped");
-    assert_eq!(succeeds(shell.run(&["get", "last"])), "x");
+    says(batch(cluster, &["--no-atomic"], export.as_bytes()), 0, "line 2: skipped");
+    assert_eq!(succeeds(cluster.run(&["get", "last"])), "x");
 }
 
 #[test]
 fn an_exported_key_is_skipped_whichever_shard_its_lease_has() {
-    let shell = Shell(Cluster::launch(2, &[1], SMALL, |_| {}));
+    let cluster = Cluster::launch(2, &[1], SMALL, |_| {});
     for shard in [1, 2] {
         let export = format!(
             r#"{{"key":"k","value":"x","version":1,"created":3,"modified":3,"lifetime":{{"lease":"{shard}:900000"}}}}"#
         );
-        says(shell.batch(&["--no-atomic"], export.as_bytes()), 0, "line 1: skipped");
-        says(shell.batch(&["--no-atomic"], format!("put k x --lease {shard}:900000").as_bytes()), 1, "lease");
+        says(batch(&cluster, &["--no-atomic"], export.as_bytes()), 0, "line 1: skipped");
+        says(
+            batch(&cluster, &["--no-atomic"], format!("put k x --lease {shard}:900000").as_bytes()),
+            1,
+            "lease",
+        );
     }
 }
 
 #[test]
 fn values_and_revisions_guard_writes_across_shards() {
-    let shell = Shell(Cluster::launch(4, &[1], SMALL, |_| {}));
+    let cluster = Cluster::launch(4, &[1], SMALL, |_| {});
     let modified = || {
         let record: Value =
-            serde_json::from_str(&succeeds(shell.run(&["get", "ann", "--json"]))).expect("JSON");
+            serde_json::from_str(&succeeds(cluster.run(&["get", "ann", "--json"]))).expect("JSON");
         record["modified"].to_string()
     };
-    succeeds(shell.run(&["put", "ann", "70", "--modified", "0"]));
+    succeeds(cluster.run(&["put", "ann", "70", "--modified", "0"]));
     let stale = modified();
-    succeeds(shell.run(&["del", "ann", "--value", "70"]));
-    succeeds(shell.run(&["put", "ann", "70"]));
-    says(shell.run(&["del", "ann", "--modified", &stale]), 1, "the condition on \"ann\" does not hold");
-    let transfer =
-        |check: &str| shell.batch(&[], format!("check ann {check}\nincr ann\nincr bob\nincr cid").as_bytes());
+    succeeds(cluster.run(&["del", "ann", "--value", "70"]));
+    succeeds(cluster.run(&["put", "ann", "70"]));
+    says(cluster.run(&["del", "ann", "--modified", &stale]), 1, "the condition on \"ann\" does not hold");
+    let transfer = |check: &str| {
+        batch(&cluster, &[], format!("check ann {check}\nincr ann\nincr bob\nincr cid").as_bytes())
+    };
     says(transfer("--value 99"), 1, "does not hold");
     assert_eq!(succeeds(transfer("--value 70")), "71\n1\n1\n");
     assert_eq!(succeeds(transfer(&format!("--modified {}", modified()))), "72\n2\n2\n");
     let txn = br#"{"txn": {"compare": [{"key": "ann", "target": {"value": "72"}}],
         "then": [{"delete": {"key": "ann"}}, {"delete": {"key": "bob"}}, {"delete": {"key": "cid"}}]}}"#;
-    succeeds(shell.batch(&[], txn));
-    assert_eq!(succeeds(shell.run(&["ls"])), "");
-    says(shell.batch(&[], txn), 0, "use `check` lines");
+    succeeds(batch(&cluster, &[], txn));
+    assert_eq!(succeeds(cluster.run(&["ls"])), "");
+    says(batch(&cluster, &[], txn), 0, "use `check` lines");
 }
 
 #[test]
 fn commands_warn_of_what_a_script_would_not_expect() {
-    let shell = Shell(Cluster::start(1, SMALL));
+    let cluster = Cluster::start(1, SMALL);
     let mixed = b"put password 'tulip'\nput name O'Brien\n";
-    says(shell.batch(&["--syntax", "shell"], mixed), 2, "line 2");
-    says(shell.batch(&["--syntax", "shell"], b"put a '5$'\nput b $'\\n'"), 2, "line 2");
-    assert_eq!(succeeds(shell.run(&["ls"])), "");
-    says(shell.batch(&[], mixed), 0, "line 1 is not quoted as in a shell, and is stored with its quotes");
-    says(shell.run(&["put", "k", "-"]), 0, "use --stdin");
+    says(batch(&cluster, &["--syntax", "shell"], mixed), 2, "line 2");
+    says(batch(&cluster, &["--syntax", "shell"], b"put a '5$'\nput b $'\\n'"), 2, "line 2");
+    assert_eq!(succeeds(cluster.run(&["ls"])), "");
+    says(batch(&cluster, &[], mixed), 0, "line 1 is not quoted as in a shell, and is stored with its quotes");
+    says(cluster.run(&["put", "k", "-"]), 0, "use --stdin");
     // A lock of etcd is such a key.
-    let lease = succeeds(shell.run(&["lease", "grant", "1h"]));
-    succeeds(shell.run(&["put", "door/694d7f", "", "--lease", lease.trim()]));
-    says(shell.run(&["lock", "door", "--status"]), 0, "a client of etcd holds");
+    let lease = succeeds(cluster.run(&["lease", "grant", "1h"]));
+    succeeds(cluster.run(&["put", "door/694d7f", "", "--lease", lease.trim()]));
+    says(cluster.run(&["lock", "door", "--status"]), 0, "a client of etcd holds");
 }
 
 /// Starts a cluster with TLS.
@@ -368,7 +356,7 @@ fn a_new_data_directory_may_contain_dot_files() {
 #[test]
 fn a_backup_is_checked_and_restored_from_the_path_of_a_pipe() {
     let old = Cluster::start(1, SMALL);
-    succeeds(common::run(&mut quorate(&old.addresses, &["put", "k", "v"])));
+    succeeds(old.run(&["put", "k", "v"]));
     let backup = quorate(&old.addresses, &["backup", "-"]).output().expect("the binary starts").stdout;
     let new = Cluster::start(1, SMALL);
     let read = |command| succeeds(feed(&mut quorate(&new.addresses, &[command, "/dev/stdin"]), &backup));
@@ -379,10 +367,9 @@ fn a_backup_is_checked_and_restored_from_the_path_of_a_pipe() {
 #[test]
 fn the_names_and_prefixes_of_users_cannot_control_the_terminal() {
     let cluster = Cluster::start(1, SMALL);
-    let run = |args: &[&str]| common::run(&mut quorate(&cluster.addresses, args));
-    succeeds(run(&["user", "add", "e\x1b[31m", "--no-password"]));
-    assert_eq!(succeeds(run(&["user", "remove", "e\x1b[31m"])), "removed user e\\x1b[31m\n");
-    says(run(&["user", "remove", "a\nb"]), 1, "no such user: a\\nb;");
-    succeeds(run(&["user", "add", "app", "--read", "e\x1b[31m"]));
-    assert!(succeeds(run(&["user", "list"])).contains("read e\\x1b[31m*"));
+    succeeds(cluster.run(&["user", "add", "e\x1b[31m", "--no-password"]));
+    assert_eq!(succeeds(cluster.run(&["user", "remove", "e\x1b[31m"])), "removed user e\\x1b[31m\n");
+    says(cluster.run(&["user", "remove", "a\nb"]), 1, "no such user: a\\nb;");
+    succeeds(cluster.run(&["user", "add", "app", "--read", "e\x1b[31m"]));
+    assert!(succeeds(cluster.run(&["user", "list"])).contains("read e\\x1b[31m*"));
 }

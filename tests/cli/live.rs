@@ -2,12 +2,11 @@
 //!
 //! The checks of a sharded cluster share it, so each uses its own keys.
 
-use std::io::Write;
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
 use common::wait::block_until;
-use common::{Cluster, Reserved, cluster_id, quorate};
+use common::{Cluster, Reserved, cluster_id, feed_raw, quorate};
 
 use quorate::logic::ids::NodeId;
 use quorate::{Client, ClientOptions};
@@ -21,20 +20,14 @@ struct Run {
     stderr: String,
 }
 
-struct Shell<'a> {
+/// Runs commands with exact arguments, and keeps their standard output as bytes.
+struct RawShell<'a> {
     cluster: &'a Cluster,
 }
 
-impl Shell<'_> {
+impl RawShell<'_> {
     fn with_input(&self, args: &[&str], input: &[u8]) -> Run {
-        let mut child = quorate(&self.cluster.addresses, args)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(Stdio::piped())
-            .spawn()
-            .expect("the binary starts");
-        child.stdin.take().expect("stdin is piped").write_all(input).expect("the binary reads");
-        let Output { status, stdout, stderr } = child.wait_with_output().expect("the binary ends");
+        let Output { status, stdout, stderr } = feed_raw(&mut quorate(&self.cluster.addresses, args), input);
         let stderr = String::from_utf8(stderr).expect("messages are UTF-8");
         Run { code: status.code(), stdout, stderr }
     }
@@ -91,7 +84,7 @@ macro_rules! on_a_cluster {
         mod the_commands_of_a_live_cluster {
             $(#[test]
             fn $check() {
-                super::$check(&super::Shell { cluster: &super::Cluster::start(3, "") });
+                super::$check(&super::RawShell { cluster: &super::Cluster::start(3, "") });
             })*
         }
     };
@@ -120,7 +113,7 @@ on_a_cluster!(
 fn the_commands_of_a_sharded_cluster() {
     let config = "[mapreduce]\nenabled = true\n";
     let cluster = Cluster::launch(4, &[1, 1, 1, 2, 2, 2], config, |_| {});
-    let shell = Shell { cluster: &cluster };
+    let shell = RawShell { cluster: &cluster };
     conditions(&shell);
     bytes_of_any_kind(&shell);
     listings(&shell);
@@ -131,7 +124,7 @@ fn the_commands_of_a_sharded_cluster() {
     job(&shell);
 }
 
-fn across_shards(shell: &Shell<'_>) {
+fn across_shards(shell: &RawShell<'_>) {
     let sharding = quorate::client::Sharding::new(4);
     let run = shell.with_input(&["batch"], b"put foo 70\nput bar 30\n");
     assert_ne!(sharding.shard_of(b"foo"), sharding.shard_of(b"bar"));
@@ -154,7 +147,7 @@ fn across_shards(shell: &Shell<'_>) {
 }
 
 /// Uses more keys than a transaction may have, in all shards.
-fn export_and_import(shell: &Shell<'_>) {
+fn export_and_import(shell: &RawShell<'_>) {
     let import = |input: &[u8]| shell.with_input(&["batch", "--no-atomic"], input);
     let lines = |line: fn(u32) -> String| (0..1500).map(line).collect::<String>().into_bytes();
     let list = || shell.records(&["range", "--prefix", "i/"]);
@@ -186,7 +179,7 @@ fn export_and_import(shell: &Shell<'_>) {
     }
 }
 
-fn benchmark(shell: &Shell<'_>) {
+fn benchmark(shell: &RawShell<'_>) {
     for args in [
         &["bench", "mixed"][..],
         &["bench", "put", "--direct"],
@@ -205,7 +198,7 @@ fn benchmark(shell: &Shell<'_>) {
     }
 }
 
-fn job(shell: &Shell<'_>) {
+fn job(shell: &RawShell<'_>) {
     let dir = tempfile::tempdir().expect("a directory");
     let path = |name: &str| dir.path().join(name).to_str().expect("UTF-8").to_owned();
     std::fs::write(path("speech.txt"), "to be or not to be\n").expect("written");
@@ -217,7 +210,7 @@ fn job(shell: &Shell<'_>) {
     assert_eq!(text.collect::<String>(), "be\t2\nnot\t1\nor\t1\nto\t2\n");
 }
 
-fn single_keys(shell: &Shell<'_>) {
+fn single_keys(shell: &RawShell<'_>) {
     shell.prints(&["put", "s/greeting", "hello"], "version 1\n");
     shell.prints(&["get", "s/greeting"], "hello");
     shell.prints(&["put", "s/greeting", "good day"], "version 2\n");
@@ -242,13 +235,13 @@ fn single_keys(shell: &Shell<'_>) {
 const SHARD_7: &str = "quorate: no reachable node hosts s7\n";
 
 /// Returns the expected output of the next put of a key.
-fn version_after(shell: &Shell<'_>, key: &str) -> String {
+fn version_after(shell: &RawShell<'_>, key: &str) -> String {
     let run = shell.run(&["get", key, "--json"]);
     let found: Value = serde_json::from_slice(&run.stdout).expect("JSON");
     format!("version {}\n", found["version"].as_u64().unwrap_or(0) + 1)
 }
 
-fn conditions(shell: &Shell<'_>) {
+fn conditions(shell: &RawShell<'_>) {
     shell.prints(&["cas", "c/key", "0", "one"], "version 1\n");
     shell.prints(&["cas", "c/key", "1", "two"], "version 2\n");
     let has = |actual, expected| {
@@ -265,7 +258,7 @@ fn conditions(shell: &Shell<'_>) {
     shell.prints(&["del", "c/key", "--version", "3"], "deleted\n");
 }
 
-fn bytes_of_any_kind(shell: &Shell<'_>) {
+fn bytes_of_any_kind(shell: &RawShell<'_>) {
     let all: Vec<u8> = (0..=255).collect();
     let dir = tempfile::tempdir().expect("a directory");
     let path = dir.path().join("value");
@@ -299,7 +292,7 @@ fn bytes_of_any_kind(shell: &Shell<'_>) {
     assert!(missing.stderr.starts_with("quorate: cannot read /nowhere/value: "), "{}", missing.stderr);
 }
 
-fn listings(shell: &Shell<'_>) {
+fn listings(shell: &RawShell<'_>) {
     for (key, value) in [("r/a", "1"), ("r/b", "two\tand\nmore"), ("r/c", ""), ("r/c/d", "4")] {
         shell.prints(&["put", key, value], "version 1\n");
     }
@@ -322,7 +315,7 @@ fn listings(shell: &Shell<'_>) {
     assert_eq!(shell.json(&["range", "--prefix", "nothing/"], 0), [] as [Value; 0]);
 }
 
-fn batches(shell: &Shell<'_>) {
+fn batches(shell: &RawShell<'_>) {
     let done = shell.with_input(
         &["batch"],
         b"put a/x 1\nappend a/x 2\n# a comment\ncheck a/none 0\nget a/x\ndel a/none\ndel a/x\n",
@@ -349,7 +342,7 @@ fn batches(shell: &Shell<'_>) {
     assert_eq!(run.code, Some(2), "{}", run.stderr);
 }
 
-fn leases(shell: &Shell<'_>) {
+fn leases(shell: &RawShell<'_>) {
     let run = shell.run(&["lease", "grant", "1h"]);
     let text = String::from_utf8(run.stdout).expect("UTF-8");
     let lease = text.trim_end();
@@ -369,7 +362,7 @@ fn leases(shell: &Shell<'_>) {
     assert_eq!(found[0]["ttl_ms"], 500);
 }
 
-fn limits(shell: &Shell<'_>) {
+fn limits(shell: &RawShell<'_>) {
     let long = "k".repeat(5000);
     let expected = "key size 5000 exceeds the limit max_key_bytes = 4096; \
                     to change it, set limits.max_key_bytes in the nodes' configuration";
@@ -386,7 +379,7 @@ fn limits(shell: &Shell<'_>) {
 const LEASE_LIMIT: &str = "quorate: lease TTL 172800000 exceeds the limit max_lease_ttl_ms = \
                            86400000; to change it, set limits.max_lease_ttl_ms in the nodes' configuration\n";
 
-fn json_shapes(shell: &Shell<'_>) {
+fn json_shapes(shell: &RawShell<'_>) {
     assert_eq!(shell.json(&["put", "j/k", "v"], 0), [json!({"version": 1})]);
     assert_eq!(shell.json(&["append", "j/k", "w"], 0), [json!({"version": 2})]);
     assert_eq!(shell.json(&["cas", "j/k", "2", "x"], 0), [json!({"version": 3})]);
@@ -399,7 +392,7 @@ fn json_shapes(shell: &Shell<'_>) {
 }
 
 /// A closed pipe ends a command quietly, after it has taken effect. Any other failure to write is an error.
-fn closed_and_full_outputs(shell: &Shell<'_>) {
+fn closed_and_full_outputs(shell: &RawShell<'_>) {
     let run = |args: &[&str], stdout: Stdio| {
         let (code, _, stderr) = common::run(quorate(&shell.cluster.addresses, args).stdout(stdout));
         (code, stderr)
@@ -425,7 +418,7 @@ fn closed_and_full_outputs(shell: &Shell<'_>) {
     shell.prints(&["put", "n/k", "w"], "version 3\n");
 }
 
-fn consistency_levels(shell: &Shell<'_>) {
+fn consistency_levels(shell: &RawShell<'_>) {
     shell.prints(&["put", "f/k", "v"], "version 1\n");
     for consistency in ["linearizable", "lease"] {
         shell.prints(&["get", "f/k", "--consistency", consistency], "v");
@@ -441,7 +434,7 @@ fn consistency_levels(shell: &Shell<'_>) {
     assert_eq!((run.code, &*run.stderr), (Some(1), "quorate: the cluster has no node n9\n"));
 }
 
-fn status(shell: &Shell<'_>) {
+fn status(shell: &RawShell<'_>) {
     let run = shell.run(&["status"]);
     assert_eq!((run.code, &*run.stderr), (Some(0), ""));
     let text = String::from_utf8(run.stdout).expect("UTF-8");
@@ -485,7 +478,7 @@ fn status(shell: &Shell<'_>) {
     );
 }
 
-fn tree(shell: &Shell<'_>) {
+fn tree(shell: &RawShell<'_>) {
     let run = shell.run(&["tree", "2"]);
     let text = String::from_utf8(run.stdout).expect("UTF-8");
     assert_eq!((run.code, &*run.stderr), (Some(0), ""));
@@ -500,7 +493,7 @@ fn tree(shell: &Shell<'_>) {
     shell.fails(&["tree", "9"], 2, "quorate: the cluster has no node n9; see `quorate status`\n");
 }
 
-fn chaos_is_refused(shell: &Shell<'_>) {
+fn chaos_is_refused(shell: &RawShell<'_>) {
     let off = "fault injection is off: set `[chaos] enabled = true` and restart";
     for fault in [&["panic", "*"][..], &["link-drop", "2", "100"], &["disk-fail"], &["disk-delay", "1s"]] {
         let args = [&["chaos"], fault, &["--node", "1"]].concat();
@@ -509,14 +502,14 @@ fn chaos_is_refused(shell: &Shell<'_>) {
     }
 }
 
-fn leader(shell: &Shell<'_>) -> Option<u64> {
+fn leader(shell: &RawShell<'_>) -> Option<u64> {
     let found = &shell.json(&["status"], 0)[0];
     let nodes = found["nodes"].as_array().expect("nodes").clone();
     let leads = |node: &&Value| node["status"]["shards"][0]["role"] == "leader";
     nodes.iter().find(leads).and_then(|node| node["node"].as_u64())
 }
 
-fn leadership_transfers(shell: &Shell<'_>) {
+fn leadership_transfers(shell: &RawShell<'_>) {
     let old = leader(shell).expect("there is a leader");
     let to = old % 3 + 1;
     shell.prints(
@@ -538,7 +531,7 @@ fn leadership_transfers(shell: &Shell<'_>) {
     shell.prints(&["put", "leader/k", "v"], "version 1\n");
 }
 
-fn unreachable(shell: &Shell<'_>) {
+fn unreachable(shell: &RawShell<'_>) {
     let reserved = Reserved::addresses(1);
     let closed = reserved.addresses[0].clone();
     for args in [&["get", "k"][..], &["put", "k", "v"], &["status"], &["tree"], &["lease", "grant", "5s"]] {
@@ -560,7 +553,7 @@ fn unreachable(shell: &Shell<'_>) {
 async fn a_stopped_node_is_reported_without_waiting_for_it() {
     let mut cluster = Cluster::start_without_launcher(3, "").await;
     cluster.kill_node(NodeId(3));
-    let shell = Shell { cluster: &cluster };
+    let shell = RawShell { cluster: &cluster };
     for command in ["status", "tree"] {
         let run = shell.run(&[command, "--timeout", "60s"]);
         let text = String::from_utf8_lossy(&run.stdout);

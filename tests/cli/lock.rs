@@ -22,14 +22,9 @@ pub fn quorate(cluster: &Cluster, args: &[&str]) -> Command {
     command
 }
 
-/// Returns the exit code, standard output and standard error.
-pub fn run(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String, String) {
-    common::run(&mut quorate(cluster, args))
-}
-
 /// Runs a shell script under the lock.
 fn locked(cluster: &Cluster, lock: &str, options: &[&str], script: &str) -> (Option<i32>, String, String) {
-    run(cluster, &[&["lock", lock], options, &["--", "sh", "-c", script]].concat())
+    cluster.run(&[&["lock", lock], options, &["--", "sh", "-c", script]].concat())
 }
 
 /// Starts a shell script under the lock, and waits for the first line of its output.
@@ -45,7 +40,7 @@ fn start_locked(cluster: &Cluster, lock: &str, options: &[&str], script: &str) -
 }
 
 pub fn status(cluster: &Cluster, lock: &str) -> Value {
-    let (code, stdout, stderr) = run(cluster, &["lock", lock, "--status", "--json"]);
+    let (code, stdout, stderr) = cluster.run(&["lock", lock, "--status", "--json"]);
     assert_eq!((code, &*stderr), (Some(0), ""));
     serde_json::from_str(&stdout).expect("JSON")
 }
@@ -89,13 +84,13 @@ fn a_job_succeeds_once_in_its_period(cluster: &Cluster) {
     let done = status(cluster, "nightly")["once"].take();
     assert!(done["last_success"]["owner"] == "ann" && done["tried"].is_null(), "{done}");
     assert!(done["last_success"]["began"].as_str() < done["next_due"].as_str(), "{done}");
-    let shown = run(cluster, &["lock", "nightly", "--status"]).1;
+    let shown = cluster.run(&["lock", "nightly", "--status"]).1;
     assert!(shown.contains(" by ann, ") && shown.contains("\nnext due: 2"), "{shown}");
     let said = on_terminal(quorate(cluster, &["lock", "nightly", "--once-per", "1d", "--", "false"]));
     assert!(said.contains("is not due") && said.contains(" by ann, ") && said.contains("next due"), "{said}");
     let (_, stdout, _) = locked(cluster, "nightly", &["--once-per", "1d", "--json"], "echo ran");
     assert_eq!(serde_json::from_str::<Value>(&stdout).expect("JSON"), json!({"skipped": true}));
-    assert_eq!(run(cluster, &["del", "nightly/once"]).0, Some(0));
+    assert_eq!(cluster.run(&["del", "nightly/once"]).0, Some(0));
 
     let binary = env!("CARGO_BIN_EXE_quorate");
     let (code, _, stderr) =
@@ -121,11 +116,11 @@ fn on_terminal(mut command: Command) -> String {
 fn a_record_of_0_7_0_keeps_its_meaning(cluster: &Cluster) {
     // 2026-01-01, 02:00 UTC.
     let record = "start=1767232800000 called=1767232800000 token=7 polled=0";
-    assert_eq!(run(cluster, &["put", "old/once", record]).0, Some(0));
+    assert_eq!(cluster.run(&["put", "old/once", record]).0, Some(0));
     assert!(status(cluster, "old")["once"]["next_due"].is_null());
-    let shown = run(cluster, &["lock", "old", "--status", "--once-per", "1d"]).1;
+    let shown = cluster.run(&["lock", "old", "--status", "--once-per", "1d"]).1;
     assert!(shown.ends_with("next due: 2026-01-01 20:00:00Z\n"), "{shown}");
-    assert_eq!(run(cluster, &["put", "old/once", "other data"]).0, Some(0));
+    assert_eq!(cluster.run(&["put", "old/once", "other data"]).0, Some(0));
     assert_eq!(status(cluster, "old"), json!({"holder": null, "waiting": 0}));
 }
 
@@ -185,10 +180,10 @@ fn a_limit_admits_that_many_holders(cluster: &Cluster) {
         assert!(stderr.contains("is in use with a limit of 2"), "{stderr}");
     }
     for (mut holder, fence) in holders {
-        assert_eq!(run(cluster, &["put", "built", "yes", "--fence", &fence]).0, Some(0));
+        assert_eq!(cluster.run(&["put", "built", "yes", "--fence", &fence]).0, Some(0));
         assert!(signal(holder.id(), libc::SIGTERM));
         holder.wait().expect("it ends");
-        assert_eq!(run(cluster, &["put", "built", "late", "--fence", &fence]).0, Some(1));
+        assert_eq!(cluster.run(&["put", "built", "late", "--fence", &fence]).0, Some(1));
         assert_eq!(locked(cluster, "builds", &two, "true").0, Some(0));
     }
 }
@@ -216,7 +211,7 @@ fn the_command_gets_its_fence_and_the_endpoints(cluster: &Cluster) {
     let (code, stdout, stderr) = locked(cluster, "given", &[], &put);
     assert_eq!((code, &*stdout, &*stderr), (Some(0), "version 1\ndeleted\n", ""));
     for change in [&["put", "k", "v"][..], &["append", "k", "v"], &["cas", "k", "0", "v"], &["del", "k"]] {
-        let (code, _, stderr) = run(cluster, &[change, &["--fence", words[0]]].concat());
+        let (code, _, stderr) = cluster.run(&[change, &["--fence", words[0]]].concat());
         assert_eq!(code, Some(1), "{change:?}: {stderr}");
         assert_eq!(
             stderr,
@@ -229,10 +224,10 @@ fn the_command_gets_its_fence_and_the_endpoints(cluster: &Cluster) {
 fn the_exit_code_is_that_of_the_command(cluster: &Cluster) {
     assert_eq!(locked(cluster, "codes", &[], "exit 7").0, Some(7));
     assert_eq!(locked(cluster, "codes", &[], "kill -9 $$").0, Some(137));
-    let (code, _, stderr) = run(cluster, &["lock", "codes", "--", "/no/such/program"]);
+    let (code, _, stderr) = cluster.run(&["lock", "codes", "--", "/no/such/program"]);
     assert_eq!(code, Some(2), "{stderr}");
     assert!(stderr.contains("cannot run \"/no/such/program\""), "{stderr}");
-    let (code, _, stderr) = run(cluster, &["lock", "codes"]);
+    let (code, _, stderr) = cluster.run(&["lock", "codes"]);
     assert_eq!(code, Some(2), "{stderr}");
     // These fail if a command above did not release the lock.
     assert_eq!(locked(cluster, "codes", &["--no-wait"], "true").0, Some(0));
@@ -244,7 +239,7 @@ fn a_deletion_by_the_command_spares_its_locks(cluster: &Cluster) {
     let script = r#""$0" put catalog/item old && "$0" del --prefix catalog/ &&
         echo 'del --prefix catalog/' | "$0" batch && "$0" range --prefix catalog/ --count"#;
     let inner = [binary, "lock", "catalog/part", "--limit", "2", "--", "sh", "-c", script, binary];
-    let (code, stdout, stderr) = run(cluster, &[&["lock", "catalog", "--"][..], &inner].concat());
+    let (code, stdout, stderr) = cluster.run(&[&["lock", "catalog", "--"][..], &inner].concat());
     assert_eq!((code, &*stdout), (Some(0), "version 1\ndeleted 1 key\ndeleted 0 keys\n2\n"), "{stderr}");
 
     // A process left behind by a former holder does not count as a holder.
@@ -292,7 +287,7 @@ fn waiting_for_a_held_lock_is_optional(cluster: &Cluster) {
     assert_eq!(found["holder"]["owner"], "the first");
     // Revoking the lease passes the lock to the waiting client.
     let lease = found["holder"]["lease"].as_str().expect("a lease").to_owned();
-    assert_eq!(run(cluster, &["lease", "revoke", &lease]).0, Some(0));
+    assert_eq!(cluster.run(&["lease", "revoke", &lease]).0, Some(0));
     let output = waiter.wait_with_output().expect("it ends");
     assert_eq!((output.status.code(), &output.stdout[..]), (Some(0), &b"at last\n"[..]));
     assert_eq!(holder.wait().expect("it ends").code(), Some(3), "its command was terminated");
@@ -379,7 +374,7 @@ fn a_stopped_holder_loses_the_lock_and_terminates_its_command(cluster: &Cluster)
     let count = || attempts.as_file().metadata().expect("it exists").len();
     let before = count();
     block_until("a write that began after the new one", || count() >= before + 2);
-    assert_eq!(run(cluster, &["get", "stopped"]).1, "new");
+    assert_eq!(cluster.run(&["get", "stopped"]).1, "new");
     assert!(signal(holder.id(), libc::SIGCONT));
     let mut stderr = String::new();
     let mut pipe = BufReader::new(holder.stderr.take().expect("it is piped"));

@@ -12,7 +12,7 @@ use common::wait::block_until;
 use common::{Cluster, binary, signal};
 use quorate::logic::ids::NodeId;
 
-use super::lock::{quorate, run, status};
+use super::lock::{quorate, status};
 
 /// Starts a plain descendant, an orphan in another session without an environment, and one that ignores SIGTERM. Each
 /// prints its ID when it is ready. The shell then waits; it ends at any signal.
@@ -126,7 +126,7 @@ fn only_a_command_that_finishes_may_leave_processes_behind() {
 
     let mut holder = Holder::start(&cluster, &["--ttl", "4s", "--grace", "200ms"], FAMILY, 4);
     let lease = status(&cluster, "job")["holder"]["lease"].as_str().expect("a lease").to_owned();
-    assert_eq!(run(&cluster, &["lease", "revoke", &lease]).0, Some(0));
+    assert_eq!(cluster.run(&["lease", "revoke", &lease]).0, Some(0));
     assert_eq!((holder.exit_code(), holder.survivors()), (Some(3), vec![]));
 
     // The first process is a child of `quorate lock`, but does not belong to the command.

@@ -97,12 +97,9 @@ impl Drop for Machine {
 
 /// Runs a `quorate` command. Returns its standard output, or its standard error if it fails.
 pub fn quorate(endpoints: &str, args: &[&str]) -> Result<String, String> {
-    let output = Command::new(binary()).args(args).env("QUORATE_ENDPOINTS", endpoints).output();
-    let output = output.expect("the binary runs");
-    match output.status.success() {
-        true => Ok(String::from_utf8(output.stdout).expect("UTF-8")),
-        false => Err(String::from_utf8_lossy(&output.stderr).into_owned()),
-    }
+    let (code, stdout, stderr) =
+        common::run(Command::new(binary()).args(args).env("QUORATE_ENDPOINTS", endpoints));
+    if code == Some(0) { Ok(stdout) } else { Err(stderr) }
 }
 
 /// Waits until a node with this address is a member, and returns its ID.

@@ -10,9 +10,7 @@ use quorate::{Client, ClientOptions};
 use crate::healing::{add_spare, files, roll_back, save_volume};
 
 fn succeed(addresses: &[String], args: &[&str]) -> String {
-    let (code, output, error) = run(quorate(addresses, args).args(["--timeout", "60s"]));
-    assert_eq!(code, Some(0), "{args:?}: {error}");
-    output.trim().to_owned()
+    common::succeed(quorate(addresses, args).args(["--timeout", "60s"])).trim().to_owned()
 }
 
 fn save(cluster: &mut Cluster, nodes: &[NodeId]) {
@@ -25,7 +23,7 @@ fn save(cluster: &mut Cluster, nodes: &[NodeId]) {
 
 /// Waits until the status names the old files of these nodes, and for a healthy cluster after `alarm clear`.
 async fn follow_status(cluster: &Cluster, nodes: &[NodeId]) {
-    let status = || run(&mut quorate(&cluster.addresses, &["status", "--json"]));
+    let status = || cluster.run(&["status", "--json"]);
     for node in nodes {
         let names_files = async || status().1.contains(&format!("the old files of {node}")).then_some(());
         cluster.wait_for("the status to name the old files", names_files).await;

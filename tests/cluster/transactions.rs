@@ -88,10 +88,6 @@ async fn wait_for_home(cluster: &Cluster, client: &Client, nodes: &[NodeId]) -> 
     cluster.wait_for("an open transaction", home).await
 }
 
-fn run(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String, String) {
-    common::run(&mut common::quorate(&cluster.addresses, args))
-}
-
 #[tokio::test]
 async fn a_client_that_is_killed_leaves_nothing_reserved() {
     let (cluster, client) = start(4, &[1, 2], "").await;
@@ -150,10 +146,10 @@ async fn clients_that_contend_for_ten_keys_all_make_progress() {
         assert_eq!(numbers(&client, keys).await.iter().sum::<i64>(), 64 * rounds * width as i64);
     }
     wait_until_idle(&cluster, &client).await;
-    let (_, stdout, _) = run(&cluster, &["status", "--json"]);
+    let (_, stdout, _) = cluster.run(&["status", "--json"]);
     let totals = &serde_json::from_str::<serde_json::Value>(&stdout).expect("JSON")["transactions"];
     assert!(totals["open"] == 0 && totals["conflicts"].as_u64() > Some(0), "{totals}");
-    assert!(run(&cluster, &["status"]).1.contains("transactions across shards: 0 open, "));
+    assert!(cluster.run(&["status"]).1.contains("transactions across shards: 0 open, "));
 }
 
 #[tokio::test]
@@ -241,7 +237,7 @@ async fn a_shard_without_a_majority_is_named_and_blocks_only_its_transactions() 
     client.batch(incr_all(&free[1..])).await.expect("other keys of these shards are free");
     let stuck = format!("a transaction has reserved {:?} in s2 for ", keys[1]);
     let is_named = async || {
-        let (_, status, _) = run(&cluster, &["status"]);
+        let (_, status, _) = cluster.run(&["status"]);
         status.lines().find(|line| line.starts_with(&stuck)).map(str::to_owned)
     };
     let line = cluster.wait_for("the reserved key in the status", is_named).await;
@@ -266,7 +262,7 @@ async fn transactions_across_shards_wait_for_the_upgrade_of_the_last_node() {
         assert!(matches!(refused, Error::Invalid(_)), "{refused:?}");
         let refused = client.atomic().pages(Range::default()).all().await.expect_err("a node is old");
         assert!(refused.to_string().contains("needs feature level 8"), "{refused}");
-        let (code, _, stderr) = run(&cluster, &backup);
+        let (code, _, stderr) = cluster.run(&backup);
         assert!(code == Some(0) && stderr.contains("a moment of its own"), "{stderr}");
         cluster.kill_node(node);
         cluster.start_node(node);
@@ -274,7 +270,7 @@ async fn transactions_across_shards_wait_for_the_upgrade_of_the_last_node() {
     cluster.wait_for("the first transaction", async || client.batch(incr_all(&keys)).await.ok()).await;
     assert_eq!(numbers(&client, &keys).await, [1, 1]);
     assert_eq!(client.cluster_at(u64::MAX).await.expect("the cluster answers").level, NEWEST);
-    let (code, _, stderr) = run(&cluster, &backup);
+    let (code, _, stderr) = cluster.run(&backup);
     assert_eq!((code, &*stderr), (Some(0), ""));
 }
 
@@ -368,7 +364,7 @@ async fn exit_code_4_names_a_receipt_that_settles_the_change() {
     cluster.signal(participant, libc::SIGSTOP);
     let transfer = async || {
         let (_, stdout, _) =
-            run(&cluster, &["batch", file.to_str().expect("UTF-8"), "--timeout", "1s", "--json"]);
+            cluster.run(&["batch", file.to_str().expect("UTF-8"), "--timeout", "1s", "--json"]);
         let error = serde_json::from_str::<serde_json::Value>(&stdout).expect("JSON")["error"].take();
         // With code 3, a busy machine has not got as far as sending it.
         (error["code"] != 3).then_some(error)
@@ -378,7 +374,7 @@ async fn exit_code_4_names_a_receipt_that_settles_the_change() {
     assert_eq!(error["code"], 4);
     assert!(error["message"].to_string().contains(&format!("`quorate settle {receipt}`")), "{error}");
 
-    let (code, stdout, _) = run(&cluster, &["settle", receipt, "--timeout", "60s"]);
+    let (code, stdout, _) = cluster.run(&["settle", receipt, "--timeout", "60s"]);
     assert_eq!((code, stdout.trim()), (Some(1), "the change did not take effect, and never will"));
     cluster.signal(participant, libc::SIGCONT);
     wait_until_idle(&cluster, &client).await;

@@ -53,10 +53,8 @@ impl Place {
         if let Some(test) = &self.cluster {
             command.args(["--timeout", "60s", "--endpoints", &test.cluster.addresses.join(",")]);
         }
-        let output = command.output().expect("the binary starts");
-        let text = |bytes| String::from_utf8(bytes).expect("UTF-8");
-        let (stdout, stderr) = (text(output.stdout), text(output.stderr));
-        Finished { succeeded: output.status.success(), stdout, stderr, output: String::new() }
+        let (code, stdout, stderr) = common::run(&mut command);
+        Finished { succeeded: code == Some(0), stdout, stderr, output: String::new() }
     }
 
     /// Runs a job on the input `in`, and removes its output.

@@ -34,9 +34,8 @@ impl TestDir {
     fn mr(&self, args: &[&str]) -> Finished {
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
         command.arg("mr").args(args).args(["--input", "in", "--output", "out"]);
-        let output = command.current_dir(self.0.path()).output().expect("the binary runs");
-        let text = |bytes| String::from_utf8(bytes).expect("the output is UTF-8");
-        Finished { code: output.status.code(), stdout: text(output.stdout), stderr: text(output.stderr) }
+        let (code, stdout, stderr) = common::run(command.current_dir(self.0.path()));
+        Finished { code, stdout, stderr }
     }
 
     /// Runs a job that must succeed. Returns its report and its output, which is removed.

@@ -44,11 +44,9 @@ fn serve(answer: impl Fn(&str) -> Option<(u16, String)> + Send + 'static) -> Str
 fn quorate(args: &[&str], variables: &[(&str, &str)]) -> (String, String) {
     let dir = tempfile::tempdir().expect("a directory");
     let mut command = Command::new(processes::binary());
-    let run = command.args(args).env_clear().envs(variables.iter().copied()).current_dir(dir.path()).output();
-    let run = run.expect("the binary runs");
-    let text = |bytes| String::from_utf8(bytes).expect("UTF-8");
-    let (output, warnings) = (text(run.stdout), text(run.stderr));
-    assert!(run.status.success(), "{args:?}: {warnings}");
+    command.args(args).env_clear().envs(variables.iter().copied()).current_dir(dir.path());
+    let (code, output, warnings) = common::run(&mut command);
+    assert_eq!(code, Some(0), "{args:?}: {warnings}");
     (output, warnings)
 }
 

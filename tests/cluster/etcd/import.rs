@@ -23,14 +23,9 @@ use super::{Port, single_node};
 const SNAPSHOT: &[u8] = include_bytes!("snapshot.db");
 const PAGE: usize = 4096;
 
-pub(super) fn run(cluster: &Cluster, args: &[&str]) -> (Option<i32>, String, String) {
-    common::run(&mut common::quorate(&cluster.addresses, args))
-}
-
 pub(super) fn succeed(cluster: &Cluster, args: &[&str]) -> Value {
-    let (code, stdout, stderr) = run(cluster, &[args, &["--json", "--timeout", "60s"]].concat());
-    assert_eq!(code, Some(0), "{stdout}{stderr}");
-    serde_json::from_str(&stdout).expect("JSON")
+    let mut command = common::quorate(&cluster.addresses, args);
+    serde_json::from_str(&common::succeed(command.args(["--json", "--timeout", "60s"]))).expect("JSON")
 }
 
 pub(super) fn text(path: &Path) -> &str {
@@ -74,12 +69,12 @@ async fn a_running_source_is_followed_and_an_interrupted_import_is_repeated() {
     }
     let port = Port::reserve();
     let mut new = Cluster::start_sharded(2, &[1], &port.config("name = \"main\"")).await;
-    let (code, _, stderr) = run(&new, &["import", "--from-etcd", &url]);
+    let (code, _, stderr) = new.run(&["import", "--from-etcd", &url]);
     assert!(code == Some(2) && stderr.contains("pass --port"), "{stderr}");
 
     assert_eq!(succeed(&new, &["import", "--from-etcd", &url, "--port", "main", "--check"])["keys"], 50);
     let small = Cluster::start_without_launcher(1, "[limits]\nmax_leases = 1").await;
-    let (code, _, stderr) = run(&small, &["import", "--from-etcd", &url, "--check", "--timeout", "60s"]);
+    let (code, _, stderr) = small.run(&["import", "--from-etcd", &url, "--check", "--timeout", "60s"]);
     assert!(code == Some(1) && stderr.contains("raise limits.max_leases"), "{stderr}");
     drop(small);
 
@@ -91,15 +86,15 @@ async fn a_running_source_is_followed_and_an_interrupted_import_is_repeated() {
     for args in [&["get", "{main}k1"][..], &["put", "{main}k1", "2"]] {
         let args = [args, &["--timeout", "500ms"]].concat();
         let is_refused = async || {
-            let (code, _, stderr) = run(&new, &args);
+            let (code, _, stderr) = new.run(&args);
             assert!(matches!(code, Some(3 | 4)), "{stderr}");
             stderr.contains("quorate import --cancel")
         };
         wait_until("the shard says that it is closed", is_refused).await;
     }
-    let closed_shards = |cluster: &Cluster| run(cluster, &["status"]).1.matches("serves no clients").count();
+    let closed_shards = |cluster: &Cluster| cluster.run(&["status"]).1.matches("serves no clients").count();
     assert_eq!(closed_shards(&new), 1);
-    assert_eq!(run(&new, &["status"]).0, Some(1), "the cluster serves nobody");
+    assert_eq!(new.run(&["status"]).0, Some(1), "the cluster serves nobody");
 
     source.call("kv/deleterange", range("k1", "k2")).await;
     let import = start_import(&new, &url, "4s");
@@ -125,7 +120,7 @@ async fn a_running_source_is_followed_and_an_interrupted_import_is_repeated() {
     let kv = &watch.events(1).await[0]["kv"];
     assert_eq!((number(&kv["mod_revision"]), number(&kv["version"])), (revision + 2, 2));
 
-    let (code, _, stderr) = run(&new, &["import", "--from-etcd", &url, "--port", "main"]);
+    let (code, _, stderr) = new.run(&["import", "--from-etcd", &url, "--port", "main"]);
     assert!(
         code == Some(1) && stderr.contains("already has data") && stderr.contains("new cluster"),
         "{stderr}"
@@ -179,7 +174,7 @@ async fn a_snapshot_of_etcd_is_imported_saved_through_the_port_and_restored() {
     let dir = tempfile::tempdir().expect("a directory");
     let file = dir.path().join("saved");
     std::fs::write(&file, saved).expect("written");
-    let (code, _, stderr) = run(&cluster, &["import", "--from-etcd", text(&file)]);
+    let (code, _, stderr) = cluster.run(&["import", "--from-etcd", text(&file)]);
     assert!(code == Some(2) && stderr.contains("use `quorate restore`"), "{stderr}");
 
     etcd.call("kv/deleterange", range("\0", "\0")).await;
@@ -265,14 +260,14 @@ fn the_database_of_a_member_and_its_authentication_are_imported_with_warnings() 
     let cluster = Cluster::start(1, "");
     let import = ["import", "--from-etcd", text(&file)];
     // The database has no user root, so logins cannot be turned on, and the keys must not be served without them.
-    let (code, _, error) = run(&cluster, &[&import[..], &["--timeout", "60s"]].concat());
+    let (code, _, error) = cluster.run(&[&import[..], &["--timeout", "60s"]].concat());
     assert!(code == Some(1) && error.contains("quorate user add root"), "{code:?} {error}");
-    assert_eq!(run(&cluster, &["get", "any", "--timeout", "300ms"]).0, Some(3));
+    assert_eq!(cluster.run(&["get", "any", "--timeout", "300ms"]).0, Some(3));
     assert_eq!(succeed(&cluster, &["user", "list"]), json!({}), "the temporary administrator is gone");
     succeed(&cluster, &["user", "add", "root", "--admin"]);
     let warnings = succeed(&cluster, &import)["warnings"].to_string();
     assert!(warnings.contains("etcdctl snapshot save"), "{warnings}");
-    let (code, _, error) = run(&cluster, &["get", "any", "--timeout", "60s"]);
+    let (code, _, error) = cluster.run(&["get", "any", "--timeout", "60s"]);
     assert!(code == Some(1) && error.contains("authentication required"), "{code:?} {error}");
 }
 

@@ -12,7 +12,7 @@ use serde_json::json;
 
 use super::Port;
 use super::client::{Etcd, put, range, with};
-use super::import::{run, snapshot, succeed, text};
+use super::import::{snapshot, succeed, text};
 use super::logins::{log_in, password};
 use super::tools::get;
 
@@ -43,7 +43,7 @@ async fn one_command_moves_keys_leases_locks_users_and_a_port_to_more_shards() {
     let guard = client.lock("job").with_ttl(LONG).acquire().await.expect("the lock is free");
 
     let reshard = ["reshard", "--to", &new.addresses[0]];
-    let (code, _, stderr) = run(&old, &[&reshard[..], &PATIENT].concat());
+    let (code, _, stderr) = old.run(&[&reshard[..], &PATIENT].concat());
     assert!(code == Some(1) && stderr.contains(&format!("{parted} with \"b\"")), "{stderr}");
     assert!(stderr.contains("the etcd port has no name"), "{stderr}");
     client.revoke_lease(parted).await.expect("a refusal leaves the cluster writable");
@@ -76,7 +76,7 @@ async fn one_command_moves_keys_leases_locks_users_and_a_port_to_more_shards() {
     assert_eq!(moved.get("plain").await, Ok(None));
     for check in [&[][..], &["--check"]] {
         let (code, _, stderr) =
-            run(&old, &[&reshard[..], &["--port-prefix", "plain"], check, &PATIENT].concat());
+            old.run(&[&reshard[..], &["--port-prefix", "plain"], check, &PATIENT].concat());
         assert!(code == Some(1) && stderr.contains("another --port or --port-prefix"), "{stderr}");
     }
 
@@ -86,15 +86,15 @@ async fn one_command_moves_keys_leases_locks_users_and_a_port_to_more_shards() {
     };
     wait_until("the old cluster says why it refuses", is_refused).await;
     // A status leaves out what a busy replica does not report in time.
-    let is_shown = async || run(&old, &["status"]).1.contains("the cluster is read-only");
+    let is_shown = async || old.run(&["status"]).1.contains("the cluster is read-only");
     wait_until("the status shows the switch", is_shown).await;
-    let (code, _, stderr) = run(&old, &[&["read-only", "off"][..], &PATIENT].concat());
+    let (code, _, stderr) = old.run(&[&["read-only", "off"][..], &PATIENT].concat());
     assert!(code == Some(1) && stderr.contains("--allow-split-brain"), "{stderr}");
     assert_eq!(succeed(&old, &["read-only", "off", "--allow-split-brain"])["read_only"], false);
     client.put("late", "").await.expect("it is writable again");
     assert!(client.lock("other").acquire().await.expect("the lock is free").token() > token);
     moved.put("new", "").await.expect("it is put");
-    let (code, _, stderr) = run(&old, &[&reshard[..], &PATIENT].concat());
+    let (code, _, stderr) = old.run(&[&reshard[..], &PATIENT].concat());
     assert!(code == Some(1) && stderr.contains("already has data"), "{stderr}");
 }
 
@@ -151,7 +151,7 @@ async fn a_backup_whose_keys_are_in_one_of_many_shards_restores_onto_the_same_no
 
     let smaller = Cluster::start_sharded(16, &[1], "[limits]\nmax_store_bytes = \"1MiB\"").await;
     for check in [&[][..], &["--check"]] {
-        let (code, _, stderr) = run(&smaller, &[&["restore", text(&file)], check, &PATIENT].concat());
+        let (code, _, stderr) = smaller.run(&[&["restore", text(&file)], check, &PATIENT].concat());
         assert!(code == Some(1) && stderr.contains("raise limits.max_store_bytes"), "{stderr}");
         assert_eq!(succeed(&smaller, &["range", "--count"])["count"], 0, "a refusal closes no shard");
     }
@@ -189,7 +189,7 @@ async fn the_check_refuses_what_does_not_fit_and_passes_what_does() {
     let reshard = ["reshard", "--to", &new.addresses[0]];
     let assert_refused = |cause: &str| {
         for check in [&["--check"][..], &[]] {
-            let (code, _, stderr) = run(&old, &[&reshard[..], check, &PATIENT].concat());
+            let (code, _, stderr) = old.run(&[&reshard[..], check, &PATIENT].concat());
             assert!(code == Some(1) && stderr.contains(cause), "{stderr}");
             assert_eq!(succeed(&old, &["read-only"])["read_only_shards"], 0);
         }
@@ -270,7 +270,7 @@ async fn a_replaced_cluster_names_its_successor_and_reopens_only_while_that_is_u
     old.kill_node(NodeId(1));
     old.start_node(NodeId(1));
     let is_shown = async || {
-        let (code, stdout, stderr) = run(&old, &["status"]);
+        let (code, stdout, stderr) = old.run(&["status"]);
         code != Some(0) && (stdout + &stderr).contains(address)
     };
     wait_until("the status names the new cluster", is_shown).await;
@@ -291,7 +291,7 @@ async fn a_replaced_cluster_names_its_successor_and_reopens_only_while_that_is_u
     succeed(&old, &reshard);
     assert_eq!(moved.get("owner").await.expect("it is read").expect("it was copied again").value, "old");
     let _guard = moved.lock("nightly").acquire().await.expect("the lock is free");
-    let (code, _, stderr) = run(&old, &[&["read-only", "off"][..], &PATIENT].concat());
+    let (code, _, stderr) = old.run(&[&["read-only", "off"][..], &PATIENT].concat());
     assert!(code == Some(1) && stderr.contains(address), "{stderr}");
     client.lock("nightly").try_acquire().await.expect_err("the lock has a holder in the new cluster");
     moved.put("owner", "new").await.expect("the refusal leaves the new cluster writable");
@@ -321,7 +321,7 @@ async fn a_read_only_cluster_logs_no_refused_write_and_says_why() {
 
     // The command cannot tell why the switch is on, and must not leave the operator in doubt.
     let new = Cluster::start_sharded(2, &[1], "").await;
-    let (code, _, stderr) = run(&old, &["reshard", "--to", &new.addresses[0], "--timeout", "60s"]);
+    let (code, _, stderr) = old.run(&["reshard", "--to", &new.addresses[0], "--timeout", "60s"]);
     assert!(
         code == Some(1) && stderr.contains("is read-only") && stderr.contains("read-only off"),
         "{stderr}"
@@ -352,7 +352,7 @@ async fn a_snapshot_of_etcd_that_does_not_fit_closes_no_shard() {
     let small = Cluster::start_without_launcher(1, "").await;
     let (large, _etcd, _port) = super::single_node("").await;
     for command in [&["import", "--from-etcd", text(&file)][..], &["restore", text(&file)]] {
-        let (code, _, stderr) = run(&small, &[command, &PATIENT].concat());
+        let (code, _, stderr) = small.run(&[command, &PATIENT].concat());
         assert!(code == Some(1) && stderr.contains("raise limits.max_value_bytes"), "{stderr}");
         assert_eq!(succeed(&large, &[command, &["--check"]].concat())["keys"], 1);
         for cluster in [&small, &large] {

@@ -5,7 +5,7 @@ use common::{Cluster, project_file};
 
 use super::Port;
 use super::client::{Etcd, put, range};
-use super::import::{run, snapshot, succeed, text};
+use super::import::{snapshot, succeed, text};
 use super::ports::two_ports;
 
 const START_CLOSED: &str = "[restore]\nstart_closed = true\n";
@@ -28,7 +28,7 @@ async fn a_closed_cluster_serves_each_port_once_its_snapshot_is_restored() {
     for ((port, file), name) in ports.iter().zip(&files).zip(["{main}k", "{events}k"]) {
         for args in [&["put", name, "early"][..], &["get", name]] {
             let is_refused = async || {
-                let (code, _, stderr) = run(&new, &[args, &["--timeout", "200ms"]].concat());
+                let (code, _, stderr) = new.run(&[args, &["--timeout", "200ms"]].concat());
                 assert!(matches!(code, Some(3 | 4)), "{stderr}");
                 stderr.contains("quorate import --cancel")
             };
@@ -38,7 +38,7 @@ async fn a_closed_cluster_serves_each_port_once_its_snapshot_is_restored() {
         assert!(restored["warnings"][0].to_string().contains("still closed"), "{restored}");
         assert_eq!(Etcd::connect(&port.of(1)).await.keys(range("\0", "\0")).await, [text(file)]);
     }
-    let (code, _, stderr) = run(&new, &["restore", text(&files[0]), "--timeout", "60s"]);
+    let (code, _, stderr) = new.run(&["restore", text(&files[0]), "--timeout", "60s"]);
     assert!(code == Some(1) && stderr.contains("already has data"), "{stderr}");
     assert_eq!(succeed(&new, &["import", "--cancel"])["shards"].as_array().map(Vec::len), Some(2));
     assert_eq!(succeed(&new, &["range", "--count"])["count"], 2);

@@ -27,10 +27,7 @@ fn run_as(cluster: &Cluster, token: &str, args: &[&str], input: &str) -> String 
     let file = tempfile::NamedTempFile::new().expect("a file");
     std::fs::write(&file, input).expect("written");
     let mut command = common::quorate(&cluster.addresses, &[args, &["--timeout", "60s"]].concat());
-    let (code, stdout, stderr) =
-        common::run(command.env("QUORATE_TOKEN", token).stdin(file.reopen().expect("it exists")));
-    assert_eq!(code, Some(0), "{args:?}: {stderr}");
-    stdout
+    common::succeed(command.env("QUORATE_TOKEN", token).stdin(file.reopen().expect("it exists")))
 }
 
 /// Puts a key under a new lease, and renews that lease.

@@ -11,7 +11,7 @@ use quorate::client::{Consistency, Lifetime, NodeId, Op, Range, Record, Select, 
 use quorate::messages::admin::Chaos;
 use quorate::node::backup::{self, BackupError, Target};
 
-use super::{DEADLINE, incr_all, keys_of, number, numbers, run, start};
+use super::{DEADLINE, incr_all, keys_of, number, numbers, start};
 use crate::random_faults::CONFIG;
 
 /// More than the copies that a node keeps for different backups.
@@ -88,9 +88,9 @@ async fn an_atomic_listing_shows_one_moment_or_fails() {
         .all()
         .await
         .expect_err("stale reads have no moment");
-    assert_eq!(run(&cluster, &["range", "--atomic", "--count"]).1, "9\n");
-    assert_eq!(run(&cluster, &["del", "--prefix", "k", "--atomic"]).1, "deleted 3 keys\n");
-    assert_eq!(run(&cluster, &["range", "--atomic"]).1.lines().count(), 6);
+    assert_eq!(cluster.run(&["range", "--atomic", "--count"]).1, "9\n");
+    assert_eq!(cluster.run(&["del", "--prefix", "k", "--atomic"]).1, "deleted 3 keys\n");
+    assert_eq!(cluster.run(&["range", "--atomic"]).1.lines().count(), 6);
 }
 
 #[tokio::test]
@@ -98,7 +98,7 @@ async fn a_listing_has_a_transaction_that_a_participant_has_not_applied_yet() {
     let (cluster, client) = start(2, &[1, 2], CONFIG).await;
     client.chaos(NodeId(2), Chaos::DiskDelay { ms: 200 }).await.expect("faults are enabled");
     client.batch(incr_all(&keys_of::<2>("k"))).await.expect("it commits");
-    assert_eq!(run(&cluster, &["range", "--timeout", "60s"]).1.lines().count(), 2);
+    assert_eq!(cluster.run(&["range", "--timeout", "60s"]).1.lines().count(), 2);
 }
 
 /// Saves a backup, and runs `disturb` when its first part is written.

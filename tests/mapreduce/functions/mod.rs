@@ -95,8 +95,7 @@ fn directory_with<T: AsRef<[u8]>>(files: impl IntoIterator<Item = T>) -> tempfil
 
 /// Runs a job that must succeed. Returns the sorted lines of its output.
 fn succeed(command: &mut Command) -> String {
-    let (code, stdout, stderr) = run(command);
-    assert_eq!(code, Some(0), "{command:?}\n{stdout}{stderr}");
+    common::succeed(command);
     text::sorted_output(&command.get_current_dir().expect("it has a directory").join("out"))
 }
 
