@@ -68,9 +68,10 @@ async fn writes_continue_while_the_leaders_disk_hangs() {
     let test =
         DiskTest::start(&["[supervision]\nhang_timeout_ms = 600000", common::QUICK_FAILOVER].concat()).await;
     let pid = test.cluster.pid(test.leader);
-    test.inject(test.leader, Chaos::DiskHang { ms: 600_000 }).await;
-    // The hang begins with the next write to the disk. The node reports the stall about ten seconds later.
+    // A hang affects only the next write, which may belong to a snapshot, so repeat it until the log is affected. The
+    // node reports the stall about ten seconds later.
     let stalled = async || {
+        test.inject(test.leader, Chaos::DiskHang { ms: 600_000 }).await;
         let status = test.admin.status(test.leader).await.ok()?;
         (status.shards[0].disk == Some(Disk::Stalled)).then_some(())
     };
