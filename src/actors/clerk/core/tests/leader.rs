@@ -236,15 +236,19 @@ fn busy_is_retried_after_a_pause_and_within_the_deadline() {
 }
 
 #[test]
-fn a_call_that_waits_for_a_node_after_a_lost_attempt_ends_at_its_deadline() {
-    for deadline in (1000..4000).step_by(100).map(ms) {
-        let mut rig = Rig::stateless();
-        rig.down(2);
-        rig.down(3);
-        rig.call(1, get(), Some(deadline));
-        rig.wait(deadline);
-        assert!(matches!(rig.results()[..], [(1, Err(ClerkError::Timeout { .. }))]), "{deadline:?}");
+fn a_call_that_waits_for_a_node_after_a_pause_ends_at_its_deadline() {
+    let mut rig = Rig::stateless();
+    rig.call(1, get(), Some(ms(5000)));
+    // The pause grows with each refusal, until it ends after the clerk has dialled all nodes again.
+    let mut refused = rig.sent1();
+    for _ in 0..6 {
+        rig.answer(&refused, Err(ServerError::Busy { limit: "max_pending".into() }));
+        refused = rig.next_sent();
     }
+    rig.answer(&refused, Err(ServerError::Busy { limit: "max_pending".into() }));
+    [1, 2, 3].into_iter().for_each(|node| rig.down(node));
+    rig.wait(ms(5000));
+    assert!(matches!(rig.result(), Err(ClerkError::Timeout { maybe: false, .. })));
 }
 
 #[test]
