@@ -27,8 +27,8 @@ def run(parts: list[str], binary: Path | None) -> None:
     if "faults" in (parts or measure.PARTS) and os.geteuid() != 0:
         sys.exit("the part `faults` creates network namespaces; run this as root")
     if binary is None:
-        subprocess.run(["cargo", "build", "--profile=dist", "--locked", "--target-dir", "target"], cwd=ROOT, check=True)
-        binary = ROOT / "target/dist/quorate"
+        subprocess.run(["cargo", "build", "--release", "--locked", "--target-dir", "target"], cwd=ROOT, check=True)
+        binary = ROOT / "target/release/quorate"
     checksum = hashlib.sha256(binary.read_bytes()).hexdigest()
     for name in parts or measure.PARTS:
         print(f"== {name}", file=sys.stderr)

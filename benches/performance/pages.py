@@ -51,10 +51,14 @@ def etcd_version() -> str:
     return load("small-values").facts["etcd"].split()[-1]
 
 
+def quorate_version() -> str:
+    return load("small-values").facts["quorate"].split(",")[0]
+
+
 def machine() -> str:
     facts = load("small-values").facts
     text = (
-        f"Measured on {facts['date'][:10]} with one build of Quorate {facts['quorate'].split(',')[0]}, "
+        f"Measured on {facts['date'][:10]} with one build of Quorate {quorate_version()}, "
         f"etcd {etcd_version()}, {facts['redis'].replace('server v=', '')} "
         f"and DuckDB {load('python-jobs').facts['duckdb']}. "
         f"Processors: {facts['processor']}. Memory: {facts['memory']}. "
@@ -176,7 +180,8 @@ def headline() -> str:
         *sick_leader(),
         worst(),
     ]
-    return table(["", "Quorate", f"etcd {etcd_version()}"], ([title, *pair(figure)] for title, figure in rows))
+    head = ["", f"Quorate {quorate_version()}", f"etcd {etcd_version()}"]
+    return table(head, ([title, *pair(figure)] for title, figure in rows))
 
 
 def fill(page: Path, blocks: dict[str, str]) -> str:
