@@ -32,6 +32,9 @@ use crate::node::platform::environment::NodeFiles;
 use crate::node::platform::identity::RealFiles;
 use crate::node::process::logging::{FLUSH_TIMEOUT, colours};
 
+/// How long the announcement waits for the system shard, after all other shards have answered.
+const SYSTEM_SHARD_WAIT: Duration = Duration::from_secs(10);
+
 /// Run a cluster on this machine, with one process per node.
 ///
 /// When the cluster is ready, prints how to use it. Runs until Ctrl-C or SIGTERM. The logs of the nodes go to standard
@@ -441,8 +444,16 @@ fn wait_until_ready(config: &Config) -> impl Future<Output = Result<(), Failure>
         let wait_for_leader = |shard| probe(&client, shard, Range::prefix(RESERVED_KEYS));
         // The cluster knows the number of shards better than the configuration, once it has been created.
         wait_for_leader(ShardId(1)).await?;
-        for shard in client.sharding().await?.all().skip(1) {
+        let sharding = client.sharding().await?;
+        for shard in sharding.all().skip(1) {
             wait_for_leader(shard).await?;
+        }
+        // Keys are served without the system shard, so its outage must not stop the cluster.
+        let patient = client.with_deadline(SYSTEM_SHARD_WAIT);
+        if !sharding.is_single()
+            && let Err(failure) = probe(&patient, ShardId::SYSTEM, Range::prefix(RESERVED_KEYS)).await
+        {
+            output::warn(format_args!("the system shard does not answer; see `quorate status`: {failure}"));
         }
         Ok(())
     }
