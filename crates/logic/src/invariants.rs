@@ -1,6 +1,6 @@
 //! When the actors check their costly invariants.
 //!
-//! Each actor has a function `check_invariants`, which it calls after an event. Checks that take constant time run in
+//! The actors of a replica and the clerk call `check_invariants` after events. Checks that take constant time run in
 //! every build. The others recount a table, so they run only with debug assertions, as in the tests.
 
 /// The largest table that is recounted after each event. Without a limit, the time of a test with 100,000 requests in
