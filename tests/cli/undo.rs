@@ -641,6 +641,9 @@ fn neither_undo_nor_restore_lets_a_daily_job_run_again() {
     ));
     assert_eq!(shell.run("quorate range --keys-only"), "app/job/once\napp/once\napp/once/tried\n");
     assert_eq!(shell.run(&format!("{job}; cat runs")), "ran\n");
+    // After two mistakes, too, the undo ends at the newest record of success.
+    shell.run(&format!("quorate put app/job/once oops; quorate del app/job/once; {undo}"));
+    assert_eq!(shell.run(&format!("{job}; cat runs")), "ran\n");
 }
 
 #[test]

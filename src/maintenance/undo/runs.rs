@@ -61,17 +61,22 @@ pub(super) fn is_repeat(change: &AuditEntry, earlier: &AuditEntry) -> bool {
     }
 }
 
+/// Whether a change that replaced `previous` begins a run. For the record of a periodic job, only the newest state is
+/// worth restoring: an older one would run the job again.
+fn begins_run(previous: Option<&Record>) -> bool {
+    previous.and_then(job_key).is_some()
+}
+
 impl Run {
     /// Begins a run with its last change.
     fn of(AuditEntry { event, follows, last, .. }: AuditEntry, seen: Revision, read_ms: u64) -> Run {
         let revision = event.revision();
-        // For the record of a periodic job, only the newest state is worth restoring.
-        let is_of_job = event.previous.as_ref().and_then(job_key).is_some();
+        let follows = if begins_run(event.previous.as_ref()) { 0 } else { follows };
         Run {
             ends_lease: matches!(event.previous, Some(Record { lifetime: Lifetime::Lease(_), .. })),
             after: (!event.is_deletion()).then_some(event.record),
             before: event.previous,
-            follows: if is_of_job { 0 } else { follows },
+            follows,
             revisions: Revisions { min: revision, max: revision },
             overtaken_by: last.map(|(_, label)| label),
             is_restored: false,
@@ -143,8 +148,8 @@ impl Runs {
         }
         let place = self.runs.entry(key).or_default();
         let mut run = Run::of(entry, 0, 0);
-        let is_of_job = run.before.as_ref().and_then(job_key).is_some();
-        if let Some(earlier) = place.take().filter(|it| it.leads_to(run.before.as_ref()) && !is_of_job) {
+        let previous = run.before.as_ref();
+        if let Some(earlier) = place.take().filter(|it| it.leads_to(previous) && !begins_run(previous)) {
             run.before = earlier.before;
             run.revisions.min = earlier.revisions.min;
         }
@@ -167,8 +172,8 @@ impl Runs {
         }
         match run {
             Some(run) if run.follows == revision => {
+                run.follows = if begins_run(entry.event.previous.as_ref()) { 0 } else { entry.follows };
                 run.before = entry.event.previous;
-                run.follows = entry.follows;
                 run.revisions.min = revision;
                 run.read_ms = read_ms;
             }
