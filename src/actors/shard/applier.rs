@@ -79,11 +79,8 @@ pub struct Applier {
     /// Whether another slice of answers is scheduled.
     answering: bool,
     applying: bool,
-    /// Whether an entry could not be decoded or applied. No further entries are applied.
+    /// Whether an entry could not be decoded. No further entries are applied.
     is_stuck: bool,
-    /// Whether this shard's part of a committed cross-shard transaction could not be applied. The resulting state must
-    /// not be served or saved.
-    lacks_part: bool,
     /// A requested snapshot that waits until its index is applied.
     snapshot_wanted: Option<TakeSnapshot>,
     /// The indexes after which the store is hashed, in ascending order.
@@ -128,7 +125,6 @@ impl Applier {
             answering: false,
             applying: false,
             is_stuck: false,
-            lacks_part: false,
             snapshot_wanted: None,
             digests_wanted: VecDeque::new(),
             status: SharedJob::default(),
@@ -163,7 +159,9 @@ impl Applier {
                         break;
                     }
                     let outcome = self.state.machine.apply(position.index, command);
-                    self.collect_txn_events(position, &encoded);
+                    if self.collect_txn_events(position, &encoded, ctx).is_break() {
+                        return;
+                    }
                     outcome
                 }
                 other => self.skip(position, other),
@@ -171,9 +169,6 @@ impl Applier {
             effort += self.state.machine.effort();
             report.deleted.extend(deleted(&self.state.machine));
             self.note_applied(position, outcome, &mut report);
-        }
-        if self.lacks_part {
-            return;
         }
         self.report(report);
         self.send_journal();
@@ -337,7 +332,6 @@ impl Applier {
         let applied = self.state.last.index;
         if let Some(TakeSnapshot { generation, .. }) =
             self.snapshot_wanted.take_if(|wanted| wanted.upto <= applied)
-            && !self.lacks_part
         {
             self.take_snapshot(generation);
         }
@@ -582,11 +576,15 @@ mod tests {
             let prepared = vec![entry(1, use_level), entry(2, Command::Step(Box::new(prepare)))];
             let finished = vec![entry(3, Command::Step(Box::new(finish))), put(4)];
             for entries in [prepared, finished, vec![put(5)]] {
-                applier.send(ApplierMessage::Committed { entries, report: true }).await.expect("it runs");
+                applier.do_send(ApplierMessage::Committed { entries, report: true });
             }
+            let reads = vec![Op::Get { key: "missing".into() }];
+            applier.do_send(ApplierMessage::Queries(Queries { id: 1, index: 3, reads }));
+            assert!(applier.send(Freeze).await.is_err(), "the store must not reach a backup");
             let reason = reported.try_recv().expect("the node ends");
             assert!(reason.contains("commits a part of transaction 1"), "{reason}");
-            assert_eq!(others.send(Recorded).await.expect("it runs").0, 2, "nothing later is answered");
+            let recorded = others.send(Recorded).await.expect("it runs");
+            assert_eq!(recorded, (2, vec![]), "no later write or read is answered");
         });
     }
 

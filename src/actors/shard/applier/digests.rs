@@ -21,7 +21,7 @@ impl Applier {
         if membership.members().len() < 2 {
             return self.replica.context().trust.confirm(self.replica.shard);
         }
-        if membership.is_joint() || self.lacks_part {
+        if membership.is_joint() {
             return;
         }
         let frozen = self.state.machine.freeze();

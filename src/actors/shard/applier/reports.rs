@@ -1,6 +1,9 @@
 //! Reports the state of cross-shard transactions to the KV server, which coordinates the transactions and queues the
 //! requests that they block.
 
+use std::ops::ControlFlow;
+
+use actix::{ActorContext, Context};
 use actix_supervision::Port;
 use bytes::Bytes;
 
@@ -63,19 +66,28 @@ impl Applier {
     }
 
     /// Keeps the events of the entry that was just applied.
-    pub(super) fn collect_txn_events(&mut self, position: LogPosition, encoded: &Bytes) {
+    ///
+    /// Breaks if the store now lacks its part of a committed transaction. Nothing may read or save such a store, and a
+    /// node takes a while to stop, so the applier stops at once.
+    pub(super) fn collect_txn_events(
+        &mut self,
+        position: LogPosition,
+        encoded: &Bytes,
+        ctx: &mut Context<Self>,
+    ) -> ControlFlow<()> {
         for event in self.state.machine.take_txn_events() {
             if let TxnEvent::Unappliable { id, error } = &event {
-                self.is_stuck = true;
-                self.lacks_part = true;
                 (self.replica.stop_node)(format!(
                     "entry {position} of {} commits a part of transaction {} of {} that cannot be applied: {error}. \
                      This is damage or a bug. If the other replicas run, replace this node; else restore a backup",
                     self.replica.shard, id.number, id.home
                 ));
+                ctx.stop();
+                return ControlFlow::Break(());
             }
             self.reporter.events.push((position, encoded.clone(), event));
         }
+        ControlFlow::Continue(())
     }
 
     pub(super) fn send_report(&mut self) {

@@ -27,8 +27,7 @@ impl Applier {
         ctx.wait(applied.into_actor(self).map(move |applied, applier, ctx| {
             let (machine, outcome, deleted) = applied.expect("applying an entry does not panic");
             applier.state.machine = machine;
-            applier.collect_txn_events(position, &encoded);
-            if applier.lacks_part {
+            if applier.collect_txn_events(position, &encoded, ctx).is_break() {
                 return;
             }
             let mut report = Report { deleted, ..Report::default() };
