@@ -188,7 +188,7 @@ impl Up {
         let mut signals = Signals::listen()?;
         let mut retry = watch(SignalKind::user_defined1())?;
         tokio::pin!(launch);
-        let mut ready = Box::pin(wait_until_ready(&self.config));
+        let mut ready = Box::pin(wait_until_ready(&self.config, self.console.clone()));
         let mut waiting = true;
         let mut follower = Box::pin(Fuse::terminated());
         loop {
@@ -210,7 +210,7 @@ impl Up {
                 }
                 result = &mut ready, if waiting => {
                     if result.is_err() && self.is_starting().await {
-                        ready.set(wait_until_ready(&self.config));
+                        ready.set(wait_until_ready(&self.config, self.console.clone()));
                     } else {
                         waiting = false;
                         if result.is_ok() && !self.stopping && let Some(archive) = self.args.archive.clone() {
@@ -434,7 +434,7 @@ fn store_of_a_node(config: &Config) -> u64 {
 }
 
 /// Waits until every shard answers a linearizable read, which requires a leader and a majority.
-fn wait_until_ready(config: &Config) -> impl Future<Output = Result<(), Failure>> + use<> {
+fn wait_until_ready(config: &Config, console: Console) -> impl Future<Output = Result<(), Failure>> + use<> {
     let timeout = Duration::from_secs(config.launcher.ready_timeout_s);
     let target =
         Target { token: Token::default().within_node(store_of_a_node(config)), ..Target::of(config) };
@@ -453,7 +453,7 @@ fn wait_until_ready(config: &Config) -> impl Future<Output = Result<(), Failure>
         if !sharding.is_single()
             && let Err(failure) = probe(&patient, ShardId::SYSTEM, Range::prefix(RESERVED_KEYS)).await
         {
-            output::warn(format_args!("the system shard does not answer; see `quorate status`: {failure}"));
+            console.say(&format!("the system shard does not answer; see `quorate status`: {failure}"));
         }
         Ok(())
     }
