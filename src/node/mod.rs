@@ -12,6 +12,7 @@
 //! * `mapreduce`: the coordinator and the worker of a node, a [`worker`] in its own process, and [`collect`], which
 //!   fetches the output of a job.
 //! * `etcd`: the port for clients of etcd.
+//! * `reverting`: which keys an undo may set back. `remedies`: explains the errors of the client to an operator.
 //! * `migration`: converts a data directory of the first release.
 //!
 //! The tools that operate on the data of a cluster are a layer above, but have their public paths here: [`backup`] and

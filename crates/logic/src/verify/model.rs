@@ -1,7 +1,7 @@
 //! The specification of the store, as a sequential implementation that is as simple as possible: no index, no undo,
 //! no deferred work.
 //!
-//! It is independent of the state machine in `logic/kv`, so it can check it: with random logs in the tests of the
+//! It is independent of the state machine in `kv`, so it can check it: with random logs in the tests of the
 //! state machine, and with client histories in fault-injection tests and in the simulation. It has no limits.
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -21,6 +21,7 @@
 //! | `silence` | finding the successor of a silent leader |
 //! | `contact` | whether the cluster serves, and whether it was replaced |
 //! | `renewals` | joining the renewals of many callers, before they become calls |
+//! | `invariants` | what holds between two inputs |
 //!
 //! The clerk opens no connections, reads no clock, and does not know its callers: `actors::clerk` does that. It does
 //! not split calls that concern several shards; each call is for one shard.

@@ -1,4 +1,4 @@
-//! Tests of the whole machine: each rule, and random logs compared with the model in `logic/verify`.
+//! Tests of the whole machine: each rule, and random logs compared with the model in `verify`.
 
 pub(super) mod arbitrary;
 mod audits;
