@@ -225,7 +225,14 @@ fn a_compacted_change_is_undone_and_each_later_change_keeps_its_key() {
 
     let refused = refusal(&root, "quorate undo --prefix app/ --since 1h --by alice --yes");
     let command = suggested(&refused, "quorate undo");
-    assert_eq!(alice.run(&format!("{command} --dry-run")), root.run(&format!("{command} --dry-run")));
+    // The time to live counts down between the two plans. Its value is checked below.
+    let [of_alice, of_root] = [&alice, &root].map(|user| {
+        let plan = user.run(&format!("{command} --dry-run"));
+        let (before, rest) = plan.split_once("expires in ").expect("app/long has a time to live");
+        let (_, after) = rest.split_once('\n').expect("more lines follow");
+        (before.to_owned(), after.to_owned())
+    });
+    assert_eq!(of_alice, of_root);
     let plan = root.json(&format!("{command} --yes"));
     assert_eq!(contents(&root), "a=bob c=bob e=old f=old g=old h=old last=old long=old");
     let kept = plan.iter().filter(|step| step["reason"] == "changed later by bob");
