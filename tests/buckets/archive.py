@@ -72,6 +72,8 @@ def check_a_bad_object_of_an_archive_is_named(user: User) -> None:
     (base,) = (name for name in user.names("db") if name.endswith(".backup"))
     # A merge may have joined files, at the end of a minute.
     (middle, *_) = (name for name in names if b"two" in user.get(f"db/{name}"))
+    # Without that file, nothing shows that the cluster was idle after the time at which the file begins.
+    before_middle = time_text(int(Path(middle).name.partition("-")[0]))
     user.start_node("new", settings="shards = 2\n")
     for name in (middle, base):
         path = f"db/{name}"
@@ -87,7 +89,7 @@ def check_a_bad_object_of_an_archive_is_named(user: User) -> None:
                 assert Path(name).name in result.text, (content, result)
             assert user.run("range", "--count").output.strip() == "0"
             if name == middle:
-                assert read(user, "a", times["one"]) == "one"
+                assert read(user, "a", before_middle) == "one"
         user.put(path, intact)
     user.run("restore", user.url("db/"), "--latest")
     assert user.run("get", "b").output.strip() == "three"
