@@ -37,6 +37,8 @@ pub(super) struct LeaderState {
     has_new_reads: bool,
     /// The last round that was sent to all members.
     round_sent_to_all: u64,
+    /// Until when a round for reads goes only to the quickest followers; see [`OVERLAP_MEMORY`].
+    asks_quickest_until: Duration,
     heartbeat_at: Duration,
     /// When to send the commit index to the followers that lack it.
     announce_at: Option<Duration>,
@@ -124,9 +126,13 @@ fn rank(node: NodeId, progress: &Progress) -> Rank {
     (progress.round, Reverse(progress.round_at), node)
 }
 
-/// A round for reads needs only a quorum, so it goes to the quickest followers, and to the others after this time. Each
-/// regular heartbeat goes to all, and shows again which are the quickest.
+/// A round for reads needs only a quorum. So under load it goes to the quickest followers, and to the others after this
+/// time. Each regular heartbeat goes to all, and shows again which are the quickest.
 const QUICKEST_PATIENCE: Duration = Duration::from_millis(3);
+
+/// The leader counts as under load for this time after two reads have been pending at once. Otherwise it asks all
+/// followers: a single reader gains nothing from fewer messages, and is served sooner by whichever answers first.
+const OVERLAP_MEMORY: Duration = Duration::from_millis(50);
 
 /// After this many heartbeats with nothing else to do, the shard is idle and heartbeats become less frequent. By then
 /// all followers know that everything is committed.
@@ -507,6 +513,9 @@ impl Raft {
             // Only a round that starts after a read has arrived proves that no later leader existed at that time
             // (dissertation, section 6.4).
             leading.has_new_reads = reads.needs_round();
+            if leading.has_new_reads && reads.unanswered() > 1 {
+                leading.asks_quickest_until = now.saturating_add(OVERLAP_MEMORY);
+            }
             if leading.heartbeat_due || leading.has_new_reads {
                 reads.start_round(now, commit);
             }
@@ -523,7 +532,8 @@ impl Raft {
         let heartbeat_due = std::mem::take(&mut leading.heartbeat_due);
         let has_new_reads = std::mem::take(&mut leading.has_new_reads);
         // Only a caller that announces commits sets timers of a few milliseconds.
-        let asks_all = (has_new_reads && (heartbeat_due || self.announce_delay.is_none()))
+        let asks_quickest = self.announce_delay.is_some() && self.now < leading.asks_quickest_until;
+        let asks_all = (has_new_reads && (heartbeat_due || !asks_quickest))
             || leading.ask_all_at().is_some_and(|at| at <= self.now);
         if asks_all {
             leading.round_sent_to_all = leading.reads.round();

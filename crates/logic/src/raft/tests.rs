@@ -156,7 +156,7 @@ fn rare_proposals_are_announced_at_once_and_replace_heartbeats() {
 }
 
 #[test]
-fn a_read_asks_the_quickest_follower_and_the_other_only_if_that_is_late() {
+fn overlapping_reads_ask_the_quickest_follower_first_and_a_single_read_asks_both() {
     let mut raft = start(restored(0, None, Vec::new())).expect("valid state");
     raft.announce_commits(Duration::from_millis(1));
     lead(&mut raft);
@@ -182,9 +182,10 @@ fn a_read_asks_the_quickest_follower_and_the_other_only_if_that_is_late() {
             confirm(&mut raft, heartbeat);
             wait(&mut raft, 1);
         }
+        assert_eq!(read(&mut raft, 0).len(), 2, "no reads have overlapped since the last heartbeat");
         let [request] = read(&mut raft, 1)[..] else { panic!("one follower completes the quorum") };
         assert_eq!(request.0, quickest);
-        assert_eq!(confirm(&mut raft, request), [(1, 1)]);
+        assert_eq!(confirm(&mut raft, request), [(0, 1), (1, 1)]);
         assert_eq!(wait(&mut raft, 10), []);
     }
     let [(2, round)] = read(&mut raft, 2)[..] else { panic!("n2 was the quickest") };
