@@ -56,7 +56,7 @@ jobs:
     timeout-minutes: 180
     container:
       # Debian 12 has the versions of Python, etcd and Chromium that the checks expect.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # Tests create namespaces, and expect that orphans are reaped.
       options: --privileged --init
       # The layers of images cannot be on the overlay of this container.

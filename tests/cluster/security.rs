@@ -56,6 +56,7 @@ impl Stranger {
         let mut roots = RootCertStore::empty();
         let ca = CertificateDer::from_pem_file(authority.join("ca.crt")).expect("a certificate");
         roots.add(ca).expect("a valid certificate");
+        #[allow(deprecated, reason = "the program uses ring, too")]
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let config = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
         let config = config.expect("the protocol versions are supported").with_root_certificates(roots);

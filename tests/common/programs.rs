@@ -12,28 +12,34 @@ use crate::skip::skip_without;
 
 /// The source files of the libraries, from the lists that the compiler leaves beside them.
 static SOURCES: LazyLock<Vec<PathBuf>> = LazyLock::new(|| {
+    let is_ours = |package: &PathBuf| {
+        let name = package.file_name().unwrap_or_default().to_string_lossy();
+        name.starts_with("quorate") || name == "actix-supervision"
+    };
+    let units = entries(&output("build")).filter(is_ours).flat_map(|package| entries(&package));
     let mut sources = Vec::new();
-    let directory = this_test().with_file_name("");
-    for entry in fs::read_dir(&directory).expect("the directory of this test is readable").flatten() {
-        let name = entry.file_name().to_string_lossy().into_owned();
-        let Some(library) = name.strip_prefix("lib").and_then(|it| it.strip_suffix(".rlib")) else {
-            continue;
-        };
-        if library.starts_with("quorate") || library.starts_with("actix_supervision") {
-            let rules = fs::read_to_string(directory.join(format!("{library}.d"))).unwrap_or_default();
+    for file in units.flat_map(|unit| entries(&unit.join("out"))) {
+        let name = file.file_name().unwrap_or_default().to_string_lossy();
+        if let Some(library) = name.strip_prefix("lib").and_then(|it| it.strip_suffix(".rlib")) {
+            let rules = fs::read_to_string(file.with_file_name(format!("{library}.d"))).unwrap_or_default();
             sources.extend(rules.lines().filter_map(|line| line.strip_suffix(':')).map(project_file));
         }
     }
+    assert!(!sources.is_empty(), "cargo no longer keeps the libraries in build/PACKAGE/HASH/out");
     sources
 });
+
+fn entries(directory: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(directory).into_iter().flatten().flatten().map(|entry| entry.path())
+}
 
 fn this_test() -> PathBuf {
     std::env::current_exe().expect("this program has a path")
 }
 
-/// Returns the path of an output of cargo. Tests are in `deps`, which is beside the other outputs.
+/// Returns the path of an output of cargo. A test is in `build/PACKAGE/HASH/out`, below the directory of the outputs.
 fn output(name: &str) -> PathBuf {
-    this_test().parent().expect("this program is in a directory").with_file_name(name)
+    this_test().ancestors().nth(5).expect("cargo has built this program").join(name)
 }
 
 /// Whether a program exists, and contains every change of the libraries that this test contains. Later changes do not

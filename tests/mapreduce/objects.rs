@@ -565,6 +565,7 @@ impl Moto {
 
     fn store(&self) -> Arc<dyn ObjectStore> {
         // It fails if another test has installed the provider.
+        #[allow(deprecated, reason = "the program uses ring, too")]
         let _ = rustls::crypto::ring::default_provider().install_default();
         let builder = AmazonS3Builder::new().with_bucket_name("test-bucket").with_endpoint(&self.endpoint);
         let builder =

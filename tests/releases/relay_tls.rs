@@ -29,12 +29,18 @@ impl Identity {
         let signer = any_eddsa_type(&private_key.as_ref().into()).expect("the key is valid");
         let public_key = signer.public_key().expect("an Ed25519 key has a public key").to_vec();
         let key = Arc::new(CertifiedKey::new(vec![public_key.clone().into()], signer));
-        let mut client = ClientConfig::builder()
+        #[allow(deprecated, reason = "the program uses ring, too")]
+        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let mut client = ClientConfig::builder_with_provider(provider.clone())
+            .with_safe_default_protocol_versions()
+            .expect("ring supports them")
             .dangerous()
             .with_custom_certificate_verifier(Arc::new(Unchecked))
             .with_client_cert_resolver(Arc::new(AlwaysResolvesClientRawPublicKeys::new(key.clone())));
         client.alpn_protocols = vec![protocol.clone()];
-        let mut server = ServerConfig::builder()
+        let mut server = ServerConfig::builder_with_provider(provider)
+            .with_safe_default_protocol_versions()
+            .expect("ring supports them")
             .with_client_cert_verifier(Arc::new(Unchecked))
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(key)));
         server.alpn_protocols = vec![protocol];

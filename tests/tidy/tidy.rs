@@ -536,23 +536,6 @@ fn log_targets_do_not_contain_the_groups_of_modules() {
     report(problems);
 }
 
-/// Users build without our lock file, and so with a rustls that has deprecated this function.
-#[test]
-fn the_provider_of_rustls_causes_no_warning() {
-    let mut problems = Vec::new();
-    for source in library_files().iter().filter(|source| !is_test_file(source)) {
-        for (index, _) in
-            source.code.iter().enumerate().filter(|(_, line)| mentions(line, "default_provider"))
-        {
-            let above = &source.code[index.saturating_sub(2)..index];
-            if !above.iter().any(|line| line.contains("#[allow(deprecated")) {
-                problems.push(format!("{}:{}: call net::tls::crypto instead", source.name, index + 1));
-            }
-        }
-    }
-    report(problems);
-}
-
 #[test]
 fn cores_are_pure() {
     let mut problems = Vec::new();

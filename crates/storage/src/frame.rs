@@ -39,8 +39,8 @@ impl SegmentHeader {
         out[8..12].copy_from_slice(&VERSION.to_le_bytes());
         out[12..16].copy_from_slice(&self.block.to_le_bytes());
         let numbers = [u64::from(self.id), self.node.0, self.first_seq, self.bytes, self.salt];
-        for (field, number) in out[16..].chunks_exact_mut(8).zip(numbers) {
-            field.copy_from_slice(&number.to_le_bytes());
+        for (field, number) in out[16..].as_chunks_mut().0.iter_mut().zip(numbers) {
+            *field = number.to_le_bytes();
         }
         out[56..HEADER_CRC].fill(0);
         let crc = crc32fast::hash(&out[..HEADER_CRC]);

@@ -7,9 +7,9 @@ use actix::{Actor, AsyncContext, Context};
 
 /// Lets an actor with many queued messages yield to the other tasks of its thread.
 ///
-/// actix empties the mailbox before it polls the actor's own timers and other actors: 100,000 queued messages delay
-/// everything else until they are handled. Call [`handled`](Self::handled) for each message, and the actor yields
-/// regularly.
+/// actix handles up to 256 queued messages before it polls other actors, and the runtime may poll many such batches
+/// before it looks at timers and sockets. Call [`handled`](Self::handled) for each message, and the actor yields to
+/// all of these regularly.
 #[derive(Clone, Debug)]
 pub struct Fair {
     every: NonZeroU32,

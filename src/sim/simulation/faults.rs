@@ -95,7 +95,7 @@ impl Injector {
     /// half injected or half healed.
     async fn run(&self) {
         let watch = self.world.cluster.watch();
-        for number in 1.. {
+        for number in 1..u64::MAX {
             let writes = watch.committed() + self.draw(0..=DISTANCE_WRITES * number);
             let latest = Instant::now() + Duration::from_millis(self.draw(0..=DISTANCE_MS * number));
             loop {

@@ -122,6 +122,7 @@ impl Authority {
     ) -> Option<Etcd> {
         let mut roots = RootCertStore::empty();
         roots.add(self.certificate.der().clone()).expect("valid");
+        #[allow(deprecated, reason = "the program uses ring, too")]
         let config = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
         let config =
             config.with_protocol_versions(&[version]).expect("supported").with_root_certificates(roots);

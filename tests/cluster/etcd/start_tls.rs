@@ -10,7 +10,6 @@ use rcgen::{
     BasicConstraints, CertificateParams, CertificateRevocationListParams, CertifiedIssuer, DnType, IsCa,
     KeyIdMethod, KeyPair, RevokedCertParams, date_time_ymd,
 };
-use rustls::crypto::ring::default_provider;
 use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::version::{TLS12, TLS13};
@@ -86,7 +85,8 @@ async fn is_served(
     let certificate = |name: &str| CertificateDer::from_pem_file(machine.path(name)).expect("a certificate");
     let mut roots = RootCertStore::empty();
     roots.add(certificate(authority)).expect("an authority");
-    let builder = ClientConfig::builder_with_provider(Arc::new(default_provider()));
+    #[allow(deprecated, reason = "the program uses ring, too")]
+    let builder = ClientConfig::builder_with_provider(Arc::new(rustls::crypto::ring::default_provider()));
     let builder =
         builder.with_protocol_versions(&[version]).expect("supported").with_root_certificates(roots);
     let config = match dir {

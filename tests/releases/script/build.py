@@ -29,6 +29,11 @@ def output(command: Sequence[str | Path], directory: Path = ROOT, **variables: s
     return done.stdout
 
 
+def cargo(source: Path, *arguments: str, **variables: str) -> bytes:
+    """Runs cargo for a tree from the present one. Within a release, rustup would install that release's toolchain."""
+    return output([CARGO, *arguments, f"--manifest-path={source / 'Cargo.toml'}"], ROOT, **variables)
+
+
 def resolve(commit: str) -> str:
     """Returns the full name of a commit."""
     try:
@@ -46,7 +51,7 @@ def position(commit: str) -> int:
 
 
 def metadata(source: Path) -> dict[str, Any]:
-    return dict(json.loads(output([CARGO, "metadata", "--format-version=1", "--no-deps"], source)))
+    return dict(json.loads(cargo(source, "metadata", "--format-version=1", "--no-deps")))
 
 
 @functools.cache
@@ -115,7 +120,7 @@ def cargo_variables() -> dict[str, str]:
 
 
 def build_with_cargo(source: Path) -> Path:
-    output([CARGO, "build", "--locked", "--bin=quorate"], source, **cargo_variables())
+    cargo(source, "build", "--locked", "--bin=quorate", **cargo_variables())
     return Path(shutil.copy(cache() / "target/debug/quorate", source.parent / "quorate.tmp"))
 
 
@@ -173,18 +178,26 @@ def linked_by_present() -> set[str]:
 
 
 def compiled(name: str, version: str, features: set[str]) -> str | None:
-    """Returns `CRATE=FILE` of a dependency of the present tree that has a compatible version and these features."""
+    """Returns `CRATE=FILE` of a dependency of the present tree that has a compatible version and these features.
+
+    If the present tree has only other versions, it returns one of those, and the compiler decides whether that fits.
+    """
     candidates = [
         artifact
         for artifact in present_artifacts()
-        if f"#{name}@" in artifact["package_id"]
-        and series(artifact["package_id"].rpartition("@")[2]) == series(version)
-        and artifact["target"]["kind"] != ["custom-build"]
-        and features <= set(artifact["features"])
+        if f"#{name}@" in artifact["package_id"] and artifact["target"]["kind"] != ["custom-build"]
     ]
+    if compatible := [it for it in candidates if series(it["package_id"].rpartition("@")[2]) == series(version)]:
+        candidates = [artifact for artifact in compatible if features <= set(artifact["features"])]
     # A crate that build scripts or macros use may be compiled a second time, and the two have different types.
     candidates.sort(key=lambda found: Path(found["filenames"][0]).stem.removeprefix("lib") not in linked_by_present())
     return f"{candidates[0]['target']['name']}={candidates[0]['filenames'][0]}" if candidates else None
+
+
+def search_paths() -> list[str]:
+    """Returns the options by which rustc finds indirect dependencies. Cargo gives each crate a directory of its own."""
+    libraries = (it for it in present_artifacts() if not it["executable"] and it["target"]["kind"] != ["custom-build"])
+    return [f"-Ldependency={Path(library['filenames'][0]).parent}" for library in libraries]
 
 
 def is_current(binary: Path, library: Path) -> bool:
@@ -247,11 +260,10 @@ class Libraries:
         self.externs[name] = f"{target['name']}={file}"
 
     def _run(self, tool: str, crate: Crate, target: dict[str, Any], *options: str | Path, **variables: str) -> None:
-        directories = {Path(library.partition("=")[2]).parent for library in self.externs.values()}
         command = [tool, f"--crate-name={target['name']}", f"--crate-type={target['kind'][0]}"]
         command += [f"--edition={target['edition']}", "--cap-lints=allow"]
         command += [f'--cfg=feature="{feature}"' for feature in crate.features]
-        command += [f"-Ldependency={directory}" for directory in directories]
+        command += [f"-Ldependency={self.directory}", *search_paths()]
         command += [f"--extern={self.externs[name]}" for name in crate.dependencies]
         variables |= {"CARGO_PKG_NAME": crate.package["name"], "CARGO_PKG_VERSION": crate.package["version"]}
         # In the present tree, rustup selects the compiler that has built the dependencies.
@@ -267,8 +279,7 @@ def link_with_present(binary: Path, main: Path, packages: Sequence[str]) -> Path
         is_linked = name in packages and file.stem.removeprefix("lib") in linked_by_present()
         if artifact["target"]["kind"] == ["lib"] and (name == "quorate" or is_linked):
             externs[name] = file
-    command = ["rustc", "--edition=2024", "--cap-lints=allow", *CODE_OPTIONS]
-    command += [f"-Ldependency={directory}" for directory in {file.parent for file in externs.values()}]
+    command = ["rustc", "--edition=2024", "--cap-lints=allow", *CODE_OPTIONS, *search_paths()]
     command += [f"--extern={name}={file}" for name, file in externs.items()]
     if not is_current(binary, externs["quorate"]):
         output([*command, "-o", binary, main])

@@ -86,7 +86,7 @@ async fn use_everything(
     Tree::new("app").child(bridge.child()).child(dice).child(exposed).child(singleton).start().await?;
     let cache = client.cache("letters/").await?;
     let lottery = client.replicate::<Lottery>("lottery").await?;
-    for round in 0.. {
+    for round in 0..u64::MAX {
         note(format!("transaction {:?}", append(&client, letter).await));
         note(format!("lock {:?}", client.lock("lock").acquire().await.map(|guard| guard.token())));
         note(format!("cache {:?}", cache.get("letters/last")));

@@ -220,8 +220,8 @@ fn a_node_that_is_slow_only_while_it_leads_gets_ever_fewer_tries() {
     rig.facts.preferred = NODES.into();
     rig.at(N1).leading_delay_ms = 500;
     let attempts = rig.run(3600);
-    let led: Vec<u64> = attempts[1..].chunks_exact(2).map(|pair| pair[1].0 - pair[0].0).collect();
-    let away: Vec<u64> = attempts.chunks_exact(2).map(|pair| (pair[1].0 - pair[0].0) / 60).collect();
+    let led: Vec<u64> = attempts[1..].as_chunks().0.iter().map(|[from, to]| to.0 - from.0).collect();
+    let away: Vec<u64> = attempts.as_chunks().0.iter().map(|[from, to]| (to.0 - from.0) / 60).collect();
     assert_eq!(away, [1, 2, 4, 8, 17, 17]);
     assert_eq!(led, [13; 6]);
 }

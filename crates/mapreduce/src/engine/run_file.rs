@@ -58,7 +58,7 @@ impl Index {
         if crc32fast::hash(&bytes).to_le_bytes() != trailer[..4] {
             return Err(corrupt("the checksum of the index does not match"));
         }
-        Ok(Self(bytes.chunks_exact(ENTRY_BYTES).map(Extent::decode).collect()))
+        Ok(Self(bytes.as_chunks().0.iter().map(Extent::decode).collect()))
     }
 
     /// Returns the size of all partitions in bytes.
@@ -83,7 +83,7 @@ impl Extent {
             .flat_map(u64::to_le_bytes)
     }
 
-    fn decode(bytes: &[u8]) -> Self {
+    fn decode(bytes: &[u8; ENTRY_BYTES]) -> Self {
         let word = |n: usize| u64::from_le_bytes(bytes[8 * n..8 * n + 8].try_into().expect("eight bytes"));
         Self { offset: word(0), length: word(1), pairs: word(2), raw_bytes: word(3), longest_block: word(4) }
     }

@@ -354,7 +354,7 @@ fn one_link_to_a_node_is_enough() {
     // The second address also leads to node 1.
     let second = rig.endpoint(2);
     rig.step(Input::LinkUp { endpoint: second, welcome: welcome(1, &[]) });
-    assert_eq!(rig.out.close.drain(..).collect::<Vec<_>>(), [second]);
+    assert_eq!(std::mem::take(&mut rig.out.close), [second]);
     rig.down(1);
     rig.step(Input::LinkUp { endpoint: second, welcome: welcome(1, &[]) });
     assert_eq!(rig.out.close, []);
