@@ -117,6 +117,11 @@ impl Client {
         (clock.epoch.elapsed().as_millis() as u64).saturating_add_signed(at_epoch_ms)
     }
 
+    /// Returns when the simulated cluster of this client has started, or `None` outside of a simulation.
+    pub(crate) fn simulated_since(&self) -> Option<Instant> {
+        self.runtime.simulated.get().map(|simulated| simulated.clock.epoch)
+    }
+
     /// Returns the time zone. A simulated client has UTC.
     pub(super) fn zone(&self) -> Zone {
         if self.runtime.simulated.get().is_some() { |_| 0 } else { system_zone }

@@ -44,7 +44,7 @@ pub(crate) use self::port_move::PortMove;
 use self::series::Totals;
 use super::load::{self, Summary};
 use super::plan::Plan;
-use super::revisions::now_us;
+use super::revisions::Calendar;
 use crate::client::{Client, Moment, waiting_for_space};
 use crate::logic::access::{Roster, Users};
 use crate::logic::clerk_error::ClerkError;
@@ -781,7 +781,7 @@ async fn prepare(client: &Client, id: u64, seen_revision: Revision) -> Result<()
         }
     }
     // The backup does not tell whether its cluster had long revisions.
-    let to = now_us().max(seen_revision);
+    let to = Calendar::of(client).now_us().max(seen_revision);
     for shard in (1..=map.shards).map(ShardId) {
         client.with_shard(shard).write(Command::RaiseRevision { to }).await?;
     }

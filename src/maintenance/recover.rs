@@ -13,7 +13,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use super::check::NodeData;
-use super::revisions::{LEAST_LONG_REVISION, clock, now_us};
+use super::revisions::{Calendar, LEAST_LONG_REVISION, clock};
 use crate::logic::cluster::{CATALOG_KEY, Catalog, ClusterMap, ReplicaGroup, Vacancies, address_of};
 use crate::logic::features::{HEALING, HISTORY, REVISIONS};
 use crate::logic::ids::{LogPosition, NodeId, ShardId};
@@ -127,7 +127,7 @@ impl Recovery {
     pub fn execute(self) -> Result<ClusterMap, Failure> {
         let answering = self.answering();
         // Two recoveries differ in their time.
-        self.execute_at(now_us(), &answering)
+        self.execute_at(Calendar::System.now_us(), &answering)
     }
 
     /// Like [`execute`](Self::execute), given the time and the other nodes that accept connections.

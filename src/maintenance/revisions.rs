@@ -3,6 +3,9 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use tokio::time::Instant;
+
+use crate::client::Client;
 use crate::logic::kv::limits::caps::REVISION_GAP;
 use crate::logic::kv::op::Revision;
 
@@ -12,9 +15,31 @@ pub(super) const LEAST_LONG_REVISION: Revision = 100_000_000_000_000;
 /// The start of the year 2026, in microseconds since 1970.
 pub(super) const EPOCH_US: u64 = 1_767_225_600_000_000;
 
-/// Returns the time in microseconds since 1970. Earlier releases continue at this revision.
-pub(super) fn now_us() -> u64 {
-    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64
+/// The date at which a simulated cluster starts. Its own wall clocks may begin in 1970, long before [`EPOCH_US`].
+const SIMULATED_START_US: u64 = EPOCH_US + 365 * 86_400 * 1_000_000;
+
+/// The clock that revisions follow. In a simulation it runs in virtual time, so that a seed gives the same revisions on
+/// any day.
+#[derive(Clone, Copy)]
+pub(super) enum Calendar {
+    System,
+    SimulatedSince(Instant),
+}
+
+impl Calendar {
+    pub(super) fn of(client: &Client) -> Calendar {
+        client.simulated_since().map_or(Calendar::System, Calendar::SimulatedSince)
+    }
+
+    /// Returns the time in microseconds since 1970. Earlier releases continue at this revision.
+    pub(super) fn now_us(self) -> u64 {
+        match self {
+            Calendar::System => {
+                SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_micros() as u64
+            }
+            Calendar::SimulatedSince(start) => SIMULATED_START_US + start.elapsed().as_micros() as u64,
+        }
+    }
 }
 
 /// Returns the revision of a clock that counts 100,000 per second. It has 14 digits until the year 2057.

@@ -14,6 +14,7 @@ use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{Lifetime, Range, Record, Revision};
 use crate::maintenance::load::{self, Summary};
 use crate::maintenance::plan::Plan;
+use crate::maintenance::revisions::Calendar;
 
 /// The shards that a load fills.
 pub(super) struct Shards {
@@ -90,7 +91,7 @@ impl Restore {
         let shards = Shards::choose(client, contents, reader.id ^ options.digest(), false).await?;
         let empty_plan = Plan::for_cluster(client).await?;
         let users = reader.count_users();
-        let placer = Placer::new(reader, empty_plan.clone(), options).skim()?;
+        let placer = Placer::new(Calendar::of(client), reader, empty_plan.clone(), options).skim()?;
         let mut warnings =
             placer.assess(client, &shards).await?.accept(true).map_err(BackupError::Refused)?;
         warnings.extend(advice(&placer));
@@ -105,7 +106,13 @@ impl Restore {
         options: &Options,
         progress: &dyn Fn(u64),
     ) -> Result<Summary, BackupError> {
-        restore(client, Placer::new(reader, self.empty_plan, options), &self.shards, progress).await
+        restore(
+            client,
+            Placer::new(Calendar::of(client), reader, self.empty_plan, options),
+            &self.shards,
+            progress,
+        )
+        .await
     }
 }
 
@@ -117,7 +124,7 @@ pub(super) async fn restore_stream(
     progress: &dyn Fn(u64),
 ) -> Result<Summary, BackupError> {
     let shards = Shards::choose(client, &Contents::default(), reader.id ^ options.digest(), false).await?;
-    let placer = Placer::new(reader, Plan::for_cluster(client).await?, options);
+    let placer = Placer::new(Calendar::of(client), reader, Plan::for_cluster(client).await?, options);
     placer.assess(client, &shards).await?.accept(true).map_err(BackupError::Refused)?;
     restore(client, placer, &shards, progress).await
 }

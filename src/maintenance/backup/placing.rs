@@ -12,7 +12,7 @@ use crate::logic::clerk_error::ClerkError;
 use crate::logic::kv::op::Revision;
 use crate::logic::kv::quoted;
 use crate::maintenance::plan::{Findings, Plan};
-use crate::maintenance::revisions::{LEAST_LONG_REVISION, after_copy, is_ahead_of_clock, now_us};
+use crate::maintenance::revisions::{Calendar, LEAST_LONG_REVISION, after_copy, is_ahead_of_clock};
 use crate::messages::backup::Part;
 
 /// What the operator has chosen.
@@ -37,6 +37,7 @@ pub(super) struct Placer<'a> {
     pub layout: Layout,
     pub plan: Plan,
     options: Options,
+    calendar: Calendar,
     /// What prevents the move of the permissions.
     obstacles: Vec<String>,
     /// The number of keys so far.
@@ -50,7 +51,12 @@ pub(super) struct Placer<'a> {
 
 impl<'a> Placer<'a> {
     /// `plan` must be empty.
-    pub(super) fn new(mut reader: Reader<'a>, plan: Plan, options: &Options) -> Placer<'a> {
+    pub(super) fn new(
+        calendar: Calendar,
+        mut reader: Reader<'a>,
+        plan: Plan,
+        options: &Options,
+    ) -> Placer<'a> {
         let port_move = options.port_move.as_ref();
         let obstacles = port_move.map(|port| port.move_rights(&mut reader.users, &mut reader.roster));
         Placer {
@@ -58,6 +64,7 @@ impl<'a> Placer<'a> {
             layout: Layout::new(plan.sharding, &plan.ports, port_move.cloned(), 0),
             plan,
             options: options.clone(),
+            calendar,
             obstacles: obstacles.unwrap_or_default(),
             keys: 0,
             newest: 0,
@@ -111,13 +118,13 @@ impl<'a> Placer<'a> {
     pub(super) fn opening_revision(&self) -> Revision {
         // Since the backup, another restore may have given clients long revisions.
         let seen = self.options.seen_revision.unwrap_or(LEAST_LONG_REVISION);
-        after_copy(self.newest.max(seen), now_us()).max(self.layout.last_lease)
+        after_copy(self.newest.max(seen), self.calendar.now_us()).max(self.layout.last_lease)
     }
 
     /// Whether the revisions of the backup are all that is known about those that clients have seen.
     pub(super) fn is_ahead_of_clock(&self) -> bool {
         self.options.seen_revision.is_none()
-            && is_ahead_of_clock(self.newest.max(LEAST_LONG_REVISION), now_us())
+            && is_ahead_of_clock(self.newest.max(LEAST_LONG_REVISION), self.calendar.now_us())
     }
 
     /// Returns what speaks against the keys and leases so far.

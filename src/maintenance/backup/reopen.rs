@@ -17,7 +17,7 @@ use crate::logic::clerk_error::ClerkError;
 use crate::logic::ids::ShardId;
 use crate::logic::kv::op::{Command, LoadStatus};
 use crate::logic::kv::{Succession, Successor};
-use crate::maintenance::revisions::{after_copy, now_us};
+use crate::maintenance::revisions::{Calendar, after_copy};
 
 /// How often a shard that does not become read-only is asked whether it has closed.
 const CLOSED_INTERVAL: Duration = Duration::from_millis(200);
@@ -56,7 +56,7 @@ impl<'a> Reopening<'a> {
     pub(crate) async fn regardless(self) -> Result<(), ClerkError> {
         if let Some(successor) = self.successor() {
             // The successor may have issued fencing tokens.
-            let to = after_copy(successor.revision, now_us());
+            let to = after_copy(successor.revision, Calendar::of(self.old).now_us());
             let raise = async |shard| self.old.with_shard(shard).write(Command::RaiseRevision { to }).await;
             try_join_all(self.old.sharding().await?.all().map(raise)).await?;
         }

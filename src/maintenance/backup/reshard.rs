@@ -22,6 +22,7 @@ use crate::logic::kv::op::{LoadStatus, Revision};
 use crate::logic::kv::{Sharding, Succession, Successor, quoted};
 use crate::maintenance::load::{Summary, is_occupied};
 use crate::maintenance::plan::{Plan, etcd_ports, replicas};
+use crate::maintenance::revisions::Calendar;
 use crate::messages::backup::Part;
 
 /// The number of the new cluster's addresses that the old one tells its clients.
@@ -69,6 +70,7 @@ struct Clusters {
     new: ClusterMap,
     old_ports: BTreeSet<String>,
     empty_plan: Plan,
+    calendar: Calendar,
     /// The number of old shards that are read-only.
     read_only: usize,
     /// The ID of the copy, if all old shards know it already.
@@ -204,7 +206,15 @@ impl Reshard<'_> {
         }
         let old_ports = etcd_ports(&replicas(self.old, &old).await);
         let empty_plan = Plan::for_cluster(self.new).await?;
-        Ok(Clusters { old, new, old_ports, empty_plan, read_only, known_copy })
+        Ok(Clusters {
+            old,
+            new,
+            old_ports,
+            empty_plan,
+            calendar: Calendar::of(self.new),
+            read_only,
+            known_copy,
+        })
     }
 
     /// Checks that the command is the one that has replaced the old cluster. Another would make a second copy.
@@ -235,7 +245,7 @@ impl Reshard<'_> {
     fn placer(&self, clusters: &Clusters) -> Result<Placer<'_>, BackupError> {
         (&self.file).rewind().map_err(unwritable)?;
         let reader = Reader::new(Box::new(BufReader::new(&self.file)))?;
-        Ok(Placer::new(reader, clusters.empty_plan.clone(), &self.options()))
+        Ok(Placer::new(clusters.calendar, reader, clusters.empty_plan.clone(), &self.options()))
     }
 
     /// Saves one moment of the old cluster to the file, and plans its load.

@@ -29,14 +29,7 @@ pub(super) async fn follow(
     who: Who,
 ) {
     let timeline = watch.clone();
-    let report = move |event| {
-        let text = match event {
-            // Omit the file name: after a restore, its revisions depend on the real date.
-            Event::Base { keys, unix_ms, .. } => format!("has saved a base of {keys} keys at {unix_ms}"),
-            event => format!("{event:?}"),
-        };
-        timeline.note(who, Kind::Call, text);
-    };
+    let report = move |event: Event| timeline.note(who, Kind::Call, format!("{event:?}"));
     let (follower, tree) = Follower::new(client, store, settings, report);
     let tree = tree.policy(RestartPolicy::intensity(u32::MAX, SECOND)).on_give_up(|_| {});
     let _tree = tree.start_in(&Registry::new(0));

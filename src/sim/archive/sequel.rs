@@ -13,7 +13,6 @@ use super::reads::{open, read};
 use super::states::{State, all_keys, timeless};
 use super::{Clocks, LONG_HISTORY, NEW_LINE, RESTORES, Run, SECOND, failed};
 use crate::client::Client;
-use crate::logic::ids::NodeId;
 use crate::logic::kv::op::{Lifetime, Record};
 use crate::maintenance::archive::{ArchiveError, Rebuilt, Target};
 use crate::maintenance::backup::{self, BackupError, Options};
@@ -148,7 +147,9 @@ impl Run {
         }
         sleep(SECOND * random.u32(4..12)).await;
         match disaster {
-            Disaster::Restore | Disaster::Founding => self.machines().for_each(|node| self.empty(node)),
+            Disaster::Restore | Disaster::Founding => {
+                self.machines().for_each(|node| cluster.machine(node).wipe())
+            }
             Disaster::Rollback => {
                 nodes.iter().zip(&volumes).for_each(|(node, it)| cluster.machine(*node).restore_volume(it));
             }
@@ -183,14 +184,6 @@ impl Run {
         self.require(NEW_LINE, is_right || self.clocks == Clocks::Jumping, || {
             format!("the latest state is in {latest:?}, and the last old one in {earlier:?}")
         })
-    }
-
-    fn empty(&self, node: NodeId) {
-        let machine = self.cluster.machine(node);
-        machine.wipe();
-        // Restoring a volume hides the node from the monitor. The revisions of a restore depend on the real date, and
-        // would change the hash of the run.
-        machine.restore_volume(&machine.copy_volume());
     }
 
     /// Waits until a line has the keys of the cluster, and returns its name.
