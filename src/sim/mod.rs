@@ -101,6 +101,9 @@ mod watchers;
 pub mod workload;
 mod zones;
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use tokio::runtime::Builder;
 use tokio::task::LocalSet;
 
@@ -132,8 +135,28 @@ pub use watch::{Violation, Watch};
 /// If called within a tokio runtime, or if the scenario panics.
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub fn simulate<T, F: Future<Output = T>>(scenario: impl FnOnce() -> F) -> T {
+    simulate_on(paused_builder(), scenario)
+}
+
+/// Like [`simulate`], for the scenarios of this crate. It also panics if one has used a thread of the runtime, because
+/// its seed would then not repeat.
+fn simulate_without_threads<T, F: Future<Output = T>>(scenario: impl FnOnce() -> F) -> T {
+    let has_threads = Arc::new(AtomicBool::new(false));
+    let flag = has_threads.clone();
+    let mut builder = paused_builder();
+    // Unlike `on_thread_start`, this runs before `spawn_blocking` returns.
+    builder.thread_name_fn(move || {
+        flag.store(true, Ordering::Relaxed);
+        "simulation-blocking".to_owned()
+    });
+    let result = simulate_on(builder, scenario);
+    assert!(!has_threads.load(Ordering::Relaxed), "a simulated node or client has called `spawn_blocking`");
+    result
+}
+
+fn simulate_on<T, F: Future<Output = T>>(mut builder: Builder, scenario: impl FnOnce() -> F) -> T {
     let _seeded = SeededThread::new(0);
-    let runtime = paused_builder().build().expect("a runtime without I/O can always be built");
+    let runtime = builder.build().expect("a runtime without I/O can always be built");
     let tasks = LocalSet::new();
     let result = tasks.block_on(&runtime, async { scenario().await });
     // Tasks must be dropped while the clock is still virtual.
@@ -166,5 +189,16 @@ impl SeededThread {
 impl Drop for SeededThread {
     fn drop(&mut self) {
         fastrand::seed(self.previous);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    #[should_panic = "has called `spawn_blocking`"]
+    fn a_scenario_that_uses_a_thread_fails() {
+        simulate_without_threads(|| async { drop(tokio::task::spawn_blocking(|| ())) });
     }
 }

@@ -12,7 +12,7 @@ use super::run::{Outcome, RunPlan, run_store};
 use super::watch::Violation;
 use super::{
     archive, damage, health, limits, members, mistakes, mixed, neighbours, remote, reshard, restores,
-    returns, rights, rollbacks, shards, simulate, slowness, state_machines, upgrades, zones,
+    returns, rights, rollbacks, shards, simulate_without_threads, slowness, state_machines, upgrades, zones,
 };
 
 /// What a run simulates.
@@ -78,7 +78,7 @@ impl Scenario {
         // Backups, restores and the clients of the HTTP port draw from the generator of the thread.
         fastrand::seed(plan.seed);
         let random = fastrand::Rng::with_seed(plan.seed);
-        simulate(|| match self {
+        simulate_without_threads(|| match self {
             Scenario::Store => run_store(plan, random).boxed_local(),
             Scenario::Shards => shards::run(plan, random).boxed_local(),
             Scenario::Rights => rights::run(plan, random).boxed_local(),

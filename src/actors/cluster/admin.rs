@@ -133,7 +133,7 @@ impl Admin {
     pub fn new(spec: AdminSpec) -> Self {
         Admin {
             spec,
-            copies: Copies::default(),
+            copies: Copies::new(true),
             timings: Timings::default(),
             etcd_ports: BTreeMap::new(),
             capacities: None,
@@ -152,7 +152,16 @@ impl Admin {
         clients: ClientReports,
     ) -> Self {
         let router = Some(clients.router.clone());
-        Admin { timings, etcd_ports, capacities: Some(capacities), clients: Some(clients), router, ..self }
+        let copies = Copies::new(clients.background.has_thread());
+        Admin {
+            copies,
+            timings,
+            etcd_ports,
+            capacities: Some(capacities),
+            clients: Some(clients),
+            router,
+            ..self
+        }
     }
 
     /// Sets the clock by which the age of archives is measured.

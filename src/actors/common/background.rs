@@ -22,6 +22,7 @@ pub type Job = Box<dyn FnOnce() + Send>;
 pub struct Background {
     jobs: Arc<dyn Fn(Job) + Send + Sync>,
     waiting: Arc<AtomicUsize>,
+    has_thread: bool,
 }
 
 impl Background {
@@ -37,12 +38,17 @@ impl Background {
             }
         })?;
         // The thread ends when `jobs` is dropped, so it runs as long as there is a handle.
-        Ok(Background::queue(move |job| drop(jobs.send(job))))
+        Ok(Background { has_thread: true, ..Background::queue(move |job| drop(jobs.send(job))) })
     }
 
     /// Passes jobs to `take` instead of a thread. `take` must run them in order with [`perform`]. For simulations.
     pub fn queue(take: impl Fn(Job) + Send + Sync + 'static) -> Self {
-        Background { jobs: Arc::new(take), waiting: Arc::default() }
+        Background { jobs: Arc::new(take), waiting: Arc::default(), has_thread: false }
+    }
+
+    /// Whether jobs run on a real thread. If not, no other work may use one: its timing would change a simulated run.
+    pub(crate) fn has_thread(&self) -> bool {
+        self.has_thread
     }
 
     /// Queues a job.

@@ -27,7 +27,7 @@ const REMINDER: Duration = Duration::from_secs(300);
 pub(crate) struct ClientReports {
     pub(super) router: Arc<Router>,
     /// The thread that sums up the usage of the clients, of which there may be 100,000.
-    background: Background,
+    pub(super) background: Background,
     shards: Arc<[ShardPorts]>,
 }
 

@@ -29,8 +29,12 @@ const MAX_COPIES: usize = 16;
 const STALL: Duration = Duration::from_secs(3);
 
 /// Copies by number and shard. Clones share the same copies.
-#[derive(Clone, Default)]
-pub(super) struct Copies(Arc<Mutex<BTreeMap<(u64, ShardId), Copy>>>);
+#[derive(Clone)]
+pub(super) struct Copies {
+    all: Arc<Mutex<BTreeMap<(u64, ShardId), Copy>>>,
+    /// Whether copies are read and dropped on other threads, which a simulation forbids.
+    uses_threads: bool,
+}
 
 struct Copy {
     store: Arc<Store>,
@@ -68,6 +72,10 @@ impl Store {
 }
 
 impl Copies {
+    pub(super) fn new(uses_threads: bool) -> Copies {
+        Copies { all: Arc::default(), uses_threads }
+    }
+
     /// Reads from a copy, or from a new one if `copy` is 0.
     pub(super) async fn read(
         self,
@@ -82,11 +90,12 @@ impl Copies {
             copy => (copy, self.find(ports.shard, copy)?),
         };
         // Reading a page takes milliseconds, which would delay the other actors of this thread.
-        let read = spawn_blocking(move || read(&store)).await;
+        let read = move || read(&store);
+        let read = if self.uses_threads { spawn_blocking(read).await } else { Ok(read()) };
         let reply =
             read.map_err(|error| ServerError::Invalid(format!("the copy cannot be read: {error}")))?;
         let reply = reply.map_err(ServerError::of_store)?;
-        if let Some(read) = self.0.lock().get_mut(&(copy, ports.shard)) {
+        if let Some(read) = self.all.lock().get_mut(&(copy, ports.shard)) {
             read.is_complete = matches!(&reply.result, OpResult::Records { next, .. } if next.is_empty());
         }
         Ok(AdminReply::Backup { copy, reply })
@@ -133,7 +142,7 @@ impl Copies {
         // A backup of many shards may take one copy after the other.
         self.drop_unused();
         let others: BTreeSet<u64> =
-            self.0.lock().keys().map(|(of, _)| *of).filter(|of| *of != number).collect();
+            self.all.lock().keys().map(|(of, _)| *of).filter(|of| *of != number).collect();
         if others.len() < MAX_COPIES {
             return Ok(());
         }
@@ -144,7 +153,7 @@ impl Copies {
 
     /// Returns the number of the copy whose client has stopped reading first. A held copy may only wait for its turn.
     fn stalled(&self) -> Option<u64> {
-        let copies = self.0.lock();
+        let copies = self.all.lock();
         let unread =
             copies.iter().filter(|(_, copy)| copy.store.at.is_none() && copy.read_at.elapsed() >= STALL);
         unread.min_by_key(|(_, copy)| copy.read_at).map(|((number, _), _)| *number)
@@ -153,12 +162,12 @@ impl Copies {
     fn insert(&self, number: u64, shard: ShardId, store: Store) -> Arc<Store> {
         let store = Arc::new(store);
         let copy = Copy { store: store.clone(), read_at: Instant::now(), is_complete: false };
-        self.0.lock().insert((number, shard), copy);
+        self.all.lock().insert((number, shard), copy);
         store
     }
 
     fn find(&self, shard: ShardId, number: u64) -> Result<Arc<Store>, ServerError> {
-        let mut copies = self.0.lock();
+        let mut copies = self.all.lock();
         let gone = "the copy no longer exists: the node was restarted, or the backup paused for too long";
         let copy = copies.get_mut(&(number, shard)).ok_or_else(|| ServerError::Invalid(gone.to_owned()))?;
         copy.read_at = Instant::now();
@@ -170,8 +179,8 @@ impl Copies {
     }
 
     fn drop_if(&self, is_unwanted: impl FnMut(&(u64, ShardId), &mut Copy) -> bool) {
-        let old: Vec<_> = self.0.lock().extract_if(.., is_unwanted).collect();
-        if !old.is_empty() {
+        let old: Vec<_> = self.all.lock().extract_if(.., is_unwanted).collect();
+        if self.uses_threads && !old.is_empty() {
             // Dropping a large copy takes a while.
             drop(spawn_blocking(move || drop(old)));
         }
