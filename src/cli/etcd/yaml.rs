@@ -318,3 +318,12 @@ impl<'t> Reader<'t> {
         Ok(by_key.into_values().collect())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    /// YAML 1.2 forbids this, but released versions accept it.
+    #[test]
+    fn a_quoted_item_may_continue_without_indentation() {
+        assert_eq!(super::parse("log-outputs:\n- \"std\\\nerr\"\n").err(), None);
+    }
+}
