@@ -102,7 +102,6 @@ pub mod workload;
 mod zones;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::runtime::Builder;
 use tokio::task::LocalSet;
@@ -141,16 +140,11 @@ pub fn simulate<T, F: Future<Output = T>>(scenario: impl FnOnce() -> F) -> T {
 /// Like [`simulate`], for the scenarios of this crate. It also panics if one has used a thread of the runtime, because
 /// its seed would then not repeat.
 fn simulate_without_threads<T, F: Future<Output = T>>(scenario: impl FnOnce() -> F) -> T {
-    let has_threads = Arc::new(AtomicBool::new(false));
-    let flag = has_threads.clone();
+    let threads = Arc::<process::runtime::Threads>::default();
     let mut builder = paused_builder();
-    // Unlike `on_thread_start`, this runs before `spawn_blocking` returns.
-    builder.thread_name_fn(move || {
-        flag.store(true, Ordering::Relaxed);
-        "simulation-blocking".to_owned()
-    });
+    threads.count(&mut builder);
     let result = simulate_on(builder, scenario);
-    assert!(!has_threads.load(Ordering::Relaxed), "a simulated node or client has called `spawn_blocking`");
+    assert!(threads.started() == 0, "a simulated node or client has called `spawn_blocking`");
     result
 }
 

@@ -8,7 +8,7 @@ mod container;
 mod driver;
 mod hang;
 mod local;
-mod runtime;
+pub(super) mod runtime;
 
 use std::cell::RefCell;
 use std::future::poll_fn;

@@ -47,7 +47,7 @@ pub(super) struct OwnRuntime {
 
 /// Counts the threads of `spawn_blocking`.
 #[derive(Default)]
-pub(super) struct Threads {
+pub(in crate::sim) struct Threads {
     started: AtomicU64,
     ended: AtomicU64,
 }
