@@ -374,9 +374,15 @@ def check_differences(stage: Stage) -> None:
 
 def check_idle_tabs(stage: Stage) -> None:
     stage.open("prefix=config/")
-    stage.expect("$('entries').rows.length > 0", True)
-    count = "activeAt -= 600000; let calls = 0; const send = fetch; fetch = (...all) => (calls++, send(...all));"
-    assert stage.browser.run(f"new Promise(done => {{ {count} setTimeout(() => done(calls), 3500); }})") == 0
+    # The page lists a folder, measures it, and lists it again. It has loaded when the rows have their sizes.
+    stage.expect("$('entries').rows[0]?.cells[2].textContent.length > 0", True)
+    record = "window.calls = []; const send = fetch; fetch = (...all) => (calls.push(all[0]), send(...all));"
+    idle = f"new Promise(done => {{ activeAt -= 600000; {record} setTimeout(() => done(calls), 3500); }})"
+    calls = stage.browser.run(idle)
+    assert calls == [], calls
+    # A key press ends the pause, which would otherwise last a minute.
+    stage.press("#prefix", TAB)
+    stage.expect("performance.now() - activeAt < 600000 && calls.length > 0", True)
     # A browser has six connections to a host.
     stage.open("key=config/replicas")
     stage.browser.run("(window.tabs = Array.from({length: 6}, () => open('./')), null)")
