@@ -55,15 +55,16 @@ pub(crate) fn list_snapshot(
     port: &Keyspace,
     range: &Range,
 ) -> Result<Listed, Failure> {
+    let failed = |error| Failure::unavailable(unsortable(error).to_string());
     let mut replay = Replay::new(BATCH_BYTES);
     let mut cursor = snapshot.changes()?;
     while let Some(change) = snapshot.next_change(&mut cursor)? {
         let change = record(port, change);
         if contains(range, &change.key) {
-            replay.add(change).map_err(unsortable)?;
+            replay.add(change).map_err(failed)?;
         }
     }
-    Ok(Listed { records: replay.finish().map_err(unsortable)?, unix_ms: None, is_from_etcd: true })
+    Ok(Listed { records: replay.finish().map_err(failed)?, unix_ms: None, is_from_etcd: true })
 }
 
 fn contains(range: &Range, key: &Bytes) -> bool {
