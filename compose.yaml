@@ -3,7 +3,7 @@
 x-config: &config ./contrib/compose.toml:/etc/quorate/cluster.toml:ro,z
 
 x-node: &node
-  image: ${QUORATE_IMAGE:-quorate:0.8.0}
+  image: ${QUORATE_IMAGE:-quorate:0.9.0}
   # No image is published, so one with this name in a registry is not ours.
   pull_policy: never
   restart: unless-stopped

@@ -1,6 +1,6 @@
 # Lets the nodes of compose.yaml run MapReduce jobs, also in Python. See docs/deployment.md.
 x-node: &node
-  image: ${QUORATE_IMAGE:-quorate:0.8.0-python}
+  image: ${QUORATE_IMAGE:-quorate:0.9.0-python}
   entrypoint:
     - sh
     - -c

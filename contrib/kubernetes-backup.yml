@@ -84,7 +84,7 @@ spec:
               resources:
                 requests: {cpu: 100m, memory: 128Mi}
                 limits: {"memory":"3Gi"}
-              image: "registry.example.com/quorate:0.8.0"
+              image: "registry.example.com/quorate:0.9.0"
               terminationMessagePolicy: FallbackToLogsOnError
               securityContext:
                 allowPrivilegeEscalation: false
@@ -148,7 +148,7 @@ spec:
               resources:
                 requests: {cpu: 100m, memory: 128Mi}
                 limits: {"memory":"3Gi"}
-              image: "registry.example.com/quorate:0.8.0"
+              image: "registry.example.com/quorate:0.9.0"
               terminationMessagePolicy: FallbackToLogsOnError
               securityContext:
                 allowPrivilegeEscalation: false
