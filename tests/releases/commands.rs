@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use quorate::cli::check_words;
 
-use crate::recorded::{read_json, releases, report};
+use crate::recorded::{read_json, releases, releases_after, report};
 
 /// An element of `commands.json`.
 #[derive(Deserialize)]
@@ -84,4 +84,13 @@ fn options_keep_their_defaults_and_environment_variables() {
         }
         problems
     });
+}
+
+#[test]
+fn the_command_lines_of_the_manual_are_still_accepted() {
+    for release in releases_after("097e793") {
+        let lines: Vec<String> = read_json(&release.join("manual-commands.json"));
+        assert!(lines.len() > 100, "only {} lines", lines.len());
+        report(&release, &Vec::from_iter(lines.iter().filter_map(|line| help(line).err())));
+    }
 }

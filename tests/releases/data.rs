@@ -11,7 +11,7 @@ use crate::diary::{self, Diary, Event};
 use crate::each_release::test_each_release;
 use crate::messagepack::to_json;
 use crate::recorded::{releases_from_level, with_archives};
-use crate::replay::{replay_after, replay_and_inspect, replay_from_level};
+use crate::replay::{replay_after, replay_and_inspect, replay_from_level, replay_release};
 use crate::sample::{self, Sample};
 
 test_each_release!(a_killed_cluster_with_one_shard_opens_whole, "one-shard");
@@ -164,6 +164,12 @@ async fn a_directory_of_backups_is_listed_pruned_and_restored() {
 #[tokio::test]
 async fn an_archive_is_listed_checked_and_restored() {
     replay_and_inspect("archive", with_archives(), async |_| {}).await;
+}
+
+#[tokio::test]
+async fn a_cluster_that_an_undecodable_selection_has_stopped_opens_whole_and_accepts_writes() {
+    replay_release("ed40f96", "stopped").await;
+    replay_release("ed40f96", "stopped-shards").await;
 }
 
 #[tokio::test]

@@ -43,6 +43,11 @@ macro_rules! test_each_release {
             async fn release_d425237() {
                 crate::replay::replay_release("d425237", $recording).await;
             }
+
+            #[tokio::test]
+            async fn release_ed40f96() {
+                crate::replay::replay_release("ed40f96", $recording).await;
+            }
         }
     };
 }

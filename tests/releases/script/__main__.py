@@ -28,9 +28,11 @@ import level_13
 import locks
 import logins
 import machine
+import manual
 import paths
 import python_api
 import remote
+import stopped
 import takeover
 import tour
 import way_back
@@ -118,7 +120,10 @@ def record(commit: str, binary: Path | None, omitted: list[str]) -> None:
             shutil.copy(program.source / "contrib/helm" / name, directory / "helm")
         python_api.record(program.source, directory)
         with_json = commands.record(program, directory)
+        manual.record(program, directory)
         fixtures.record_stores(program, directory)
+        if program.name == stopped.RELEASE:
+            stopped.record_stopped(program, directory)
         tour.record_tour(program, directory, with_json)
         tour.record_wire(program, directory)
         for names, recorder in recorders.items():

@@ -94,8 +94,9 @@ def record(source: Path, directory: Path) -> None:
     examples = {
         "manual": code_of((source / "docs/python.md").read_text()),
         "readme": code_of(readme),
-        "cron": (source / "examples/cron.py").read_text().splitlines(),
+        "watches": code_of((source / "docs/watches.md").read_text()),
     }
+    examples |= {file.stem: file.read_text().splitlines() for file in source.glob("examples/*.py")}
     text = json.dumps({"names": names, "examples": examples}, indent=1, sort_keys=True)
     (directory / "python.json").write_text(text + "\n")
     print(f"recorded {len(names)} Python names", flush=True)

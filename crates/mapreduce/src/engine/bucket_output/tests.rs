@@ -358,6 +358,22 @@ fn staged(test: &Test) -> Replacement {
     output.replacement().expect("it replaces an output")
 }
 
+/// These are the objects that 0.8.0 leaves if its client ends before it has copied the output.
+#[test]
+fn an_output_that_a_release_has_staged_is_published() {
+    let test = Test::with_output();
+    let objects: [(&str, &[u8]); 3] = [
+        ("out/_attempts/0000000000000002-replacement", br#"{"has_input":true,"supersedes":[]}"#),
+        ("out/_attempts/0000000000000002/_SUCCESS", b""),
+        ("out/_attempts/0000000000000002/part-r-00000", &[2, 1]),
+    ];
+    test.store.lock().objects.extend(objects.map(|(key, content)| (key.to_owned(), content.to_vec())));
+    let replacement = test.overwriting(2).pending_replacement().expect("it is read").expect("it is pending");
+    replacement.complete(true, &Control::default()).expect("it is copied");
+    assert_eq!(test.output(), Some(2));
+    test.assert_is_clean();
+}
+
 #[test]
 fn two_processes_can_complete_one_replacement_at_once() {
     for requests in 1.. {
