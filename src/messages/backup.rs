@@ -249,3 +249,16 @@ impl ShardSaver {
         (!ended.is_empty()).then_some(Part::Leases(ended))
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use seeds::values::check_round_trips;
+
+    use super::*;
+    use crate::logic::messagepack::from_slice;
+
+    #[test]
+    fn each_part_is_read_as_it_was_written() {
+        check_round_trips(5000, |part: &Part| from_slice(&part.encode()[PART_HEADER_BYTES..]));
+    }
+}

@@ -186,3 +186,13 @@ fn the_check_finds_each_flaw_at_its_command() {
     let message = "it is a handle".to_owned();
     assert_eq!(after_a_good_one(Step::Open), Err(Flaw::CannotBeStored { position: 2, message }));
 }
+
+#[test]
+fn each_stored_value_is_read_as_it_was_written() {
+    fn check<T: Serialize + serde::de::DeserializeOwned + std::fmt::Debug>() {
+        seeds::values::check_round_trips(500, |value: &T| format::decode("it", &format::encode(value)));
+    }
+    check::<Entry<bytes::Bytes>>();
+    check::<format::Manifest>();
+    check::<super::identity::Description>();
+}

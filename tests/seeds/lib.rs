@@ -3,6 +3,8 @@
 //! `QUORATE_SEED_FACTOR=N` draws N times as many seeds. `QUORATE_FIRST_SEED=N` starts them at N instead of 0.
 //! `QUORATE_SEED=N` runs only that seed.
 
+pub mod values;
+
 use std::ops::Range;
 use std::time::{Duration, Instant};
 

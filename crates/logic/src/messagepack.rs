@@ -50,9 +50,53 @@ impl de::Error for DecodeError {
 /// # Errors
 /// If `bytes` is not exactly one value of this type.
 pub fn from_slice<'de, T: Deserialize<'de>>(bytes: &'de [u8]) -> Result<T, DecodeError> {
-    let mut decoder = Decoder { rest: bytes, depth: MAX_DEPTH };
-    let value = T::deserialize(&mut decoder)?;
+    from_slice_within(bytes, &mut Allowance::new(usize::MAX))
+}
+
+/// Like [`from_slice`], for input that may be far larger in memory than it is encoded. Decoding fails as soon as
+/// `allowance` is exceeded.
+#[doc(hidden)]
+pub fn from_slice_within<'de, T: Deserialize<'de>>(
+    bytes: &'de [u8],
+    allowance: &mut Allowance,
+) -> Result<T, DecodeError> {
+    let mut decoder = Decoder { rest: bytes, depth: MAX_DEPTH, allowance: *allowance };
+    let value = T::deserialize(&mut decoder);
+    *allowance = decoder.allowance;
+    let value = value?;
     if decoder.rest.is_empty() { Ok(value) } else { Err(DecodeError::new("bytes after the value")) }
+}
+
+/// Counts and limits the memory of the elements of all collections in a value. An element counts with the size of its
+/// type. What it points to is not counted: texts are no larger than the input, and a box belongs to one element.
+#[doc(hidden)]
+#[derive(Clone, Copy, Debug)]
+pub struct Allowance {
+    max_bytes: usize,
+    bytes: usize,
+    elements: usize,
+}
+
+impl Allowance {
+    /// Creates an unused allowance.
+    pub fn new(max_bytes: usize) -> Allowance {
+        Allowance { max_bytes, bytes: 0, elements: 0 }
+    }
+
+    /// Returns the memory of the elements so far.
+    pub fn bytes(&self) -> usize {
+        self.bytes
+    }
+
+    /// Returns the number of elements that the collections so far have announced.
+    pub fn elements(&self) -> usize {
+        self.elements
+    }
+
+    /// Whether decoding has failed for lack of memory.
+    pub fn is_exceeded(&self) -> bool {
+        self.bytes > self.max_bytes
+    }
 }
 
 /// A scalar value, or the header of an array or map.
@@ -108,6 +152,7 @@ struct Decoder<'de> {
     rest: &'de [u8],
     /// The remaining nesting depth.
     depth: usize,
+    allowance: Allowance,
 }
 
 impl<'de> Decoder<'de> {
@@ -265,9 +310,13 @@ impl<'de> Decoder<'de> {
     fn elements<T>(
         &mut self,
         count: usize,
+        length: Length,
         visit: impl FnOnce(&mut Elements<'_, 'de>) -> Result<T, DecodeError>,
     ) -> Result<T, DecodeError> {
-        let mut elements = Elements { decoder: self, left: count };
+        if length == Length::Variable {
+            self.allowance.elements = self.allowance.elements.saturating_add(count);
+        }
+        let mut elements = Elements { decoder: self, left: count, length };
         let value = visit(&mut elements);
         if value.is_ok() {
             elements.decoder.leave(elements.left)?;
@@ -280,6 +329,13 @@ impl<'de> Decoder<'de> {
 enum Shape {
     Array,
     Map,
+}
+
+/// Whether the input chooses the number of elements, as for a collection, or the type does, as for a struct or tuple.
+#[derive(Clone, Copy, PartialEq)]
+enum Length {
+    Variable,
+    Fixed,
 }
 
 impl<'de> de::Deserializer<'de> for &mut Decoder<'de> {
@@ -303,11 +359,11 @@ impl<'de> de::Deserializer<'de> for &mut Decoder<'de> {
             Token::Bytes(bytes) => visitor.visit_borrowed_bytes(bytes),
             Token::Array(count) => {
                 self.enter()?;
-                self.elements(count, |elements| visitor.visit_seq(elements))
+                self.elements(count, Length::Variable, |elements| visitor.visit_seq(elements))
             }
             Token::Map(count) => {
                 self.enter()?;
-                self.elements(count, |entries| visitor.visit_map(entries))
+                self.elements(count, Length::Variable, |entries| visitor.visit_map(entries))
             }
         }
     }
@@ -332,25 +388,26 @@ impl<'de> de::Deserializer<'de> for &mut Decoder<'de> {
 
     fn deserialize_seq<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         let (_, count) = self.open(&[Shape::Array], &visitor)?;
-        self.elements(count, |elements| visitor.visit_seq(elements))
+        self.elements(count, Length::Variable, |elements| visitor.visit_seq(elements))
     }
 
     fn deserialize_tuple<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, DecodeError> {
-        self.deserialize_seq(visitor)
+        let (_, count) = self.open(&[Shape::Array], &visitor)?;
+        self.elements(count, Length::Fixed, |elements| visitor.visit_seq(elements))
     }
 
     fn deserialize_tuple_struct<V: Visitor<'de>>(
         self,
         _: &'static str,
-        _: usize,
+        length: usize,
         visitor: V,
     ) -> Result<V::Value, DecodeError> {
-        self.deserialize_seq(visitor)
+        self.deserialize_tuple(length, visitor)
     }
 
     fn deserialize_map<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, DecodeError> {
         let (_, count) = self.open(&[Shape::Map], &visitor)?;
-        self.elements(count, |entries| visitor.visit_map(entries))
+        self.elements(count, Length::Variable, |entries| visitor.visit_map(entries))
     }
 
     /// A struct is an array, or a map with the field names as keys.
@@ -361,7 +418,7 @@ impl<'de> de::Deserializer<'de> for &mut Decoder<'de> {
         visitor: V,
     ) -> Result<V::Value, DecodeError> {
         let (shape, count) = self.open(&[Shape::Array, Shape::Map], &visitor)?;
-        self.elements(count, |fields| match shape {
+        self.elements(count, Length::Fixed, |fields| match shape {
             Shape::Array => visitor.visit_seq(fields),
             Shape::Map => visitor.visit_map(fields),
         })
@@ -413,9 +470,20 @@ impl<'de> de::Deserializer<'de> for &mut Decoder<'de> {
 struct Elements<'a, 'de> {
     decoder: &'a mut Decoder<'de>,
     left: usize,
+    length: Length,
 }
 
 impl Elements<'_, '_> {
+    /// Counts an element of this size before it is decoded. A single byte is no larger than its encoding, and some
+    /// clients send values as arrays of bytes, so those are free.
+    fn charge(&mut self, bytes: usize) -> Result<(), DecodeError> {
+        if self.length == Length::Fixed || bytes == 1 {
+            return Ok(());
+        }
+        self.decoder.allowance.bytes += bytes;
+        if self.decoder.allowance.is_exceeded() { Err(DecodeError::new("too many elements")) } else { Ok(()) }
+    }
+
     fn take(&mut self) -> bool {
         let has_next = self.left > 0;
         self.left -= usize::from(has_next);
@@ -431,7 +499,11 @@ impl<'de> de::SeqAccess<'de> for &mut Elements<'_, 'de> {
         &mut self,
         seed: T,
     ) -> Result<Option<T::Value>, DecodeError> {
-        if self.take() { seed.deserialize(&mut *self.decoder).map(Some) } else { Ok(None) }
+        if !self.take() {
+            return Ok(None);
+        }
+        self.charge(size_of::<T::Value>())?;
+        seed.deserialize(&mut *self.decoder).map(Some)
     }
 
     fn size_hint(&self) -> Option<usize> {
@@ -443,11 +515,16 @@ impl<'de> de::MapAccess<'de> for &mut Elements<'_, 'de> {
     type Error = DecodeError;
 
     fn next_key_seed<K: DeserializeSeed<'de>>(&mut self, seed: K) -> Result<Option<K::Value>, DecodeError> {
-        if self.take() { seed.deserialize(&mut *self.decoder).map(Some) } else { Ok(None) }
+        if !self.take() {
+            return Ok(None);
+        }
+        self.charge(size_of::<K::Value>())?;
+        seed.deserialize(&mut *self.decoder).map(Some)
     }
 
     #[inline(never)]
     fn next_value_seed<V: DeserializeSeed<'de>>(&mut self, seed: V) -> Result<V::Value, DecodeError> {
+        self.charge(size_of::<V::Value>())?;
         seed.deserialize(&mut *self.decoder)
     }
 }
@@ -490,8 +567,8 @@ impl<'de> de::VariantAccess<'de> for Variant<'_, 'de> {
         seed.deserialize(self.contents(&"newtype variant")?)
     }
 
-    fn tuple_variant<V: Visitor<'de>>(self, _: usize, visitor: V) -> Result<V::Value, DecodeError> {
-        de::Deserializer::deserialize_seq(self.contents(&"tuple variant")?, visitor)
+    fn tuple_variant<V: Visitor<'de>>(self, length: usize, visitor: V) -> Result<V::Value, DecodeError> {
+        de::Deserializer::deserialize_tuple(self.contents(&"tuple variant")?, length, visitor)
     }
 
     fn struct_variant<V: Visitor<'de>>(
@@ -639,6 +716,20 @@ mod tests {
         assert_eq!(error, DecodeError::new("nested too deeply"));
         let many = vec![Kind::Newtype(1); 2 * MAX_DEPTH];
         assert_eq!(from_slice(&rmp_serde::to_vec(&many).expect("it can be written")), Ok(many));
+    }
+
+    #[test]
+    fn an_allowance_limits_the_elements_of_all_collections_together() {
+        type Value = (Vec<Vec<u64>>, BTreeMap<u32, u64>, Vec<u8>);
+        let value: Value = (vec![vec![0; 10]; 3], [(1, 1), (2, 2)].into(), vec![0; 1000]);
+        let bytes = rmp_serde::to_vec(&value).expect("it can be written");
+        let needed = 3 * size_of::<Vec<u64>>() + 30 * 8 + 2 * (4 + 8);
+        let mut enough = Allowance::new(needed);
+        assert_eq!(from_slice_within(&bytes, &mut enough), Ok(value));
+        assert_eq!((enough.bytes(), enough.is_exceeded()), (needed, false));
+        let mut short = Allowance::new(needed - 1);
+        assert!(from_slice_within::<Value>(&bytes, &mut short).is_err());
+        assert_eq!((short.elements(), short.is_exceeded()), (35, true));
     }
 
     #[test]

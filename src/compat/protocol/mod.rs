@@ -20,9 +20,10 @@ use quorate_legacy::groups::Group;
 use self::messages::{Incoming, Outgoing};
 use self::response::Expected;
 use crate::logic::ids::ShardId;
-use crate::logic::messagepack;
+use crate::logic::messagepack::{Allowance, from_slice_within};
 use crate::messages::client::{Request, Response};
 use crate::messages::wire::Packet;
+use crate::net::server::intake::STORE_ELEMENT_BYTES;
 use crate::net::translator::Translator;
 
 /// The translator of one connection.
@@ -44,7 +45,8 @@ impl FirstProtocol {
 
 impl Translator for FirstProtocol {
     fn decode(&self, frame: &[u8]) -> Option<Result<Request, Response>> {
-        let Incoming::Request { id, group, body } = messagepack::from_slice(frame).ok()?;
+        let mut allowance = Allowance::new(STORE_ELEMENT_BYTES);
+        let Incoming::Request { id, group, body } = from_slice_within(frame, &mut allowance).ok()?;
         self.is_used.set(true);
         // With several shards, only admin requests are served, and their status shows each shard as a group.
         let shard = ShardId(if self.shards > 1 { group } else { 1 });

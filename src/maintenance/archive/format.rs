@@ -215,8 +215,11 @@ fn damaged(why: &str) -> BackupError {
 
 #[cfg(test)]
 mod tests {
+    use seeds::values::check_round_trips;
+
     use super::*;
     use crate::logic::kv::op::Record;
+    use crate::messages::backup::PART_HEADER_BYTES;
 
     fn count(bytes: &[u8], span: Span) -> Result<usize, BackupError> {
         let mut decoder = Decoder::new(bytes, span)?;
@@ -227,6 +230,12 @@ mod tests {
             }
         }
         Ok(blocks)
+    }
+
+    #[test]
+    fn each_point_and_block_is_read_as_it_was_written() {
+        check_round_trips(500, |point: &Point| unpack(&point.encode()[PART_HEADER_BYTES..]));
+        check_round_trips(5000, |block: &Block| unpack(&block.encode()[PART_HEADER_BYTES..]));
     }
 
     #[test]

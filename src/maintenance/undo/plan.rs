@@ -167,3 +167,16 @@ impl Plan {
         if is_listed { self.steps.push(&step.key, step) } else { Ok(()) }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// A spool stores its items as arrays.
+    #[test]
+    fn each_step_is_read_as_it_was_written() {
+        let write_and_read =
+            |step: &Step| rmp_serde::from_slice(&rmp_serde::to_vec(step).expect("it is written"));
+        seeds::values::check_round_trips(500, write_and_read);
+    }
+}

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::journal::{Change, State};
 use super::key::{Key, is_reserved};
-use super::limits::{Limit, at_most, at_position, caps, check_depth};
+use super::limits::{Limit, at_most, at_position, caps, check_depth, check_txn_ops};
 use super::machine::Machine;
 use super::op::{Compare, KvError, Lifetime, Op, OpResult, Revision, Select, Target, Txn};
 use super::row::{BLOCK, Expiry, Meta, RECORD_OVERHEAD, Row};
@@ -34,7 +34,7 @@ enum Within {
 /// Checks a transaction against the caps for its size.
 pub(super) fn check_size(txn: &Txn) -> Result<(), KvError> {
     check_depth(txn)?;
-    at_most(Limit::TxnOps, "number of transaction operations", caps::TXN_OPS, txn.len() as u64)?;
+    check_txn_ops(caps::TXN_OPS, txn.len() as u64)?;
     at_most(Limit::TxnBytes, "transaction size", caps::TXN_BYTES, txn.payload() as u64)
 }
 

@@ -163,6 +163,18 @@ impl Default for Limits {
 }
 
 impl Limits {
+    /// Returns the highest limits on the size of a request that a server can have.
+    #[doc(hidden)]
+    pub fn highest() -> Limits {
+        Limits {
+            max_key_bytes: caps::KEY_BYTES,
+            max_value_bytes: caps::VALUE_BYTES,
+            max_txn_ops: caps::TXN_OPS,
+            max_txn_bytes: caps::TXN_BYTES,
+            ..Limits::default()
+        }
+    }
+
     /// Checks a command before it is proposed, and adds the settings of this server, such as the TTL of a session.
     /// Returns the command for the log.
     ///
@@ -304,8 +316,7 @@ impl Limits {
     /// Like [`check_op`](Self::check_op). Only one of the two lists of operations is executed.
     fn check_txn(&self, txn: &mut Txn) -> Result<u64, KvError> {
         check_depth(txn)?;
-        let count = txn.len() as u64;
-        at_most(Limit::TxnOps, "number of transaction operations", self.max_txn_ops, count)?;
+        check_txn_ops(self.max_txn_ops, txn.len() as u64)?;
         at_most(Limit::TxnBytes, "transaction size", self.max_txn_bytes, txn.payload() as u64)?;
         txn.compare.iter().try_for_each(|Compare { key, .. }| self.check_key(key))?;
         let check = |ops: &mut [Op]| -> Result<u64, KvError> {
@@ -325,6 +336,12 @@ fn is_of_cluster_map(op: &Op) -> bool {
 #[doc(hidden)]
 pub fn check_depth(txn: &Txn) -> Result<(), KvError> {
     at_most(Limit::TxnDepth, "depth of nested transactions", caps::TXN_DEPTH, txn.depth() as u64)
+}
+
+/// Checks the number of conditions and operations in a transaction against the limit `max`.
+#[doc(hidden)]
+pub fn check_txn_ops(max: u64, count: u64) -> Result<(), KvError> {
+    at_most(Limit::TxnOps, "number of transaction operations", max, count)
 }
 
 /// Returns the error of a transaction whose operation at `position` has failed.

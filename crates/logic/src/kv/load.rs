@@ -17,6 +17,7 @@ use super::lease::Lease;
 use super::limits::{Limit, at_most, caps};
 use super::machine::Machine;
 use super::op::{Command, KvError, LeaseId, Op, OpResult, Range, Record, Revision};
+use super::optional_fields::serialize_with_optional_fields;
 use super::read::read_range;
 use super::row::{RECORD_OVERHEAD, Row};
 use super::succession::Successor;
@@ -79,7 +80,7 @@ impl LoadedLease {
 }
 
 /// The state of the last load of a store.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct LoadStatus {
     /// The last attempt that has begun; 0 if there was none.
@@ -94,21 +95,26 @@ pub struct LoadStatus {
     #[serde(with = "blob")]
     pub first_key: Bytes,
     /// Whether the store is read-only.
-    #[serde(default, skip_serializing_if = "crate::is_default")]
+    #[serde(default)]
     pub read_only: bool,
     /// Whether the store has opened with a backup, and no client has written or kept a lease since.
     #[doc(hidden)]
-    #[serde(default, skip_serializing_if = "crate::is_default")]
+    #[serde(default)]
     pub unused: bool,
     /// The cluster that has replaced this one.
     #[doc(hidden)]
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default)]
     pub successor: Option<Successor>,
     /// What the etcd port reports as the term.
     #[doc(hidden)]
-    #[serde(default, skip_serializing_if = "crate::is_default")]
+    #[serde(default)]
     pub numbered_term: NumberedTerm,
 }
+
+serialize_with_optional_fields!(LoadStatus {
+    required: attempt, backup, closed, has_keys, first_key as blob::Blob;
+    optional: read_only, unused, successor, numbered_term;
+});
 
 impl LoadStatus {
     /// Whether the store has started closed, and no restore or import has begun since.

@@ -72,6 +72,7 @@ mod mirror;
 #[doc(hidden)]
 pub mod named;
 pub mod op;
+mod optional_fields;
 mod query;
 mod read;
 mod read_only;

@@ -4,7 +4,7 @@
 //! (`docs/reference/wire.md`), the lines of `quorate batch` and of recorded histories, and the workload of the
 //! simulation. Files contain them as JSON; the log and the wire protocol as MessagePack, with structs as arrays or
 //! maps. So new fields can be added only at the end and with a default, and only the last field may be omitted when it
-//! has its default value.
+//! has its default value; `optional_fields` omits several.
 
 use std::borrow::Cow;
 
@@ -375,6 +375,11 @@ impl Op {
             Op::Put { .. } | Op::Append { .. } | Op::Delete { .. } | Op::Incr { .. } => false,
             Op::DeleteRange { .. } | Op::SetValue { .. } | Op::SetLifetime { .. } | Op::Txn(_) => false,
         }
+    }
+
+    /// Whether the operation gets, lists or selects keys. A transaction of such operations can run outside the log.
+    pub(super) fn is_plain_read(&self) -> bool {
+        matches!(self, Op::Get { .. } | Op::Range(_) | Op::Select(_))
     }
 
     /// Whether the operation is an append.
@@ -749,6 +754,12 @@ impl Command {
             Command::Restricted { command, .. } | Command::Labeled(.., command) => command.is_renewal(),
             command => matches!(command, Command::Renew { .. } | Command::RenewMany { .. }),
         }
+    }
+
+    /// Whether a read can take the place of the command, because it only gets, lists or selects keys.
+    #[doc(hidden)]
+    pub fn is_plain_read(&self) -> bool {
+        matches!(self, Command::Do(_) | Command::Txn(_)) && self.ops().all(Op::is_plain_read)
     }
 
     /// Returns the step of a transaction over several shards that the command executes, if any.

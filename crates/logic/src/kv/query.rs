@@ -1,16 +1,20 @@
 //! The arguments of reads that [`Range`] alone cannot express: selections, and the changes of a range.
 
+use std::fmt;
+
 use bytes::Bytes;
-use serde::{Deserialize, Serialize};
+use serde::de::{Error, Visitor};
+use serde::{Deserialize, Deserializer, Serialize};
 
 use super::blob;
 use super::op::{Range, Record, Revision};
+use super::optional_fields::serialize_with_optional_fields;
 
 /// A range of keys as of any revision in the history, which can be counted, filtered and sorted.
 ///
 /// The keys are filtered first, then sorted, then limited. Keys of the cluster itself are never selected.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, deny_unknown_fields)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
+#[serde(from = "EncodedSelect")]
 pub struct Select {
     /// The keys, and the limits of the reply.
     pub range: Range,
@@ -32,12 +36,82 @@ pub struct Select {
     pub modified: Revisions,
     /// Whether to return the length of each value, as a decimal number, instead of the value.
     #[doc(hidden)]
-    #[serde(skip_serializing_if = "crate::is_default")]
     pub sizes: bool,
     /// If not 0, each value is truncated to this many bytes.
     #[doc(hidden)]
-    #[serde(skip_serializing_if = "crate::is_default")]
     pub value_bytes: u32,
+}
+
+serialize_with_optional_fields!(Select {
+    required: range, at, count, count_only, order, reverse, offset, created, modified;
+    optional: sizes, value_bytes;
+});
+
+/// A selection as it is decoded. The logs of 0.7.0 and 0.8.0 omit `sizes` if it is false, and so can have `value_bytes`
+/// in its place.
+#[derive(Default, Deserialize)]
+#[serde(default, deny_unknown_fields, expecting = "struct Select")]
+struct EncodedSelect {
+    range: Range,
+    at: Revision,
+    count: bool,
+    count_only: bool,
+    order: Order,
+    reverse: bool,
+    offset: u64,
+    created: Revisions,
+    modified: Revisions,
+    sizes: SizesOrValueBytes,
+    value_bytes: u32,
+}
+
+#[derive(Default)]
+struct SizesOrValueBytes {
+    sizes: bool,
+    value_bytes: u32,
+}
+
+impl<'de> Deserialize<'de> for SizesOrValueBytes {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        if deserializer.is_human_readable() {
+            return deserializer.deserialize_bool(Self::default());
+        }
+        deserializer.deserialize_any(Self::default())
+    }
+}
+
+impl Visitor<'_> for SizesOrValueBytes {
+    type Value = Self;
+
+    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("a boolean")
+    }
+
+    fn visit_bool<E: Error>(self, sizes: bool) -> Result<Self, E> {
+        Ok(Self { sizes, ..self })
+    }
+
+    fn visit_u64<E: Error>(self, number: u64) -> Result<Self, E> {
+        Ok(Self { value_bytes: u32::try_from(number).map_err(E::custom)?, ..self })
+    }
+}
+
+impl From<EncodedSelect> for Select {
+    fn from(encoded: EncodedSelect) -> Select {
+        Select {
+            range: encoded.range,
+            at: encoded.at,
+            count: encoded.count,
+            count_only: encoded.count_only,
+            order: encoded.order,
+            reverse: encoded.reverse,
+            offset: encoded.offset,
+            created: encoded.created,
+            modified: encoded.modified,
+            sizes: encoded.sizes.sizes,
+            value_bytes: encoded.value_bytes.max(encoded.sizes.value_bytes),
+        }
+    }
 }
 
 impl Select {

@@ -51,7 +51,7 @@ impl<'a> Source<'a> {
 impl<'a> Reader<'a> {
     fn run(&mut self, txn: &'a Txn) -> Result<OpResult, Stop> {
         check_size(txn).map_err(Stop::Rejected)?;
-        if !txn.ops().all(|op| matches!(op, Op::Get { .. } | Op::Range(_) | Op::Select(_))) {
+        if !txn.ops().all(Op::is_plain_read) {
             return Err(Stop::Rejected(not_a_read()));
         }
         self.txn(txn)

@@ -8,6 +8,7 @@ use super::audit::{AuditEntry, AuditPage};
 use super::blob;
 use super::key::quoted;
 use super::op::{LeaseId, Lifetime, LoadStatus, NUMBER_BYTES, Revision, Version};
+use super::optional_fields::serialize_with_optional_fields;
 use super::two_phase::Vote;
 use crate::ids::ShardId;
 use crate::is_default;
@@ -63,7 +64,7 @@ impl Event {
 }
 
 /// The state of a lease.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[non_exhaustive]
 pub struct LeaseStatus {
     /// The lease.
@@ -75,16 +76,21 @@ pub struct LeaseStatus {
     /// The user that owns it; empty if an administrator has granted it.
     pub owner: String,
     /// Whether it has no owner, as after an import. Every user that may write all its keys can then use it.
-    #[serde(default, skip_serializing_if = "is_default")]
+    #[serde(default)]
     pub unowned: bool,
     /// The user that requested the lease, even if that user is not the owner. Empty if unknown, and outside a list of
     /// leases.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[serde(default)]
     pub user: String,
     /// The host that requested the lease. Empty if unknown, and outside a list of leases.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
+    #[serde(default)]
     pub host: String,
 }
+
+serialize_with_optional_fields!(LeaseStatus {
+    required: lease, ttl_ms, left_ms, owner;
+    optional: unowned, user, host;
+});
 
 /// The result for one lease of a [`RenewMany`](super::op::Command::RenewMany).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

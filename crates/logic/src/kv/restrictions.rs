@@ -5,12 +5,12 @@
 
 use std::collections::BTreeSet;
 
-use serde::ser::SerializeStruct;
-use serde::{Deserialize, Serialize, Serializer};
+use serde::Deserialize;
 
 use super::limits::{Limit, STORE_SIZE, at_most};
 use super::machine::Machine;
 use super::op::{Command, KvError, LeaseId, Range};
+use super::optional_fields::serialize_with_optional_fields;
 use super::reserve::ClientRules;
 use super::two_phase::Step;
 use crate::access::{KeyRanges, begins_with_any, lock_in_braces};
@@ -51,40 +51,10 @@ pub struct Restrictions {
     pub client: Option<Box<ClientRules>>,
 }
 
-/// Older nodes refuse fields that they do not know, so those are left out while they are unused. The log identifies
-/// fields by their position, so only the last ones can be left out.
-impl Serialize for Restrictions {
-    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        let Restrictions {
-            writable,
-            no_growth,
-            writable_ranges,
-            shares_leases,
-            judged_by,
-            borrows_session,
-            client,
-        } = self;
-        let has_borrows_session = *borrows_session || client.is_some();
-        let has_judged_by = *judged_by > 0 || has_borrows_session;
-        let count =
-            4 + usize::from(has_judged_by) + usize::from(has_borrows_session) + usize::from(client.is_some());
-        let mut fields = serializer.serialize_struct("Restrictions", count)?;
-        fields.serialize_field("writable", writable)?;
-        fields.serialize_field("no_growth", no_growth)?;
-        fields.serialize_field("writable_ranges", writable_ranges)?;
-        fields.serialize_field("shares_leases", shares_leases)?;
-        if has_judged_by {
-            fields.serialize_field("judged_by", judged_by)?;
-        }
-        if has_borrows_session {
-            fields.serialize_field("borrows_session", borrows_session)?;
-        }
-        if client.is_some() {
-            fields.serialize_field("client", client)?;
-        }
-        fields.end()
-    }
-}
+serialize_with_optional_fields!(Restrictions {
+    required: writable, no_growth, writable_ranges, shares_leases;
+    optional: judged_by, borrows_session, client;
+});
 
 impl Restrictions {
     pub(super) fn level(&self) -> Level {

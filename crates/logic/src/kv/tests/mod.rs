@@ -4,6 +4,7 @@ pub(super) mod arbitrary;
 mod audits;
 mod clients;
 mod deletions;
+pub(super) mod encoding;
 mod history;
 mod load;
 mod model;

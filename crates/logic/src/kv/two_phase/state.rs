@@ -365,3 +365,15 @@ impl Transactions {
         Some(())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::kv::tests::encoding::check_as_array;
+
+    #[test]
+    fn each_item_of_a_snapshot_is_read_as_it_was_written() {
+        check_as_array::<(u64, Open)>();
+        check_as_array::<Held>();
+    }
+}
