@@ -1,6 +1,6 @@
 # Three nodes on Kubernetes 1.31 or later. To install them:
 #
-#   podman build -f contrib/Containerfile -t REGISTRY/quorate:0.9.0 . && podman push REGISTRY/quorate:0.8.0
+#   podman build -f contrib/Containerfile -t REGISTRY/quorate:0.9.0 . && podman push REGISTRY/quorate:0.9.0
 #   quorate cert certificates
 #   kubectl create namespace quorate
 #   kubectl -n quorate create secret generic quorate-certificates --from-file=certificates/node

@@ -313,8 +313,7 @@ impl ClerkActor {
             Ok(()) => return,
             Err(Unsent::Refused(error)) => error,
             Err(Unsent::Queue(SendError::TooLarge)) => {
-                let limit = self.settings.net.max_frame;
-                ServerError::Invalid(format!("the request does not fit in a frame of {limit} bytes"))
+                self.clerk.refuse_oversized(id, self.settings.net.max_frame)
             }
             Err(Unsent::Queue(SendError::Full)) => {
                 ServerError::Busy { limit: "bytes queued on the connection".to_owned() }

@@ -23,7 +23,7 @@ use crate::node::process::{logging, run};
 ///
 /// Without a subcommand, runs a node until Ctrl-C or SIGTERM. Use this for clusters on several machines, under a
 /// service manager; `quorate up` runs a whole cluster on one machine. The log goes to standard error, and QUORATE_LOG
-/// sets its level. In an upgrade, QUORATE_HOLD_LEVEL=12 keeps the way back to 0.6.0 open.
+/// sets its level. In an upgrade, QUORATE_HOLD_LEVEL=13 keeps the way back to 0.8.0 open.
 ///
 /// SIGHUP reads the log level from the configuration again, and logs the changed settings that need a restart.
 #[derive(Debug, clap::Args)]

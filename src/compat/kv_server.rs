@@ -41,6 +41,7 @@ impl From<KvServerSpec> for KvSpec {
     /// The ports that the released settings lack lead to no actor.
     fn from(spec: KvServerSpec) -> KvSpec {
         let peer = ActorSlot::<RaftPeer>::vacant("raft");
+        let applier = ActorSlot::<Applier>::vacant("applier");
         KvSpec {
             sharding: spec.sharding,
             limits: spec.limits,
@@ -50,7 +51,8 @@ impl From<KvServerSpec> for KvSpec {
             timings: spec.timings,
             watches: ActorSlot::<WatchServer>::vacant("watch").port(),
             watch_counts: Default::default(),
-            scans: ActorSlot::<Applier>::vacant("applier").port(),
+            scans: applier.port(),
+            decoded: applier.port(),
             commits: peer.port(),
             witnessed: peer.port(),
             witness: Default::default(),

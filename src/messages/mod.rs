@@ -35,6 +35,7 @@ pub(crate) mod backup;
 pub(crate) mod call;
 pub(crate) mod clerk;
 pub mod client;
+pub(crate) mod decoded;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub mod encoding;
 #[cfg(feature = "server")]

@@ -307,11 +307,6 @@ pub(crate) struct ReplicaView {
 #[rtype(result = "()")]
 pub(crate) struct FollowLeader(pub(crate) UnboundedSender<ReplicaView>);
 
-/// To the KV server: return the position of the last applied entry, and the store's revision at that entry.
-#[derive(Message)]
-#[rtype(result = "(LogPosition, Revision)")]
-pub(crate) struct AskApplied;
-
 /// A message of the watch server to the applier.
 #[derive(Message)]
 #[rtype(result = "()")]

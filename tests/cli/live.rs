@@ -442,7 +442,7 @@ fn status(shell: &RawShell<'_>) {
     assert_eq!(lines.len(), 14, "{text}");
     assert!(lines[9].join(" ").starts_with("tolerated failures: 1; all nodes scrubbed: "), "{text}");
     assert_eq!(lines[10].join(" "), "history: has all changes so far");
-    assert_eq!(lines[11].join(" "), "feature level: 13; the way back to 0.6.0 is closed");
+    assert_eq!(lines[11].join(" "), "feature level: 14; the way back to 0.8.0 is closed");
     assert!(lines[13].join(" ").starts_with("the cluster has no verified backup yet; "), "{text}");
     assert_eq!(lines[0].join(" "), "NODE ADDRESS STATE UPTIME RESTARTS DISK MEMORY VERSION");
     assert_eq!(

@@ -105,5 +105,8 @@ pub const BACKUP_DATES: Level = TERM_NUMBERS;
 /// Adds token rotation: a user gets a new token, and its earlier tokens stay valid for a time.
 #[doc(hidden)]
 pub const ROTATION: Level = TERM_NUMBERS;
+/// Every node proposes only commands that it has decoded again, so no entry can stop the replicas.
+#[doc(hidden)]
+pub const CHECKED_ENTRIES: Level = 14;
 /// The highest level that this program supports.
-pub const NEWEST: Level = TERM_NUMBERS;
+pub const NEWEST: Level = CHECKED_ENTRIES;

@@ -161,7 +161,10 @@ fn a_request_that_exceeds_the_frame_size_is_refused() {
     run(async {
         let rig = rig(ClerkOptions { stateless: true, ..Default::default() }).await;
         let outcome = rig.call(put(&vec![0; NetSettings::default().max_frame])).await;
-        assert!(matches!(outcome, Err(ClerkError::Invalid(_))), "{outcome:?}");
+        assert!(
+            matches!(&outcome, Err(ClerkError::Limit { limit, .. }) if limit == "max_value_bytes"),
+            "{outcome:?}"
+        );
         assert!(rig.call(put(b"a")).await.is_ok(), "the connection stays open");
     });
 }

@@ -34,6 +34,7 @@ use crate::messages::shard::{
     ShardState, TakeSnapshot, TakenSnapshot, Work,
 };
 use crate::storage::StorageError;
+use ahead::ProposedCommands;
 use configuration::MapFollower;
 use feed::JournalSender;
 use reports::Reporter;
@@ -69,6 +70,8 @@ pub struct Applier {
     queue: VecDeque<Entry>,
     /// The decoded commands of the first entries in the queue.
     ahead: VecDeque<(Index, LogCommand)>,
+    /// The commands that the KV server of this node has proposed and decoded.
+    proposed: ProposedCommands,
     /// The KV server receives the outcomes up to this index.
     report_upto: Index,
     /// Reads that wait until their index is applied.
@@ -118,6 +121,7 @@ impl Applier {
             state,
             queue: VecDeque::new(),
             ahead: VecDeque::new(),
+            proposed: ProposedCommands::default(),
             report_upto: 0,
             waiting: BTreeMap::new(),
             due: VecDeque::new(),
@@ -212,7 +216,7 @@ impl Applier {
 
     /// Decodes a command. If that fails, it stops the node.
     fn read_or_stop(&mut self, position: LogPosition, encoded: &[u8]) -> Option<LogCommand> {
-        let why = match self.read(encoded) {
+        let why = match self.read(position, encoded) {
             Ok(command) => return Some(command),
             Err(why) => why,
         };
@@ -227,8 +231,11 @@ impl Applier {
         None
     }
 
-    fn read(&self, encoded: &[u8]) -> Result<LogCommand, String> {
-        let command = LogCommand::decode(encoded).map_err(|error| error.to_string())?;
+    fn read(&mut self, position: LogPosition, encoded: &[u8]) -> Result<LogCommand, String> {
+        let command = match self.proposed.take(position) {
+            Some(command) => command,
+            None => LogCommand::decode(encoded).map_err(|error| error.to_string())?,
+        };
         let needed = command.level();
         let supported = self.replica.router.me().level;
         if needed > supported {

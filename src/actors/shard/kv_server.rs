@@ -40,7 +40,7 @@ use crate::actors::common::ticks::after;
 use crate::actors::common::timings::Timings;
 pub use crate::compat::kv_server::KvServerSpec;
 use crate::logic::ids::{Index, LogPosition, ShardId, Term};
-use crate::logic::kv::op::{Command, KvError, Op, Outcome};
+use crate::logic::kv::op::{Command, KvError, LogCommand, Op, Outcome};
 use crate::logic::kv::two_phase::{Queue, Transactions};
 use crate::logic::kv::{Limits, Sharding, Stats, TxnStatus};
 use crate::logic::requests::clock::{IdleTime, LogClock};
@@ -51,7 +51,8 @@ use crate::logic::requests::pending::Pending;
 use crate::logic::requests::retention::Retention;
 use crate::logic::requests::waits::Waits;
 use crate::messages::admin::AdminRequest;
-use crate::messages::client::{Request, RequestBody, ServerError};
+use crate::messages::client::{Consistency, Request, RequestBody, ServerError};
+use crate::messages::decoded::DecodedCommands;
 use crate::messages::lagging::WriteTime;
 use crate::messages::reads::{CurrentWitness, LeaderCommitted, Scans, WitnessedBarrier};
 use crate::messages::shard::{
@@ -99,6 +100,8 @@ pub(crate) struct KvSpec {
     pub(crate) watch_counts: Arc<WatchCounts>,
     /// The applier, which answers scans itself.
     pub(crate) scans: Port<Scans<Caller>>,
+    /// The applier, which reuses the commands that this server has decoded.
+    pub(crate) decoded: Port<DecodedCommands>,
     /// Tells the Raft peer the leader's commit position, so that reads at a follower need not wait for a heartbeat.
     pub(crate) commits: Port<LeaderCommitted>,
     /// Asks the Raft peer for a read barrier that a follower's `Witness` confirms, which saves a round of heartbeats.
@@ -185,6 +188,8 @@ struct Writes {
     /// Whether an urgent command must be proposed without waiting for the next batch. Only the steps that end
     /// transactions may wait.
     is_due_at_once: bool,
+    /// The decoded commands of the proposals to which the Raft peer has not replied, by their IDs.
+    decoded: BTreeMap<u64, LogCommand>,
     pacer: Pacer,
 }
 
@@ -249,7 +254,7 @@ impl KvServer {
         if shard != self.replica.shard {
             return caller(Kind::Read).answer(Err(ServerError::NoSuchShard));
         }
-        match body {
+        match self.prefer_read(body) {
             RequestBody::Write { stamp, command } => {
                 let is_repeatable = stamp.is_some()
                     || matches!(
@@ -281,6 +286,26 @@ impl KvServer {
                 caller(Kind::Read).answer(Err(ServerError::Invalid("not for a shard".into())));
             }
         }
+    }
+
+    /// Turns a command that only reads this shard into a read, which needs no entry. A stamp keeps the command in the
+    /// log, because it renews a session and uses up a sequence number.
+    fn prefer_read(&self, body: RequestBody) -> RequestBody {
+        let can_read = |command: &Command| {
+            command.is_plain_read()
+                && self.stats.oldest_revision > 0
+                && !self.spec.is_detached
+                && self.spec.sharding.only_shard_of(command).is_ok()
+        };
+        let op = match body {
+            RequestBody::Write { stamp: None, command } if can_read(&command) => match command {
+                Command::Do(op) => op,
+                Command::Txn(txn) => Op::Txn(Box::new(txn)),
+                _ => unreachable!("no other command is a plain read"),
+            },
+            body => return body,
+        };
+        RequestBody::Read { op, consistency: Consistency::Linearizable, wait_ms: 0 }
     }
 
     /// Checks that a request belongs to this shard. `home` returns the shard of its keys. The system shard accepts all
@@ -363,6 +388,7 @@ impl KvServer {
 
     fn refuse(&mut self, refused: impl Iterator<Item = (u64, ProposalError)>) {
         for (id, refusal) in refused {
+            self.writes.decoded.remove(&id);
             if let Some(batch) = self.reads.at_barrier.remove(&id) {
                 self.reads.confirming -= batch.len();
                 self.refuse_reads(batch, refusal);
@@ -373,6 +399,7 @@ impl KvServer {
     }
 
     fn handle_replies(&mut self, replies: ProposalResults) {
+        self.pass_on_decoded(&replies.accepted);
         for (id, position) in replies.accepted {
             self.note_begin_placed(id, position.index);
             if let Some(displaced) = self.pending.place(id, position) {
@@ -470,7 +497,7 @@ impl KvServer {
         self.retention.observe(self.stats, self.replica.clock.now());
         self.keep_deletions();
         self.catch_up(applied.upto.index);
-        self.note_position(applied.upto);
+        self.end_check_if_applied();
         self.note_deleted(&applied.deleted, self.stats.revision);
         self.note_begins_applied(applied.upto.index);
         // One entry does not remove everything that has expired.
@@ -609,7 +636,8 @@ mod tests {
     use crate::logic::features::NEWEST;
     use crate::logic::ids::NodeId;
     use crate::logic::kv::op::{LeaseId, OpResult, Reply};
-    use crate::messages::client::{Answer, Consistency, Response};
+    use crate::logic::kv::two_phase::{Decision, Step};
+    use crate::messages::client::{Answer, Response};
     use crate::messages::shard::PeerMessage;
     use crate::net::server::router::Responder;
     use tokio::sync::mpsc::{UnboundedReceiver, unbounded_channel};
@@ -657,7 +685,7 @@ mod tests {
             }
         )*};
     }
-    record!(WatchMessage => "poll", Scans<Caller> => "scans");
+    record!(WatchMessage => "poll", Scans<Caller> => "scans", DecodedCommands => "decoded");
     record!(LeaderCommitted => "commit", WitnessedBarrier => "barrier");
 
     impl Handler<ApplierMessage> for Others {
@@ -694,6 +722,7 @@ mod tests {
         let spec = KvSpec {
             watches: others.port(),
             scans: others.port(),
+            decoded: others.port(),
             commits: others.port(),
             witnessed: others.port(),
             max_reply_bytes: 1 << 20,
@@ -922,6 +951,32 @@ mod tests {
             tokio::task::yield_now().await;
         }
         others.send(Proposed).await.expect("it runs").len()
+    }
+
+    /// Lets a server propose one command. Returns the number of proposals, and the answers so far.
+    async fn propose(command: Command) -> (usize, Vec<(u64, Result<Answer, ServerError>)>) {
+        let others = Others::default().start();
+        let mut server = server(&others);
+        let (client, mut answers) = unbounded_channel();
+        server.propose(Caller::new(Responder::Local(client), 1, Kind::Stateless), None, None, command);
+        server.propose_all();
+        (proposed(&others).await, received(&mut answers))
+    }
+
+    #[test]
+    fn a_command_that_replicas_could_not_decode_is_not_proposed() {
+        let nested = |depth| {
+            let wrap = |error, _| KvError::Operation { position: 0, error: Box::new(error) };
+            let decision = Decision::Fail((0..depth).fold(KvError::Duplicate, wrap));
+            Command::Step(Box::new(Step::Decide { number: 1, clock: 1, decision }))
+        };
+        run(async {
+            assert_eq!(propose(nested(3)).await, (1, vec![]));
+            let (proposals, answers) = propose(nested(100)).await;
+            assert_eq!(proposals, 0);
+            let [(1, Err(ServerError::Invalid(text)))] = &answers[..] else { panic!("{answers:?}") };
+            assert!(text.contains("nested too deeply"), "{text}");
+        });
     }
 
     #[test]

@@ -223,6 +223,7 @@ impl Shard {
             watches: self.watches.port(),
             watch_counts: self.shared.host_state.watches(replica.shard),
             scans: self.applier.port(),
+            decoded: self.applier.port(),
             commits: self.peer.port(),
             witnessed: self.peer.port(),
             witness,

@@ -44,7 +44,7 @@ pub(super) fn check(level: Level) -> Result<(), String> {
 
 fn refusal(value: &str) -> String {
     format!(
-        "{value:?} is not a feature level that can be held; use {LOWEST} to {NEWEST}, such as 12 for a way back to \
-         0.6.0, or 0 for no hold"
+        "{value:?} is not a feature level that can be held; use {LOWEST} to {NEWEST}, such as 13 for a way back to \
+         0.8.0, or 0 for no hold"
     )
 }

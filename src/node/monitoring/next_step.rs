@@ -9,15 +9,24 @@ use crate::messages::admin::NodeStatus;
 use crate::net::absence::{Absence, is_port_closed, may_be_down};
 use crate::node::config::Config;
 
+/// Nodes of 0.7.0 and 0.8.0 report lost data if they cannot decode an entry. They need no recovery, which loses writes.
+macro_rules! unless_stopped_at_an_entry {
+    () => {
+        ". But if the waiting nodes log \"cannot read entry\", their data is intact: stop them all, and start them \
+         with this release"
+    };
+}
+
 /// Returns the advice for when no node answered at `addresses`. `reason` is the error of one of the nodes.
 pub(crate) fn without_answers(reason: &str, addresses: &[&str]) -> Option<&'static str> {
     let local = Config::local().cluster.nodes;
     let is_local = |address: &&str| local.iter().any(|node| node.address == *address);
     if Absence::parse(reason) == Absence::WaitsToHeal {
-        Some(
+        Some(concat!(
             "Start the nodes that have their data, and run `quorate status` with their addresses. If there is none, \
              use `quorate restore` or `quorate salvage`",
-        )
+            unless_stopped_at_an_entry!()
+        ))
     } else if !may_be_down(reason) {
         None
     } else if is_port_closed(reason) && addresses.iter().all(is_local) {
@@ -49,15 +58,17 @@ pub(super) fn without_leader<T>(
     }
     // A recovery keeps only one node, so it refuses one that lacks a shard.
     let complete: Vec<NodeId> = intact.iter().copied().filter(|node| has_all_shards(*node)).collect();
-    Some(if intact.len() == replicas.len() {
+    let silent = names(&silent);
+    if intact.len() == replicas.len() {
         let command = if complete.is_empty() { "salvage" } else { "shard recover" };
-        format!(
-            "next step: start {}; only if that data is lost, see `quorate {command} --help`",
-            names(&silent)
-        )
-    } else if 2 * intact.len() > replicas.len() {
-        format!("next step: start {}; the waiting nodes then heal by themselves", names(&silent))
-    } else if intact.is_empty() {
+        return Some(format!(
+            "next step: start {silent}; only if that data is lost, see `quorate {command} --help`"
+        ));
+    }
+    if 2 * intact.len() > replicas.len() {
+        return Some(format!("next step: start {silent}; the waiting nodes then heal by themselves"));
+    }
+    let recovery = if intact.is_empty() {
         "next step: no replica is intact, so put a backup into a new cluster with `quorate restore`"
             .to_owned()
     } else if complete.is_empty() {
@@ -70,7 +81,8 @@ pub(super) fn without_leader<T>(
              recover --data DIR` on {} (with `quorate etcd`, use --force-new-cluster)",
             names(&complete)
         )
-    })
+    };
+    Some(recovery + unless_stopped_at_an_entry!())
 }
 
 pub(super) fn with_missing_replicas(count: u64, lost: &BTreeSet<NodeId>) -> String {
@@ -133,6 +145,7 @@ mod tests {
         assert!(advice([Ok(()), silent, waits]).contains("start n2;"));
         assert!(advice([waits, waits, Ok(())]).contains("recover --data DIR` on n3"));
         assert!(advice([waits; 3]).contains("quorate restore"));
+        assert!(advice([waits, waits, Ok(())]).contains("\"cannot read entry\", their data is intact"));
     }
 
     #[test]

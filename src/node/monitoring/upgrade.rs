@@ -8,7 +8,7 @@ use crate::logic::features::Level;
 use crate::logic::ids::NodeId;
 
 /// The earlier releases to which a downgrade is tested, with the highest feature level of each.
-const RELEASES: [(Level, &str); 2] = [(11, "0.5.0"), (12, "0.6.0")];
+const RELEASES: [(Level, &str); 3] = [(11, "0.5.0"), (12, "0.6.0"), (13, "0.8.0")];
 
 /// The highest feature level that a node supports, and the level at which it holds the cluster, if any.
 #[derive(Clone, Copy)]

@@ -94,8 +94,8 @@ impl Clerk {
     }
 
     /// Handles the result of a request to open a session. If that request failed, the commands that wait for the
-    /// session fail too, with two exceptions that are sent without a session: deletes and renewals if the shard has too
-    /// many sessions, and read-only commands if the user may not open a session.
+    /// session fail too, except that deletes and renewals are sent without a session if the shard has too many
+    /// sessions.
     pub(super) fn on_opened(&mut self, open: &Pending, outcome: Outcome, out: &mut Output) {
         let error = match outcome {
             Ok(Answer::Kv(Reply {
@@ -113,11 +113,9 @@ impl Clerk {
         let Some(shard) = self.shards.get_mut(&open.shard) else { return };
         let is_at_limit = matches!(&error, ClerkError::Limit { limit, .. }
             if Exceeded::of(limit) == Exceeded::Limit(Limit::Leases));
-        let is_denied = matches!(error, ClerkError::PermissionDenied(_));
-        let goes_on =
-            |action: &Action| (is_at_limit && action.is_essential()) || (is_denied && action.only_reads());
         for serial in std::mem::take(&mut shard.unstamped) {
-            match self.pending.get_mut(&serial).filter(|pending| goes_on(&pending.action)) {
+            match self.pending.get_mut(&serial).filter(|pending| is_at_limit && pending.action.is_essential())
+            {
                 Some(pending) => {
                     pending.needs_session = false;
                     self.enqueue(serial, out);

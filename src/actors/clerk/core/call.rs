@@ -8,10 +8,9 @@ use crate::logic::features::{
     BACKUP_DATES, CATALOG, CLIENTS, FIRST, FITNESS, HEALING, HISTORY, Level, TRANSACTIONS,
 };
 use crate::logic::ids::{NodeId, ShardId};
-use crate::logic::kv::Sharding;
 use crate::logic::kv::limits::check_depth;
-use crate::logic::kv::op::{Command, LeaseId, Op, Stamp};
-use crate::logic::kv::scans;
+use crate::logic::kv::op::{Command, KvError, LeaseId, Op, Stamp, Txn};
+use crate::logic::kv::{Limits, Sharding, Stats, scans};
 use crate::messages::admin::AdminRequest;
 use crate::messages::call::Action;
 use crate::messages::client::Consistency;
@@ -147,14 +146,8 @@ impl Action {
         matches!(self, Action::Read { op, .. } if scans::is_long(op))
     }
 
-    /// Whether the call only requests a consistent snapshot (`Op::Moment`). Such a call needs no session, which matters
-    /// because a read-only user cannot open one.
-    pub(super) fn is_moment(&self) -> bool {
-        matches!(self, Action::Write(Command::Txn(txn))
-            if matches!((&txn.then[..], &txn.or_else[..]), ([Op::Moment { .. }], [])))
-    }
-
-    /// Whether the call is a command that only reads.
+    /// Whether the call is a command that only reads. Such a call needs no session: it can be repeated, a node keeps it
+    /// out of the log if it concerns one shard, and a read-only user cannot open a session.
     pub(super) fn only_reads(&self) -> bool {
         matches!(self, Action::Write(command @ (Command::Do(_) | Command::Txn(_))) if command.ops().all(Op::is_read))
     }
@@ -162,7 +155,8 @@ impl Action {
     /// Whether the call may change anything.
     pub fn has_effect(&self) -> bool {
         match self {
-            Action::Write(_) => !self.is_moment(),
+            // An empty transaction settles a receipt.
+            Action::Write(command) => !self.only_reads() || command.txn().is_some_and(Txn::is_empty),
             Action::Read { .. } => false,
             Action::MapReduce(request) => request.has_effect(),
             Action::Admin { request, .. } => !matches!(
@@ -201,6 +195,17 @@ impl Action {
             }
             Action::Read { op: Op::Txn(txn), .. } if check_depth(txn).is_err() => Some(TOO_DEEP),
             _ => None,
+        }
+    }
+
+    /// Returns the refusal of a call that is too large for a frame: the limit that it exceeds, whatever the node's
+    /// configuration.
+    pub(super) fn exceeded_cap(&self) -> Option<KvError> {
+        let limits = Limits::highest();
+        match self.clone() {
+            Action::Write(command) => limits.admit(command, &Stats::default()).err(),
+            Action::Read { op, .. } => limits.admit_read(op).err(),
+            Action::Admin { .. } | Action::MapReduce(_) => None,
         }
     }
 

@@ -97,7 +97,7 @@ impl Pending {
         // are safe to repeat, and must not wait for room in the session window.
         let needs_session = match &action {
             Action::Write(Command::Load { .. } | Command::Succession(_) | Command::RenewMany { .. }) => false,
-            action => matches!(action, Action::Write(_)) && owner != Owner::Open && !action.is_moment(),
+            action => matches!(action, Action::Write(_)) && owner != Owner::Open && !action.only_reads(),
         };
         Pending {
             needs_session,

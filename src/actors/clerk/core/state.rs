@@ -17,7 +17,7 @@ use crate::logic::ids::{NodeId, ShardId};
 use crate::logic::kv::Sharding;
 use crate::logic::kv::op::{LeaseId, Stamp};
 use crate::messages::call::Outcome;
-use crate::messages::client::{Request, Response};
+use crate::messages::client::{Request, Response, ServerError};
 use crate::messages::wire::Welcome;
 
 /// How long calls wait for a new token in the token file, after the cluster has rejected the old one.
@@ -306,6 +306,17 @@ impl Clerk {
     pub(crate) fn call_of(&self, request: &Request) -> Option<CallId> {
         let (serial, _) = parse_request_id(request.id);
         if let Owner::Caller(call) = self.pending.get(&serial)?.owner { Some(call) } else { None }
+    }
+
+    /// Returns the refusal of the request with this ID, which does not fit in a frame of `max_frame` bytes.
+    pub(crate) fn refuse_oversized(&self, id: u64, max_frame: usize) -> ServerError {
+        let (serial, _) = parse_request_id(id);
+        match self.pending.get(&serial).and_then(|pending| pending.action.exceeded_cap()) {
+            Some(error) => ServerError::Refused(error),
+            None => ServerError::Invalid(format!(
+                "the request exceeds the limit of {max_frame} bytes for a frame; split it into smaller requests"
+            )),
+        }
     }
 
     /// Returns the time by which the clerk needs its next `Tick`; `None`: not before another input. It changes with

@@ -4,7 +4,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use actix::{Handler, MessageResult};
+use actix::Handler;
 use tokio::sync::mpsc::UnboundedSender;
 
 use super::KvServer;
@@ -12,7 +12,7 @@ use super::reading::READ_BATCH;
 use crate::logic::features::REPLICA_READS;
 use crate::logic::ids::LogPosition;
 use crate::logic::requests::lag::{Lag, LagState};
-use crate::messages::shard::{AskApplied, FollowLeader, PeerMessage, ReplicaView};
+use crate::messages::shard::{FollowLeader, PeerMessage, ReplicaView};
 
 /// The ID of the barriers with which a leader checks that a majority answers. No batch of reads has it.
 pub(super) const CHECK_BARRIER: u64 = READ_BATCH;
@@ -20,7 +20,6 @@ pub(super) const CHECK_BARRIER: u64 = READ_BATCH;
 #[derive(Default)]
 pub(super) struct Checking {
     lag: Lag,
-    applied: LogPosition,
     /// See [`ReplicaView::answers`].
     answers: u64,
     /// The ID of the unanswered request for a read index.
@@ -92,13 +91,7 @@ impl KvServer {
         self.publish_view();
     }
 
-    /// Records the position of the last applied entry.
-    pub(super) fn note_position(&mut self, applied: LogPosition) {
-        self.checking.applied = applied;
-        self.end_check_if_applied();
-    }
-
-    fn end_check_if_applied(&mut self) {
+    pub(super) fn end_check_if_applied(&mut self) {
         self.checking.lag.note_applied(self.following.applied, self.replica.clock.now());
         self.publish_view();
     }
@@ -128,13 +121,5 @@ impl Handler<FollowLeader> for KvServer {
         if subscriber.send(self.checking.view).is_ok() {
             self.checking.subscribers.push(subscriber);
         }
-    }
-}
-
-impl Handler<AskApplied> for KvServer {
-    type Result = MessageResult<AskApplied>;
-
-    fn handle(&mut self, _: AskApplied, _: &mut Self::Context) -> Self::Result {
-        MessageResult((self.checking.applied, self.stats.revision))
     }
 }

@@ -8,18 +8,22 @@ use crate::actors::common::store::{is_archive_record, is_essential, is_of_journa
 use crate::logic::features::{LABELS, OWNERS, RESTRICTIONS, RIGHTS};
 use crate::logic::ids::{LogPosition, ShardId};
 use crate::logic::kv::op::{
-    Command, KvError, LogCommand, OpResult, Outcome, Renewal, Reply, Restrictions, Stamp,
+    Command, KvError, LogCommand, Op, OpResult, Outcome, Renewal, Reply, Restrictions, Stamp, Txn,
 };
 use crate::logic::kv::two_phase::Step;
 use crate::logic::requests::pacing::{Pace, Room};
 use crate::logic::requests::pending::{Fate, Pending};
 use crate::messages::client::ServerError;
+use crate::messages::decoded::DecodedCommands;
 use crate::messages::shard::{PeerMessage, Proposal, ProposalError};
 use crate::net::server::admission::Refusal;
 
 /// The maximum payload of a transaction's ending step that is proposed as urgent. A larger step is paced like other
 /// commands.
 const URGENT_STEP_BYTES: usize = 4 << 10;
+
+/// The size up to which the operations of a decoded command are always kept for the applier.
+const SMALL_COMMAND_BYTES: usize = 1 << 10;
 
 /// When a command is proposed.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -269,10 +273,47 @@ impl KvServer {
         self.send_to_peer(urgent);
     }
 
-    fn send_to_peer(&mut self, proposals: Vec<Proposal>) {
+    fn send_to_peer(&mut self, mut proposals: Vec<Proposal>) {
+        proposals.retain(|proposal| self.check_decodable(proposal));
         let ids: Vec<u64> = proposals.iter().map(|proposal| proposal.id).collect();
         if !ids.is_empty() && self.replica.peer.tell(PeerMessage::Propose(proposals)).is_err() {
             self.refuse(ids.into_iter().map(|id| (id, ProposalError::NotLeader)));
+        }
+    }
+
+    /// Decodes a proposal as the replicas will, and refuses it if that fails: a committed entry that cannot be decoded
+    /// would stop every replica, also after a restart. Returns whether the command may be proposed.
+    fn check_decodable(&mut self, Proposal { id, command: encoded }: &Proposal) -> bool {
+        let error = match LogCommand::decode(encoded) {
+            Ok(command) => {
+                // Many tiny operations are far larger when decoded, and the limits on proposals count encoded bytes.
+                let parts = command.command.txn().map_or(0, Txn::len);
+                if parts * size_of::<Op>() <= encoded.len().max(SMALL_COMMAND_BYTES) {
+                    self.writes.decoded.insert(*id, command);
+                }
+                return true;
+            }
+            Err(error) => error,
+        };
+        let text =
+            format!("replicas could not read this command ({error}); nothing was changed. This is a bug");
+        if let Some(repeats) = self.rejections.admit(&text) {
+            tracing::error!(target: LOG, shard = %self.replica.shard, repeats, "rejected request: {text}");
+        }
+        self.forget_proposed_parts();
+        if let Some(caller) = self.pending.refuse(*id) {
+            caller.answer(Err(ServerError::Invalid(text)));
+        }
+        false
+    }
+
+    /// Gives the applier the decoded commands of the proposals that the Raft peer has appended.
+    pub(super) fn pass_on_decoded(&mut self, accepted: &[(u64, LogPosition)]) {
+        let take = |(id, position): &(u64, LogPosition)| Some((*position, self.writes.decoded.remove(id)?));
+        let commands = Vec::from_iter(accepted.iter().filter_map(take));
+        if !commands.is_empty() {
+            // If the applier has ended, this actor is about to be stopped, too.
+            let _ = self.spec.decoded.tell(DecodedCommands(commands));
         }
     }
 
