@@ -69,15 +69,7 @@ impl Client {
     }
 
     async fn get_at_one_moment(&self, keys: &[Bytes]) -> Found {
-        loop {
-            match self.write(Command::Txn(reading(keys))).await.map_err(without_position) {
-                Err(ClerkError::Maybe) => {}
-                Err(ClerkError::Timeout { cause, .. }) => {
-                    return Err(ClerkError::Timeout { maybe: false, cause });
-                }
-                reply => return records_of(reply?, keys),
-            }
-        }
+        records_of(self.write(Command::Txn(reading(keys))).await.map_err(without_position)?, keys)
     }
 
     /// Puts several keys of any shards, all or none.

@@ -104,7 +104,6 @@ impl Client {
     /// has the revision of each key's last change, or 0 if the key was absent.
     #[doc(hidden)]
     pub async fn commit(&self, reads: Vec<(Bytes, Revision)>, writes: Vec<Op>) -> Result<bool, ClerkError> {
-        let only_reads = writes.is_empty();
         // Unlike a version, the revision does not come back when a key is deleted and created again.
         let is_unchanged = |(key, modified): (Bytes, Revision)| Compare::new(key, Target::Modified(modified));
         let compare = reads.into_iter().map(is_unchanged).collect();
@@ -112,14 +111,7 @@ impl Client {
         if txn.is_empty() {
             return Ok(true);
         }
-        match self.txn(txn).await {
-            Ok((succeeded, _)) => Ok(succeeded),
-            Err(ClerkError::Timeout { cause, .. }) if only_reads => {
-                Err(ClerkError::Timeout { maybe: false, cause })
-            }
-            Err(ClerkError::Maybe) if only_reads => Ok(false),
-            Err(error) => Err(error),
-        }
+        Ok(self.txn(txn).await?.0)
     }
 }
 

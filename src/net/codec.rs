@@ -15,7 +15,7 @@ pub const HEADER: usize = 4;
 #[derive(Debug, Error)]
 pub enum CodecError {
     /// The frame exceeds the size limit.
-    #[error("frame of {length} bytes exceeds the limit of {limit}")]
+    #[error("frame of {length} bytes exceeds the limit of {limit}; send less data at a time")]
     TooLong {
         /// The length of the frame without its header.
         length: usize,
@@ -42,21 +42,25 @@ impl Codec {
     /// Removes the first frame from `buffer` and decodes it. Returns `None`, and leaves the buffer unchanged, while the
     /// frame is incomplete.
     ///
-    /// Memory use is bounded by the size of the frame: the decoder allocates for the bytes that are present, not for
-    /// the lengths that they announce.
+    /// The decoder allocates for the elements that are present, not for the lengths that they announce.
     ///
     /// # Errors
     /// When the frame is malformed, or its header announces more than the maximum size. Discard the buffer then.
     pub fn decode(&self, buffer: &mut BytesMut) -> Result<Option<Packet>, CodecError> {
+        let Some(body) = self.first_frame(buffer)? else { return Ok(None) };
+        let packet = encoding::read(body)?;
+        buffer.advance(HEADER + body.len());
+        Ok(Some(packet))
+    }
+
+    /// Returns the first frame of `buffer` without its header, or `None` while it is incomplete.
+    pub(super) fn first_frame<'a>(&self, buffer: &'a [u8]) -> Result<Option<&'a [u8]>, CodecError> {
         let Some((header, rest)) = buffer.split_first_chunk::<HEADER>() else { return Ok(None) };
         let length = u32::from_be_bytes(*header) as usize;
         if length > self.max_frame {
             return Err(CodecError::TooLong { length, limit: self.max_frame });
         }
-        let Some(body) = rest.get(..length) else { return Ok(None) };
-        let packet = encoding::read(body)?;
-        buffer.advance(HEADER + length);
-        Ok(Some(packet))
+        Ok(rest.get(..length))
     }
 
     /// Appends the packet to `buffer` as a frame. The buffer is unchanged on error.

@@ -19,6 +19,7 @@ use super::opening::goodbye;
 use super::outbound::Outbound;
 use super::server::authentication::Authentication;
 use super::server::budget::{Budget, Share};
+use super::server::intake::{Intake, Taken};
 use super::settings::NetSettings;
 use super::traffic::Traffic;
 use super::translator::Translator;
@@ -26,6 +27,7 @@ use super::transport::Stream;
 use super::writer::Writer;
 use crate::logic::access::Login;
 use crate::messages::client::{Request, RequestBody};
+use crate::messages::encoding;
 use crate::messages::wire::Packet;
 
 /// Free space reserved in the read buffer before every read, in bytes.
@@ -60,6 +62,8 @@ pub struct Connection {
     pub(super) authentication: Authentication,
     /// The memory for the long frames of a client.
     pub(super) budget: Option<Arc<Budget>>,
+    /// Decodes the frames of a client.
+    pub(super) intake: Option<Intake>,
     /// Translates the frames of a client that are not packets.
     pub(super) translator: Option<Box<dyn Translator>>,
     /// Where to count the traffic with a node.
@@ -141,6 +145,7 @@ impl Connection {
             login: None,
             authentication: Authentication::Known,
             budget: None,
+            intake: None,
             translator: None,
             traffic: None,
             load: None,
@@ -179,7 +184,17 @@ impl Connection {
         mut sink: impl FnMut(Vec<Packet>) -> Result<(), String>,
     ) -> Disconnect {
         let Connection {
-            peer, stream, buffer, settings, translator, budget, traffic, load, is_shared, ..
+            peer,
+            stream,
+            buffer,
+            settings,
+            translator,
+            budget,
+            intake,
+            traffic,
+            load,
+            is_shared,
+            ..
         } = self;
         let shared = &Shared {
             codec: Codec::new(settings.max_frame),
@@ -201,6 +216,7 @@ impl Connection {
             peer,
             more: false,
             budget,
+            intake,
             frame: None,
             backlog: Duration::ZERO,
         };
@@ -241,6 +257,7 @@ struct Reader<'a> {
     /// The last read filled the buffer, so more data may be available.
     more: bool,
     budget: Option<Arc<Budget>>,
+    intake: Option<Intake>,
     /// The memory of the long frame that is arriving, and the time at which it was granted.
     frame: Option<(Share, Instant)>,
     /// The time spent in the middle of frames since it was last reported.
@@ -264,7 +281,7 @@ impl Reader<'_> {
                 return Err(Disconnect::NotAllowed(reason));
             }
             let drained = decoded?;
-            if any && (self.more || !drained) {
+            if !drained || (any && self.more) {
                 // Let the receivers of the batch and the writer run before the next read. When no more data is
                 // available, the next read yields by itself.
                 tokio::task::yield_now().await;
@@ -303,24 +320,18 @@ impl Reader<'_> {
 
     /// Decodes complete frames into `batch`. Returns whether the buffer has no further complete frame.
     fn decode(&mut self, batch: &mut Vec<Packet>) -> Result<bool, Disconnect> {
-        while batch.len() < MAX_BATCH {
-            let packet = match self.shared.codec.decode(&mut self.buffer) {
-                Ok(packet) => packet,
-                Err(error @ CodecError::TooLong { .. }) => return Err(error.into()),
-                Err(error) => {
-                    self.translate(batch).ok_or(error)?;
-                    continue;
-                }
-            };
+        for _ in 0..MAX_BATCH {
+            let Some(frame) = self.shared.codec.first_frame(&self.buffer)? else { return Ok(true) };
+            let packet = self.decode_frame(frame)?;
+            self.buffer.advance(HEADER + frame.len());
             match packet {
-                None => return Ok(true),
+                None | Some(Packet::Pong(STILL_RECEIVING)) => {}
                 Some(Packet::Ping(number)) => {
                     if number == STILL_RECEIVING {
                         self.shared.outbound.note_transfer();
                     }
                     self.shared.outbound.pong(number);
                 }
-                Some(Packet::Pong(STILL_RECEIVING)) => {}
                 Some(Packet::Pong(_)) => {
                     if let (Some(sent), Some(traffic)) = (self.shared.open_ping.take(), &self.shared.traffic)
                     {
@@ -337,16 +348,25 @@ impl Reader<'_> {
         Ok(false)
     }
 
-    /// Translates the first frame of the buffer, which is complete but not a packet. Returns `None` if it cannot.
-    fn translate(&mut self, batch: &mut Vec<Packet>) -> Option<()> {
-        let length = self.announced_length();
-        match self.shared.translator.as_ref()?.decode(&self.buffer[HEADER..HEADER + length])? {
-            Ok(request) => batch.push(request.into()),
-            // If the queue is full of unread responses, the connection closes itself.
-            Err(response) => drop(self.shared.outbound.try_send(response)),
-        }
-        self.buffer.advance(HEADER + length);
-        Some(())
+    /// Returns the packet in a frame, or `None` if it is a request that was refused.
+    fn decode_frame(&self, frame: &[u8]) -> Result<Option<Packet>, CodecError> {
+        let Some(intake) = &self.intake else { return Ok(Some(encoding::read(frame)?)) };
+        let Shared { translator, outbound, .. } = self.shared;
+        let refusal = match intake.take(frame, self.frame.is_some()) {
+            Ok(Taken::Packet(packet)) => return Ok(Some(packet)),
+            Ok(Taken::Large(request, share)) => {
+                outbound.hold(request.id, share);
+                return Ok(Some(request.into()));
+            }
+            Ok(Taken::Refused(response)) => response,
+            Err(error) => match translator.as_ref().and_then(|it| it.decode(frame)).ok_or(error)? {
+                Ok(request) => return Ok(Some(request.into())),
+                Err(response) => response,
+            },
+        };
+        // If the queue is full of unread responses, the connection closes itself.
+        let _ = outbound.try_send(refusal);
+        Ok(None)
     }
 
     /// Returns the length of the frame that is arriving, without its header.

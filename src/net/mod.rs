@@ -62,6 +62,8 @@ pub(crate) mod wrong_port;
 pub use log_limiter::LogLimiter;
 pub use outbound::{Outbound, OutboundStats, SendError};
 // The public paths. Code in this crate imports the modules from where they are.
+#[doc(hidden)]
+pub use server::fuzz::admit_request;
 #[cfg_attr(all(doc, not(feature = "internal-docs")), doc(hidden))]
 pub use server::{router, serve};
 pub use settings::NetSettings;

@@ -98,7 +98,7 @@ struct State {
     stats: OutboundStats,
     /// The memory of the responses to a client of a node.
     share: Option<Share>,
-    /// The memory of large write requests that have no response yet, by request ID. It stays held after the connection
+    /// The memory of large requests that have no response yet, by request ID. It stays held after the connection
     /// closes.
     held: BTreeMap<u64, Share>,
 }
@@ -119,7 +119,9 @@ impl Outbound {
 
     /// Keeps the memory of a request until its response is sent, or nothing can send one.
     pub(super) fn hold(&self, id: u64, share: Share) {
-        self.shared.state.lock().held.insert(id, share);
+        let mut state = self.shared.state.lock();
+        let held = state.held.entry(id).or_insert_with(|| share.another());
+        held.set(held.bytes() + share.bytes());
     }
 
     /// Returns whether the queue is charged to a budget.

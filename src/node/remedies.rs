@@ -18,7 +18,9 @@ impl From<ClerkError> for Failure {
             _ => exit::REFUSED,
         };
         let message = match &error {
-            ClerkError::Limit { limit, max, .. } => format!("{error}; {}", limit_remedy(limit, *max)),
+            _ if let Some((limit, max)) = exceeded_limit(&error) => {
+                format!("{error}; {}", limit_remedy(limit, max))
+            }
             ClerkError::LeaseExpired => {
                 "the lease has expired or never existed; create a new one with `quorate lease grant`"
                     .to_owned()
@@ -37,19 +39,39 @@ impl From<ClerkError> for Failure {
     }
 }
 
+/// Returns the key and the value of the limit that the request, or one of its operations, has exceeded.
+fn exceeded_limit(error: &ClerkError) -> Option<(&str, u64)> {
+    match error {
+        ClerkError::Limit { limit, max, .. } => Some((limit, *max)),
+        ClerkError::Operation { error, .. } => exceeded_limit(error),
+        _ => None,
+    }
+}
+
 fn limit_remedy(key: &str, max: u64) -> String {
+    const UNCHANGEABLE: &str = "this limit cannot be changed";
     let setting = format!("limits.{key}");
     match Exceeded::of(key) {
         Exceeded::Capacity if max == 0 => format!("free space on that node; {DELETING_IS_USELESS}"),
         Exceeded::Capacity => "free space on that node, give it more capacity, or delete keys".to_owned(),
-        Exceeded::Limit(limit) if max != limit.cap() && Config::has_key(&setting) => match limit {
-            Limit::TxnOps | Limit::TxnBytes => {
-                format!("use `quorate batch --no-atomic`, or raise {setting} in the nodes' configuration")
+        Exceeded::Limit(limit) if Config::has_key(&setting) => {
+            let way_around = match limit {
+                Limit::TxnOps => Some("use `quorate batch --no-atomic`"),
+                Limit::TxnBytes => Some("use smaller values, or `quorate batch --no-atomic`"),
+                Limit::ValueBytes => Some("use several keys"),
+                _ => None,
+            };
+            match (way_around, max == limit.cap()) {
+                (Some(way), true) => format!("{way}. {setting} cannot be higher, and may be set lower"),
+                (Some(way), false) => format!("{way}, or raise {setting} in the nodes' configuration"),
+                (None, true) => UNCHANGEABLE.to_owned(),
+                (None, false) => format!("to change it, set {setting} in the nodes' configuration"),
             }
-            Limit::ValueBytes => format!("use several keys, or raise {setting} in the nodes' configuration"),
-            _ => format!("to change it, set {setting} in the nodes' configuration"),
-        },
-        Exceeded::Limit(_) | Exceeded::Unknown => "this limit cannot be changed".to_owned(),
+        }
+        Exceeded::Limit(Limit::TxnParts | Limit::TxnEffort | Limit::TxnReplyBytes) => {
+            format!("use several transactions; {UNCHANGEABLE}")
+        }
+        Exceeded::Limit(_) | Exceeded::Unknown => UNCHANGEABLE.to_owned(),
     }
 }
 
@@ -94,14 +116,28 @@ mod tests {
         assert!(taken.ends_with("= 0; free space on that node; deleting keys does not help"), "{taken}");
         let reworded = message("that n2 can hold", 1000);
         assert!(reworded.ends_with(" give it more capacity, or delete keys"), "{reworded}");
+        let highest = message("max_value_bytes", caps::VALUE_BYTES);
+        assert!(highest.contains("; use several keys. limits.max_value_bytes cannot be higher"), "{highest}");
         for (limit, max) in [
-            ("max_value_bytes", caps::VALUE_BYTES),
+            ("max_key_bytes", caps::KEY_BYTES),
             ("max_txn_effort", caps::TXN_EFFORT),
             ("max_key_ttl_ms", 1000),
             ("max_unknown", 1000),
         ] {
             let fixed = message(limit, max);
             assert!(fixed.ends_with("; this limit cannot be changed"), "{fixed}");
+        }
+    }
+
+    #[test]
+    fn a_limit_within_a_transaction_has_a_remedy() {
+        let within = |error| ClerkError::Operation { position: 0, error: Box::new(error) };
+        for (limit, remedy) in
+            [("max_value_bytes", "several keys"), ("max_txn_effort", "several transactions")]
+        {
+            let error = ClerkError::Limit { limit: limit.into(), what: "size".into(), max: 1, asked: 2 };
+            let message = Failure::from(within(within(error))).message;
+            assert!(message.contains(&format!("{limit} = 1; use {remedy}")), "{message}");
         }
     }
 

@@ -45,7 +45,7 @@ level = "info,quorate::net=debug"
 
 /// The memory by which a node may grow during the attacks.
 const MAX_GROWTH_KIB: u64 = 64 << 10;
-/// The memory by which a node may grow temporarily. A frame full of tiny operations needs the most.
+/// The memory by which a node may grow temporarily.
 const MAX_PEAK_KIB: u64 = 192 << 10;
 /// The number of short keys with empty values. They make a read of all keys expensive for the node.
 const TINY_KEYS: usize = 20_000;

@@ -23,6 +23,7 @@ mod reads;
 mod relay;
 mod remote;
 mod remote_deploys;
+mod requests;
 mod rollbacks;
 mod rsm;
 mod security;

@@ -1,5 +1,6 @@
 //! The state that all connections, ports and replicas of a node share, apart from the routes to its actors.
 
+use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
@@ -7,7 +8,7 @@ use super::budget::Memory;
 use super::clients::Clients;
 use super::probes::Probes;
 use super::trust::Trust;
-use crate::logic::ids::NodeId;
+use crate::logic::ids::{NodeId, ShardId};
 
 /// The shared state of a node. It outlives the restarts of the node's actors.
 pub(crate) struct NodeContext {
@@ -32,6 +33,8 @@ pub(crate) struct NodeContext {
     pub(crate) needs_certificates: AtomicBool,
     /// The budgets for the connections of clients. The assembly of the node sets them.
     pub(crate) memory: OnceLock<Arc<Memory>>,
+    /// The configured `limits.max_txn_ops` of each data shard, for refusals that precede the KV server.
+    pub(crate) max_txn_ops: OnceLock<BTreeMap<ShardId, u64>>,
     /// The addresses on which this node listens for other nodes.
     pub(crate) listening: OnceLock<Vec<String>>,
 }
@@ -51,6 +54,7 @@ impl NodeContext {
             shares_authority: AtomicBool::new(false),
             needs_certificates: AtomicBool::new(false),
             memory: OnceLock::new(),
+            max_txn_ops: OnceLock::new(),
             listening: OnceLock::new(),
         }
     }

@@ -1,7 +1,8 @@
 //! A node's side of its connections: who may connect, what a client may ask, and which actor gets each packet.
 //!
-//! Begin reading at [`serve`], which handles an accepted connection. Each packet passes the [`gate`], and the
-//! [`router`] delivers it. `local` and `shortcut` are the paths for clients within the node.
+//! Begin reading at [`serve`], which handles an accepted connection. `intake` decodes the frames of a client, each
+//! packet passes the [`gate`], and the [`router`] delivers it.
+//! `local` and `shortcut` are the paths for clients within the node.
 //!
 //! `context` lists the state that all connections of a node share, such as the accounts of clients and the memory
 //! budgets. Most other modules implement one part of that state.
@@ -15,10 +16,12 @@ pub(crate) mod budget;
 #[cfg_attr(not(feature = "server"), allow(dead_code, reason = "only nodes report their clients"))]
 pub(crate) mod clients;
 pub(crate) mod context;
+pub(super) mod fuzz;
 pub(crate) mod gate;
 pub(super) mod healing;
 #[cfg(feature = "server")]
 pub(crate) mod health;
+pub(crate) mod intake;
 pub(super) mod late_member;
 pub(crate) mod local;
 #[cfg(feature = "server")]

@@ -11,6 +11,7 @@ use tokio::time::sleep;
 
 use super::authentication::Authentication;
 use super::gate::Gate;
+use super::intake::Intake;
 use super::router::{Announcement, Router};
 use super::watermarks::WatermarkCheck;
 use super::{healing, relay};
@@ -65,7 +66,10 @@ pub(crate) async fn serve_connection(
     let remote = connection.remote().to_owned();
     let login = connection.login.take();
     usage.account(&login.clone().map_or(Principal::Anonymous, Principal::User));
-    connection.translator = if peer == Peer::Client { translator } else { None };
+    if peer == Peer::Client {
+        connection.intake = Some(Intake { router: router.clone(), usage: usage.clone() });
+        connection.translator = translator;
+    }
     connection.load = Some(router.context.probes.sent_bytes.clone());
     let outbound = Outbound::new(settings, true);
     let mut watermarks = None;

@@ -7,6 +7,7 @@
 mod bodies;
 mod conditions;
 mod deleted;
+mod elements;
 mod error;
 mod find;
 mod folders;

@@ -14,6 +14,9 @@ pub(super) const PREFIX: usize = 5;
 /// The maximum number of values in a message in JSON.
 const MAX_JSON_VALUES: usize = 65_536;
 
+/// The maximum number of fields in a request that changes a member.
+const MAX_FIELDS: usize = 1024;
+
 /// Returns the prefix of a message of this length.
 pub fn prefix(length: usize) -> Result<[u8; PREFIX], Status> {
     let too_large = Status::fixed(Code::ResourceExhausted, "the response exceeds 4 GiB; set a limit");
@@ -149,10 +152,27 @@ pub fn checked(method: Method, is_json: bool, max_bytes: usize, message: Bytes) 
     if encoded.len() > max_bytes {
         return Err(Status::TOO_LARGE);
     }
-    if method == Method::Txn {
-        check_txn(&encoded)?;
+    match method {
+        Method::Txn => check_txn(&encoded)?,
+        Method::MemberAdd | Method::MemberRemove | Method::MemberUpdate | Method::MemberPromote => {
+            check_fields(&encoded)?;
+        }
+        _ => {}
     }
     Ok(encoded)
+}
+
+/// Checks the number of fields in a request with a list of texts. An empty text has two bytes, but 24 when it is
+/// decoded.
+fn check_fields(mut encoded: &[u8]) -> Result<(), Status> {
+    for _ in 0..=MAX_FIELDS {
+        if next_field(&mut encoded)?.is_none() {
+            return Ok(());
+        }
+    }
+    Err(Status::invalid(format!(
+        "the request exceeds the limit of {MAX_FIELDS} fields; send fewer peer URLs"
+    )))
 }
 
 /// Checks the number of conditions and operations in an encoded transaction, and its depth. An empty operation has two

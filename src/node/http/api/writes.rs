@@ -13,17 +13,23 @@ use serde_json::json;
 use tokio::time::timeout;
 
 use super::conditions::FENCE;
+use super::elements::Elements;
 use super::error::Error;
 use super::{Call, JSON, SMALL_BYTES};
 use crate::client::{
-    Command, Lifetime, Op, OpResult, Range, Revision, Txn, unexpected_response, without_position,
+    Command, Lifetime, Op, OpResult, Range, Revision, Select, Txn, unexpected_response, without_position,
 };
+use crate::logic::clerk_error::ClerkError;
+use crate::logic::kv::limits::check_txn_ops;
 use crate::logic::kv::quoted;
 use crate::net::server::budget::Share;
 use crate::node::config::settings;
 
 /// An upload may take any time, but not pause for longer than this, because it holds memory.
 const UPLOAD_PAUSE: Duration = Duration::from_secs(30);
+
+/// The most memory that a decoded condition or operation takes, without its key and value.
+const DECODED_PART_BYTES: usize = size_of::<Op>() + size_of::<Select>();
 
 impl Call {
     pub(super) async fn put(self, body: Body) -> Result<Response, Error> {
@@ -47,7 +53,9 @@ impl Call {
                 _ => return Err(Error::usage("give only one of ttl, lease and keep_lifetime")),
             };
         let limit = settings::limits_of_shard(&self.state.shared.config, self.shard_of(&key)).max_value_bytes;
-        let (value, _memory) = self.receive(body, limit, "limits.max_value_bytes").await?;
+        let (value, _memory) = self
+            .receive(body, limit, "limits.max_value_bytes; use several keys, or raise that setting")
+            .await?;
         let op = match lifetime {
             None => Op::SetValue { key: key.clone(), value },
             Some(lifetime) => Op::Put { key: key.clone(), value, lifetime },
@@ -87,12 +95,15 @@ impl Call {
             return Err(Error::usage("a transaction has its conditions in `compare`, not in headers"));
         }
         let limit = 4 * self.state.shared.config.limits.max_txn_bytes;
-        let (body, _memory) = self.receive(body, limit, "four times limits.max_txn_bytes").await?;
+        let name = "four times limits.max_txn_bytes; split the transaction, or raise that setting";
+        let (body, mut memory) = self.receive(body, limit, name).await?;
         let text = body.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&body);
         if !text.trim_ascii_start().starts_with(b"{") {
             return Err(Error::usage("a transaction is a JSON object with `compare`, `then` and `else`"));
         }
         let invalid = |error| Error::usage(format!("not a transaction: {error}; see /v1/openapi.json"));
+        let Elements(parts) = serde_json::from_slice(text).map_err(invalid)?;
+        self.admit_parts(parts, &mut memory)?;
         let txn: Txn = serde_json::from_slice(text).map_err(invalid)?;
         check_ranges(&txn)?;
         if !txn.only_reads() {
@@ -113,6 +124,23 @@ impl Call {
         }
         let reply = json!({"succeeded": succeeded, "results": results}).to_string();
         Ok(([(CONTENT_TYPE, JSON)], self.overdrawn(reply.into())).into_response())
+    }
+
+    /// Checks the number of conditions and operations before a transaction is decoded, and takes memory for them.
+    fn admit_parts(&self, parts: u64, memory: &mut Share) -> Result<(), Error> {
+        // The keys are not known yet, so the highest limit of any shard applies.
+        let limits = self.state.shared.context().max_txn_ops.get().expect("a node knows its limits");
+        let limit = limits.values().copied().max().expect("a cluster has a data shard");
+        check_txn_ops(limit, parts).map_err(|error| self.refuse(ClerkError::from(error).into()))?;
+        let bytes = memory.bytes() + parts as usize * DECODED_PART_BYTES;
+        if bytes <= SMALL_BYTES {
+            return Ok(());
+        }
+        if memory.budget().is_overdrawn() {
+            return Err(self.refuse(Error::busy("memory for requests")));
+        }
+        memory.set(bytes);
+        Ok(())
     }
 
     /// Reads a body. It takes memory as it arrives, so that a client which only announces one holds none.
